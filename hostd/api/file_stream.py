@@ -14,6 +14,7 @@ from hostd.api.route import whole_number
 from hostd.errors import InvalidError
 from hostd.fs import CAS, FileSystem, Node
 from hostd.fs.pieces import pieces_of
+from hostd.fs.volumes import content_tag
 from hostd.ids import Digest
 
 READ_BYTES = 1 << 20
@@ -76,6 +77,7 @@ async def _send_large(
     cas: CAS, fs: FileSystem, response: web.StreamResponse, file: StoredFile, offset: int
 ) -> None:
     line = {**msgspec.to_builtins(file.record), **({"offset": offset} if offset else {})}
+    line["tag"] = content_tag(file.node)
     await response.write(msgspec.json.encode(line) + b"\n")
     for piece in pieces_of(file.node):
         skipped, offset = min(offset, piece.size), max(offset - piece.size, 0)

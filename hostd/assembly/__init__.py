@@ -18,6 +18,7 @@ from hostd.assembly.work import Survivors, Work
 from hostd.clock import Clock
 from hostd.config import Config
 from hostd.control.storage.holdings import StateRoots
+from hostd.control.storage.version_release import VersionRelease
 from hostd.control.usage.metrics import Metrics
 from hostd.fs import StoreKeeper
 from hostd.peer import Upgrades
@@ -70,6 +71,9 @@ class Assembly:
             deleted=content.fs.expect_deletions,
         )
         host.caches.delete_blobs = self.keeper.release
+        host.caches.release_versions = VersionRelease(
+            state.store, state.clock, content.images, self.keeper, state.host_id
+        ).make_room
         self.keeper.clock_ahead_us = state.cluster.agreed_clock.machine_ahead_us
         self.upgrades = Upgrades(
             data_dir=state.data, fs=content.fs, cas=content.cas, begin_anew=self.begin_anew

@@ -47,12 +47,14 @@ from hostd.control.objects.queues import Queues
 from hostd.control.objects.secrets import Secrets
 from hostd.control.objects.unfinished_uploads import UnfinishedUploads
 from hostd.control.objects.values import Uploads
+from hostd.control.objects.volume_reads import VolumeReads
 from hostd.control.objects.volume_users import VolumeUsers
 from hostd.control.objects.volumes import Volumes
 from hostd.control.storage.backups import Backups
 from hostd.control.storage.content_check import ContentCheck
 from hostd.control.storage.content_search import ContentSearch
 from hostd.control.storage.disk_usage import DiskReport
+from hostd.control.storage.leases import Leases
 from hostd.control.storage.upload_expiry import UploadExpiry
 from hostd.control.usage.curves import UsageCurves
 from hostd.control.usage.metrics import Metrics
@@ -133,7 +135,9 @@ class Control:
         self.dicts = Dicts(store, clock, self.uploads)
         self.queues = Queues(store, clock, self.uploads)
         self.secret_store = Secrets(store, clock, state.sealer)
+        self.leases = Leases(store, clock)
         self.volumes = Volumes(store, clock, content.images, host.volumes, self.uploads)
+        self.volume_reads = VolumeReads(store, host.volumes, self.volumes)
 
     def _wire_hosts(
         self, state: State, content: Content, host: Host, scheduling: Scheduling, work: Work

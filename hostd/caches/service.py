@@ -95,6 +95,9 @@ class Caches:
         self._trimming = asyncio.Lock()
         self.delete_blobs: Callable[[Collection[Digest]], Awaitable[object]] | None = None
         """Deletes those of the blobs that nothing else needs."""
+        self.release_versions: Callable[[int, bool], Awaitable[None]] | None = None
+        """Is called after the caches have given way, with the bytes that should be free, and
+        whether that is urgent."""
 
     async def start(self) -> None:
         """Take the mirror's port. If another program has it, containers ask the hub themselves."""
@@ -262,9 +265,12 @@ class Caches:
             try:
                 disk = await asyncio.to_thread(shutil.disk_usage, self._directory)
                 usual = min(disk.total // FREE_SHARE, FREE_BYTES_MAX)
-                lacking = (self._config.keep_free_bytes or usual) - disk.free
+                wanted = self._config.keep_free_bytes or usual
+                lacking = wanted - disk.free
                 if lacking > 0 or check % TIDY_EVERY == 0:
                     await self._trim(lacking, is_urgent=False)
+                if self.release_versions is not None:
+                    await self.release_versions(wanted, False)
                 if check % TIDY_EVERY == 0:
                     await asyncio.to_thread(self._remove_leftovers, self._pids())
             except (Error, OSError) as error:
@@ -281,7 +287,10 @@ class Caches:
     async def make_room(self, size_bytes: int) -> None:
         """Free so many bytes if the caches have them: the alternative is to end a container."""
         with contextlib.suppress(Error, OSError):  # The caller measures what has come of it.
+            wanted = shutil.disk_usage(self._directory).free + size_bytes
             await self._trim(size_bytes, is_urgent=True)
+            if self.release_versions is not None:
+                await self.release_versions(wanted, True)
 
     async def _trim(self, lacking_bytes: int, *, is_urgent: bool) -> None:
         async with self._trimming:

@@ -56,7 +56,7 @@ def get(
 
     if wait:
         job = Job(job, client=settings.client()).wait()["id"]
-    found = listing(settings.client(), job, path)
+    found = listing(settings.client(), job, path, lease=not only_list)
     if warning := _staleness(job, found):
         print(f"warning: {units.plain(warning)}", file=sys.stderr)
     if only_list:

@@ -69,7 +69,8 @@ def _read(read: Item) -> str:
         if numbers == [1]
         else f" in attempt{'s' * (len(numbers) > 1)} {', '.join(map(str, numbers))}"
     )
-    marks = [text for key, text in (("is_written", "written to"), ("is_gone", "gone")) if read[key]]
+    gone = f"gone because {read['why_gone']}" if read.get("why_gone") else "gone"
+    marks = [text for key, text in (("is_written", "written to"), ("is_gone", gone)) if read[key]]
     return ", ".join([f"{read['name']} at {read['path']}", version + when, *marks])
 
 

@@ -133,7 +133,13 @@ def serve(settings: Settings, /, source: str, environment: str | None, **given: 
     app = model_app.model_app(serving, weights)
     with (shown := progress(settings)).shown():
         app.deploy(environment_name=environment, client=settings.client(), observer=shown)
-    _print(settings, _find(settings, serving.name, environment))
+    _print(settings, model := _find(settings, serving.name, environment))
+    if origin.kind == "volume" and model.get("volume_version") is None:
+        print(
+            "warning: each start of this model reads the volume's newest files; serve it again when"
+            " all hosts run hostd 0.4.0, so that it keeps its weights",
+            file=sys.stderr,
+        )
     if not settings.quiet:
         print("hint: hostctl model key makes a key for OpenAI's clients", file=sys.stderr)
 
@@ -199,6 +205,7 @@ def _print(settings: Settings, model: Item) -> None:
         ("model", model["id"]),
         ("base URL", url),
         *((key, model[key]) for key in ("engine", "source", "state")),
+        ("volume version", model.get("volume_version") or "-"),
         ("app", model["app_id"]),
     ]
     print_record(settings, model, lines)

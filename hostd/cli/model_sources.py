@@ -25,6 +25,7 @@ from hostd.sdk.jobs import Job
 from hostd.sdk.model_app import Weights, stored_name
 from hostd.sdk.output import enable_output
 from hostd.sdk.secrets import Secret
+from hostd.sdk.transfer.volume_reader import VolumeReader
 from hostd.sdk.volumes import Volume
 
 FORMS = "hf:ORG/NAME[@REVISION], volume:NAME/PATH or job:ID/PATH"
@@ -109,16 +110,17 @@ class Preparer:
         name = model_weights.short_hash(job["id"], files)
         return self._run(Image.debian_slim(), ("from_job", job["id"], source.path, name))
 
-    def files_of(self, weights: Weights) -> list[tuple[str, int, int]]:
-        """Return the path, size and time of each file at a path. Raises NotFoundError."""
+    def files_of(self, weights: Weights) -> list[tuple[str, int, str | int]]:
+        """Return the path, size and content tag of each file at a path. Raises NotFoundError."""
+        reader = VolumeReader(weights.volume)
         try:
-            found = weights.volume.listdir(weights.path or "/")
-        except FileNotFoundError:
+            found = map(reader.followed, reader.page(weights.path or "/")[0])
+        except NotFoundError:
             name = weights.volume.name
             raise NotFoundError(
                 f"volume {name} has no {weights.path}", hint=f"hostctl volume ls {name}"
             ) from None
-        return [(each.path, each.size, each.mtime) for each in found]
+        return [(e["path"], e["size_bytes"], e.get("tag", e["mtime_ns"])) for e in found]
 
     def as_gguf(self, weights: Weights, number_type: str) -> Weights:
         """Return the GGUF file for llama.cpp; a model of Transformers is converted once.

@@ -31,6 +31,7 @@ VERSIONS: Columns = (
     (">SIZE", lambda item: size(item["size_bytes"])),
     ("WRITER", lambda item: item["writer"] or "client"),
     (">AGE", lambda item: age(item["at_us"])),
+    ("READ BY", lambda item: _readers_of(item)),
 )
 DELETED: Columns = (
     ("NAME", lambda item: item["name"]),
@@ -62,6 +63,17 @@ def _volume(settings: Settings, name: str, environment: str) -> Volume:
     from hostd.sdk.volumes import Volume
 
     return Volume.from_name(name, environment_name=environment, client=settings.client())
+
+
+def _jobs(count: int) -> str:
+    return "1 job" if count == 1 else f"{count:,} jobs"
+
+
+def _readers_of(version: Any) -> str:
+    readers = [_jobs(version["jobs"])] if version.get("jobs") else []
+    readers += [f"model {each}" for each in version.get("models", ())]
+    note = " (kept while there is room)" if version.get("is_retained") else ""
+    return (", ".join(readers) or "-") + note
 
 
 def _warn(text: str) -> None:
@@ -169,29 +181,40 @@ def import_directory(
 @click.argument("remote")
 @click.argument("local", default=".")
 @click.option("-f", "--force", is_flag=True, help="Replace local files that already exist.")
+@click.option(
+    "--version",
+    type=click.IntRange(1),
+    metavar="N",
+    help="Read this version instead of the newest.",
+)
 @environment_option
 @click.pass_obj
 def get(
-    settings: Settings, name: str, remote: str, local: str, force: bool, environment: str
+    settings: Settings,
+    name: str,
+    remote: str,
+    local: str,
+    force: bool,
+    version: int | None,
+    environment: str,
 ) -> None:
     """Download a file or directory; to - for standard output.
 
-    Files that you already have with the same size and time are skipped, so the same command resumes
-    an interrupted download.
+    All files come from one version of the volume. Files that you already have with the same size
+    and time are skipped, so the same command resumes an interrupted download.
     """
     from hostd.cli.progress import progress
-    from hostd.errors import NotFoundError
+    from hostd.sdk.transfer.volume_reader import VolumeReader
     from hostd.sdk.volume_download import download
 
     volume = _volume(settings, name, environment)
     if local == "-":
-        try:
-            sys.stdout.buffer.writelines(volume.read_file(remote))
-        except FileNotFoundError as error:
-            raise NotFoundError(str(error)) from None
+        sys.stdout.buffer.writelines(VolumeReader(volume, version, _warn).pieces(remote))
         return
     with (shown := progress(settings)).shown():
-        done = download(volume, remote, local, force=force, observer=shown)
+        done = download(
+            volume, remote, local, force=force, observer=shown, version=version, warn=_warn
+        )
     for path, why in list(done.skipped.items())[:SKIPPED_SHOWN]:
         _warn(plain(f"{path} is left out: {why}"))
     if len(done.skipped) > SKIPPED_SHOWN:
@@ -360,6 +383,12 @@ def quota(settings: Settings, name: str, limit: str, is_user: bool, environment:
 def prune(settings: Settings, name: str, environment: str) -> None:
     """Drop all versions but the newest, so that the space of removed files can be freed."""
     object_id = _volume(settings, name, environment).object_id
+    earlier = settings.request("GET", f"/api/v1/volumes/{object_id}/versions")["items"][1:]
+    if read := sum(bool(each.get("jobs")) for each in earlier):
+        _warn(
+            f"jobs have read {read:,} of the earlier versions, and cannot be replayed without them"
+            " unless hostctl job keep has marked them"
+        )
     if is_terminal(sys.stdin) and not settings.yes:
         click.confirm(f"Drop the earlier versions of volume {name}?", abort=True, err=True)
     settings.change("POST", f"/api/v1/volumes/{object_id}/prune")

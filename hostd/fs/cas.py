@@ -106,6 +106,8 @@ class CAS:
         self._wanted = Recent(WANTED_S)
         self._counters = {name: itertools.count() for name in ("written", "hashed", "quarantined")}
         self._bytes_written = 0
+        self.refused_bytes = 0
+        """The size of the largest blob that found no room. Whoever makes room resets it."""
         self.reserve_bytes = 0
         """Of the disk, which content leaves free."""
 
@@ -138,6 +140,7 @@ class CAS:
             disk = os.fstatvfs(self._scratch.fd)
             reserve = self.reserve_bytes // (2 if so_far + size <= SMALL_BYTES else 1)
             if disk.f_bavail * disk.f_frsize - size < reserve:
+                self.refused_bytes = max(self.refused_bytes, so_far + size)
                 raise StorageFullError(
                     f"no space is left for {size:,} more bytes: hostd keeps the last"
                     f" {self.reserve_bytes >> 20} MiB of this disk for its state",

@@ -9,6 +9,7 @@ writer wins file by file, and who does not write a file does not bring an old on
 from __future__ import annotations
 
 import bisect
+import hashlib
 import itertools
 import os
 import stat
@@ -89,6 +90,7 @@ class FileFacts(msgspec.Struct, frozen=True, kw_only=True):
     mode: int
     target: str = ""
     """Of a link."""
+    tag: str = ""
 
 
 _TYPES: Final = {stat.S_IFREG: "file", stat.S_IFDIR: "directory", stat.S_IFLNK: "symlink"}
@@ -157,6 +159,11 @@ def regular_files(tree: Tree, paths: Iterable[str]) -> Iterator[tuple[FileFacts,
             yield _described(inside, node), node
 
 
+def content_tag(node: Node) -> str:
+    """Return a short text that changes with a file's content, even if its size and time do not."""
+    return (node.digest or hashlib.sha256(node.inline or b"").hexdigest())[-16:]
+
+
 def _described(path: bytes, node: Node) -> FileFacts:
     return FileFacts(
         path=os.fsdecode(path),
@@ -165,6 +172,7 @@ def _described(path: bytes, node: Node) -> FileFacts:
         mtime_ns=node.mtime_ns,
         mode=stat.S_IMODE(node.mode),
         target=node.target.decode(errors="backslashreplace"),
+        tag=content_tag(node) if stat.S_ISREG(node.mode) else "",
     )
 
 

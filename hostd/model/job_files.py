@@ -37,6 +37,8 @@ class JobFileList(Reply, frozen=True, kw_only=True):
     """Of the job or task before the files were read. They are its last only if it has ended."""
     is_stopping: bool = False
     """It was told to end, and may be saving its last checkpoint."""
+    leased_save: str | None = None
+    """Names these very files in a download, if a lease was asked for and given."""
     next_cursor: str | None = None
 
 

@@ -22,6 +22,8 @@ class VolumeRead(Reply, frozen=True, kw_only=True):
     """Their numbers, in whichever task."""
     is_written: bool
     """One of them has changed the volume."""
+    why_gone: str = ""
+    """A clause such as "the volume was pruned", if the reason is on record."""
     is_gone: bool
     """That version is no longer stored."""
 

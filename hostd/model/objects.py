@@ -291,6 +291,17 @@ class VolumeFile(Reply, frozen=True, kw_only=True):
     mode: int
     target: str = ""
     """Of a link."""
+    tag: str = ""
+    """It changes with a file's content, even if the size and time do not."""
+
+
+class VolumeFileList(Reply, frozen=True, kw_only=True):
+    """A page of the names in one version of a volume."""
+
+    items: list[VolumeFile]
+    next_cursor: str | None
+    leased_version: int | None = None
+    """The version that was listed, if it has a lease and so can be named in further requests."""
 
 
 class VolumeVersion(Reply, frozen=True, kw_only=True):
@@ -302,6 +313,12 @@ class VolumeVersion(Reply, frozen=True, kw_only=True):
     writer: str
     """The container that committed it; empty: a client."""
     at_us: int
+    jobs: int = 0
+    """How many recorded jobs have read it."""
+    models: list[str] = []
+    """The models that are served from it."""
+    is_retained: bool = False
+    """It is stored only for the replays of those jobs, while there is room."""
 
 
 class VolumeUpload(Record, frozen=True, kw_only=True):

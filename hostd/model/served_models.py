@@ -19,6 +19,8 @@ class ServedModelInfo(Reply, frozen=True, kw_only=True):
     """What to do if the reader's machine cannot reach that URL."""
     source: str
     engine: str
+    volume_version: int | None = None
+    """The version of its volume that it keeps. With None, each start reads the newest."""
     app_id: str
     owner: str
     state: Literal["asleep", "starting", "ready", "busy"]

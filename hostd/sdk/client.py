@@ -316,9 +316,12 @@ class Client:
 
     def read(self, path: str) -> bytes:
         """The answer to a GET request, as it is."""
+        return self._read_with_header(path, "Content-Type")[0]
+
+    def _read_with_header(self, path: str, header: str) -> tuple[bytes, str | None]:
         connection, response = finish(self._send("GET", path, None, {}, UPLOAD_TIMEOUT_S))
         with _Exchange(self, connection, UPLOAD_TIMEOUT_S):
-            return response.read()
+            return response.read(), response.getheader(header)
 
     @property
     def memory_path(self) -> str | None:

@@ -142,9 +142,7 @@ def saved_digests(place: str, part: int = 0) -> Iterator[Digests]:
 
     A very large directory is sent in parts, and each part has a cache file of its own.
     """
-    cache = os.environ.get("XDG_CACHE_HOME") or os.path.expanduser("~/.cache")
-    name = hashlib.sha256(os.fsencode(os.path.realpath(place))).hexdigest()[:32]
-    path = os.path.join(cache, "hostd", "digests", f"{name}.{part}")
+    path = _cache_file("digests", place, part)
     digests, is_whole = Digests(_load(path)), False
     try:
         yield digests
@@ -159,6 +157,25 @@ def saved_digests(place: str, part: int = 0) -> Iterator[Digests]:
                 _save(path, {**others, **digests.used})
             elif digests.known:
                 os.utime(path)
+
+
+@contextmanager
+def saved_tags(place: str, part: int) -> Iterator[dict[str, str]]:
+    """Yield the content tags of the files that were downloaded to a place, and save changes."""
+    known = _load(path := _cache_file("downloads", place, part))
+    tags = dict(known)
+    try:
+        yield tags
+    finally:
+        if tags != known:
+            with suppress(OSError):
+                _save(path, tags)
+
+
+def _cache_file(kind: str, place: str, part: int) -> str:
+    cache = os.environ.get("XDG_CACHE_HOME") or os.path.expanduser("~/.cache")
+    name = hashlib.sha256(os.fsencode(os.path.realpath(place))).hexdigest()[:32]
+    return os.path.join(cache, "hostd", kind, f"{name}.{part}")
 
 
 def _load(path: str) -> dict[str, str]:

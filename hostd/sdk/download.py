@@ -84,7 +84,8 @@ class _Download:
         return sorted(left)
 
     def _ask(self, paths: list[str], left: set[str], offset: int) -> None:
-        route = f"{self._route}?offset={offset}" if offset else self._route
+        separator = "&" if "?" in self._route else "?"
+        route = f"{self._route}{separator}offset={offset}" if offset else self._route
         chunks: Any = self._client.chunks("POST", route, json.dumps({"paths": paths}).encode())
         with closing(chunks):
             stream = _Stream(chunks)
@@ -96,8 +97,10 @@ class _Download:
                     )
                 listed = self._wanted[path]
                 facts = record["size_bytes"], record["mtime_ns"], record["mode"]
-                each = self._wanted[path] = RemoteFile(listed.path, "file", *facts, "")
-                if record.get("offset") and facts[:2] != (listed.size_bytes, listed.mtime_ns):
+                each = self._wanted[path] = RemoteFile(
+                    listed.path, "file", *facts, "", record.get("tag", "")
+                )
+                if record.get("offset") and not self._target.has_beginning(each):
                     return  # It has changed, so the beginning that is here is of no use.
                 self._write(each, stream, record.get("offset", 0))
                 left.remove(path)

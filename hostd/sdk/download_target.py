@@ -37,6 +37,8 @@ class RemoteFile(NamedTuple):
     mtime_ns: int
     mode: int
     target: str
+    tag: str = ""
+    """It changes with a file's content. Hosts before 0.4.0 send none."""
 
 
 class Downloaded(NamedTuple):
@@ -90,6 +92,10 @@ class Target:
         """By directory: why nothing can be put there; empty: it is ready."""
         self._made: set[str] = set()
         self._changed: set[str] = set()
+        self._beginnings: dict[str, list[str]] = {}
+        """By local directory, the files that broken downloads have left there."""
+        self.tags: dict[str, str] = {}
+        """By path, the tag that each local file had when it was downloaded, where that is known."""
         self.written: list[str] = []
         self.unchanged: list[str] = []
         self.skipped: dict[str, str] = {}
@@ -131,7 +137,8 @@ class Target:
         may_exist = not why and directory not in self._made
         if may_exist and os.path.lexists(local := self._local(each.path)):
             there = os.lstat(local)
-            if _is_same(each, local, there):
+            is_replaced = each.tag and self.tags.get(each.path, each.tag) != each.tag
+            if _is_same(each, local, there) and not is_replaced:
                 self.unchanged.append(each.path)
                 return False
             if stat.S_ISDIR(there.st_mode):
@@ -147,11 +154,20 @@ class Target:
         return not why and each.type == "file"
 
     def kept_bytes(self, each: RemoteFile) -> int:
-        """Return how much of a file is left from a download that broke off."""
-        try:
-            return min(os.lstat(self._kept(each)).st_size, each.size_bytes)
-        except FileNotFoundError:
-            return 0
+        """Return how much of a file is left from a download that broke off.
+
+        A file without a tag matches any beginning with its size and time.
+        """
+        wanted = self._kept(each).removesuffix(".part")
+        for path in self._kept_beside(each):
+            if path.startswith(wanted):
+                with suppress(FileNotFoundError):
+                    return min(os.lstat(path).st_size, each.size_bytes)
+        return 0
+
+    def has_beginning(self, each: RemoteFile) -> bool:
+        """Return whether what is left of a file is of exactly this content."""
+        return os.path.lexists(self._kept(each))
 
     def write(self, each: RemoteFile, pieces: Iterable[bytes], offset: int = 0) -> None:
         """Put a file in its place. Its first ``offset`` bytes are those of ``kept_bytes``."""
@@ -173,24 +189,35 @@ class Target:
             with suppress(OSError):
                 if is_large and not is_disk_full:
                     os.rename(partial, self._kept(each))
+                    self._kept_beside(each).append(self._kept(each))
                 else:
                     os.unlink(partial)
             raise
         self.size_bytes += each.size_bytes
+        if each.tag:
+            self.tags[each.path] = each.tag
 
     def _kept(self, each: RemoteFile) -> str:
         """Return where the beginning of this very version of a large file waits."""
-        return f"{self._kept_prefix(each)}{each.size_bytes}-{each.mtime_ns}.part"
+        tag = each.tag.encode().hex()  # It comes from the host, and must not name another place.
+        return f"{self._kept_prefix(each)}{each.size_bytes}-{each.mtime_ns}-{tag}.part"
 
     def _kept_prefix(self, each: RemoteFile) -> str:
         directory, name = os.path.split(self._local(each.path))
         mark = hashlib.sha256(os.fsencode(name)).hexdigest()[:16]
         return os.path.join(directory, f".hostd-{mark}-")
 
+    def _kept_beside(self, each: RemoteFile) -> list[str]:
+        if (directory := os.path.dirname(self._local(each.path))) not in self._beginnings:
+            pattern = os.path.join(glob.escape(directory), ".hostd-*.part")
+            self._beginnings[directory] = glob.glob(pattern)
+        return self._beginnings[directory]
+
     def _drop_kept(self, each: RemoteFile) -> None:
-        for path in glob.glob(f"{glob.escape(self._kept_prefix(each))}*.part"):
-            with suppress(FileNotFoundError):
-                os.unlink(path)
+        for path in self._kept_beside(each):
+            if path.startswith(self._kept_prefix(each)):
+                with suppress(FileNotFoundError):
+                    os.unlink(path)
 
     def finish(self) -> Downloaded:
         """Make the links, date the directories, and return what became of all files."""

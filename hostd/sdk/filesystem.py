@@ -7,24 +7,63 @@ itself does not need fsspec.
 from __future__ import annotations
 
 import tempfile
+from contextlib import contextmanager, suppress
+from functools import wraps
 from typing import TYPE_CHECKING
 
 from fsspec.spec import AbstractBufferedFile, AbstractFileSystem
 
-from hostd.errors import NotFoundError
-from hostd.sdk.volumes import Volume
+from hostd.errors import InvalidError, NotFoundError
+from hostd.sdk.options import check_path
+from hostd.sdk.transfer.volume_reader import VolumeReader
+from hostd.sdk.volumes import Volume, _absent
 
 if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
     from typing import Any
 
     from hostd.sdk.client import Client
 
 
+def _on_one_version(method: Callable[..., Any]) -> Callable[..., Any]:
+    """Make a method with several requests see a single version of each volume."""
+
+    @wraps(method)
+    def call(self: VolumeFileSystem, *args: Any, **kwargs: Any) -> Any:
+        view = self
+        if self._readers is None:
+            view = object.__new__(type(self))  # fsspec would hand out its cached instance again.
+            view.__dict__ = {**vars(self), "_readers": {}}
+        return method(view, *args, **kwargs)
+
+    return call
+
+
+@contextmanager
+def _python_errors() -> Iterator[None]:
+    try:
+        yield
+    except NotFoundError as error:
+        raise FileNotFoundError(str(error)) from None
+
+
 class VolumeFileSystem(AbstractFileSystem):  # type: ignore[misc]  # fsspec is not typed
-    """Reads the newest version; a file that is written appears when it is closed."""
+    """Each call and each open file reads the version that was the newest at its start.
+
+    A file that is written appears when it is closed.
+    """
 
     protocol = "hostd"
     root_marker = ""
+    _readers: dict[str, VolumeReader] | None = None
+    """The volumes that one call has read so far, by name."""
+
+    cat = _on_one_version(AbstractFileSystem.cat)
+    cat_ranges = _on_one_version(AbstractFileSystem.cat_ranges)
+    du = _on_one_version(AbstractFileSystem.du)
+    find = _on_one_version(AbstractFileSystem.find)
+    get = _on_one_version(AbstractFileSystem.get)
+    walk = _on_one_version(AbstractFileSystem.walk)
 
     def __init__(
         self, environment_name: str | None = None, client: Client | None = None, **options: Any
@@ -44,6 +83,38 @@ class VolumeFileSystem(AbstractFileSystem):  # type: ignore[misc]  # fsspec is n
         )
         return volume, inside
 
+    def _reader(self, path: str) -> tuple[VolumeReader, str]:
+        """Return the reader of the volume that a path begins with, and the rest of the path."""
+        volume, inside = self._volume(path)
+        if self._readers is None:
+            return VolumeReader(volume), inside
+        if (name := str(volume.name)) not in self._readers:
+            reader = VolumeReader(volume)
+            reader.page(inside or "/", limit=1)  # This chooses the version.
+            self._readers[name] = reader
+        return self._readers[name], inside
+
+    def _listed(self, directory: str, only: str = "") -> list[dict[str, Any]]:
+        """Describe the names in a directory, or one of them. Links to files count as files."""
+        with _python_errors():
+            reader, inside = self._reader(directory)
+            items, _ = reader.page(inside or "/")
+        if only:
+            items = [
+                e for e in items if e["path"].rpartition("/")[2] == only and e["path"] != inside
+            ]
+        return [
+            {
+                "name": f"{reader.volume.name}/{item['path']}",
+                "type": "directory" if item["type"] == "directory" else "file",
+                "islink": item["type"] == "symlink",
+                "size": item["size_bytes"],
+                "mtime": item["mtime_ns"] // 1_000_000_000,
+                "mode": item["mode"],
+            }
+            for item in map(reader.followed, items)
+        ]
+
     def ls(self, path: str, detail: bool = True, **kwargs: Any) -> list[Any]:
         """What lies in a directory; at the top, the volumes."""
         path = self._strip_protocol(path)
@@ -53,44 +124,36 @@ class VolumeFileSystem(AbstractFileSystem):  # type: ignore[misc]  # fsspec is n
             )
             found = [{"name": v.name, "type": "directory", "size": 0} for v in volumes]
         else:
-            volume, inside = self._volume(path)
-            try:
-                entries = volume.listdir(inside or "/")
-            except NotFoundError as error:
-                raise FileNotFoundError(str(error)) from None
-            name = path.partition("/")[0]
-            found = [
-                {
-                    "name": f"{name}/{entry.path}",
-                    "type": "directory" if entry.type == "directory" else "file",
-                    "size": entry.size,
-                    "mtime": entry.mtime,
-                    "mode": entry.mode,
-                }
-                for entry in entries
-            ]
+            found = self._listed(path)
         return found if detail else sorted(str(each["name"]) for each in found)
 
     def info(self, path: str, **kwargs: Any) -> dict[str, Any]:
         """One file or directory."""
         path = self._strip_protocol(path)
-        above = path.rpartition("/")[0]
-        for each in self.ls(above):
-            if each["name"] == path:
-                found: dict[str, Any] = each
-                return found
+        above, _, name = path.rpartition("/")
+        for each in self._listed(above, name) if above else self.ls(""):
+            if above or each["name"] == path:
+                if each.get("islink"):  # ``ls`` calls it a file, so that no walk runs in circles.
+                    with suppress(FileNotFoundError, InvalidError):
+                        self._listed(path)
+                        each["type"] = "directory"
+                return {**each, "name": path}
         raise FileNotFoundError(path)
 
     def cat_file(
         self, path: str, start: int | None = None, end: int | None = None, **kwargs: Any
     ) -> bytes:
         """The content of a file, or a part of it."""
-        volume, inside = self._volume(path)
         if start is None and end is None:
-            return b"".join(volume.read_file(inside))
-        size = self.info(path)["size"]
-        first, last, _ = slice(start, end).indices(size)
-        return volume.read_range(inside, first, max(0, last - first))
+            try:
+                reader, inside = self._reader(path)
+                return b"".join(reader.pieces(check_path("path", inside)))
+            except NotFoundError as error:
+                raise _absent(error, path) from None
+        with self._open(path) as file:
+            first, last, _ = slice(start, end).indices(file.size)
+            data: bytes = file._fetch_range(first, max(first, last))
+        return data
 
     def mkdir(self, path: str, create_parents: bool = True, **kwargs: Any) -> None:
         """Make a directory; at the top, a volume."""
@@ -162,9 +225,23 @@ class VolumeFile(AbstractBufferedFile):  # type: ignore[misc]  # fsspec is not t
 
     fs: VolumeFileSystem
 
+    def __init__(
+        self, fs: VolumeFileSystem, path: str, mode: str = "rb", *args: Any, **kwargs: Any
+    ) -> None:
+        if mode == "rb":
+            with _python_errors():
+                self._reader, self._inside = fs._reader(path)
+                if version := kwargs.get("version"):
+                    self._reader = VolumeReader(self._reader.volume, version)
+                found = self._reader.file_at(self._inside or "/")
+            if found is None:
+                raise IsADirectoryError(path)
+            # A pickled file is opened again with these arguments.
+            kwargs.update(size=found["size_bytes"], version=self._reader.version)
+        super().__init__(fs, path, mode, *args, **kwargs)
+
     def _fetch_range(self, start: int, end: int) -> bytes:
-        volume, inside = self.fs._volume(self.path)
-        return volume.read_range(inside, start, end - start)
+        return self._reader.read(self._inside, start, end - start)
 
     def _initiate_upload(self) -> None:
         self._spool = tempfile.TemporaryFile(prefix="hostd-volume-")  # noqa: SIM115 - commit closes it

@@ -38,6 +38,12 @@ class JobFile(NamedTuple):
     """It lies in ``$HOSTD_OUTPUT``."""
 
 
+class _SavedFiles(list[JobFile]):
+    """The files of a listing, with the name under which the cluster keeps them for a download."""
+
+    save = ""
+
+
 class Listing(NamedTuple):
     """A job's files, and whether they are its last."""
 
@@ -62,14 +68,18 @@ def list_files(client: Client, job_id: str, path: str = "") -> list[JobFile]:
     Raises:
         NotFoundError: there is no such job, or nothing at the path.
     """
-    return listing(client, job_id, path).files
+    return list(listing(client, job_id, path).files)
 
 
-def listing(client: Client, job_id: str, path: str = "") -> Listing:
-    """Return the same files with the state in which the job was before they were read."""
-    route = f"{_route(job_id)}?path={quote(path, errors='replace')}"
+def listing(client: Client, job_id: str, path: str = "", *, lease: bool = False) -> Listing:
+    """Return the same files with the state in which the job was before they were read.
+
+    With ``lease``, ``download`` gets exactly these files, even after the job has saved others.
+    """
+    route = f"{_route(job_id)}?path={quote(path, errors='replace')}{'&lease=1' if lease else ''}"
     found = ask(client, "GET", route, timeout_s=LIST_TIMEOUT_S)
-    files = [_file(each) for each in found["items"]]
+    files = _SavedFiles(map(_file, found["items"]))
+    files.save = found.get("leased_save") or ""
     return Listing(
         files, found.get("saved_at_us"), found.get("state"), found.get("is_stopping", False)
     )
@@ -94,12 +104,13 @@ def download(
         NotFoundError: there is no such job, or nothing at the path.
         InvalidError: the directory cannot be written.
     """
-    files = list_files(client, job_id, path) if isinstance(path, str) else path
+    files = listing(client, job_id, path, lease=True).files if isinstance(path, str) else path
     with local_errors(os.fspath(to)):
         target = Target(os.fspath(to), replaces="all" if force else "older")
         wanted = {each.path: RemoteFile(*each[:6]) for each in files}
         wanted = {path: each for path, each in wanted.items() if target.wants(each)}
-        route = f"{_route(job_id)}/batch"
+        save = files.save if isinstance(files, _SavedFiles) else ""
+        route = f"{_route(job_id)}/batch{f'?save={quote(save)}' if save else ''}"
         gone = fetch_files(client, route, wanted, target, observer or default_observer())
         target.skipped.update(dict.fromkeys(gone, "the job has deleted it meanwhile"))
         return target.finish()

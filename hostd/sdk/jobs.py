@@ -234,7 +234,7 @@ class Job:
         """
         from hostd.sdk.job_files import download, listing
 
-        found = listing(self.client, self.object_id, path or "")
+        found = listing(self.client, self.object_id, path or "", lease=True)
         if found.is_stopping:
             _warn(f"job {self.object_id} is still ending, so these are not its last files")
         return download(self.client, self.object_id, os.fspath(to), found.files, force=force)

@@ -222,19 +222,17 @@ class Volume(StoredObject):
 
     @both_iterate
     def read_file(self, path: str) -> Iterator[bytes]:
-        """The content of a file, in pieces.
+        """The content of a file, in pieces that are all of one version of the volume.
 
         Raises:
             FileNotFoundError: it is not there.
         """
-        offset = 0
-        while True:
-            piece = self.read_range(path, offset, CHUNK_BYTES)
-            if piece:
-                yield piece
-            if len(piece) < CHUNK_BYTES:
-                return
-            offset += len(piece)
+        from hostd.sdk.transfer.volume_reader import VolumeReader
+
+        try:
+            yield from VolumeReader(self).pieces(check_path("path", path))
+        except NotFoundError as error:
+            raise _absent(error, path) from None
 
     def read_range(self, path: str, offset: int, length: int) -> bytes:
         """Some bytes of a file; fewer at its end.

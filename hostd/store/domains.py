@@ -62,6 +62,7 @@ from hostd.store import (
 )
 from hostd.store.access import id_blocks, uploaders, user_names, workspace_ties
 from hostd.store.change import Apply, Change, Domain
+from hostd.store.files import read_leases, retired_versions, served_weights
 
 DOMAINS: tuple[Domain, ...] = (
     images.DOMAIN,
@@ -117,6 +118,9 @@ DOMAINS: tuple[Domain, ...] = (
     job_workspaces.DOMAIN,
     joining.DOMAIN,
     model_usage.DOMAIN,
+    read_leases.DOMAIN,
+    retired_versions.DOMAIN,
+    served_weights.DOMAIN,
     once.domain(lambda db, index, data: apply(db, index, decode(data))),
 )
 

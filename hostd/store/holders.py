@@ -11,6 +11,7 @@ from contextlib import closing
 from pathlib import Path
 from urllib.parse import quote
 
+from hostd.store.files.retired_versions import RETAINED
 from hostd.store.reading import Reader
 
 _OBJECT = "o.kind || ' ' || iif(o.environment = 'main', '', o.environment || '/') || o.name"
@@ -47,6 +48,8 @@ _QUERIES = (
     " WHERE t.fullkey IN ('$.memory', '$.request.image_id') OR t.path = '$.mounted'",
     f"SELECT image_id, {_OBJECT} || ' (version ' || version || ')' {_VERSIONS}"
     f" WHERE version < {_NEWEST}",
+    f"SELECT image_id, {_OBJECT} || ' (version ' || version || ')'"  # noqa: S608
+    f" FROM {RETAINED} JOIN objects o ON o.id = volume_id",
 )
 """Each gives an image id or a digest, and its holder as people call it; what matters most first.
 An image that somebody has deleted is not missed by earlier versions of apps, nor by ended jobs."""

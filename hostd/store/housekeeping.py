@@ -13,6 +13,8 @@ from hostd.errors import Error
 from hostd.log import get_logger
 from hostd.store.deleted_volumes import DropDeletedVolumes
 from hostd.store.dicts import DropUnusedEntries
+from hostd.store.files.read_leases import DropExpiredReadLeases
+from hostd.store.files.retired_versions import DropUnreadVersions
 from hostd.store.former_workers import ExpireWorkers
 from hostd.store.memory_snapshots import DropExpiredMemorySnapshots
 from hostd.store.objects import DropExpiredObjects
@@ -57,3 +59,7 @@ class Housekeeper:
             await store.propose(DropDeletedVolumes(at_us=now_us))
         if store.all_hosts_know(3) and await store.former_workers.is_due(now_us):
             await store.propose(ExpireWorkers(at_us=now_us))
+        if await store.read_leases.has_expired(now_us):
+            await store.propose(DropExpiredReadLeases(at_us=now_us))
+        if await store.retired_versions.has_unread(now_us):
+            await store.propose(DropUnreadVersions(at_us=now_us))

@@ -79,10 +79,15 @@ def _copy(db: sqlite3.Connection, index: int, job: AddReplay, copy: VolumeCopy) 
         "INSERT INTO replay_volumes VALUES (?, ?, ?, ?)",
         (copy.id, job.id, copy.of_name, copy.of_version),
     )
+    add_first_version(db, copy, at_us=job.at_us)
+
+
+def add_first_version(db: sqlite3.Connection, copy: VolumeCopy, *, at_us: int) -> None:
+    """Give a new copy its files."""
     if copy.of_version:
         db.execute(
             "INSERT INTO volume_versions VALUES (?, 1, ?, ?, ?, '', 0, ?)",
-            (copy.id, copy.image_id, copy.entries, copy.size_bytes, job.at_us),
+            (copy.id, copy.image_id, copy.entries, copy.size_bytes, at_us),
         )
 
 

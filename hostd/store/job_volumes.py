@@ -1,7 +1,7 @@
 """The versions of volumes that jobs have read, and the jobs that are protected from expiry.
 
-A row here does not keep a version's content unless its job is kept (see ``mentions.py``).
-Otherwise nobody could free the space of a volume until all jobs that read it had expired.
+A row here keeps a version's content while there is room (``files/retired_versions.py``), and in
+any case if its job is kept (``mentions.py``).
 """
 
 from __future__ import annotations
@@ -61,10 +61,15 @@ IS_STORED = """(
     is_empty
     OR EXISTS (SELECT 1 FROM volume_versions v
                WHERE (v.volume_id, v.image_id) = (job_volumes.volume_id, job_volumes.image_id))
+    OR EXISTS (SELECT 1 FROM retired_versions r JOIN objects o ON o.id = r.volume_id
+               WHERE (r.volume_id, r.image_id) = (job_volumes.volume_id, job_volumes.image_id)
+               AND r.why_released = '')
     OR EXISTS (SELECT 1 FROM job_volumes k WHERE k.is_kept
                AND (k.volume_id, k.image_id) = (job_volumes.volume_id, job_volumes.image_id))
 )"""
 """SQL for whether the content of a row of ``job_volumes`` is still there."""
+_WHY_RELEASED = """(SELECT coalesce(max(why_released), '') FROM retired_versions r
+    WHERE (r.volume_id, r.image_id) = (job_volumes.volume_id, job_volumes.image_id))"""
 
 
 class MountedVersion(msgspec.Struct, frozen=True, array_like=True):
@@ -126,6 +131,7 @@ class ReadRow(NamedTuple):
     image_id: ImageId
     name: str
     version: int
+    why_released: str
     is_written: bool
     is_stored: bool
 
@@ -139,8 +145,9 @@ class JobVolumes:
     async def read_by(self, job_id: str, position: int | None) -> list[ReadRow]:
         """Return the versions of a job or of one task, in the order in which attempts began."""
         rows = await self._reader.rows(
-            "SELECT position, number, volume_id, image_id, name, version, is_written,"  # noqa: S608
-            f" {IS_STORED} FROM job_volumes JOIN job_attempts a USING (container_id)"
+            "SELECT position, number, volume_id, image_id, name, version,"  # noqa: S608
+            f" {_WHY_RELEASED}, is_written, {IS_STORED}"
+            " FROM job_volumes JOIN job_attempts a USING (container_id)"
             " WHERE job_volumes.job_id = ?1 AND position = coalesce(?2, position)"
             " ORDER BY a.rowid, volume_id",
             (job_id, position),

@@ -16,9 +16,19 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from hostd.ids import Digest, ImageId
+from hostd.store.files.retired_versions import RETAINED
 from hostd.store.reading import Reader
 
-_APART: Final = ("layers", "uploads", "traces", "log", "answers", "backups", "job_volumes")
+_APART: Final = (
+    "layers",
+    "uploads",
+    "traces",
+    "log",
+    "answers",
+    "backups",
+    "job_volumes",
+    "retired_versions",
+)
 """Caches; and the log, kept answers, reports of backups and the versions that jobs have read, which
 name what is long gone."""
 WHEEL_KEYS: Final = "wheel-"
@@ -43,12 +53,19 @@ class Mentions:
     def __init__(self, reader: Reader) -> None:
         self._reader = reader
 
-    async def all(self, *, uploads_since_us: int, wheels_since_us: int | None = None) -> Mentioned:
+    async def all(
+        self,
+        *,
+        uploads_since_us: int,
+        wheels_since_us: int | None = None,
+        with_retained: bool = True,
+    ) -> Mentioned:
         """Every digest and image id.
 
         Args:
             uploads_since_us: older uploads are left out, unless something names their SHA-256.
             wheels_since_us: wheels that no step has used since are left out; None: all are.
+            with_retained: include the versions of volumes that stay only while there is room.
         """
         names: set[str] = set()
         for table in await self._tables():
@@ -56,6 +73,9 @@ class Mentions:
                 names.update(await self._names_in(table))
         kept = "SELECT DISTINCT image_id FROM job_volumes WHERE is_kept AND NOT is_empty"
         names.update(row[0] for row in await self._reader.rows(kept))
+        if with_retained:
+            retained = await self._reader.rows(f"SELECT DISTINCT image_id FROM {RETAINED}")  # noqa: S608
+            names.update(row[0] for row in retained)
         uploads = await self._reader.rows(
             "SELECT digest FROM uploads"
             " WHERE at_us >= ? OR sha256 IN (SELECT value FROM json_each(?))",

@@ -165,6 +165,7 @@ def _keep(db: sqlite3.Connection, _index: int, command: KeepObjects) -> int:
     wanted = msgspec.json.encode(command.ids).decode()
     return db.execute(
         "UPDATE objects SET expires_at_us = ? WHERE expires_at_us > 0"
+        " AND id NOT IN (SELECT copy_id FROM served_weights)"
         " AND id IN (SELECT value FROM json_each(?))",
         (max(1, command.expires_at_us), wanted),
     ).rowcount

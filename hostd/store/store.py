@@ -56,6 +56,9 @@ from hostd.store.cloud_records import CloudRecords
 from hostd.store.deleted_volumes import DeletedVolumes
 from hostd.store.dicts import Dicts
 from hostd.store.disk import BALLAST_BYTES, Disk, Outcome
+from hostd.store.files.read_leases import ReadLeases
+from hostd.store.files.retired_versions import RetiredVersions
+from hostd.store.files.served_weights import ServedWeights
 from hostd.store.former_workers import FormerWorkers
 from hostd.store.gpu_names import GPUNames
 from hostd.store.guests import Guests
@@ -174,6 +177,9 @@ class Store:
         self.job_actions = JobActions(reader)
         self.job_logs = JobLogs(reader)
         self.job_volumes = JobVolumes(reader)
+        self.read_leases = ReadLeases(reader)
+        self.retired_versions = RetiredVersions(reader)
+        self.served_weights = ServedWeights(reader)
         self.job_import_times = JobImportTimes(reader)
         self.job_outputs = JobOutputs(reader)
         self.job_workspaces = JobWorkspaces(reader)

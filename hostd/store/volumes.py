@@ -17,10 +17,11 @@ from hostd.errors import ConflictError, QuotaExceededError
 from hostd.ids import ImageId
 from hostd.store import objects
 from hostd.store.change import Change, Domain, Reject
+from hostd.store.files.retired_versions import RETAINED, prune, retire
 from hostd.store.reading import Reader
 
 VERSIONS_MAX = 100
-"""Of a volume; older ones are dropped."""
+"""Of a volume; older ones stay only for jobs that read them (``files/retired_versions.py``)."""
 
 TABLES = """
 CREATE TABLE volume_versions (
@@ -120,8 +121,7 @@ def _set_quota(db: sqlite3.Connection, _index: int, command: SetQuota) -> None:
 
 
 def _prune(db: sqlite3.Connection, _index: int, command: PruneVolume) -> int:
-    sql = "DELETE FROM volume_versions WHERE volume_id = ? AND version < ?"
-    return db.execute(sql, (command.volume_id, command.version)).rowcount
+    return prune(db, command.volume_id, command.version, at_us=command.at_us)
 
 
 def _commit(db: sqlite3.Connection, _index: int, command: CommitVolume) -> int:
@@ -154,13 +154,14 @@ def _commit(db: sqlite3.Connection, _index: int, command: CommitVolume) -> int:
         ),
     )
     if last[3] and last[2] == command.writer:
-        key = (command.volume_id, last[0])
-        db.execute("DELETE FROM volume_versions WHERE volume_id = ? AND version = ?", key)
-    db.execute(
-        "DELETE FROM volume_versions WHERE volume_id = ?1 AND version <= (SELECT version"
-        " FROM volume_versions WHERE volume_id = ?1 ORDER BY version DESC LIMIT 1 OFFSET ?2)",
+        retire(db, command.volume_id, last[0], last[0], at_us=command.at_us)
+    beyond = db.execute(
+        "SELECT version FROM volume_versions WHERE volume_id = ?"
+        " ORDER BY version DESC LIMIT 1 OFFSET ?",
         (command.volume_id, VERSIONS_MAX),
-    )
+    ).fetchone()
+    if beyond is not None:
+        retire(db, command.volume_id, 0, beyond[0], at_us=command.at_us)
     return command.version
 
 
@@ -186,6 +187,7 @@ _SELECT = """
 SELECT version, image_id, entries, size_bytes, writer, is_draft, at_us
 FROM volume_versions WHERE volume_id = ?
 """
+_SELECT_RETAINED = _SELECT.replace("volume_versions", RETAINED)
 
 
 class Volumes:
@@ -201,12 +203,14 @@ class Volumes:
 
     async def version(self, volume_id: str, number: int) -> VersionRow | None:
         """A version by its number."""
-        rows = await self._reader.rows(_SELECT + "AND version = ?", (volume_id, number))
+        sql = f"{_SELECT} AND version = ? UNION ALL {_SELECT_RETAINED} AND version = ?"
+        rows = await self._reader.rows(sql, (volume_id, number) * 2)
         return VersionRow(*rows[0]) if rows else None
 
     async def versions(self, volume_id: str) -> list[VersionRow]:
         """All versions that are kept, newest first."""
-        rows = await self._reader.rows(_SELECT + "ORDER BY version DESC", (volume_id,))
+        sql = f"{_SELECT} UNION ALL {_SELECT_RETAINED} ORDER BY version DESC"
+        rows = await self._reader.rows(sql, (volume_id,) * 2)
         return [VersionRow(*row) for row in rows]
 
     async def quotas(self) -> dict[str, int]:

@@ -92,11 +92,18 @@ function Versions({ id, thing }) {
     { name: "Files", right: true, of: (/** @type {any} */ each) => digits(each.entries) },
     { name: "Size", right: true, of: (/** @type {any} */ each) => bytes(each.size_bytes) },
     { name: "Written by", grow: true, of: (/** @type {any} */ each) => (each.writer ? html`<a class="mono" href=${`/containers/${each.writer}`}>${each.writer}</a>` : "a client") },
+    { name: "Read by", of: readersOf },
     { name: "When", right: true, of: (/** @type {any} */ each) => html`<${Ago} at=${each.at_us} />` },
     { name: "Actions", silent: true, right: true, of: (/** @type {any} */ each) => each.version === shown.data.items[0].version ? "" : html`<${Action} text="Restore" path=${`/volumes/${id}/restore`} body=${() => ({ version: each.version })}
       what=${`Restore version ${each.version} of ${thing}?`} consequence="It becomes the newest version; nothing is lost." done=${`Version ${each.version} is back`} command=${`hostctl volume restore ${id} ${each.version}`} />` },
   ];
   return html`<${Loaded} of=${shown}>${(/** @type {any} */ data) => html`<${Table} rows=${data.items} columns=${columns} name="versions" id=${(/** @type {any} */ each) => String(each.version)} />`}<//>`;
+}
+
+/** @param {{jobs?: number, models?: string[], is_retained?: boolean}} version */
+function readersOf({ jobs, models = [], is_retained }) {
+  const readers = [...(jobs ? [jobs === 1 ? "1 job" : `${digits(jobs)} jobs`] : []), ...models.map((name) => `model ${name}`)];
+  return (readers.join(", ") || "–") + (is_retained ? " (kept while there is room)" : "");
 }
 
 /** Asked for once: the host reads the index of every version for it. @param {{id: string}} props */

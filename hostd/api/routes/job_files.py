@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from functools import partial
 from urllib.parse import quote
 
 from aiohttp import web
@@ -13,7 +14,8 @@ from hostd.api.file_stream import OFFSET_QUERY, StoredFile, send_files
 from hostd.api.route import route
 from hostd.api.routes.blobs import send_blob
 from hostd.api.routes.calls import number_of
-from hostd.control.work.job_files import JobFiles, no_such_file
+from hostd.control.storage.leases import Leases
+from hostd.control.work.job_files import JobFiles, lease_of, no_such_file
 from hostd.control.work.job_views import resolve_job
 from hostd.fs import CAS, FileSystem, Node
 from hostd.model.job_files import JobFileList, JobFileSelection
@@ -24,11 +26,15 @@ LIMIT_MAX = 10**9
 
 @route(
     "GET /jobs/{id}/files",
-    query=(("path", "only this file or directory"), ("limit", "at most so many")),
+    query=(
+        ("path", "only this file or directory"),
+        ("limit", "at most so many"),
+        ("lease", "1: keep these files for an hour, so that a download can name them"),
+    ),
     containers=own_job,
 )
 async def list_job_files(
-    store: Store, job_files: JobFiles, request: web.Request, ref: str
+    store: Store, job_files: JobFiles, leases: Leases, request: web.Request, ref: str
 ) -> JobFileList:
     """List what a job has written."""
     path = request.query.get("path", "")
@@ -36,7 +42,10 @@ async def list_job_files(
     job, index = await resolve_job(store, ref)
     task = None if index is None else await store.jobs.task(job.id, index)
     state = job.status.state if task is None or task.status.state == "held" else task.status.state
-    found = await job_files.entries(job, index, path)
+    saved = await job_files.saved_layers(job, index, path)
+    lease = lease_of(job, saved)
+    is_leased = "lease" in request.query and await leases.renew(lease)
+    found = await job_files.entries(job, index, path, saved=saved)
     if not found and path.strip("./"):
         raise no_such_file(job, path)
     items = await asyncio.to_thread(lambda: [each.shown() for each in found[:limit]])
@@ -44,7 +53,12 @@ async def list_job_files(
     saved_at_us = max((each.saved_at_us for each in attempts), default=0) or None
     is_stopping = any(each.stop and not each.ended_at_us for each in attempts)
     return JobFileList(
-        items=items, total=len(found), saved_at_us=saved_at_us, state=state, is_stopping=is_stopping
+        items=items,
+        total=len(found),
+        saved_at_us=saved_at_us,
+        state=state,
+        is_stopping=is_stopping,
+        leased_save=lease.name if is_leased else None,
     )
 
 
@@ -82,7 +96,7 @@ async def send_file(
 @route(
     "POST /jobs/{id}/files/batch",
     media="application/octet-stream",
-    query=OFFSET_QUERY,
+    query=(("save", "the leased_save of a listing; none: the newest files"), *OFFSET_QUERY),
     containers=own_job,
     rule=owner_rules.job_owner,
     event="downloaded files of job {}",
@@ -92,6 +106,7 @@ async def read_job_files(
     cas: CAS,
     fs: FileSystem,
     job_files: JobFiles,
+    leases: Leases,
     request: web.Request,
     ref: str,
     body: JobFileSelection,
@@ -102,6 +117,11 @@ async def read_job_files(
     """
     wanted = set(body.paths)
     job, index = await resolve_job(store, ref)
-    found = await job_files.entries(job, index)
+    if name := request.query.get("save"):
+        saved = await job_files.leased_layers(job, name)
+    else:
+        saved = await job_files.saved_layers(job, index)
+    found = await job_files.entries(job, index, saved=saved)
     files = [StoredFile(e.shown(), e.node) for e in found if e.is_file and e.path in wanted]
-    return await send_files(cas, fs, request, files)
+    send = partial(send_files, cas, fs, request, files)
+    return await (leases.during(lease_of(job, saved), send) if name else send())

@@ -17,6 +17,7 @@ from hostd.errors import InvalidError
 from hostd.model import Done, HeartbeatRequest, ObjectInfo, ObjectKind, ObjectRequest, RenameRequest
 from hostd.model.objects import ObjectSharing
 from hostd.store import Store
+from hostd.store.files import served_weights
 
 OF_KIND = (("kind", "dict, queue, secret or volume"), ("environment", "only of this environment"))
 
@@ -43,7 +44,7 @@ async def list_objects(store: Store, request: web.Request) -> list[ObjectInfo]:
         raise InvalidError(f"kind is {kind[:40]!r}, expected {', '.join(get_args(ObjectKind))}")
     environment = check_environment(request, request.query.get("environment"))
     rows = await store.objects.all(kind, environment)
-    return [object_info(row) for row in rows]
+    return [object_info(row) for row in rows if row.owner_name != served_weights.OWNER]
 
 
 @route("GET /objects/{id}", containers=own_object, state_only=True)

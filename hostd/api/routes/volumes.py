@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 from contextlib import ExitStack
+from functools import partial
 from itertools import islice
 
 import msgspec
@@ -14,11 +15,12 @@ from hostd.api.auth import owner_rules
 from hostd.api.auth.admission import RequestId, caller_of
 from hostd.api.auth.border import own_object, unguarded
 from hostd.api.file_stream import OFFSET_QUERY, READ_BYTES, StoredFile, send_files
-from hostd.api.route import reply_list, route, whole_number
-from hostd.control.objects.objects import required
+from hostd.api.route import reply, route, whole_number
+from hostd.control.objects.volume_reads import VolumeReads
 from hostd.control.objects.volumes import Volumes
+from hostd.control.storage.leases import Leases
 from hostd.errors import InvalidError
-from hostd.fs import CAS, FileSystem, Tree
+from hostd.fs import CAS, FileSystem
 from hostd.fs.pieces import pieces_of
 from hostd.fs.tree import Piece
 from hostd.fs.volumes import find, listing, regular_files
@@ -33,23 +35,17 @@ from hostd.model import (
     VolumeVersion,
 )
 from hostd.model.job_files import JobFileSelection
+from hostd.model.objects import VolumeFileList
 from hostd.runtime.attachments import Attachments
-from hostd.runtime.volumes.volumes import VolumeWriter
-from hostd.store import Store
 
 AT = (("path", "in the volume"), ("version", "of this version; none: the newest"))
+LEASE = ("lease", "1: keep the version for an hour, so that further requests can name it")
+LEASED_VERSION = "Hostd-Leased-Version"
 
 
-async def _tree(
-    store: Store, volume_writer: VolumeWriter, volumes: Volumes, request: web.Request
-) -> Tree:
-    """The files of the version that the request names, or of the newest."""
-    row = await required(store, request.match_info["id"], "volume")
+def _version(request: web.Request) -> int | None:
     wanted = request.query.get("version", "")
-    if not wanted:
-        return await volume_writer.tree((await volume_writer.newest(row.id))[1])
-    version = await volumes.version_of(row, whole_number("version", wanted))
-    return await volume_writer.tree(version.image_id)
+    return whole_number("version", wanted) if wanted else None
 
 
 @route(
@@ -59,36 +55,49 @@ async def _tree(
         ("recursive", "directories below as well"),
         ("limit", "at most so many; none: all"),
         ("cursor", "the next_cursor of the reply before"),
+        LEASE,
     ),
-    reply=VolumeFile,
-    many=True,
+    reply=VolumeFileList,
     containers=own_object,
     rule=owner_rules.object_user,
 )
 async def list_volume_files(
-    store: Store, volume_writer: VolumeWriter, volumes: Volumes, request: web.Request
+    reads: VolumeReads, leases: Leases, request: web.Request, volume_id: str
 ) -> web.Response:
-    """List files of a volume."""
-    tree = await _tree(store, volume_writer, volumes, request)
+    """List files of a volume.
+
+    All pages of a listing are of the same version.
+    """
     path, recursive = request.query.get("path", "/"), "recursive" in request.query
     limit = whole_number("limit", request.query.get("limit", "0")) or None
-    files = listing(
-        tree, path, recursive=recursive, after=_path_of(request.query.get("cursor", ""))
-    )
+    continued, after = _place_of(request.query.get("cursor", ""))
+    version = await reads.open(volume_id, continued or _version(request))
+    files = listing(version.tree, path, recursive=recursive, after=after)
 
-    def page() -> web.Response:
+    def page() -> tuple[list[VolumeFile], bool]:
         found = [
             msgspec.convert(each, VolumeFile, from_attributes=True) for each in islice(files, limit)
         ]
-        is_cut = len(found) == limit and next(files, None) is not None
-        return reply_list(found, os.fsencode(found[-1].path).hex() if is_cut else None)
+        return found, len(found) == limit and next(files, None) is not None
 
-    return await asyncio.to_thread(page)
+    items, is_cut = await asyncio.to_thread(page)
+    is_leased = (is_cut or "lease" in request.query) and await leases.renew(version.lease)
+    prefix = f"{version.number}." if is_leased else ""
+    found = VolumeFileList(
+        items=items,
+        next_cursor=prefix + os.fsencode(items[-1].path).hex() if is_cut else None,
+        leased_version=version.number if is_leased else None,
+    )
+    return await asyncio.to_thread(reply, found)
 
 
-def _path_of(cursor: str) -> str:
+def _place_of(cursor: str) -> tuple[int | None, str]:
+    """Return the version of a cursor, if it has one, and the last path of its page."""
+    version, _, path = cursor.rpartition(".")
     try:
-        return os.fsdecode(bytes.fromhex(cursor))
+        return whole_number("cursor", version) if version else None, os.fsdecode(
+            bytes.fromhex(path)
+        )
     except ValueError:
         raise InvalidError(
             f"cursor is {cursor[:40]!r}, expected the next_cursor of a reply"
@@ -98,53 +107,56 @@ def _path_of(cursor: str) -> str:
 @route(
     "POST /volumes/{id}/files/batch",
     media="application/octet-stream",
-    query=(AT[1], *OFFSET_QUERY),
+    query=(AT[1], LEASE, *OFFSET_QUERY),
     role="viewer",
     containers=own_object,
     rule=owner_rules.object_reader,
     event="downloaded files of {}",
 )
 async def read_volume_files(
-    store: Store,
     cas: CAS,
     fs: FileSystem,
-    volume_writer: VolumeWriter,
-    volumes: Volumes,
+    reads: VolumeReads,
+    leases: Leases,
     request: web.Request,
+    volume_id: str,
     wanted: JobFileSelection,
 ) -> web.StreamResponse:
     """Download files of a volume: of each its record as a line of JSON, then its bytes.
 
     Files that do not exist are left out.
     """
-    tree = await _tree(store, volume_writer, volumes, request)
+    version = await reads.open(volume_id, _version(request))
     files = await asyncio.to_thread(
-        lambda: [StoredFile(*each) for each in regular_files(tree, wanted.paths)]
+        lambda: [StoredFile(*each) for each in regular_files(version.tree, wanted.paths)]
     )
-    return await send_files(cas, fs, request, files)
+    send = partial(send_files, cas, fs, request, files)
+    return await (leases.during(version.lease, send) if "lease" in request.query else send())
 
 
 @route(
     "GET /volumes/{id}/content",
     media="application/octet-stream",
-    query=(*AT, ("offset", "first byte"), ("length", "how many bytes")),
+    query=(*AT, ("offset", "first byte"), ("length", "how many bytes"), LEASE),
     containers=own_object,
     rule=owner_rules.object_user,
 )
 async def read_volume_file(
-    store: Store,
     cas: CAS,
     fs: FileSystem,
-    volume_writer: VolumeWriter,
-    volumes: Volumes,
+    reads: VolumeReads,
+    leases: Leases,
     request: web.Request,
+    volume_id: str,
 ) -> web.StreamResponse:
     """Read a file of a volume.
 
-    A request may ask for ``length`` bytes from ``offset`` on.
+    A request may ask for ``length`` bytes from ``offset`` on. If it asks for a lease and gets only
+    a part of the file, the header ``Hostd-Leased-Version`` has the version.
     """
     path = request.query.get("path", "")
-    node = find(await _tree(store, volume_writer, volumes, request), path)
+    version = await reads.open(volume_id, _version(request))
+    node = find(version.tree, path)
     if node.is_dir:
         raise InvalidError(f"{path!r} is a directory")
     start = min(node.size, whole_number("offset", request.query.get("offset", "0")))
@@ -152,6 +164,9 @@ async def read_volume_file(
     end = min(node.size, start + length)
     response = web.StreamResponse(headers={"Content-Type": "application/octet-stream"})
     response.content_length = end - start
+    may_go_on = "lease" in request.query and (start > 0 or length <= node.size)
+    if may_go_on and await leases.renew(version.lease):
+        response.headers[LEASED_VERSION] = str(version.number)
     wanted, at = [], 0
     for piece in pieces_of(node):
         if max(start, at) < min(end, at + piece.size):
@@ -227,11 +242,9 @@ async def copy_volume_files(
 
 
 @route("GET /volumes/{id}/versions", containers=own_object, rule=owner_rules.object_user)
-async def list_volume_versions(store: Store, volume_id: str) -> list[VolumeVersion]:
+async def list_volume_versions(volumes: Volumes, volume_id: str) -> list[VolumeVersion]:
     """List the versions of a volume, newest first."""
-    row = await required(store, volume_id, "volume")
-    versions = await store.volumes.versions(row.id)
-    return [msgspec.convert(each, VolumeVersion, from_attributes=True) for each in versions]
+    return await volumes.versions(volume_id)
 
 
 @route(

@@ -18,6 +18,7 @@ import msgspec
 from hostd.clock import Clock, scaled
 from hostd.control.apps.apps import Apps
 from hostd.control.apps.custom_domains import CustomDomains
+from hostd.control.apps.model_weights import bind_weights, with_weights
 from hostd.control.apps.registration import Registration
 from hostd.control.notify.webhook import check_keys
 from hostd.control.objects.repeats import repeatable
@@ -139,6 +140,7 @@ class Deployments:
                 for spec in request.functions
             }
             app_id = known_id or AppId(new_id("ap"))
+            request, weights = await bind_weights(self.store, app_id, request)
             plain = AppRequest(
                 name=request.name, environment=request.environment, functions=request.functions
             )
@@ -149,23 +151,21 @@ class Deployments:
             self.dispatcher.check_possible(definitions)
             self.custom_domains.check_domains(definitions)
             definition = Definition.of(await self._settled(request.functions))
-            published = await self.store.propose_once(
-                PublishApp(
-                    at_us=self.clock.wall_us(),
-                    id=app_id,
-                    environment=request.environment,
-                    name=request.name,
-                    state=request.kind,
-                    definition=definition,
-                    fingerprint=_fingerprint(definition),
-                    functions=functions,
-                    tag=request.tag,
-                    commit_info=request.commit_info,
-                    strategy=request.strategy,
-                    owner=self.store.storable_owner(owner),
-                ),
-                request_id,
+            command = PublishApp(
+                at_us=self.clock.wall_us(),
+                id=app_id,
+                environment=request.environment,
+                name=request.name,
+                state=request.kind,
+                definition=definition,
+                fingerprint=_fingerprint(definition),
+                functions=functions,
+                tag=request.tag,
+                commit_info=request.commit_info,
+                strategy=request.strategy,
+                owner=self.store.storable_owner(owner),
             )
+            published = await self.store.propose_once(with_weights(command, weights), request_id)
             assert isinstance(published, Published)
             row = await self.store.apps.get(published.app_id)
             if row is not None and not self._runs(row):

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from hostd.agent.functions.function_spec import API_TARGET, IO_TARGET, LIB_TARGET, OUTPUT_TARGET
 from hostd.build import Builder
 from hostd.caches.scopes import COMPILED_TARGET, MODELS_TARGET
+from hostd.control.apps.model_weights import on_copy
 from hostd.control.images.images import image_row
 from hostd.control.objects.values import Uploads
 from hostd.errors import InvalidError, NotFoundError
@@ -74,7 +75,7 @@ class Registration:
             key = (image, tuple(spec.source))
             if key not in layers:
                 layers[key] = await self.layers_of(image, tuple(spec.source))
-            addressed = with_address(spec, request, is_deployed=is_deployed)
+            addressed = with_address(on_copy(app_id, spec), request, is_deployed=is_deployed)
             definitions.append(
                 await self._define(app_id, request.environment, addressed, layers[key])
             )

@@ -1,6 +1,6 @@
 """Finds the deployed apps that serve models.
 
-A served model has no state of its own. It is a deployed web function whose variables name it, as
+A served model is a deployed web function whose variables name it, as
 ``hostctl model serve`` makes one.
 """
 
@@ -10,11 +10,12 @@ from dataclasses import dataclass
 from typing import Final, Literal
 
 from hostd.control.apps.deployments import Deployments
+from hostd.control.apps.model_weights import NAME, served_version
 from hostd.functions import Scheduler
 from hostd.functions.endpoints import Endpoint
 from hostd.model.served_models import ServedModelInfo
 
-NAME, SOURCE, ENGINE = "HOSTD_MODEL_NAME", "HOSTD_MODEL_SOURCE", "HOSTD_MODEL_ENGINE"
+SOURCE, ENGINE = "HOSTD_MODEL_SOURCE", "HOSTD_MODEL_ENGINE"
 BY_ENVIRONMENT: Final = "/environments/"
 """Begins the base URL of the models of any environment but ``main``."""
 
@@ -69,6 +70,7 @@ class ServedModels:
             hint=hint,
             source=function.spec.env.get(SOURCE, ""),
             engine=function.spec.env.get(ENGINE, ""),
+            volume_version=served_version(function.spec),
             app_id=app.id,
             owner=app.owner,
             state=state,

@@ -24,11 +24,13 @@ from hostd.model import (
     VolumeRestore,
     VolumeUpload,
     VolumeUsage,
+    VolumeVersion,
 )
 from hostd.model.objects import DeletedVolume, VolumeUndelete
 from hostd.runtime.volumes.volumes import VolumeWriter
 from hostd.store import ObjectRow, Store, VersionRow
 from hostd.store.deleted_volumes import DropDeletedVolumes, UndeleteVolume, not_deleted
+from hostd.store.files import served_weights
 from hostd.store.volumes import PruneVolume, SetQuota
 
 MANY_FILES = 50_000
@@ -56,6 +58,7 @@ class Volumes:
             versions = await self.store.volumes.versions(volume.id)
             logical_bytes += versions[0].size_bytes if versions else 0
             kept |= dict.fromkeys(version.image_id for version in versions)
+            kept |= dict.fromkeys(e.image_id for e in await self.store.served_weights.of(volume.id))
         space = await self.volume_writer.space({volume.id for volume in volumes}, kept)
         return VolumeUsage(
             id=subject,
@@ -124,12 +127,38 @@ class Volumes:
             )
         return version
 
+    async def versions(self, volume_id: str) -> list[VolumeVersion]:
+        """Return the versions that can be read or restored, newest first, with their readers."""
+        await required(self.store, volume_id, "volume")
+        retired = self.store.retired_versions
+        jobs, served = (
+            await retired.job_counts(volume_id),
+            await self.store.served_weights.of(volume_id),
+        )
+        retained = {
+            each.version for each in await retired.retained() if each.volume_id == volume_id
+        }
+        return [
+            VolumeVersion(
+                version=row.version,
+                entries=row.entries,
+                size_bytes=row.size_bytes,
+                writer=row.writer,
+                at_us=row.at_us,
+                jobs=jobs.get(row.image_id, 0),
+                models=[each.model for each in served if each.version == row.version],
+                is_retained=row.version in retained,
+            )
+            for row in await self.store.volumes.versions(volume_id)
+        ]
+
     async def usage_by_user(self) -> list[VolumeUsage]:
         """What the volumes of each user take, over all environments."""
         names = {user.id: user.name for user in await self.store.users.all()} | {"": ""}
         owned: dict[str, list[ObjectRow]] = {user_id: [] for user_id in names}
         for row in await self.store.objects.all("volume"):
-            owned.get(row.owner, owned[""]).append(row)
+            if row.owner_name != served_weights.OWNER:  # The original counts these versions.
+                owned.get(row.owner, owned[""]).append(row)
         return [await self.usage(owned[key], subject=key, name=names[key]) for key in names]
 
     async def set_quota(self, subject: str, size_bytes: int | None) -> None:

@@ -24,6 +24,7 @@ from hostd.model.disk import DiskItem, DiskUsage
 from hostd.peer import Cluster
 from hostd.runtime.disk_use import BLOCK_BYTES, layer_bytes, used_bytes
 from hostd.store import Store
+from hostd.store.files import served_weights
 
 _IN_USE = "unnamed images in use", "hostctl image prune, after their apps and jobs"
 _UNUSED = "unused images and build steps", "hostctl image prune"
@@ -89,12 +90,7 @@ class DiskReport:
         claims: list[_Claim] = [
             (_Label("base image"), filter(None, [cache.image_of(base.recipe_key())]))
         ]
-        for volume in await store.objects.all("volume"):
-            name = f"{volume.environment}/{volume.name}".removeprefix("main/")
-            label = _Label("volume", name, volume.owner_name, "hostctl volume rm, prune or delete")
-            claims.append(
-                (label, [each.image_id for each in await store.volumes.versions(volume.id)])
-            )
+        claims += await self._claims_of_volumes()
         owners, delete = cache.owners(), "hostctl image delete"
         for row in reversed(await store.images.all()):
             owner = owners.get(row.id, "")
@@ -113,6 +109,28 @@ class DiskReport:
         mentioned = await store.mentions.all(uploads_since_us=0)
         other = _Label("uploads and deleted volumes", freed_by="they go within 7 days")
         return [*claims, (other, [*mentioned.images, *mentioned.blobs])]
+
+    async def _claims_of_volumes(self) -> list[_Claim]:
+        """Return volumes' histories, and then what only models and replays need of them."""
+        store = self.store
+        retained = {each[:2] for each in await store.retired_versions.retained()}
+        histories, weights, replays = list[_Claim](), list[_Claim](), list[_Claim]()
+        for volume in await store.objects.all("volume"):
+            name, owner = (
+                f"{volume.environment}/{volume.name}".removeprefix("main/"),
+                volume.owner_name,
+            )
+            for row in await store.volumes.versions(volume.id):
+                if owner == served_weights.OWNER:
+                    claims, label = weights, _Label("served weights", freed_by="hostctl model stop")
+                elif (volume.id, row.version) in retained:
+                    freed_by = "hostctl volume prune, or when the disk is short"
+                    claims, label = replays, _Label("versions for replays", name, owner, freed_by)
+                else:
+                    freed_by = "hostctl volume rm, prune or delete"
+                    claims, label = histories, _Label("volume", name, owner, freed_by)
+                claims.append((label, [row.image_id]))
+        return histories + weights + replays
 
     async def _claims_of_work(self) -> list[_Claim]:
         """Return jobs' files and logs by user, and the content of apps, calls and the like."""

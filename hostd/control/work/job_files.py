@@ -8,6 +8,7 @@ one that differs from a lower rank's lies in ``hostd-rank-N``. A job that is a c
 from __future__ import annotations
 
 import asyncio
+import hashlib
 import os
 import stat
 from collections.abc import Iterator, Mapping, Sequence
@@ -15,6 +16,9 @@ from dataclasses import dataclass
 from pathlib import PurePosixPath
 from typing import NamedTuple
 
+import msgspec
+
+from hostd.control.storage.leases import Lease
 from hostd.errors import NotFoundError
 from hostd.fs import FileSystem, ImageStore, Node
 from hostd.fs.tree import directory
@@ -24,6 +28,8 @@ from hostd.store import Store
 from hostd.store.job_records import JobRow
 
 CLASHING = b"hostd-output"
+SavedLayers = dict[int, dict[int, ImageId]]
+"""A job's files at one moment: a layer for each task and rank."""
 
 
 class Entry(NamedTuple):
@@ -65,23 +71,47 @@ class JobFiles:
     images: ImageStore
     fs: FileSystem
 
+    async def saved_layers(self, job: JobRow, index: int | None, path: str = "") -> SavedLayers:
+        """Return the newest layers of the tasks that can have files at a path."""
+        first = next(iter(_names(path)), "")
+        is_whole = index is None and bool(job.terms.array)
+        if is_whole and first.isascii() and first.isdigit() and len(first) < 10:
+            index = int(first)
+        jobs = self.store.jobs
+        if index is None:
+            tasks = await jobs.tasks([job.id])
+        else:
+            tasks = [task] if (task := await jobs.task(job.id, index)) else []
+        if job.terms.nodes > 1:
+            return {e.position: await jobs.files_by_rank(job.id, e.position) for e in tasks}
+        return {task.position: {0: task.files} for task in tasks if task.files is not None}
+
+    async def leased_layers(self, job: JobRow, name: str) -> SavedLayers:
+        """Return the layers of an earlier listing. Raises NotFoundError after its lease."""
+        if (lease := await self.store.read_leases.find(job.id, name)) is None:
+            raise NotFoundError(
+                f"job {job.id} has no save {name!r:.40}: one is kept for an hour after a read",
+                hint="list or download the files again",
+            )
+        return msgspec.json.decode(lease.content, type=SavedLayers)
+
     async def entries(
-        self, job: JobRow, index: int | None, path: str = "", *, outputs: bool = False
+        self,
+        job: JobRow,
+        index: int | None,
+        path: str = "",
+        *,
+        outputs: bool = False,
+        saved: SavedLayers | None = None,
     ) -> list[Entry]:
         """What lies at and below a path; with ``outputs`` of ``$HOSTD_OUTPUT`` alone."""
-        names = [name for name in path.split("/") if name not in ("", ".")]
-        is_whole = index is None and bool(job.terms.array)
-        if is_whole and names and names[0].isascii() and names[0].isdigit() and len(names[0]) < 10:
-            index = int(names[0])
-        if index is None:
-            tasks = await self.store.jobs.tasks([job.id])
-        else:
-            tasks = [task] if (task := await self.store.jobs.task(job.id, index)) else []
+        names, is_whole = _names(path), index is None and bool(job.terms.array)
+        if saved is None:
+            saved = await self.saved_layers(job, index, path)
+        saved = {position: ranks for position, ranks in saved.items() if index in (None, position)}
         if job.terms.nodes > 1:
-            return await self._of_gangs(
-                job, [each.position for each in tasks], is_whole, names, outputs
-            )
-        layers = {task.position: task.files for task in tasks if task.files is not None}
+            return await self._of_gangs(saved, is_whole, names, outputs)
+        layers = {position: ranks[0] for position, ranks in saved.items()}
         if not layers and job.terms.function_id:
             return await self._artifacts(job, "/".join(names))
         found: list[Entry] = []
@@ -93,16 +123,15 @@ class JobFiles:
 
     async def _of_gangs(
         self,
-        job: JobRow,
-        positions: Sequence[int],
+        saved: SavedLayers,
         is_whole: bool,
         names: Sequence[str],
         outputs: bool,
     ) -> list[Entry]:
         found: list[Entry] = []
-        for position in positions:
+        for position, layers in saved.items():
             ranks = {}
-            for rank, layer in (await self.store.jobs.files_by_rank(job.id, position)).items():
+            for rank, layer in layers.items():
                 plain = await self.fs.plain_image(layer)
                 ranks[rank] = await asyncio.to_thread(self._of_layer, plain, "", (), outputs)
             folder = f"{position}/" if is_whole else ""
@@ -158,6 +187,16 @@ class JobFiles:
         if not found or not found[0].is_file or found[0].path != path:
             raise no_such_file(job, path)
         return found[0].node
+
+
+def lease_of(job: JobRow, saved: SavedLayers) -> Lease:
+    """Return the lease that keeps these layers while the job replaces them."""
+    content = msgspec.json.encode(saved)
+    return Lease(job.id, hashlib.sha256(content).hexdigest()[:32], content.decode())
+
+
+def _names(path: str) -> list[str]:
+    return [name for name in path.split("/") if name not in ("", ".")]
 
 
 def _merged(ranks: Mapping[int, Sequence[Entry]]) -> list[Entry]:

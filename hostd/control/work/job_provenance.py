@@ -240,7 +240,8 @@ class Provenance:
             if (read := chosen.get(mount.volume_id)) is None:
                 gone.append(f"the version of the volume at {mount.path}, which was not recorded")
             elif not read.is_stored:
-                gone.append(f"version {read.version} of volume {read.name}")
+                why = f" ({read.why_released})" if read.why_released else ""
+                gone.append(f"version {read.version} of volume {read.name}{why}")
             elif read.version:
                 needed[read.image_id] = f"version {read.version} of volume {read.name}"
         for image, what in needed.items():
@@ -280,6 +281,7 @@ def _volume_reads(row: JobRow, reads: Sequence[ReadRow]) -> list[VolumeRead]:
             attempts=sorted({each.attempt for each in group}),
             is_written=any(each.is_written for each in group),
             is_gone=not group[0].is_stored,
+            why_gone="" if group[0].is_stored else group[0].why_released,
         )
         for (volume_id, version), group in groups.items()
         if (mount := _mount_of(row, volume_id)) is not None

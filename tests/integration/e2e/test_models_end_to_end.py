@@ -2,21 +2,26 @@
 
 import json
 import os
+import sqlite3
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from pathlib import Path
 from types import SimpleNamespace
 
 import openai
 import pytest
 
+import hostd
+from hostd.errors import PermissionDeniedError
 from hostd.ids import new_id
+from tests.cluster.jobs import restart
 from tests.cluster.lab import wait_for
 from tests.daemon_process import DaemonProcess, free_port, shared_data_dir
 from tests.fakes import model_engine
 from tests.fakes.model_hub import ModelHub
 from tests.model_lab import chat, client_of, serve, states, under_load
 from tests.releases import unpack_release
+from tests.support.volume_history import collect_old_garbage, commit_often, put
 from tests.unix_accounts import person
 
 ENGINE = Path(model_engine.__file__)
@@ -242,3 +247,43 @@ def test_a_gated_model_of_the_hub_and_a_job_s_result_are_served_from_a_private_v
 )
 def test_a_wrong_source_or_option_is_explained(lab, words, said):
     assert said in lab.ada.run("model", "serve", *words).stderr
+
+
+def test_a_model_keeps_its_weights_until_it_is_served_again(lab):
+    ada, name = lab.ada, new_id("weights")[-12:]
+    ada.run("volume", "create", name, "--private").check_returncode()
+    volume = hostd.Volume.from_name(name, client=ada.client)
+    command = 'exec python "$MODEL_PATH/engine.py" $(cat "$MODEL_PATH/word")'
+    options = (f"volume:{name}", "--idle", "2s", "--engine", "command", "--", command)
+
+    def word_after_a_sleep():
+        wait_for("its sleep", lambda: states(ada).get(name) == "asleep")
+        return facts(lab.client, name)["word"]
+
+    def copies():
+        with closing(
+            sqlite3.connect(f"file:{lab.daemon.data_dir}/state.db?mode=ro", uri=True)
+        ) as db:
+            return [row[0] for row in db.execute("SELECT copy_id FROM served_weights")]
+
+    put(volume, {"engine.py": ENGINE.read_bytes(), "word": b"published"})
+    model = serve(ada, *options)
+    assert model["volume_version"] == 1
+    assert f"model {name}" in ada.run("volume", "versions", name).stdout
+    (copy,) = copies()
+    assert copy not in ada.run("volume", "list").stdout
+    with pytest.raises(PermissionDeniedError):
+        lab.bob.ask("GET", f"/volumes/{copy}/files")
+    put(volume, {"word": b"later"})
+    commit_often(volume)
+    ada.run("-y", "volume", "prune", name).check_returncode()
+    restart(lab.daemon)
+    collect_old_garbage(lab.daemon)
+    assert word_after_a_sleep() == "published"
+
+    serve(ada, *options)
+    assert word_after_a_sleep() == "later"
+    ada.run("-y", "app", "rollback", model["app_id"]).check_returncode()
+    assert word_after_a_sleep() == "published"
+    ada.run("model", "stop", name).check_returncode()
+    assert copies() == []

@@ -1,4 +1,4 @@
-"""How far an upload or a download has come."""
+"""Moves files between this machine and the cluster. ``Transfer`` counts how far that has come."""
 
 from __future__ import annotations
 

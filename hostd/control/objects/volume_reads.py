@@ -1,0 +1,43 @@
+"""Opens one version of a volume for a client's request."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import NamedTuple
+
+from hostd.control.objects.objects import required
+from hostd.control.objects.volumes import Volumes
+from hostd.control.storage.leases import Lease
+from hostd.fs import Tree
+from hostd.ids import ImageId
+from hostd.runtime.volumes.volumes import VolumeWriter
+from hostd.store import Store
+
+
+class OpenVersion(NamedTuple):
+    """A version's files, and the lease that would keep them."""
+
+    number: int
+    tree: Tree
+    lease: Lease
+
+
+@dataclass(frozen=True)
+class VolumeReads:
+    """Finds versions, including those that only a lease keeps."""
+
+    store: Store
+    volume_writer: VolumeWriter
+    volumes: Volumes
+
+    async def open(self, volume_id: str, number: int | None) -> OpenVersion:
+        """Return the version with this number, or the newest. Raises NotFoundError."""
+        volume = await required(self.store, volume_id, "volume")
+        if number is None:
+            number, image = await self.volume_writer.newest(volume.id)
+        elif lease := await self.store.read_leases.find(volume.id, str(number)):
+            image = ImageId(lease.content)
+        else:
+            image = (await self.volumes.version_of(volume, number)).image_id
+        tree = await self.volume_writer.tree(image)
+        return OpenVersion(number, tree, Lease(volume.id, str(number), image))

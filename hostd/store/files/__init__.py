@@ -1,0 +1,1 @@
+"""What the state knows about the files of volumes, besides their versions."""

@@ -1,0 +1,28 @@
+"""Moves a volume on until its earlier versions are dropped and collected."""
+
+import io
+import os
+
+from hostd.store.volumes import VERSIONS_MAX
+
+
+def put(volume, files):
+    with volume.batch_upload(force=True) as batch:
+        for path, content in files.items():
+            batch.put_file(io.BytesIO(content), path)
+
+
+def commit_often(volume):
+    for _ in range(VERSIONS_MAX + 5):
+        volume.put([{"path": "tick", "kind": "dir", "mode": 0o755}], force=True)
+
+
+def collect_old_garbage(daemon):
+    """Collect as if the grace period of every image were over, and return the images that stay."""
+
+    def images():
+        names = os.listdir(daemon.data_dir / "images")
+        return [name.removesuffix(".json") for name in names if name.endswith(".json")]
+
+    daemon.client().request("POST", "/api/v1/cas/gc", {"images": images()}, timeout=300)
+    return images()
