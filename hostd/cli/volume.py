@@ -106,24 +106,23 @@ def list_files(settings: Settings, name: str, path: str, recursive: bool, enviro
 def put(
     settings: Settings, name: str, local: str, remote: str, force: bool, environment: str
 ) -> None:
-    """Upload a file or directory; content that the hosts have is not sent."""
+    """Upload a file or directory; content that the hosts have is not sent.
+
+    Times, modes, empty directories and links inside the directory are kept. A link to a file
+    outside it sends that file's content. A warning names whatever is left out.
+    """
     from hostd.cli.progress import progress
     from hostd.errors import AlreadyExistsError
-    from hostd.sdk.volume_upload import BatchUpload, put_directory
+    from hostd.sdk.volume_upload import put_directory, put_file
 
     volume, shown = _volume(settings, name, environment), progress(settings)
+    remote += os.path.basename(os.path.abspath(local)) if remote.endswith("/") else ""
+    send = put_directory if os.path.isdir(local) else put_file
     try:
         with shown.shown():
-            if os.path.isdir(local):
-                remote += os.path.basename(os.path.abspath(local)) if remote.endswith("/") else ""
-                put_directory(volume, local, remote, force=force, observer=shown, warn=_warn)
-            else:
-                batch = BatchUpload(volume, force=force, observer=shown)
-                with batch, batch._contents.remembering(local):
-                    batch.put_file(local, remote)
-    except (FileExistsError, AlreadyExistsError) as error:
-        text = error.text if isinstance(error, AlreadyExistsError) else str(error)
-        raise AlreadyExistsError(text, hint="--force replaces files") from None
+            send(volume, local, remote, force=force, observer=shown, warn=_warn)
+    except AlreadyExistsError as error:
+        raise AlreadyExistsError(error.text, hint="--force replaces files") from None
 
 
 @command.command("import")

@@ -9,6 +9,7 @@ writer wins file by file, and who does not write a file does not bring an old on
 from __future__ import annotations
 
 import bisect
+import functools
 import hashlib
 import itertools
 import os
@@ -187,6 +188,7 @@ def with_files(
     """The layer that puts these files into a tree; directories on the way are made.
 
     With ``skips_equal``, a file that differs from the tree's only in its time is left as it is.
+    A file is written through a link at its path, unless the link's target gets content of its own.
 
     Raises:
         AlreadyExistsError: a file is there already, and ``force`` is not set.
@@ -197,22 +199,23 @@ def with_files(
     """The directory of the file before, as it was given. Most files lie beside that one."""
     old_names: dict[bytes, Node] = {}
     new_names: dict[bytes, Node] = {}
+    files = list(files)
+    named = functools.cache(lambda: {_unfollowed(tree, _given(path)) for path, _ in files})
     for path, node in files:
         above, _, name = (given := _given(path)).rpartition(b"/")
         is_plain = name not in (b"", b".") and not node.is_dir
         if above == latest and is_plain and name not in old_names:
             new_names[name] = node
             continue
-        latest, inside = None, tree.resolve(given)
-        there = tree.lookup(inside)
+        latest, inside = None, _unfollowed(tree, given)
+        if _is_link(there := tree.lookup(inside)) and not _is_link(node):
+            followed = tree.resolve(inside)
+            inside = followed if node.is_dir or followed not in named() else inside
+            there = tree.lookup(inside)
         if skips_equal and there is not None and facts_of(there)[1:] == facts_of(node)[1:]:
             continue
-        if there is not None and not (there.is_dir and node.is_dir) and not force:
-            raise AlreadyExistsError(
-                f"volume has {path!r} already", hint="force=True (put --force) replaces files"
-            )
-        if there is not None and there.is_dir and not node.is_dir:
-            raise InvalidError(f"volume has a directory at {path!r}, expected a file or nothing")
+        if there is not None:
+            _check_replaceable(path, there, node, force=force)
         _check_way(tree, inside)
         place(layer, inside, node)
         parent = tree.resolve(above)
@@ -220,6 +223,81 @@ def with_files(
             old = tree.lookup(parent)
             latest, new_names, old_names = above, new.children, old.children if old else {}
     return _timed(layer, now_ns)
+
+
+def _is_link(node: Node | None) -> bool:
+    return node is not None and stat.S_ISLNK(node.mode)
+
+
+def _unfollowed(tree: Tree, path: bytes) -> bytes:
+    """Return a path with the links on its way resolved, but not one at its end."""
+    above, _, name = path.rpartition(b"/")
+    return tree.resolve(above).rstrip(b"/") + b"/" + name
+
+
+def _check_replaceable(path: str, there: Node, node: Node, *, force: bool) -> None:
+    if not (there.is_dir and node.is_dir) and not force:
+        raise AlreadyExistsError(
+            f"volume has {path!r} already", hint="force=True (put --force) replaces files"
+        )
+    if there.is_dir and not node.is_dir:
+        raise InvalidError(
+            f"volume has a directory at {path!r}, expected a file or nothing",
+            hint="hostctl volume rm -r removes it",
+        )
+
+
+def with_tree(
+    tree: Tree,
+    files: Iterable[tuple[str, Node]],
+    *,
+    top: str,
+    force: bool,
+    now_ns: int,
+    skips_equal: bool = False,
+) -> Node:
+    """Return the layer that copies a client's directory to ``top``. Raises as ``with_files``.
+
+    No link below ``top`` is followed. A directory that exists keeps its owner, and without
+    ``force`` its mode. The volume's root stays as it is.
+    """
+    layer, base = directory(implicit=True), split(tree.resolve(_given(top)))
+    latest: list[bytes] | None = None
+    old_names: dict[bytes, Node] = {}
+    new_names: dict[bytes, Node] = {}
+    for path, node in files:
+        if not (names := base + split(_given(path))):
+            _check_replaceable("/", tree.root, node, force=force)
+            continue
+        name = names.pop()
+        if names != latest:
+            latest, (old_names, new_names) = names, _contents_at(tree, layer, names, now_ns)
+        if (there := old_names.get(name)) is not None:
+            if not (skips_equal and facts_of(there)[1:] == facts_of(node)[1:]):
+                _check_replaceable(os.fsdecode(b"/".join([*names, name])), there, node, force=force)
+            if there.is_dir:
+                mode = node.mode if force else there.mode
+                node = node.replace(uid=there.uid, gid=there.gid, xattrs=there.xattrs, mode=mode)
+        if node.is_dir:  # The caller's node stays empty, since a commit may be tried again.
+            node = node.replace(children=dict(new_names.get(name, node).children))
+        new_names[name] = node
+    return layer
+
+
+def _contents_at(
+    tree: Tree, layer: Node, names: Sequence[bytes], now_ns: int
+) -> tuple[dict[bytes, Node], dict[bytes, Node]]:
+    """Return a directory's children in the tree and in the layer, to which it is added."""
+    old_names, new_names = tree.root.children, layer.children
+    for name in names:
+        old = old_names.get(name)
+        if (met := new_names.get(name, old)) is not None and not met.is_dir:
+            raise InvalidError(
+                f"{os.fsdecode(b'/'.join(names))!r} leads through a file of the volume"
+            )
+        new = new_names.setdefault(name, directory(implicit=True, mtime_ns=now_ns))
+        old_names, new_names = old.children if old else {}, new.children
+    return old_names, new_names
 
 
 def _check_way(tree: Tree, path: bytes) -> None:

@@ -321,12 +321,28 @@ class VolumeVersion(Reply, frozen=True, kw_only=True):
     """It is stored only for the replays of those jobs, while there is room."""
 
 
+class UploadedTree(Record, frozen=True, kw_only=True):
+    """Makes an upload the copy of a directory: it has times, and replaces links that it meets."""
+
+    directory: VolumePath
+    """The files' paths are relative to it, and ``.`` is this directory itself."""
+    times_ns: Annotated[
+        list[Annotated[int, Meta(ge=-(2**63), le=2**63 - 1)]], Meta(max_length=100_000)
+    ]
+    """The modification time of each file, in their order."""
+
+
 class VolumeUpload(Record, frozen=True, kw_only=True):
     """Put files into a volume, all or none. Their content was uploaded before."""
 
     files: Annotated[list[SourceFile], Meta(min_length=1, max_length=100_000)]
     force: bool = False
     """Replace files that are there."""
+    tree: UploadedTree | None = None
+
+    def __post_init__(self) -> None:
+        if self.tree is not None and len(self.tree.times_ns) != len(self.files):
+            raise ValueError("tree.times_ns needs one time for each file")
 
 
 class VolumeRemove(Record, frozen=True, kw_only=True):

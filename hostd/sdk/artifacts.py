@@ -13,6 +13,7 @@ from hostd.errors import ConfigError, InvalidError, ResourceExhaustedError
 from hostd.sdk.asking import ask
 from hostd.sdk.client import Client
 from hostd.sdk.output import PlainOutput
+from hostd.sdk.transfer.walk import Found, walk
 from hostd.sdk.twin import both, both_iterate
 from hostd.sdk.upload import Contents
 
@@ -68,10 +69,13 @@ def attach(directory: str, input_ids: list[str], *, is_shared: bool) -> None:
 
 def _files(directory: str) -> Iterator[str]:
     """Regular files only: links are not followed, and a pipe would never end."""
-    for parent, _, names in os.walk(directory):
-        for path in (os.path.join(parent, name) for name in names):
-            if os.path.isfile(path) and not os.path.islink(path):
-                yield path
+    for found in walk(Found(directory), unreadable=lambda *_: None):
+        if found.is_link:
+            continue
+        if found.is_directory():
+            found.enter()
+        elif found.is_file():
+            yield found.local
 
 
 def _upload(directory: str, paths: list[str], input_ids: list[str]) -> None:

@@ -21,6 +21,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from hostd.sdk.transfer import Transfer
+from hostd.sdk.transfer.walk import Found, walk
 from hostd.sdk.units import plain, size
 
 if TYPE_CHECKING:
@@ -72,25 +73,20 @@ class Copy:
 
     def _differing(self, fail: Callable[[str, str], None]) -> Iterator[File]:
         """Yield what the target lacks or has in another form, each directory before its content."""
-        directories = [""]
-        while directories:
-            above = directories.pop()
+
+        def unreadable(found: Found, error: OSError) -> None:
+            fail(found.path, str(error.strerror))
+
+        for found in walk(Found(self._source), unreadable):
             try:
-                with os.scandir(os.path.join(self._source, above)) as found:
-                    names = sorted(each.name for each in found)
+                status = os.lstat(found.local)
             except OSError as error:
-                fail(above, str(error.strerror))
+                unreadable(found, error)
                 continue
-            for path in (os.path.join(above, name) for name in names):
-                try:
-                    status = os.lstat(os.path.join(self._source, path))
-                except OSError as error:
-                    fail(path, str(error.strerror))
-                    continue
-                if stat.S_ISDIR(status.st_mode):
-                    directories.append(path)
-                if not self._is_there(path, status):
-                    yield path, status
+            if stat.S_ISDIR(status.st_mode):
+                found.enter()
+            if not self._is_there(found.path, status):
+                yield found.path, status
 
     def _is_there(self, path: str, status: os.stat_result) -> bool:
         source, target = os.path.join(self._source, path), os.path.join(self._target, path)

@@ -90,7 +90,9 @@ class Digests:
             is_shown = reading is not None and status.st_size >= SHOWN_FROM_BYTES
             found = _hashed(path, status.st_size, reading if is_shown else None)
         except OSError as error:
-            raise InvalidError(f"file {path}: {error.strerror}") from error
+            raise InvalidError(
+                f"file {path}: {error.strerror}", file=path, why=error.strerror
+            ) from error
         is_settled = _is_settled(status, started_ns)
         if is_settled and found.size_bytes == status.st_size and len(self.used) < self._limit:
             self.used[key] = found.digest

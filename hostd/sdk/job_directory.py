@@ -12,7 +12,6 @@ from typing import NamedTuple
 from hostd.errors import InvalidError
 from hostd.sdk import job_ignore
 from hostd.sdk.job_ignore import IGNORE_FILE, Rule
-from hostd.sdk.job_options import is_utf8
 from hostd.sdk.job_script import (
     READ_BY_SHELLS,
     SCRIPT_BYTES_MAX,
@@ -23,7 +22,8 @@ from hostd.sdk.job_script import (
 )
 from hostd.sdk.local_files import LocalCopy
 from hostd.sdk.source import FILES_MAX, Entry
-from hostd.sdk.units import plain, size
+from hostd.sdk.transfer.walk import Found, lies_in, walk
+from hostd.sdk.units import is_utf8, plain, size
 
 DIRECTORY = "/root/job"
 """Where the current directory's files lie in the container."""
@@ -36,23 +36,12 @@ _UID = os.geteuid() if hasattr(os, "geteuid") else None
 _RENAME = f"rename it, or leave it out with a line in {IGNORE_FILE}"
 
 
-class _Folder(NamedTuple):
-    """A directory that is yet to be read."""
+class _Rules(NamedTuple):
+    """The ignore rules that hold in a directory."""
 
-    prefix: str
-    """Its path from the top, with a slash at the end; empty for the top."""
-    rules: tuple[Rule, ...]
-    git_rules: tuple[Rule, ...] | None
+    own: tuple[Rule, ...]
+    of_git: tuple[Rule, ...] | None
     """Those of ``.gitignore`` files, where git itself cannot be asked."""
-    above: tuple[str, ...]
-    """Its real path and those of the directories on the way to it."""
-
-
-def _real_path(path: str, folder: _Folder) -> str:
-    """Return the real path of an entry of a folder; only a link needs a look at its whole way."""
-    if os.path.islink(path):
-        return os.path.realpath(path)
-    return os.path.join(folder.above[-1], os.path.basename(path))
 
 
 class JobFiles(LocalCopy):
@@ -69,9 +58,11 @@ class JobFiles(LocalCopy):
         self._mounts = mounts
         self._warn = warn
         self._git_ignored: frozenset[str] = frozenset()
-        self._links: list[tuple[str, str, _Folder]] = []
-        """Links to something in the directory: their paths, that of the target, their folders."""
-        self._folders: list[_Folder] = []
+        self._obeys_git = False
+        self._links: list[tuple[Found, str]] = []
+        """Links to something in the directory, each with the path of its target."""
+        self._rules: dict[Found | None, _Rules] = {}
+        """For each directory; under None, what the top inherits."""
         self._converted: list[str] = []
 
     def entries(self) -> list[Entry]:
@@ -95,16 +86,17 @@ class JobFiles(LocalCopy):
         ignored = job_ignore.ignored_by_git(".") if gitignore else frozenset()
         self._git_ignored = ignored or frozenset()
         self._entries[DIRECTORY] = Entry(DIRECTORY, ".", "dir", 0o755)
-        self._folders = [_Folder("", (), () if ignored is None else None, (os.path.realpath("."),))]
+        self._obeys_git = gitignore
+        self._rules[None] = _Rules((), () if ignored is None else None)
         try:
-            while self._folders or self._links:
-                if self._folders:
-                    self._read(self._folders.pop(), gitignore=gitignore)
-                else:
-                    self._add_inner_link(*self._links.pop())
+            self._read_rules(top := Found("."))
+            self._read(top)
+            while self._links:
+                self._add_inner_link(*self._links.pop())
         except OSError as error:
             raise InvalidError(
-                f"{plain(error.filename)} cannot be read: {error.strerror}", hint=_LEAVE_OUT
+                f"{plain(os.path.normpath(str(error.filename)))} cannot be read: {error.strerror}",
+                hint=_LEAVE_OUT,
             ) from None
         if self._converted:
             more = f" and {len(self._converted) - 1} more" if self._converted[1:] else ""
@@ -175,43 +167,44 @@ class JobFiles(LocalCopy):
 
     # --- reading the directory ----------------------------------------------------------------
 
-    def _read(self, folder: _Folder, *, gitignore: bool) -> None:
-        with os.scandir(folder.prefix or ".") as found:
-            items = {item.name: item for item in found}
-        prefix, rules, git_rules, _ = folder
-        if IGNORE_FILE in items:
-            rules += job_ignore.read_rules(prefix + IGNORE_FILE, prefix)
-        if gitignore and prefix and ".git" in items:
-            git_rules = ()  # A repository of its own, of which the outer one knows nothing.
-        if git_rules is not None and ".gitignore" in items:
-            git_rules += job_ignore.read_rules(f"{prefix}.gitignore", prefix)
-        folder = folder._replace(rules=rules, git_rules=git_rules)
-        for name in sorted(items):
-            path, item = prefix + name, items[name]
-            if self._is_ignored(path, folder, item):
+    def _read(self, directory: Found) -> None:
+        for found in walk(directory):
+            if self._is_ignored(found):
                 continue
-            if not is_utf8(name):
+            if not is_utf8(path := found.path):
                 raise InvalidError(f"the name of {os.fsencode(path)!r} is not UTF-8", hint=_RENAME)
-            if item.is_symlink():
-                self._add_link(path, folder)
+            if found.is_link:
+                self._add_link(found)
             else:
-                self._add(path, folder)
+                self._add(found)
 
-    def _is_ignored(self, path: str, folder: _Folder, item: os.DirEntry[str]) -> bool:
-        is_directory = os.path.isdir(path) if item.is_symlink() else item.is_dir()
-        own = job_ignore.verdict(folder.rules, path, is_directory=is_directory)
+    def _read_rules(self, directory: Found) -> None:
+        rules, git_rules = self._rules[directory.parent]
+        prefix = directory.path and f"{directory.path}/"
+        if os.path.lexists(prefix + IGNORE_FILE):
+            rules += job_ignore.read_rules(prefix + IGNORE_FILE, prefix)
+        if self._obeys_git and prefix and os.path.lexists(f"{prefix}.git"):
+            git_rules = ()  # A repository of its own, of which the outer one knows nothing.
+        if git_rules is not None and os.path.lexists(f"{prefix}.gitignore"):
+            git_rules += job_ignore.read_rules(f"{prefix}.gitignore", prefix)
+        self._rules[directory] = _Rules(rules, git_rules)
+
+    def _is_ignored(self, found: Found) -> bool:
+        path, is_directory, rules = found.path, found.is_directory(), self._rules[found.parent]
+        own = job_ignore.verdict(rules.own, path, is_directory=is_directory)
         if own is not None:
             return own
         return (
-            item.name in job_ignore.NAMES
+            found.name in job_ignore.NAMES
             or path in job_ignore.TOP_NAMES
             or path in self._git_ignored
-            or bool(job_ignore.verdict(folder.git_rules or (), path, is_directory=is_directory))
+            or bool(job_ignore.verdict(rules.of_git or (), path, is_directory=is_directory))
             or (is_directory and job_ignore.is_environment(path))
         )
 
-    def _add(self, path: str, folder: _Folder) -> None:
+    def _add(self, found: Found) -> None:
         """Take a file or a directory, or what a link leads to."""
+        path = found.path
         remote = f"{DIRECTORY}/{path}"
         try:
             status = os.stat(path)
@@ -220,8 +213,8 @@ class JobFiles(LocalCopy):
         mode = stat.S_IMODE(status.st_mode) & 0o777
         if stat.S_ISDIR(status.st_mode):
             self._put(Entry(remote, path, "dir", mode), status)
-            above = (*folder.above, _real_path(path, folder))
-            self._folders.append(folder._replace(prefix=f"{path}/", above=above))
+            self._read_rules(found)
+            found.enter()
         elif not stat.S_ISREG(status.st_mode):
             self._warn(f"{plain(path)} is a socket, a pipe or a device: it does not go along")
         elif not (status.st_uid == _UID and mode & stat.S_IRUSR) and not os.access(path, os.R_OK):
@@ -234,32 +227,32 @@ class JobFiles(LocalCopy):
                 self._converted.append(plain(path))
             self._put(Entry(remote, path, "file", mode, None, data, status), status)
 
-    def _add_link(self, path: str, folder: _Folder) -> None:
-        target, real = os.readlink(path), os.path.realpath(path)
-        inside = os.path.join(real, "")
-        top = os.path.join(folder.above[0], "")
+    def _add_link(self, link: Found) -> None:
+        target = os.readlink(path := link.path)
         if os.path.isabs(target) and self.is_mounted(posixpath.normpath(target)):
             self._put_link(path, target)
-        elif inside.startswith(top):
-            self._links.append((path, os.path.relpath(real).replace(os.sep, "/"), folder))
+        elif (inside := link.path_inside()) is not None:
+            self._links.append((link, inside))
         elif not os.path.exists(path):
             self._put_link(path, target)
             self._warn(
                 f"{plain(path)} is a link to {plain(target)}, which is not here;"
                 " --host-dir or --volume can put it there for the job"
             )
-        elif any(os.path.join(each, "").startswith(inside) for each in folder.above):
+        elif any(lies_in(each, link.real_path()) for each in link.ancestors()):
             self._put_link(path, target)
             self._warn(f"{plain(path)} is a link to a directory above it: it goes as a link")
         else:
-            self._add(path, folder)
+            self._add(link)
 
-    def _add_inner_link(self, path: str, target: str, folder: _Folder) -> None:
+    def _add_inner_link(self, link: Found, target: str) -> None:
         """A link stays one, unless what it leads to is left out: then that takes its place."""
         remote = posixpath.normpath(f"{DIRECTORY}/{target}")
-        is_loop = os.path.realpath(path) in folder.above
+        path, is_loop = link.path, link.real_path() in link.ancestors()
         if remote not in self._entries and os.path.exists(path) and not is_loop:
-            self._add(path, folder)
+            self._add(link)
+            if link.is_directory():
+                self._read(link)
             return
         written = os.readlink(path)
         parent = posixpath.dirname(path)

@@ -11,6 +11,7 @@ from hostd.errors import InvalidError
 from hostd.sdk import job_options
 from hostd.sdk.job_options import OPTIONS, Option
 from hostd.sdk.job_script import SHELL_SUFFIXES, SUFFIXES, Script, Warn, script_position
+from hostd.sdk.units import is_utf8
 
 
 class JobDraft:
@@ -32,7 +33,7 @@ class JobDraft:
         from hostd.sdk.job_image import job_image
 
         for word in words:
-            if "\0" in word or not job_options.is_utf8(word):
+            if "\0" in word or not is_utf8(word):
                 raise InvalidError(f"the command has {word!r:.80}, which is not UTF-8 text")
         self.options = options
         """As they were typed."""

@@ -15,6 +15,7 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from hostd.errors import InvalidError
+from hostd.sdk.units import is_utf8
 from hostd.units import (
     DURATION_EXAMPLES,
     MIB,
@@ -257,11 +258,6 @@ def variables(pairs: Sequence[str]) -> dict[str, str]:
         if not is_utf8(found[key]):
             raise InvalidError(f"--env {key}: its value is not UTF-8")
     return check_env("--env", found)
-
-
-def is_utf8(text: str) -> bool:
-    """Whether an argument or a file's name was valid UTF-8."""
-    return text.isascii() or not any("\ud800" <= char <= "\udfff" for char in text)
 
 
 def secrets(names: Sequence[str]) -> list[str]:

@@ -21,6 +21,7 @@ from hostd.sdk.dockerignore import FilePatternMatcher, matcher_of
 from hostd.sdk.entry_module import container_name, file_of
 from hostd.sdk.image import SOURCE_ROOT
 from hostd.sdk.text_files import read_text
+from hostd.sdk.transfer.walk import Found, walk
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -216,7 +217,7 @@ def _walk(
     if not os.path.isdir(folder):
         raise InvalidError(f"directory {folder} is not there")
     found = []
-    for entry in _entries(folder, "", prefix, ignored, follow=follow, above=(), names=names):
+    for entry in _entries(folder, prefix, ignored, follow=follow, names=names):
         found.append(entry)
         if len(found) > FILES_MAX:
             raise InvalidError(
@@ -228,12 +229,10 @@ def _walk(
 
 def _entries(
     folder: str,
-    relative: str,
     prefix: str,
     ignored: Callable[[Path], bool],
     *,
     follow: bool,
-    above: tuple[tuple[int, int], ...],
     names: tuple[str, ...] = EVERYTHING,
 ) -> Iterator[Entry]:
     """What is below a folder, in the order of names: the same tree always gives the same list.
@@ -241,26 +240,24 @@ def _entries(
     Without ``follow`` it is a build context, and keeps all permissions as Docker does.
     """
     prunes = getattr(ignored, "may_prune", True)
-    is_empty = True
-    for item in sorted(os.scandir(folder), key=lambda item: item.name):
-        if not is_named(item.name, names):
+    top, filled = Found(folder), set()
+    for found in walk(top, revisits=True):
+        if found.parent is top and not is_named(found.name, names):
             continue
-        path = relative + item.name
-        is_ignored = ignored(Path(path))
-        is_empty = is_empty and is_ignored
-        if item.is_symlink() and not follow:
+        remote, local, is_ignored = prefix + found.path, found.local, ignored(Path(found.path))
+        if not is_ignored:
+            filled.add(found.parent)
+        if found.is_revisit:
+            mode = 0o755 if follow else stat.S_IMODE(os.stat(local).st_mode)
+            if (found not in filled or mode != 0o755) and not is_ignored:
+                yield Entry(remote, local, "dir", mode)
+        elif found.is_link and not follow:
             if not is_ignored:
-                yield Entry(prefix + path, item.path, "symlink", 0o777, os.readlink(item.path))
-        elif item.is_dir():
-            status = item.stat()
-            identity = (status.st_dev, status.st_ino)
-            if identity in above or (is_ignored and prunes):
-                continue
-            inner = (*above, identity)
-            yield from _entries(item.path, f"{path}/", prefix, ignored, follow=follow, above=inner)
-        elif item.is_file() and not is_ignored:
-            mode = stat.S_IMODE(item.stat().st_mode)
-            yield Entry(prefix + path, item.path, mode=mode & 0o777 if follow else mode)
-    mode = 0o755 if follow else stat.S_IMODE(os.stat(folder).st_mode)
-    if (is_empty or mode != 0o755) and relative and not ignored(Path(relative.rstrip("/"))):
-        yield Entry(prefix + relative.rstrip("/"), folder, "dir", mode)
+                yield Entry(remote, local, "symlink", 0o777, os.readlink(local))
+        elif found.is_directory():
+            # A link to the top is followed once; the keys of cached images depend on that.
+            if not (is_ignored and prunes) and found.real_path() not in found.ancestors()[1:]:
+                found.enter()
+        elif found.is_file() and not is_ignored:
+            mode = stat.S_IMODE(os.stat(local).st_mode)
+            yield Entry(remote, local, mode=mode & 0o777 if follow else mode)

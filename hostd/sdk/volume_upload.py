@@ -6,7 +6,6 @@ import os
 import posixpath
 import stat
 import warnings
-from itertools import count, islice
 from typing import TYPE_CHECKING, Union
 
 from hostd.errors import InvalidError, ResourceExhaustedError
@@ -15,11 +14,13 @@ from hostd.sdk.interrupting import in_thread
 from hostd.sdk.options import check_path, whole_number
 from hostd.sdk.output import default_observer
 from hostd.sdk.source import Entry
-from hostd.sdk.units import plain
+from hostd.sdk.transfer.volume_put import VolumePut, size_of
+from hostd.sdk.transfer.volume_tree import VolumeTree
+from hostd.sdk.units import is_utf8, plain
 from hostd.sdk.upload import Contents
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Callable
     from types import TracebackType
     from typing import BinaryIO
 
@@ -106,9 +107,13 @@ class BatchUpload:
         remote = check_path("remote_path", remote_path)
         if not os.path.isdir(top):
             raise FileNotFoundError(f"{top} is no directory")
-        for entry, size in _files_below(top, remote, warnings.warn, recursive=recursive):
-            self._files[entry.remote] = entry._replace(status=None)  # It may change in the block.
-            self._unread_bytes += size
+        tree, prefix = VolumeTree(top, warnings.warn, files_only=True), _prefix(remote)
+        for entry in tree.entries(recursive=recursive):
+            path = check_path("remote_path", prefix + entry.remote)
+            # The file may change in the block, so its status is not passed on.
+            self._files[path] = entry._replace(remote=path, status=None)
+            self._unread_bytes += size_of(entry)
+        tree.check(hint="rename it")
 
     def __enter__(self) -> Self:
         return self
@@ -157,70 +162,44 @@ def put_directory(
 
     Raises:
         AlreadyExistsError: the volume has a file at one of the paths, and ``force`` is not set.
+        InvalidError: some files could not be read or named; the others are in the volume.
     """
-    check_path("remote_path", remote)
-    found = _files_below(top, remote, warn, recursive=True)
-    step = list(islice(found, STEP_FILES))
-    has_steps, size_bytes = len(step) == STEP_FILES, sum(size for _, size in step)
-    if has_steps:
-        size_bytes = _size_of(top)
-    contents = Contents()
-    with contents.uploading(volume._client, observer, size_bytes) as upload:
-        for number in count():
-            if not step:
-                break
-            with contents.remembering(top, number):
-                files = contents.describe((entry for entry, _ in step), upload)
-            upload.flush()
-            route = volume._path("upload?skip_equal=1" if has_steps else "upload")
-            volume._ask("POST", route, {"files": files, "force": force})
-            files.clear()
-            step.clear()
-            step += islice(found, STEP_FILES)
+    put = VolumePut(volume, top, force=force, observer=observer, warn=warn)
+    put.send_directory(
+        _prefix(check_path("remote_path", remote)), STEP_FILES, lambda: _size_of(top)
+    )
+
+
+def put_file(
+    volume: Volume,
+    local: str,
+    remote: str,
+    *,
+    force: bool,
+    observer: Observer,
+    warn: Callable[[str], object],
+) -> None:
+    """Put one file into a volume, with its time and mode. Raises as ``put_directory``."""
+    put = VolumePut(volume, local, force=force, observer=observer, warn=warn)
+    put.send_file(_clean(check_path("remote_path", remote)))
 
 
 def _size_of(top: str) -> int:
     """Return the bytes of a large directory, and refuse it at once if no volume could take it."""
     total = 0
-    for number, (_, size) in enumerate(_files_below(top, "/", str, recursive=True)):
+    for number, entry in enumerate(VolumeTree(top, str, files_only=False).entries()):
         if number == ENTRIES_MAX:
             raise ResourceExhaustedError(
                 f"{plain(top)} has more than {ENTRIES_MAX:,} files, which is the limit of a volume",
                 hint="pack small files into archives, or divide them among several volumes",
             )
-        total += size
+        total += size_of(entry)
     return total
 
 
-def _files_below(
-    top: str, remote: str, warn: Callable[[str], object], *, recursive: bool
-) -> Iterator[tuple[Entry, int]]:
-    """Yield each file with its size. Links to files count as files."""
-
-    def unreadable(error: OSError) -> None:
-        warn(f"{plain(error.filename)} is left out: {error.strerror}")
-
-    for parent, directories, names in os.walk(top, onerror=unreadable):
-        directories.sort()
-        inside = posixpath.join(remote, *os.path.relpath(parent, top).split(os.sep), "_")
-        local_prefix, remote_prefix = os.path.join(parent, ""), _clean(inside)[:-1]
-        for local in (local_prefix + name for name in directories if recursive):
-            if os.path.islink(local):
-                warn(f"{plain(local)} is left out: it is a link to a directory")
-        for name in sorted(names):
-            try:
-                status = os.stat(local := local_prefix + name)
-            except OSError as error:
-                unreadable(error)
-                continue
-            if stat.S_ISREG(status.st_mode):
-                path = check_path("remote_path", remote_prefix + name)
-                mode = stat.S_IMODE(status.st_mode)
-                yield Entry(path, local, "file", mode, None, None, status), status.st_size
-            else:
-                warn(f"{plain(local)} is left out: it is a socket, a pipe or a device")
-        if not recursive:
-            return
+def _prefix(directory: str) -> str:
+    """Return what the paths in a directory of the volume begin with."""
+    return _clean(posixpath.join(directory, "_"))[:-1]
 
 
 def _clean(path: str) -> str:
@@ -230,6 +209,6 @@ def _clean(path: str) -> str:
         InvalidError: it leads out of the volume, or is no file's.
     """
     clean = posixpath.normpath("/" + path).lstrip("/")
-    if ".." in path.split("/") or not clean:
+    if ".." in path.split("/") or not clean or not is_utf8(path):
         raise InvalidError(f"{path!r:.80} is no path of a file in a volume")
     return clean

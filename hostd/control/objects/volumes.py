@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import functools
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
+from itertools import repeat
 
 from hostd import libc
 from hostd.clock import Clock
@@ -15,7 +16,7 @@ from hostd.control.objects.values import Uploads
 from hostd.errors import AlreadyExistsError, NotFoundError, ResourceExhaustedError
 from hostd.fs import ImageStore, Node
 from hostd.fs.image import SourceEntry
-from hostd.fs.volumes import ENTRIES_MAX, with_copies, with_files, without
+from hostd.fs.volumes import ENTRIES_MAX, with_copies, with_files, with_tree, without
 from hostd.ids import ImageId
 from hostd.model import (
     ObjectInfo,
@@ -47,9 +48,12 @@ class Volumes:
     volume_writer: VolumeWriter
     uploads: Uploads
 
-    def _nodes(self, files: list[SourceEntry], now_ns: int) -> list[tuple[str, Node]]:
+    def _nodes(self, files: list[SourceEntry], times_ns: Iterable[int]) -> list[tuple[str, Node]]:
         """In a thread: small files are read into the index."""
-        return [(each[0], self.images.source_node(each, mtime_ns=now_ns)) for each in files]
+        return [
+            (each[0], self.images.source_node(each, mtime_ns=time_ns))
+            for each, time_ns in zip(files, times_ns, strict=False)
+        ]
 
     async def usage(self, volumes: Sequence[ObjectRow], *, subject: str, name: str) -> VolumeUsage:
         """What these volumes take together, and the quota of ``subject``: a volume or a user."""
@@ -82,10 +86,12 @@ class Volumes:
                 hint="pack small files into archives, or divide them among several volumes",
             )
         now_ns = self.clock.wall_us() * 1000
-        make = functools.partial(self._nodes, now_ns=now_ns)
+        tree = wanted.tree
+        make = functools.partial(self._nodes, times_ns=tree.times_ns if tree else repeat(now_ns))
+        layer_with = functools.partial(with_tree, top=tree.directory) if tree else with_files
         files = await self.uploads.with_entries(wanted.files, make)
         edit = functools.partial(
-            with_files, files=files, force=wanted.force, skips_equal=skips_equal, now_ns=now_ns
+            layer_with, files=files, force=wanted.force, skips_equal=skips_equal, now_ns=now_ns
         )
         done = await self.volume_writer.change(volume_id, edit, request_id=request_id)
         if len(files) >= MANY_FILES:

@@ -30,7 +30,7 @@ from hostd.sdk.volume_upload import put_directory
 from tests.cluster.lab import wait_for
 from tests.daemon_process import DaemonProcess, free_port
 from tests.lossy import lossy_proxy
-from tests.releases import unpack_release
+from tests.releases import COMMITS, unpack_release
 from tests.unix_accounts import person
 
 SETTINGS = {"api.listen": f"127.0.0.1:{free_port()}"}
@@ -101,7 +101,7 @@ def test_a_directory_comes_back_whole_and_a_second_get_fetches_what_is_missing(
 def test_put_names_what_it_leaves_out(daemon, name, tmp_path):
     top = write(tmp_path / "d", {"sub/file": b"text"})
     os.mkfifo(top / "pipe")
-    for link, target in (("dangling", "absent"), ("folder", "sub"), ("copy", "sub/file")):
+    for link, target in (("dangling", "absent"), ("folder", ".."), ("copy", "sub/file")):
         (top / link).symlink_to(target)
     said = volume(daemon, "put", name, top, "/to/here")
     left_out = [line.split()[1] for line in said.splitlines() if line.startswith("warning:")]
@@ -197,7 +197,9 @@ def test_a_download_goes_on_after_ctrl_c_unless_the_file_has_changed(
     assert [each.endswith(".part") for each in os.listdir(back)] == [True]
     if has_changed:
         files = {"model.pt": os.urandom(20 * MIB)}
-        volume(daemon, "put", name, write(tmp_path / "d", files) / "model.pt", "--force")
+        time_ns = (model := tmp_path / "d/model.pt").stat().st_mtime_ns
+        os.utime(write(tmp_path / "d", files) / "model.pt", ns=(time_ns, time_ns))
+        volume(daemon, "put", name, model, "--force")
     with lossy_proxy(daemon.socket) as proxy:
         volume(daemon, "get", name, "/", back, env={"HOSTD_SOCKET": str(proxy.path)})
     assert (read(back), proxy.passed_bytes > 12 * MIB) == (files, has_changed)
@@ -276,12 +278,14 @@ def test_readers_of_a_volume_may_stream_it_and_nobody_else(daemon, tmp_path):
 
 
 @pytest.mark.long
-def test_client_and_daemon_work_with_those_of_0_2_0(daemon, name, tmp_path):
-    source = unpack_release("0.2.0", tmp_path / "source")
+@pytest.mark.parametrize("release", COMMITS)
+def test_client_and_daemon_work_with_those_of_a_release(daemon, name, tmp_path, release):
+    source = unpack_release(release, tmp_path / "source")
     python = ["env", "-C", str(source), f"PYTHONPATH={source}", sys.executable]
     files = {**FILES, "model.pt": os.urandom(20 * MIB)}
     del files["line\nbreak ü"]
-    write(tmp_path / "d", files)
+    (write(tmp_path / "d", files) / "link").symlink_to("twin/a")
+    files["link"] = files["twin/a"]
     for words in (("put", name, tmp_path / "d"), ("get", name, "d", tmp_path / "by-old")):
         subprocess.run(
             [*python, "-m", "hostd.cli", "volume", *words], env=daemon.environ, check=True
@@ -289,12 +293,12 @@ def test_client_and_daemon_work_with_those_of_0_2_0(daemon, name, tmp_path):
     old = DaemonProcess(tmp_path / "data")
     old.program = [*python, "-m", "hostd.daemon"]
     with old:
-        for words in (
-            ("create", name),
-            ("put", name, tmp_path / "d"),
-            ("get", name, "d", tmp_path / "b"),
-        ):
-            volume(old, *words)
+        volume(old, "create", name)
+        assert "links to files become copies" in volume(old, "put", name, tmp_path / "d")
+        assert "time is not kept" in volume(old, "put", name, tmp_path / "d/large")
+        volume(old, "get", name, "d", tmp_path / "b")
+        pieces = hostd.Volume.from_name(name, client=old.client()).read_file("d/model.pt")
+        assert sha256(b"".join(pieces)) == sha256(files["model.pt"])
     assert read(tmp_path / "by-old") == read(tmp_path / "b") == files
 
 
@@ -436,3 +440,19 @@ def test_a_submission_describes_only_what_has_changed_and_the_job_gets_the_direc
     monkeypatch.setattr(job_submit, "_post", as_0_2_0)
     assert (output(run()), described) == ("AAbcn", [["a", "b", "d/c", "d/new", "tool"]])
     first.cancel()
+
+
+def test_put_names_what_it_may_not_read_and_sends_the_rest(daemon, name, tmp_path):
+    top = write(tmp_path / "d", {"closed/file": b"1", "secret": b"2", "text": b"3"})
+    for each in ("closed", "secret"):
+        (top / each).chmod(0)
+    as_a_user = ("setpriv", "--bounding-set=-dac_override,-dac_read_search", sys.executable)
+    command = [*as_a_user, "-m", "hostd.cli", "volume", "put", name, top]
+    done = subprocess.run(command, env=daemon.environ, capture_output=True, text=True)
+    assert done.returncode == InvalidError.exit_status
+    for each in ("closed", "secret"):
+        assert f"{top}/{each} is left out: Permission denied" in done.stderr
+    assert [each.path for each in hostd.Volume.from_name(name).listdir("d")] == [
+        "d/closed",
+        "d/text",
+    ]

@@ -1,0 +1,161 @@
+"""Carries out ``hostctl volume put``, which keeps times, modes, directories and links."""
+
+from __future__ import annotations
+
+import os
+import posixpath
+import stat
+from itertools import count, islice
+from operator import attrgetter
+from typing import TYPE_CHECKING
+
+from hostd.errors import InvalidError
+from hostd.sdk.source import Entry
+from hostd.sdk.transfer.volume_tree import VolumeTree
+from hostd.sdk.units import plain
+from hostd.sdk.upload import Contents
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
+
+    from hostd.sdk.output import Observer
+    from hostd.sdk.upload import Upload
+    from hostd.sdk.volumes import Volume
+
+TIME_NS_MAX = 2**63 - 1
+_STAMP = attrgetter("st_ino", "st_size", "st_mtime_ns", "st_ctime_ns")
+
+
+class _OlderDaemon(Exception):
+    """The leader runs a release before 0.4.0, whose uploads have no field ``tree``."""
+
+
+class VolumePut:
+    """Sends one file or directory to a place in a volume."""
+
+    def __init__(
+        self,
+        volume: Volume,
+        local: str,
+        *,
+        force: bool,
+        observer: Observer,
+        warn: Callable[[str], object],
+    ) -> None:
+        self._volume, self._local, self._force = volume, local, force
+        self._observer, self._warn = observer, warn
+        self._tree = VolumeTree(local, warn, files_only=False)
+        self._contents = Contents()
+
+    def send_file(self, path: str) -> None:
+        """Put the file at a path. If the volume has a link there, it is replaced."""
+        status = os.stat(self._local)
+        if not stat.S_ISREG(status.st_mode):
+            raise InvalidError(
+                f"{plain(self._local)} is no file: it is a socket, a pipe or a device"
+            )
+        directory, name = posixpath.split(path)
+        entry = Entry(name, self._local, mode=stat.S_IMODE(status.st_mode), status=status)
+
+        def send() -> None:
+            client = self._volume._client
+            with self._contents.uploading(client, self._observer, status.st_size) as upload:
+                self._send_step([entry], 0, upload, directory, skips_equal=False)
+
+        self._run(send, "the file's modification time is not kept")
+
+    def send_directory(self, directory: str, step_names: int, measure: Callable[[], int]) -> None:
+        """Put the directory there, so many names at a time. ``measure`` sizes up a large one."""
+
+        def send() -> None:
+            entries = self._tree.entries()
+            step = list(islice(entries, step_names))
+            has_steps = len(step) == step_names
+            size_bytes = measure() if has_steps else sum(map(size_of, step))
+            if not self._tree.files_only:
+                top = os.stat(self._local)
+                step.insert(
+                    0, Entry(".", self._local, "dir", stat.S_IMODE(top.st_mode), status=top)
+                )
+            client = self._volume._client
+            with self._contents.uploading(client, self._observer, size_bytes) as upload:
+                for number in count():
+                    if not step:
+                        break
+                    self._send_step(step, number, upload, directory, skips_equal=has_steps)
+                    step.clear()
+                    step += islice(entries, step_names)
+
+        self._run(
+            send,
+            "modification times, empty directories and the modes of directories are not kept,"
+            " and links to files become copies",
+        )
+
+    def _run(self, send: Callable[[], None], lost_before_0_4: str) -> None:
+        try:
+            send()
+        except _OlderDaemon:
+            self._warn(f"the cluster runs a hostd before 0.4.0, so {lost_before_0_4}")
+            self._tree.files_only = True
+            send()
+        self._tree.check(hint="all other files are in the volume")
+
+    def _send_step(
+        self, step: list[Entry], number: int, upload: Upload, directory: str, *, skips_equal: bool
+    ) -> None:
+        with self._contents.remembering(self._local, number):
+            files = list(self._records(step, upload))
+        upload.flush()
+        if not files:
+            return
+        body: dict[str, object] = {"files": files, "force": self._force}
+        if self._tree.files_only:
+            for each in files:
+                each["path"] = posixpath.join(directory, str(each["path"]))
+        else:
+            sent = (each for each in step if each.local not in self._tree.failed)
+            times_ns = [min(_status(each).st_mtime_ns, TIME_NS_MAX) for each in sent]
+            body["tree"] = {"directory": directory or "/", "times_ns": times_ns}
+        route = self._volume._path("upload?skip_equal=1" if skips_equal else "upload")
+        try:
+            self._volume._ask("POST", route, body)
+        except InvalidError as error:
+            if "tree" in body and "unknown field `tree`" in error.text:
+                raise _OlderDaemon from None
+            raise
+
+    def _records(self, step: list[Entry], upload: Upload) -> Iterator[dict[str, object]]:
+        """Hash and describe the entries, apart from the files that cannot be read."""
+        for entry in step:
+            try:
+                record = self._contents._record(entry, upload)
+            except InvalidError as error:
+                if error.fields.get("file") != entry.local:  # It is an earlier file's upload.
+                    raise
+                self._tree.fail(entry.local, str(error.fields["why"]))
+                upload.leave_out(size_of(entry))
+                continue
+            if entry.kind == "file" and _has_changed(entry):
+                self._warn(
+                    f"{plain(entry.local)} changed while it was sent, so its copy may be outdated"
+                    " or incomplete"
+                )
+            yield record
+
+
+def size_of(entry: Entry) -> int:
+    """Return how many bytes of content an entry of a ``VolumeTree`` has."""
+    return _status(entry).st_size if entry.kind == "file" else 0
+
+
+def _status(entry: Entry) -> os.stat_result:
+    assert entry.status is not None, entry.local
+    return entry.status
+
+
+def _has_changed(entry: Entry) -> bool:
+    try:
+        return _STAMP(os.stat(entry.local)) != _STAMP(entry.status)
+    except OSError:
+        return True
