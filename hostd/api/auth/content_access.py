@@ -26,6 +26,7 @@ from hostd.store import Store
 from hostd.store.access import uploaders
 
 SHOWN_MAX = 20_000
+CONFIRMED_MAX = 100_000
 ENTRIES_MIN, ENTRIES_MAX, BYTES_PER_ENTRY = 5_000, 2_000_000, 16
 """A search that only saves an upload reads more entries of trees the more bytes it can save."""
 ENTRIES_OF_JOB = 500
@@ -41,6 +42,8 @@ class ContentAccess:
     dispatcher: Scheduler
     search: TreeSearch
     _shown: OrderedDict[str, None] = field(default_factory=OrderedDict)
+    _confirmed: dict[str, str] = field(default_factory=dict)
+    """The uploaders of names that a client has just asked about, and is about to use."""
 
     def note_shown(self, values: Iterable[Value | None]) -> None:
         """Let clients fetch these values of a dict or queue, even if they are replaced first."""
@@ -63,6 +66,21 @@ class ContentAccess:
                 hint="PUT /api/v1/blobs/{digest} what POST /api/v1/blobs/missing names",
             )
 
+    async def usable(self, request: web.Request, names: Collection[str]) -> dict[str, str]:
+        """Return the names that who asks may use, each with the quickest name to find it by."""
+        if is_admin(request):
+            return {name: name for name in names}
+        uploader = await self.store.user_names.cache_key(author_of(request))
+        uploads = await self.store.uploaders.sent_by(uploader, names)
+        own: dict[str, str] = {name: blob for name, blob in uploads.items() if blob is not None}
+        if len(self._confirmed) + len(own) > CONFIRMED_MAX:
+            self._confirmed.clear()
+        self._confirmed.update(dict.fromkeys(own, uploader))
+        rest = {name for name, blob in uploads.items() if blob is None}
+        rest.update(name for name in names if name.startswith("blake3:"))
+        rest -= await self.hidden(request, rest, can_be_sent=True)
+        return own | {name: name for name in rest}
+
     async def hidden(
         self, request: web.Request, names: Collection[str], *, can_be_sent: bool = False
     ) -> set[str]:
@@ -81,6 +99,7 @@ class ContentAccess:
         uploader = await self.store.user_names.cache_key(author_of(request))
         if blobs:
             blobs -= await self.store.uploaders.sent_or_stored(uploader, blobs)
+        sha256s = [each for each in sha256s if self._confirmed.pop(each, None) != uploader]
         others = await self.store.uploaders.not_sent_by(uploader, sha256s)
         hidden = blobs.union(others)
         sought = {name: str(each.digest) for name, each in others.items() if each is not None}

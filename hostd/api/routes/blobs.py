@@ -29,9 +29,9 @@ async def list_missing(
     uploads: Uploads, content: ContentAccess, request: web.Request, wanted: MissingRequest
 ) -> MissingReply:
     """Which content must be uploaded."""
-    hidden = await content.hidden(request, wanted.digests, can_be_sent=True)
-    have = await uploads.digests_of(set(wanted.digests) - hidden)
-    return MissingReply(missing=[name for name in wanted.digests if name not in have])
+    usable = await content.usable(request, wanted.digests)
+    have = await uploads.digests_of(usable.values())
+    return MissingReply(missing=[name for name in wanted.digests if usable.get(name) not in have])
 
 
 @route("POST /blobs", containers=unguarded)

@@ -95,6 +95,15 @@ class Uploaders:
     def __init__(self, reader: Reader) -> None:
         self._reader = reader
 
+    async def sent_by(self, uploader: str, sha256s: Collection[str]) -> dict[str, Digest | None]:
+        """Return the blobs of a person's uploads, and None for those of other people."""
+        rows = await self._reader.rows(
+            f"SELECT json_group_object(sha256, CASE WHEN {_IS_OWN} THEN digest END)"  # noqa: S608
+            f" FROM uploads u WHERE sha256 IN {_NAMES}",
+            (_json(sha256s), uploader),
+        )
+        return msgspec.json.decode(rows[0][0], type=dict[str, Digest | None])
+
     async def not_sent_by(
         self, uploader: str, sha256s: Collection[str]
     ) -> dict[str, OthersUpload | None]:
