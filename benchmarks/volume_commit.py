@@ -21,9 +21,10 @@ from pathlib import Path
 
 import hostd
 from hostd.fs import CAS, ImageStore, Node, directory, patching
+from hostd.fs.saving.reader import ChangeReader
+from hostd.fs.saving.updates import changes_of, updated
 from hostd.fs.tree import place, small_file
 from hostd.fs.volumes import empty_volume
-from hostd.fs.writable import LayerReader, changes_of, updated
 from hostd.model import ImageConfig
 from hostd.runtime.disk_use import used_bytes
 from tests.daemon_process import DaemonProcess, shared_data_dir
@@ -92,14 +93,15 @@ def growing_log(hours: float) -> dict[str, float]:
         (upper := Path(folder, "upper")).mkdir()
         images = ImageStore(CAS(Path(folder, "cas")), Path(folder, "images"))
         image = images.save(empty_volume(), ImageConfig())
-        reader = LayerReader(upper, images.cas, lambda _: None)
+        reader = ChangeReader(upper, images.cas)
         told: Node = directory(implicit=True)
         for second in range(0, round(hours * 3600), 5):
             with (upper / "log").open("ab") as file:
                 file.write(b"".join(b"%79d\n" % each for each in range(second, second + 5)))
-            update = reader.read(told, now_ns=time.time_ns())
+            update = reader.read(told)
+            assert update is not None
+            reader.confirm()
             layer, told = changes_of(told, update), updated(told, update)
-            assert layer is not None
             change = patching.change_of(patching.view_of(images, image), layer)
             patched = patching.save_patched(images, image, change, "vo-log")
             assert patched is not None

@@ -12,6 +12,7 @@ import os
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import ExitStack
 
+RENAME_NOREPLACE, RENAME_EXCHANGE = 1, 2
 DEVNULL = -1
 """Stands for /dev/null as a standard descriptor of ``spawn_in_session``."""
 
@@ -76,6 +77,11 @@ def copy_file_range(source: int, target: int, *, offset: int, count: int) -> int
     read_at, write_at = (ctypes.byref(ctypes.c_int64(offset)) for _ in range(2))
     size = ctypes.c_size_t(count)
     return checked(c.copy_file_range(source, read_at, target, write_at, size, 0))
+
+
+def rename(source: tuple[int, bytes], target: tuple[int, bytes], flags: int) -> None:
+    """Rename between two open directories, each given with a name in it: renameat2(2)."""
+    checked(c.renameat2(*source, *target, flags), os.fsdecode(target[1]))
 
 
 def allocate_ahead(fd: int, size: int) -> None:

@@ -40,6 +40,7 @@ from hostd.control.hosts import past
 from hostd.control.hosts.cloud_lab import LeaderLab, keep_cloud, restore_cloud
 from hostd.control.hosts.draining import drain_hosts
 from hostd.control.hosts.shortages import tell_shortages
+from hostd.control.notify.file_alerts import FileAlerts
 from hostd.control.storage.holdings import StateRoots
 from hostd.control.usage.usage import keep_usage, restore_usage
 from hostd.errors import Error
@@ -244,6 +245,7 @@ def _leader_loops(daemon: Assembly) -> list[Loop]:
         control.callbacks.deliver,
         control.notifier.notify_owners,
         control.app_problems.alert_owners,
+        FileAlerts(store, clock, state.history).run,
         gpu_watch.run,
         work.single_attempts.run,
         control.workspaces.run,

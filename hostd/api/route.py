@@ -80,6 +80,10 @@ class Route:
     """The route leads into a container, whose host answers (see ``entrance``)."""
     claims_name: bool = False
     """The route creates or replaces a thing by its name, so its requests run one at a time."""
+    reads_volumes: bool = False
+    """The route, or the work that it starts, reads volumes. A workspace commits its own first."""
+    reports_writes: bool = False
+    """The answer may say that files were written. A workspace sees them before it gets that."""
     event: str = ""
     """The text for the list of events, in the past tense; ``{}`` stands for the thing's name."""
 
@@ -106,6 +110,8 @@ class _Options(TypedDict, total=False):
     rule: Rule
     on_host: Detour
     claims_name: bool
+    reads_volumes: bool
+    reports_writes: bool
     event: str
 
 

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from aiohttp import web
 
-from hostd.api import manual_pages, openapi, routes, webui
+from hostd.api import manual_pages, openapi, routes, webui, workspace_sync
 from hostd.api.auth import owner_rules, sessions
 from hostd.api.auth.admission import OPEN_ACCESS, RENEWALS, SIGN_INS, add_warning, admit
 from hostd.api.auth.border import keep_border
@@ -69,6 +69,7 @@ def application(parts: Parts) -> web.Application:
     """Build the aiohttp application of one daemon, from the parts that its functions name."""
     middlewares: list[Handler] = [
         admit,
+        workspace_sync.commit_first,
         pass_on,
         keep_border,
         events.note_changes,
@@ -86,6 +87,7 @@ def application(parts: Parts) -> web.Application:
     app[RENEWALS] = Renewals(identities)
     app[OPENID] = OpenID(identities.sealer, identities.clock)
     app.on_response_prepare.append(add_warning)
+    app.on_response_prepare.append(bind(workspace_sync.refresh_before_answer, parts))
     app[SIGN_INS] = part_of(parts, FailedSignIns)
     app[sessions.SESSIONS] = sessions.Sessions(identities.host_token)
     app[stream.OPEN_STREAMS] = set()

@@ -64,6 +64,7 @@ class Assembly:
                 StateRoots(state.store, state.clock),
                 content.fs,
                 host.deferred,
+                host.attachments,
                 host.caches.models,
                 *work.roots(),
             ],

@@ -97,7 +97,7 @@ class Host:
             sealer=state.sealer,
             volumes=VolumeParts(
                 fs=content.fs,
-                cas=content.cas,
+                images=content.images,
                 writer=self.volumes,
                 clock=clock,
                 deferred=self.deferred,

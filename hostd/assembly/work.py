@@ -262,7 +262,12 @@ class Work:
             kept=found.sandboxes,
         )
         self.homes = Homes(
-            state.data / "workspaces", store=state.store, fs=content.fs, secure=content.secure
+            state.data / "workspaces",
+            store=state.store,
+            fs=content.fs,
+            images=content.images,
+            host_name=parts.host_name,
+            secure=content.secure,
         )
 
         async def find_workspace(container_id: str) -> Workspace:

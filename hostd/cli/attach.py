@@ -78,6 +78,8 @@ def _follow_job(settings: Settings, job: dict[str, Any], tail: int) -> int:
         raise
     if not shown.finish(JOB_LOGS_JOIN_S):
         _say(settings, f"the end of its log has not come: hostctl logs {job['id']}")
+    for text in job.get("warnings", ()):
+        print(plain(f"warning: {text}"), file=sys.stderr, flush=True)
     is_plain = settings.quiet and job["outcome"] == "failed"
     status = _exit_status(job, is_told=is_plain or job["reason"] in shown.last_note)
     for hint in dict.fromkeys(filter(None, (each["hint"] for each in job.get("causes", ())))):

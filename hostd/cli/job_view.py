@@ -79,7 +79,9 @@ def why(job: Item) -> str:
     """Why it waits and until when, or how it ended."""
     is_plain = job["state"] == "succeeded" or (job["state"], job.get("remark")) == ("running", "")
     reason = "" if is_plain else job["reason"]
-    return "; ".join(filter(None, (tasks(job), reason, expected_start(job))))
+    return "; ".join(
+        filter(None, (tasks(job), reason, expected_start(job), *job.get("warnings", ())))
+    )
 
 
 def _where(job: Item) -> str:
@@ -156,6 +158,7 @@ def facts(job: Item) -> list[tuple[str, object]]:
         ("command", shlex.join(job["command"])),
         ("state", state(job)),
         ("reason", job["reason"]),
+        *(("warning", text) for text in job.get("warnings", ())),
         *_causes(job),
         ("place", job["place"]),
         ("start", "; ".join(filter(None, (expected_start(job), start.get("cause"))))),

@@ -14,6 +14,7 @@ from hostd.cli.objects import add_shared_commands, environment_option
 from hostd.cli.output import Columns, print_list, print_record
 from hostd.cli.settings import Settings, is_terminal
 from hostd.cli.units import age, moment, plain, size
+from hostd.cli.volumes import conflicts
 from hostd.units import BYTE
 
 if TYPE_CHECKING:
@@ -391,3 +392,6 @@ def prune(settings: Settings, name: str, environment: str) -> None:
     if is_terminal(sys.stdin) and not settings.yes:
         click.confirm(f"Drop the earlier versions of volume {name}?", abort=True, err=True)
     settings.change("POST", f"/api/v1/volumes/{object_id}/prune")
+
+
+command.add_command(conflicts.command)

@@ -14,7 +14,7 @@ from hostd.cli.amounts import Duration
 from hostd.cli.group import CommandGroup
 from hostd.cli.output import Columns, Item, print_list, print_record
 from hostd.cli.settings import Settings, in_environment, is_terminal
-from hostd.cli.units import moment
+from hostd.cli.units import moment, plain
 from hostd.errors import AlreadyExistsError, Error, InvalidError
 
 BASE = "/api/v1/workspaces"
@@ -46,7 +46,15 @@ def ask(settings: Settings, name: str, action: str, body: object = None) -> Any:
 def _print_state(settings: Settings, record: Item) -> None:
     where = f" on host {record['host']}" if record["host"] else ""
     reason = f": {record['reason']}" if record["reason"] else ""
-    print_record(settings, record, [(record["name"], f"{record['state']}{where}{reason}")])
+    print_record(
+        settings,
+        record,
+        [(record["name"], f"{record['state']}{where}{reason}"), *_warnings(record)],
+    )
+
+
+def _warnings(record: Item) -> list[tuple[str, str]]:
+    return [("warning", text) for text in record.get("warnings", ())]
 
 
 def _advise(settings: Settings, text: str) -> None:
@@ -170,6 +178,9 @@ def list_workspaces(settings: Settings, everybody: bool, deleted: bool) -> None:
     """List your workspaces."""
     found = settings.request("GET", f"{BASE}?all={int(everybody)}&deleted={int(deleted)}")
     print_list(settings, found, COLUMNS)
+    for each in found["items"]:
+        for _, text in _warnings(each):
+            _advise(settings, plain(f"warning: workspace {each['name']}: {text}"))
 
 
 @command.command("show")
@@ -185,7 +196,7 @@ def show(settings: Settings, name: str) -> None:
     lines += [("container", record["container_id"] or "-"), ("home", record["home"])]
     lines += [("image", wanted["image_id"]), *(("mount", e["path"]) for e in wanted["mounts"])]
     lines += [("idle timeout", spell_duration(wanted["idle_s"]) if wanted["idle_s"] else "never")]
-    print_record(settings, record, lines)
+    print_record(settings, record, [*lines, *_warnings(record)])
 
 
 @command.command("start")

@@ -152,6 +152,17 @@ class Batch:
                 self._pending[name] = _Pending(path, _facts(status), is_copy=True)
         return name, status.st_size
 
+    def savepoint(self) -> int:
+        """Return a mark for ``roll_back``."""
+        return len(self._pending)
+
+    def roll_back(self, savepoint: int) -> None:
+        """Drop the copies that were added since a mark."""
+        while len(self._pending) > savepoint:
+            _, pending = self._pending.popitem()
+            assert pending.is_copy, pending.path
+            os.unlink(pending.path)
+
     def write_back(self, fd: int, status: os.stat_result) -> None:
         """Begin to put a large file on disk, so that the disk works while the caller hashes it."""
         if status.st_size > SMALL_MAX and len(self._writes) < FILES_MAX and not self._syncing:

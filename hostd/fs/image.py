@@ -37,6 +37,7 @@ from hostd.fs.erofs_format import INLINE_MAX, SUPER_OFFSET, BlobFiles
 from hostd.fs.index import IndexReader
 from hostd.fs.ownership import Owner
 from hostd.fs.patches import Patches, PatchStore
+from hostd.fs.shifted import WORKSPACE_IDS
 from hostd.fs.summary import Summary
 from hostd.fs.tree import Node, Tree, blob_file, directory, place, small_file, symlink
 from hostd.fs.view import View, unchanged_blob_files
@@ -230,7 +231,8 @@ class ImageStore:
 
     def save_owned_copy(self, name: ImageId, owner: Owner, label: bytes) -> ImageId:
         """Store a copy of a plain image in which all files have one owner; as ``save``."""
-        data = self.open_index(name).with_owner(*owner)
+        # The files of a workspace's own services, such as a database, keep their owners.
+        data = self.open_index(name).with_owner(*owner, spared=WORKSPACE_IDS)
         data[_LABEL_OFFSET : _LABEL_OFFSET + len(label)] = label
         manifest = msgspec.structs.replace(
             self.manifest(name),

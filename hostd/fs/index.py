@@ -222,13 +222,16 @@ class IndexReader:
                     found.add(digest)
         return found
 
-    def with_owner(self, uid: int, gid: int) -> bytearray:
-        """Return the bytes of the same index in which every inode has this owner."""
+    def with_owner(self, uid: int, gid: int, *, spared: range = range(0)) -> bytearray:
+        """Return the bytes of the same index with this owner in place of all but spared ids."""
         data, stack = bytearray(self._map), [self.root_nid]
         erofs.OWNER.pack_into(data, self.root_nid * erofs.SLOT + erofs.OWNER_OFFSET, uid, gid)
         while stack:
             for _, nid, kind in self.readdir(stack.pop()):
-                erofs.OWNER.pack_into(data, nid * erofs.SLOT + erofs.OWNER_OFFSET, uid, gid)
+                place = nid * erofs.SLOT + erofs.OWNER_OFFSET
+                user, group = erofs.OWNER.unpack_from(data, place)
+                owner = user if user in spared else uid, group if group in spared else gid
+                erofs.OWNER.pack_into(data, place, *owner)
                 if kind == stat.S_IFDIR:
                     stack.append(nid)
         return data

@@ -227,6 +227,11 @@ def file_xattrs(fd: int, names: list[str]) -> dict[bytes, bytes]:
     return _xattrs(fd, names, is_upper=True)
 
 
+def kept_xattrs(at: int | bytes, names: list[str]) -> dict[bytes, bytes]:
+    """Return those of a file's extended attributes that are its own and fit an index."""
+    return _xattrs(at, names, is_upper=False)
+
+
 def _walk(path: Path, batch: Batch, *, is_upper: bool, drop: frozenset[bytes]) -> _Walk:
     walk = _Walk(batch, is_upper=is_upper, drop=drop)
     walk.start(os.fsencode(path))

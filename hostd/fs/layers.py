@@ -231,6 +231,11 @@ class ImageLayers:
         self._look_for_touched_blobs()
         return self._whole
 
+    def blob_losses(self) -> int:
+        """Return ``BlobWatch.losses`` as of this moment."""
+        self._look_for_touched_blobs()
+        return self._watch.losses
+
     def expect_deletions(self) -> None:
         """Blobs were deleted on purpose: they are no reason to check images again."""
         self._watch.touched()

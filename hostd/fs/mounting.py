@@ -56,6 +56,7 @@ _FSCONFIG_CMD_CREATE = 6
 _MOVE_MOUNT_F_EMPTY_PATH = 4
 _CLOEXEC = 1
 _AT_FDCWD = -100
+_TMPFS_MAGIC = 0x0102_1994
 _OVERLAY_MAGIC, _STATFS_LONGS = 0x794C_7630, 32
 """The first field of a ``struct statfs``, and more than the length of that."""
 
@@ -340,11 +341,20 @@ def seal_overlay(target: Path) -> None:
     Raises:
         OSError: EBUSY if one of its files is open for writing; EINVAL if it is not mounted there.
     """
-    status = (ctypes.c_long * _STATFS_LONGS)()
-    libc.checked(libc.c.statfs(os.fsencode(target), status))
-    if status[0] != _OVERLAY_MAGIC:  # It might be the host's own disk.
+    if _magic_of(target) != _OVERLAY_MAGIC:  # It might be the host's own disk.
         raise OSError(errno.EINVAL, "no overlay is mounted there", str(target))
     mount("none", target, "none", flags=MS_REMOUNT | MS_RDONLY, options="")
+
+
+def is_tmpfs(path: Path) -> bool:
+    """Return whether a path lies in a file system that is held in memory."""
+    return _magic_of(path) == _TMPFS_MAGIC
+
+
+def _magic_of(path: Path) -> int:
+    status = (ctypes.c_long * _STATFS_LONGS)()
+    libc.checked(libc.c.statfs(os.fsencode(path), status))
+    return int(status[0])
 
 
 def _escape(path: Path) -> str:

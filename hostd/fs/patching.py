@@ -44,24 +44,31 @@ class Change:
     """A patch can neither hold nor count them."""
     placed: set[int] = field(default_factory=set)
     """Identities of the nodes that are no directories."""
+    unchanged: set[int] = field(default_factory=set)
+    """Identities of the layer's files that the image has already."""
 
 
-def view_of(images: ImageStore, image: ImageId) -> View:
-    """The files of an image, plain or patched."""
-    return View(images.open_index(images.base_of(image)), images.patches_of(image))
+def view_of(images: ImageStore, image: ImageId, *more: Node) -> View:
+    """The files of an image, plain or patched, below further layers."""
+    return View(images.open_index(images.base_of(image)), [*images.patches_of(image), *more])
 
 
 def change_of(view: View, layer: Node) -> Change:
     """What a layer does to an image."""
     change = Change()
     change.patch = _reduced(view.tree.root, layer, change)
-    change.has_hard_links |= view.saw_hard_link
+    if change.has_hard_links or view.saw_hard_link:
+        # A file that looks the same may have gained or lost a name.
+        change = Change(has_hard_links=True)
+        change.patch = _reduced(view.tree.root, layer, change)
     return change
 
 
 def _reduced(old: Node | None, new: Node, change: Change) -> Node | None:
     if old is not None and not (old.is_dir and new.is_dir and not new.opaque):
-        if not new.is_dir and facts_of(old) == facts_of(new) and id(new) not in change.placed:
+        if not new.is_dir and facts_of(old) == facts_of(new) and not change.has_hard_links:
+            change.has_hard_links = id(new) in change.placed or id(new) in change.unchanged
+            change.unchanged.add(id(new))
             return None
         for _, gone in Tree(old).walk():
             _count(gone, change, -1)
@@ -71,7 +78,7 @@ def _reduced(old: Node | None, new: Node, change: Change) -> Node | None:
     if old is None:
         _count(new, change, 1)
     if not new.is_dir:
-        change.has_hard_links |= id(new) in change.placed
+        change.has_hard_links |= id(new) in change.placed or id(new) in change.unchanged
         change.placed.add(id(new))
         return new
     children = {}

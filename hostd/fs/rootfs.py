@@ -55,6 +55,7 @@ from hostd.fs.linking import separate, unlink_blobs
 from hostd.fs.mounting import OverlayLayers
 from hostd.fs.ownership import Owner
 from hostd.fs.probe import WRITABLE_LAYERS_FIX, Findings, FSMode, probe
+from hostd.fs.saving.overlay import STUBS, stubs_of
 from hostd.fs.shifted import FIRST_ID, Shift
 from hostd.fs.stat_ahead import StatAhead
 from hostd.fs.supervisor import ServerOptions, Supervisor, SupervisorStatistics
@@ -148,6 +149,7 @@ class _Way(NamedTuple):
     metacopy: bool
     is_hidden: bool = False
     """``data`` are ordinary layers; see ``whiteouts.py``."""
+    has_stubs: bool = False
 
 
 class _ServerGoneError(ContainerStartError):
@@ -396,6 +398,7 @@ class FileSystem:
         is_shifted: bool = False,
         function: str | None = None,
         owner: Owner | None = None,
+        follows: bool = False,
     ) -> RootFS:
         """Make a root from images, top first, with a fresh writable layer of its own.
 
@@ -409,6 +412,7 @@ class FileSystem:
             function: what will start there. Its first start is traced; for later ones, what that
                 start read is fetched before it is asked for.
             owner: all files appear to belong to this account; it replaces ``is_shifted``.
+            follows: newer files will be put into it while it is mounted (``following/``).
 
         Raises:
             NotFoundError: there is no such image. BlobCorruptError, BlobMissingError: an image's
@@ -425,6 +429,8 @@ class FileSystem:
                 root = await self._with_owner(root, owner)
                 layers, is_shifted = root.owned_copies, False
             way = await self._way(layers, plain_upper=plain_upper)
+            if follows:
+                way = way._replace(metacopy=True, has_stubs=bool(way.data))
             with self._ready_layers.pinned(layers, way.mode) as pinned:
                 mount_ns = sum([await self._ready_layers.ensure(i, way.mode) for i in layers])
                 ensured = time.perf_counter_ns()
@@ -482,6 +488,14 @@ class FileSystem:
             BlobMissingError, BlobCorruptError, TimeoutError: it cannot be had.
         """
         await self._fetcher.fetch(d)
+
+    async def have_blobs(self, sizes: dict[Digest, int]) -> None:
+        """Make sure that many blobs are on this host; errors as ``have_blob``."""
+        await self._fetcher.fetch_all(sizes)
+
+    def blob_losses(self) -> int:
+        """Return a number that grows whenever a blob of this host is deleted or written to."""
+        return self._ready_layers.blob_losses()
 
     def whole_blobs(self) -> Container[Digest]:
         """Return blobs of recently mounted images that are known to be here and whole."""
@@ -662,6 +676,8 @@ class FileSystem:
 
     def _make_root(self, root: RootFS, lower: Sequence[Path], way: _Way, top: Attributes) -> None:
         """In a thread: directories and overlay; nothing is left when it fails."""
+        if way.has_stubs:
+            lower = [stubs_of(root.upper).parent, *lower]
         layers = OverlayLayers(lower=lower, data=way.data, upper=root.upper, work=root.work)
         if way.is_hidden:
             layers = replace(layers, lower=[self._whiteouts, *lower, *way.data], data=())
@@ -670,6 +686,9 @@ class FileSystem:
             root.upper.mkdir()
             root.work.mkdir()
             root.path.mkdir()
+            if way.has_stubs:
+                stubs_of(root.upper).mkdir(parents=True)
+                os.mknod(root.upper / STUBS, stat.S_IFCHR)
             # The root directory of an overlay has the attributes of its upper directory.
             os.chown(root.upper, top.uid, top.gid)
             os.chmod(root.upper, stat.S_IMODE(top.mode))

@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from hostd.fs import mounting, whiteouts
+from hostd.fs.saving.overlay import stubs_of
 from hostd.ids import ImageId
 
 
@@ -27,7 +28,7 @@ class Survivor:
     @property
     def images(self) -> Sequence[ImageId]:
         """Top first; a recorded one is served under its id, ``@`` and a number."""
-        top, *rest = lower = self.lower
+        top, *rest = lower = [each for each in self.lower if each != stubs_of(self.upper).parent]
         if top.name == whiteouts.NAME:
             lower = [path for path in rest if path.parent == top.parent]
         return [ImageId(path.name.rpartition("+")[2].partition("@")[0]) for path in lower]

@@ -80,6 +80,8 @@ class _Children(Mapping[bytes, Node]):
     def _find(self, name: bytes, nid_of: Callable[[bytes], int | None]) -> Node | None:
         layers: list[Node] = []
         for node in (each.children[name] for each in self._layers if name in each.children):
+            if layers and not node.is_dir:
+                return _directory(self._view, layers, None)
             if not node.is_dir:
                 return None if node.is_whiteout else node
             layers.append(node)

@@ -27,8 +27,6 @@ ROOT_MODE: Final = 0o777
 ENTRIES_MAX: Final = 4_000_000
 """Uploads may fill a volume with so many names. A host keeps about 200 bytes in memory for each
 blob, and the index of so many names has about a gigabyte."""
-SETTLED_NS: Final = 50_000_000
-"""A file written so shortly before it was read may change again within the same time stamp."""
 
 
 def empty_volume() -> Tree:
@@ -149,6 +147,15 @@ def listing(tree: Tree, path: str, *, recursive: bool, after: str = "") -> Itera
             below = (name for name in reversed(names) if [*above, name] >= wanted)
             nodes = (([*above, name], parent.children[name]) for name in below)
             stack.extend(each for each in nodes if each[1].is_dir)
+
+
+def files_at(tree: Tree, path: str) -> Iterator[FileFacts]:
+    """Yield the file or link at a path, or all that lies below a directory."""
+    node = tree.lookup(inside := _given(path))
+    if node is not None and not node.is_dir:
+        yield _described(inside, node)
+    else:
+        yield from listing(tree, path, recursive=True)
 
 
 def regular_files(tree: Tree, paths: Iterable[str]) -> Iterator[tuple[FileFacts, Node]]:

@@ -27,6 +27,8 @@ class BlobWatch:
     def __init__(self, objects: Path) -> None:
         """Begin to watch; without inotify nothing is ever noticed, with a warning."""
         self._inotify: inotify.Inotify | None = None
+        self.losses = 0
+        """It grows whenever ``touched`` finds that a blob may be gone or damaged."""
         try:
             self._inotify = inotify.Inotify()
             for number in range(256):
@@ -38,8 +40,10 @@ class BlobWatch:
     def touched(self) -> bool:
         """Take all events; which blobs they name does not matter, the check finds out. 1 µs."""
         is_touched = False
-        while self._inotify and self._inotify.read():
+        self.losses += self._inotify is None
+        while self._inotify and (events := self._inotify.read()):
             is_touched = True
+            self.losses += any(each.mask != inotify.ATTRIB for each in events)
         return is_touched
 
     def close(self) -> None:

@@ -19,6 +19,9 @@ if TYPE_CHECKING:
 
 BLOB_MODE: Final = 0o444
 """Of every blob: a layer's files take their attributes from the index, never from here."""
+HOLE_BYTES_MIN: Final = 64 << 10
+"""So many zeros in one write become a hole, so that a sparse file stays small in every store."""
+_ZEROS: Final = bytes(8 << 20)
 
 
 class BlobWriter:
@@ -73,6 +76,9 @@ class BlobWriter:
         self._hasher.update(data)
         view = memoryview(data)
         with storage_errors():
+            if len(view) >= HOLE_BYTES_MIN and _ZEROS.startswith(view):
+                os.ftruncate(self._fd, os.lseek(self._fd, len(view), os.SEEK_CUR))
+                return
             while view:
                 view = view[os.write(self._fd, view) :]
 

@@ -49,6 +49,7 @@ from hostd.jobs.warm.python_command import is_python
 from hostd.jobs.warm.start import WarmStart, objection
 from hostd.log import get_logger
 from hostd.model import LogLine
+from hostd.model.conflicts import files_text
 from hostd.model.jobs import JobOutcome
 from hostd.runtime.allocation import Setup, Workload, finish_in_thread
 from hostd.runtime.attachments import Attached
@@ -200,16 +201,21 @@ class JobAttempt(Attempt, Workload):
         await self._report_import_time(kept, end)
         await self.allocation.wait_evicted()
         unsaved = await self._save_at_last(saver, root, has_succeeded=end.outcome == "succeeded")
-        problems = [unsaved, await self._commit_volumes()]
+        attachments = self._parts.allocations.attachments
+        uncommitted = await attachments.detach(self.id) if attachments is not None else []
+        problems = [unsaved]
         await self.allocation.wait_evicted()
         shortage, dropped = self.allocation.shortage, self.allocation.dropped
         if shortage and not kept.is_ended_by_shortage and (dropped or end.outcome == "failed"):
             problems.append(shortage.text)  # It has ended by itself on the full disk.
         problems.append(dropped)
-        if problem := "; ".join(filter(None, problems)):
-            self.say(problem)
+        for text in filter(None, (saver.unkept, "; ".join(filter(None, problems)))):
+            self.say(text)
+        if problem := "; ".join(filter(None, (*problems, *uncommitted))):
             outcome = "failed" if end.outcome == "succeeded" else end.outcome
             return replace(end, outcome=outcome, reason=f"{end.reason}; {problem}")
+        if saver.unkept and end.outcome == "succeeded":
+            return replace(end, reason=f"{end.reason}; {saver.unkept}")
         return end
 
     def _release(self) -> None:
@@ -494,7 +500,7 @@ class JobAttempt(Attempt, Workload):
             self._parts.reports.files(self.id, layer)
 
     async def _save_while_running(self, saver: Saver, has_ended: asyncio.Event) -> None:
-        said = ""
+        said, named = "", set[bytes]()
         while True:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(saver.pause_s):
@@ -506,6 +512,12 @@ class JobAttempt(Attempt, Workload):
                 if said != str(error):
                     self.say(f"the job's files cannot be saved at present: {error}")
                 said = str(error)
+            if changing := sorted(set(saver.reader.changing) - named):
+                named.update(changing)
+                self.say(
+                    f"{files_text(changing)} changed while being saved, so the job's saved files"
+                    " may have an earlier or incomplete copy until the writing pauses"
+                )
 
     async def _save_at_last(self, saver: Saver, root: RootFS, *, has_succeeded: bool) -> str:
         """What went wrong, if anything did."""
@@ -534,13 +546,6 @@ class JobAttempt(Attempt, Workload):
         except OSError as error:
             return f"its last files could not be saved ({why}), nor kept: {error.strerror}"
         return f"its last files could not be saved ({why}); its host keeps them in {place}"
-
-    async def _commit_volumes(self) -> str:
-        attachments = self._parts.allocations.attachments
-        left = await attachments.detach(self.id) if attachments is not None else []
-        if not left:
-            return ""
-        return f"its last changes of a volume could not be committed; they are in {', '.join(left)}"
 
     # --- its log ---------------------------------------------------------------------------------
 

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from hostd.fs import ImageStore
-from hostd.fs.changes import stacked
+from hostd.fs.saving.updates import stacked
 from hostd.fs.tree import Node, Tree, directory, split
 from hostd.ids import ImageId
 from hostd.model import ImageConfig

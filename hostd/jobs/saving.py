@@ -9,11 +9,11 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from hostd.fs import ImageStore, RootFS
-from hostd.fs.changes import ChangeReader
-from hostd.fs.layer_saver import LayerSaver
-from hostd.fs.linking import Linker
+from hostd.fs.saving.layer_saver import LayerSaver
+from hostd.fs.saving.walk import Scope
 from hostd.ids import ImageId
 from hostd.jobs.saved_state import KeptAttempt
+from hostd.jobs.unkept_files import describe_unkept
 from hostd.model import ImageConfig
 
 
@@ -30,18 +30,22 @@ class Saver(LayerSaver):
         is_adopted: bool,
     ) -> None:
         """``layers`` are the job's own, below the files of earlier attempts."""
-        paths = kept.paths
+        paths = self._paths = kept.paths
+        self._upper = root.upper
+        self.unkept = ""
+        """After the last save: a sentence about large files that lie outside the saved ones."""
         super().__init__(
             images,
-            ChangeReader(
-                root.path,
-                root.upper,
-                kept=(paths.directory, paths.output),
-                dropped=paths.dropped,
-                linker=Linker(root.path, root.upper, images.cas),
-            ),
+            root,
+            Scope((paths.directory, paths.output), paths.dropped, is_plain=True),
             ImageConfig(workdir=paths.directory, env={"HOSTD_OUTPUT": paths.output}),
             layers=[*kept.of_other_ranks, *layers],
             earlier=kept.earlier,
             is_unused=not is_adopted,
         )
+
+    def save(self, *, is_last: bool) -> ImageId | None:
+        """Store the layer as ``LayerSaver`` does, and at the end look for what it leaves out."""
+        if is_last:
+            self.unkept = describe_unkept(self._upper, self._paths)
+        return super().save(is_last=is_last)

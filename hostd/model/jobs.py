@@ -285,6 +285,8 @@ class JobInfo(Reply, frozen=True, kw_only=True):
     stalled_s: float | None = None
     """For how long a running job has used neither processor nor GPU; None: it is not stalled.
     An array is stalled if all of its running tasks are."""
+    warnings: list[str] = []
+    """A sentence for each volume in which it has conflicts."""
 
 
 class JobDetails(JobInfo, frozen=True, kw_only=True):

@@ -73,6 +73,8 @@ class WorkspaceInfo(Reply, frozen=True, kw_only=True):
     """The path of the home inside the workspace."""
     request: WorkspaceRequest
     saved_at_us: int
-    """When its files were last saved into the cluster; 0 means never."""
+    """The time of the oldest part of its saved copy; 0 means that there is none."""
     created_at_us: int
     deleted_at_us: int = 0
+    warnings: list[str] = []
+    """Sentences about what its saved copy lacks, and about its conflicts in volumes."""

@@ -36,6 +36,7 @@ from hostd.ids import Digest, ImageId
 from hostd.log import get_logger
 from hostd.model import Mount
 from hostd.model.allocations import HeldAllocation
+from hostd.model.conflicts import VolumeAuthor
 from hostd.model.gangs import Gang
 from hostd.model.hosts import GPUHold
 from hostd.runtime.adoption import KeptContainer
@@ -48,6 +49,7 @@ from hostd.runtime.network.gang_meeting import meeting_of
 from hostd.runtime.network.refusals import Listener, Refusals
 from hostd.runtime.oci.account_spec import as_account
 from hostd.runtime.spec import ContainerExit, ContainerSpec, OutputSink, Silence
+from hostd.runtime.volumes.notices import VolumeUser
 
 if TYPE_CHECKING:
     from hostd.fs import FileSystem, RootFS
@@ -301,7 +303,7 @@ class Allocation:
         async with workload.start_turn():
             root = self._borrowed_root or await self._mount_root(setup, access)
             workload.on_mounted(root)
-            attached = await self._attach(setup, root, access)
+            attached = await self._attach(setup, root, access, workload)
             workload.on_attached(root)
             spec = await workload.make_spec(root, attached)
             if attached.account is not None:
@@ -363,7 +365,9 @@ class Allocation:
         author = self.held.owner if setup.author is None else setup.author
         return await self._host.attachments.directory_access(setup.mounts, author, workload.notify)
 
-    async def _attach(self, setup: Setup, root: RootFS, access: DirectoryAccess) -> Attached:
+    async def _attach(
+        self, setup: Setup, root: RootFS, access: DirectoryAccess, workload: Workload
+    ) -> Attached:
         attachments = self._host.attachments
         if attachments is None or not (setup.secrets or setup.mounts):
             return Attached()
@@ -375,6 +379,7 @@ class Allocation:
             mounts=setup.mounts,
             is_shifted=root.first_id > 0,
             access=access,
+            user=VolumeUser(VolumeAuthor.of(self.held), workload.notify),
         )
 
     async def adopt(
@@ -392,6 +397,8 @@ class Allocation:
         """
         host, attachments = self._host, self._host.attachments
         root = self.adopt_files() or self._borrowed_root
+        if attachments is not None:
+            attachments.introduce(VolumeAuthor.of(self.held), workload.notify)
         try:
             container = await host.runtime.adopt(
                 kept, workload.output, spec, logged_until_us=workload.logged_until_us

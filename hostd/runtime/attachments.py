@@ -22,15 +22,16 @@ import msgspec
 from hostd.errors import (
     ConflictError,
     ConnectionError,
-    Error,
     InvalidError,
     NotFoundError,
     PermissionDeniedError,
 )
+from hostd.fs.garbage import Needed
 from hostd.fs.ownership import Owner
 from hostd.ids import ContainerId
 from hostd.log import get_logger
 from hostd.model import BucketMount, FunctionDefinition, HostMount, Mount, VolumeMount
+from hostd.model.conflicts import VolumeAuthor
 from hostd.model.users import Mounter
 from hostd.model.workspaces import has_workspace_files
 from hostd.runtime.accounts import Account
@@ -38,8 +39,10 @@ from hostd.runtime.notes import read_notes, write_note
 from hostd.runtime.spec import BindMount
 from hostd.runtime.volumes.attached_volume import AttachedVolume, VolumeParts
 from hostd.runtime.volumes.directory_mounts import bind_directory, unbind_directory
+from hostd.runtime.volumes.followed_volume import FollowedVolume
 from hostd.runtime.volumes.host_directories import DirectoryUser, allowed_directories, identity_for
 from hostd.runtime.volumes.late_mounts import wait_mounted
+from hostd.runtime.volumes.notices import VolumeUser
 from hostd.runtime.volumes.token_files import TokenFiles
 from hostd.store import Store
 from hostd.store.job_volumes import MountedVersion
@@ -52,6 +55,8 @@ if TYPE_CHECKING:
 log = get_logger(__name__)
 
 LOOK_EVERY_S = 1.0
+DRAFTS_AT_ONCE = 3
+"""One large commit must not hold up the others, nor many take all of the loop's threads."""
 NOTES = "notes/mounts"
 """In the run directory."""
 
@@ -116,6 +121,7 @@ class KeptMounts(msgspec.Struct, frozen=True, kw_only=True):
     """Names of the volumes' overlays. Reloads change them, so they are found and not noted."""
     mounter: str = ""
     """The user whose rights it has in ``directories``."""
+    author: VolumeAuthor | None = None
 
 
 def read_mounts(run_dir: Path) -> dict[str, KeptMounts]:
@@ -138,6 +144,7 @@ class _Held:
     is_whole: bool = True
     """False: a mount was lost while no daemon was there."""
     access: DirectoryAccess = field(default_factory=DirectoryAccess)
+    user: VolumeUser = field(default_factory=lambda: VolumeUser(VolumeAuthor()))
 
 
 class Attachments:
@@ -185,6 +192,7 @@ class Attachments:
                 buckets=list(map(Path, kept.buckets)),
                 is_adopted=True,
                 access=DirectoryAccess(Mounter(name=kept.mounter)),
+                user=VolumeUser(kept.author or VolumeAuthor(container_id=container_id)),
             )
             for mount in kept.volumes:
                 volume = self._add_volume(container_id, held, mount, kept.is_shifted)
@@ -192,6 +200,21 @@ class Attachments:
             for path in held.buckets:
                 held.is_whole &= await self._buckets.adopt(path)
         self._ended = [container_id for container_id in found if container_id not in live]
+
+    def introduce(self, author: VolumeAuthor, notify: Callable[[str], None]) -> None:
+        """Say whose an adopted container is, and how its owner is told about its volumes."""
+        if (held := self._held.get(author.container_id)) is not None:
+            held.user.author, held.user.notify = author, notify
+
+    def followed(self, container_id: str) -> list[FollowedVolume]:
+        """Return the volumes of a workspace that runs on this host."""
+        volumes = self._held.get(container_id, _Held()).volumes
+        return [each for each in volumes if isinstance(each, FollowedVolume)]
+
+    async def needed(self) -> Needed:
+        """Return the versions that containers see (``fs.garbage.GarbageRoots``)."""
+        volumes = (each for held in (self._held | self._closing).values() for each in held.volumes)
+        return Needed(cached_images=frozenset(image for each in volumes for image in each.images))
 
     def is_whole(self, container_id: str) -> bool:
         """Whether a container that has mounts still has all of them."""
@@ -226,6 +249,7 @@ class Attachments:
             buckets=list(map(str, held.buckets)),
             is_shifted=is_shifted,
             mounter=held.access.mounter.name,
+            author=held.user.author,
         )
         write_note(self._notes / container_id, kept)
 
@@ -265,6 +289,7 @@ class Attachments:
         mounts: Sequence[Mount] = (),
         is_shifted: bool = False,
         access: DirectoryAccess | None = None,
+        user: VolumeUser | None = None,
     ) -> Attached:
         """What a container that is about to start gets; ``detach`` must follow its end.
 
@@ -275,6 +300,7 @@ class Attachments:
             mounts: volumes and host directories.
             is_shifted: the container has a user namespace.
             access: from ``directory_access``, if there are host directories.
+            user: whose the container is, and how they are told about its volumes.
 
         Raises:
             NotFoundError: a secret, volume or directory is not there.
@@ -287,7 +313,8 @@ class Attachments:
         env: dict[str, str] = {}
         for secret in secrets:
             env |= await self.variables(secret)
-        held = self._held[container_id] = _Held(access=access or DirectoryAccess())
+        user = user or VolumeUser(VolumeAuthor(container_id=container_id))
+        held = self._held[container_id] = _Held(access=access or DirectoryAccess(), user=user)
         try:
             binds = [
                 await self._bind(container_id, held, mount, is_shifted, environment)
@@ -323,7 +350,7 @@ class Attachments:
         """After the container's end: commit its volumes, let go of everything. May be repeated.
 
         Returns:
-            The directories with changes that could not be committed.
+            A sentence for each volume whose changes could not be committed. The owner is told.
         """
         held = self._held.pop(container_id, None)
         if held is None:
@@ -332,7 +359,9 @@ class Attachments:
         try:
             for place in held.directories:
                 await asyncio.to_thread(unbind_directory, place)
-            left = [path for volume in held.volumes for path in await volume.close()]
+            left = [text for volume in held.volumes for text in await volume.close()]
+            for text in left:
+                held.user.notify(text)
         finally:
             del self._closing[container_id]
         for path in held.buckets:
@@ -348,20 +377,23 @@ class Attachments:
                 tasks.create_task(self.detach(container_id))
             if self._tokens is not None:
                 tasks.create_task(self._tokens.run())
-            await self._commit_when_due()
+            await self._commit_when_due(tasks)
 
-    async def _commit_when_due(self) -> None:
+    async def _commit_when_due(self, tasks: asyncio.TaskGroup) -> None:
+        turns, begun = asyncio.Semaphore(DRAFTS_AT_ONCE), set[AttachedVolume]()
+
+        async def commit(volume: AttachedVolume) -> None:
+            async with turns:
+                await volume.commit_draft()
+            begun.remove(volume)
+
         while True:
             await asyncio.sleep(LOOK_EVERY_S)
             now = time.monotonic()
-            held = list(self._held.values())
-            for volume in [v for each in held for v in each.volumes if v.due_at <= now]:
-                try:
-                    await volume.commit(is_draft=True)
-                except (Error, OSError) as error:  # the next one, or the last, tries again
-                    log.warning(
-                        "volume not committed", volume=volume.mount.volume_id, error=str(error)
-                    )
+            for volume in (each for held in self._held.values() for each in held.volumes):
+                if volume.due_at <= now and not volume.mount.read_only and volume not in begun:
+                    begun.add(volume)
+                    tasks.create_task(commit(volume))
 
     async def commit(self, container_id: str, volume_id: str) -> int:
         """Commit a volume for code in a container; the newest version."""
@@ -461,8 +493,10 @@ class Attachments:
     ) -> AttachedVolume:
         assert self._parts is not None
         name = f"{container_id}-v{len(held.volumes)}"
-        volume = AttachedVolume(
-            container_id, name, mount, self._parts, is_shifted=is_shifted, owner=held.access.owner
+        kind = FollowedVolume if has_workspace_files(container_id) else AttachedVolume
+        held.user.shows_conflicts = kind.follows
+        volume = kind(
+            held.user, name, mount, self._parts, is_shifted=is_shifted, owner=held.access.owner
         )
         held.volumes.append(volume)
         return volume

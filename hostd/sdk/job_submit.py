@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from typing import TYPE_CHECKING, Any
 
 from hostd.errors import Error, NoCapacityError, NotFoundError
@@ -25,6 +26,9 @@ if TYPE_CHECKING:
 
 FILES_PER_S = 1_000
 """The least that a host indexes; a submission with many files may take that much longer."""
+
+WORKSPACE_COMMIT_S = 3_600.0
+"""A workspace commits its volumes before it submits a job, and may have written much."""
 
 
 def check(client: Client, job: JobDraft, *, timeout_s: float = REQUEST_TIMEOUT_S) -> list[str]:
@@ -85,6 +89,8 @@ def _post(
     client: Client, job: JobDraft, query: str, request: dict[str, Any], timeout_s: float
 ) -> dict[str, Any] | None:
     """The JobDetails; None: the cluster can run this job only as a call."""
+    if "HOSTD_WORKSPACE" in os.environ:
+        timeout_s += WORKSPACE_COMMIT_S
     try:
         return dict(ask(client, "POST", JOBS + query, request, timeout_s=timeout_s))
     except Error as error:

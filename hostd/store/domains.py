@@ -62,7 +62,7 @@ from hostd.store import (
 )
 from hostd.store.access import id_blocks, uploaders, user_names, workspace_ties
 from hostd.store.change import Apply, Change, Domain
-from hostd.store.files import read_leases, retired_versions, served_weights
+from hostd.store.files import conflicts, left_homes, read_leases, retired_versions, served_weights
 
 DOMAINS: tuple[Domain, ...] = (
     images.DOMAIN,
@@ -115,6 +115,8 @@ DOMAINS: tuple[Domain, ...] = (
     job_volumes.DOMAIN,
     job_import_times.DOMAIN,
     job_replays.DOMAIN,
+    conflicts.DOMAIN,
+    left_homes.DOMAIN,
     job_workspaces.DOMAIN,
     joining.DOMAIN,
     model_usage.DOMAIN,

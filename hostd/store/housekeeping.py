@@ -13,6 +13,7 @@ from hostd.errors import Error
 from hostd.log import get_logger
 from hostd.store.deleted_volumes import DropDeletedVolumes
 from hostd.store.dicts import DropUnusedEntries
+from hostd.store.files.conflicts import DropConflicts
 from hostd.store.files.read_leases import DropExpiredReadLeases
 from hostd.store.files.retired_versions import DropUnreadVersions
 from hostd.store.former_workers import ExpireWorkers
@@ -53,6 +54,8 @@ class Housekeeper:
             await store.propose(DropUnusedEntries(at_us=now_us))
         if await store.queues.has_expired(now_us):
             await store.propose(DropExpiredPartitions(at_us=now_us))
+        if await store.conflicts.has_expired(now_us):
+            await store.propose(DropConflicts(at_us=now_us))
         if await store.memory_snapshots.has_expired(now_us):
             await store.propose(DropExpiredMemorySnapshots(at_us=now_us))
         if store.all_hosts_know(3) and await store.deleted_volumes.has_expired(now_us):

@@ -54,14 +54,15 @@ LOST_KEPT = 20
 class Event(msgspec.Struct, frozen=True):
     """What has happened to a job; or to something else: ``job_id`` is its id, or its app's."""
 
-    event: JobEvent | Literal["idle"]
+    event: JobEvent | Literal["idle", "unsaved"]
     job_id: str
     name: str
     owner: str
     reason: str
     exit_status: int | None
     at_us: int
-    subject: Literal["job", "function", "backup", "container"] = "job"
+    subject: Literal["job", "function", "backup", "container", "volume", "workspace"] = "job"
+    """The last two, and the event ``unsaved``, need schema 5."""
 
 
 class SetNotifyDefault(Change, frozen=True, kw_only=True):

@@ -56,6 +56,8 @@ from hostd.store.cloud_records import CloudRecords
 from hostd.store.deleted_volumes import DeletedVolumes
 from hostd.store.dicts import Dicts
 from hostd.store.disk import BALLAST_BYTES, Disk, Outcome
+from hostd.store.files.conflicts import Conflicts
+from hostd.store.files.left_homes import LeftHomes
 from hostd.store.files.read_leases import ReadLeases
 from hostd.store.files.retired_versions import RetiredVersions
 from hostd.store.files.served_weights import ServedWeights
@@ -181,6 +183,8 @@ class Store:
         self.retired_versions = RetiredVersions(reader)
         self.served_weights = ServedWeights(reader)
         self.job_import_times = JobImportTimes(reader)
+        self.conflicts = Conflicts(reader)
+        self.left_homes = LeftHomes(reader)
         self.job_outputs = JobOutputs(reader)
         self.job_workspaces = JobWorkspaces(reader)
         self.certificates = Certificates(reader)

@@ -12,11 +12,15 @@ from __future__ import annotations
 
 import sqlite3
 from dataclasses import dataclass
+from typing import NamedTuple
+
+from msgspec import UNSET, UnsetType
 
 from hostd.errors import ConflictError, QuotaExceededError
 from hostd.ids import ImageId
 from hostd.store import objects
 from hostd.store.change import Change, Domain, Reject
+from hostd.store.files.conflicts import CommitRecord, record_commit
 from hostd.store.files.retired_versions import RETAINED, prune, retire
 from hostd.store.reading import Reader
 
@@ -57,6 +61,8 @@ class CommitVolume(Change, frozen=True, kw_only=True):
     size_bytes: int
     writer: str = ""
     is_draft: bool = False
+    record: CommitRecord | UnsetType = UNSET
+    """It needs schema 5."""
 
 
 class SetQuota(Change, frozen=True, kw_only=True):
@@ -80,37 +86,49 @@ SELECT coalesce(sum((
 """
 
 
+_QUOTAS = """
+SELECT q.subject,
+    iif(q.subject = o.id, 'volume ' || coalesce(o.name, o.id), 'the volumes of ' || u.name),
+    q.size_bytes
+FROM objects o LEFT JOIN users u ON u.id = o.owner JOIN quotas q ON q.subject IN (o.id, u.id)
+WHERE o.id = ? ORDER BY q.subject
+"""
+
+
+class Limit(NamedTuple):
+    """A quota that applies to a volume, and how much of it is used."""
+
+    what: str
+    size_bytes: int
+    used_bytes: int
+
+    def refusal(self, growth: int) -> QuotaExceededError | None:
+        """Return the error for a change that adds so many bytes, if it does not fit."""
+        if growth <= 0 or (total := self.used_bytes + growth) <= self.size_bytes:
+            return None
+        return QuotaExceededError(
+            f"{self.what} would have {total:,} bytes, the quota is {self.size_bytes:,}",
+            hint="remove files, or ask an operator for more: hostctl volume quota",
+        )
+
+
+def _used(db: sqlite3.Connection, subject: str) -> int:
+    return int(db.execute(_USED, (subject,)).fetchone()[0])
+
+
 def _check_quotas(db: sqlite3.Connection, command: CommitVolume) -> None:
-    quotas = db.execute(
-        "SELECT q.subject, q.size_bytes, o.name, u.name FROM objects o"
-        " LEFT JOIN users u ON u.id = o.owner JOIN quotas q ON q.subject IN (o.id, u.id)"
-        " WHERE o.id = ? ORDER BY q.subject",
-        (command.volume_id,),
-    ).fetchall()
-    for subject, limit, volume, user in quotas:
-        growth = command.size_bytes - db.execute(_USED, (command.volume_id,)).fetchone()[0]
-        total = db.execute(_USED, (subject,)).fetchone()[0] + growth
-        if growth > 0 and total > limit:
-            what = f"volume {volume}" if subject == command.volume_id else f"the volumes of {user}"
-            raise _over_quota(what, total, limit)
+    for subject, what, limit in db.execute(_QUOTAS, (command.volume_id,)).fetchall():
+        growth = command.size_bytes - _used(db, command.volume_id)
+        if error := Limit(what, limit, _used(db, subject)).refusal(growth):
+            raise Reject(error)
 
 
 def check_owners_quota(db: sqlite3.Connection, user_id: str, growth: int) -> None:
     """Reject a command that adds so many bytes to the volumes of a user, beyond their quota."""
     sql = "SELECT size_bytes, name FROM quotas JOIN users ON id = subject WHERE id = ?"
     for limit, user in db.execute(sql, (user_id,)).fetchall():
-        total = db.execute(_USED, (user_id,)).fetchone()[0] + growth
-        if growth > 0 and total > limit:
-            raise _over_quota(f"the volumes of {user}", total, limit)
-
-
-def _over_quota(what: str, total: int, limit: int) -> Reject:
-    return Reject(
-        QuotaExceededError(
-            f"{what} would have {total:,} bytes, the quota is {limit:,}",
-            hint="remove files, or ask an operator for more: hostctl volume quota",
-        )
-    )
+        if error := Limit(f"the volumes of {user}", limit, _used(db, user_id)).refusal(growth):
+            raise Reject(error)
 
 
 def _set_quota(db: sqlite3.Connection, _index: int, command: SetQuota) -> None:
@@ -138,6 +156,10 @@ def _commit(db: sqlite3.Connection, _index: int, command: CommitVolume) -> int:
         text = f"volume {command.volume_id} is at version {last[0]}, not {command.version - 1}"
         raise Reject(ConflictError(text))
     _check_quotas(db, command)
+    if command.record is not UNSET:
+        record_commit(
+            db, command.volume_id, command.record, version=command.version, at_us=command.at_us
+        )
     db.execute(
         "INSERT INTO volume_versions"
         " (volume_id, version, image_id, entries, size_bytes, writer, is_draft, at_us)"
@@ -212,6 +234,13 @@ class Volumes:
         sql = f"{_SELECT} UNION ALL {_SELECT_RETAINED} ORDER BY version DESC"
         rows = await self._reader.rows(sql, (volume_id,) * 2)
         return [VersionRow(*row) for row in rows]
+
+    async def limits(self, volume_id: str) -> list[Limit]:
+        """Return the quotas of a volume and of its owner."""
+        return [
+            Limit(what, size_bytes, (await self._reader.rows(_USED, (subject,)))[0][0])
+            for subject, what, size_bytes in await self._reader.rows(_QUOTAS, (volume_id,))
+        ]
 
     async def quotas(self) -> dict[str, int]:
         """In bytes, by the id of a volume or a user."""

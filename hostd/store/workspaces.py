@@ -47,6 +47,17 @@ END;
 """
 
 
+class SaveStatus(msgspec.Struct, frozen=True, kw_only=True):
+    """How complete a saved copy is."""
+
+    as_of_us: int
+    """The time of its oldest part: it has all that was written before."""
+    changing: str = ""
+    """Names the files that changed while they were read."""
+    problem: str = ""
+    """Why the last save has failed."""
+
+
 class SavedFiles(msgspec.Struct, frozen=True, kw_only=True):
     """The copy of a workspace's files in the content store."""
 
@@ -56,6 +67,13 @@ class SavedFiles(msgspec.Struct, frozen=True, kw_only=True):
     at_us: int = 0
     after_run: str = ""
     """The attempt after whose end the copy was made; empty if the workspace ran meanwhile."""
+    status: SaveStatus | msgspec.UnsetType = msgspec.UNSET
+    """It needs schema 5."""
+
+    @property
+    def as_of_us(self) -> int:
+        """The time that people are shown. ``at_us`` only puts copies in order."""
+        return self.status.as_of_us if self.status else self.at_us
 
 
 class WorkspaceRow(msgspec.Struct, frozen=True):

@@ -64,9 +64,9 @@ class Borrower(Shell):
     async def _open_container(self) -> Container:
         workspace = await self._find(self._source.workspace)
         await workspace.started.wait()
-        self._lender = workspace.running().spec
         workspace.borrowers.add(self)
         self.allocation.stack.callback(workspace.borrowers.discard, self)
+        self._lender = await workspace.spec_for_borrower()
         self.allocation.borrow_root(workspace.allocation)
         if isinstance(self._source, SavedShell):
             return await self._adopt(self._source)

@@ -1,8 +1,11 @@
 """The directories in which this host keeps its workspaces.
 
-    <data>/workspaces/<id>.<moves>/home       the home, as a plain directory
-    <data>/workspaces/<id>.<moves>/saved      the newest ``SavedFiles``; the state may lag behind
-    <data>/workspaces/<id>.<moves>/orphaned   is made when the state no longer names the directory
+    <data>/workspaces/<id>.<moves>/
+        home         the home, as a plain directory
+        saved        the newest ``SavedFiles``; the state may lag behind
+        published    the newest ones that the state has taken
+        stat-cache   tells which files of the home are as in the saved copy
+        orphaned     is made when the state no longer names the directory; names the unsaved files
 
 The number of moves is part of the name. So a workspace that comes back to a host begins with its
 saved copy, and never with the files that it once left there.
@@ -11,30 +14,47 @@ saved copy, and never with the files that it once left there.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import os
 import shutil
+from collections import defaultdict
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from pathlib import Path
 
+from msgspec import UNSET
+from msgspec.structs import replace
+
 from hostd.clock import scaled
-from hostd.errors import ContainerStartError, Error
-from hostd.fs import FileSystem
+from hostd.errors import ContainerStartError, Error, StorageFullError
+from hostd.fs import FileSystem, ImageStore
 from hostd.fs.durable import syncfs
 from hostd.fs.garbage import Needed
 from hostd.fs.ownership import Owner
-from hostd.ids import ImageId, new_id, now_us
+from hostd.fs.patching import whole_tree
+from hostd.fs.saving.restoring import restore_tree
+from hostd.ids import ImageId, now_us
 from hostd.log import get_logger
+from hostd.model.conflicts import KEPT_US, files_text
 from hostd.runtime.allocation import finish_in_thread
 from hostd.runtime.notes import read_note, write_note
 from hostd.store import Store
-from hostd.store.workspaces import SavedFiles, SaveWorkspace
+from hostd.store.files.left_homes import SCHEMA, ReportLeftHome
+from hostd.store.workspaces import SavedFiles, SaveWorkspace, WorkspaceRow
 
 log = get_logger(__name__)
 
 TEND_EVERY_S = scaled(30.0)
 ORPHAN_KEPT_S = 86_400
-"""After a forced move, an administrator has this long to rescue what was not saved."""
+"""A directory is kept so long after its workspace has left; with unsaved files, for ``KEPT_US``."""
+
+
+@dataclass(slots=True)
+class ContentCheck:
+    """When this daemon has last checked that the store has all blobs of a saved home."""
+
+    blob_losses: int | None = None
+    due_s: float = 0.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,16 +76,35 @@ class Home:
         """Remember a copy whose content is on this host's disk."""
         write_note(self.directory / "saved", saved)
 
-    def make(self, copy: Path | None) -> None:
-        """Create the home with the files below ``copy``. It appears whole or not at all."""
+    def note_published(self, row: WorkspaceRow) -> None:
+        """Remember that the state has this host's newest copy, if it has."""
+        saved, place = self.saved(), self.directory / "published"
+        if saved.at_us == row.saved.at_us and read_note(place, SavedFiles) != saved:
+            write_note(place, saved)
+
+    def unpublished_files(self) -> str:
+        """Return the names of the files that have changed since the state's copy, as a phrase."""
+        published = read_note(self.directory / "published", SavedFiles) or SavedFiles()
+        if published.after_run and published == self.saved():
+            return ""
+        newer = []
+        for above, directories, files in os.walk(self.path):
+            if above == str(self.path) and ".cache" in directories:
+                directories.remove(".cache")
+            for path in (os.path.join(above, name) for name in files):
+                with contextlib.suppress(OSError):  # Its path is too long.
+                    if (changed_us := os.lstat(path).st_ctime_ns // 1000) > published.as_of_us:
+                        newer.append((changed_us, "~" + path.removeprefix(str(self.path))))
+        return files_text([path for _, path in sorted(newer, reverse=True)])
+
+    def make(self, images: ImageStore, copy: ImageId | None) -> None:
+        """Create the home with the files of a saved copy. It appears whole or not at all."""
         partial = self.directory / "partial"
         shutil.rmtree(partial, ignore_errors=True)
         if copy is None:
             partial.mkdir(0o750)
         else:
-            owner = copy.stat()
-            shutil.copytree(copy, partial, symlinks=True)
-            _give(partial, None, Owner(owner.st_uid, owner.st_gid))
+            restore_tree(images.cas, whole_tree(images, copy, sync=False), partial)
             fd = os.open(partial, os.O_RDONLY | os.O_CLOEXEC)
             try:
                 syncfs(fd)
@@ -80,11 +119,11 @@ class Home:
             _give(self.path, top.st_uid, owner)
 
 
-def _give(top: Path, old_uid: int | None, owner: Owner) -> None:
-    """Change the owner of all files, or of one user's. The top is last, so this can be resumed."""
+def _give(top: Path, old_uid: int, owner: Owner) -> None:
+    """Change the owner of one user's files. The top is last, so this can be resumed."""
     for _, directories, files, parent in os.fwalk(top):
         for name in (*directories, *files):
-            if old_uid in (None, os.lstat(name, dir_fd=parent).st_uid):
+            if os.lstat(name, dir_fd=parent).st_uid == old_uid:
                 os.chown(name, *owner, dir_fd=parent, follow_symlinks=False)
     os.chown(top, *owner)
 
@@ -98,14 +137,19 @@ class Homes:
         *,
         store: Store,
         fs: FileSystem,
+        images: ImageStore,
+        host_name: Callable[[], str],
         secure: Callable[[ImageId], Awaitable[None]],
     ) -> None:
         """``secure`` returns when enough hosts have an image."""
         self.in_use: dict[Home, asyncio.Event] = {}
         """The homes of running workspaces, each with the event of that run's end."""
+        self.checks = defaultdict[Home, ContentCheck](ContentCheck)
         self._directory = directory
         self._store = store
         self._fs = fs
+        self._images = images
+        self._host_name = host_name
         self._secure = secure
 
     def of(self, workspace_id: str, moves: int) -> Home:
@@ -124,21 +168,17 @@ class Homes:
         if home.path.is_dir():
             return saved
         if saved.home is None:
-            home.make(None)
+            home.make(self._images, None)
             return saved
-        image = await self._fs.plain_image(saved.home)
-        await self._fs.complete_image(image)
-        copy = await self._fs.mount_rootfs(new_id("home"), [image])
+        await self._fs.complete_image(saved.home)
         try:
-            await finish_in_thread(lambda: home.make(copy.path))
-        except OSError as error:
+            await finish_in_thread(lambda: home.make(self._images, saved.home))
+        except (StorageFullError, OSError) as error:
             await asyncio.to_thread(shutil.rmtree, home.directory, ignore_errors=True)
             raise ContainerStartError(
                 f"its home cannot be copied onto this host: {error!s:.300}",
                 hint="hostctl disk shows what fills the host; or move the workspace to another",
             ) from error
-        finally:
-            await self._fs.unmount_rootfs(copy)
         return saved
 
     async def publish(self, home: Home) -> None:
@@ -147,9 +187,13 @@ class Homes:
         workspace_id, _, moves = home.directory.name.partition(".")
         for image in filter(None, (saved.root, saved.home)):
             await self._secure(image)
+        if not self._store.all_hosts_know(SCHEMA):
+            saved = replace(saved, status=UNSET)
         await self._store.propose(
             SaveWorkspace(at_us=saved.at_us, id=workspace_id, moves=int(moves), saved=saved)
         )
+        if (row := await self._store.workspaces.get(workspace_id)) is not None:
+            home.note_published(row)
 
     async def needed(self) -> Needed:
         """Return the copies that the state may not name yet (``fs.garbage.GarbageRoots``)."""
@@ -172,14 +216,38 @@ class Homes:
     async def _tend(self, home: Home) -> None:
         workspace_id, _, moves = home.directory.name.partition(".")
         row, mark = await self._store.workspaces.get(workspace_id), home.directory / "orphaned"
-        now_s = now_us() / 1e6
+        if row is not None:
+            home.note_published(row)
         if row is not None and str(row.moves) == moves:
             mark.unlink(missing_ok=True)
             if home.saved().at_us > row.saved.at_us:
                 await self.publish(home)
-        elif not mark.exists():
-            mark.touch()
-        elif now_s - mark.stat().st_mtime > ORPHAN_KEPT_S and home not in self.in_use:
+        elif home not in self.in_use and (not mark.exists() or _has_expired(mark)):
             await self._store.barrier()  # A host that is cut off does not judge by its old state.
-            if await self._store.workspaces.get(workspace_id) == row:
+            if await self._store.workspaces.get(workspace_id) != row:
+                return
+            if mark.exists():
                 await asyncio.to_thread(shutil.rmtree, home.directory)
+                self.checks.pop(home, None)
+            else:
+                mark.write_text("" if row is None else await self._report(home, row, int(moves)))
+
+    async def _report(self, home: Home, row: WorkspaceRow, moves: int) -> str:
+        """Tell the state of files that a move has left behind, and return their names."""
+        if files := await asyncio.to_thread(home.unpublished_files):
+            await self._store.propose(
+                ReportLeftHome(
+                    at_us=now_us(),
+                    workspace_id=row.id,
+                    moves=moves,
+                    host=self._host_name(),
+                    path=str(home.path),
+                    files=files,
+                )
+            )
+        return files
+
+
+def _has_expired(mark: Path) -> bool:
+    status = mark.stat()
+    return now_us() / 1e6 - status.st_mtime > (KEPT_US / 1e6 if status.st_size else ORPHAN_KEPT_S)

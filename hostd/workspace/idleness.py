@@ -41,8 +41,9 @@ class Activity:
         is_busy = self._cpu_s - before[1] > BUSY_CORES * (self._looked_s - before[0])
         return is_busy or not self._cpu_s or self._touched_ns > before[2]
 
-    def warn(self, text: str) -> None:
-        """Write a line to every terminal that takes it at once."""
+    def warn(self, text: str) -> bool:
+        """Write a line to every terminal that takes it at once, and return whether any has."""
+        is_written = False
         with contextlib.suppress(Error, OSError), self._root() as root_fd:
             for terminal in _terminals(root_fd):
                 flags = os.O_WRONLY | os.O_NONBLOCK | os.O_NOCTTY | os.O_CLOEXEC
@@ -50,7 +51,10 @@ class Activity:
                     contextlib.suppress(OSError),
                     open(os.open(f"/proc/self/fd/{terminal}", flags), "wb", buffering=0) as file,
                 ):
-                    file.write(f"\r\nhostd: {text}\r\n".encode())
+                    is_written |= bool(
+                        file.write(f"\r\nhostd: {text}\r\n".encode(errors="replace"))
+                    )
+        return is_written
 
     def _root(self) -> contextlib.AbstractContextManager[int]:
         return rootfs.opened(Path(f"/proc/{self._container.pid}/root"))

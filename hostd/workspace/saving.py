@@ -2,21 +2,29 @@
 
 from __future__ import annotations
 
+import contextlib
 import time
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
 
 from msgspec.structs import replace
 
 from hostd.clock import scaled
+from hostd.errors import Error
 from hostd.fs import ImageStore, RootFS
-from hostd.fs.changes import ChangeReader
-from hostd.fs.layer_saver import LayerSaver
+from hostd.fs.durable import storage_errors
+from hostd.fs.saving.directory_saver import DirectorySaver
+from hostd.fs.saving.layer_saver import SAVE_SHARE, LayerSaver
+from hostd.fs.saving.walk import Scope
 from hostd.model import ImageConfig
+from hostd.model.conflicts import files_text
 from hostd.runtime.oci import linker_cache
-from hostd.workspace.homes import Home
+from hostd.store.workspaces import SaveStatus
+from hostd.workspace.homes import ContentCheck, Home
 
 HOME_EVERY_S = scaled(300.0)
 """The home is safe on its host's disk, so it is copied less often than the changes to the image."""
+CHECK_EVERY_S = scaled(3_600.0)
+"""While blobs are being deleted on the host, the home's are checked so often, and at each stop."""
 NOT_SAVED, NOT_SAVED_OF_HOME = ("/tmp", "/run"), ("/.cache",)
 
 
@@ -24,46 +32,103 @@ class WorkspaceSaver:
     """Saves the files of one run. Its methods block, and are not for several threads at once."""
 
     def __init__(
-        self, images: ImageStore, root: RootFS, home: Home, placed: Collection[str]
+        self,
+        images: ImageStore,
+        root: RootFS,
+        home: Home,
+        placed: Collection[str],
+        check: ContentCheck,
     ) -> None:
         """``placed`` has the paths of the root that hostd has made for this run."""
-        self._home = home
-        self._home_due_s = time.monotonic() + HOME_EVERY_S
+        self._home, self._check = home, check
+        self._saved = home.saved()
+        self._root_as_of_us = self._home_as_of_us = self._saved.as_of_us
+        self._home_due_s = 0.0
         *earlier, image = root.images
         dropped = {*placed, *NOT_SAVED} - {linker_cache.PATH}  # Installers renew that cache.
         self._root_saver = LayerSaver(
             images,
-            ChangeReader(root.path, root.upper, kept=("/",), dropped=dropped),
+            root,
+            Scope(dropped=dropped),
             ImageConfig(),
             layers=[image],
             earlier=earlier[0] if earlier else None,
         )
-        reader = ChangeReader(home.path, home.path, kept=("/",), dropped=NOT_SAVED_OF_HOME)
-        if (copy := home.saved().home) is not None:
-            reader.trust(images.tree(images.base_of(copy)))
-        self._home_saver = LayerSaver(images, reader, ImageConfig())
+        self._home_saver = DirectorySaver(
+            images,
+            home.path,
+            saved=self._saved.home,
+            cache_file=home.directory / "stat-cache",
+            dropped=NOT_SAVED_OF_HOME,
+        )
+        self._problems: dict[str, str] = {}
 
     @property
     def pause_s(self) -> float:
         """The time until the next ``save``."""
         return self._root_saver.pause_s
 
-    def save(self, now_us: int, *, after_run: str = "") -> None:
-        """Store what has changed, and note it in the workspace's directory.
+    def save(self, now_us: int, *, blob_losses: int, after_run: str = "") -> str:
+        """Store what has changed, note it in the workspace's directory, and return what failed.
 
         Args:
+            blob_losses: the present value of ``FileSystem.blob_losses``.
             after_run: the id of the attempt, if it has ended.
 
         Raises:
-            Error, OSError: the files cannot be read or stored.
+            OSError: the note cannot be written.
         """
-        saved, is_last = self._home.saved(), bool(after_run)
-        saved = replace(saved, at_us=max(now_us, saved.at_us + 1), after_run="")
-        if (root := self._root_saver.save(is_last=is_last)) is not None:
-            self._home.note(saved := replace(saved, root=root))
+        is_last = bool(after_run)
+        with self._saving("root"):
+            root = self._root_saver.save(is_last=is_last) or self._saved.root
+            self._saved = replace(self._saved, root=root)
+            if not self._root_saver.reader.changing:
+                self._root_as_of_us = now_us
+        self._note(now_us, "")  # The home may take long.
         if is_last or time.monotonic() >= self._home_due_s:
-            home = self._home_saver.save(is_last=is_last)
-            self._home_due_s = time.monotonic() + max(HOME_EVERY_S, self._home_saver.pause_s)
-            if home is not None or is_last:
-                at_us, home = saved.at_us + 1, home or saved.home
-                self._home.note(replace(saved, home=home, at_us=at_us, after_run=after_run))
+            with self._saving("home"):
+                self._save_home(blob_losses, is_last=is_last)
+                if not self._home_saver.reader.changing:
+                    self._home_as_of_us = now_us
+            self._note(now_us, "" if self._problems else after_run)
+        return self._problem
+
+    @property
+    def _problem(self) -> str:
+        return "; ".join(dict.fromkeys(self._problems.values()))
+
+    @contextlib.contextmanager
+    def _saving(self, part: str) -> Iterator[None]:
+        """Record why a part cannot be saved. The other part is saved all the same."""
+        try:
+            with storage_errors():
+                yield
+        except (Error, OSError) as error:
+            self._problems[part] = error.text if isinstance(error, Error) else str(error)
+        else:
+            self._problems.pop(part, None)
+
+    def _save_home(self, blob_losses: int, *, is_last: bool) -> None:
+        check, started_s = self._check, time.monotonic()
+        checks = blob_losses != check.blob_losses and (is_last or started_s >= check.due_s)
+        if is_last:
+            self._home_saver.reader.finish()
+        try:
+            self._saved = replace(self._saved, home=self._home_saver.save(checks_content=checks))
+        finally:
+            pause_s = max(HOME_EVERY_S, SAVE_SHARE * (time.monotonic() - started_s))
+            self._home_due_s = time.monotonic() + pause_s
+        if checks:
+            check.blob_losses, check.due_s = blob_losses, started_s + CHECK_EVERY_S
+
+    def _note(self, now_us: int, after_run: str) -> None:
+        in_home = (b"~" + path for path in self._home_saver.reader.changing)
+        status = SaveStatus(
+            as_of_us=min(self._root_as_of_us, self._home_as_of_us),
+            changing=files_text(sorted((*in_home, *self._root_saver.reader.changing))),
+            problem=self._problem,
+        )
+        saved = replace(self._saved, after_run=after_run, status=status)
+        if saved != self._home.saved():
+            self._saved = replace(saved, at_us=max(now_us, saved.at_us + 1))
+            self._home.note(self._saved)

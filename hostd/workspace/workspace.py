@@ -10,7 +10,7 @@ import asyncio
 import contextlib
 import os
 import time
-from collections.abc import Coroutine, Sequence
+from collections.abc import AsyncIterator, Coroutine, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
@@ -29,11 +29,11 @@ from hostd.agent.entry.interactive import (
 from hostd.agent.functions.function_spec import API_TARGET, LIB_TARGET
 from hostd.agent.functions.staging import stage_for_hostctl
 from hostd.agent.saved_state import SavedContainer
-from hostd.errors import Error
+from hostd.errors import ConflictError, Error
 from hostd.fs import ImageStore, RootFS
 from hostd.fs.durable import storage_errors
-from hostd.fs.layer_saver import SAVE_EVERY_S
 from hostd.fs.ownership import Owner
+from hostd.fs.saving.layer_saver import SAVE_EVERY_S
 from hostd.ids import ImageId
 from hostd.model import ProcessRequest
 from hostd.model.allocations import HeldAllocation
@@ -41,16 +41,19 @@ from hostd.model.workspaces import WorkspaceRequest
 from hostd.runtime import BindMount, Container, ContainerSpec, syscalls
 from hostd.runtime.allocation import Setup, Workload, finish_in_thread
 from hostd.runtime.attachments import Attached
+from hostd.runtime.network.refusals import Listener, Refusals
 from hostd.runtime.oci.account_spec import why_not_confined
 from hostd.runtime.oci.bundle import INIT_TARGET, LOGIN_SCRIPT, mount_targets
 from hostd.runtime.oci.threads import with_thread_counts
 from hostd.runtime.patience import boot_id
 from hostd.runtime.volumes.directory_mounts import unbind_directory
+from hostd.runtime.volumes.followed_volume import FollowedVolume
 from hostd.store import Store
 from hostd.store.job_records import JobAttemptRow
-from hostd.store.workspaces import SavedFiles
+from hostd.store.workspaces import SavedFiles, SaveStatus
 from hostd.units import MIB, spell_duration
 from hostd.workspace import furnishing
+from hostd.workspace.file_warnings import TerminalNotices, restart_warning
 from hostd.workspace.homes import Homes
 from hostd.workspace.idleness import Activity
 from hostd.workspace.saving import WorkspaceSaver
@@ -128,6 +131,13 @@ class Workspace(InteractiveAttempt, Workload):
         """None until the container has run, and so may have changed files."""
         self._saver: WorkspaceSaver | None = None
         self._saving = asyncio.Lock()
+        self._mounting = asyncio.Lock()
+        """Is held while a volume gets a new overlay, and while a borrower looks its mounts up."""
+        # Conflicts since the last stop, or since the last daemon's last save, were not shown yet.
+        since_us = (
+            self._home.saved() if saved else order.saved
+        ).at_us or kind.parts.clock.wall_us()
+        self._notices = TerminalNotices(kind.store, kind.parts.clock, order.id, since_us=since_us)
         self._used_at_s = time.monotonic()
 
     def touch(self) -> None:
@@ -135,8 +145,36 @@ class Workspace(InteractiveAttempt, Workload):
         self._used_at_s = time.monotonic()
 
     def notify(self, text: str) -> None:
-        """Add a line of hostd's own to the workspace's log."""
+        """Add a line of hostd's own to the workspace's log, and show it in its terminals."""
         self.say(text)
+        self._notices.add(text)
+
+    def refusal_listener(self, refusals: Refusals) -> Listener:
+        """Explain refused connections in the log alone, since editors cause them all the time."""
+        return refusals.explainer(self.say)
+
+    async def spec_for_borrower(self) -> ContainerSpec:
+        """Return the container with the overlays that it has at present."""
+        async with self._mounting:
+            container = self.running()
+            sources = {
+                each.mount.path: await asyncio.to_thread(each.source_for, container.pid or 0)
+                for each in self._volumes()
+            }
+        mounts = [replace(e, source=sources.get(e.target, e.source)) for e in container.spec.mounts]
+        return replace(container.spec, mounts=mounts)
+
+    def _volumes(self) -> list[FollowedVolume]:
+        attachments = self._parts.allocations.attachments
+        return [] if attachments is None else attachments.followed(self.id)
+
+    @contextlib.asynccontextmanager
+    async def _standstill(self) -> AsyncIterator[None]:
+        async with self._mounting:
+            if self.borrowers:
+                raise ConflictError("a command that borrows GPUs has the same mounts")
+            async with self.running().frozen():
+                yield
 
     async def make_spec(self, root: RootFS, attached: Attached) -> ContainerSpec:
         """Return a container whose init only waits, and in which the owner is root."""
@@ -234,9 +272,10 @@ class Workspace(InteractiveAttempt, Workload):
         request, fs = self._order.request, self._parts.allocations.fs
         self._lib = Path(os.path.realpath(await self._parts.wait_lib()))
         await asyncio.to_thread(stage_for_hostctl, self._lib)
+        has_kept_home = self._home.path.is_dir()
         saved = await self._kind.homes.prepare(self._home, self._order.saved)
-        for image in filter(None, (saved.home, saved.root)):
-            await fs.have_index(image)
+        if warning := restart_warning(saved, has_kept_home=has_kept_home):
+            self.notify(warning)
         self._home.note(saved)
         changes = [await fs.plain_image(saved.root)] if saved.root else []
         setup = Setup(
@@ -245,7 +284,14 @@ class Workspace(InteractiveAttempt, Workload):
             secrets=request.secrets,
             mounts=request.mounts,
         )
-        return await self.allocation.start(setup, self)
+        now_us = self._parts.clock.wall_us()
+        container = await self.allocation.start(setup, self)
+        if saved.after_run or not has_kept_home:  # The copy lacks nothing up to this moment.
+            at_us, status = max(now_us, saved.at_us + 1), SaveStatus(as_of_us=now_us)
+            self._home.note(
+                msgspec.structs.replace(saved, at_us=at_us, after_run="", status=status)
+            )
+        return container
 
     async def _adopt(self, saved: SavedContainer) -> Container:
         spec = msgspec.msgpack.decode(
@@ -283,7 +329,10 @@ class Workspace(InteractiveAttempt, Workload):
 
     def _helpers(self) -> Sequence[Coroutine[Any, Any, None]]:
         watches = [self._stop_when_idle()] if self._order.request.idle_s else []
-        return [self._keep_saving(), *watches]
+        assert self.container is not None, self.id
+        if (pid := self.container.pid) is not None:
+            watches += [each.follow(pid, self._standstill) for each in self._volumes()]
+        return [self._keep_saving(), self._notices.run(Activity(self.container).warn), *watches]
 
     async def _stop_when_idle(self) -> None:
         assert self.container is not None, self.id
@@ -312,9 +361,8 @@ class Workspace(InteractiveAttempt, Workload):
         while True:
             await asyncio.sleep(self._saver.pause_s if self._saver else SAVE_EVERY_S)
             problem = await self._save_files()
-            if problem and problem != told and self.container is not None:
-                self.say(problem)
-                await asyncio.to_thread(Activity(self.container).warn, problem)
+            if problem and problem != told:
+                self.notify(problem)
             told = problem
 
     async def _save_files(self, *, after_run: str = "") -> str:
@@ -323,21 +371,25 @@ class Workspace(InteractiveAttempt, Workload):
         if root is None or placed is None:
             return ""
 
-        def save() -> None:
+        check, losses = (
+            self._kind.homes.checks[self._home],
+            self._parts.allocations.fs.blob_losses(),
+        )
+
+        def save() -> str:
             with storage_errors():
-                images = self._kind.images
-                saver = self._saver = self._saver or WorkspaceSaver(
-                    images, root, self._home, placed
+                self._saver = self._saver or WorkspaceSaver(
+                    self._kind.images, root, self._home, placed, check
                 )
-                saver.save(self._parts.clock.wall_us(), after_run=after_run)
+                now_us = self._parts.clock.wall_us()
+                return self._saver.save(now_us, blob_losses=losses, after_run=after_run)
 
         try:
             async with self._saving:
-                await finish_in_thread(save)
+                text = await finish_in_thread(save)
         except (Error, OSError) as error:
             text = error.text if isinstance(error, Error) else str(error)
-            return f"its latest files are not saved in the cluster: {text}"
-        return ""
+        return text and f"its latest files are not saved in the cluster: {text}"
 
     async def _finish(self) -> str:
         """End the borrowers, which write to the same files, and save for the last time."""
@@ -351,7 +403,9 @@ class Workspace(InteractiveAttempt, Workload):
         self.allocation.release()
         await self.allocation.wait_evicted()
         problem = await self._save_files(after_run=self.id)
-        with contextlib.suppress(Error, TimeoutError):
+        attachments = self._parts.allocations.attachments
+        uncommitted = [] if attachments is None else await attachments.detach(self.id)
+        with contextlib.suppress(Error, OSError):  # That includes the time limit.
             async with asyncio.timeout(PUBLISH_TIMEOUT_S):
                 await self._kind.homes.publish(self._home)
-        return problem
+        return "; ".join(filter(None, (problem, *uncommitted)))

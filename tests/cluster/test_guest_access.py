@@ -23,6 +23,7 @@ from hostd.control.access.guest_requests import COMMANDS
 from hostd.errors import Error, InvalidError, PermissionDeniedError
 from hostd.ids import new_id
 from hostd.model.allocations import HeldAllocation
+from hostd.model.conflicts import VolumeAuthor
 from hostd.peer import Peers, apply_pending
 from hostd.peer.access import SERVICES, Caller
 from hostd.peer.guest_store import REQUEST, Answer, Request, Subject
@@ -34,6 +35,7 @@ from hostd.peer.trust import Trust
 from hostd.store import CommitVolume, EndSandbox, RecordSandbox, domains
 from hostd.store.accounting import Reading, RecordReadings
 from hostd.store.attempt_orders import NoteIsolation
+from hostd.store.files.conflicts import CommitRecord, RecordConflicts
 from hostd.store.jobs import AttemptEnd, ReportJobAttempts
 from tests.cluster.guests import holders_of, lab_with_guests
 from tests.cluster.jobs import host_id_of
@@ -48,7 +50,7 @@ OF_THE_LAB = CONTENT | {
     *("guest.request", "guest.api", "web.take"),
 }
 PROPOSED = {
-    *("ReportJobAttempts", "RecordReadings", "CommitVolume", "RecordImage"),
+    *("ReportJobAttempts", "RecordReadings", "CommitVolume", "RecordConflicts", "RecordImage"),
     *("RecordSandbox", "EndSandbox", "EndSandboxes", "NoteIsolation"),
 }
 SECRETS = {name: f"the-secret-of-{name}-job" for name in ("real", "played", "lab")}
@@ -270,7 +272,12 @@ def test_a_guest_is_sent_nobodys_token_and_serves_no_page_to_a_browser(lab):
     assert b"precious" not in lab.played.heard
 
 
-def test_a_guest_proposes_eight_commands_and_those_for_its_own_containers(lab):
+def conflicts_of(container, volume):
+    record = CommitRecord(author=VolumeAuthor(title="job", container_id=container))
+    return RecordConflicts(at_us=1, volume_id=volume, record=record)
+
+
+def test_a_guest_proposes_nine_commands_and_those_for_its_own_containers(lab):
     propose, own, other = lab.played.propose, lab.own, lab.real
     assert {kind.__name__ for kind in COMMANDS} == PROPOSED
     label = {"kind": "LabelHost", "at_us": 1, "id": lab.played.row.id, "labels": {"place": "real"}}
@@ -294,6 +301,9 @@ def test_a_guest_proposes_eight_commands_and_those_for_its_own_containers(lab):
         replace(commit, volume_id=other.volume, version=2),
         replace(commit, volume_id=other.volume, version=2, writer=other.container),
         replace(commit, volume_id=own.read_only),
+        conflicts_of(own.container, other.volume),
+        conflicts_of(other.container, other.volume),
+        conflicts_of(own.container, own.read_only),
         ReportJobAttempts(at_us=1, ends=(AttemptEnd(other.container, 1, "failed"),)),
         ReportJobAttempts(at_us=1, files=((other.container, image),)),
         sandbox,

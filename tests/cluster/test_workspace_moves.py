@@ -12,7 +12,7 @@ from tests.cluster.jobs import host_id_of
 from tests.cluster.lab import wait_for
 
 pytestmark = [pytest.mark.cluster, pytest.mark.root, pytest.mark.long]
-FILES = "cat ~/note /opt/tool; sha256sum ~/big"
+FILES = "cat ~/note /opt/tool; sha256sum ~/big; cd; stat -c '%n %u %h %s %b %y' a b sparse"
 
 
 class Lab:
@@ -38,6 +38,7 @@ class Lab:
     def create(self, name):
         self.workspace("create", name, "--image", self.image, "--host", host_id_of(self.first))
         self.sh(name, "echo 1 | tee ~/note /opt/tool; head -c 30M /dev/urandom > ~/big")
+        self.sh(name, "cd; seq 999 > a; ln a b; chown 999 a; truncate -s 200M sparse")
         return self.sh(name, FILES)
 
 
@@ -64,14 +65,22 @@ def test_a_workspace_that_comes_back_to_a_host_has_its_latest_files(lab):
     later = lab.sh("travels", f"echo 2 > ~/note; echo 3 > /opt/tool; echo 4 >> ~/big; {FILES}")
     lab.workspace("move", "travels", host_id_of(lab.first))
     assert lab.sh("travels", FILES) == later != before
+    left = lab.first.data_dir / "workspaces" / f"{lab.workspace('show', 'travels')['id']}.0"
+    wait_for("the old host's notice of the move", (left / "orphaned").exists)
+    assert lab.workspace("show", "travels")["warnings"] == []
+    for host in (lab.entry, lab.first, lab.second):
+        blobs = (each.stat() for each in (host.data_dir / "cas/objects").glob("*/*"))
+        assert sum(each.st_blocks for each in blobs if each.st_size == 200 << 20) < 20_000
 
 
 def test_a_move_from_a_lost_host_needs_leave_to_give_up_what_was_not_saved(lab):
     lab.create("stranded")
     lab.workspace("stop", "stranded")
     saved = lab.sh("stranded", FILES)
+    directory = lab.first.data_dir / "workspaces" / f"{lab.workspace('show', 'stranded')['id']}.0"
     lab.first.process.send_signal(signal.SIGSTOP)
     try:
+        (directory / "home/thesis").write_text("written while the host was cut off")
         wait_for("its state", lambda: lab.workspace("show", "stranded")["state"] == "unreachable")
         assert (
             "hostctl workspace move stranded HOST"
@@ -85,8 +94,24 @@ def test_a_move_from_a_lost_host_needs_leave_to_give_up_what_was_not_saved(lab):
         copy_at_us = lab.workspace("stop", "stranded")["saved_at_us"]
     finally:
         lab.first.process.send_signal(signal.SIGCONT)
-    directory = lab.first.data_dir / "workspaces" / f"{lab.workspace('show', 'stranded')['id']}.0"
     wait_for("the old host's notice of the move", (directory / "orphaned").exists)
     assert (directory / "home/note").read_text() == "1\n"
+    (warning,) = lab.workspace("show", "stranded")["warnings"]
+    assert f"in ~/thesis; an admin can copy from {directory}/home" in warning
     assert lab.workspace("show", "stranded")["saved_at_us"] == copy_at_us
     assert lab.sh("stranded", FILES) == later
+
+
+def test_a_conflict_between_a_cloud_instance_and_a_workspace_is_kept_in_the_lab(lab):
+    lab.run("volume", "create", "shared")
+    options = ("--volume", "shared:/data", "--cpu", "0.1")
+    lab.workspace(
+        "create", "desk", "--image", lab.image, "--host", host_id_of(lab.second), *options
+    )
+    script = "until [ -e /tmp/go ]; do sleep 0.1; done; seq 2000 > /data/table"
+    job = lab.run("-q", "submit", "--no-files", "--host", "guest", *options, script).stdout.strip()
+    wait_for("the job", lambda: not lab.run("exec", job, "true").returncode)
+    lab.sh("desk", "seq 1000 > /data/table; hostctl volume ls shared")
+    lab.run("exec", job, "touch", "/tmp/go")
+    assert lab.sh("desk", f"hostctl attach {job}; tail -n 1 /data/table") == "2000\n"
+    assert lab.run("volume", "conflicts", "shared", "--get", "-").stdout.split()[-1] == "1000"

@@ -1,6 +1,7 @@
 // A job, or one task of an array: its log first, then curves, attempts, tasks and files.
 import { html, useRef } from "../vendor/preact.js";
 import { Chart } from "../lib/chart.js";
+import { Warnings } from "../lib/conflicts.js";
 import { Preview } from "../lib/files.js";
 import { bytes, count, digits, moment } from "../lib/fmt.js";
 import { ChangeJob } from "../lib/job_change.js";
@@ -34,6 +35,7 @@ export default function Job({ id }) {
     actions=${job && html`<${TensorBoard} job=${job} /><${ChangeJob} key=${job.id} job=${job} /><${JobActions} job=${job} />`} command=${commands[tab] ?? `hostctl job show ${id}`}>
     <${Loaded} of=${shown}>${() => html`
       <${Why} job=${job} />
+      <${Warnings} of=${job} />
       <p class="command" title=${commandLine(job.command).slice(0, 1_000)}><code>${commandLine(job.command).slice(0, 1_000)}</code></p>
       <${Facts} rows=${[
         ["Owner", job.owner || "everybody"], ["Needs", [gpusOf(job), coresOf(job)].filter(Boolean).join(job.nodes > 1 ? ": " : ", ")], ["Place in the queue", job.place],

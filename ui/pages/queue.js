@@ -18,7 +18,7 @@ function why(job) {
   // What it needs has a column of its own.
   const first = job.remark || job.reason;
   const start = startOf(job.start);
-  const second = [start && `starts ${start}`, job.array && tasksOf(job)].filter(Boolean).join("; ");
+  const second = [...(job.warnings ?? []), start && `starts ${start}`, job.array && tasksOf(job)].filter(Boolean).join("; ");
   return lines(first, second, [job.reason, second, job.start?.cause].filter(Boolean).join("\n"));
 }
 
@@ -33,7 +33,7 @@ function time(job) {
 export const JOBS = [
   { name: "Job", by: (/** @type {any} */ job) => job.name, of: (/** @type {any} */ job) => lines(html`<a href=${`/jobs/${job.id}`}>${job.name}</a>`, html`<code>${commandLine(job.command).slice(0, 200)}</code>`, `${job.name}\n${commandLine(job.command).slice(0, 1_000)}`) },
   { ...OWNER, wide: false },
-  { name: "State", by: stateOfJob, of: (/** @type {any} */ job) => lines(html`<${State} state=${stateOfJob(job)} />`, job.place && `place ${digits(job.place)}`) },
+  { name: "State", by: stateOfJob, of: (/** @type {any} */ job) => lines(html`<${State} state=${stateOfJob(job)} />`, job.place ? `place ${digits(job.place)}` : job.warnings?.[0] && "has conflicts") },
   { name: "Needs", wide: true, by: gpusOf, of: (/** @type {any} */ job) => (job.gpu.length ? lines(gpusOf(job), coresOf(job), `${gpusOf(job)}; ${coresOf(job)}`) : coresOf(job)) },
   { name: "Why", wide: true, grow: true, of: why },
   { name: "Time", wide: true, right: true, by: (/** @type {any} */ job) => job.run_s ?? 0, of: time },

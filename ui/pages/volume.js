@@ -2,6 +2,7 @@
 import { html, useState } from "../vendor/preact.js";
 import { Action } from "../lib/action.js";
 import { APIError, problemOf, request } from "../lib/api.js";
+import { Conflicts } from "../lib/conflicts.js";
 import { Folders, Preview } from "../lib/files.js";
 import { bytes, digits } from "../lib/fmt.js";
 import { changed, useResource } from "../lib/live.js";
@@ -19,16 +20,18 @@ const UPLOAD_MAX = 512 * 2 ** 20;
 export default function Volume({ id }) {
   const shown = useResource(`/objects/${id}`, "state");
   const volume = shown.data;
+  const conflicts = useResource(`/volumes/${id}/conflicts`, "state");
+  const lost = conflicts.data?.items.length;
   const tab = query("tab", "files");
   const name = volume?.name || id;
   const thing = whose(volume?.owner, `volume ${name}`);
   const remove = volume && html`<${Action} text="Delete" danger method="DELETE" path=${`/objects/${id}`} what=${`Delete ${thing}?`} disabled=${notYours(volume.owner)} typed=${name} done="The volume is deleted" after=${() => go("/volumes")}
     consequence="For a day it can be brought back; then all its files and versions are lost." command=${`hostctl volume delete ${name}`} />`;
-  return html`<${Page} title=${name} crumbs=${[["Volumes", "/volumes"]]} actions=${volume && html`<${Sharing} kind="volume" of=${volume} />${remove}`} command=${`hostctl volume ls ${name} /${query("path")}`}>
+  return html`<${Page} title=${name} crumbs=${[["Volumes", "/volumes"]]} actions=${volume && html`<${Sharing} kind="volume" of=${volume} />${remove}`} command=${tab === "conflicts" ? `hostctl volume conflicts ${name}` : `hostctl volume ls ${name} /${query("path")}`}>
     <${Loaded} of=${shown}>${() => html`
       <${Facts} rows=${[["Owner", volume.owner || "everybody"], ["Access", accessOf(volume)]]} />
-      <${Tabs} tabs=${[["files", "Files"], ["versions", "Versions"]]} chosen=${tab} choose=${(/** @type {string} */ to) => setQuery({ tab: to })} />
-      ${tab === "versions" ? html`<${Usage} id=${id} /><${Versions} id=${id} thing=${thing} />` : html`<${Files} id=${id} name=${name} thing=${thing} />`}`}<//>
+      <${Tabs} tabs=${[["files", "Files"], ["versions", "Versions"], ["conflicts", lost ? `Conflicts (${digits(lost)})` : "Conflicts"]]} chosen=${tab} choose=${(/** @type {string} */ to) => setQuery({ tab: to })} />
+      ${tab === "conflicts" ? html`<${Conflicts} id=${id} name=${name} shown=${conflicts} />` : tab === "versions" ? html`<${Usage} id=${id} /><${Versions} id=${id} thing=${thing} />` : html`<${Files} id=${id} name=${name} thing=${thing} />`}`}<//>
   <//>`;
 }
 

@@ -1,4 +1,5 @@
 import { html } from "../vendor/preact.js";
+import { Warnings } from "../lib/conflicts.js";
 import { duration } from "../lib/fmt.js";
 import { useResource } from "../lib/live.js";
 import { Ago, Empty, Facts, Loaded, Page, State, Tabs } from "../lib/page.js";
@@ -31,6 +32,7 @@ export default function Workspace({ id }) {
     <${StartOrStop} workspace=${one} /><${Delete} workspace=${one} after=${() => go("/workspaces")} />`;
   return html`<${Page} title=${one?.name ?? id} badge=${one && html`<${State} state=${one.state} />`} crumbs=${[["Workspaces", "/workspaces"]]} actions=${actions} command=${`hostctl workspace show ${one?.name ?? id}`}>
     <${Loaded} of=${shown}>${() => html`
+      <${Warnings} of=${one} />
       <${Tabs} tabs=${[["about", "About"], ["terminal", "Terminal"]]} chosen=${tab} choose=${(/** @type {string} */ to) => setQuery({ tab: to })} />
       ${tab === "terminal" ? terminal(one) : about(one)}`}<//>
   <//>`;

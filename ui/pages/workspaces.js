@@ -10,7 +10,7 @@ import { Delete, Open, Restore, StartOrStop } from "../lib/workspaces.js";
 const COLUMNS = [
   { name: "Workspace", by: (each) => each.name, of: (each) => html`<a href=${`/workspaces/${each.id}`}>${each.name}</a>` },
   { name: "State", by: (each) => each.state, of: (each) => html`<${State} state=${each.state} />` },
-  { name: "Why", grow: true, wide: true, by: (each) => each.reason, of: (each) => html`<span title=${each.reason}>${each.reason || "–"}</span>` },
+  { name: "Why", grow: true, wide: true, by: (each) => each.reason, of: (each) => html`<span title=${[each.reason, ...(each.warnings ?? [])].join("\n")}>${each.warnings?.[0] || each.reason || "–"}</span>` },
   { name: "Host", wide: true, by: (each) => each.host, of: (each) => each.host || "–" },
   { name: "Open", of: (each) => html`<${Open} workspace=${each} tool="jupyter" name="JupyterLab" /> <${Open} workspace=${each} tool="code" name="VS Code" /> <button onClick=${() => go(`/workspaces/${each.id}?tab=terminal`)}>Terminal</button>` },
   { name: "Actions", silent: true, right: true, of: (each) => html`<${StartOrStop} workspace=${each} /><${Delete} workspace=${each} />` },

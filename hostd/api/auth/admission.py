@@ -164,8 +164,14 @@ async def _with_token(identities: Identities, request: web.Request, token: str) 
     return identity
 
 
+def warn(request: web.Request, text: str) -> None:
+    """Add a sentence to the warning that the client prints."""
+    printable = "".join(each if " " <= each <= "~" else "?" for each in text[:1_000])
+    request[_WARNING] = "; ".join(filter(None, (request.get(_WARNING), printable)))
+
+
 async def add_warning(request: web.Request, response: web.StreamResponse) -> None:
-    """Tell the client that its token expires soon, in a header that hostctl and the SDK print."""
+    """Send warnings, as of a token that expires soon, in a header that the client prints."""
     if warning := request.get(_WARNING):
         response.headers["Hostd-Warning"] = warning
 
@@ -200,6 +206,12 @@ def caller_of(request: web.BaseRequest) -> ContainerId | None:
     """The container whose code asks; None: a person, or a program outside of containers."""
     caller = request.get(_CALLER)
     return None if caller is None else ContainerId(caller)
+
+
+def workspace_of(request: web.Request) -> str:
+    """Return the container of the workspace whose token asks, or nothing."""
+    identity = request.get(_IDENTITY)
+    return "" if identity is None else identity.workspace
 
 
 def identity_of(request: web.Request) -> Identity:

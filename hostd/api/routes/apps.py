@@ -15,7 +15,9 @@ from hostd.model import AppInfo, AppTags, ClientAppRequest
 from hostd.model.problems import AppProblem
 
 
-@route("POST /apps", reply=AppInfo, rule=owner_rules.new_app, event="ran app {}")
+@route(
+    "POST /apps", reads_volumes=True, reply=AppInfo, rule=owner_rules.new_app, event="ran app {}"
+)
 async def create_app(apps: Apps, owner: Owner, wanted: ClientAppRequest) -> web.Response:
     """Create an ephemeral app."""
     info, is_new = await apps.create(wanted, owner)

@@ -35,6 +35,7 @@ from hostd.store import Store
 
 @route(
     "POST /deployments",
+    reads_volumes=True,
     status=201,
     rule=owner_rules.deployment,
     claims_name=True,

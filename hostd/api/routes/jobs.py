@@ -14,6 +14,7 @@ from hostd.api.auth.ownership import check_attachments, check_objects, check_own
 from hostd.api.auth.unix_identity import check_account_owner, has_host_directories
 from hostd.api.route import body_of, reply, route
 from hostd.api.routes.calls import number_of
+from hostd.api.routes.volume_conflicts import with_conflicts
 from hostd.config import Config
 from hostd.control.notify.notifier import notes_on
 from hostd.control.notify.notify_targets import check_notify
@@ -43,6 +44,7 @@ WAIT_S_MAX = 55
 
 @route(
     "POST /jobs",
+    reads_volumes=True,
     reply=JobDetails,
     query=(
         ("dry_run", "1: only check it; its image and files need not be there"),
@@ -85,7 +87,7 @@ async def submit_job(
         ("limit", "how many, 10,000 at most"),
     ),
 )
-async def show_queue(job_views: JobViews, request: web.Request) -> JobList:
+async def show_queue(store: Store, job_views: JobViews, request: web.Request) -> JobList:
     """List the jobs that run and wait."""
     query = request.query
     if (state := query.get("state", "")) not in ("", *get_args(JobState)):
@@ -97,11 +99,13 @@ async def show_queue(job_views: JobViews, request: web.Request) -> JobList:
         state=state,
     )
     limit, ended = number_of(request, "limit", LIMIT_DEFAULT, LIMIT_MAX), query.get("all") == "1"
-    return await job_views.list_jobs(wanted, ended=ended, limit=limit)
+    found = await job_views.list_jobs(wanted, ended=ended, limit=limit)
+    return replace(found, items=await with_conflicts(store, request, found.items))
 
 
 @route(
     "GET /jobs/{id}",
+    reports_writes=True,
     query=(("wait_s", "answer when it has ended, or after so many seconds, 55 at most"),),
     containers=own_job,
 )
@@ -122,7 +126,7 @@ async def show_job(
         await job_controller.ready()
         if wait_s:
             await jobs.wait_end(found, wait_s)
-    details = await job_views.details_of(found)
+    (details,) = await with_conflicts(store, request, [await job_views.details_of(found)])
     if not wait_s and details.owner == owner_of(request):
         details = replace(details, notes=await notes_on(store, found.row))
     return details
@@ -152,7 +156,7 @@ async def hold_job(
     return await job_views.details_of(found, forecasts=False)
 
 
-@route("POST /jobs/{id}/release", event="released job {}")
+@route("POST /jobs/{id}/release", reads_volumes=True, event="released job {}")
 async def release_job(
     store: Store, job_views: JobViews, jobs: Jobs, request: web.Request
 ) -> JobDetails:
@@ -161,7 +165,7 @@ async def release_job(
     return await job_views.details_of(found, forecasts=False)
 
 
-@route("POST /jobs/{id}/rerun", containers=own_job, event="reran job {}")
+@route("POST /jobs/{id}/rerun", reads_volumes=True, containers=own_job, event="reran job {}")
 async def rerun_job(
     store: Store, job_views: JobViews, job_updates: JobUpdates, request: web.Request
 ) -> JobDetails:
@@ -180,7 +184,7 @@ async def open_job(
     return await job_workspaces.open(found, who)
 
 
-@route("POST /jobs/{id}/update", request=JobUpdate, event="changed job {}")
+@route("POST /jobs/{id}/update", reads_volumes=True, request=JobUpdate, event="changed job {}")
 async def update_job(
     store: Store, job_views: JobViews, job_updates: JobUpdates, request: web.Request
 ) -> JobDetails:

@@ -123,6 +123,7 @@ async def _own_snapshot(
 
 @route(
     "POST /sandboxes",
+    reads_volumes=True,
     request=SandboxRequest,
     containers=new_sandbox,
     reply=SandboxInfo,

@@ -12,13 +12,13 @@ import msgspec
 from aiohttp import web
 
 from hostd.api.auth import owner_rules
-from hostd.api.auth.admission import RequestId, caller_of
+from hostd.api.auth.admission import Owner, RequestId, caller_of, owner_of, workspace_of
 from hostd.api.auth.border import own_object, unguarded
 from hostd.api.file_stream import OFFSET_QUERY, READ_BYTES, StoredFile, send_files
 from hostd.api.route import reply, route, whole_number
-from hostd.control.objects.volume_reads import VolumeReads
+from hostd.control.objects.volume_reads import OpenVersion, VolumeReads
 from hostd.control.objects.volumes import Volumes
-from hostd.control.storage.leases import Leases
+from hostd.control.storage.leases import Lease, Leases
 from hostd.errors import InvalidError
 from hostd.fs import CAS, FileSystem
 from hostd.fs.pieces import pieces_of
@@ -40,6 +40,7 @@ from hostd.runtime.attachments import Attachments
 
 AT = (("path", "in the volume"), ("version", "of this version; none: the newest"))
 LEASE = ("lease", "1: keep the version for an hour, so that further requests can name it")
+CONFLICT = ("conflict", "read the lost copy that this conflict keeps, in place of a version")
 LEASED_VERSION = "Hostd-Leased-Version"
 
 
@@ -48,8 +49,19 @@ def _version(request: web.Request) -> int | None:
     return whole_number("version", wanted) if wanted else None
 
 
+async def _opened_files(reads: VolumeReads, request: web.Request, volume_id: str) -> OpenVersion:
+    """Return the version or the conflict that a request names."""
+    if not (conflict := request.query.get("conflict")):
+        return await reads.open(volume_id, _version(request))
+    if "version" in request.query or "lease" in request.query:
+        raise InvalidError("a conflict has no versions, so leave out version and lease")
+    tree = await reads.open_conflict(volume_id, whole_number("conflict", conflict))
+    return OpenVersion(0, tree, Lease(volume_id, "", ""))
+
+
 @route(
     "GET /volumes/{id}/files",
+    reads_volumes=True,
     query=(
         *AT,
         ("recursive", "directories below as well"),
@@ -107,7 +119,7 @@ def _place_of(cursor: str) -> tuple[int | None, str]:
 @route(
     "POST /volumes/{id}/files/batch",
     media="application/octet-stream",
-    query=(AT[1], LEASE, *OFFSET_QUERY),
+    query=(AT[1], LEASE, CONFLICT, *OFFSET_QUERY),
     role="viewer",
     containers=own_object,
     rule=owner_rules.object_reader,
@@ -126,7 +138,7 @@ async def read_volume_files(
 
     Files that do not exist are left out.
     """
-    version = await reads.open(volume_id, _version(request))
+    version = await _opened_files(reads, request, volume_id)
     files = await asyncio.to_thread(
         lambda: [StoredFile(*each) for each in regular_files(version.tree, wanted.paths)]
     )
@@ -136,8 +148,9 @@ async def read_volume_files(
 
 @route(
     "GET /volumes/{id}/content",
+    reads_volumes=True,
     media="application/octet-stream",
-    query=(*AT, ("offset", "first byte"), ("length", "how many bytes"), LEASE),
+    query=(*AT, ("offset", "first byte"), ("length", "how many bytes"), LEASE, CONFLICT),
     containers=own_object,
     rule=owner_rules.object_user,
 )
@@ -155,7 +168,7 @@ async def read_volume_file(
     a part of the file, the header ``Hostd-Leased-Version`` has the version.
     """
     path = request.query.get("path", "")
-    version = await reads.open(volume_id, _version(request))
+    version = await _opened_files(reads, request, volume_id)
     node = find(version.tree, path)
     if node.is_dir:
         raise InvalidError(f"{path!r} is a directory")
@@ -197,6 +210,8 @@ async def _opened(cas: CAS, fs: FileSystem, piece: Piece, stack: ExitStack) -> i
 
 @route(
     "POST /volumes/{id}/upload",
+    reads_volumes=True,
+    reports_writes=True,
     query=(("skip_equal", "1: a file that the volume has with the same content is no conflict"),),
     containers=own_object,
     rule=owner_rules.object_user,
@@ -211,12 +226,16 @@ async def upload_volume_files(
 ) -> VolumeDone:
     """Put uploaded files into a volume."""
     skips_equal = request.query.get("skip_equal") == "1"
-    version = await volumes.upload(request_id, volume_id, wanted, skips_equal=skips_equal)
+    version = await volumes.upload(
+        request_id, volume_id, wanted, user=owner_of(request), skips_equal=skips_equal
+    )
     return VolumeDone(version=version)
 
 
 @route(
     "POST /volumes/{id}/remove",
+    reads_volumes=True,
+    reports_writes=True,
     containers=own_object,
     rule=owner_rules.object_user,
     event="removed files of {}",
@@ -230,15 +249,17 @@ async def remove_volume_file(
 
 @route(
     "POST /volumes/{id}/copy",
+    reads_volumes=True,
+    reports_writes=True,
     containers=own_object,
     rule=owner_rules.object_user,
     event="copied files in {}",
 )
 async def copy_volume_files(
-    volumes: Volumes, request_id: RequestId, volume_id: str, wanted: VolumeCopy
+    volumes: Volumes, request_id: RequestId, user: Owner, volume_id: str, wanted: VolumeCopy
 ) -> VolumeDone:
     """Copy files inside a volume."""
-    return VolumeDone(version=await volumes.copy(request_id, volume_id, wanted))
+    return VolumeDone(version=await volumes.copy(request_id, volume_id, wanted, user=user))
 
 
 @route("GET /volumes/{id}/versions", containers=own_object, rule=owner_rules.object_user)
@@ -249,6 +270,8 @@ async def list_volume_versions(volumes: Volumes, volume_id: str) -> list[VolumeV
 
 @route(
     "POST /volumes/{id}/restore",
+    reads_volumes=True,
+    reports_writes=True,
     containers=own_object,
     rule=owner_rules.object_owner,
     event="restored an earlier version of {}",
@@ -261,8 +284,8 @@ async def restore_volume(
 
 
 def _container(request: web.Request) -> ContainerId:
-    caller = caller_of(request)
-    if caller is None:
+    caller = caller_of(request) or ContainerId(workspace_of(request))
+    if not caller:
         raise InvalidError(
             "only code in a container that has the volume mounted can commit or reload it",
             hint="from here, batch_upload and the other methods change it at once",

@@ -21,9 +21,11 @@ from hostd.control.access.guest_grants import CORES_MAX
 from hostd.errors import ConflictError, ConnectionError, InvalidError, PermissionDeniedError
 from hostd.ids import Digest, HostId, ImageId
 from hostd.model import BucketMount, VolumeMount
+from hostd.model.conflicts import VolumeAuthor
 from hostd.peer.guest_store import REQUEST, Answer, Request, Subject
 from hostd.runtime.curve import Curve
 from hostd.runtime.volumes import token_files
+from hostd.runtime.volumes.commit_record import LOST_MAX, WRITTEN_MAX
 from hostd.store import (
     CommitVolume,
     EndSandbox,
@@ -36,6 +38,7 @@ from hostd.store import (
 from hostd.store.accounting import RecordReadings
 from hostd.store.attempt_orders import NoteIsolation, Order
 from hostd.store.change import Change
+from hostd.store.files import conflicts
 from hostd.store.guests import Grant
 from hostd.store.job_volumes import MountedVersion
 from hostd.store.jobs import ReportJobAttempts
@@ -278,13 +281,38 @@ class _Guest:
         raise self._refusal(f"to write {refusal}" if writes else refusal)
 
     async def commit_volume(self, command: CommitVolume) -> Change:
-        grant = await self._grant(command.writer, may_have_ended=True)
-        if grant.has_ended and grant.held.kind == "job":  # Its end comes after its commits.
-            raise PermissionDeniedError(f"attempt {command.writer} has ended")
-        await self._mounted(command.volume_id, [grant], writes=True)
+        grant = await self._writing(command.writer, command.volume_id)
         await self._take(command.image_id)
         manifest = self._leader.images.manifest(command.image_id)
-        return replace(command, entries=manifest.entries, size_bytes=manifest.size_bytes)
+        record: conflicts.CommitRecord | msgspec.UnsetType = msgspec.UNSET
+        if command.record is not msgspec.UNSET and self._store.all_hosts_know(conflicts.SCHEMA):
+            record = await self._checked(command.record, grant)
+        return replace(
+            command, entries=manifest.entries, size_bytes=manifest.size_bytes, record=record
+        )
+
+    async def record_conflicts(self, command: conflicts.RecordConflicts) -> Change:
+        grant = await self._writing(command.record.author.container_id, command.volume_id)
+        return replace(command, record=await self._checked(command.record, grant))
+
+    async def _writing(self, container_id: str, volume_id: str) -> Grant:
+        """Return the grant of a container that may write to a volume."""
+        grant = await self._grant(container_id, may_have_ended=True)
+        if grant.has_ended and grant.held.kind == "job":  # Its end comes after its commits.
+            raise PermissionDeniedError(f"attempt {container_id} has ended")
+        await self._mounted(volume_id, [grant], writes=True)
+        return grant
+
+    async def _checked(
+        self, record: conflicts.CommitRecord, grant: Grant
+    ) -> conflicts.CommitRecord:
+        """Return a commit's record with its true author, once the lab has its lost files."""
+        is_long = len(record.lost) > LOST_MAX + 1 or len(record.written) > WRITTEN_MAX
+        if is_long or bool(record.lost) != bool(record.lost_image):
+            raise InvalidError(f"guest {self._id} has described a commit as hostd never does")
+        if record.lost_image is not None:
+            await self._take(record.lost_image)
+        return replace(record, author=VolumeAuthor.of(grant.held))
 
     # --- sandboxes ------------------------------------------------------------------------------
 
@@ -395,6 +423,7 @@ COMMANDS: Mapping[type[Change], Callable[[_Guest, Any], Awaitable[Change]]] = {
     ReportJobAttempts: _Guest.report_attempts,
     RecordReadings: _Guest.record_readings,
     CommitVolume: _Guest.commit_volume,
+    conflicts.RecordConflicts: _Guest.record_conflicts,
     RecordSandbox: _Guest.record_sandbox,
     NoteIsolation: _Guest.note_isolation,
     EndSandbox: _Guest.end_sandbox,

@@ -73,7 +73,7 @@ async def notify_admins(store: Store, clock: Clock, problem: Problem) -> None:
     text = f"{problem.which}: {problem.reason}; {problem.fix}"
     # A guest can report any text, and must not be able to send a message with each.
     about = problem.host_id if is_guest(problem.host_id) else f"{problem.host_id} {text}"
-    for admin in await _admins(store):
+    for admin in await admins_of(store):
         if targets := targets_for("failed", (), await store.notifications.default_of(admin)):
             # Hosts of version 0.2.0 cannot store another subject; the message goes by the id.
             event = Event(
@@ -90,7 +90,8 @@ async def notify_admins(store: Store, clock: Clock, problem: Problem) -> None:
             )
 
 
-async def _admins(store: Store) -> Sequence[str]:
+async def admins_of(store: Store) -> Sequence[str]:
+    """Return the names of all administrators."""
     users = await store.users.all()
     named = (each.name for each in users if each.role == "admin" and not each.is_disabled)
     return list(dict.fromkeys((*BUILT_IN_ADMINS, *named)))

@@ -25,6 +25,7 @@ from hostd.ids import new_id
 from hostd.jobs.causes import cause_of
 from hostd.log import get_logger
 from hostd.model import EventInfo
+from hostd.model.conflicts import conflicts_text
 from hostd.model.notifications import Undelivered
 from hostd.store import History, Store
 from hostd.store.job_records import JobRow
@@ -99,8 +100,15 @@ class Notifier:
         through, notices = await self.store.notifications.notices(limit=NOTICES_MAX)
         messages: list[tuple[int, str, Event]] = []
         chars = 0
+        job_ids = {each.event.job_id for each in notices}
+        groups = await self.store.conflicts.of_work(job_ids) if job_ids else []
         for notice in notices:
-            event = replace(notice.event, reason=notice.event.reason[:REASON_CHARS_MAX])
+            own = (each for each in groups if each.work_id == notice.event.job_id)
+            texts = (
+                notice.event.reason,
+                *(conflicts_text(each.latest, each.files) for each in own),
+            )
+            event = replace(notice.event, reason="; ".join(e[:REASON_CHARS_MAX] for e in texts))
             try:
                 targets = targets_for(event.event, notice.texts, notice.default)
             except Error as error:

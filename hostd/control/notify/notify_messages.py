@@ -20,6 +20,7 @@ VERBS = {
     "cancelled": "was cancelled",
     "preempted": "was preempted",
     "idle": "leaves a GPU unused",
+    "unsaved": "has changes that were not saved",
 }
 
 
@@ -55,6 +56,7 @@ def message_of(event: Event, hint: str = "") -> Message:
     """The message about one event, with the hint for a failure."""
     commands = {"job": "job show {}", "function": "explain {}", "backup": "backup list"}
     commands |= {"container": "events", "host": "doctor", "token": "token list"}
+    commands |= {"volume": "volume conflicts {}", "workspace": "workspace show {}"}
     advice = hint and f"\nHint: {hint}"
     return Message(
         f"{_subject(event).title()} {event.name} {_verb(event)}",

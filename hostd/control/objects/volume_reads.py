@@ -8,8 +8,10 @@ from typing import NamedTuple
 from hostd.control.objects.objects import required
 from hostd.control.objects.volumes import Volumes
 from hostd.control.storage.leases import Lease
+from hostd.errors import NotFoundError
 from hostd.fs import Tree
 from hostd.ids import ImageId
+from hostd.model.conflicts import KEPT_DAYS
 from hostd.runtime.volumes.volumes import VolumeWriter
 from hostd.store import Store
 
@@ -41,3 +43,18 @@ class VolumeReads:
             image = (await self.volumes.version_of(volume, number)).image_id
         tree = await self.volume_writer.tree(image)
         return OpenVersion(number, tree, Lease(volume.id, str(number), image))
+
+    async def open_conflict(self, volume_id: str, conflict_id: int) -> Tree:
+        """Return the lost files among which a conflict's lies. Raises NotFoundError."""
+        volume = await required(self.store, volume_id, "volume")
+        if (image := await self.store.conflicts.image_of(volume.id, conflict_id)) is None:
+            raise no_such_conflict(volume.name, conflict_id)
+        return await self.volume_writer.tree(image)
+
+
+def no_such_conflict(volume: str, conflict_id: int) -> NotFoundError:
+    """Return the error for a conflict that has expired, or never existed."""
+    return NotFoundError(
+        f"volume {volume} has no conflict {conflict_id}",
+        hint=f"hostctl volume conflicts {volume} lists those of the last {KEPT_DAYS} days",
+    )

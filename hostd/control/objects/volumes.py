@@ -27,11 +27,13 @@ from hostd.model import (
     VolumeUsage,
     VolumeVersion,
 )
+from hostd.model.conflicts import VolumeAuthor
 from hostd.model.objects import DeletedVolume, VolumeUndelete
 from hostd.runtime.volumes.volumes import VolumeWriter
 from hostd.store import ObjectRow, Store, VersionRow
 from hostd.store.deleted_volumes import DropDeletedVolumes, UndeleteVolume, not_deleted
 from hostd.store.files import served_weights
+from hostd.store.files.conflicts import DropConflicts
 from hostd.store.volumes import PruneVolume, SetQuota
 
 MANY_FILES = 50_000
@@ -63,6 +65,7 @@ class Volumes:
             logical_bytes += versions[0].size_bytes if versions else 0
             kept |= dict.fromkeys(version.image_id for version in versions)
             kept |= dict.fromkeys(e.image_id for e in await self.store.served_weights.of(volume.id))
+            kept |= dict.fromkeys(await self.store.conflicts.images(volume.id))
         space = await self.volume_writer.space({volume.id for volume in volumes}, kept)
         return VolumeUsage(
             id=subject,
@@ -75,7 +78,13 @@ class Volumes:
 
     @repeatable
     async def upload(
-        self, request_id: str, volume_id: str, wanted: VolumeUpload, *, skips_equal: bool = False
+        self,
+        request_id: str,
+        volume_id: str,
+        wanted: VolumeUpload,
+        *,
+        user: str,
+        skips_equal: bool = False,
     ) -> int:
         """Put uploaded files into a volume; the number of the new version."""
         latest = await self.store.volumes.latest(volume_id)
@@ -93,7 +102,9 @@ class Volumes:
         edit = functools.partial(
             layer_with, files=files, force=wanted.force, skips_equal=skips_equal, now_ns=now_ns
         )
-        done = await self.volume_writer.change(volume_id, edit, request_id=request_id)
+        done = await self.volume_writer.change(
+            volume_id, edit, author=VolumeAuthor(title="upload", owner=user), request_id=request_id
+        )
         if len(files) >= MANY_FILES:
             await asyncio.to_thread(libc.return_free_memory)
         return done.version
@@ -105,7 +116,7 @@ class Volumes:
         return (await self.volume_writer.change(volume_id, edit, request_id=request_id)).version
 
     @repeatable
-    async def copy(self, request_id: str, volume_id: str, wanted: VolumeCopy) -> int:
+    async def copy(self, request_id: str, volume_id: str, wanted: VolumeCopy, *, user: str) -> int:
         """Copy files inside a volume; the number of the new version."""
         edit = functools.partial(
             with_copies,
@@ -114,7 +125,15 @@ class Volumes:
             recursive=wanted.recursive,
             now_ns=self.clock.wall_us() * 1000,
         )
-        return (await self.volume_writer.change(volume_id, edit, request_id=request_id)).version
+        author = VolumeAuthor(title="copy", owner=user)
+        done = await self.volume_writer.change(
+            volume_id, edit, author=author, request_id=request_id
+        )
+        return done.version
+
+    async def discard_conflict(self, conflict_id: int) -> None:
+        """Give up the kept copy of a lost file."""
+        await self.store.propose(DropConflicts(at_us=self.clock.wall_us(), ids=(conflict_id,)))
 
     @repeatable
     async def restore(self, request_id: str, volume_id: str, wanted: VolumeRestore) -> int:

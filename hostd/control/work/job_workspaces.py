@@ -22,9 +22,9 @@ from hostd.control.work.placer import Placer
 from hostd.control.work.workspaces import WorkspaceControl
 from hostd.errors import ConflictError, InvalidError, NotFoundError
 from hostd.fs import FileSystem, ImageStore, Node, Tree
-from hostd.fs.changes import stacked
 from hostd.fs.compare import changed_files
 from hostd.fs.patching import whole_tree
+from hostd.fs.saving.updates import stacked
 from hostd.fs.tree import directory
 from hostd.fs.volumes import changes_between
 from hostd.ids import ImageId, new_id

@@ -27,6 +27,7 @@ from hostd.errors import (
 from hostd.ids import ImageId, is_guest, new_id
 from hostd.log import get_logger
 from hostd.model import Identity
+from hostd.model.conflicts import conflicts_text
 from hostd.model.workspaces import (
     UNDO_US,
     WorkspaceInfo,
@@ -39,6 +40,7 @@ from hostd.store.guests import Grant
 from hostd.store.job_records import JobAttemptRow
 from hostd.store.workspaces import WorkspaceRow
 from hostd.units import spell_duration
+from hostd.workspace.file_warnings import changing_warning, copy_alerts
 from hostd.workspace.furnishing import home_of
 from hostd.workspace.workspace import WorkspaceOrder
 
@@ -105,10 +107,17 @@ class WorkspaceControl:
             host=self.attempts.host(row.host_id).name if row.host_id else "",
             home=home_of(row.owner, row.request),
             request=row.request,
-            saved_at_us=row.saved.at_us,
+            saved_at_us=row.saved.as_of_us,
             created_at_us=row.created_at_us,
             deleted_at_us=row.deleted_at_us,
+            warnings=await self._warnings(row),
         )
+
+    async def _warnings(self, row: WorkspaceRow) -> list[str]:
+        alerts = await copy_alerts(self.store, row, self.clock.wall_us())
+        groups = await self.store.conflicts.of_work([row.id])
+        conflicts = (conflicts_text(each.latest, each.files) for each in groups)
+        return list(filter(None, (*alerts.values(), changing_warning(row.saved), *conflicts)))
 
     async def create(self, who: Identity, wanted: WorkspaceRequest) -> WorkspaceInfo:
         """Record a new workspace, unless no host could ever run it."""
@@ -253,8 +262,8 @@ class WorkspaceControl:
         if row.is_saved_whole or wanted.accepts_loss:
             return
         copy = "no copy of its files"
-        if row.saved.at_us:
-            age_s = max(round((self.clock.wall_us() - row.saved.at_us) / 1e6), 1)
+        if row.saved.root or row.saved.home:
+            age_s = max(round((self.clock.wall_us() - row.saved.as_of_us) / 1e6), 1)
             copy = f"only a copy that was saved {spell_duration(age_s)} ago, while it ran"
         raise ConflictError(
             f"workspace {row.name} is not moved, because the cluster has {copy}",

@@ -3,9 +3,9 @@
     <run>/rootfs/<container>-v<n>-<serial>   overlay: a writable layer over the newest version
     bound to ``path`` in the container
 
-A commit reads the writable layer and puts what is new in it over the newest version. The container
-keeps its view, unless others committed meanwhile: then a new overlay takes the place of the old one
-as soon as no file in it is open (``reload``).
+A commit reads the writable layer and merges what is new in it into the newest version. The
+container keeps its view, unless others committed meanwhile: then a new overlay takes the place of
+the old one as soon as no file in it is open (``reload``).
 
 What was committed of a writable layer is noted beside it. So the next daemon commits only what is
 new: it brings back no file that others have replaced since, and knows which ones were deleted.
@@ -18,11 +18,12 @@ import errno
 import math
 import os
 import time
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import AbstractAsyncContextManager, nullcontext, suppress
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, TypeVar
 
 from hostd.backoff import backoff_s
 from hostd.clock import Clock, scaled
@@ -35,7 +36,7 @@ from hostd.errors import (
     QuotaExceededError,
 )
 from hostd.fs.ownership import Owner
-from hostd.fs.writable import LayerReader, changes_of
+from hostd.fs.saving.merging import Merge, files_in
 from hostd.ids import ImageId
 from hostd.log import get_logger
 from hostd.model import VolumeMount
@@ -44,13 +45,17 @@ from hostd.runtime.spec import BindMount
 from hostd.runtime.volumes.committed import Committed
 from hostd.runtime.volumes.deferred_commits import NO_LEADER, DeferredCommits
 from hostd.runtime.volumes.live_mount import LiveMount, change_inside
+from hostd.runtime.volumes.notices import VolumeNotices, VolumeUser
 from hostd.runtime.volumes.unsaved import keep_unsaved
+from hostd.runtime.volumes.volume_overlay import VolumeOverlay
 from hostd.runtime.volumes.volumes import VolumeWriter
 
 if TYPE_CHECKING:
-    from hostd.fs import CAS, FileSystem, RootFS
+    from hostd.fs import FileSystem, ImageStore, Node, RootFS
 
 log = get_logger(__name__)
+
+T = TypeVar("T")
 
 COMMIT_EVERY_S: Final = scaled(5.0)
 READ_SHARE: Final = 20
@@ -65,30 +70,21 @@ class VolumeParts:
     """What volumes in containers need of the daemon."""
 
     fs: FileSystem
-    cas: CAS
+    images: ImageStore
     writer: VolumeWriter
     clock: Clock
     deferred: DeferredCommits
     data_dir: Path
 
 
-@dataclass(frozen=True, slots=True)
-class _Overlay:
-    """One version of the volume below a writable layer."""
-
-    root: RootFS
-    committed: Committed
-    reader: LayerReader
-    version: tuple[int, ImageId]
-    """Its number and image when it was mounted."""
-
-
 class AttachedVolume:
     """One volume in one container; on the daemon's loop."""
 
+    follows = False
+
     def __init__(
         self,
-        container_id: str,
+        user: VolumeUser,
         name: str,
         mount: VolumeMount,
         parts: VolumeParts,
@@ -97,14 +93,21 @@ class AttachedVolume:
         owner: Owner | None = None,
     ) -> None:
         self.mount = mount
-        self._container_id = container_id
+        self._user = user
+        self._notices = VolumeNotices(user, mount.volume_id)
+        self._uncommitted: list[Node] = []
+        """The changes of the last commit, if it has failed."""
+        self._may_repeat = False
+        """The last commit may have been made although it is not noted."""
+        self._is_closing = False
+        self._reading_due_at = 0.0
         self._name = name
         self._parts = parts
         self._is_shifted = is_shifted
         self._owner = owner
         self._lock = asyncio.Lock()
         """Held by commits and reloads: one at a time."""
-        self._overlays: list[_Overlay] = []
+        self._overlays: list[VolumeOverlay] = []
         """One. When a reload broke off there are more, and the container may have any of them."""
         self._roots_made = 0
         self._live: LiveMount | None = None
@@ -116,7 +119,7 @@ class AttachedVolume:
     async def open(self) -> BindMount:
         """Mount the newest version; what the container gets bound."""
         self._overlays = [overlay := await self._mounted()]
-        self.first_version = overlay.version
+        self.first_version = overlay.committed.seen, overlay.image
         source = await asyncio.to_thread(self._source, overlay)
         self._parts.fs.stat_ahead(overlay.root, source, volume=self.mount.volume_id)
         return BindMount(source=source, target=self.mount.path, read_only=self.mount.read_only)
@@ -140,7 +143,8 @@ class AttachedVolume:
             if (root := self._parts.fs.adopt_rootfs(f"{prefix}{serial}")) is not None:
                 self._owner = root.owner
                 committed = await asyncio.to_thread(Committed.read, root.upper)
-                self._overlays.append(self._overlay(root, root.images[0], committed))
+                self._overlays.append(await self._overlay(root, root.images[0], committed))
+        self._may_repeat = True
         return bool(self._overlays)
 
     @property
@@ -148,7 +152,7 @@ class AttachedVolume:
         """The version that the container sees; -1: none exactly."""
         return self._overlays[0].committed.seen if len(self._overlays) == 1 else -1
 
-    async def _mounted(self) -> _Overlay:
+    async def _mounted(self) -> VolumeOverlay:
         version, image = await self._parts.writer.newest(self.mount.volume_id)
         self._roots_made += 1
         name = f"{self._name}-{self._roots_made}"
@@ -156,25 +160,38 @@ class AttachedVolume:
         root = await self._parts.fs.mount_rootfs(
             name,
             [plain],
-            plain_upper=not self.mount.read_only,
+            plain_upper=not (self.mount.read_only or self.follows),
+            follows=self.follows,
             is_shifted=self._is_shifted,
             owner=self._owner,
         )
-        return self._overlay(root, image, Committed(root.upper, version))
+        return await self._overlay(root, image, Committed(root.upper, version))
 
-    def _overlay(self, root: RootFS, image: ImageId, committed: Committed) -> _Overlay:
-        below = partial(self._parts.writer.node_at, image)
-        reader = LayerReader(
-            root.upper, self._parts.cas, below, is_owned=root.owner is not None, root=root.path
-        )
-        return _Overlay(root, committed, reader, (committed.seen, image))
+    async def _overlay(self, root: RootFS, image: ImageId, committed: Committed) -> VolumeOverlay:
+        overlay = VolumeOverlay(self._parts.images, root, image, committed)
+        await self._on_mounted(overlay)
+        return overlay
+
+    async def _on_mounted(self, overlay: VolumeOverlay) -> None:
+        """Let a subclass prepare a new or adopted overlay."""
+
+    def _on_committed(self, overlay: VolumeOverlay, own: Node) -> None:
+        """Let a subclass know the changes that were committed."""
+
+    async def _on_unused(self, overlay: VolumeOverlay) -> None:
+        """Let a subclass release an overlay, before its last commit."""
+
+    @property
+    def images(self) -> list[ImageId]:
+        """The versions whose files the container may read."""
+        return [overlay.image for overlay in self._overlays]
 
     @property
     def uppers(self) -> list[Path]:
         """Its writable layers."""
         return [overlay.root.upper for overlay in self._overlays]
 
-    def _source(self, overlay: _Overlay) -> Path:
+    def _source(self, overlay: VolumeOverlay) -> Path:
         """Prepare the directory of the volume that the container gets; blocking."""
         overlay.committed.note()
         root = overlay.root
@@ -184,62 +201,138 @@ class AttachedVolume:
             path = "/" + self.mount.sub_path
             roots.make_directory(root_fd, path, owner=root.owner_id)
         # Nobody else writes here before the container starts.
-        found = Path(os.path.realpath(root.path / self.mount.sub_path))
-        if not found.is_relative_to(root.path) or not found.is_dir():
+        return self._directory_in(root.path)
+
+    def _directory_in(self, top: Path) -> Path:
+        found = Path(os.path.realpath(top / self.mount.sub_path))
+        if not found.is_relative_to(top) or not found.is_dir():
             raise ContainerStartError(f"{self.mount.sub_path} is no directory of the volume")
         return found
 
     # --- commits -------------------------------------------------------------------------------
 
-    async def commit(self, *, is_draft: bool = False) -> int:
+    async def _alone(self, work: Callable[[], Awaitable[T]]) -> T:
+        """Do work under the lock, and to its end even if the caller leaves: its threads go on."""
+        await self._lock.acquire()
+        task = asyncio.ensure_future(work())  # noqa: TID251 - its caller gets the result
+        task.add_done_callback(lambda _: self._lock.release())
+        return await asyncio.shield(task)
+
+    async def commit(self) -> int:
         """Make what the container wrote durable and visible to others; the newest version.
 
         Raises:
             NotFoundError: the volume was deleted.
-            StorageFullError: no space is left.
+            StorageFullError, QuotaExceededError: no space is left.
         """
-        async with self._lock:
-            return await self._commit(is_draft=is_draft)
+        return await self._alone(self._commit)
+
+    async def commit_draft(self) -> None:
+        """Commit in the background, and tell the container's owner if that fails."""
+        try:
+            await self._alone(self._draft)
+        except (Error, OSError) as error:  # the next one, or the last, tries again
+            log.warning("volume not committed", volume=self.mount.volume_id, error=str(error))
+            if not isinstance(error, NO_LEADER):
+                self._notices.failed(error, await self._uncommitted_paths())
+
+    async def _draft(self) -> None:
+        """Check the quota by the files' sizes alone, which is quick, and commit if that is due."""
+        writer, started = self._parts.writer, time.monotonic()
+        try:
+            for overlay in self._overlays if await writer.has_quota(self.mount.volume_id) else ():
+                reading = await asyncio.to_thread(overlay.read, is_dry=True)
+                if reading is not None and reading.own is not None:
+                    self._uncommitted = [reading.own]
+                    await self._look_up_volume()
+                    await writer.check_quota(
+                        self.mount.volume_id, Merge(reading.own, reading.seen.root)
+                    )
+        finally:
+            self.due_at = _after_pause(started)
+        if time.monotonic() >= self._reading_due_at:
+            await self._commit(is_draft=True)
 
     async def _commit(self, *, is_draft: bool = False) -> int:
-        version = self._seen
+        version, self._uncommitted = self._seen, []
         if not self.mount.read_only:
             for overlay in self._overlays:
                 version = await self._commit_overlay(overlay, is_draft=is_draft)
         return version
 
-    async def _commit_overlay(self, overlay: _Overlay, *, is_draft: bool) -> int:
-        committed, now_ns = overlay.committed, self._parts.clock.wall_us() * 1000
-        started = time.monotonic()
-        update = await asyncio.to_thread(overlay.reader.read, committed.told, now_ns=now_ns)
-        changes = await asyncio.to_thread(changes_of, committed.told, update)
-        took_s = time.monotonic() - started
-        self.due_at = time.monotonic() + max(COMMIT_EVERY_S, READ_SHARE * took_s)
-        if changes is None or (not changes.children and committed.told.implicit):
-            overlay.reader.confirm()
-            if not committed.is_noted:
-                await asyncio.to_thread(committed.renew_note)
-            return committed.seen
-        done = await self._parts.writer.change(
-            self.mount.volume_id, lambda _: changes, writer=self._container_id, is_draft=is_draft
-        )
-        committed.advance(update, done.version if done.base == committed.seen else -1)
-        overlay.reader.confirm()
-        await asyncio.to_thread(committed.renew_note)
-        return done.version
+    async def _commit_overlay(self, overlay: VolumeOverlay, *, is_draft: bool) -> int:
+        writer, started = self._parts.writer, time.monotonic()
+        try:
+            reading = await asyncio.to_thread(overlay.read, is_background=is_draft)
+        finally:
+            self.due_at = time.monotonic() + COMMIT_EVERY_S
+            self._reading_due_at = _after_pause(started) - COMMIT_EVERY_S / 2
+        version = seen = overlay.committed.seen
+        if overlay.reader.changing or (reading is not None and reading.own is not None):
+            await self._look_up_volume()
+        if reading is not None and reading.own is not None:
+            merge = Merge(reading.own, reading.seen.root, trusts_times=not self.follows)
+            self._uncommitted = [reading.own]
+            may_repeat, self._may_repeat = self._may_repeat, True
+            done = await writer.change(
+                self.mount.volume_id,
+                merge,
+                author=self._user.author,
+                is_draft=is_draft,
+                may_repeat=may_repeat,
+            )
+            self._uncommitted, self._may_repeat = [], False
+            version, seen = done.version, done.version if done.base == seen else -1
+            self._on_committed(overlay, reading.own)
+            if not (
+                may_repeat and writer.records_conflicts
+            ):  # Only the state can tell whose they are.
+                self._notices.merged(merge, base=done.base, is_recorded=writer.records_conflicts)
+        await asyncio.to_thread(overlay.confirm, reading, seen)
+        self._notices.committed(overlay.reader.changing, is_draft=is_draft)
+        return version
+
+    async def _look_up_volume(self) -> None:
+        """Let notices know the volume's present name, and whether it is private."""
+        found = await self._parts.writer.find(self.mount.volume_id)
+        self._notices.volume = found or self._notices.volume
+
+    async def _uncommitted_paths(self) -> list[bytes]:
+        layers = self._uncommitted
+        return await asyncio.to_thread(lambda: [p for each in layers for p, _ in files_in(each)])
 
     async def close(self) -> list[str]:
-        """After the container's end: the last commit, then all goes but what it failed to save."""
+        """After the container's end: the last commit, then all goes but what it failed to save.
+
+        Returns:
+            A sentence for each layer that could not be committed.
+        """
+        self._is_closing = True
         async with self._lock:
-            is_saved = await self._commit_at_last()
-            left = []
+            for overlay in self._overlays:
+                await self._on_unused(overlay)
+                overlay.reader.finish()
+            error = await self._commit_at_last()
+            is_saved = error is None or await self._kept_as_conflict(error)
+            problems = []
             while self._overlays:
                 root = self._overlays.pop().root
                 await self._parts.fs.unmount_rootfs(root, keep_upper=not is_saved)
-                if not is_saved:
-                    left.append(await self._keep(root))
-            await self._parts.deferred.wait(self._container_id)
-            return left
+                if error is not None:
+                    place = "" if is_saved else await self._keep(root)
+                    paths = await self._uncommitted_paths()
+                    problems.append(self._notices.not_committed(error, paths, place))
+            await self._parts.deferred.wait(self._user.author.container_id)
+            return problems
+
+    async def _kept_as_conflict(self, error: Error | OSError) -> bool:
+        """Keep files that are over a quota where their owner can fetch them."""
+        if isinstance(error, QuotaExceededError) and len(self._overlays) == 1:
+            with suppress(Error, OSError):  # They stay on this host then.
+                (own,) = self._uncommitted
+                await self._parts.writer.keep_refused(self.mount.volume_id, own, self._user.author)
+                return True
+        return False
 
     async def _keep(self, root: RootFS) -> str:
         """Where a writable layer that could not be committed lies from now on."""
@@ -256,28 +349,35 @@ class AttachedVolume:
             await self._commit()
         except NO_LEADER:
             for overlay in self._overlays:
-                told, now_ns = overlay.committed.told, self._parts.clock.wall_us() * 1000
-                update = await asyncio.to_thread(overlay.reader.read, told, now_ns=now_ns)
-                if (changes := await asyncio.to_thread(changes_of, told, update)) is not None:
-                    await self._parts.deferred.add(
-                        self.mount.volume_id, self._container_id, changes, at_ns=now_ns
+                reading = await asyncio.to_thread(overlay.read)
+                if reading is not None and reading.own is not None:
+                    merge = Merge(
+                        reading.own, reading.seen.root, self._parts.clock.wall_us() * 1000
                     )
+                    await self._parts.deferred.add(self.mount.volume_id, self._user.author, merge)
 
-    async def _commit_at_last(self) -> bool:
-        for overlay in self._overlays:
-            overlay.reader.finish()  # A mapped file's last writes may not show in its times.
+    async def _commit_at_last(self) -> Error | OSError | None:
+        """Return the error of the last try, if all have failed."""
+        failure: Error | OSError | None = None
         for attempt in range(LAST_TRIES):
             try:
                 await self._commit_or_defer()
-            except NotFoundError:
-                return True  # The volume was deleted: its files are wanted no more.
             except (Error, OSError) as error:
+                if isinstance(error, NotFoundError) and await self._is_deleted():
+                    self._notices.failed(error, await self._uncommitted_paths())
+                    return None  # Its files are wanted no more.
                 log.warning("volume not committed", volume=self.mount.volume_id, error=str(error))
+                failure = error
                 if isinstance(error, QuotaExceededError):
                     break  # Waiting does not help.
                 await asyncio.sleep(backoff_s(attempt + 1, LAST_PAUSE_S, math.inf))
             else:
-                return True
+                return None
+        return failure
+
+    async def _is_deleted(self) -> bool:
+        with suppress(Error):
+            return not await self._parts.writer.exists(self.mount.volume_id)
         return False
 
     # --- reload --------------------------------------------------------------------------------
@@ -291,23 +391,28 @@ class AttachedVolume:
         Raises:
             ConflictError: a file of the volume is open in the container.
         """
-        async with self._lock:
-            await self._commit()
-            version, _ = await self._parts.writer.newest(self.mount.volume_id)
-            if version != self._seen:
-                await self._swap(pid)
-            return self._seen
+        return await self._alone(partial(self._reload, pid))
 
-    async def _swap(self, pid: int) -> None:
+    async def _reload(self, pid: int) -> int:
+        await self._commit()
+        version, _ = await self._parts.writer.newest(self.mount.volume_id)
+        if version != self._seen:
+            await self._swap(pid, nullcontext())
+        return self._seen
+
+    async def _swap(self, pid: int, meanwhile: AbstractAsyncContextManager[object]) -> None:
         new = await self._mounted()
         try:
             source = await asyncio.to_thread(self._source, new)
-            await asyncio.to_thread(self._replace_mount, pid, new.root, source)
+            async with meanwhile:
+                await asyncio.to_thread(self._replace_mount, pid, new.root, source)
         except BaseException:
+            await self._on_unused(new)
             await self._parts.fs.unmount_rootfs(new.root)
             raise
         self._overlays.append(new)
         while len(self._overlays) > 1:
+            await self._on_unused(self._overlays[0])
             if not self.mount.read_only:
                 # Written between the commit and the swap: committed now, seen at the next reload.
                 await self._commit_overlay(self._overlays[0], is_draft=False)
@@ -324,6 +429,11 @@ class AttachedVolume:
                 self._live.mount(new, source, read_only=read_only)
         except OSError as error:
             raise _not_reloaded(pid, self.mount.path, error) from error
+
+
+def _after_pause(started: float) -> float:
+    """Return when work that has just ended may be done again."""
+    return time.monotonic() + max(COMMIT_EVERY_S, READ_SHARE * (time.monotonic() - started))
 
 
 def _not_reloaded(pid: int, target: str, error: OSError) -> Error:

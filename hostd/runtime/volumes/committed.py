@@ -1,22 +1,16 @@
-"""What was committed of a writable layer, noted beside it for the next daemon.
-
-committed        the whole layer as some commit found it
-committed.more   the updates since, each behind its length; at most as long as the other
-"""
+"""What was committed of a writable layer, noted beside it for the next daemon."""
 
 from __future__ import annotations
 
-import contextlib
-import io
 from pathlib import Path
 
 import msgspec
 
 from hostd.fs import Node, directory
+from hostd.fs.saving.journal import Journal
+from hostd.fs.saving.updates import updated
 from hostd.fs.volumes import flattened, unflattened
-from hostd.fs.writable import updated
 from hostd.log import get_logger
-from hostd.runtime.notes import read_note, write_note
 
 log = get_logger(__name__)
 
@@ -38,8 +32,8 @@ class Committed:
         """The writable layer as the last commit found it."""
         self.is_noted = True
         """False: the note is older than the last commit."""
-        self._path, self._more = upper.with_name("committed"), upper.with_name("committed.more")
-        self._number = self._room_bytes = 0
+        self._journal = Journal(upper.with_name("committed"))
+        self._number = 0
         self._update: Node | None = None
         """All that the note lacks, if that is one update."""
 
@@ -47,15 +41,16 @@ class Committed:
     def read(cls, upper: Path) -> Committed:
         """As an earlier daemon left it; blocking."""
         found = cls(upper, -1)
-        if (noted := read_note(found._path, _Note)) is None:
-            return found
-        found.seen, found.told, found._number = noted.seen, unflattened(noted.told), noted.number
-        with contextlib.suppress(OSError, msgspec.DecodeError):  # None, or the last is cut off.
-            file = io.BytesIO(found._more.read_bytes())
-            while data := file.read(int.from_bytes(file.read(8))):
+        try:
+            for place, data in enumerate(found._journal.read()):
                 noted = msgspec.msgpack.decode(data, type=_Note)
-                if noted.number == found._number + 1:
+                if place == 0:
+                    found.seen, found._number = noted.seen, noted.number
+                    found.told = unflattened(noted.told)
+                elif noted.number == found._number + 1:
                     found.advance(unflattened(noted.told), noted.seen)
+        except (OSError, msgspec.DecodeError) as error:
+            log.warning("a note of an earlier daemon is damaged", path=str(upper), why=str(error))
         return found
 
     def advance(self, update: Node, seen: int) -> None:
@@ -66,20 +61,18 @@ class Committed:
 
     def note(self) -> None:
         """Write all of it down; blocking. OSError."""
-        write_note(self._path, _Note(self.seen, flattened(self.told), self._number))
-        self._more.unlink(missing_ok=True)
-        self._room_bytes = self._path.stat().st_size
+        whole = _Note(self.seen, flattened(self.told), self._number)
+        self._journal.write(msgspec.msgpack.encode(whole))
 
     def renew_note(self) -> None:
         """After a commit, which stands also when this fails: the next one then tries again."""
         update, self._update = self._update, None
         try:
-            if update is None or self._room_bytes <= 0:
+            if update is None or not self._journal.can_append:
                 self.note()
             else:
                 data = msgspec.msgpack.encode(_Note(self.seen, flattened(update), self._number))
-                with self._more.open("ab") as file:
-                    self._room_bytes -= file.write(len(data).to_bytes(8) + data)
+                self._journal.append(data)
         except OSError as error:
             log.warning("commit not noted for the next daemon", error=str(error))
         else:

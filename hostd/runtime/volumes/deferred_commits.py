@@ -2,25 +2,27 @@
 
 A job that is stopped writes its checkpoint, and the last hosts of a lab that is switched off have
 no majority. Such a commit may be made days later, so it replaces nothing that is newer than itself.
+The files that it leaves out for that reason are kept as conflicts.
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
-from functools import partial
 from pathlib import Path
 from typing import Final
 
 import msgspec
 
 from hostd import errors
-from hostd.fs import Node, Tree
+from hostd.fs import Node
 from hostd.fs.durable import sync_directory
 from hostd.fs.garbage import Needed
 from hostd.fs.pieces import pieces_of
+from hostd.fs.saving.merging import Merge, own_changes, touched_part
 from hostd.fs.volumes import flattened, unflattened
 from hostd.log import get_logger
+from hostd.model.conflicts import VolumeAuthor
 from hostd.peer.trust import write_secret
 from hostd.runtime.volumes.volumes import VolumeWriter
 
@@ -29,7 +31,7 @@ log = get_logger(__name__)
 NO_LEADER: Final = (errors.TimeoutError, errors.ConnectionError)
 RETRY_S: Final = 0.5
 REFUSED_RETRY_S: Final = 60.0
-"""After any other error, such as a quota. Nobody waits for such a commit."""
+"""After any other error, such as a full disk. Nobody waits for such a commit."""
 WAIT_S: Final = 60.0
 
 
@@ -39,6 +41,9 @@ class _Commit(msgspec.Struct, frozen=True, kw_only=True):
     at_ns: int
     changes: list[tuple[int, bytes, Node]]
     """A layer, flattened."""
+    seen: list[tuple[int, bytes, Node]] | None = None
+    """What the writer had at the paths of its changes. Release 0.3.0 has not noted it."""
+    author: VolumeAuthor | None = None
 
 
 class DeferredCommits:
@@ -61,10 +66,17 @@ class DeferredCommits:
             except (OSError, ValueError, msgspec.DecodeError) as error:
                 log.warning("a deferred commit is damaged", path=str(path), why=str(error))
 
-    async def add(self, volume_id: str, writer: str, changes: Node, *, at_ns: int) -> None:
-        """Keep a layer whose blobs are on disk; it is on disk too when this returns. OSError."""
+    async def add(self, volume_id: str, author: VolumeAuthor, merge: Merge) -> None:
+        """Keep changes whose blobs are on disk; they are on disk too when this returns. OSError."""
+        writer, at_ns = author.container_id, merge.written_at_ns
+        assert at_ns is not None, writer
         commit = _Commit(
-            volume_id=volume_id, writer=writer, at_ns=at_ns, changes=flattened(changes)
+            volume_id=volume_id,
+            writer=writer,
+            at_ns=at_ns,
+            changes=flattened(merge.own),
+            seen=flattened(await asyncio.to_thread(touched_part, merge.seen, merge.own)),
+            author=author,
         )
         path = self._directory / f"{at_ns}-{writer}-{volume_id}.commit"
         await asyncio.to_thread(write_secret, path, msgspec.msgpack.encode(commit).hex())
@@ -128,10 +140,20 @@ class DeferredCommits:
         return True
 
     async def _make(self, commit: _Commit) -> None:
-        changes = unflattened([(row, name, node.replace()) for row, name, node in commit.changes])
-        edit = partial(_sparing_newer, changes, commit.at_ns)
+        author = commit.author or VolumeAuthor(container_id=commit.writer)
+        own = _layer_of(commit.changes)
         try:
-            await self._writer.change(commit.volume_id, edit, writer=commit.writer)
+            if commit.seen is not None:
+                seen = _layer_of(commit.seen)
+            else:
+                newest = await self._writer.tree((await self._writer.newest(commit.volume_id))[1])
+                seen = await asyncio.to_thread(_older_part, newest.root, commit.at_ns)
+                changes = await asyncio.to_thread(own_changes, seen, own)
+                own = changes or seen.replace(children={})
+            merge = Merge(own, seen, commit.at_ns)
+            await self._writer.change(commit.volume_id, merge, author=author, may_repeat=True)
+        except errors.QuotaExceededError:
+            await self._writer.keep_refused(commit.volume_id, own, author)
         except errors.NotFoundError:
             if await self._writer.exists(commit.volume_id):
                 raise
@@ -141,23 +163,15 @@ class DeferredCommits:
         sync_directory(str(self._directory))
 
 
-def _sparing_newer(changes: Node, at_ns: int, newest: Tree) -> Node:
-    return sparing_newer(changes, newest.root, at_ns) or changes
+def _layer_of(rows: list[tuple[int, bytes, Node]]) -> Node:
+    return unflattened([(row, name, node.replace(children={})) for row, name, node in rows])
 
 
-def sparing_newer(change: Node, there: Node | None, at_ns: int) -> Node | None:
-    """A layer without what would replace or remove a file that was written after this time."""
-    if there is None:
-        return change
-    if not (change.is_dir and there.is_dir):
-        return None if _has_newer(there, at_ns) else change
+def _older_part(directory: Node, at_ns: int) -> Node:
+    """Return a tree without the files that were written after a time."""
     children = {
-        name: kept
-        for name, node in change.children.items()
-        if (kept := sparing_newer(node, there.children.get(name), at_ns)) is not None
+        name: _older_part(node, at_ns) if node.is_dir else node
+        for name, node in directory.children.items()
+        if node.is_dir or node.mtime_ns <= at_ns
     }
-    return change.replace(children=children, opaque=change.opaque and not _has_newer(there, at_ns))
-
-
-def _has_newer(node: Node, at_ns: int) -> bool:
-    return any(not each.is_dir and each.mtime_ns > at_ns for _, each in Tree(node).walk())
+    return directory.replace(children=children)

@@ -3,25 +3,32 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Collection
+from collections.abc import Awaitable, Callable, Collection, Sequence
 from dataclasses import dataclass
-from functools import partial
 from typing import TYPE_CHECKING
 
+from msgspec import UNSET
+from msgspec.structs import replace
+
 from hostd.clock import Clock
-from hostd.errors import ConflictError, Error
+from hostd.errors import ConflictError
 from hostd.fs import Node, Tree
 from hostd.fs.patching import Change, change_of, save_patched, save_plain, view_of
+from hostd.fs.saving.merging import Loss, Merge, files_in
 from hostd.fs.volume_space import Space, measure
 from hostd.fs.volumes import empty_volume
 from hostd.ids import ImageId
 from hostd.model import ImageConfig
-from hostd.store import CommitVolume, Store, VersionRow
+from hostd.model.conflicts import VolumeAuthor
+from hostd.runtime.volumes.commit_record import lost_files, save_lost, written_paths
+from hostd.store import CommitVolume, ObjectRow, Store, VersionRow
+from hostd.store.files.conflicts import SCHEMA, CommitRecord, RecordConflicts, WrittenPath
 from hostd.store.objects import missing
 
 if TYPE_CHECKING:
     from hostd.fs import FileSystem, ImageStore
 
+UNKNOWN_AUTHOR = VolumeAuthor()
 TRIES = 50
 """Of a commit that others overtake. Each try means that another one succeeded."""
 
@@ -70,20 +77,26 @@ class VolumeWriter:
 
     async def exists(self, volume_id: str) -> bool:
         """Whether there is such a volume."""
+        return await self.find(volume_id) is not None
+
+    async def find(self, volume_id: str) -> ObjectRow | None:
+        """Return a volume, or None if there is none."""
         known = await self._store.objects.find(volume_id)
-        return known is not None and known.kind == "volume"
+        return known if known is not None and known.kind == "volume" else None
+
+    async def wait_current(self) -> None:
+        """Wait until this host knows every commit that has been acknowledged anywhere."""
+        await self._store.barrier()
+
+    @property
+    def records_conflicts(self) -> bool:
+        """Whether all hosts can store conflicts. During an upgrade from 0.3.0 they cannot."""
+        return self._store.all_hosts_know(SCHEMA)
 
     async def tree(self, image: ImageId) -> Tree:
         """The files of a version, which may have been written on another host; read on demand."""
         await self._have(image)
         return (await asyncio.to_thread(view_of, self._images, image)).tree
-
-    def node_at(self, image: ImageId, path: bytes) -> Node | None:
-        """What a version has at a path, if this host can tell; blocking."""
-        try:
-            return view_of(self._images, image).tree.lookup(path)
-        except Error:
-            return None
 
     async def space(self, volumes: Collection[str], kept: Collection[ImageId]) -> Space:
         """What these volumes take, whose versions those are."""
@@ -100,8 +113,9 @@ class VolumeWriter:
         volume_id: str,
         edit: Callable[[Tree], Node],
         *,
-        writer: str = "",
+        author: VolumeAuthor = UNKNOWN_AUTHOR,
         is_draft: bool = False,
+        may_repeat: bool = False,
         request_id: str = "",
     ) -> Committed:
         """Append the newest version with a change; durable when this returns.
@@ -109,28 +123,74 @@ class VolumeWriter:
         Args:
             volume_id: of the volume.
             edit: gives the change as a layer; called again, in a thread, when another was faster.
-            writer: the container that commits, or nothing.
+                The losses of a ``Merge`` are recorded together with the version.
+            author: the container that commits, or the user of a client.
+            may_repeat: see ``CommitRecord``.
             is_draft: the same writer's next commit takes the place of this one.
             request_id: of a request that may be repeated; see ``Store.propose_once``.
 
         Raises:
             NotFoundError: there is no such volume; or what ``edit`` raises.
         """
-        make = partial(self._changed, volume_id, edit)
-        return await self._commit(volume_id, make, writer, request_id, is_draft=is_draft)
+
+        async def make(image: ImageId) -> tuple[ImageId, CommitRecord]:
+            changed, written = await self._changed(volume_id, edit, image)
+            record = CommitRecord(author=author, written=written, may_repeat=may_repeat)
+            if isinstance(edit, Merge) and edit.losses and self.records_conflicts:
+                record = await self._with_losses(record, edit.losses)
+            return changed, record
+
+        return await self._commit(volume_id, make, request_id, is_draft=is_draft)
+
+    async def has_quota(self, volume_id: str) -> bool:
+        """Return whether a volume or its owner has a quota. A cloud instance does not know."""
+        return bool(await self._store.volumes.limits(volume_id))
+
+    async def check_quota(self, volume_id: str, edit: Callable[[Tree], Node]) -> None:
+        """Raise QuotaExceededError if the state would refuse a change. Only its sizes matter."""
+        _, image = await self.newest(volume_id)
+        await self._have(image)
+        view = await asyncio.to_thread(view_of, self._images, image)
+        change = await asyncio.to_thread(lambda: change_of(view, edit(view.tree)))
+        if not change.has_hard_links:  # They would be counted twice.
+            for limit in await self._store.volumes.limits(volume_id):
+                if (error := limit.refusal(change.size_bytes)) is not None:
+                    raise error
+
+    async def keep_refused(self, volume_id: str, layer: Node, author: VolumeAuthor) -> None:
+        """Keep the files of a last commit that is over a quota among the volume's conflicts.
+
+        Raises:
+            Error: they cannot be stored, or a host is too old for conflicts.
+        """
+        losses = await asyncio.to_thread(
+            lambda: [Loss("over_quota", *each, 0) for each in files_in(layer)]
+        )
+        await self._record(volume_id, await self._with_losses(CommitRecord(author=author), losses))
+
+    async def _with_losses(self, record: CommitRecord, losses: Sequence[Loss]) -> CommitRecord:
+        image = await asyncio.to_thread(save_lost, self._images, losses)
+        if self._secure is not None:
+            await self._secure(image)
+        return replace(record, lost=lost_files(losses), lost_image=image)
+
+    async def _record(self, volume_id: str, record: CommitRecord) -> None:
+        at_us = self._clock.wall_us()
+        await self._store.propose(RecordConflicts(at_us=at_us, volume_id=volume_id, record=record))
 
     async def _changed(
         self, volume_id: str, edit: Callable[[Tree], Node], image: ImageId
-    ) -> ImageId:
+    ) -> tuple[ImageId, tuple[WrittenPath, ...]]:
         images = self._images
         may_patch = self._store.all_hosts_know(3)
 
-        def patch() -> ImageId | Change:
+        def patch() -> tuple[ImageId | Change, tuple[WrittenPath, ...]]:
             view = view_of(images, image)
             change = change_of(view, edit(view.tree))
             if change.patch is None:
-                return image
-            return (may_patch and save_patched(images, image, change, volume_id)) or change
+                return image, ()
+            patched = may_patch and save_patched(images, image, change, volume_id)
+            return patched or change, written_paths(change.patch)
 
         def rewrite(change: Change) -> ImageId:
             new = save_plain(images, image, change, ImageConfig(), sync=True, volume=volume_id)
@@ -138,30 +198,31 @@ class VolumeWriter:
             return new
 
         await self._have(image)
-        done = await asyncio.to_thread(patch)
+        done, written = await asyncio.to_thread(patch)
         if not isinstance(done, Change):
-            return done
+            return done, written
         if self._fs is not None:
             await self._fs.have_pieces(image)
-        return await asyncio.to_thread(rewrite, done)
+        return await asyncio.to_thread(rewrite, done), written
 
     async def _commit(
         self,
         volume_id: str,
-        make: Callable[[ImageId], Awaitable[ImageId]],
-        writer: str,
+        make: Callable[[ImageId], Awaitable[tuple[ImageId, CommitRecord]]],
         request_id: str,
         *,
         is_draft: bool,
     ) -> Committed:
         for _ in range(TRIES):
             base, image = await self.newest(volume_id)
-            changed = await make(image)
+            changed, record = await make(image)
             if changed == image:
+                if record.lost:
+                    await self._record(volume_id, record)
                 return Committed(base, image, base)
             try:
                 return await self._append(
-                    volume_id, base, changed, writer, request_id, is_draft=is_draft
+                    volume_id, base, changed, record, request_id, is_draft=is_draft
                 )
             except ConflictError:
                 continue
@@ -170,18 +231,18 @@ class VolumeWriter:
     async def restore(self, volume_id: str, row: VersionRow, *, request_id: str = "") -> Committed:
         """Make an earlier version the newest again."""
 
-        async def earlier(_: ImageId) -> ImageId:
+        async def earlier(_: ImageId) -> tuple[ImageId, CommitRecord]:
             await self._have(row.image_id)
-            return row.image_id
+            return row.image_id, CommitRecord(author=UNKNOWN_AUTHOR)
 
-        return await self._commit(volume_id, earlier, "", request_id, is_draft=False)
+        return await self._commit(volume_id, earlier, request_id, is_draft=False)
 
     async def _append(
         self,
         volume_id: str,
         base: int,
         image: ImageId,
-        writer: str,
+        record: CommitRecord,
         request_id: str,
         *,
         is_draft: bool,
@@ -196,7 +257,8 @@ class VolumeWriter:
             image_id=image,
             entries=manifest.entries,
             size_bytes=manifest.size_bytes,
-            writer=writer,
+            writer=record.author.container_id,
+            record=record if self.records_conflicts else UNSET,
             is_draft=is_draft,
         )
         await self._store.propose_once(command, request_id)

@@ -22,14 +22,16 @@ from blake3 import blake3
 from hostd import libc
 from hostd.errors import StorageFullError
 from hostd.fs import CAS, Node, Tree, batch, directory, link_ahead, linking, mounting
-from hostd.fs.changes import ChangeReader
 from hostd.fs.chunks import BIG_BLOB_MIN, ChunkStore
 from hostd.fs.garbage import GRACE_MIN_S
-from hostd.fs.linking import Linker, separate, unlink_blobs
+from hostd.fs.ingest import ingest_directory
+from hostd.fs.linking import separate, unlink_blobs
 from hostd.fs.linking_program import link_files
+from hostd.fs.saving.overlay import LowerLayers
+from hostd.fs.saving.reader import ChangeReader
+from hostd.fs.saving.walk import Scope
 from hostd.fs.shedding import shed
 from hostd.fs.tree import facts_of
-from hostd.fs.writable import LayerReader
 from hostd.ids import digest
 from hostd.runtime.disk_use import layer_bytes
 
@@ -45,6 +47,7 @@ class Layer:
     top: Path
     kind: str
     cas: CAS
+    lower: Tree
 
     @property
     def root(self) -> Path:
@@ -65,15 +68,16 @@ class Layer:
 
     def read(self, *, is_last: bool = True) -> dict[str, Node]:
         """Return the files that a new reader finds, as a new daemon would."""
-        if self.kind == "job":
-            linker = Linker(self.root, self.upper, self.cas)
-            changes = ChangeReader(self.root, self.upper, kept=["/work"], dropped=[], linker=linker)
-            found = changes.read(self.cas, now_ns=time.time_ns(), is_last=is_last)
-        else:
-            reader = LayerReader(self.upper, self.cas, lambda _: None, root=self.root)
-            if is_last:
-                reader.finish()
-            found = reader.read(directory(implicit=True), now_ns=time.time_ns())
+        reader = ChangeReader(
+            self.upper,
+            self.cas,
+            lower=lambda: LowerLayers(lambda: [self.lower]),
+            scope=Scope(["/work"], is_plain=True) if self.kind == "job" else Scope(),
+            mounted_at=self.root,
+        )
+        if is_last:
+            reader.finish()
+        found = reader.read(directory(implicit=True))
         files = ((path.decode(), node) for path, node in Tree(found).walk() if not node.is_dir)
         return {path.removeprefix("/work/"): node for path, node in files}
 
@@ -86,7 +90,9 @@ def mounted(top: Path, kind: str) -> Iterator[Layer]:
     for name in ("lower/work/old", "layer/upper", "layer/work", "root"):
         (top / name).mkdir(parents=True)
     (top / "lower/work/old/file").write_bytes(b"o" * 5_000)
-    layer = Layer(top, kind, CAS(top / "cas"))
+    layer = Layer(
+        top, kind, CAS(top / "cas"), ingest_directory(top / "lower", CAS(top / "lower-cas"))
+    )
     layers = mounting.OverlayLayers(
         lower=[top / "lower"], upper=layer.upper, work=top / "layer/work"
     )
@@ -225,7 +231,7 @@ def test_files_whose_data_lies_below_the_writable_layer_are_saved_whole(tmp_path
         files = layer.read()
         assert files["old"].is_whiteout
         assert files["renamed/file"].mode == 0o100700
-        assert layer.cas.read(files["renamed/file"].digest) == b"o" * 5_000
+        assert files["renamed/file"].digest == layer.lower.lookup(b"/work/old/file").digest
         assert layer.cas.read(files["renamed/new"].digest) == data
         assert layer.is_linked("renamed/new", files["renamed/new"])
 
@@ -356,9 +362,9 @@ def test_a_note_whose_last_part_is_torn_keeps_the_earlier_ones(layer, many, monk
 KILLED_SAVE = """
 import os, signal, sys
 from pathlib import Path
-from tests.integration.fs.test_linking import CAS, Layer
+from tests.integration.fs.test_linking import CAS, Layer, Tree
 top, kind, call, count = Path(sys.argv[1]), sys.argv[2], sys.argv[3], iter(range(int(sys.argv[4])))
-layer = Layer(top, kind, CAS(top / "cas"))
+layer = Layer(top, kind, CAS(top / "cas"), Tree())
 def die(event, _):
     if event == call and next(count, None) is None:
         os.kill(os.getpid(), signal.SIGKILL)
@@ -372,7 +378,7 @@ layer.read()
 )
 def test_a_save_that_was_killed_is_repeated_with_the_same_result(layer, tmp_path, call, count):
     written = {str(n): layer.write(str(n)) for n in range(12)}
-    copying = Layer(tmp_path, layer.kind, CAS(tmp_path / "other"))
+    copying = Layer(tmp_path, layer.kind, CAS(tmp_path / "other"), layer.lower)
     expected = facts(copying.read(is_last=False))
     words = (KILLED_SAVE, tmp_path, layer.kind, call, str(count))
     checkout = Path(__file__).parents[3]

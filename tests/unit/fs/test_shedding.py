@@ -12,7 +12,7 @@ from hostd.fs import CAS
 from hostd.fs.batch import Batch
 from hostd.fs.shedding import shed
 from hostd.fs.volumes import empty_volume
-from tests.unit.fs.test_volume_layers import Writer, names
+from tests.support.layers import Writer, names
 
 
 def test_what_is_not_saved_goes_first_then_the_largest_until_there_is_room_to_spare(tmp_path):

@@ -6,39 +6,19 @@ import mmap
 import os
 import random
 import shutil
-import time
 from pathlib import Path
 
 import pytest
 
-from hostd.fs import CAS, Tree, layer_watch, merge_layer, writable
+from hostd.fs import CAS, Tree
 from hostd.fs.ingest import ingest_directory
-from hostd.fs.pieces import joined
+from hostd.fs.saving import layer_watch, reader
 from hostd.fs.tree import differences
 from hostd.fs.volumes import empty_volume
-from hostd.fs.writable import LayerReader, changes_of
 from hostd.runtime.volumes.committed import Committed
+from tests.support.layers import Writer, change_at_random, contents, names
 
 watched = pytest.mark.skipif(not layer_watch.is_supported(), reason="needs Linux 6.5")
-
-
-class Writer:
-    """A container's upper directory, and commits of it."""
-
-    def __init__(self, upper: Path, cas: CAS) -> None:
-        self.upper, self.cas = upper, cas
-        self.committed, self.reader = Committed(upper, 0), LayerReader(upper, cas, lambda _: None)
-        upper.mkdir(parents=True)
-
-    def commit(self, tree: Tree) -> Tree:
-        update = self.reader.read(self.committed.told, now_ns=time.time_ns())
-        changes = changes_of(self.committed.told, update)
-        self.reader.confirm()
-        if changes is None:
-            return tree
-        self.committed.advance(update, 1)
-        self.committed.renew_note()
-        return merge_layer(tree, Tree(joined(self.cas, changes, sync=False)))
 
 
 @pytest.fixture
@@ -51,16 +31,12 @@ def cas(tmp_path, monkeypatch):
 @pytest.fixture
 def large(tmp_path, cas, monkeypatch):
     """A layer that is watched, and its first commit."""
-    monkeypatch.setattr(writable, "WATCH_FROM", 20)
+    monkeypatch.setattr(reader, "WATCH_FROM", 20)
     writer = Writer(tmp_path / "1" / "upper", cas)
     for number in range(50):
         (writer.upper / f"f{number}").write_text("x")
     yield writer, writer.commit(empty_volume())
     writer.reader.finish()
-
-
-def names(tree):
-    return {os.fsdecode(path): node.inline for path, node in tree.walk() if not node.is_dir}
 
 
 def test_last_writer_wins_file_by_file(tmp_path, cas):
@@ -115,6 +91,9 @@ def test_writes_through_a_mapping_or_another_name_are_found(large):
     os.link(writer.upper / "f2", writer.upper / "twin")
     (writer.upper / "twin").write_text("both")
     assert names(writer.commit(tree))["/f2"] == b"both"
+    (writer.upper / "twin").write_text("last")
+    (writer.upper / "twin").unlink()
+    assert names(writer.commit(tree))["/f2"] == b"last"
 
 
 @watched
@@ -141,31 +120,12 @@ def test_lost_events_make_it_read_everything(large):
 def test_commits_and_their_notes_follow_whatever_happens_in_a_watched_layer(large, cas, seed):
     (writer, tree), dice = large, random.Random(seed)
 
-    def some() -> Path:
-        return writer.upper.joinpath(*dice.choices("abc", k=dice.randint(1, 3)))
-
-    def append() -> None:
-        with some().open("ab") as file:
-            file.write(dice.randbytes(dice.choice((9, 700, 3000))))
-
-    steps = (
-        *[append, lambda: some().mkdir(parents=True)] * 2,
-        lambda: some().rename(some()),
-        lambda: some().unlink(),
-        lambda: shutil.rmtree(some()),
-        lambda: some().chmod(dice.choice((0o700, 0o755))),
-        lambda: some().symlink_to("nowhere/at/all"),
-    )
     for _ in range(40):
-        for step in dice.choices(steps, k=6):
-            try:
-                step()
-            except OSError:
-                continue
+        change_at_random(writer.upper, dice, hard_links=False)
         tree = writer.commit(tree)
         noted = Committed.read(writer.upper).told
         assert differences(Tree(noted), Tree(writer.committed.told)) == []
         copy = shutil.copytree(writer.upper, writer.upper.with_name("copy"), symlinks=True)
-        writer.reader.watch.take(None)  # The copy has opened every file.
-        assert differences(tree, ingest_directory(copy, cas, sync=False)) == []
+        writer.reader._watch.take(None)  # The copy has opened every file.
+        assert contents(tree) == contents(ingest_directory(copy, cas, sync=False))
         shutil.rmtree(copy)

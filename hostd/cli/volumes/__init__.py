@@ -1,0 +1,1 @@
+"""Subcommands of ``hostctl volume`` that have a module of their own."""

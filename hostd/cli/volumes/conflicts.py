@@ -1,0 +1,153 @@
+"""hostctl volume conflicts: list, fetch and discard the copies of a volume's lost files."""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections.abc import Iterator, Sequence
+from urllib.parse import quote
+
+import click
+
+from hostd.cli.group import Command
+from hostd.cli.objects import environment_option
+from hostd.cli.output import Columns, Item, print_list
+from hostd.cli.settings import Settings, is_terminal
+from hostd.cli.units import moment, plain, size
+from hostd.errors import AlreadyExistsError, InvalidError, NotFoundError, VersionMismatchError
+
+CAUSES = {
+    "replaced": "replaced by {}",
+    "deleted": "deleted by {}",
+    "late": "committed after a newer file of {}",
+    "over_quota": "over the quota",
+}
+COLUMNS: Columns = (
+    ("ID", lambda item: str(item["id"])),
+    ("PATH", lambda item: item["path"] or f"({item['files']:,} more files)"),
+    (">SIZE", lambda item: size(item["size_bytes"])),
+    ("WRITTEN BY", lambda item: _author(item["written_by"])),
+    ("WHAT HAPPENED", lambda item: CAUSES[item["kind"]].format(_author(item["lost_to"]))),
+    ("KEPT UNTIL", lambda item: moment(item["expires_at_us"]).partition(".")[0]),
+)
+
+
+def _author(author: Item) -> str:
+    title = author["title"] or "an earlier writer"
+    return f"{author['owner']}'s {title}" if author["owner"] else title
+
+
+@click.command("conflicts", cls=Command)
+@click.argument("name")
+@click.argument("chosen", nargs=-1, metavar="[ID|PATH]...")
+@click.option(
+    "--get",
+    "directory",
+    metavar="DIR",
+    help="Download each copy to DIR/ID/PATH, or one copy to standard output with -.",
+)
+@click.option("--discard", is_flag=True, help="Delete the copies, and with them their warnings.")
+@environment_option
+@click.pass_obj
+def command(
+    settings: Settings,
+    name: str,
+    chosen: tuple[str, ...],
+    directory: str | None,
+    discard: bool,
+    environment: str,
+) -> None:
+    """List or fetch files that were lost to another writer.
+
+    When two writers change a file without seeing each other's changes, the last one wins. The
+    other copy is kept for 14 days, and so are the files that did not fit into a quota when their
+    container ended. Without an ID or a PATH, the command applies to all of them.
+    """
+    from hostd.sdk.volumes import Volume
+
+    volume = Volume.from_name(name, environment_name=environment, client=settings.client())
+    base = f"/api/v1/volumes/{volume.object_id}"
+    try:
+        found = list(_items(settings, f"{base}/conflicts"))
+    except NotFoundError as error:
+        if not error.text.startswith("no route"):
+            raise
+        raise VersionMismatchError(
+            "this cluster keeps no conflicts, because it runs a release before 0.4.0",
+            hint=f"hostctl volume versions {name} shows the earlier versions",
+        ) from None
+    found = _chosen(found, chosen, name)
+    if directory == "-":
+        _print_copy(settings, base, found)
+    elif directory is not None:
+        for each in found:
+            _download(settings, base, each, os.path.join(directory, str(each["id"])))
+    if discard:
+        if found and is_terminal(sys.stdin) and not settings.yes:
+            click.confirm(f"Delete the copies of {len(found):,} conflicts?", abort=True, err=True)
+        for each in found:
+            settings.request("DELETE", f"{base}/conflicts/{each['id']}")
+    if directory is None and not discard:
+        print_list(settings, {"items": found, "next_cursor": None}, COLUMNS)
+        if found and not settings.quiet:
+            click.echo(f"hostctl volume conflicts {name} [ID] --get DIR fetches them.", err=True)
+    elif not found and not settings.quiet:
+        click.echo(f"volume {name} has no conflicts", err=True)
+
+
+def _items(settings: Settings, path: str) -> Iterator[Item]:
+    cursor: str | None = ""
+    while cursor is not None:
+        page = settings.request("GET", f"{path}?cursor={cursor}")
+        yield from page["items"]
+        cursor = page["next_cursor"]
+
+
+def _chosen(found: list[Item], words: Sequence[str], volume: str) -> list[Item]:
+    """Return the conflicts that the words name by id, or else by a file or directory."""
+    chosen: dict[int, Item] = {}
+    for word in words:
+        inside = f"/{word.strip('/')}/".replace("//", "/")
+        named = [each for each in found if str(each["id"]) == word]
+        named = named or [each for each in found if f"/{each['path']}/".startswith(inside)]
+        if not named:
+            raise NotFoundError(
+                f"volume {volume} has no conflict with the id or path {word!r:.200}",
+                hint=f"hostctl volume conflicts {volume} lists them",
+            )
+        chosen.update((each["id"], each) for each in named)
+    return list(chosen.values()) if words else found
+
+
+def _print_copy(settings: Settings, base: str, found: Sequence[Item]) -> None:
+    if (files := sum(each["files"] for each in found)) != 1 or not found[0]["path"]:
+        raise InvalidError(
+            f"standard output takes one file, and {files:,} are chosen",
+            hint="name one conflict by its id, or give --get a directory",
+        )
+    query = f"conflict={found[0]['id']}&path={quote(found[0]['path'], safe='')}"
+    sys.stdout.buffer.writelines(settings.client().chunks("GET", f"{base}/content?{query}"))
+
+
+def _download(settings: Settings, base: str, conflict: Item, directory: str) -> None:
+    from hostd.cli.progress import progress
+    from hostd.sdk.download import fetch_files
+    from hostd.sdk.download_target import RemoteFile, Target, local_errors
+
+    fields = ("path", "type", "size_bytes", "mtime_ns", "mode", "target")
+    listed = settings.request("GET", f"{base}/conflicts/{conflict['id']}/files")["items"]
+    files = [RemoteFile(*(each[field] for field in fields)) for each in listed]
+    with local_errors(directory), (shown := progress(settings)).shown():
+        target = Target(directory, replaces="none")
+        wanted = {each.path: each for each in files if target.wants(each)}
+        route = f"{base}/files/batch?conflict={conflict['id']}"
+        fetch_files(settings.client(), route, wanted, target, shown)
+        done = target.finish()
+    for path, why in done.skipped.items():
+        if path in wanted or any(each.path == path and each.type == "file" for each in files):
+            raise AlreadyExistsError(
+                f"{os.path.join(directory, path)} is not written: {why}",
+                hint="give --get another directory",
+            )
+        click.echo(plain(f"warning: {path} is left out: {why}"), err=True)
+    click.echo(plain(os.path.join(directory, conflict["path"])))

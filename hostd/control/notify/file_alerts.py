@@ -1,0 +1,119 @@
+"""Notifies people of conflicts in volumes and of stale copies of workspaces: the leader's work."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import defaultdict
+from collections.abc import Sequence
+from typing import Final
+
+from hostd.clock import Clock, scaled
+from hostd.control.gpus.gpu_alerts import admins_of
+from hostd.control.notify.notify_targets import targets_for
+from hostd.errors import Error
+from hostd.ids import new_id
+from hostd.log import get_logger
+from hostd.model import EventInfo
+from hostd.model.conflicts import KEPT_US, VolumeConflict, conflicts_text
+from hostd.store import History, Store
+from hostd.store.alerts import RaiseAlert
+from hostd.store.notifications import Event
+from hostd.workspace.file_warnings import copy_alerts
+
+log = get_logger(__name__)
+
+CHECK_EVERY_S: Final = scaled(5.0)
+CONFLICTS_AT_ONCE: Final = 5_000
+CONFLICTS_QUIET_US: Final = 3_600 * 1_000_000
+"""The conflicts of one job or workspace in one volume cause one message in so long."""
+STALE_QUIET_US: Final = 24 * CONFLICTS_QUIET_US
+
+
+class FileAlerts:
+    """Raises the alerts. The state knows which were raised, so a new leader repeats none."""
+
+    def __init__(self, store: Store, clock: Clock, history: History) -> None:
+        self._store, self._clock, self._history = store, clock, history
+        self._last_conflict = 0
+        self._quiet_until_us: dict[str, int] = {}
+        """It spares the state a command for each check of a copy that is still stale."""
+
+    async def run(self) -> None:
+        """Check for news until cancelled."""
+        while True:
+            await asyncio.sleep(CHECK_EVERY_S)
+            try:
+                await self.check()
+            except Error as error:
+                log.warning("alerts about files wait for the store", why=str(error))
+
+    async def check(self) -> None:
+        """Raise the alerts that are due."""
+        await self._check_conflicts()
+        now_us = self._clock.wall_us()
+        self._quiet_until_us = {k: us for k, us in self._quiet_until_us.items() if us > now_us}
+        for row in await self._store.workspaces.all():
+            alerts = {} if row.deleted_at_us else await copy_alerts(self._store, row, now_us)
+            for kind, text in alerts.items():
+                if (key := f"copy {row.id} {kind}") in self._quiet_until_us:
+                    continue
+                quiet_us = STALE_QUIET_US if kind == "stale" else KEPT_US
+                for person in dict.fromkeys((row.owner, *await admins_of(self._store))):
+                    event = Event(
+                        "unsaved", row.id, row.name, person, text, None, now_us, "workspace"
+                    )
+                    await self._raise(f"{key} {person}", event, (), quiet_us)
+                self._record_event(row.id, f"{row.owner}'s workspace {row.name}")
+                self._quiet_until_us[key] = now_us + quiet_us
+
+    async def _check_conflicts(self) -> None:
+        found = await self._store.conflicts.after(self._last_conflict, limit=CONFLICTS_AT_ONCE)
+        groups = defaultdict[tuple[str, str, str, bool], list[VolumeConflict]](list)
+        for each in found:
+            is_refused = each.kind == "over_quota"
+            for party in [each.written_by] if is_refused else [each.written_by, each.lost_to]:
+                # The containers of a function come and go, and count as one.
+                work = party.title if party.work_id == party.container_id else party.work_id
+                groups[party.owner, work, each.volume_id, is_refused].append(each)
+        for (owner, work, volume_id, is_refused), conflicts in groups.items():
+            volume, job = (
+                await self._store.objects.find(volume_id),
+                await self._store.jobs.get(work),
+            )
+            if volume is None:
+                continue
+            # The owner of the volume stands in for a writer who is not known.
+            person, last, text = (
+                owner or volume.owner_name,
+                conflicts[-1],
+                conflicts_text(conflicts),
+            )
+            event = Event(
+                "unsaved", volume_id, last.volume, person, text, None, last.at_us, "volume"
+            )
+            key = f"conflict {person} {work} {volume_id} {is_refused}"
+            await self._raise(key, event, job.program.notify if job else (), CONFLICTS_QUIET_US)
+        self._last_conflict = found[-1].id if found else self._last_conflict
+
+    async def _raise(self, key: str, event: Event, own: Sequence[str], quiet_us: int) -> None:
+        default = await self._store.notifications.default_of(event.owner)
+        if targets := tuple(each.text for each in targets_for(event.event, own, default)):
+            now_us = self._clock.wall_us()
+            await self._store.propose(
+                RaiseAlert(at_us=now_us, key=key, event=event, targets=targets, quiet_us=quiet_us)
+            )
+
+    def _record_event(self, workspace_id: str, title: str) -> None:
+        """Add an event. Everybody reads those, so it names no file."""
+        self._history.record_event(
+            EventInfo(
+                id=new_id("ev"),
+                at_us=self._clock.wall_us(),
+                actor="hostd",
+                action="Warn of a workspace's stale copy",
+                text=f"found the saved copy of {title} stale; hostctl workspace show says why",
+                target=workspace_id,
+                outcome="done",
+                request="",
+            )
+        )

@@ -1,0 +1,1 @@
+"""Brings what others have committed into an overlay that stays mounted (../VOLUMES.md)."""

@@ -1,0 +1,1 @@
+"""Saves what containers write: one reader of changes for jobs, volumes and homes (DESIGN.md)."""

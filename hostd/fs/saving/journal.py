@@ -1,0 +1,65 @@
+"""A large record in a file, to which small changes are appended until it is worth rewriting.
+
+    NAME        the whole record
+    NAME.more   the changes since, each behind its length; about as long as the record at most
+
+Nothing is synced, and a kill may leave outdated or torn changes. So each change must say which
+state it follows, and the reader must stop at one that it cannot decode.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Final
+
+_LENGTH_BYTES: Final = 8
+
+
+class Journal:
+    """The two files of one record. Its methods block and raise OSError."""
+
+    def __init__(self, path: Path) -> None:
+        self._path, self._more = path, path.with_name(f"{path.name}.more")
+        self._room_bytes = 0
+
+    @property
+    def can_append(self) -> bool:
+        """Whether the files are known to be whole, and the changes are still short."""
+        return self._room_bytes > 0
+
+    def read(self) -> Iterator[memoryview]:
+        """Yield the record and then its changes. Reading them all allows further appends."""
+        try:
+            whole = self._path.read_bytes()
+        except FileNotFoundError:
+            return
+        yield memoryview(whole)
+        rest = memoryview(b"")
+        with contextlib.suppress(FileNotFoundError):
+            rest = memoryview(self._more.read_bytes())
+        room_bytes = len(whole) - len(rest)
+        while rest:
+            end = _LENGTH_BYTES + int.from_bytes(rest[:_LENGTH_BYTES])
+            if end > len(rest):
+                return
+            yield rest[_LENGTH_BYTES:end]
+            rest = rest[end:]
+        self._room_bytes = room_bytes
+
+    def write(self, whole: bytes) -> None:
+        """Replace the record, as a whole or not at all."""
+        self._room_bytes = 0
+        temporary = self._path.with_name(f".{self._path.name}")
+        temporary.write_bytes(whole)
+        temporary.replace(self._path)
+        self._more.unlink(missing_ok=True)
+        self._room_bytes = len(whole)
+
+    def append(self, change: bytes) -> None:
+        """Add a change. After a failure, the next call must be ``write``."""
+        room_bytes, self._room_bytes = self._room_bytes, 0
+        with self._more.open("ab") as file:
+            room_bytes -= file.write(len(change).to_bytes(_LENGTH_BYTES) + change)
+        self._room_bytes = room_bytes

@@ -1,0 +1,135 @@
+"""Saves the changes of a running container again and again, each time as one whole layer."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Sequence
+from typing import Final
+
+from hostd.clock import scaled
+from hostd.errors import BlobCorruptError, BlobMissingError
+from hostd.fs.image import ImageStore
+from hostd.fs.patching import change_of, save_patched, save_with_pieces, view_of
+from hostd.fs.rootfs import RootFS
+from hostd.fs.saving.overlay import LowerLayers
+from hostd.fs.saving.reader import ChangeReader
+from hostd.fs.saving.updates import stacked, updated
+from hostd.fs.saving.walk import Scope
+from hostd.fs.tree import Node, Tree, directory
+from hostd.fs.volumes import changes_between
+from hostd.ids import ImageId
+from hostd.model import ImageConfig
+
+SAVE_EVERY_S: Final = scaled(60.0)
+SAVE_SHARE: Final = 10
+"""Saving in the background takes at most one part in so many of the time."""
+PATCHED_ENTRIES_MIN: Final = 200
+"""A layer with fewer names gets a new index at each save, which is small and can be mounted."""
+
+
+class LayerSaver:
+    """Saves the changes of one root. Blocking; not for several threads at once."""
+
+    def __init__(
+        self,
+        images: ImageStore,
+        root: RootFS,
+        scope: Scope,
+        config: ImageConfig,
+        *,
+        layers: Sequence[ImageId] = (),
+        earlier: ImageId | None = None,
+        is_unused: bool = False,
+    ) -> None:
+        """Prepare to save. The last save leaves the root read-only.
+
+        Args:
+            layers: the images above which the layer will be mounted.
+            earlier: the layer of earlier containers, which the new one includes.
+            is_unused: nothing was ever saved, so no layer is made while there are no changes.
+        """
+        mounted = root.owned_copies or root.images
+        self.reader = ChangeReader(
+            root.upper,
+            images.cas,
+            lower=lambda: LowerLayers(lambda: [view_of(images, each).tree for each in mounted]),
+            scope=scope,
+            mounted_at=root.path,
+        )
+        self._images = images
+        self._layers = layers
+        self._earlier = earlier
+        self._config = config
+        self._scope = scope
+        self._is_unused = is_unused
+        self._changes = directory()
+        """The writable layer as the last reading has found it."""
+        self._has_unsaved_changes = False
+        self._saved: tuple[ImageId, Node] | None = None
+        self.pause_s = SAVE_EVERY_S
+
+    def save(self, *, is_last: bool) -> ImageId | None:
+        """Store the layer on this host; None: nothing has changed.
+
+        Raises:
+            Error, OSError: it cannot be read or stored.
+        """
+        started = time.monotonic()
+        try:
+            return self._save(is_last=is_last)
+        finally:
+            self.pause_s = max(SAVE_EVERY_S, SAVE_SHARE * (time.monotonic() - started))
+
+    def _save(self, *, is_last: bool) -> ImageId | None:
+        images = self._images
+        if is_last:
+            self.reader.finish()
+        elif self._has_unsaved_changes:  # No image has protected their blobs meanwhile.
+            self.reader.forget_lost_content(self._changes)
+        if (update := self.reader.read(self._changes, is_background=True)) is not None:
+            self._changes, self._has_unsaved_changes = updated(self._changes, update), True
+        self.reader.confirm()
+        changes = _without_empty_ways(self._changes, b"", self._scope)
+        if not self._has_unsaved_changes or (self._is_unused and not changes.children):
+            return None
+        earlier = images.tree(self._earlier).root if self._earlier is not None else None
+        layer = stacked(changes, earlier, [images.open_index(each) for each in self._layers])
+        image = self._patched(layer) or save_with_pieces(images, Tree(layer), self._config)
+        is_new = self._saved is None or image != self._saved[0]
+        self._is_unused, self._has_unsaved_changes, self._saved = False, False, (image, layer)
+        return image if is_new else None
+
+    def _patched(self, layer: Node) -> ImageId | None:
+        """Store a large layer as a patch of the last one. Return None if it needs a new index."""
+        if self._saved is None:
+            return None
+        image, before = self._saved
+        if (difference := changes_between(before, layer)) is None:
+            return image
+        # A whiteout in a patch removes a name, so the layer's own whiteouts must lie in the index.
+        is_small = self._images.manifest(image).entries < PATCHED_ENTRIES_MIN
+        if is_small or _unpatchable(before) != _unpatchable(layer):
+            return None
+        try:
+            change = change_of(view_of(self._images, image), difference)
+        except (BlobMissingError, BlobCorruptError):
+            return None
+        return save_patched(self._images, image, change, "") if change.patch else image
+
+
+def _unpatchable(layer: Node) -> set[tuple[bytes, bytes]]:
+    """Return the paths of a layer's whiteouts, and of its hard links with their first names."""
+    first_names: dict[int, bytes] = {}
+    return {
+        (path, first)
+        for path, node in Tree(layer).walk()
+        if (first := b"" if node.is_whiteout else first_names.setdefault(id(node), path)) != path
+    }
+
+
+def _without_empty_ways(node: Node, path: bytes, scope: Scope) -> Node:
+    """Leave out the kept directories in which nothing has changed, and those that lead there."""
+    if scope.contains(path):
+        return node
+    inner = {n: _without_empty_ways(c, path + b"/" + n, scope) for n, c in node.children.items()}
+    return node.replace(children={name: each for name, each in inner.items() if each.children})

@@ -1,0 +1,187 @@
+"""Reads a container's writable layer or a plain directory again and again, for what has changed.
+
+A reading costs one ``lstat`` for each unchanged file (``stat_cache.py``). A large layer can be
+watched (inotify(7)), and then only the names of events are checked. Writes through a
+mapping make no event, so opening a file names it, and it stays named while anybody has it open for
+writing. When events were lost, or cannot be had, all names are checked. A write through a hard
+link that comes and goes between two readings shows only then, and in the last reading.
+"""
+
+from __future__ import annotations
+
+import os
+import time
+from collections.abc import Callable, Collection, Iterable
+from pathlib import Path
+from typing import Final
+
+from hostd.fs import mounting
+from hostd.fs.cas import CAS
+from hostd.fs.linking import Linker
+from hostd.fs.saving.file_reader import FileReader, Found, has_content
+from hostd.fs.saving.layer_watch import LayerWatch, Named, name_in
+from hostd.fs.saving.overlay import LowerLayers
+from hostd.fs.saving.stat_cache import Listing, with_changes
+from hostd.fs.saving.walk import Changes, Scope, Walk
+from hostd.fs.shedding import spare_dropped
+from hostd.fs.tree import Node, Tree
+
+WATCH_FROM: Final = 200
+"""A layer with so many names is worth watching."""
+
+
+class _Watched(Exception):
+    """The layer has turned out large, and has a watch now: the walk begins again."""
+
+
+class ChangeReader:
+    """Reads one directory tree. Its methods block, and are not for several threads at once."""
+
+    def __init__(
+        self,
+        top: Path,
+        cas: CAS,
+        *,
+        lower: Callable[[], LowerLayers] | None = None,
+        scope: Scope | None = None,
+        mounted_at: Path | None = None,
+        may_watch: bool = False,
+    ) -> None:
+        """Prepare to read.
+
+        Args:
+            top: the upper directory of an overlay, or a plain directory.
+            lower: returns the layers below an upper directory.
+            mounted_at: the overlay's mount point. With it, the last reading makes the overlay
+                read-only, and links its files into the store instead of copying them.
+        """
+        self.cache: Listing | None = None
+        """The stat cache as of the last confirmed reading."""
+        self.names_read = 0
+        """The last reading has checked so many names."""
+        self.changing: Collection[bytes] = ()
+        """The last reading has got no quiet copy of the files at these paths."""
+        self._top, self._cas, self._lower, self._scope = top, cas, lower, scope or Scope()
+        self._linker = Linker(mounted_at or top, top, cas)
+        self._may_link, self._may_watch, self._is_last = mounted_at is not None, may_watch, False
+        self._watch: LayerWatch | None = None
+        self._named: Named | None = None
+        """The names of all events since the last confirmed reading; None stands for all names."""
+        self._open_paths: Collection[bytes] = ()
+        self._cache_changes: Listing | None = None
+        self._unconfirmed: dict[int, Found] = {}
+
+    def read(
+        self,
+        saved: Node,
+        *,
+        is_background: bool = False,
+        is_dry: bool = False,
+        now_ns: int | None = None,
+    ) -> Node | None:
+        """Return an update (``updates.py``) whose blobs are on disk, or None if nothing changed.
+
+        The next reading finds the same changes again, unless ``confirm`` is called before it.
+
+        Args:
+            saved: the result of all confirmed readings.
+            is_background: nobody waits for this reading, so a half-rewritten file can wait too.
+            is_dry: store nothing, and return files without content. ``confirm`` must not follow.
+
+        Raises:
+            StorageFullError, OSError: the files cannot be read or stored.
+            InvalidError: directories nest too deep.
+        """
+        if self._is_last and self._lower is not None:  # The layer is about to be deleted.
+            self.forget_lost_content(saved)
+        self._named = None if self._watch is None else self._watch.take(self._named)
+        for path in self._open_paths:
+            name_in(self._named, path)
+        with self._linker.reading() as batch:
+            files = FileReader(
+                cas=self._cas,
+                batch=batch,
+                linker=self._linker,
+                lower=self._lower() if self._lower else LowerLayers(tuple),
+                now_ns=time.time_ns() if now_ns is None else now_ns,
+                is_last=self._is_last,
+                is_background=is_background,
+                is_dry=is_dry,
+                is_plain=self._scope.is_plain,
+                unconfirmed=self._unconfirmed,
+                on_opened=self._skip_own_event,
+            )
+            try:
+                changes = self._walk(files, saved, self._named)
+            except _Watched:
+                changes = self._walk(files, saved, None)
+        update, self._cache_changes = changes or (None, None)
+        self._unconfirmed = self._unconfirmed if is_dry else files.stored
+        return update and spare_dropped(self._top, update, saved)
+
+    def confirm(self) -> Listing | None:
+        """Note that the last reading has been saved, and return its changes to the stat cache."""
+        changes, self._cache_changes = self._cache_changes, None
+        if changes is not None:
+            self.cache = with_changes(self.cache, changes)
+        self._named, self._unconfirmed = None if self._watch is None else {}, {}
+        return changes
+
+    def forget(self, paths: Iterable[bytes]) -> None:
+        """Make the next reading read these paths, whether they seem to have changed or not."""
+        if self.cache is not None:
+            for path in paths:
+                self.cache.forget(path)
+                name_in(self._named, path)
+
+    def forget_lost_content(self, saved: Node) -> None:
+        """Make the next reading store those files again whose blobs are missing or damaged."""
+        for path, listing in () if self.cache is None else list(self.cache.walk()):
+            nodes = (Tree(saved).lookup(path) or Node(mode=0)).children.items()
+            self.forget(
+                path + b"/" + name
+                for name, node in nodes
+                if node.digest and name in listing.files and not has_content(self._cas, node)
+            )
+
+    def finish(self) -> None:
+        """Note that no program writes any more, and let go of the watch."""
+        if self._may_link:
+            self._linker.finish()
+        if self._watch is not None:
+            self._watch.close()
+        self._watch, self._may_watch, self._is_last = None, False, True
+        if self.cache is not None and mounting.is_tmpfs(self._top):
+            self.cache, self._unconfirmed = None, {}  # It does not date writes through a mapping.
+
+    def _walk(
+        self, files: FileReader, saved: Node, named: Named | None, wanted: Collection[int] = ()
+    ) -> Changes | None:
+        self.names_read = 0
+        walk = Walk(
+            files=files,
+            scope=self._scope,
+            saved=Tree(saved),
+            cache=self.cache,
+            is_upper=self._lower is not None,
+            watch=self._watch,
+            count_names=self._count_names,
+            wanted=wanted,
+        )
+        changes = walk.run(os.fsencode(self._top), named)
+        if files.hard_links and not wanted and (named is not None or walk.has_seen_rename):
+            self._named = None  # Nothing tells which other names such a file has.
+            return self._walk(files, saved, None, set(files.hard_links))
+        self._open_paths, self.changing = walk.open_paths, walk.changing_paths
+        return changes
+
+    def _count_names(self, names: int) -> None:
+        self.names_read += names
+        if self._may_watch and self.names_read >= WATCH_FROM:
+            self._may_watch, self._watch = False, LayerWatch.open()
+            if self._watch is not None:
+                raise _Watched
+
+    def _skip_own_event(self, path: bytes) -> None:
+        if self._watch is not None:
+            self._watch.skip_opening(path)

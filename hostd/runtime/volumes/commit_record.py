@@ -1,0 +1,64 @@
+"""Describes a commit for the state: the paths that it writes, and the files that are lost by it."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Sequence
+from typing import Final
+
+from hostd.fs import ImageStore, Node, Tree
+from hostd.fs.erofs_format import NAME_MAX
+from hostd.fs.patching import save_with_pieces
+from hostd.fs.saving.merging import Loss, files_in
+from hostd.fs.tree import directory, merge_layer, place
+from hostd.ids import ImageId
+from hostd.model import ImageConfig
+from hostd.store.files.conflicts import LostFile, WrittenPath
+
+WRITTEN_MAX: Final = 32
+"""A commit that writes more files names their directories."""
+LOST_MAX: Final = 1_000
+LOST_PATH_BYTES_MAX: Final = 100_000
+"""So many lost files of one commit, with paths of so many bytes together, get a row each."""
+
+
+def written_paths(layer: Node) -> tuple[WrittenPath, ...]:
+    """Return a few paths that cover all files of a layer as closely as they can."""
+    pending, found = deque([(b"", layer)]), list[WrittenPath]()
+    while pending:
+        path, node = pending.popleft()
+        if node.is_dir and len(found) + len(pending) + len(node.children) <= WRITTEN_MAX:
+            pending.extend((path + b"/" + name, child) for name, child in node.children.items())
+        elif times := [each.mtime_ns for _, each in files_in(node)]:
+            found.append(WrittenPath(_stored_path(path), min(times), max(times)))
+    return tuple(found)
+
+
+def lost_files(losses: Sequence[Loss]) -> tuple[LostFile, ...]:
+    """Return a row for each of the first losses, and one for all others."""
+    rows, room_bytes = [], LOST_PATH_BYTES_MAX
+    for kind, path, node, other_ns, seen in losses[:LOST_MAX]:
+        if (room_bytes := room_bytes - len(path)) < 0:
+            break
+        replaces = None if seen is None else (seen.size, seen.mtime_ns)
+        rows.append(
+            LostFile(kind, _stored_path(path), 1, node.size, node.mtime_ns, other_ns, replaces)
+        )
+    if rest := losses[len(rows) :]:
+        size_bytes = sum(each.node.size for each in rest)
+        rows.append(LostFile(rest[0].kind, "", len(rest), size_bytes, 0, rest[0].other_mtime_ns))
+    return tuple(rows)
+
+
+def save_lost(images: ImageStore, losses: Sequence[Loss]) -> ImageId:
+    """Store an image that has each lost file at the path of its row. Blocks."""
+    layer = directory()
+    for each in losses:
+        place(layer, _stored_path(each.path).encode(), each.node)
+    return save_with_pieces(images, merge_layer(Tree(), Tree(layer)), ImageConfig())
+
+
+def _stored_path(path: bytes) -> str:
+    """Return a relative path in UTF-8, by which a client can ask for the file."""
+    names = (name.decode(errors="backslashreplace") for name in path[1:].split(b"/"))
+    return "/".join(name.encode()[-NAME_MAX:].decode(errors="ignore") for name in names)

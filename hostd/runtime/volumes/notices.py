@@ -1,0 +1,117 @@
+"""Tells the owner of a container what has happened to its writes to one volume."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Final
+
+from hostd.errors import Error, QuotaExceededError
+from hostd.fs.saving.merging import Merge
+from hostd.model.conflicts import VolumeAuthor, files_text, kept_text, path_text
+from hostd.store import ObjectRow
+
+TEXTS_MAX: Final = 100
+"""So many texts are remembered, so that a conflict that recurs is told once."""
+
+
+@dataclass
+class VolumeUser:
+    """A container that has volumes. An adopted one gets its ``notify`` when it is taken over."""
+
+    author: VolumeAuthor
+    notify: Callable[[str], None] = lambda _: None
+    shows_conflicts: bool = False
+    """It reads its conflicts from the state, and needs no notice of them."""
+
+
+class VolumeNotices:
+    """Words each notice, and gives it once. Others may read a log, so private files are unnamed."""
+
+    def __init__(self, user: VolumeUser, volume_id: str) -> None:
+        self.volume: ObjectRow | None = None
+        self._user, self._volume_id = user, volume_id
+        self._told: set[str] = set()
+        self._failure: type[Exception] | None = None
+        self._changing: Collection[bytes] = ()
+
+    @property
+    def _name(self) -> str:
+        return (self.volume and self.volume.name) or self._volume_id
+
+    def merged(self, merge: Merge, *, base: int, is_recorded: bool) -> None:
+        """Tell what a commit has replaced, and what it has spared."""
+        if merge.losses and not (is_recorded and self._user.shows_conflicts):
+            way_back = kept_text(self._name) if is_recorded else f"version {base} has their copies"
+            self.tell(
+                f"another writer had changed {self._files([each.path for each in merge.losses])}"
+                f" meanwhile, and this one's changes have replaced that; {way_back}"
+            )
+        if merge.spared:
+            self.tell(
+                "a directory that was deleted or moved here stays in place with"
+                f" {self._files(merge.spared)}, which another writer had put there meanwhile"
+            )
+
+    def committed(self, changing: Collection[bytes], *, is_draft: bool) -> None:
+        """Tell that commits work again, and which files could not be read at rest."""
+        if self._failure is not None:
+            self._failure = None
+            self._say("all changes are committed again")
+        lasting = [path for path in changing if not is_draft or path in self._changing]
+        self._changing = changing
+        if lasting:
+            self.tell(
+                f"{self._files(lasting)} changed while being committed, so others may see an"
+                " earlier or incomplete copy until the writing pauses"
+            )
+
+    def failed(self, error: Error | OSError, paths: Sequence[bytes]) -> None:
+        """Tell that a commit has failed, unless the one before has failed in the same way."""
+        if type(error) is not self._failure:
+            self._failure = type(error)
+            self._say(f"{self._changes(paths)} cannot be committed: {_why(error)}")
+
+    def not_committed(self, error: Error | OSError, paths: Sequence[bytes], place: str) -> str:
+        """Return what an ended container has lost. Without a ``place``, conflicts keep it."""
+        why = error.text if isinstance(error, Error) else error
+        way_back = f"they are in {place}" if place else kept_text(self._name)
+        what = f"{self._changes(paths)} in volume {self._name}"
+        return f"{what} could not be committed ({why}); {way_back}"
+
+    def not_followed(self, obstacles: Mapping[bytes, str]) -> None:
+        """Tell which files keep an earlier content than the volume has."""
+        for why in set(obstacles.values()):
+            paths = [path for path, each in obstacles.items() if each == why]
+            self.tell(f"a newer version of {self._files(paths)} is not shown here yet: {why}")
+
+    def rescued(self, old: bytes, new: bytes) -> None:
+        """Tell where a file is that was written just while a newer one took its place."""
+        ending = path_text(new.rpartition(b".")[2])
+        self.tell(
+            f"{self._files([old])} was replaced by another writer's copy just as it was written"
+            f" here; this one's copy is kept under the same name with the ending .{ending}"
+        )
+
+    def tell(self, text: str) -> None:
+        """Give a notice unless it was given before."""
+        if text not in self._told:
+            self._told = {text} if len(self._told) >= TEXTS_MAX else {*self._told, text}
+            self._say(text)
+
+    def _say(self, text: str) -> None:
+        self._user.notify(f"volume {self._name}: {text}")
+
+    def _changes(self, paths: Sequence[bytes]) -> str:
+        return f"the changes to {self._files(paths)}" if paths else "the last changes"
+
+    def _files(self, paths: Sequence[bytes]) -> str:
+        is_shared = self.volume is not None and not self.volume.is_private
+        return files_text(sorted(path[1:] for path in paths if is_shared), len(paths))
+
+
+def _why(error: Error | OSError) -> str:
+    if not isinstance(error, Error):
+        return str(error)
+    retry = "hostd keeps trying" if isinstance(error, QuotaExceededError) else ""
+    return "; ".join(filter(None, (error.text, error.hint, retry)))

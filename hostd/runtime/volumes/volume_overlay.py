@@ -1,0 +1,77 @@
+"""One version of a volume below a writable layer, and what its container has seen of the volume."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from hostd.fs import ImageStore, Node, RootFS, Tree
+from hostd.fs.following.steps import Step, update_of
+from hostd.fs.ownership import restore_owners
+from hostd.fs.patching import view_of
+from hostd.fs.saving.merging import own_changes
+from hostd.fs.saving.overlay import LowerLayers, stubs_of
+from hostd.fs.saving.reader import ChangeReader
+from hostd.fs.saving.updates import changes_of
+from hostd.ids import ImageId
+from hostd.runtime.volumes.committed import Committed
+
+
+@dataclass(frozen=True, slots=True)
+class Reading:
+    """What has happened in a writable layer since its last commit."""
+
+    update: Node
+    seen: Tree
+    own: Node | None
+    """The changes to ``seen``. None: files were only opened, or came from other writers."""
+
+
+class VolumeOverlay:
+    """A mounted overlay. Its methods block, and are not for several threads at once."""
+
+    def __init__(
+        self, images: ImageStore, root: RootFS, image: ImageId, committed: Committed
+    ) -> None:
+        """``image`` is the version below the writable layer."""
+        self.root, self.image, self.committed = root, image, committed
+        self.reader = ChangeReader(
+            root.upper, images.cas, lower=self.lower, mounted_at=root.path, may_watch=True
+        )
+        self._images = images
+
+    def lower(self) -> LowerLayers:
+        """Return what lies below the writable layer."""
+        has_stubs = stubs_of(self.root.upper).is_dir()
+        return LowerLayers(lambda: [view_of(self._images, self.image).tree], has_stubs=has_stubs)
+
+    def seen(self) -> Tree:
+        """Return the files that the container has, without its uncommitted changes."""
+        told = self.committed.told
+        return view_of(self._images, self.image, *([] if told.implicit else [told])).tree
+
+    def read(self, *, is_background: bool = False, is_dry: bool = False) -> Reading | None:
+        """Read the writable layer. ``confirm`` must follow once its changes are committed."""
+        told = self.committed.told
+        update = self.reader.read(told, is_background=is_background, is_dry=is_dry)
+        if update is None or (told.implicit and not update.children):
+            return None
+        seen = self.seen()
+        if self.root.owner is not None:
+            restore_owners(update, seen.lookup)
+        return Reading(update, seen, own_changes(seen.root, changes_of(told, update)))
+
+    def confirm(self, reading: Reading | None, version: int) -> None:
+        """Note that a reading is committed, and which version the container has, or -1 for none."""
+        self.reader.confirm()
+        if reading is not None:
+            self.committed.advance(reading.update, version)
+        if not self.committed.is_noted:
+            self.committed.renew_note()
+
+    def note_steps(self, steps: Sequence[Step]) -> None:
+        """Note that changes of other writers have been put into the writable layer."""
+        if steps:
+            self.committed.advance(update_of(steps, self.seen(), Tree(self.committed.told)), -1)
+            self.reader.forget(e.path for e in steps if not (e.old and e.new and e.new.is_dir))
+            self.committed.renew_note()
