@@ -21,7 +21,7 @@ FORMATTED := hostd tests benchmarks scripts examples
 # What `make test` leaves to `make test-slow` and `make test-vm`.
 QUICK := not long and not vm
 
-.PHONY: help setup demo demo-cloud bundle lock lint-ui test test-fast fuzz test-root test-cluster test-slow test-vm soak sim sim-cloud mutants bench screenshots fmt lint type house check clean
+.PHONY: help setup demo demo-cloud bundle lock lint-ui test test-fast fuzz test-root test-cluster test-slow test-vm soak soak-files sim sim-cloud mutants bench screenshots fmt lint type house check clean
 
 help: ## This list
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/\1\t\2/p' Makefile | expand -t 16
@@ -75,7 +75,10 @@ test-slow: $(SLOW_READY) ## Long tests: the nemesis, repeated passes of the UI, 
 test-vm: $(SLOW_READY) ## From the piped install.sh to a job, in virtual machines
 	$(STRICT) $(PYTEST) -m vm --timeout=0 -s
 
-soak: $(TEST_READY) ## Real clusters under load and faults: MINUTES=10, HOSTS=3 or 5, SEED=1, ENGINE=embedded or etcd
+soak-files: $(TEST_READY) ## Random stories of writers that share a volume: SEEDS=200 from seed FIRST=0
+	HOSTD_STORY_SEEDS=$(or $(SEEDS),200) HOSTD_STORY_FIRST=$(or $(FIRST),0) $(STRICT) $(PYTEST) tests/cluster/test_file_story.py
+
+soak: soak-files ## Those stories, then real clusters under load and faults: MINUTES=10, HOSTS=3 or 5, SEED=1, ENGINE=embedded or etcd
 	HOSTD_SOAK_MINUTES=$(or $(MINUTES),10) HOSTD_SOAK_HOSTS=$(or $(HOSTS),3) HOSTD_SOAK_SEED=$(or $(SEED),1) \
 	HOSTD_SOAK_ENGINE=$(or $(ENGINE),embedded) $(STRICT) $(PYTEST) --timeout=0 -s tests/cluster/test_nemesis.py -k nothing_acknowledged
 

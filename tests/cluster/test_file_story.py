@@ -1,0 +1,55 @@
+"""Every write is readable, was replaced by somebody who had seen it, or was reported."""
+
+import os
+from contextlib import contextmanager
+from functools import partial
+
+import pytest
+
+from tests.cluster.lab import Lab, installed
+from tests.releases import unpack_release
+from tests.support.file_story import Story
+
+pytestmark = [pytest.mark.cluster, pytest.mark.root]
+FIRST = int(os.environ.get("HOSTD_STORY_FIRST", "0"))
+SEEDS = range(FIRST, FIRST + int(os.environ.get("HOSTD_STORY_SEEDS", "3")))
+LENGTH = 24
+
+
+@pytest.fixture(autouse=True)
+def _leaves_nothing():
+    """Daemons restart within a test; the lab ends them all, and what they started."""
+
+
+@contextmanager
+def stories_on(install):
+    with Lab(2, install=install) as lab:
+        lab.join_all()
+        recipe = {"steps": [{"op": "from", "image": "debian_slim"}]}
+        *_, last = lab.hosts[0].client().lines("POST", "/api/v1/builds", {"recipe": recipe})
+        yield partial(Story, lab, last["image_id"])
+
+
+@pytest.mark.long
+def test_the_story_finds_the_losses_of_release_0_3_0(tmp_path):
+    install = partial(installed, version="0.3.0", source=unpack_release("0.3.0", tmp_path))
+    with stories_on(install) as new_story, new_story(0) as story:
+        story.tell(LENGTH)
+        lost = story.lost_in_silence()
+    print(f"{len(lost)} of {len(story.written)} writes are lost in silence")
+    assert lost
+
+
+@pytest.fixture(scope="module")
+def new_story():
+    with stories_on(installed) as make:
+        yield make
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_no_write_is_lost_in_silence(new_story, seed):
+    with new_story(seed) as story:
+        story.tell(LENGTH)
+        if seed % 2:  # The other stories stop their workspaces in the middle of things.
+            story.wait_until_workspaces_see_the_volume()
+        assert story.lost_in_silence() == set()

@@ -1,0 +1,249 @@
+"""A seeded story of writers that share a volume, and a plain model of what must be left of it.
+
+Each write is a line that no other write has. To add a step, add a method to ``Story`` and its
+weight to ``STEPS``. The story uses only what release 0.3.0 has too, apart from the conflicts.
+"""
+
+import io
+import itertools
+import json
+import random
+import subprocess
+import time
+from contextlib import suppress
+from urllib.parse import quote
+
+import hostd
+from hostd.errors import NotFoundError, QuotaExceededError
+from tests.cluster.jobs import host_id_of
+from tests.cluster.lab import wait_for
+from tests.daemon_process import ROOT
+
+WRITER = (ROOT / "tests/cluster/programs/file_writer.py").read_text()
+FILES = ("table", "runs/model", "runs/log", "runs/plots/loss", "data/labels")
+DIRECTORIES = ("runs", "runs/plots", "data")
+OWN_PLACES = ("/root/notes", "/opt/tools")
+"""A workspace's home, and a place in its image."""
+UNTIL_TOLD = "until [ -e /tmp/end ]; do sleep 0.1; done"
+STEPS = {
+    "change_in_workspace": 7,
+    "change_in_job": 7,
+    "change_by_client": 3,
+    "change_own_files": 2,
+    "end_job": 2,
+    "let_commits_happen": 2,
+    "stop_workspace": 1,
+    "move_workspace": 1,
+    "switch_quota": 1,
+    "kill_daemon": 1,
+}
+
+
+class Story:
+    """Two workspaces, jobs, an array and a client on a lab of two hosts."""
+
+    def __init__(self, lab, image, seed):
+        self.lab, self.dice, self.name = lab, random.Random(seed), f"story-{seed}"
+        self.host, self.image, self.log = lab.hosts[0], image, []
+        self.host_ids = [host_id_of(each) for each in lab.hosts]
+        self.lines = (f"line-{number}" for number in itertools.count())
+        self.written, self.destroyed = set(), set()
+        self.workspaces, self.tasks, self.has_quota = [], [], False
+        self.volume = hostd.Volume.from_name(
+            self.name, create_if_missing=True, client=self.host.client()
+        )
+        self.route = f"/volumes/{self.volume.object_id}"
+
+    def __enter__(self):
+        mount = {"kind": "volume", "path": "/data", "volume_id": self.volume.object_id}
+        for number, host_id in enumerate(self.host_ids):
+            wanted = {
+                "name": f"{self.name}-{number}",
+                "image_id": self.image,
+                "hosts": [host_id],
+                "mounts": [mount],
+            }
+            self.workspaces.append(self.ask("POST", "/workspaces", wanted)["id"])
+            self.enter(self.workspaces[-1])
+        self.submit(tasks=2)
+        return self
+
+    def __exit__(self, *_):
+        print("\n".join(self.log))
+        for task in self.tasks:
+            self.host.hostctl("job", "cancel", task)
+        for workspace in self.workspaces:
+            self.ask("DELETE", f"/workspaces/{workspace}")
+
+    def tell(self, length):
+        for step in self.dice.choices(list(STEPS), list(STEPS.values()), k=length):
+            self.log.append(step)
+            getattr(self, step)()
+        while self.tasks:
+            self.end_job()
+
+    # --- the steps ---------------------------------------------------------------------------------
+
+    def change_in_workspace(self):
+        self.change(self.enter(self.dice.choice(self.workspaces)), "/data")
+
+    def change_own_files(self):
+        self.change(self.enter(self.dice.choice(self.workspaces)), self.dice.choice(OWN_PLACES))
+
+    def change_in_job(self):
+        if not self.tasks or (len(self.tasks) < 4 and self.dice.random() < 0.3):
+            self.submit(tasks=1)
+        self.change(self.dice.choice(self.tasks), "/data")
+
+    def change_by_client(self):
+        """A client works on the newest version, so it has seen the one before its own."""
+        removes, line = self.dice.random() < 0.3, next(self.lines)
+        path = self.dice.choice(FILES + DIRECTORIES * removes)
+        self.log.append(f"  {'remove' if removes else line} {path}")
+        with suppress(FileNotFoundError, QuotaExceededError):
+            if removes:
+                self.volume.remove_file(path, recursive=True)
+            else:
+                with self.volume.batch_upload(force=True) as batch:
+                    batch.put_file(io.BytesIO(f"{line}\n".encode()), path)
+                self.written.add(line)
+            versions = self.ask("GET", f"{self.route}/versions")["items"]
+            own = next(each["version"] for each in versions if not each["writer"])
+            with suppress(NotFoundError):
+                self.destroyed |= self.lines_in(path, f"version={own - 1}")
+
+    def end_job(self):
+        if self.tasks:
+            task = self.tasks.pop(self.dice.randrange(len(self.tasks)))
+            self.host.hostctl("exec", task, "--", "touch", "/tmp/end", stdin=subprocess.DEVNULL)
+            wait_for("the job's end", lambda: self.ask("GET", f"/jobs/{task}")["ended_at_us"])
+
+    def let_commits_happen(self):
+        time.sleep(self.dice.uniform(0.5, 3))
+
+    def stop_workspace(self):
+        self.ask("POST", f"/workspaces/{self.dice.choice(self.workspaces)}/stop")
+
+    def move_workspace(self):
+        path = f"/workspaces/{self.dice.choice(self.workspaces)}"
+        (other,) = set(self.host_ids) - {self.ask("GET", path)["host_id"]}
+        self.ask("POST", f"{path}/move", {"host": other})
+
+    def switch_quota(self):
+        self.has_quota = not self.has_quota
+        self.ask("PUT", f"{self.route}/quota", {"size_bytes": 1 if self.has_quota else None})
+
+    def kill_daemon(self):
+        shown = (self.ask("GET", f"/workspaces/{each}") for each in self.workspaces)
+        running = [*self.tasks, *(e["container_id"] for e in shown if e["state"] == "running")]
+        (host := self.dice.choice(self.lab.hosts)).kill9()
+        host.start()
+        wait_for("both hosts", lambda: all(map(self.lab.is_whole, self.lab.hosts)))
+        for each in running:
+            wait_for(
+                f"the adoption of {each}",
+                lambda each=each: (
+                    not self.host.hostctl("exec", each, "true", stdin=subprocess.DEVNULL).returncode
+                ),
+            )
+
+    # --- what is left ------------------------------------------------------------------------------
+
+    def wait_until_workspaces_see_the_volume(self):
+        if self.has_quota:
+            self.switch_quota()
+        for container in map(self.enter, self.workspaces):
+            wait_for(
+                f"{container} has the volume's files",
+                lambda at=container: self.lines_at(at, "/data") == self.lines_in("/"),
+            )
+
+    def lost_in_silence(self):
+        """Stop the workspaces, and return the lines that are neither there nor accounted for."""
+        readable = set()
+        for workspace in self.workspaces:
+            readable |= self.lines_at(self.enter(workspace), *OWN_PLACES)
+            self.ask("POST", f"/workspaces/{workspace}/stop")
+        return self.written - readable - self.lines_in("/") - self.destroyed - self.reported()
+
+    def reported(self):
+        """Return the lines of the conflicts of which both writers are warned."""
+        try:
+            conflicts = self.ask("GET", f"{self.route}/conflicts")["items"]
+        except NotFoundError:  # Release 0.3.0 has no such route.
+            return set()
+        lines = set()
+        for each in conflicts:
+            self.log.append(f"conflict {each}")
+            parties = [each["written_by"], *[each["lost_to"]] * (each["kind"] != "over_quota")]
+            if all(map(self.is_warned, parties)):
+                lines |= self.lines_of(each["path"], f"conflict={each['id']}")
+        return lines
+
+    def is_warned(self, author):
+        if not (work := author["work_id"]):
+            return bool(author["owner"])  # A client's user gets a notification.
+        shown = self.ask("GET", f"/{'workspaces' if work.startswith('ws-') else 'jobs'}/{work}")
+        return any(f"volume conflicts {self.name}" in text for text in shown["warnings"])
+
+    # --- how it is done ----------------------------------------------------------------------------
+
+    def ask(self, method, path, body=None):
+        return self.host.client().request(method, f"/api/v1{path}", body, timeout=280)
+
+    def run(self, *words):
+        done = self.host.hostctl("-q", *words, stdin=subprocess.DEVNULL)
+        assert done.returncode == 0, done.stderr
+        return done.stdout.strip()
+
+    def enter(self, workspace):
+        return self.ask("POST", f"/workspaces/{workspace}/start")["container_id"]
+
+    def submit(self, *, tasks):
+        options = (
+            ("--array", f"1-{tasks}") if tasks > 1 else ("--host", self.dice.choice(self.host_ids))
+        )
+        job = self.run(
+            "submit",
+            "--no-files",
+            "--cpu",
+            "0.1",
+            "--volume",
+            f"{self.name}:/data",
+            *options,
+            UNTIL_TOLD,
+        )
+        for task in [f"{job}_{n}" for n in range(1, tasks + 1)] if tasks > 1 else [job]:
+            self.tasks.append(task)
+            wait_for(
+                f"the start of {task}",
+                lambda task=task: (
+                    not self.host.hostctl("exec", task, "true", stdin=subprocess.DEVNULL).returncode
+                ),
+            )
+
+    def change(self, container, top):
+        steps = []
+        for verb in self.dice.choices(["write", "append", "rename", "delete"], [3, 5, 1, 1], k=3):
+            names = FILES + DIRECTORIES * 2 * (verb in ("rename", "delete"))
+            steps.append(
+                (verb, self.dice.choice(names), next(self.lines), self.dice.choice((0, 3_000)))
+            )
+        said = self.run("exec", container, "--", "python", "-c", WRITER, top, json.dumps(steps))
+        self.log.append(f"  {container} {top} {steps}: {said}")
+        written, destroyed = json.loads(said)
+        self.written.update(written)
+        self.destroyed.update(destroyed)
+
+    def lines_at(self, container, *places):
+        script = 'find "$@" -type f -exec cat {} + 2>/dev/null; true'
+        return set(self.run("exec", container, "--", "sh", "-c", script, "sh", *places).split())
+
+    def lines_in(self, path, query=""):
+        listed = self.ask("GET", f"{self.route}/files?recursive=1&path={quote(path)}&{query}")
+        files = (each["path"] for each in listed["items"] if each["type"] == "file")
+        return {line for each in files for line in self.lines_of(each, query)}
+
+    def lines_of(self, path, query):
+        route = f"/api/v1{self.route}/content?path={quote(path)}&{query}"
+        return set(b"".join(self.host.client().chunks("GET", route)).decode().split())
