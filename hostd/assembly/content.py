@@ -82,6 +82,7 @@ class Content:
             None if is_guest(state.host_id) else open_bucket(config, self.cas, self.images)
         )
         if self.bucket is not None:
+            self.bucket.role = "replica" if config.peer.bucket_counts else "extra"
             state.stack.callback(self.bucket.close)
         sources = [*blob_sources(config), *self._buckets()]
         self.fetcher = Fetcher(self.cas, sources, config.fs.fetch_timeout_s)

@@ -26,11 +26,12 @@ from __future__ import annotations
 import errno
 import itertools
 import os
-from collections.abc import Iterable, Iterator, Mapping
+import time
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple, Protocol
 
 from blake3 import blake3
 
@@ -66,6 +67,29 @@ class CASStatistics:
     blobs_quarantined: int
     stamps: int
     """Blobs known to be whole."""
+
+
+class Space(NamedTuple):
+    """The size of a store's disks, and what is free there, including the reserve."""
+
+    total_bytes: int
+    free_bytes: int
+
+
+class Reclaimer(Protocol):
+    """Deletes garbage and spare copies for a write that lacks room."""
+
+    async def make_room(self, lacking: Callable[[], int]) -> None:
+        """Delete until ``lacking`` returns no more than 0 bytes, or nothing else can go."""
+        ...
+
+    def make_room_from_thread(self, lacking: Callable[[], int]) -> None:
+        """Block while ``make_room`` runs. On the event loop, only start it."""
+        ...
+
+    def note_fetched(self, digests: Collection[Digest]) -> None:
+        """Learn that these blobs are about to be stored as copies of others. Thread-safe."""
+        ...
 
 
 def hash_fd(fd: int, status: os.stat_result, *, may_shrink: bool = False) -> str:
@@ -110,6 +134,7 @@ class CAS:
         """The size of the largest blob that found no room. Whoever makes room resets it."""
         self.reserve_bytes = 0
         """Of the disk, which content leaves free."""
+        self.reclaimer: Reclaimer | None = None
 
     def close(self) -> None:
         """Remove the unfinished files. Not needed: the next start does it as well."""
@@ -134,18 +159,47 @@ class CAS:
         except FileNotFoundError:
             raise _missing(name) from None
 
+    def space(self) -> Space:
+        """Return the size of the store's disks, and what is free there."""
+        disk = os.fstatvfs(self._scratch.fd)
+        return Space(disk.f_blocks * disk.f_frsize, disk.f_bavail * disk.f_frsize)
+
     def check_room(self, size: int, *, so_far: int = 0) -> None:
-        """Refuse so many more bytes of a blob if they reach into the reserve; StorageFullError."""
-        if self.reserve_bytes:
-            disk = os.fstatvfs(self._scratch.fd)
-            reserve = self.reserve_bytes // (2 if so_far + size <= SMALL_BYTES else 1)
-            if disk.f_bavail * disk.f_frsize - size < reserve:
-                self.refused_bytes = max(self.refused_bytes, so_far + size)
-                raise StorageFullError(
-                    f"no space is left for {size:,} more bytes: hostd keeps the last"
-                    f" {self.reserve_bytes >> 20} MiB of this disk for its state",
-                    hint="hostctl disk shows what takes it",
-                )
+        """Refuse so many more bytes of a blob if they reach into the reserve; StorageFullError.
+
+        Outside the event loop, it first waits while garbage and spare copies are deleted.
+        """
+        if self._lacking(size, so_far) > 0:
+            if self.reclaimer is not None:
+                self.reclaimer.make_room_from_thread(lambda: self._lacking(size, so_far))
+            self._refuse_without_room(size, so_far)
+
+    async def wait_for_room(self, size: int) -> None:
+        """Do on the event loop what ``check_room`` does in a thread."""
+        if self._lacking(size, 0) > 0:
+            if self.reclaimer is not None:
+                await self.reclaimer.make_room(lambda: self._lacking(size, 0))
+            self._refuse_without_room(size, 0)
+
+    def note_fetched(self, digests: Collection[Digest]) -> None:
+        """Announce that these blobs are about to be stored as copies of those of other holders."""
+        if self.reclaimer is not None:
+            self.reclaimer.note_fetched(digests)
+
+    def _lacking(self, size: int, so_far: int) -> int:
+        if not self.reserve_bytes:
+            return 0
+        reserve = self.reserve_bytes // (2 if so_far + size <= SMALL_BYTES else 1)
+        return reserve + size - self.space().free_bytes
+
+    def _refuse_without_room(self, size: int, so_far: int) -> None:
+        if self._lacking(size, so_far) > 0:
+            self.refused_bytes = max(self.refused_bytes, so_far + size)
+            raise StorageFullError(
+                f"no space is left for {size:,} more bytes: hostd keeps the last"
+                f" {self.reserve_bytes >> 20} MiB of this disk for its state",
+                hint="hostctl disk shows what takes it",
+            )
 
     def put_bytes(self, data: bytes, *, sync: bool = True) -> Digest:
         """Store content; it is on disk when this returns (with ``sync``; see ``writer``).
@@ -314,7 +368,11 @@ class CAS:
 
     def was_wanted(self, name: Digest) -> bool:
         """Whether somebody asked lately if the blob is here, maybe in order not to store it."""
-        return _key(name) in self._wanted
+        return time.monotonic() - self.wanted_at_s(name) < 2 * WANTED_S
+
+    def wanted_at_s(self, name: Digest) -> float:
+        """Return the monotonic time of the last such question, or minus infinity."""
+        return self._wanted.seen_at_s(_key(name))
 
     def invalid(self, digests: Iterable[Digest], *, is_wanted: bool = True) -> list[Digest]:
         """Those that are missing, or damaged and therefore in quarantine now.
@@ -376,11 +434,24 @@ class CAS:
 
     def __iter__(self) -> Iterator[Digest]:
         """Every blob, in no order; those that come or go meanwhile may be left out."""
-        for part in _FAN_OUT:
-            with os.scandir(f"{self._objects}/{part}") as entries:
-                for entry in entries:
-                    if len(entry.name) == 62:
-                        yield digest(part + entry.name)
+        for partition in range(len(_FAN_OUT)):
+            yield from self.names(partition)
+
+    def names(self, partition: int) -> list[Digest]:
+        """Return the blobs whose digests begin with this byte."""
+        part = _FAN_OUT[partition]
+        found = os.listdir(f"{self._objects}/{part}")
+        return [Digest(f"blake3:{part}{name}") for name in found if len(name) == 62]
+
+    def files(self, partition: int) -> Iterator[tuple[Digest, os.stat_result]]:
+        """Yield the blobs of a partition, each with the status of its file."""
+        for name in self.names(partition):
+            with suppress(FileNotFoundError):
+                yield name, os.stat(self._file(name))
+
+    def changed_at_ns(self, partition: int) -> int:
+        """Return the wall time at which a blob of a partition last came or went."""
+        return os.stat(f"{self._objects}/{_FAN_OUT[partition]}").st_mtime_ns
 
     def statistics(self) -> CASStatistics:
         """Counters since the start of this process."""

@@ -1,37 +1,43 @@
-"""Keys that were seen lately, in constant time and without a timer."""
+"""Remembers when hashes were last seen, in constant time and without a timer."""
 
 from __future__ import annotations
 
+import math
 import threading
 import time
+from struct import Struct
 
 from hostd.fs.hash_table import HashTable
 
 _KEY_BYTES = 8
 """Only so much of each hash is kept. A mix-up makes a key seem to have been seen."""
+_TIME = Struct("<d")
 
 
 class Recent:
-    """Remembers each hash for at least ``keep_s`` and at most twice that. Thread-safe."""
+    """Remembers each hash for at least ``keep_s``. Thread-safe."""
 
     def __init__(self, keep_s: float) -> None:
         self._keep_s = keep_s
         self._since_s = time.monotonic()
         self._lock = threading.Lock()
-        self._now, self._before = HashTable(_KEY_BYTES, 0), HashTable(_KEY_BYTES, 0)
+        self._now, self._before = _table(), _table()
 
     def add(self, key: bytes) -> None:
         """The key is seen now."""
-        key = key[:_KEY_BYTES]
-        is_due = time.monotonic() - self._since_s > self._keep_s
-        if not is_due and self._now.get(key) is not None:
-            return
         with self._lock:
-            if time.monotonic() - self._since_s > self._keep_s:
-                self._before, self._since_s = self._now, time.monotonic()
-                self._now = HashTable(_KEY_BYTES, 0)
-            self._now.update([(key, b"")])
+            now_s = time.monotonic()
+            if now_s - self._since_s > self._keep_s:
+                self._before, self._since_s = self._now, now_s
+                self._now = _table()
+            self._now.update([(key[:_KEY_BYTES], _TIME.pack(now_s))])
 
-    def __contains__(self, key: bytes) -> bool:
+    def seen_at_s(self, key: bytes) -> float:
+        """Return the monotonic time at which a key was last seen, or minus infinity."""
         key = key[:_KEY_BYTES]
-        return self._now.get(key) is not None or self._before.get(key) is not None
+        found = self._now.get(key) or self._before.get(key)
+        return float(_TIME.unpack(found)[0]) if found else -math.inf
+
+
+def _table() -> HashTable:
+    return HashTable(_KEY_BYTES, _TIME.size)

@@ -15,7 +15,7 @@ import contextlib
 import hashlib
 import math
 from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING
 
 import msgspec
 
@@ -24,6 +24,7 @@ from hostd.fs.garbage import Needed
 from hostd.ids import Digest, HostId, ImageId
 from hostd.log import get_logger
 from hostd.peer.exchange import from_guest
+from hostd.peer.storage.external import ExternalStore
 from hostd.store import EMPTIED
 
 if TYPE_CHECKING:
@@ -53,18 +54,6 @@ class Content(msgspec.Struct, frozen=True, array_like=True):
     blobs: list[Digest]
 
 
-class Vault(Protocol):
-    """A holder of content that is no host."""
-
-    async def save(self, *, images: Collection[ImageId], blobs: Collection[Digest]) -> None:
-        """Have these there; they are whole on this host.
-
-        Raises:
-            StorageFullError: it did not take one of them.
-        """
-        ...
-
-
 class Copies:
     """Sees that content is on enough hosts. Use it from the event loop."""
 
@@ -75,7 +64,7 @@ class Copies:
         cas: CAS,
         *,
         replicas: int,
-        vault: Vault | None = None,
+        vault: ExternalStore | None = None,
         vault_counts: bool = False,
     ) -> None:
         """With ``vault_counts`` the vault is one of the replicas."""
@@ -270,7 +259,10 @@ class Copies:
                 await self._fs.complete_image(image)
             for d in content.blobs:
                 await self._fs.have_blob(d)
-            await self._vault.save(images=content.images, blobs=content.blobs)
+            names: list[str] = [*content.blobs, *content.images]
+            for image in content.images:
+                names += await asyncio.to_thread(list, self._fs._images.blobs(image))
+            await self._vault.save(set(names) - await self._vault.confirm(names))
         except Error as error:
             log.warning("the bucket lacks content", why=str(error))
             return error

@@ -156,11 +156,14 @@ class Lab:
             host.client().close()
             shutil.rmtree(host.run_dir, ignore_errors=True)
         _ip(*(f"netns del {name}" for name in self._names), check=False)
-        if self._small_disk_mib:
-            subprocess.run(["umount", self.hosts[-1].data_dir], check=False, timeout=30)
+        self._unmount_disks()
         shutil.rmtree(self._directory, ignore_errors=True)
         for end in ends:
             end.result()
+
+    def _unmount_disks(self) -> None:
+        if self._small_disk_mib:
+            subprocess.run(["umount", self.hosts[-1].data_dir], check=False, timeout=30)
 
     def _connect(self) -> None:
         switch, *names = self._names

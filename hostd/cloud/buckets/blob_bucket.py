@@ -20,9 +20,10 @@ from hostd.cloud.buckets.bucket import Bucket, BucketError
 from hostd.cloud.buckets.bucket_options import BucketOptions
 from hostd.errors import BlobMissingError, StorageFullError
 from hostd.fs import CAS, ImageStore
-from hostd.fs.census import Census
+from hostd.fs.reclaim.partitions import is_image, partition_of
 from hostd.fs.sources import Bytes, Gate, Sink
 from hostd.ids import Digest, ImageId, hex_of
+from hostd.peer.storage.external import Role
 
 THREADS: Final = 16
 """As many connections: one upload takes some 20 ms, whatever its size."""
@@ -56,7 +57,8 @@ class BlobBucket:
         self._known: set[str] | None = None
         """Paths of what is there; None: nobody has looked yet."""
         self._looking = asyncio.Lock()
-        self._census = Census(images, lambda d: _blob(d) in (self._known or ()))
+
+    role: Role = "extra"
 
     def close(self) -> None:
         """Let its threads end."""
@@ -64,26 +66,30 @@ class BlobBucket:
 
     # --- taking ---------------------------------------------------------------------------------
 
-    async def save(self, *, images: Collection[ImageId], blobs: Collection[Digest]) -> None:
-        """Have these there; this host must have them whole.
+    async def confirm(self, names: Collection[str]) -> set[str]:
+        """See ``ExternalStore``."""
+        known = await self._look()
+        return {
+            e
+            for e in names
+            if (_manifest(ImageId(e)) if is_image(e) else _blob(Digest(e))) in known
+        }
 
-        Raises:
-            StorageFullError: the service did not take one of them.
-        """
+    async def listing(self, partition: int) -> set[str]:
+        """See ``ExternalStore``."""
+        paths = await self._look()
+        blobs = {f"blake3:{e[6:8]}{e[9:]}" for e in paths if e.startswith("blobs/")}
+        images = {e[7:-5] for e in paths if e.startswith("images/")}
+        return {each for each in blobs | images if partition_of(each) == partition}
+
+    async def save(self, names: Collection[str]) -> None:
+        """See ``ExternalStore``."""
         try:
-            known = await self._look()
-            wanted = list(blobs)
-            for image in images:
-                if _manifest(image) not in known:
-                    wanted += await self._in_thread(
-                        partial(list, self._images.blobs(image, self._census))
-                    )
-            await self._upload_blobs([d for d in dict.fromkeys(wanted) if _blob(d) not in known])
-            for image in images:
-                if (path := _manifest(image)) not in known:
-                    text = await self._in_thread(partial(self._images.text, image))
-                    await self._in_thread(partial(self._bucket.write, path, text))
-                    known.add(path)
+            await self._upload_blobs([Digest(each) for each in names if not is_image(each)])
+            for image in map(ImageId, filter(is_image, names)):
+                text = await self._in_thread(partial(self._images.text, image))
+                await self._in_thread(partial(self._bucket.write, _manifest(image), text))
+                (await self._look()).add(_manifest(image))
         except OSError as error:
             raise StorageFullError(f"{self.name} does not take content: {error}") from error
 

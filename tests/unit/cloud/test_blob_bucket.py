@@ -50,7 +50,7 @@ class Host:
         self, directory: Path, endpoint: str, *, bucket: str = "lab", counts: bool
     ) -> None:
         self.cas = CAS(directory / "cas")
-        self.images = ImageStore(self.cas, directory / "images")
+        self.images = self._images = ImageStore(self.cas, directory / "images")
         options = options_of(f"s3://{bucket}/{directory.parent.name}", endpoint, KEYS)
         self.bucket = BlobBucket(options, self.cas, self.images)
         self.fetcher = Fetcher(self.cas, [self.bucket], 20)

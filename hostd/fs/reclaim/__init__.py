@@ -1,0 +1,1 @@
+"""Gives disk space back: finds what is needed, and deletes garbage and spare copies."""

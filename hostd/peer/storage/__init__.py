@@ -1,0 +1,1 @@
+"""Keeps the content of a lab on its owners: the layout, new copies, counting and repair."""

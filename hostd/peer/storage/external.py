@@ -1,0 +1,37 @@
+"""The interface of a holder of content that is no host: a bucket, or a directory on a NAS."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import Literal, Protocol
+
+Role = Literal["extra", "replica", "owner"]
+"""``extra`` gets all content in the background, and does not count. ``replica`` is one of the
+``peer.replicas`` copies. ``owner`` has the only copy that is needed, and hosts are caches."""
+
+
+class ExternalStore(Protocol):
+    """Holds blobs and manifests. A name is a blob's digest, or an image's id for its manifest.
+
+    Every host of the lab calls it, on the event loop and concurrently. Each method raises a
+    ``hostd.errors.Error`` when the store fails, or makes no progress for a bounded time.
+    """
+
+    name: str
+    """What messages call it."""
+    role: Role
+
+    async def confirm(self, names: Collection[str]) -> set[str]:
+        """Return those that are there at this moment and will not be collected for an hour.
+
+        The caller acknowledges a write, or drops its own copy, because of the answer.
+        """
+        ...
+
+    async def save(self, names: Collection[str]) -> None:
+        """Store these durably. This host has them, and they were not confirmed."""
+        ...
+
+    async def listing(self, partition: int) -> set[str]:
+        """Return all names of a partition (``partition_of``), for counting copies."""
+        ...
