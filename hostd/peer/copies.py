@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from hostd.errors import BlobMissingError, ConflictError, Error, NotFoundError
+from hostd.errors import BlobMissingError, ConflictError, Error, NotFoundError, StorageFullError
 from hostd.fs.garbage import Needed
 from hostd.ids import Digest, HostId, ImageId
 from hostd.log import get_logger
@@ -263,6 +263,8 @@ class Copies:
             for image in content.images:
                 names += await asyncio.to_thread(list, self._fs._images.blobs(image))
             await self._vault.save(set(names) - await self._vault.confirm(names))
+        except OSError as error:
+            return StorageFullError(f"{self._vault.name} does not take content: {error}")
         except Error as error:
             log.warning("the bucket lacks content", why=str(error))
             return error
