@@ -35,7 +35,7 @@ dotted name in upper case with ``_``; the flag is ``--`` and the dotted name wit
 
     [fs]
     mode = "auto"                   erofs | tmpfs | fuse | auto: how images are served
-    fetch_timeout_s = 20.0          a missing blob becomes EIO after this time
+    fetch_timeout_s = 20.0          a missing blob becomes EIO when nothing arrives for so long
     cas_bytes_max = 0               bytes on disk; over it, blobs that others keep go; 0: no limit
     source_dir = ""                 blobs of another host (ab/cdef…), asked for missing ones
 

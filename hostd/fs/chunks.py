@@ -202,8 +202,7 @@ class PartialBlob:
         return is_whole
 
     def writer(self, number: int) -> ChunkWriter:
-        """Take a chunk piece by piece; StorageFullError when no space is left."""
-        self._cas.check_room(self.chunks.length(number))
+        """Take a chunk piece by piece. The caller has made room for it."""
         return ChunkWriter(self, self._open(), number)
 
     @property
@@ -226,6 +225,7 @@ class PartialBlob:
                 raise BlobCorruptError(
                     f"the chunks of blob {self.name} do not make it", digest=self.name
                 )
+            self._cas.note_fetched([self.name])
             with suppress(FileNotFoundError):
                 status = self._cas.adopt(self.name, str(self.path))
                 self._cas.record([(bytes.fromhex(hex_of(self.name)), stamp_of(status))])

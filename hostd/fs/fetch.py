@@ -1,9 +1,9 @@
-"""Getting blobs that this host lacks: from whom, once for all who wait, never longer than a limit.
+"""Get the blobs that this host lacks, once for all who wait.
 
-``Fetcher`` asks the sources (``sources.py``), the best one first, stores only what hashes to its
-name, and answers every caller with the blob or a typed error within its time limit. Small blobs
-come whole, alone or in batches; big ones in chunks (``chunks.py``), of which more than were asked
-for are fetched when they are read in order.
+``Fetcher`` asks the sources (``sources.py``), the best one first, and stores only what hashes to
+its name. A fetch may take any time, and fails when its sources fall silent. Small blobs come
+whole, alone or in batches; big ones in chunks (``chunks.py``), of which more than were asked for
+are fetched when they are read in order.
 
 Concurrency: all methods run on one event loop. ``_running`` maps what is being fetched to its
 outcome. The first caller does the work itself; when that caller is cancelled, one of the waiters
@@ -14,12 +14,12 @@ ahead, completing a file) runs in tasks of ``run``; without ``run`` it does not 
 from __future__ import annotations
 
 import asyncio
-import builtins
 import contextlib
+import functools
+import math
 import random
-import time
 from collections.abc import (
-    AsyncIterator,
+    AsyncGenerator,
     Awaitable,
     Callable,
     Collection,
@@ -45,15 +45,16 @@ from hostd.errors import (
 )
 from hostd.fs.cas import CAS
 from hostd.fs.chunks import BIG_BLOB_MIN, CHUNK_BYTES, ChunkList, ChunkStore, PartialBlob
+from hostd.fs.fetching.buffers import BlobIsBig, SmallBlobBuffer
+from hostd.fs.fetching.source_list import SourceList, WatchedSink
+from hostd.fs.fetching.streaming import BlobReader
+from hostd.fs.fetching.unlisted import UnlistedBlob
 from hostd.fs.readahead import ReadAhead
-from hostd.fs.sources import BATCH_BLOBS_MAX, BATCH_BYTES_MAX, BlobSource, HasCopies, may_return
+from hostd.fs.sources import BATCH_BLOBS_MAX, BATCH_BYTES_MAX, BlobSource, may_return
 from hostd.ids import Digest, ImageId, digest, image_id
 from hostd.log import get_logger
 
 log = get_logger(__name__)
-
-PARALLEL_MAX = 64
-"""Fetches under way at once; 64 overlapping 300 ms requests took 0.96 s (measured)."""
 
 BATCHES_PARALLEL = 4
 """Of one ``fetch_many``; more did not help behind 1 and 5 ms (measured)."""
@@ -65,9 +66,6 @@ THREADS = 8
 """Its own, because the loop's may all wait for us: whoever reads a file of a root in such a thread
 waits for the fetch of its blob."""
 
-DEMERIT_S = 30.0
-"""A source that failed is asked last for this long."""
-
 ASK_AGAIN_S = 0.25
 """While a reader waits for a holder that is expected back."""
 
@@ -78,7 +76,6 @@ T = TypeVar("T")
 _Key = Digest | tuple[Digest, int]
 Progress = Callable[[int, int], None]
 """Is told how many more bytes, and how many more whole blobs, have arrived."""
-_Ask = Callable[[BlobSource], Awaitable[None]]
 
 
 @dataclass(frozen=True, slots=True)
@@ -108,18 +105,19 @@ class Fetcher:
     def __init__(self, cas: CAS, sources: Sequence[BlobSource], timeout_s: float) -> None:
         self._cas = cas
         self._chunks = ChunkStore(cas)
-        self._sources = tuple(sources)
+        self._sources = SourceList(sources, timeout_s)
         self.expects_sources = False
         """They are about to be replaced by more: until then, readers wait for what nobody has."""
         self.on_miss: Callable[[Digest], None] = lambda _d: None
         """Is told of each small blob that a reader waits for."""
-        self._failed_at_s: dict[str, float] = {}
-        self._timeout_s = timeout_s
+        self._listeners: dict[Digest, list[Callable[[int], None]]] = {}
+        """They are told how many bytes of a big blob are here."""
+        self._arriving_bytes = 0
         self._running: dict[_Key, asyncio.Future[Outcome]] = {}
         self._partials: dict[Digest, PartialBlob] = {}
         self._ahead = ReadAhead(self._bring_chunk, self.spawn)
-        self._slots = asyncio.Semaphore(PARALLEL_MAX)
         self._threads = ThreadPoolExecutor(THREADS, "hostd-fetch")
+        self._reader = BlobReader(cas, self._chunks, self._sources, self._threads)
         self._storing = ThreadPoolExecutor(1, "hostd-store")
         """Writes batches. Several threads were slower: they pass the interpreter's lock around."""
         self._tasks: asyncio.TaskGroup | None = None
@@ -128,17 +126,17 @@ class Fetcher:
 
     @property
     def timeout_s(self) -> float:
-        """The longest that one fetch may take."""
-        return self._timeout_s
+        """How long a fetch goes on while nothing arrives."""
+        return self._sources.timeout_s
 
     @property
     def sources(self) -> tuple[BlobSource, ...]:
         """Who is asked; may be replaced at any time."""
-        return self._sources
+        return self._sources.sources
 
     @sources.setter
     def sources(self, sources: Sequence[BlobSource]) -> None:
-        self._sources, self.expects_sources = tuple(sources), False
+        self._sources.sources, self.expects_sources = tuple(sources), False
 
     async def run(self) -> None:
         """Do what nobody waits for, until cancelled."""
@@ -157,20 +155,38 @@ class Fetcher:
 
     # --- blobs -----------------------------------------------------------------------------------
 
-    async def fetch(self, d: Digest) -> None:
-        """Make sure that the CAS has a blob.
+    async def fetch(self, d: Digest, size: int | None = None) -> None:
+        """Make sure that the CAS has a blob. Its size, if known, saves a request.
 
         Raises:
             BlobMissingError: no source has it.
             BlobCorruptError: those that have it delivered other bytes.
-            TimeoutError: not done within ``timeout_s`` (of a big blob: a chunk).
-            StorageFullError: the data directory has no space for it.
+            TimeoutError: nothing arrived for ``timeout_s``. The chunks of a big blob stay.
+            StorageFullError: the store has no space for it, and none can be made.
         """
-        chunks = self._chunks.find(d)
-        if chunks is None:
-            await self._once(d, lambda: self._bring_blob(d))
-        elif not self._cas.has(d):
-            await self._fetch_all_chunks(d, chunks)
+        await self._once(d, lambda: self._bring_blob(d, size))
+
+    async def chunk_list(self, d: Digest, size: int | None = None) -> ChunkList:
+        """Return a blob's size and chunk hashes, and keep them here if the blob is big.
+
+        The blob is not stored. If no holder can give the list, the blob is read once to make it,
+        which is quicker when its size is given. Raises the errors of ``fetch``.
+        """
+        return await self._reader.chunk_list(d, size)
+
+    async def local_chunk_list(
+        self, d: Digest, on_progress: Callable[[], None]
+    ) -> ChunkList | None:
+        """Return the chunk list that this host has, or can make from its own copy."""
+        return await self._reader.local_list(d, on_progress)
+
+    def stream(self, d: Digest, size: int, offset: int = 0) -> AsyncGenerator[bytes]:
+        """Yield checked bytes of a blob of this size, from the offset to its end; store nothing.
+
+        The consumer may take any time, and should close the generator (``contextlib.aclosing``).
+        Raises the errors of ``fetch``, or InvalidError for a wrong size or offset.
+        """
+        return self._reader.stream(d, size, offset)
 
     async def fetch_late(self, d: Digest) -> None:
         """The same, for a reader who waits: the blob is in the layer that the kernel tries next."""
@@ -184,12 +200,13 @@ class Fetcher:
         So a holder that is expected back is waited for, and the failure is remembered.
         """
         loop = asyncio.get_running_loop()
-        last_s = loop.time() + self._timeout_s - ASK_AGAIN_S
+        last_s = math.inf
         while True:
             is_early = self.expects_sources
             try:
                 return await fetch()
             except Error as error:
+                last_s = min(last_s, loop.time() + self.timeout_s - ASK_AGAIN_S)
                 if not (is_early or may_return(error)) or loop.time() > last_s:
                     self._last_failure = (loop.time(), error)
                     raise
@@ -228,13 +245,30 @@ class Fetcher:
         random.shuffle(batches)  # Hosts that begin together then have something for each other.
         await _in_parallel(bring, batches, BATCHES_PARALLEL)
         for d in [d for d, size in sizes.items() if size >= BIG_BLOB_MIN]:
-            chunks = self._chunks.find(d)
-            if chunks is None or self._cas.has(d):
-                await self.fetch(d)
-                arrived(sizes[d], 1)
-            else:
-                await self._fetch_all_chunks(d, chunks, arrived)
-                arrived(0, 1)
+            await self._fetch_reporting(d, sizes[d], arrived)
+
+    async def _fetch_reporting(self, d: Digest, size: int, arrived: Progress) -> None:
+        reported = 0
+
+        def report(total: int) -> None:
+            nonlocal reported
+            if total > reported:
+                arrived(total - reported, 0)
+                reported = total
+
+        listeners = self._listeners.setdefault(d, [])
+        listeners.append(report)
+        try:
+            await self.fetch(d, size)
+        finally:
+            listeners.remove(report)
+            if not listeners:
+                del self._listeners[d]
+        arrived(size - reported, 1)
+
+    def _report(self, d: Digest, total: int) -> None:
+        for listener in self._listeners.get(d, ()):
+            listener(total)
 
     async def fetch_manifest(self, image: ImageId) -> bytes:
         """The manifest of an image that this host lacks.
@@ -242,35 +276,31 @@ class Fetcher:
         Raises:
             BlobMissingError: no source has it. TimeoutError: nor did one answer in time.
         """
-        found = b""
 
-        async def ask(source: BlobSource) -> None:
-            nonlocal found
+        async def ask(source: BlobSource) -> bytes:
             text = await source.fetch_manifest(image)
             if image_id(blake3(text).digest()) != image:
                 raise BlobCorruptError(f"{source.name} has another manifest for image {image}")
-            found = text
+            return text
 
         missing = BlobMissingError(
             f"image {image} is not on this host and no source has it",
             hint="a host that has it may be down; hostctl cluster check names what is affected",
         )
-        async with self._limited(f"manifest of image {image}"):
-            await self._ask_all(ask, missing)
-        return found
+        return await self._sources.ask(f"the manifest of image {image}", ask, missing)
 
     async def kept_elsewhere(self, digests: Collection[Digest]) -> set[Digest]:
         """Those of the blobs that some source has and will keep for ``sources.KEEP_S``."""
         kept: set[Digest] = set()
-        for source in self._ordered():
+        for source in self._sources.ordered():
             rest = [d for d in digests if d not in kept]
             if not rest:
                 break
             try:
-                async with asyncio.timeout(self._timeout_s):
+                async with asyncio.timeout(self.timeout_s):
                     kept |= await source.keeps(rest)
             except (BlobError, OSError) as error:
-                self._blame(source, str(error) or "it did not answer in time")
+                self._sources.blame(source, error)
         return kept
 
     async def _once(self, key: _Key, work: Callable[[], Awaitable[None]]) -> None:
@@ -298,35 +328,35 @@ class Fetcher:
             return error
         return None
 
-    @contextlib.asynccontextmanager
-    async def _limited(self, what: str) -> AsyncIterator[None]:
-        """A slot among the fetches, and the time that one may take."""
-        try:
-            async with asyncio.timeout(self._timeout_s), self._slots:
-                yield
-        except builtins.TimeoutError as error:
-            if isinstance(error, Error):
-                raise
-            text = f"{what} was not fetched within {self._timeout_s} s"
-            raise TimeoutError(text) from None
-
-    async def _bring_blob(self, d: Digest) -> None:
+    async def _bring_blob(self, d: Digest, size: int | None) -> None:
         # Not in threads: a reader waits, and each way there and back takes longer than the work.
         if self._cas.has(d):
             return
-
-        async def ask(source: BlobSource) -> None:
-            writer = self._cas.writer(expected=d, sync=False)
+        chunks = self._chunks.find(d)
+        if chunks is None and (size or 0) < BIG_BLOB_MIN:
             try:
-                await source.fetch(d, writer)
-                await self._in_thread(writer.commit)
-            except BaseException:
-                writer.abort()
-                raise
-            log.debug("blob fetched", source=source.name, blob=d)
+                await self._bring_small(d)
+            except BlobIsBig as big:
+                size = big.size
+            else:
+                return
+        if chunks := chunks or await self._reader.holders_list(d):
+            await self._fetch_all_chunks(d, chunks)
+        else:
+            blob = UnlistedBlob(d, size, self._sources, self._threads)
+            await blob.download(self._cas, self._chunks, functools.partial(self._report, d))
+            self._count["fetched"] += 1
 
-        async with self._limited(f"blob {d}"):
-            await self._ask_all(_of_every_copy(ask, d, 0), _nowhere(d))
+    async def _bring_small(self, d: Digest) -> None:
+        async def ask(source: BlobSource) -> list[bytes]:
+            buffer = SmallBlobBuffer(d)
+            await source.fetch(d, buffer)
+            return buffer.checked()
+
+        pieces = await self._sources.ask_for_bytes(d, 0, ask)
+        await self._cas.wait_for_room(sum(map(len, pieces)))
+        self._cas.note_fetched([d])
+        await self._in_thread(lambda: self._cas.put_hashed({d: b"".join(pieces)}))
         self._count["fetched"] += 1
 
     async def _bring_batch(self, digests: Sequence[Digest]) -> list[Digest]:
@@ -347,13 +377,12 @@ class Fetcher:
             waiting.pop(d).set_result(outcome)
 
         try:
-            async with self._limited("a batch of blobs"):
-                for source in self._ordered():
-                    if waiting:
-                        wanted = [d for d in digests if d in waiting]
-                        for stored in await self._ask_batch(source, wanted):
-                            came.add(stored)
-                            settle(stored, None)
+            for source in self._sources.ordered():
+                if waiting:
+                    wanted = [d for d in digests if d in waiting]
+                    for stored in await self._ask_batch(source, wanted):
+                        came.add(stored)
+                        settle(stored, None)
         except (Error, OSError) as error:
             log.warning("batch of blobs is incomplete", why=str(error), missing=len(waiting))
         finally:
@@ -365,10 +394,19 @@ class Fetcher:
         """Those that the source delivered whole."""
         delivered: list[tuple[Digest, bytes]] = []
         self._count["batches"] += 1
+
+        def deliver(d: Digest, data: bytes) -> None:
+            delivered.append((d, data))
+            watch.note()
+
         try:
-            await source.fetch_batch(digests, lambda d, data: delivered.append((d, data)))
+            async with self._sources.request(source, self.timeout_s) as watch:
+                await source.fetch_batch(digests, deliver)
         except (BlobError, OSError) as error:
-            self._blame(source, str(error))
+            self._sources.blame(source, error)
+        if not delivered:
+            return ()
+        await self._cas.wait_for_room(sum(len(data) for _, data in delivered))
         stored = await asyncio.get_running_loop().run_in_executor(
             self._storing, self._store_all, source, delivered, set(digests)
         )
@@ -384,7 +422,10 @@ class Fetcher:
                 if (name := digest(blake3(data).hexdigest())) == d:
                     whole[d] = data
                 else:
-                    self._blame(source, f"content of {len(data)} bytes is {name}, expected {d}")
+                    self._sources.blame(
+                        source, f"content of {len(data)} bytes is {name}, expected {d}"
+                    )
+        self._cas.note_fetched(whole.keys())
         self._cas.put_hashed(whole)
         return whole.keys()
 
@@ -440,11 +481,15 @@ class Fetcher:
 
         async def ask(source: BlobSource) -> None:
             with contextlib.closing(partial.writer(number)) as writer:
-                await source.fetch(partial.name, writer, offset=offset, length=length)
+                await source.fetch(partial.name, WatchedSink(writer), offset=offset, length=length)
                 writer.commit()
 
-        async with self._limited(f"chunk {number} of blob {partial.name}"):
-            await self._ask_all(_of_every_copy(ask, partial.name, offset), _nowhere(partial.name))
+        self._arriving_bytes += length
+        try:
+            await self._cas.wait_for_room(self._arriving_bytes)
+            await self._sources.ask_for_bytes(partial.name, offset, ask)
+        finally:
+            self._arriving_bytes -= length
         self._count["chunks"] += 1
 
     async def _finish(self, partial: PartialBlob) -> None:
@@ -461,48 +506,20 @@ class Fetcher:
         self._count["fetched"] += 1
         log.info("big blob is complete", blob=partial.name, size_bytes=partial.chunks.size)
 
-    async def _fetch_all_chunks(
-        self, d: Digest, chunks: ChunkList, arrived: Progress = lambda _bytes, _blobs: None
-    ) -> None:
+    async def _fetch_all_chunks(self, d: Digest, chunks: ChunkList) -> None:
         # Each host in another order: those that begin together soon have something for each other.
         numbers = random.sample(range(len(chunks)), len(chunks))
+        total = 0
 
         async def bring(number: int) -> None:
+            nonlocal total
             await self._bring_chunk(d, number)
-            arrived(chunks.length(number), 0)
+            total += chunks.length(number)
+            self._report(d, total)
 
         await _in_parallel(bring, numbers, CHUNKS_PARALLEL)
         if (partial := self._partials.get(d)) is not None:
             await self._finish(partial)
-
-    # --- sources ---------------------------------------------------------------------------------
-
-    def _ordered(self) -> list[BlobSource]:
-        """As they were given, but those that failed lately come last."""
-        now_s = time.monotonic()
-        never_s = now_s - DEMERIT_S
-        return sorted(self._sources, key=lambda s: self._failed_at_s.get(s.name, never_s) > never_s)
-
-    def _blame(self, source: BlobSource, why: str) -> None:
-        log.warning("source failed", source=source.name, why=why)
-        self._failed_at_s[source.name] = time.monotonic()
-
-    async def _ask_all(self, ask: _Ask, missing: BlobError) -> None:
-        """Ask one source after the other; each has its part of the time."""
-        failure = missing
-        sources = self._ordered()
-        for number, source in enumerate(sources):
-            share_s = self._timeout_s / (len(sources) - number)
-            try:
-                # The last one ends with the limit of the whole fetch.
-                async with asyncio.timeout(share_s if share_s < self._timeout_s else None):
-                    return await ask(source)
-            except BlobMissingError as error:
-                failure = error if may_return(error) else failure
-            except (BlobError, OSError) as error:  # builtins.TimeoutError is an OSError
-                self._blame(source, str(error) or "it did not answer in time")
-                failure = error if isinstance(error, BlobCorruptError) else failure
-        raise failure
 
     async def _in_thread(self, call: Callable[[], T]) -> T:
         return await asyncio.get_running_loop().run_in_executor(self._threads, call)
@@ -510,20 +527,6 @@ class Fetcher:
     def statistics(self) -> FetchStatistics:
         """Counters since the start."""
         return FetchStatistics(**self._count, running=len(self._running))
-
-
-def _of_every_copy(ask: _Ask, d: Digest, offset: int) -> _Ask:
-    """Asks a source again while it gives wrong bytes and has other copies."""
-
-    async def ask_again(source: BlobSource) -> None:
-        while True:
-            try:
-                return await ask(source)
-            except BlobCorruptError:
-                if not isinstance(source, HasCopies) or not await source.reject(d, offset):
-                    raise
-
-    return ask_again
 
 
 async def _in_parallel(
@@ -559,14 +562,6 @@ def _batches(blobs: Iterable[tuple[Digest, int]]) -> Iterator[list[Digest]]:
         room -= size
     if batch:
         yield batch
-
-
-def _nowhere(d: Digest) -> BlobMissingError:
-    return BlobMissingError(
-        f"blob {d} is not on this host and no source has it",
-        hint="build the image again, or set fs.source_dir to a directory that has its blobs",
-        blob=d,
-    )
 
 
 async def _quietly(work: Coroutine[Any, Any, None]) -> None:

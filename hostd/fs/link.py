@@ -26,7 +26,11 @@ from hostd.log import get_logger
 log = get_logger(__name__)
 
 REPLY_MARGIN_S: Final = 2.0
-"""The daemon ends a fetch at its timeout; this much later we stop to wait for its answer."""
+"""A living daemon pings at this interval, and itself ends a fetch that makes no progress. So a
+reader gives up only when the daemon has been silent for this long and the fetch timeout."""
+
+DAEMONS_MAX: Final = 5
+"""A read fails when so many daemons in a row have ended without answering it."""
 
 NOTES_MAX: Final = 1_000
 """Messages that wait to be sent and that nobody waits for; more are dropped."""
@@ -50,6 +54,7 @@ class DaemonLink:
         """Replaced by another one when the daemon is lost."""
         self._tokens = itertools.count(1)
         self._waiting: dict[int, trio.MemorySendChannel[str | None]] = {}
+        self._limits: set[trio.CancelScope] = set()
         self._sending = trio.Lock()
         self._notes, self._noted = trio.open_memory_channel[control.Message](NOTES_MAX)
 
@@ -103,6 +108,8 @@ class DaemonLink:
                     del buffer[: end + 1]
                     if isinstance(message, control.Stop):
                         return True
+                    if isinstance(message, control.Ping):
+                        self._extend_limits()
                     if isinstance(message, control.FetchDone):
                         if (waiting := self._waiting.get(message.token)) is not None:
                             waiting.send_nowait(message.problem)
@@ -111,6 +118,10 @@ class DaemonLink:
                 if len(buffer) > control.LINE_BYTES_MAX:
                     raise msgspec.DecodeError(f"line of over {control.LINE_BYTES_MAX} bytes")
         return False
+
+    def _extend_limits(self) -> None:
+        for limit in self._limits:
+            limit.deadline = trio.current_time() + self._fetch_timeout_s + REPLY_MARGIN_S
 
     async def _send(self, message: control.Message) -> None:
         """Send one message, whole; to a daemon that is gone it is lost."""
@@ -128,9 +139,14 @@ class DaemonLink:
         """
         problem: str | None = None
         with trio.move_on_after(self._fetch_timeout_s + REPLY_MARGIN_S) as limit:
-            while problem is None:
-                problem = await self._ask(d, chunk)
-        if limit.cancelled_caught:
+            self._limits.add(limit)
+            try:
+                for _ in range(DAEMONS_MAX):
+                    if (problem := await self._ask(d, chunk)) is not None:
+                        break
+            finally:
+                self._limits.remove(limit)
+        if problem is None:
             raise TimeoutError(f"no daemon answered about blob {d}", blob=d)
         if problem:
             raise BlobMissingError(problem, blob=d)

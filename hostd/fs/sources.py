@@ -14,11 +14,15 @@ import threading
 from collections.abc import Callable, Collection, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import Final, Protocol, TypeVar, runtime_checkable
+from typing import TYPE_CHECKING, Final, Protocol, TypeVar, runtime_checkable
 
 from hostd.errors import BlobMissingError, Error
+from hostd.fs.fetching.progress import Watch, current_watch
 from hostd.ids import Digest, ImageId, hex_of
 from hostd.memory import PIECE_BYTES
+
+if TYPE_CHECKING:
+    from hostd.fs.chunks import ChunkList
 
 BATCH_BLOBS_MAX: Final = 64
 BATCH_BYTES_MAX: Final = 8 << 20
@@ -52,12 +56,19 @@ class Sink(Protocol):
         ...
 
 
+def announce_size(sink: Sink, size: int) -> None:
+    """Tell a sink the size of a whole blob before its bytes. It may raise to refuse a big one."""
+    if (expect := getattr(sink, "expect", None)) is not None:
+        expect(size)
+
+
 class BlobSource(Protocol):
     """Somebody who may have blobs.
 
     All methods are called on the event loop, many at the same time, and must not block it. They are
-    cancelled when nobody wants the answer any more or the time is up. An OSError or BlobError means
-    that this source could not do it: the next one is asked.
+    cancelled when nobody wants the answer any more or they fall silent. Each write to a sink is
+    progress; ``fetching.progress.current_watch`` takes reports in between. An OSError or BlobError
+    means that this source could not do it: the next one is asked.
     """
 
     name: str
@@ -114,6 +125,14 @@ class HasCopies(Protocol):
         """
         ...
 
+    def copies(self) -> Sequence[BlobSource]:
+        """Return a source for each of the holders that this one stands for."""
+        ...
+
+    async def chunk_list(self, d: Digest, timeout_s: float) -> ChunkList | None:
+        """Return a holder's chunk list of the blob. Each holder may be silent for ``timeout_s``."""
+        ...
+
 
 class DirectorySource:
     """A directory with blobs as ``ab/<62 hex>``: another host's ``cas/objects``, a network mount.
@@ -141,7 +160,8 @@ class DirectorySource:
         self, digests: Sequence[Digest], deliver: Callable[[Digest, bytes], None]
     ) -> None:
         """Read the files in a thread."""
-        for d, data in await self._in_thread(lambda: self._read(digests)):
+        watch = current_watch()
+        for d, data in await self._in_thread(lambda: self._read(digests, watch)):
             deliver(d, data)
 
     async def fetch_manifest(self, image: ImageId) -> bytes:
@@ -171,17 +191,23 @@ class DirectorySource:
         with os.fdopen(self._open(d), "rb", buffering=0) as file:
             file.seek(offset)
             left = os.fstat(file.fileno()).st_size if length is None else length
+            if length is None:
+                announce_size(sink, left)
             while left > 0 and (piece := file.read(min(left, PIECE_BYTES))):
                 left -= len(piece)
                 if not gate.write(sink, piece):
                     return
 
-    def _read(self, digests: Sequence[Digest]) -> list[tuple[Digest, bytes]]:
+    def _read(self, digests: Sequence[Digest], watch: Watch) -> list[tuple[Digest, bytes]]:
         found = []
         for d in digests:
             try:
                 with os.fdopen(self._open(d), "rb", buffering=0) as file:
-                    found.append((d, file.readall()))
+                    pieces = []
+                    while piece := file.read(PIECE_BYTES):
+                        pieces.append(piece)
+                        watch.note()
+                    found.append((d, b"".join(pieces)))
             except BlobMissingError:
                 continue
         return found

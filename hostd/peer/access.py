@@ -29,6 +29,7 @@ _ALL = _GUEST | Caller.NEIGHBOUR
 
 SERVICES: Mapping[str, Caller] = {
     # Content, for whoever knows its hash. Bulk connections carry what ``blob.read`` does, only.
+    "blob.chunks": _ALL,
     "blob.have": _ALL,
     "blob.read": _ALL,
     "image.manifest": _ALL,

@@ -38,6 +38,7 @@ from typing import Protocol
 import msgspec
 
 from hostd.errors import BlobMissingError, ConnectionError
+from hostd.fs.fetching.progress import current_watch
 from hostd.fs.sources import BATCH_BLOBS_MAX, Gate, Sink
 from hostd.ids import Digest, HostId, is_guest
 from hostd.log import get_logger
@@ -278,13 +279,16 @@ def _receive_request(tls: ssl.SSLSocket) -> list[Part] | None:
     return _parts.decode(body)
 
 
-def _fill(tls: ssl.SSLSocket, room: memoryview) -> None:
+def _fill(
+    tls: ssl.SSLSocket, room: memoryview, on_progress: Callable[[], None] = lambda: None
+) -> None:
     """Receive exactly so many bytes."""
     while room:
         count = tls.recv_into(room)
         if not count:
             raise EOFError("the connection ended in the middle")
         room = room[count:]
+        on_progress()
 
 
 def _prepare(connection: socket.socket) -> None:
@@ -440,6 +444,7 @@ class _Reading:
         self._parts = parts
         self._sink_of = sink_of
         self._gate = Gate()
+        self._watch = current_watch()
         self._lock = threading.Lock()
         self._tls: ssl.SSLSocket | None = None
         self._is_stopped = False
@@ -500,7 +505,7 @@ class _Reading:
             sink = self._sink_of(number)
             while length > 0:
                 piece = buffer[:length]
-                _fill(tls, piece)
+                _fill(tls, piece, self._watch.note)
                 if not self._gate.write(sink, piece):
                     raise OSError("nobody waits for it any more")
                 length -= len(piece)

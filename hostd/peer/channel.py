@@ -15,6 +15,7 @@ from __future__ import annotations
 import asyncio
 import struct
 from collections import deque
+from collections.abc import Callable
 from enum import IntEnum
 from typing import TYPE_CHECKING, Protocol, TypeVar
 
@@ -94,7 +95,7 @@ class Channel:
     __slots__ = (
         *("_arrived", "_credit", "_error", "_has_ended", "_heard_end", "_is_reset", "_link"),
         *("_outgoing", "_parts", "_parts_bytes", "_parts_owed", "_reader", "_taken", "_writers"),
-        *("id", "is_queued", "on_reset", "pending_bytes", "priority", "service"),
+        *("id", "is_queued", "on_frame", "on_reset", "pending_bytes", "priority", "service"),
     )
 
     def __init__(self, link: Link, ident: int, service: str, priority: Priority) -> None:
@@ -107,6 +108,8 @@ class Channel:
         """Given to ``send`` and not yet on their way."""
         self.on_reset: asyncio.Task[None] | None = None
         """Cancelled when the other side breaks off: the task that serves this channel."""
+        self.on_frame: Callable[[], None] | None = None
+        """Called when a part of a message arrives, which shows progress on a slow link."""
         self._link = link
         self._outgoing: deque[tuple[Kind, memoryview]] = deque()
         self._credit = WINDOW_BYTES
@@ -276,6 +279,8 @@ class Channel:
     def _take_in(self, payload: bytes, *, is_whole: bool) -> None:
         if self._is_reset:
             return
+        if self.on_frame is not None:
+            self.on_frame()
         self._parts_owed += len(payload)
         if not is_whole or self._parts:
             self._parts.append(payload)

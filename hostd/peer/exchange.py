@@ -22,8 +22,9 @@ import builtins
 import contextlib
 import os
 import threading
+import time
 from collections import OrderedDict
-from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Collection, Iterable, Iterator, Sequence
 from contextvars import ContextVar
 from dataclasses import dataclass
 from pathlib import Path
@@ -33,8 +34,9 @@ import msgspec
 
 from hostd import libc
 from hostd.errors import BlobMissingError, ConnectionError, Error, NotFoundError
-from hostd.fs.chunks import BIG_BLOB_MIN, CHUNK_BYTES
-from hostd.fs.sources import BATCH_BLOBS_MAX, Bytes, Sink
+from hostd.fs.chunks import BIG_BLOB_MIN, CHUNK_BYTES, ChunkList
+from hostd.fs.fetching.progress import Watchdog, current_watch
+from hostd.fs.sources import BATCH_BLOBS_MAX, Bytes, Sink, announce_size
 from hostd.ids import Digest, HostId, ImageId, hex_of, is_guest
 from hostd.log import get_logger
 from hostd.peer.bulk import Part
@@ -74,6 +76,8 @@ BULK_MIN = 1 * 2**20
 """From this size on a part of a blob is worth a thread; below, a channel has it sooner."""
 
 HAVE, READ, KEEP, MANIFEST = "blob.have", "blob.read", "blob.keep", "image.manifest"
+CHUNKS = "blob.chunks"
+"""Takes a digest. Empty messages show progress while the holder hashes; the list comes last."""
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -115,6 +119,7 @@ class BlobServer:
         peers.answer(HAVE, Names, self._have)
         peers.answer(KEEP, Names, self._keep)
         peers.serve(READ, self._read)
+        peers.serve(CHUNKS, self._chunk_list)
         peers.serve(MANIFEST, self._manifest)
         peers.bulk_server.shelf = self
 
@@ -179,6 +184,13 @@ class BlobServer:
             self.sending(-left)
             os.close(file)
 
+    async def _chunk_list(self, channel: Channel) -> None:
+        d = Digest((await channel.receive() or b"").decode())
+        chunks = await self._fetcher.local_chunk_list(d, lambda: channel.send_nowait(b""))
+        if chunks is None:
+            raise BlobMissingError(f"blob {d} is not on this host")
+        channel.send_nowait(msgspec.msgpack.encode(chunks))
+
     async def _manifest(self, channel: Channel) -> None:
         image = ImageId((await channel.receive() or b"").decode())
         try:
@@ -223,6 +235,9 @@ class PeerSource:
         """Hosts that sent wrong bytes of a blob."""
         self._silent: set[HostId] = set()
         """Hosts whose last answer did not come, or broke off."""
+        self._stalled_until_s: dict[HostId, float] = {}
+        """Hosts that fell silent in a transfer are asked last until then."""
+        self._transfers = Watchdog()
 
     def _hosts(self) -> tuple[HostId, ...]:
         """Who is asked."""
@@ -240,12 +255,16 @@ class PeerSource:
         asked = self._hosts()
         await self._learn([d])
         size = self._known[d].size - offset if length is None and d in self._known else length or 0
-        for host_id in self._holders(d, chunk=offset // CHUNK_BYTES if length else None):
+        if length is None:
+            announce_size(sink, size)
+        holders = self._holders(d, chunk=offset // CHUNK_BYTES if length else None)
+        for host_id in holders:
             rest = None if length is None else length - tally.size
             try:
                 with _counted(self._asked, host_id, size), tally.noting(host_id, senders):
                     part = Part(d, offset + tally.size, rest)
-                    await self._read(host_id, part, tally, is_large=size >= BULK_MIN)
+                    async with self._transfer(host_id, is_last=host_id == holders[-1]):
+                        await self._read(host_id, part, tally, is_large=size >= BULK_MIN)
             except (ConnectionError, BlobMissingError) as error:
                 self._known.pop(d, None)
                 if isinstance(error, ConnectionError):
@@ -255,6 +274,47 @@ class PeerSource:
                 self._latest = host_id, asyncio.get_running_loop().time() + LATEST_S
                 return
         raise self._missing(d, asked)
+
+    @contextlib.asynccontextmanager
+    async def _transfer(self, host_id: HostId, *, is_last: bool = False) -> AsyncIterator[None]:
+        """Give up on a holder that falls silent; sooner, and as a lost one, if others are left."""
+        try:
+            async with self._transfers.watch(current_watch().limit_s / (1 if is_last else 2)):
+                yield
+        except builtins.TimeoutError:
+            self._stalled_until_s[host_id] = time.monotonic() + RETURN_S
+            if is_last:
+                raise
+            raise ConnectionError(f"host {host_id} fell silent") from None
+
+    def copies(self) -> Sequence[PeerSource]:
+        """See ``HasCopies``."""
+        return [_OneHost(self._peers, host_id) for host_id in self._hosts()]
+
+    async def chunk_list(self, d: Digest, timeout_s: float) -> ChunkList | None:
+        """See ``HasCopies``. Readers trust the list, so a guest is never asked for it."""
+        await self._learn([d])
+        for host_id in self._holders(d):
+            if not is_guest(host_id) and (data := await self._get(host_id, CHUNKS, d, timeout_s)):
+                with contextlib.suppress(Error, msgspec.MsgspecError):
+                    return msgspec.msgpack.decode(data, type=ChunkList)
+        return None
+
+    async def _get(self, host_id: HostId, service: str, name: str, limit_s: float) -> bytes | None:
+        """Return a host's answer, which may be large; None if it has none, or falls silent."""
+        with contextlib.suppress(Error, builtins.TimeoutError):
+            channel = self._peers.open(host_id, service)
+            try:
+                channel.send_nowait(name.encode())
+                channel.end()
+                async with Watchdog().watch(limit_s) as watch:
+                    channel.on_frame = watch.note
+                    async for message in channel:
+                        if message:
+                            return message
+            finally:
+                channel.reset()
+        return None
 
     def _missing(self, d: Digest, asked: Collection[HostId]) -> BlobMissingError:
         self._known.pop(d, None)
@@ -283,7 +343,8 @@ class PeerSource:
             return False
         try:
             with tally.noting(host_id, senders):
-                await self._read(host_id, Part(d, 0, BULK_MIN), tally, is_large=False)
+                async with self._transfer(host_id):
+                    await self._read(host_id, Part(d, 0, BULK_MIN), tally, is_large=False)
         except (ConnectionError, BlobMissingError):
             return False
         return tally.size < BULK_MIN
@@ -313,6 +374,7 @@ class PeerSource:
             else:
                 return
         channel = self._peers.open(host_id, READ, priority=Priority.BULK)
+        channel.on_frame = current_watch().note
         channel.send_nowait(msgspec.msgpack.encode(part))
         channel.end()
         try:
@@ -373,9 +435,10 @@ class PeerSource:
         came: dict[int, _Pieces] = {}
         try:
             with _counted(self._asked, host_id, size):
-                whole = await self._peers.bulk.read(
-                    host_id, [Part(d) for d in digests], lambda n: came.setdefault(n, _Pieces())
-                )
+                async with self._transfer(host_id):
+                    whole = await self._peers.bulk.read(
+                        host_id, [Part(d) for d in digests], lambda n: came.setdefault(n, _Pieces())
+                    )
         except Error as error:  # What did not come is asked for again, one by one.
             log.info("batch of blobs is incomplete", host=host_id, why=str(error))
             whole = set(list(came)[:-1])
@@ -386,19 +449,8 @@ class PeerSource:
     async def fetch_manifest(self, image: ImageId) -> bytes:
         """Ask all hosts; the first that has it answers."""
         for host_id in self._hosts():
-            if host_id not in self._peers.connected:
-                continue
-            channel = self._peers.open(host_id, MANIFEST)
-            channel.send_nowait(image.encode())
-            channel.end()
-            try:
-                async with asyncio.timeout(ASK_TIMEOUT_S):
-                    if (text := await channel.receive()) is not None:
-                        return text
-            except (Error, builtins.TimeoutError):
-                continue
-            finally:
-                channel.reset()
+            if text := await self._get(host_id, MANIFEST, image, ASK_TIMEOUT_S):
+                return text
         raise BlobMissingError(f"no other host has image {image}")
 
     async def keeps(self, digests: Collection[Digest]) -> set[Digest]:
@@ -428,7 +480,9 @@ class PeerSource:
             and (chunks == _ALL or (chunk is not None and chunks >> chunk & 1))
         ]
         damaged = self._damaged.get(d, ())
-        return sorted(there, key=lambda each: (each in damaged, is_guest(each), self._load(each)))
+        now_s = time.monotonic()
+        stalled = {each for each, until_s in self._stalled_until_s.items() if until_s > now_s}
+        return sorted(there, key=lambda e: (e in damaged, e in stalled, is_guest(e), self._load(e)))
 
     def _load(self, host_id: HostId) -> int:
         """Bytes that a host has to send first."""
@@ -485,6 +539,18 @@ class PeerSource:
                 self._known[d] = _Known(now_s + known_s, chunks, size)
         while len(self._known) > KNOWN_MAX:
             self._known.popitem(last=False)
+
+
+class _OneHost(PeerSource):
+    """A single host as a source."""
+
+    def __init__(self, peers: Peers, host_id: HostId) -> None:
+        super().__init__(peers)
+        self.name = f"host {host_id}"
+        self._host_id = host_id
+
+    def _hosts(self) -> tuple[HostId, ...]:
+        return (self._host_id,)
 
 
 class SiteSource(PeerSource):

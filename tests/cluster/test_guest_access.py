@@ -44,7 +44,7 @@ from tests.unit.peer.hosts_on_loopback import no_http
 
 pytestmark = [pytest.mark.cluster, pytest.mark.root]
 
-CONTENT = {"blob.have", "blob.read", "image.manifest"}
+CONTENT = {"blob.chunks", "blob.have", "blob.read", "image.manifest"}
 OF_THE_LAB = CONTENT | {
     *("blob.keep", "bulk.spare", "traces.find", "traces.record"),
     *("guest.request", "guest.api", "web.take"),

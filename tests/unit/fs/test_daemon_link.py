@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 import trio
+import trio.testing
 
 from hostd.errors import BlobMissingError, TimeoutError
 from hostd.fs import control, link
@@ -110,3 +111,23 @@ def test_without_a_daemon_a_read_fails_in_time_and_the_server_ends_when_it_may(
 
     trio.run(main)
     assert len(asked) == 2
+
+
+def test_reader_waits_for_as_long_as_the_daemon_lives(tmp_path: Path) -> None:
+    clock = trio.testing.MockClock()
+
+    async def main() -> None:
+        own = DaemonLink(tmp_path / "s", fetch_timeout_s=20.0)
+        async with Daemon(tmp_path / "s") as daemon, trio.open_nursery() as tasks:
+            await meet(own, daemon)
+            tasks.start_soon(own.run, lambda ping: control.Pong(value=ping.value), nobody_needs_it)
+            tasks.start_soon(own.fetch, BLOB)
+            asked = await daemon.hear()
+            for value in range(100):
+                clock.jump(2.0)
+                await daemon.say(control.Ping(value=value))
+                assert await daemon.hear() == control.Pong(value=value)
+            await daemon.say(control.FetchDone(token=asked.token))
+            await daemon.say(control.Stop())
+
+    trio.run(main, clock=clock)

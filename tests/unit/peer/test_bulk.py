@@ -6,6 +6,7 @@ import asyncio
 import os
 import socket
 import ssl
+import threading
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -294,3 +295,42 @@ async def test_removed_host_gets_no_content(tmp_path: Path) -> None:
         removed.add(asker.host_id)
         with pytest.raises(ConnectionError, match="did not send"):
             await asker.bulk.read(holder.host_id, [Part(name)], lambda _: pytest.fail("content"))
+
+
+@pytest.mark.parametrize("is_old", [False, True])
+async def test_big_blob_and_its_list_come_without_a_manifest(tmp_path: Path, is_old: bool) -> None:
+    async with asker_and_holders(tmp_path) as (asker, (holder,), (there,)):
+        if is_old:
+            del holder._services[exchange.CHUNKS]
+        name = there.put_bytes(os.urandom(BIG_BLOB_MIN + 1), sync=False)
+        cas, fetcher = fetching_store(tmp_path / "asker", asker)
+        assert await fetcher.chunk_list(name) == ChunkStore(there).of(name)
+        assert (holder.bulk_server.sent_bytes.total() > 0) == is_old
+        ChunkStore(cas).forget(name)
+        await fetcher.fetch(name)
+        assert cas.verify(name)
+        assert ChunkStore(cas).find(name) == ChunkStore(there).of(name)
+
+
+async def test_holder_whose_disk_hangs_is_passed_over(tmp_path: Path) -> None:
+    async with asker_and_holders(tmp_path, 2) as (asker, holders, stores):
+        (name,) = {cas.put_bytes(BIG) for cas in stores}
+        is_first, over = iter([True]), threading.Event()
+
+        class Hanging:
+            def __init__(self, shelf) -> None:
+                self.shelf, self.sending = shelf, shelf.sending
+
+            def open(self, part: Part) -> tuple[int, int]:
+                if next(is_first, False):
+                    over.wait(60)
+                return self.shelf.open(part)
+
+        for peers in holders:
+            peers.bulk_server.shelf = Hanging(peers.bulk_server.shelf)
+        cas = CAS(tmp_path / "asker")
+        try:
+            await Fetcher(cas, [PeerSource(asker)], 2.0).fetch(name)
+        finally:
+            over.set()
+        assert cas.verify(name)

@@ -1,0 +1,1 @@
+"""The parts of the fetcher (``hostd/fs/fetch.py``). DESIGN.md explains how they work together."""
