@@ -40,8 +40,8 @@ from hostd.units import DURATION_EXAMPLES, parse_duration
 RECONNECT_S = 60.0
 STATUS_TIMEOUT_S = 30.0
 """For the running daemon's answer; joining asks another host meanwhile."""
-HAND_OVER_TIMEOUT_S = 6 * 3600.0
-"""For all content that only this host has: terabytes over a slow network."""
+HAND_OVER_TIMEOUT_S = 600.0
+"""The daemon sends heartbeats while it hands its content over, so this limits only its silence."""
 RESTART_S = 60.0
 LOOK_EVERY_S = 0.5
 

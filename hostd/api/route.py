@@ -82,6 +82,8 @@ class Route:
     """The route creates or replaces a thing by its name, so its requests run one at a time."""
     reads_volumes: bool = False
     """The route, or the work that it starts, reads volumes. A workspace commits its own first."""
+    grows: bool = False
+    """The work grows with the data, so the client gets ``heartbeats``, as for ``reads_volumes``."""
     reports_writes: bool = False
     """The answer may say that files were written. A workspace sees them before it gets that."""
     event: str = ""
@@ -111,6 +113,7 @@ class _Options(TypedDict, total=False):
     on_host: Detour
     claims_name: bool
     reads_volumes: bool
+    grows: bool
     reports_writes: bool
     event: str
 

@@ -20,6 +20,7 @@ from hostd.api.auth.parts import AUTH_PARTS, AuthParts
 from hostd.api.binding import Parts, bind, part_of
 from hostd.api.bodies.checks import check_body
 from hostd.api.forwarding import pass_on
+from hostd.api.heartbeats import send_heartbeats
 from hostd.api.problems import answer_problems
 from hostd.api.route import (
     BODY_CHECK,
@@ -69,6 +70,7 @@ def application(parts: Parts) -> web.Application:
     """Build the aiohttp application of one daemon, from the parts that its functions name."""
     middlewares: list[Handler] = [
         admit,
+        send_heartbeats,
         workspace_sync.commit_first,
         pass_on,
         keep_border,

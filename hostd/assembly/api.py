@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING
 
 from hostd.agent.agent import Agent
@@ -18,6 +19,7 @@ from hostd.api.forwarding import Forwarder
 from hostd.api.gateway.model_gate import ModelGate
 from hostd.api.gateway.web_server import WebServer
 from hostd.api.gateway.workspace_gate import WorkspaceGate
+from hostd.api.heartbeats import DiskProbe, touch_store
 from hostd.api.reader_address import ReaderAddresses
 from hostd.api.routes.artifacts import CallFiles
 from hostd.api.routes.sandbox_start import StartAnswers
@@ -66,6 +68,7 @@ def api_parts(daemon: Assembly) -> Parts:
     own = (
         addresses,
         forwarder,
+        DiskProbe(partial(touch_store, content.cas)),
         Entrance(
             state.host_id,
             host.runtime,

@@ -217,7 +217,7 @@ def global_options(*, hidden: bool) -> list[click.Option]:
             "--timeout",
             "timeout_s",
             type=Duration(is_positive=True),
-            help_text=f"How long one request may take ({TIMEOUT_DEFAULT_S:g}s).",
+            help_text=f"How long the host may be silent ({TIMEOUT_DEFAULT_S:g}s).",
             hidden=hidden,
         ),
         _global("-y", "--yes", is_flag=True, help_text="Do not ask.", hidden=hidden),

@@ -27,6 +27,7 @@ from hostd.sdk.waiting import Wait, finish, readable, send_all, values
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
+    from io import BufferedReader
     from typing import IO, Any
 
     from hostd.sdk.tls import TLS
@@ -48,6 +49,31 @@ PATH_LENGTH_MAX = 8_000
 """With the query; hosts read no longer ones."""
 WAIT_S_MAX = 30 * 86_400.0
 """Sockets take no infinite timeout."""
+HEARTBEATS_PER_TIMEOUT = 4
+"""A timeout limits silence: during long work a host sends ``100 Continue`` as often as asked."""
+
+
+def _final_status_line(sock: socket.socket, reader: BufferedReader) -> Steps[bytes]:
+    """Skip the host's heartbeats. ``http.client`` would block a thread between them."""
+    while True:
+        yield from readable(sock, reader)
+        if not (line := reader.readline(ERROR_BYTES_MAX)).startswith(b"HTTP/1.1 100 "):
+            return line
+        while reader.readline(ERROR_BYTES_MAX).strip():
+            pass
+
+
+class _Resumed:
+    """Gives ``http.client`` the head of a response whose first line has been read."""
+
+    def __init__(self, line: bytes, reader: BufferedReader) -> None:
+        self._line = line
+        self._reader = reader
+        self.close, self.flush = reader.close, int
+
+    def readline(self, limit: int) -> bytes:
+        line, self._line = self._line, b""
+        return line or self._reader.readline(limit)
 
 
 class _Connection(http.client.HTTPConnection):
@@ -60,15 +86,50 @@ class _Connection(http.client.HTTPConnection):
     def connect(self) -> None:
         self.sock = self._client._connect()
 
+    def stream(
+        self, method: str, path: str, body: Iterator[bytes], headers: dict[str, str]
+    ) -> None:
+        """Send a request with a long body, and stop as soon as the host refuses it.
+
+        Raises:
+            Error: the refusal.
+        """
+        sock = self.sock
+
+        def check_refusal() -> None:
+            if not _is_readable(sock):
+                return
+            # TLS has messages of its own, so a readable socket need not have an answer.
+            with sock.makefile("rb") as reader:
+                if not Wait(0, sock, reader).is_over():
+                    return
+                opened: Any = SimpleNamespace(makefile=lambda _: reader)
+                with http.client.HTTPResponse(opened) as response:
+                    response.begin()
+                    raise _problem(response.status, response.read(ERROR_BYTES_MAX))
+
+        def checked() -> Iterator[bytes]:
+            for piece in filter(None, body):
+                check_refusal()
+                yield piece
+
+        try:
+            self.request(method, path, checked(), headers)
+        except (BrokenPipeError, ConnectionResetError):
+            check_refusal()
+            raise
+
     def answer(self) -> Steps[http.client.HTTPResponse]:
         """Wait for the head of the answer to the request that was sent."""
         self._answering = sock = self.sock
         reader = sock.makefile("rb")
-        opened: Any = SimpleNamespace(makefile=lambda _: reader)
-        self.response_class = lambda _, **more: http.client.HTTPResponse(opened, **more)  # type: ignore[assignment]  # It is only called.
         try:
-            yield from readable(sock, reader)
-            return self.getresponse()
+            status = yield from _final_status_line(sock, reader)
+            opened: Any = SimpleNamespace(makefile=lambda _: _Resumed(status, reader))
+            self.response_class = lambda _, **more: http.client.HTTPResponse(opened, **more)  # type: ignore[assignment]  # It is only called.
+            response = self.getresponse()
+            response.fp = reader
+            return response
         except BaseException:
             reader.close()
             raise
@@ -386,6 +447,8 @@ class Client:
         timeout: float,
     ) -> Steps[tuple[_Connection, http.client.HTTPResponse]]:
         _check_path(path)
+        interval_s = min(timeout, REQUEST_TIMEOUT_S) / HEARTBEATS_PER_TIMEOUT
+        headers = {**headers, "Hostd-Heartbeat": f"{interval_s:g}"}
         connection = self._take()
         try:
             if connection.sock is None:
@@ -398,8 +461,10 @@ class Client:
                 headers = {**headers, "Content-Length": str(len(body))}
                 connection.request(method, path, None, self._headers(headers))
                 yield from send_all(connection.sock, body)
-            else:
+            elif body is None or isinstance(body, bytes):
                 connection.request(method, path, body, self._headers(headers))
+            else:
+                connection.stream(method, path, body, self._headers(headers))
             response = yield from connection.answer()
             self.was_answered = True
             if warning := response.getheader("Hostd-Warning"):

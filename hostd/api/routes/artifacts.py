@@ -31,7 +31,11 @@ _PATH = ("path", "as the list has it")
 
 
 @route(
-    "POST /artifacts", request=NewArtifacts, containers=unguarded, event="attached files to a call"
+    "POST /artifacts",
+    grows=True,
+    request=NewArtifacts,
+    containers=unguarded,
+    event="attached files to a call",
 )
 async def add_artifacts(artifacts: Artifacts, request: web.Request) -> web.Response:
     """From a container: attach files to the calls that it works on.
@@ -94,7 +98,7 @@ class CallFiles:
             return None
 
 
-@route("GET /calls/{id}/artifacts", containers=own_call)
+@route("GET /calls/{id}/artifacts", grows=True, containers=own_call)
 async def list_artifacts(files: CallFiles, ref: str) -> list[ArtifactInfo]:
     """List the files of a call."""
     return await files.entries(await files.whole_id(ref))
@@ -102,6 +106,7 @@ async def list_artifacts(files: CallFiles, ref: str) -> list[ArtifactInfo]:
 
 @route(
     "GET /calls/{id}/artifacts/file",
+    grows=True,
     media="application/octet-stream",
     query=(_PATH,),
     role="user",
@@ -138,6 +143,7 @@ async def link_artifact(
 
 @route(
     "GET /artifacts/{id}",
+    grows=True,
     media="application/octet-stream",
     query=(
         _PATH,

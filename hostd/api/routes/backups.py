@@ -23,7 +23,7 @@ async def show_backups(backups: Backups) -> BackupStatus:
     return await backups.show()
 
 
-@route("PATCH /backups", role="admin", here=True, event="changed the plan of backups")
+@route("PATCH /backups", grows=True, role="admin", here=True, event="changed the plan of backups")
 async def plan_backups(backups: Backups, owner: Owner, wanted: BackupSettings) -> BackupStatus:
     """Set where backups go, how often, and how many stay.
 

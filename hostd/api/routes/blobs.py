@@ -24,7 +24,7 @@ READ_BYTES = 1 << 20
 Uploader = Annotated[str, author_of]
 
 
-@route("POST /blobs/missing", containers=unguarded)
+@route("POST /blobs/missing", grows=True, containers=unguarded)
 async def list_missing(
     uploads: Uploads, content: ContentAccess, request: web.Request, wanted: MissingRequest
 ) -> MissingReply:
@@ -34,7 +34,7 @@ async def list_missing(
     return MissingReply(missing=[name for name in wanted.digests if usable.get(name) not in have])
 
 
-@route("POST /blobs", containers=unguarded)
+@route("POST /blobs", grows=True, containers=unguarded)
 async def put_blobs(uploads: Uploads, owner: Uploader, request: web.Request) -> GroupReply:
     """Upload many files of up to 1 MiB each.
 
@@ -51,6 +51,7 @@ async def get_unfinished_upload(uploads: Uploads, owner: Uploader, name: str) ->
 
 @route(
     "PUT /blobs/{digest}",
+    grows=True,
     query=(("offset", "the body begins at this byte; what arrives is kept for an hour"),),
     containers=unguarded,
 )
@@ -76,7 +77,7 @@ async def _batches_of_pieces(request: web.Request) -> AsyncIterator[list[bytes]]
     yield pieces
 
 
-@route("GET /blobs/{digest}", media="application/octet-stream", containers=unguarded)
+@route("GET /blobs/{digest}", grows=True, media="application/octet-stream", containers=unguarded)
 async def get_blob(
     content: ContentAccess, cas: CAS, fs: FileSystem, request: web.Request, name: str
 ) -> web.StreamResponse:

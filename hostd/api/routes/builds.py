@@ -27,6 +27,7 @@ from hostd.runtime.placed import Requester
 
 @route(
     "POST /builds",
+    grows=True,
     containers=plain_build,
     reply=BuildEvent,
     media=LINES,

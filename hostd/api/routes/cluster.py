@@ -76,6 +76,7 @@ async def move_leader(
 
 @route(
     "GET /cluster/check",
+    grows=True,
     reply=DoctorCheck,
     many=True,
     query=(("fresh", "look for missing content now; else that may be a minute old"),),
@@ -127,6 +128,7 @@ async def change_policy(
 
 @route(
     "GET /cluster/backup",
+    grows=True,
     media="application/vnd.sqlite3",
     role="admin",
     state_only=True,
@@ -147,14 +149,26 @@ async def create_backup(config: Config, request: web.Request) -> web.StreamRespo
         return response
 
 
-@route("POST /cluster/backup/verify", role="admin", state_only=True, event="checked a backup")
+@route(
+    "POST /cluster/backup/verify",
+    grows=True,
+    role="admin",
+    state_only=True,
+    event="checked a backup",
+)
 async def verify_backup(config: Config, request: web.Request) -> BackupInfo:
     """Check the backup in the body."""
     async with _received(config, request) as (path, found):
         return _info(path, found)
 
 
-@route("POST /cluster/backup/restore", role="admin", state_only=True, event="restored a backup")
+@route(
+    "POST /cluster/backup/restore",
+    grows=True,
+    role="admin",
+    state_only=True,
+    event="restored a backup",
+)
 async def restore_backup(
     config: Config, cluster: Cluster, lifecycle: Lifecycle, request: web.Request
 ) -> BackupInfo:

@@ -30,7 +30,7 @@ from hostd.store import Store, TraceRow
 _IMAGE_ID = re.compile(r"im-[0-9a-z]{26}")
 
 
-@route("GET /images/{ref}/reads")
+@route("GET /images/{ref}/reads", grows=True)
 async def image_reads(
     store: Store, images: ImageStore, fs: FileSystem, ref: str
 ) -> list[ImageReads]:
@@ -67,7 +67,7 @@ def _reads(images: ImageStore, image: ImageId, rows: Sequence[TraceRow]) -> list
     return found
 
 
-@route("GET /cas")
+@route("GET /cas", grows=True)
 async def show_store(host_id: HostId, keeper: StoreKeeper) -> StoreInfo:
     """What lies in the host's store."""
     use = await keeper.use()
@@ -82,7 +82,7 @@ async def show_store(host_id: HostId, keeper: StoreKeeper) -> StoreInfo:
     )
 
 
-@route("GET /disk", role="operator", here=True)
+@route("GET /disk", grows=True, role="operator", here=True)
 async def show_disk(disk_report: DiskReport) -> DiskUsage:
     """What fills the host's disk, and whose it is.
 
@@ -91,7 +91,7 @@ async def show_disk(disk_report: DiskReport) -> DiskUsage:
     return await disk_report.disk_usage()
 
 
-@route("POST /cas/gc", role="operator", event="cleaned the store")
+@route("POST /cas/gc", grows=True, role="operator", event="cleaned the store")
 async def collect_garbage(
     store: Store, host_id: HostId, keeper: StoreKeeper, wanted: CollectRequest
 ) -> CollectReply:

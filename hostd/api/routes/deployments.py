@@ -82,7 +82,13 @@ async def show_deployment(
     return await deployments.deployment_of(row, is_changed=False)
 
 
-@route("PUT /apps/{id}", request=AppRequest, rule=owner_rules.changed_app, event="reloaded app {}")
+@route(
+    "PUT /apps/{id}",
+    grows=True,
+    request=AppRequest,
+    rule=owner_rules.changed_app,
+    event="reloaded app {}",
+)
 async def replace_app(
     apps: Apps, deployments: Deployments, request: web.Request, ref: str
 ) -> AppInfo:
@@ -103,7 +109,9 @@ async def list_versions(deployments: Deployments, ref: str) -> list[AppVersion]:
     return await deployments.versions(ref)
 
 
-@route("POST /apps/{id}/rollback", rule=owner_rules.rollback, event="rolled back app {}")
+@route(
+    "POST /apps/{id}/rollback", grows=True, rule=owner_rules.rollback, event="rolled back app {}"
+)
 async def roll_back(
     deployments: Deployments, request_id: RequestId, owner: Owner, ref: str, wanted: RollbackRequest
 ) -> Deployment:

@@ -38,7 +38,7 @@ async def show_host_doctor(
     return await _ask(store, host_id, forwarder, request, host, "/doctor")
 
 
-@route("GET /hosts/{id}/cas", reply=StoreInfo)
+@route("GET /hosts/{id}/cas", grows=True, reply=StoreInfo)
 async def show_host_store(
     store: Store, host_id: HostId, forwarder: Forwarder, request: web.Request, host: str
 ) -> web.StreamResponse:
@@ -46,7 +46,7 @@ async def show_host_store(
     return await _ask(store, host_id, forwarder, request, host, "/cas")
 
 
-@route("GET /hosts/{id}/disk", reply=DiskUsage, role="operator")
+@route("GET /hosts/{id}/disk", grows=True, reply=DiskUsage, role="operator")
 async def show_host_disk(
     store: Store, host_id: HostId, forwarder: Forwarder, request: web.Request, host: str
 ) -> web.StreamResponse:
@@ -56,6 +56,7 @@ async def show_host_disk(
 
 @route(
     "POST /hosts/{id}/cas/gc",
+    grows=True,
     request=CollectRequest,
     reply=CollectReply,
     role="operator",

@@ -81,7 +81,7 @@ async def change_host(hosts: Hosts, ref: str, wanted: HostChange) -> HostInfo:
     return await hosts.change(ref, wanted)
 
 
-@route("DELETE /hosts/{id}", role="admin", event="removed host {}")
+@route("DELETE /hosts/{id}", grows=True, role="admin", event="removed host {}")
 async def remove_host(hosts: Hosts, request_id: RequestId, ref: str) -> HostInfo:
     """Remove a host from the cluster.
 
@@ -215,7 +215,7 @@ async def reconnect(cluster: Cluster, order: ReconnectOrder) -> ReconnectOutcome
     return ReconnectOutcome(id=host.id, name=host.name)
 
 
-@route("POST /leave", role="admin", here=True, event="let this host leave its cluster")
+@route("POST /leave", grows=True, role="admin", here=True, event="let this host leave its cluster")
 async def leave(host_id: HostId, membership: Membership) -> web.Response:
     """Let this host leave its cluster.
 

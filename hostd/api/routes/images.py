@@ -56,13 +56,15 @@ async def delete_image(image_catalog: ImageCatalog, request_id: RequestId, ref: 
     return await image_catalog.delete(request_id, ref)
 
 
-@route("POST /images/prune", role="operator", event="pruned unnamed images and build steps")
+@route(
+    "POST /images/prune", grows=True, role="operator", event="pruned unnamed images and build steps"
+)
 async def prune_images(image_expiry: ImageExpiry, wanted: PruneRequest) -> PruneReply:
     """Delete the cached build steps and unnamed images that nothing needs."""
     return await image_expiry.prune(wanted)
 
 
-@route("POST /images/import", event="imported images")
+@route("POST /images/import", grows=True, event="imported images")
 async def import_image(store: Store, builder: Builder, request: web.Request) -> list[ImageInfo]:
     """Import images from an archive.
 
@@ -76,7 +78,7 @@ async def import_image(store: Store, builder: Builder, request: web.Request) -> 
     return [image_info(await image_row(store, image)) for image in images]
 
 
-@route("GET /images/{ref}/archive", media="application/x-tar")
+@route("GET /images/{ref}/archive", grows=True, media="application/x-tar")
 async def export_image(
     store: Store, builder: Builder, request: web.Request, ref: str
 ) -> web.StreamResponse:
@@ -115,7 +117,7 @@ async def push_image(
     return await follow(request, builder.push(row, wanted, owner_of(request)))
 
 
-@route("GET /images/overlap")
+@route("GET /images/overlap", grows=True)
 async def compare_images(
     store: Store, image_store: ImageStore, fs: FileSystem, request: web.Request
 ) -> OverlapReply:

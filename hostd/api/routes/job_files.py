@@ -26,6 +26,7 @@ LIMIT_MAX = 10**9
 
 @route(
     "GET /jobs/{id}/files",
+    grows=True,
     query=(
         ("path", "only this file or directory"),
         ("limit", "at most so many"),
@@ -64,6 +65,7 @@ async def list_job_files(
 
 @route(
     "GET /jobs/{id}/files/content",
+    grows=True,
     media="application/octet-stream",
     query=(("path", "as the list has it"),),
     role="user",
@@ -95,6 +97,7 @@ async def send_file(
 
 @route(
     "POST /jobs/{id}/files/batch",
+    grows=True,
     media="application/octet-stream",
     query=(("save", "the leased_save of a listing; none: the newest files"), *OFFSET_QUERY),
     containers=own_job,

@@ -51,7 +51,7 @@ async def _owned(store: Store, request: web.Request, ref: str) -> Found:
     return found
 
 
-@route("GET /jobs/{id}/provenance", role="user", rule=owner_rules.job_owner)
+@route("GET /jobs/{id}/provenance", grows=True, role="user", rule=owner_rules.job_owner)
 async def show_provenance(store: Store, provenance: Provenance, ref: str) -> JobProvenance:
     """Show the commit, the image and the versions of volumes that a job ran on."""
     return await provenance.of(await resolve_job(store, ref))
@@ -59,6 +59,7 @@ async def show_provenance(store: Store, provenance: Provenance, ref: str) -> Job
 
 @route(
     "GET /jobs/{id}/diff",
+    grows=True,
     query=(("to", "the other job"),),
     role="user",
     rule=owner_rules.job_owner,
@@ -72,7 +73,9 @@ async def diff_jobs(store: Store, diffs: JobDiffs, request: web.Request, ref: st
     return await diffs.between(first, second, partial(may_use, request), who=owner_of(request))
 
 
-@route("POST /jobs/{id}/keep", request=JobKeeping, event="changed whether job {} is kept")
+@route(
+    "POST /jobs/{id}/keep", grows=True, request=JobKeeping, event="changed whether job {} is kept"
+)
 async def keep_job(
     store: Store, provenance: Provenance, request: web.Request, ref: str
 ) -> JobProvenance:
@@ -82,7 +85,7 @@ async def keep_job(
     return await provenance.of(found)
 
 
-@route("GET /kept-jobs")
+@route("GET /kept-jobs", grows=True)
 async def list_kept_jobs(store: Store, job_views: JobViews) -> JobList:
     """List the jobs that are protected from expiry."""
     rows = await store.jobs.by_ids(await store.job_volumes.kept())
@@ -90,7 +93,7 @@ async def list_kept_jobs(store: Store, job_views: JobViews) -> JobList:
     return JobList(items=items, total=len(items))
 
 
-@route("POST /jobs/{id}/replay", request=JobReplay, status=201, event="replayed job {}")
+@route("POST /jobs/{id}/replay", grows=True, request=JobReplay, status=201, event="replayed job {}")
 async def replay_job(
     store: Store,
     job_views: JobViews,
@@ -118,7 +121,12 @@ async def _origins(origins: JobOrigins, request: web.Request, name: Digest) -> O
     return await origins.find(name, owner, partial(may_use, request))
 
 
-@route("GET /origins", query=(("digest", "blake3: and 64 hexadecimal digits"),), role="user")
+@route(
+    "GET /origins",
+    grows=True,
+    query=(("digest", "blake3: and 64 hexadecimal digits"),),
+    role="user",
+)
 async def find_origins(origins: JobOrigins, request: web.Request) -> OriginList:
     """Find the jobs that have written a file with this digest."""
     name = request.query.get("digest", "")
@@ -127,7 +135,7 @@ async def find_origins(origins: JobOrigins, request: web.Request) -> OriginList:
     return await _origins(origins, request, Digest(name))
 
 
-@route("POST /origins", event="looked for the origin of a file")
+@route("POST /origins", grows=True, event="looked for the origin of a file")
 async def find_origins_of_content(origins: JobOrigins, request: web.Request) -> OriginList:
     """Find the jobs that have written the bytes of the body, which are hashed and not stored."""
     hasher = blake3()
@@ -145,7 +153,7 @@ async def choose_curves(
     return await curves.show(jobs, owner_of(request), partial(may_use, request))
 
 
-@route("GET /tensorboard", role="user")
+@route("GET /tensorboard", grows=True, role="user")
 async def list_curves(store: Store, curves: JobCurves, request: web.Request) -> EventFileList:
     """List the event files of the jobs that the caller's TensorBoard shows."""
     jobs = []
@@ -158,6 +166,7 @@ async def list_curves(store: Store, curves: JobCurves, request: web.Request) -> 
 
 @route(
     "GET /jobs/{id}/events",
+    grows=True,
     media="application/octet-stream",
     query=(
         ("path", "as the list of event files has it"),

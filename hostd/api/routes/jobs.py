@@ -175,7 +175,7 @@ async def rerun_job(
     return replace(await job_views.details_of(found, forecasts=False), notes=notes)
 
 
-@route("POST /jobs/{id}/open", event="opened job {} in a workspace")
+@route("POST /jobs/{id}/open", grows=True, event="opened job {} in a workspace")
 async def open_job(
     store: Store, job_workspaces: JobWorkspaces, request: web.Request, who: Who
 ) -> WorkspaceInfo:

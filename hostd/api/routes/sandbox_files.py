@@ -128,6 +128,7 @@ async def show_file(entrance: Entrance, request: web.Request) -> FileInfo:
 
 @route(
     "POST /sandboxes/{id}/files",
+    grows=True,
     on_host=its_host,
     request=FileRequest,
     containers=own_sandbox,

@@ -142,6 +142,7 @@ async def create_sandbox(
 
 @route(
     "POST /memory-snapshots/{snapshot}/sandboxes",
+    grows=True,
     request=RestoreRequest,
     containers=_own_snapshot,
     reply=SandboxInfo,
@@ -161,6 +162,7 @@ async def restore_sandbox(
 
 @route(
     "POST /sandboxes/{id}/memory-snapshots",
+    grows=True,
     on_host=its_host,
     request=MemorySnapshotRequest,
     status=201,

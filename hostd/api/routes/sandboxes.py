@@ -133,6 +133,7 @@ async def show_sandbox(
 
 @route(
     "POST /sandboxes/{id}/terminate",
+    grows=True,
     reply=SandboxInfo,
     containers=own_sandbox,
     rule=owner_rules.sandbox_owner,
@@ -163,6 +164,7 @@ async def terminate_sandbox(
 
 @route(
     "POST /sandboxes/{id}/reload",
+    grows=True,
     on_host=its_host,
     containers=own_sandbox,
     rule=owner_rules.sandbox_owner,
@@ -192,6 +194,7 @@ async def tag_sandbox(
 
 @route(
     "POST /sandboxes/{id}/snapshot",
+    grows=True,
     on_host=its_host,
     request=SnapshotRequest,
     status=201,
@@ -211,6 +214,7 @@ async def snapshot_sandbox(
 
 @route(
     "PUT /sandboxes/{id}/mounts",
+    grows=True,
     on_host=_host_with_image,
     containers=new_mount,
     rule=owner_rules.sandbox_owner,

@@ -47,6 +47,7 @@ async def list_volume_conflicts(store: Store, request: web.Request, volume_id: s
 
 @route(
     "GET /volumes/{id}/conflicts/{conflict}/files",
+    grows=True,
     containers=own_object,
     rule=owner_rules.object_user,
 )

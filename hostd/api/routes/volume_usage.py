@@ -13,7 +13,7 @@ from hostd.model import Done, VolumeQuota, VolumeUsage
 from hostd.store import Store
 
 
-@route("GET /volumes/{id}/usage")
+@route("GET /volumes/{id}/usage", grows=True)
 async def show_volume_usage(store: Store, volumes: Volumes, volume_id: str) -> VolumeUsage:
     """Show what a volume takes.
 
@@ -23,7 +23,7 @@ async def show_volume_usage(store: Store, volumes: Volumes, volume_id: str) -> V
     return await volumes.usage([row], subject=row.id, name=row.name)
 
 
-@route("GET /volume-usage")
+@route("GET /volume-usage", grows=True)
 async def list_usage_by_user(volumes: Volumes) -> list[VolumeUsage]:
     """List what the volumes of each user take.
 
@@ -34,6 +34,7 @@ async def list_usage_by_user(volumes: Volumes) -> list[VolumeUsage]:
 
 @route(
     "PUT /volumes/{id}/quota",
+    grows=True,
     request=VolumeQuota,
     reply=VolumeQuota,
     role="operator",
@@ -50,6 +51,7 @@ async def set_volume_quota(
 
 @route(
     "PUT /users/{id}/quota",
+    grows=True,
     request=VolumeQuota,
     reply=VolumeQuota,
     role="operator",
@@ -71,6 +73,7 @@ async def _set_quota(volumes: Volumes, request: web.Request, subject: str) -> we
 
 @route(
     "POST /volumes/{id}/prune",
+    grows=True,
     rule=owner_rules.object_owner,
     event="dropped earlier versions of {}",
 )

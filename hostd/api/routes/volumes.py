@@ -118,6 +118,7 @@ def _place_of(cursor: str) -> tuple[int | None, str]:
 
 @route(
     "POST /volumes/{id}/files/batch",
+    grows=True,
     media="application/octet-stream",
     query=(AT[1], LEASE, CONFLICT, *OFFSET_QUERY),
     role="viewer",
@@ -293,7 +294,9 @@ def _container(request: web.Request) -> ContainerId:
     return caller
 
 
-@route("POST /volumes/{id}/commit", here=True, containers=unguarded, event="committed {}")
+@route(
+    "POST /volumes/{id}/commit", grows=True, here=True, containers=unguarded, event="committed {}"
+)
 async def commit_volume(
     attachments: Attachments, request: web.Request, volume_id: str
 ) -> VolumeDone:
@@ -305,7 +308,9 @@ async def commit_volume(
     return VolumeDone(version=await attachments.commit(caller, volume_id))
 
 
-@route("POST /volumes/{id}/reload", here=True, containers=unguarded, event="reloaded {}")
+@route(
+    "POST /volumes/{id}/reload", grows=True, here=True, containers=unguarded, event="reloaded {}"
+)
 async def reload_volume(
     attachments: Attachments, request: web.Request, volume_id: str
 ) -> VolumeDone:

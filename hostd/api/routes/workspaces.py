@@ -48,7 +48,7 @@ async def show_workspace(workspaces: WorkspaceControl, who: Who, ref: str) -> Wo
     return await workspaces.info_of((await workspaces.find(who, ref)).id)
 
 
-@route("POST /workspaces/{id}/start", event="connected to workspace {}")
+@route("POST /workspaces/{id}/start", grows=True, event="connected to workspace {}")
 async def start_workspace(
     workspaces: WorkspaceControl, request: web.Request, who: Who, ref: str
 ) -> WorkspaceInfo:
@@ -62,13 +62,13 @@ async def start_workspace(
     return await workspaces.start(row.id, who.workspace)
 
 
-@route("POST /workspaces/{id}/stop", event="stopped workspace {}")
+@route("POST /workspaces/{id}/stop", grows=True, event="stopped workspace {}")
 async def stop_workspace(workspaces: WorkspaceControl, who: Who, ref: str) -> WorkspaceInfo:
     """Stop a workspace, and answer when its files are saved."""
     return await workspaces.stop(await workspaces.find(who, ref), f"{who.name} stopped it")
 
 
-@route("POST /workspaces/{id}/move", event="moved workspace {}")
+@route("POST /workspaces/{id}/move", grows=True, event="moved workspace {}")
 async def move_workspace(
     workspaces: WorkspaceControl, who: Who, ref: str, wanted: WorkspaceMove
 ) -> WorkspaceInfo:
@@ -76,13 +76,13 @@ async def move_workspace(
     return await workspaces.move(await workspaces.find(who, ref), wanted)
 
 
-@route("DELETE /workspaces/{id}", event="deleted workspace {}")
+@route("DELETE /workspaces/{id}", grows=True, event="deleted workspace {}")
 async def delete_workspace(workspaces: WorkspaceControl, who: Who, ref: str) -> WorkspaceInfo:
     """Stop and delete a workspace. It can be restored for a day."""
     return await workspaces.mark(await workspaces.find(who, ref), is_deleted=True)
 
 
-@route("POST /workspaces/{id}/restore", event="restored workspace {}")
+@route("POST /workspaces/{id}/restore", grows=True, event="restored workspace {}")
 async def restore_workspace(workspaces: WorkspaceControl, who: Who, ref: str) -> WorkspaceInfo:
     """Bring a deleted workspace back."""
     row = await workspaces.find(who, ref, is_deleted=True)

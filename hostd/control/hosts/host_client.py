@@ -11,6 +11,8 @@ from hostd.ids import HostId
 from hostd.peer import Cluster
 
 HERE = "Hostd-Here"
+HEARTBEAT = "Hostd-Heartbeat"
+"""Asks for an interim response every so many seconds (``api/heartbeats.py``)."""
 
 
 def host_session(cluster: Cluster, host_id: HostId, *, timeout_s: float) -> aiohttp.ClientSession:
@@ -28,11 +30,16 @@ def host_session(cluster: Cluster, host_id: HostId, *, timeout_s: float) -> aioh
 async def post_to(
     cluster: Cluster, host_id: HostId, path: str, body: object, *, timeout_s: float
 ) -> Any:
-    """Return another host's JSON reply to a POST below ``/api/v1``; None if it fails or refuses."""
+    """Return another host's JSON reply to a POST below ``/api/v1``; None if it fails or refuses.
+
+    ``timeout_s`` limits the host's silence, so a route whose work grows may take longer.
+    """
+    url, headers = f"http://localhost/api/v1{path}", {HEARTBEAT: f"{timeout_s / 4:g}"}
+    silence = aiohttp.ClientTimeout(sock_connect=timeout_s, sock_read=timeout_s)
     try:
         async with (
             host_session(cluster, host_id, timeout_s=timeout_s) as session,
-            session.post(f"http://localhost/api/v1{path}", json=body) as reply,
+            session.post(url, json=body, headers=headers, timeout=silence) as reply,
         ):
             return await reply.json()
     except (aiohttp.ClientError, OSError, Error):
