@@ -321,6 +321,7 @@ def _host_loops(daemon: Assembly) -> list[Loop]:
         host.attachments.run,
         host.deferred.run,
         host.disk_guard.run,
+        host.disk_guard.homes.run,
         host.caches.run,
         control.model_usage.run,
         host.gpu_guard.run,

@@ -157,6 +157,7 @@ class Host:
         self.reporter.gpu_outages = lambda: self.gpus.outages
         self.reporter.gpu_holds = self.gpu_guard.holds
         self.reporter.idle_jobs = self.meter.idle_jobs
+        self.reporter.disk_reserve_bytes = content.cas.reserve_bytes
         self.reporter.saving = self.allocations.saving
 
     def offer(self) -> None:

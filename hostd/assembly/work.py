@@ -262,7 +262,7 @@ class Work:
             kept=found.sandboxes,
         )
         self.homes = Homes(
-            state.data / "workspaces",
+            host.disk_guard.homes,
             store=state.store,
             fs=content.fs,
             images=content.images,

@@ -8,6 +8,14 @@ from msgspec import Meta
 
 from hostd.model.base import Record, Reply
 
+HEADROOM_SHARE, HEADROOM_BYTES_MAX = 40, 16 << 30
+
+
+def headroom_of(total_bytes: int, reserve_bytes: int) -> int:
+    """Return the space above the state's reserve that homes and new work leave to running work."""
+    usual = min(total_bytes // HEADROOM_SHARE, HEADROOM_BYTES_MAX)
+    return max(usual, min(reserve_bytes // 2, total_bytes // 10))
+
 
 class DiskItem(Reply, frozen=True, kw_only=True):
     """Something that takes space on a host's disk. Shared content counts for one item only."""

@@ -66,6 +66,8 @@ class HostReport(msgspec.Struct, frozen=True, array_like=True):
     gpu_holds: Sequence[GPUHold] = ()
     idle_jobs: Mapping[str, float] = {}
     """For how many seconds these containers of jobs have used neither processor nor GPU."""
+    disk_reserve_bytes: int = 0
+    """The part of the free disk that is kept for the state. Releases before 0.4.0 report none."""
 
 
 class Reporter:
@@ -81,6 +83,7 @@ class Reporter:
         limits: LimitsConfig | None = None,
     ) -> None:
         self.is_stopping = False
+        self.disk_reserve_bytes = 0
         self.saving: Collection[str] = ()
         self.offers: Callable[[], Sequence[str]] = tuple
         self.gpu_outages: Callable[[], Mapping[str, GPUOutage]] = dict
@@ -118,6 +121,7 @@ class Reporter:
             memory_free_bytes=memory.available,
             disk_bytes=disk.total,
             disk_free_bytes=disk.free,
+            disk_reserve_bytes=self.disk_reserve_bytes,
             gpus=list(self._gpus),
             gpu_use=self._gpu_use(),
             images=list(self._images()),

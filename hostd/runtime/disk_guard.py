@@ -3,6 +3,9 @@
 Three things hold it. Blobs are refused that would reach into it (``CAS.reserve_bytes``). When less
 is free, the container that is most over what it asked for is ended, and its files make room. And
 since a container can fill a disk between two looks, the state's log has blocks allocated ahead.
+
+Homes are judged first (``homes/home_guard.py``). When they have caused the shortage, no container
+is ended for what it had written until then.
 """
 
 from __future__ import annotations
@@ -24,6 +27,8 @@ from hostd.fs.shedding import BLOCK_BYTES, shed
 from hostd.log import get_logger
 from hostd.runtime import disk_use
 from hostd.runtime.allocation import Allocation, Allocations
+from hostd.runtime.homes.home_guard import HomeGuard
+from hostd.runtime.homes.home_sizes import HomeSizes
 
 log = get_logger(__name__)
 
@@ -78,6 +83,10 @@ class DiskGuard:
         self._log_bytes = log_bytes
         self._leaving: dict[str, float] = {}
         """Since when the layers of these containers, or the trash, are waited for."""
+        self.homes = HomeSizes(data_dir / "workspaces")
+        self._home_guard = HomeGuard(self.homes, reserve_bytes, self._make_room)
+        self._excused: dict[str, int] | None = None
+        """What each container had when homes filled the disk. None means that they have not."""
 
     async def run(self) -> None:
         """Watch the disk for ever."""
@@ -108,13 +117,16 @@ class DiskGuard:
 
     async def look(self) -> None:
         """End one container, if the disk is short and no space is about to come back."""
+        await self._check_homes()
         lacking, lacks_inodes = self._lacking()
-        if lacking > 0 and self._allocations.caches is not None:
-            await self._allocations.caches.make_room(lacking)
+        if lacking > 0:
+            await self._make_room(lacking)
             lacking, lacks_inodes = self._lacking()
         if lacking <= 0 and not lacks_inodes:
             self._leaving = {}
             return
+        if self.homes.saving and not lacks_inodes and lacking < self._reserve_bytes // 2:
+            return  # The copy of a home that does not fit gives its space back.
         least = BLOCK_BYTES if lacks_inodes else 0
         uses = [await self._use(each, least) for each in list(self._allocations.unclosed.values())]
         trash = await asyncio.to_thread(_trash_bytes, self._data_dir / TRASH, least)
@@ -123,13 +135,35 @@ class DiskGuard:
         now_s = time.monotonic()
         self._leaving = {key: self._leaving.get(key, now_s) for key in leaving}
         coming = sum(n for key, n in leaving.items() if now_s - self._leaving[key] < LEAVING_S)
+        await self._check_homes()  # A home may have filled the disk while the layers were measured.
         lacking, lacks_inodes = self._lacking()
-        over = [e for e in uses if e.over_bytes > 0 and not e.allocation.shortage]
+        over = [e for e in uses if self._is_to_blame(e) and not e.allocation.shortage]
         worst = max(over, key=lambda each: each.over_bytes, default=None)
         if worst is None or not (lacks_inodes or lacking > coming) or coming > worst.over_bytes:
             return
         if lacks_inodes or sum(e.over_bytes for e in over) * WORTH_SHARE >= self._reserve_bytes:
             await self._evict(worst, lacks_inodes=lacks_inodes)
+
+    async def _make_room(self, size_bytes: int) -> None:
+        if self._allocations.caches is not None:
+            await self._allocations.caches.make_room(size_bytes)
+
+    async def _check_homes(self) -> None:
+        """Stop the workspaces that fill the disk, and excuse the others if that explains it."""
+        if grown := await self._home_guard.check():
+            lacking, lacks_inodes = self._lacking()
+            if grown >= lacking:
+                running = list(self._allocations.unclosed.values())
+                uses = [await self._use(e, BLOCK_BYTES if lacks_inodes else 0) for e in running]
+                self._excused = {each.allocation.id: each.all_bytes for each in uses}
+        elif self._excused is not None and not self._home_guard.is_short(self._reserve_bytes):
+            self._excused = None
+
+    def _is_to_blame(self, use: _Use) -> bool:
+        if self._excused is None:
+            return use.over_bytes > 0
+        growth = use.all_bytes - self._excused.get(use.allocation.id, 0)
+        return use.over_bytes > 0 and growth > self._reserve_bytes
 
     def _volumes_of(self, allocation: Allocation) -> Sequence[Path]:
         attachments = self._allocations.attachments

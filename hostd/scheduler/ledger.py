@@ -51,6 +51,9 @@ class Host:
     disk_mib: int = 0
     disk_free_mib: int = 0
     is_disk_full: bool = False
+    """Only the state's reserve is free, so a container that writes would be ended."""
+    is_disk_short: bool = False
+    """Little more than the reserve is free, so other hosts are preferred."""
     cpu_used: float = 0.0
     """Cores that were busy lately, whoever used them."""
     withheld: frozenset[str] = frozenset()

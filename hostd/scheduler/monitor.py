@@ -13,6 +13,7 @@ from hostd.errors import Error
 from hostd.ids import HostId, is_guest
 from hostd.log import get_logger
 from hostd.model.allocations import HeldAllocation
+from hostd.model.disk import headroom_of
 from hostd.model.gangs import HOST_NETWORK, RDMA
 from hostd.peer.reports import EVERY_S, REPORT, Ask, HostReport
 from hostd.scheduler.ledger import Host
@@ -27,6 +28,8 @@ log = get_logger(__name__)
 MIB = 2**20
 MEMORY_SHARE = 0.9
 """Of a machine's memory that can be allocated; the rest is the host's own."""
+FULL_SHARE = 8
+"""A disk is full when less than one part in so many of its headroom is left."""
 STARTS_PER_CORE = 8
 """Enough to keep every core busy. The launcher bounds the heavy part; imports come on top."""
 FIRST_REPORT_TIMEOUT_S = 1.0
@@ -172,7 +175,8 @@ class HostMonitor:
             is_leader=is_here,
             disk_mib=report.disk_bytes // MIB if report is not None else 0,
             disk_free_mib=report.disk_free_bytes // MIB if report is not None else 0,
-            is_disk_full=report is not None and report.disk_free_bytes < MIB,
+            is_disk_full=report is not None and _is_disk_full(report),
+            is_disk_short=report is not None and _is_disk_short(report),
             cpu_used=report.cpu_used if report is not None else 0.0,
             withheld=frozenset(report.gpu_outages if report is not None else ()),
         )
@@ -206,6 +210,20 @@ class HostMonitor:
             shells=limits.get("shells", 0),
             starts=STARTS_PER_CORE * report.cpu_count,
         )
+
+
+def _is_disk_full(report: HostReport) -> bool:
+    """Caches need no allowance here: a host drops them long before it has so little room."""
+    reserve = report.disk_reserve_bytes
+    return report.disk_free_bytes < reserve + max(MIB, _headroom(report) // FULL_SHARE)
+
+
+def _is_disk_short(report: HostReport) -> bool:
+    return report.disk_free_bytes < report.disk_reserve_bytes + _headroom(report)
+
+
+def _headroom(report: HostReport) -> int:
+    return headroom_of(report.disk_bytes, report.disk_reserve_bytes)
 
 
 def _allocations(report: HostReport) -> list[HeldAllocation]:

@@ -58,14 +58,19 @@ def best(
         for each in candidates
         if need.fits(each[1]) and (each[1].starts > 0 or not need.starts)
     ]
-    if any(each[0].host.is_disk_full for each in fitting):
-        others = [each for each in fitting if not each[0].host.is_disk_full]
+    if any(each[0].host.is_disk_full or each[0].host.is_disk_short for each in fitting):
+        worst = max(map(_disk_shortage, fitting))
+        others = [each for each in fitting if _disk_shortage(each) < worst]
         if (found := best(shape, image, others, distances)) is not None:
             return found
     if not (instances := [each for each in fitting if each[0].host.site]):
         return _least_loaded(shape, image, fitting, distances)
     lab = [each for each in fitting if not each[0].host.site]
     return _least_loaded(shape, image, lab, distances) or _fullest(shape, instances)
+
+
+def _disk_shortage(candidate: Candidate) -> tuple[bool, bool]:
+    return candidate[0].host.is_disk_full, candidate[0].host.is_disk_short
 
 
 def _fullest(shape: Shape, fitting: Sequence[Candidate]) -> Candidate | None:

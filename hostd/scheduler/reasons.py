@@ -247,7 +247,7 @@ def _closed(request: AllocationRequest, hosts: Sequence[Host]) -> str:
     told = [
         f"{host.name} is {host.closed}"
         if host.closed
-        else f"the disk of {host.name} is full"
+        else f"the disk of {host.name} is full (hostctl disk shows what fills it)"
         if host.is_disk_full
         else f"{host.name} has {host.disk_free_mib} of the {request.constraints.disk_mib} MiB of"
         " disk free that it needs"

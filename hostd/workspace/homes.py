@@ -37,6 +37,7 @@ from hostd.ids import ImageId, now_us
 from hostd.log import get_logger
 from hostd.model.conflicts import KEPT_US, files_text
 from hostd.runtime.allocation import finish_in_thread
+from hostd.runtime.homes.home_sizes import HomeSizes
 from hostd.runtime.notes import read_note, write_note
 from hostd.store import Store
 from hostd.store.files.left_homes import SCHEMA, ReportLeftHome
@@ -133,7 +134,7 @@ class Homes:
 
     def __init__(
         self,
-        directory: Path,
+        sizes: HomeSizes,
         *,
         store: Store,
         fs: FileSystem,
@@ -145,7 +146,8 @@ class Homes:
         self.in_use: dict[Home, asyncio.Event] = {}
         """The homes of running workspaces, each with the event of that run's end."""
         self.checks = defaultdict[Home, ContentCheck](ContentCheck)
-        self._directory = directory
+        self.sizes = sizes
+        self._directory = sizes.directory
         self._store = store
         self._fs = fs
         self._images = images

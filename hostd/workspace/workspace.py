@@ -254,6 +254,9 @@ class Workspace(InteractiveAttempt, Workload):
         is_free = in_use[self._home] = asyncio.Event()
         self.allocation.stack.callback(is_free.set)
         self.allocation.stack.callback(in_use.pop, self._home)
+        sizes, name = self._kind.homes.sizes, self._home.directory.name
+        sizes.writers[name] = self.allocation
+        self.allocation.stack.callback(sizes.release, name)
 
     async def _open_container(self) -> Container:
         await self._take_home()
@@ -386,7 +389,8 @@ class Workspace(InteractiveAttempt, Workload):
 
         try:
             async with self._saving:
-                text = await finish_in_thread(save)
+                with self._kind.homes.sizes.while_saving(self._home.directory.name):
+                    text = await finish_in_thread(save)
         except (Error, OSError) as error:
             text = error.text if isinstance(error, Error) else str(error)
         return text and f"its latest files are not saved in the cluster: {text}"

@@ -228,6 +228,17 @@ def test_free_disk_wakes_who_waits_for_it_and_load_wakes_nobody():
     assert lab.waiting == []
 
 
+def test_a_nearly_full_disk_is_taken_after_one_with_room_and_before_a_full_one():
+    lab = UnlikeHosts(
+        host("full", cpu=8, is_disk_full=True, is_disk_short=True),
+        host("nearly", cpu=1, is_disk_short=True),
+        host("roomy", cpu=1),
+    )
+    for name in "abc":
+        lab.submit(name, cpu=1)
+    assert [lab.hosts_of(name) for name in "abc"] == [["roomy"], ["nearly"], ["full"]]
+
+
 def test_a_full_disk_is_waited_for_by_jobs_and_taken_last_by_others():
     lab = UnlikeHosts(host("full", is_disk_full=True), host("small", cpu=2))
     for name in ("first", "second", "third"):
