@@ -21,6 +21,7 @@ from hostd.config import Config
 from hostd.control.access.identities import Identities
 from hostd.control.lifecycle import Lifecycle
 from hostd.fs import CAS, Fetcher, ImageStore
+from hostd.fs.streaming.reader import ContentReader
 from hostd.peer.copies import Copies
 from hostd.runtime.volumes.volumes import VolumeWriter
 from hostd.scheduler.loop import Allocator
@@ -31,6 +32,9 @@ TOKEN = "the-token-of-this-host"
 
 class Local:
     """The file system service of a host whose blobs are all there."""
+
+    def __init__(self, cas: CAS) -> None:
+        self.reader = ContentReader(cas, Fetcher(cas, [], 20))
 
     async def have_blob(self, digest: object) -> None:
         pass
@@ -110,7 +114,7 @@ class StateHost:
             images=images,
             copies=Copies(cluster, None, cas, replicas=1),
             credentials=ContainerCredentials(TOKEN),
-            fs=Local(),
+            fs=Local(cas),
             attachments=NoContainers(),
             fetcher=Fetcher(cas, [], 20),
             sealer=Sealer("5e" * 32),

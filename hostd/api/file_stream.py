@@ -1,26 +1,27 @@
-"""Sends many stored files in one answer: of each its record as a line of JSON, then its bytes."""
+"""Sends stored files to a client, from whichever host has them and without storing them here."""
 
 from __future__ import annotations
 
-import asyncio
-import os
-from collections.abc import Iterator, Sequence
+from collections.abc import AsyncGenerator, Mapping, Sequence
+from contextlib import aclosing
 from typing import NamedTuple
 
 import msgspec
 from aiohttp import web
 
 from hostd.api.route import whole_number
+from hostd.control.hosts.host_client import HEARTBEAT
 from hostd.errors import InvalidError
-from hostd.fs import CAS, FileSystem, Node
+from hostd.fs import Node
+from hostd.fs.fetching.window import in_order
 from hostd.fs.pieces import pieces_of
+from hostd.fs.streaming.reader import SMALL_BYTES, ContentReader, blob_sizes, groups
 from hostd.fs.volumes import content_tag
-from hostd.ids import Digest
 
-READ_BYTES = 1 << 20
-GROUP_BYTES, GROUP_FILES = 2 << 20, 256
-"""Of small files that are fetched and read together."""
+GROUPS_AT_ONCE = 3
+"""Other hosts read the next groups of small files while one is sent."""
 OFFSET_QUERY = (("offset", "of a single file: leave out so many bytes, which its line repeats"),)
+_BYTES = "application/octet-stream"
 
 
 class StoredFile(NamedTuple):
@@ -30,65 +31,97 @@ class StoredFile(NamedTuple):
     node: Node
 
 
-async def send_files(
-    cas: CAS, fs: FileSystem, request: web.Request, files: Sequence[StoredFile]
+async def send_content(
+    reader: ContentReader,
+    request: web.Request,
+    node: Node,
+    headers: Mapping[str, str],
+    *,
+    start: int = 0,
+    end: int | None = None,
 ) -> web.StreamResponse:
-    """Answer with these files, the small ones first."""
+    """Answer with the bytes of one file. A ``Range`` header counts from ``start``."""
+    part = range(node.size)[start:end]
+    tag = f'"{content_tag(node)}"'
+    response = web.StreamResponse(
+        headers={"Content-Type": _BYTES, "Accept-Ranges": "bytes", "ETag": tag, **headers}
+    )
+    if (wanted := _range_of(request, tag)) is not None:
+        if not (chosen := range(len(part))[wanted]):
+            return web.Response(status=416, headers={"Content-Range": f"bytes */{len(part)}"})
+        response.set_status(206)
+        response.headers["Content-Range"] = f"bytes {chosen[0]}-{chosen[-1]}/{len(part)}"
+        part = part[wanted]
+    # A stream of a client before 0.4.0 notices that it was cut off only if it comes in chunks.
+    if HEARTBEAT in request.headers or request.headers.get("Content-Type") != _BYTES:
+        response.content_length = len(part)
+    return await send_stream(request, response, reader.file(node, part.start, part.stop))
+
+
+def _range_of(request: web.Request, tag: str) -> slice | None:
+    """Return the one range that a request asks for. RFC 9110 answers any other with the whole."""
+    if "Range" not in request.headers or request.headers.get("If-Range", tag) != tag:
+        return None
+    try:
+        return request.http_range
+    except ValueError:
+        return None
+
+
+async def send_files(
+    reader: ContentReader, request: web.Request, files: Sequence[StoredFile]
+) -> web.StreamResponse:
+    """Answer with many files, the small ones first: of each a line of JSON, then its bytes."""
     offset = whole_number("offset", request.query.get("offset", "0"))
     if offset and len(files) > 1:
         raise InvalidError("an offset needs a request for a single file")
-    small = [each for each in files if each.node.size <= READ_BYTES]
-    response = web.StreamResponse(headers={"Content-Type": "application/octet-stream"})
-    await response.prepare(request)
-    for group in _groups(small):
-        blobs = await asyncio.to_thread(_absent, cas, group)
-        await asyncio.gather(*map(fs.have_blob, blobs))
-        await response.write(await asyncio.to_thread(_packed, cas, group))
-    for each in files:
-        if each.node.size > READ_BYTES:
-            await _send_large(cas, fs, response, each, min(offset, each.node.size))
+    response = web.StreamResponse(headers={"Content-Type": _BYTES})
+    return await send_stream(request, response, _records(reader, files, offset))
+
+
+async def send_stream(
+    request: web.Request, response: web.StreamResponse, parts: AsyncGenerator[bytes]
+) -> web.StreamResponse:
+    """Begin the response only when its first bytes are here.
+
+    A later failure can only break the connection. The client then asks for the rest, which fails at
+    its first bytes, and so learns the reason.
+    """
+    async with aclosing(parts):
+        first = await anext(parts, b"")
+        await response.prepare(request)
+        await response.write(first)
+        async for part in parts:
+            await response.write(part)
     await response.write_eof()
     return response
 
 
-def _groups(files: Sequence[StoredFile]) -> Iterator[Sequence[StoredFile]]:
-    start = size = 0
-    for end, each in enumerate(files, 1):
-        size += each.node.size
-        if size >= GROUP_BYTES or end - start == GROUP_FILES or end == len(files):
-            yield files[start:end]
-            start, size = end, 0
+async def _records(
+    reader: ContentReader, files: Sequence[StoredFile], offset: int
+) -> AsyncGenerator[bytes]:
+    small = list(groups((e for e in files if e.node.size <= SMALL_BYTES), lambda e: e.node.size))
+    window = GROUPS_AT_ONCE if reader.fetcher.sources else 1
+    packed = in_order(lambda number: _packed(reader, small[number]), range(len(small)), window)
+    async with aclosing(packed):
+        async for group in packed:
+            yield group
+    for record, node in files:
+        if node.size > SMALL_BYTES:
+            start = min(offset, node.size)
+            line = {**msgspec.to_builtins(record), **({"offset": start} if start else {})}
+            async with aclosing(reader.file(node, start)) as parts:
+                first = await anext(parts, b"")
+                yield msgspec.json.encode({**line, "tag": content_tag(node)}) + b"\n"
+                yield first
+                async for part in parts:
+                    yield part
 
 
-def _absent(cas: CAS, files: Sequence[StoredFile]) -> set[Digest]:
-    pieces = (piece for each in files for piece in pieces_of(each.node))
-    return {each.digest for each in pieces if each.digest and not cas.has(each.digest)}
-
-
-def _packed(cas: CAS, files: Sequence[StoredFile]) -> bytes:
+async def _packed(reader: ContentReader, files: Sequence[StoredFile]) -> bytes:
+    blobs = await reader.small_blobs(blob_sizes(each.node for each in files))
     parts: list[bytes] = []
     for record, node in files:
         parts += msgspec.json.encode(record), b"\n"
-        parts += (cas.read(each.digest) if each.digest else each.data for each in pieces_of(node))
+        parts += (blobs[each.digest] if each.digest else each.data for each in pieces_of(node))
     return b"".join(parts)
-
-
-async def _send_large(
-    cas: CAS, fs: FileSystem, response: web.StreamResponse, file: StoredFile, offset: int
-) -> None:
-    line = {**msgspec.to_builtins(file.record), **({"offset": offset} if offset else {})}
-    line["tag"] = content_tag(file.node)
-    await response.write(msgspec.json.encode(line) + b"\n")
-    for piece in pieces_of(file.node):
-        skipped, offset = min(offset, piece.size), max(offset - piece.size, 0)
-        if piece.digest is None:
-            await response.write(piece.data[skipped:])
-        elif skipped < piece.size:
-            await fs.have_blob(piece.digest)
-            descriptor = await asyncio.to_thread(cas.open, piece.digest)
-            try:
-                for at in range(skipped, piece.size, READ_BYTES):
-                    size = min(READ_BYTES, piece.size - at)
-                    await response.write(await asyncio.to_thread(os.pread, descriptor, size, at))
-            finally:
-                os.close(descriptor)

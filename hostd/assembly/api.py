@@ -33,6 +33,7 @@ from hostd.control.access.tree_search import TreeSearch
 from hostd.control.lifecycle import Lifecycle
 from hostd.control.usage.metrics import Metrics
 from hostd.fs import CAS, FileSystem, ImageStore, StoreKeeper
+from hostd.fs.streaming.reader import ContentReader
 from hostd.functions import Scheduler
 from hostd.functions.cluster_launcher import ClusterLauncher
 from hostd.functions.durable import DurableCalls
@@ -95,7 +96,7 @@ def api_parts(daemon: Assembly) -> Parts:
             forwarder,
         ),
         FailedSignIns(state.clock, lambda event: state.history.record_event(event)),
-        CallFiles(state.store, content.cas, content.fs, control.job_files, control.calls),
+        CallFiles(state.store, content.fs.reader, control.job_files, control.calls),
         ContentAccess(
             state.store, state.clock, work.dispatcher, TreeSearch(content.images, content.fetcher)
         ),
@@ -125,6 +126,7 @@ def api_parts(daemon: Assembly) -> Parts:
         CAS: content.cas,
         ImageStore: content.images,
         FileSystem: content.fs,
+        ContentReader: content.fs.reader,
         StoreKeeper: daemon.keeper,
         VolumeWriter: host.volumes,
         Attachments: host.attachments,

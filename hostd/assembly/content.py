@@ -23,6 +23,7 @@ from hostd.fs import (
 )
 from hostd.fs.prefetch import Prefetcher
 from hostd.fs.read_around import ReadAround
+from hostd.fs.streaming.blocking import BlockingReader
 from hostd.ids import ImageId, is_guest
 from hostd.peer import Peers
 from hostd.peer.copies import Copies
@@ -101,6 +102,7 @@ class Content:
             traces=self.traces,
             may_hide=config.fs.fuse_bypass,
         )
+        self.images.chunks.ask_holder = BlockingReader(self.fs.reader).chunk_list
         await self.fs.start(keep=keep, spare=spare)
         state.stack.push_async_callback(self.fs.close)
         self.prefetcher = Prefetcher(

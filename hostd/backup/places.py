@@ -6,7 +6,7 @@ import errno
 import os
 import re
 import threading
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import BinaryIO, Protocol
@@ -20,6 +20,9 @@ BUCKET = "s3://"
 
 class Place(Protocol):
     """Paths are relative. Every method blocks, and raises OSError."""
+
+    listed: int
+    """How many files ``sizes`` has found so far, which shows that a long listing gets on."""
 
     def sizes(self, directory: str) -> dict[str, int]:
         """All files below a directory, by path; none if it is not there."""
@@ -35,6 +38,10 @@ class Place(Protocol):
 
     def upload(self, path: str, file: BinaryIO) -> None:
         """Make or replace a file of any size; until the next ``write`` a crash may damage it."""
+        ...
+
+    def upload_stream(self, path: str, pieces: Iterator[bytes], size: int) -> None:
+        """Like ``upload``, for content that is in no file. If it raises, no file appears."""
         ...
 
     def remove(self, path: str) -> None:
@@ -74,6 +81,7 @@ class Directory:
 
     def __init__(self, top: Path) -> None:
         self.top = top
+        self.listed = 0
         self._has_unsynced = False
         self._syncing = threading.Lock()
 
@@ -83,6 +91,7 @@ class Directory:
         with suppress(FileNotFoundError), os.scandir(self.top / directory) as entries:
             for entry in entries:
                 path = os.path.join(directory, entry.name)
+                self.listed += 1
                 with suppress(FileNotFoundError):
                     if entry.is_dir(follow_symlinks=False):
                         found |= self.sizes(path)
@@ -115,6 +124,21 @@ class Directory:
         """See ``Place``; holes stay holes."""
         size = os.fstat(file.fileno()).st_size
         self._put(path, lambda target: copy_sparse(file.fileno(), target.fileno(), size))
+        with self._syncing:
+            self._has_unsynced = True
+
+    def upload_stream(self, path: str, pieces: Iterator[bytes], size: int) -> None:
+        """See ``Place``; pieces of zeros become holes."""
+
+        def fill(file: BinaryIO) -> None:
+            for piece in pieces:
+                if piece == bytes(len(piece)):
+                    file.seek(len(piece), os.SEEK_CUR)
+                else:
+                    file.write(piece)
+            file.truncate(size)
+
+        self._put(path, fill)
         with self._syncing:
             self._has_unsynced = True
 

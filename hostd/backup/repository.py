@@ -11,10 +11,9 @@ Use it from an event loop; OSError comes from the place.
 from __future__ import annotations
 
 import asyncio
-import builtins
 import errno
 import re
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager, suppress
 from typing import Any, BinaryIO, TypeVar
@@ -112,10 +111,15 @@ class Repository:
         """Do something with the place, in a thread and within a time limit."""
         limit_s = WAIT_S + size / SLOWEST_BYTES_S
         future = asyncio.get_running_loop().run_in_executor(self._threads, work, *arguments)
+        listed = -1
         try:
-            return await asyncio.wait_for(future, limit_s)
-        except builtins.TimeoutError:
-            raise OSError(errno.EIO, f"no answer within {limit_s:.0f} s") from None
+            while listed != self._place.listed:  # A listing takes as long as it finds files.
+                listed = self._place.listed
+                if (await asyncio.wait([future], timeout=limit_s))[0]:
+                    return future.result()
+        finally:
+            future.cancel()
+        raise OSError(errno.EIO, f"no answer within {limit_s:.0f} s")
 
     async def _read_small(self, path: str) -> bytes:
         """Empty: it is not there."""
@@ -227,6 +231,20 @@ class Repository:
                 self._place.upload(_path(blob[0]), file)
 
         await self.call(work, size=blob[1])
+
+    async def upload_stream(self, blob: Blob, pieces: Iterable[bytes]) -> None:
+        """Store a blob whose pieces are read in a thread; BlobCorruptError if they are not it."""
+        name, size = blob
+
+        def checked() -> Iterator[bytes]:
+            hasher = blake3()
+            for piece in pieces:
+                hasher.update(piece)
+                yield piece
+            if digest(hasher.hexdigest()) != name:
+                raise BlobCorruptError(f"another host has sent other bytes than blob {name}")
+
+        await self.call(self._place.upload_stream, _path(name), checked(), size, size=size)
 
     async def read(self, blob: Blob, take: Callable[[bytes], object]) -> None:
         """Give a blob's pieces to ``take``, in a thread; they count only if this returns.

@@ -24,7 +24,9 @@ from hostd.errors import BlobError, NotFoundError, TimeoutError
 from hostd.fs import CAS, Fetcher, ImageStore
 from hostd.fs.arrival import have_index
 from hostd.fs.census import Census
-from hostd.fs.chunks import ChunkStore
+from hostd.fs.streaming.blocking import BlockingReader
+from hostd.fs.streaming.reader import SMALL_BYTES, ContentReader, groups
+from hostd.fs.tree import blob_file
 from hostd.ids import Digest, ImageId, digest
 from hostd.model.backups import BackupRun, BackupSummary
 from hostd.store import recovery, snapshot
@@ -34,8 +36,6 @@ from hostd.store.reading import Reader
 
 SCRATCH = "backup-scratch"
 STATE_PIECE_BYTES = 1 << 20
-GROUP_BLOBS, GROUP_BLOB_BYTES_MAX = 512, 1 << 20
-"""Small blobs of other hosts are fetched together."""
 PASSES_MAX = 3
 NAMED_MAX = 20
 _LOST = (BlobError, NotFoundError, TimeoutError)
@@ -60,6 +60,7 @@ class Saver:
         self._scratch = data_dir / SCRATCH
         self._images = images
         self._fetcher = fetcher
+        self._reader = ContentReader(images.cas, fetcher)
         self._clock = clock
         self._saved: dict[Digest, int] = {}
         """Blobs that the repository has."""
@@ -71,13 +72,10 @@ class Saver:
     async def save(self, key: PassphraseKey) -> BackupSummary:
         """Make the backup; its summary says whether it is whole."""
         await asyncio.to_thread(shutil.rmtree, self._scratch, ignore_errors=True)
-        # What only other hosts have passes through a store of its own: a lab may have more than
-        # fits on one disk.
-        self._passing = await asyncio.to_thread(CAS, self._scratch)
+        self._scratch.mkdir(0o700, exist_ok=True)
         try:
             return await self._save(key)
         finally:
-            self._passing.close()
             shutil.rmtree(self._scratch, ignore_errors=True)
 
     async def _pass(self, copy: Path) -> tuple[int, Contents, set[str]]:
@@ -139,9 +137,6 @@ class Saver:
         finally:
             await reader.close()
         self._lost.clear()
-        self._passing_fetcher = Fetcher(
-            self._passing, self._fetcher.sources, self._fetcher.timeout_s
-        )
         contents, whole = Contents(), set[str](named.blobs)
         await self._save_blobs(named.blobs)
         whole -= self._lost
@@ -175,16 +170,15 @@ class Saver:
 
         def absent() -> list[Blob]:
             sizes, cas = self._images.blob_sizes(image), self._images.cas
-            small = ((d, n) for d, n in sizes.items() if d in new and n <= GROUP_BLOB_BYTES_MAX)
+            small = ((d, n) for d, n in sizes.items() if d in new and n <= SMALL_BYTES)
             return [blob for blob in small if not cas.has(blob[0])]
 
         wanted: list[Blob] = []
         with suppress(*_LOST):
             wanted = await asyncio.to_thread(absent)
-        for start in range(0, len(wanted), GROUP_BLOBS):
-            group = wanted[start : start + GROUP_BLOBS]
-            await self._passing_fetcher.fetch_many(group)
-            await self._save_blobs(name for name, _ in group)
+        for group in groups(wanted, lambda blob: blob[1]):
+            found = await self._reader.small_blobs(dict(group), may_lack=True)
+            await for_each(found.items(), lambda e: self._upload_stream(e[0], len(e[1]), [e[1]]))
 
     async def _save_blobs(self, names: Iterable[Digest]) -> None:
         wanted = [name for name in names if name not in self._saved and name not in self._lost]
@@ -203,14 +197,14 @@ class Saver:
             self._lost.add(name)
 
     async def _save_from_others(self, name: Digest) -> None:
-        chunks = ChunkStore(self._passing)
-        if (known := self._images.chunks.find(name)) is not None:
-            await asyncio.to_thread(chunks.keep, name, known)
-        try:
-            await self._passing_fetcher.fetch(name)
-            await self._upload(name, self._passing)
-        finally:
-            await asyncio.to_thread(self._passing.delete, name)
+        size = await self._reader.size_of(name)
+        pieces = BlockingReader(self._reader).file(blob_file(name, size))
+        await self._upload_stream(name, size, pieces)
+
+    async def _upload_stream(self, name: Digest, size: int, pieces: Iterable[bytes]) -> None:
+        await self._repository.upload_stream((name, size), pieces)
+        self._saved[name] = size
+        self._added_bytes += size
 
     async def _upload(self, name: Digest, cas: CAS) -> None:
         size = cas.size(name)

@@ -31,7 +31,9 @@ from hostd.build.resolution import Bases
 from hostd.clock import Clock
 from hostd.errors import BlobError, NotFoundError
 from hostd.fs import CAS, FileSystem, Tree
-from hostd.ids import ImageId
+from hostd.fs.streaming.blocking import BlockingReader
+from hostd.fs.streaming.reader import blob_sizes
+from hostd.ids import Digest, ImageId
 from hostd.model import PushRequest
 from hostd.store import ImageRow, NameImage, Store
 
@@ -116,31 +118,33 @@ class Exchange:
 
     async def files(self, row: ImageRow) -> AsyncGenerator[bytes, None]:
         """The files of an image as a plain archive."""
-        await self._fs.complete_image(row.id)
-        tree = await self._layers.tree(row.id)
+        await self._fs.have_index(row.id)
+        tree, reader = await self._layers.tree(row.id), BlockingReader(self._fs.reader)
         async with contextlib.aclosing(
-            produce(lambda: pack(tree, self._cas), self._threads)
+            produce(lambda: pack(tree, reader), self._threads)
         ) as pieces:
             async for piece in pieces:
                 yield piece
 
     async def archive(self, row: ImageRow) -> AsyncGenerator[bytes, None]:
         """An image as an archive that docker, podman and skopeo take."""
-        parts = await self._split(row)
-        layers = [await asyncio.to_thread(self._measured, part.tree) for part in parts]
+        parts, reader = await self._split(row), BlockingReader(self._fs.reader)
+        layers = [await asyncio.to_thread(self._measured, part.tree, reader) for part in parts]
         async with contextlib.aclosing(
-            produce(lambda: self._archived(row, layers), self._threads)
+            produce(lambda: self._archived(row, layers, reader), self._threads)
         ) as pieces:
             async for piece in pieces:
                 yield piece
 
-    def _measured(self, tree: Tree) -> _Layer:
+    def _measured(self, tree: Tree, reader: BlockingReader) -> _Layer:
         total = Sum()
-        for piece in pack(tree, self._cas):
+        for piece in pack(tree, reader):
             total.add(piece)
         return _Layer(tree, total.digest, total.size)
 
-    def _archived(self, row: ImageRow, layers: Sequence[_Layer]) -> Iterator[bytes]:
+    def _archived(
+        self, row: ImageRow, layers: Sequence[_Layer], reader: BlockingReader
+    ) -> Iterator[bytes]:
         config = _config(row, [layer.digest for layer in layers])
         described = [
             oci.Descriptor(media_type=oci.OCI_LAYER, digest=layer.digest, size=layer.size)
@@ -155,7 +159,7 @@ class Exchange:
             yield _file(_path(_sum(data)), data)
         for layer in {layer.digest: layer for layer in layers}.values():
             yield tar.header(tar.Member(name=_path(layer.digest).encode(), size=layer.size))
-            yield from pack(layer.tree, self._cas)
+            yield from pack(layer.tree, reader)
             yield b"\0" * (-layer.size % tar.BLOCK)
         yield tar.END
 
@@ -185,12 +189,12 @@ class Exchange:
         if known is not None and await registry.has_blob(known.layer.digest):
             line(f"{known.layer.digest[7:19]} is there already")
             return known
-        plain = Sum()
+        plain, reader = Sum(), BlockingReader(self._fs.reader)
 
         def packed() -> Iterator[bytes]:
             nonlocal plain
             plain = Sum()  # Each attempt begins anew.
-            return compressed(plain.over(pack(part.tree, self._cas)), kind)
+            return compressed(plain.over(pack(part.tree, reader)), kind)
 
         stored = await registry.put_stream(lambda: produce(packed, self._threads))
         layer = msgspec.structs.replace(stored, media_type=f"{oci.OCI_LAYER}+{kind}")
@@ -204,7 +208,7 @@ class Exchange:
 
     async def _split(self, row: ImageRow) -> list[_Part]:
         """The image as what each image that it was made from added to the one below."""
-        await self._fs.complete_image(row.id)
+        await self._fs.have_index(row.id)
         parts: list[_Part] = []
         below, tree = None, Tree()
         for image in [*await self._ancestors(row.id), row.id]:
@@ -217,12 +221,18 @@ class Exchange:
 
     async def _ancestors(self, image: ImageId) -> list[ImageId]:
         """Those that can be had whole, the lowest first; what the others did is in the next one."""
-        found = []
+        found, known = [], await self._blobs_of(image)
         for ancestor in (await self._layers.ancestors(image))[-LAYERS_MAX + 1 :]:
             with contextlib.suppress(BlobError, NotFoundError):
-                await self._fs.complete_image(ancestor)
+                blobs = await self._blobs_of(ancestor)
+                await self._fs.reader.check({e: blobs[e] for e in blobs.keys() - known.keys()})
+                known |= blobs
                 found.append(ancestor)
         return found
+
+    async def _blobs_of(self, image: ImageId) -> dict[Digest, int]:
+        tree = await self._layers.tree(image)
+        return await asyncio.to_thread(blob_sizes, (node for _, node in tree.walk()))
 
 
 @dataclass(frozen=True, slots=True)

@@ -7,10 +7,12 @@ import os
 import stat
 import zlib
 from collections.abc import Callable, Iterator
+from functools import partial
 from typing import Protocol
 
 from hostd.build import tar
 from hostd.fs import CAS, Node, Tree
+from hostd.fs.streaming.blocking import BlockingReader
 from hostd.memory import PIECE_BYTES
 
 GZIP_LEVEL = 3
@@ -27,12 +29,13 @@ _KINDS = {
 }
 
 
-def pack(tree: Tree, cas: CAS) -> Iterator[bytes]:
+def pack(tree: Tree, source: CAS | BlockingReader) -> Iterator[bytes]:
     """The archive of a tree or layer, in pieces of about a MiB. Sockets are left out: tar has none.
 
     Raises:
         BlobMissingError, BlobCorruptError: of a file's content.
     """
+    content = partial(_content, cas=source) if isinstance(source, CAS) else source.files_in(tree)
     buffer = bytearray()
     names: dict[int, bytes] = {}
     for path, node in tree.walk():
@@ -55,7 +58,7 @@ def pack(tree: Tree, cas: CAS) -> Iterator[bytes]:
         if node.inline:
             buffer += tar.padded(node.inline)
         elif node.digest is not None:
-            for piece in _content(node, cas):
+            for piece in content(node):
                 buffer += piece
                 if len(buffer) >= PIECE_BYTES:
                     yield bytes(buffer)

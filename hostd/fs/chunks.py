@@ -15,7 +15,7 @@ from __future__ import annotations
 import errno
 import functools
 import os
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -69,6 +69,8 @@ class ChunkStore:
 
     def __init__(self, cas: CAS) -> None:
         self._cas = cas
+        self.ask_holder: Callable[[Digest], ChunkList] | None = None
+        """Blocks until it has the list of a blob that is not on this host."""
         self._lists = cas.root / "chunks"
         self._partial = cas.root / "partial"
         for directory in (self._lists, self._partial):
@@ -101,6 +103,8 @@ class ChunkStore:
             BlobMissingError, BlobCorruptError: of the blob.
         """
         found = self.find(name)
+        if found is None and self.ask_holder is not None and not self._cas.has(name):
+            return self.ask_holder(name)
         if found is None:
             fd = self._cas.open(name)
             try:

@@ -130,6 +130,11 @@ class Fetcher:
         return self._sources.timeout_s
 
     @property
+    def source_list(self) -> SourceList:
+        """The sources with their recent failures, for readers that store nothing."""
+        return self._sources
+
+    @property
     def sources(self) -> tuple[BlobSource, ...]:
         """Who is asked; may be replaced at any time."""
         return self._sources.sources
@@ -180,13 +185,16 @@ class Fetcher:
         """Return the chunk list that this host has, or can make from its own copy."""
         return await self._reader.local_list(d, on_progress)
 
-    def stream(self, d: Digest, size: int, offset: int = 0) -> AsyncGenerator[bytes]:
+    def stream(
+        self, d: Digest, size: int, offset: int = 0, end: int | None = None
+    ) -> AsyncGenerator[bytes]:
         """Yield checked bytes of a blob of this size, from the offset to its end; store nothing.
 
+        With ``end``, the stream may stop anywhere from there on, and fetches no further chunk.
         The consumer may take any time, and should close the generator (``contextlib.aclosing``).
         Raises the errors of ``fetch``, or InvalidError for a wrong size or offset.
         """
-        return self._reader.stream(d, size, offset)
+        return self._reader.stream(d, size, offset, size if end is None else end)
 
     async def fetch_late(self, d: Digest) -> None:
         """The same, for a reader who waits: the blob is in the layer that the kernel tries next."""

@@ -8,6 +8,7 @@ so there is also a fixed limit to their length.
 
 from __future__ import annotations
 
+import functools
 import stat
 from collections.abc import Sequence
 from dataclasses import dataclass, field
@@ -153,6 +154,12 @@ def whole_tree(images: ImageStore, image: ImageId, *more: Node, sync: bool) -> T
     """
     tree, patch = images.tree(images.base_of(image)), _one_patch(images, image, more, sync=sync)
     return tree if patch is None else merge_layer(tree, Tree(patch))
+
+
+def tree_with_pieces(images: ImageStore, image: ImageId) -> Tree:
+    """Return all files of an image without joining their pieces, so that no blob must be here."""
+    tree, patches = images.tree(images.base_of(image)), images.patches_of(image)
+    return merge_layer(tree, Tree(functools.reduce(composed, patches))) if patches else tree
 
 
 def _one_patch(

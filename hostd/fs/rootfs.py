@@ -58,6 +58,7 @@ from hostd.fs.probe import WRITABLE_LAYERS_FIX, Findings, FSMode, probe
 from hostd.fs.saving.overlay import STUBS, stubs_of
 from hostd.fs.shifted import FIRST_ID, Shift
 from hostd.fs.stat_ahead import StatAhead
+from hostd.fs.streaming.reader import ContentReader
 from hostd.fs.supervisor import ServerOptions, Supervisor, SupervisorStatistics
 from hostd.fs.survivors import Survivor
 from hostd.fs.tracing import NoTraces, TraceBook, Tracer
@@ -190,6 +191,7 @@ class FileSystem:
         self._xattr_lock = asyncio.Lock()
         self._has_xattr_server = False
         self._tracer = Tracer(images, fetcher, self._supervisor, traces or NoTraces())
+        self.reader = ContentReader(cas, fetcher)
         self._census = Census(images, cas.has)
         self._flats = Flats(
             images, fetcher, in_use=self._in_use, forget=self.forget_image, deleted=self._unwatch

@@ -13,6 +13,7 @@ from hostd.errors import ConfigError, InvalidError, ResourceExhaustedError
 from hostd.sdk.asking import ask
 from hostd.sdk.client import Client
 from hostd.sdk.output import PlainOutput
+from hostd.sdk.transfer.resuming import resumed_chunks
 from hostd.sdk.transfer.walk import Found, walk
 from hostd.sdk.twin import both, both_iterate
 from hostd.sdk.upload import Contents
@@ -34,7 +35,7 @@ class Artifact:
     @both_iterate
     def read(self) -> Iterator[bytes]:
         """Its content, in pieces."""
-        yield from self._client.chunks("GET", f"{self._route}/file?path={quote(self.path)}")
+        yield from resumed_chunks(self._client, f"{self._route}/file?path={quote(self.path)}")
 
     @both
     def public_url(self, expires: int = 3_600) -> str:

@@ -13,7 +13,7 @@ import time
 from typing import TYPE_CHECKING
 
 from hostd.backoff import backoff_s
-from hostd.errors import ConnectionError, DaemonStoppedError
+from hostd.errors import ConnectionError, DaemonStoppedError, TimeoutError
 from hostd.ids import new_id
 from hostd.sdk.client import REQUEST_TIMEOUT_S, Client
 from hostd.sdk.interrupting import is_interrupted
@@ -75,7 +75,8 @@ def repeat(client: Client, act: Callable[[], T], *, progress: Callable[[], int] 
     """Do something that may be repeated until a host answers.
 
     Args:
-        progress: returns a count. After a try that has raised it, the patience begins anew.
+        progress: returns a count. After a try that has raised it, the patience begins anew, and
+            even a connection that fell silent is replaced.
 
     Raises:
         Error: what the host says; ConnectionError when none was ever there, or for too long.
@@ -98,9 +99,11 @@ def repeat_steps(
     while True:
         try:
             return (yield from act())
-        except (ConnectionError, DaemonStoppedError):
+        except (ConnectionError, DaemonStoppedError, TimeoutError) as error:
             if (reached := progress()) > furthest:
                 furthest, lost = reached, None
+            elif isinstance(error, TimeoutError):
+                raise
             lost = lost or time.monotonic()
             again_s = AGAIN_S if client.was_answered else 0.0
             if client.is_of_container:

@@ -39,6 +39,8 @@ CONNECT_TIMEOUT_S = 10.0
 LINES_TIMEOUT_S = 3_600.0
 """Between two lines of a stream: a build step may be silent for long."""
 UPLOAD_TIMEOUT_S = 600.0
+DOWNLOAD_TIMEOUT_S = 300.0
+"""A host before 0.4.0 is silent while it fetches a whole file from another."""
 UPLOAD_CHUNK_BYTES = 256 * 1024
 BUFFERED_BYTES_MAX = 16 * 1024
 """A body of this size fits into an idle connection's buffer, so sending it does not wait."""
@@ -143,6 +145,8 @@ class _Connection(http.client.HTTPConnection):
                 response.chunk_left = None
             yield from readable(self._answering, response.fp)
             if not (piece := response.read1(UPLOAD_CHUNK_BYTES)):
+                if response.length:
+                    raise http.client.IncompleteRead(b"", response.length)
                 break
             yield piece
         response.read()  # Nothing is left; the connection learns that it is free.

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 
 from hostd.errors import ConnectionError, InvalidError
 from hostd.sdk.asking import repeat
+from hostd.sdk.client import DOWNLOAD_TIMEOUT_S
 from hostd.sdk.download_target import LARGE_BYTES, RemoteFile
 from hostd.sdk.transfer import Transfer
 
@@ -86,7 +87,8 @@ class _Download:
     def _ask(self, paths: list[str], left: set[str], offset: int) -> None:
         separator = "&" if "?" in self._route else "?"
         route = f"{self._route}{separator}offset={offset}" if offset else self._route
-        chunks: Any = self._client.chunks("POST", route, json.dumps({"paths": paths}).encode())
+        body = json.dumps({"paths": paths}).encode()
+        chunks: Any = self._client.chunks("POST", route, body, timeout=DOWNLOAD_TIMEOUT_S)
         with closing(chunks):
             stream = _Stream(chunks)
             while line := stream.line():

@@ -26,13 +26,14 @@ from msgspec import UNSET
 from msgspec.structs import replace
 
 from hostd.clock import scaled
-from hostd.errors import ContainerStartError, Error, StorageFullError
+from hostd.errors import BlobError, ContainerStartError, Error, StorageFullError
 from hostd.fs import FileSystem, ImageStore
 from hostd.fs.durable import syncfs
 from hostd.fs.garbage import Needed
 from hostd.fs.ownership import Owner
-from hostd.fs.patching import whole_tree
+from hostd.fs.patching import tree_with_pieces
 from hostd.fs.saving.restoring import restore_tree
+from hostd.fs.streaming.blocking import BlockingReader
 from hostd.ids import ImageId, now_us
 from hostd.log import get_logger
 from hostd.model.conflicts import KEPT_US, files_text
@@ -98,14 +99,15 @@ class Home:
                         newer.append((changed_us, "~" + path.removeprefix(str(self.path))))
         return files_text([path for _, path in sorted(newer, reverse=True)])
 
-    def make(self, images: ImageStore, copy: ImageId | None) -> None:
+    def make(self, images: ImageStore, copy: ImageId | None, reader: BlockingReader) -> None:
         """Create the home with the files of a saved copy. It appears whole or not at all."""
         partial = self.directory / "partial"
         shutil.rmtree(partial, ignore_errors=True)
         if copy is None:
             partial.mkdir(0o750)
         else:
-            restore_tree(images.cas, whole_tree(images, copy, sync=False), partial)
+            tree = tree_with_pieces(images, copy)
+            restore_tree(images.cas, tree, partial, reader.files_in(tree))
             fd = os.open(partial, os.O_RDONLY | os.O_CLOEXEC)
             try:
                 syncfs(fd)
@@ -169,14 +171,17 @@ class Homes:
         saved = max(home.saved(), saved, key=lambda each: each.at_us)
         if home.path.is_dir():
             return saved
+        reader = BlockingReader(self._fs.reader)
         if saved.home is None:
-            home.make(self._images, None)
+            home.make(self._images, None, reader)
             return saved
-        await self._fs.complete_image(saved.home)
+        await self._fs.have_index(saved.home)
         try:
-            await finish_in_thread(lambda: home.make(self._images, saved.home))
-        except (StorageFullError, OSError) as error:
+            await finish_in_thread(lambda: home.make(self._images, saved.home, reader))
+        except (BlobError, StorageFullError, OSError) as error:
             await asyncio.to_thread(shutil.rmtree, home.directory, ignore_errors=True)
+            if isinstance(error, BlobError | TimeoutError):
+                raise
             raise ContainerStartError(
                 f"its home cannot be copied onto this host: {error!s:.300}",
                 hint="hostctl disk shows what fills the host; or move the workspace to another",

@@ -20,7 +20,8 @@ from hostd.control.apps.artifacts import Artifacts
 from hostd.control.apps.calls import Calls
 from hostd.control.work.job_files import JobFiles
 from hostd.errors import NotFoundError, PermissionDeniedError
-from hostd.fs import CAS, FileSystem, Node
+from hostd.fs import Node
+from hostd.fs.streaming.reader import ContentReader
 from hostd.fs.tree import blob_file
 from hostd.model import ArtifactInfo, ArtifactLink, ArtifactLinkRequest, NewArtifacts
 from hostd.peer.listener import welcome
@@ -53,8 +54,7 @@ class CallFiles:
     """Finds and sends the files of calls. A job's are those that it wrote to ``$HOSTD_OUTPUT``."""
 
     store: Store
-    cas: CAS
-    fs: FileSystem
+    reader: ContentReader
     job_files: JobFiles
     calls: Calls
 
@@ -84,11 +84,12 @@ class CallFiles:
         found = await self._job(call_id)
         if found is not None and not found[0].terms.function_id:
             return await self.job_files.one_file(*found, path, outputs=True)
-        return blob_file(await self.store.artifacts.blob(call_id, path), 0)
+        blob = await self.store.artifacts.blob(call_id, path)
+        return blob_file(blob, await self.reader.size_of(blob))
 
     async def send(self, request: web.Request, call_id: str, path: str) -> web.StreamResponse:
         """Answer a request with one file of a call."""
-        return await send_file(self.cas, self.fs, request, path, await self.file(call_id, path))
+        return await send_file(self.reader, request, path, await self.file(call_id, path))
 
     async def _job(self, ref: str) -> tuple[JobRow, int | None] | None:
         """Return the job and index that an id names, if it names a job."""

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
-import os
 from collections.abc import AsyncIterator
 from typing import Annotated
 
@@ -12,10 +10,12 @@ from aiohttp import web
 from hostd.api.auth.border import unguarded
 from hostd.api.auth.content_access import ContentAccess
 from hostd.api.auth.unix_identity import author_of
+from hostd.api.file_stream import send_content
 from hostd.api.route import route, whole_number
 from hostd.control.objects.values import Uploads
 from hostd.errors import BlobMissingError, InvalidError
-from hostd.fs import CAS, FileSystem
+from hostd.fs.streaming.reader import ContentReader
+from hostd.fs.tree import blob_file
 from hostd.ids import Digest, is_digest
 from hostd.model import BlobReply, MissingReply, MissingRequest
 from hostd.model.files import GroupReply, UnfinishedUpload
@@ -79,7 +79,7 @@ async def _batches_of_pieces(request: web.Request) -> AsyncIterator[list[bytes]]
 
 @route("GET /blobs/{digest}", grows=True, media="application/octet-stream", containers=unguarded)
 async def get_blob(
-    content: ContentAccess, cas: CAS, fs: FileSystem, request: web.Request, name: str
+    content: ContentAccess, reader: ContentReader, request: web.Request, name: str
 ) -> web.StreamResponse:
     """Download a blob."""
     if not is_digest(name):
@@ -88,23 +88,5 @@ async def get_blob(
         raise BlobMissingError(
             f"blob {name} is not among the content that you may read", digest=name
         )
-    return await send_blob(cas, fs, request, Digest(name), {})
-
-
-async def send_blob(
-    cas: CAS, fs: FileSystem, request: web.Request, blob: Digest, headers: dict[str, str]
-) -> web.StreamResponse:
-    """A blob of any host, verified before the first byte leaves."""
-    await fs.have_blob(blob)
-    descriptor = await asyncio.to_thread(cas.open, blob)
-    try:
-        response = web.StreamResponse(
-            headers={"Content-Type": "application/octet-stream", **headers}
-        )
-        response.content_length = os.fstat(descriptor).st_size
-        await response.prepare(request)
-        while chunk := await asyncio.to_thread(os.read, descriptor, READ_BYTES):
-            await response.write(chunk)
-        return response
-    finally:
-        os.close(descriptor)
+    node = blob_file(Digest(name), await reader.size_of(Digest(name)))
+    return await send_content(reader, request, node, {})

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import re
-from contextlib import aclosing
 
 from aiohttp import web
 
 from hostd.api.auth.admission import RequestId, owner_of
+from hostd.api.file_stream import send_stream
 from hostd.api.route import LINES, body_of, route
 from hostd.api.routes.builds import follow
 from hostd.build import Builder
@@ -90,15 +90,7 @@ async def export_image(
     exchange = builder.exchange
     response = web.StreamResponse(headers={"Content-Type": "application/x-tar"})
     source = exchange.files(row) if _is_files(request) else exchange.archive(row)
-    async with aclosing(source) as pieces:
-        # Whatever keeps it from being exported is an answer of its own, not half an archive.
-        first = await anext(pieces)
-        await response.prepare(request)
-        await response.write(first)
-        async for piece in pieces:
-            await response.write(piece)
-    await response.write_eof()
-    return response
+    return await send_stream(request, response, source)
 
 
 @route(

@@ -10,14 +10,14 @@ from aiohttp import web
 
 from hostd.api.auth import owner_rules
 from hostd.api.auth.border import own_job
-from hostd.api.file_stream import OFFSET_QUERY, StoredFile, send_files
+from hostd.api.file_stream import OFFSET_QUERY, StoredFile, send_content, send_files
 from hostd.api.route import route
-from hostd.api.routes.blobs import send_blob
 from hostd.api.routes.calls import number_of
 from hostd.control.storage.leases import Leases
 from hostd.control.work.job_files import JobFiles, lease_of, no_such_file
 from hostd.control.work.job_views import resolve_job
-from hostd.fs import CAS, FileSystem, Node
+from hostd.fs import Node
+from hostd.fs.streaming.reader import ContentReader
 from hostd.model.job_files import JobFileList, JobFileSelection
 from hostd.store import Store
 
@@ -73,16 +73,16 @@ async def list_job_files(
     rule=owner_rules.job_owner,
 )
 async def read_job_file(
-    store: Store, cas: CAS, fs: FileSystem, job_files: JobFiles, request: web.Request, ref: str
+    store: Store, reader: ContentReader, job_files: JobFiles, request: web.Request, ref: str
 ) -> web.StreamResponse:
     """Download a file of a job."""
     path = request.query.get("path", "")
     job, index = await resolve_job(store, ref)
-    return await send_file(cas, fs, request, path, await job_files.one_file(job, index, path))
+    return await send_file(reader, request, path, await job_files.one_file(job, index, path))
 
 
 async def send_file(
-    cas: CAS, fs: FileSystem, request: web.Request, path: str, node: Node
+    reader: ContentReader, request: web.Request, path: str, node: Node
 ) -> web.StreamResponse:
     """Always as a download: a page of a user's would run in the origin of the web UI."""
     headers = {
@@ -90,9 +90,7 @@ async def send_file(
         "X-Content-Type-Options": "nosniff",
         "Cache-Control": "no-store",
     }
-    if node.digest is not None:
-        return await send_blob(cas, fs, request, node.digest, headers)
-    return web.Response(body=node.inline, headers=headers, content_type="application/octet-stream")
+    return await send_content(reader, request, node, headers)
 
 
 @route(
@@ -106,8 +104,7 @@ async def send_file(
 )
 async def read_job_files(
     store: Store,
-    cas: CAS,
-    fs: FileSystem,
+    reader: ContentReader,
     job_files: JobFiles,
     leases: Leases,
     request: web.Request,
@@ -126,5 +123,5 @@ async def read_job_files(
         saved = await job_files.saved_layers(job, index)
     found = await job_files.entries(job, index, saved=saved)
     files = [StoredFile(e.shown(), e.node) for e in found if e.is_file and e.path in wanted]
-    send = partial(send_files, cas, fs, request, files)
+    send = partial(send_files, reader, request, files)
     return await (leases.during(lease_of(job, saved), send) if name else send())

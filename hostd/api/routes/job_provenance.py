@@ -21,6 +21,7 @@ from hostd.api.auth.ownership import (
     is_exempt,
     may_use,
 )
+from hostd.api.file_stream import send_content
 from hostd.api.route import body_of, route, whole_number
 from hostd.api.routes.blobs import READ_BYTES
 from hostd.control.objects.objects import required
@@ -30,6 +31,7 @@ from hostd.control.work.job_origins import JobOrigins
 from hostd.control.work.job_provenance import Provenance
 from hostd.control.work.job_views import Found, JobViews, resolve_job
 from hostd.errors import InvalidError, NotFoundError
+from hostd.fs.streaming.reader import ContentReader
 from hostd.ids import Digest, digest
 from hostd.model import VolumeMount
 from hostd.model.job_provenance import (
@@ -178,7 +180,7 @@ async def list_curves(store: Store, curves: JobCurves, request: web.Request) -> 
     rule=owner_rules.job_owner,
 )
 async def read_event_file(
-    store: Store, curves: JobCurves, request: web.Request, ref: str
+    store: Store, reader: ContentReader, curves: JobCurves, request: web.Request, ref: str
 ) -> web.StreamResponse:
     """Download what is new in a job's file of TensorBoard's events."""
     query, found = request.query, await resolve_job(store, ref)
@@ -186,9 +188,4 @@ async def read_event_file(
     if volume_id := query.get("volume_id", ""):
         check_use(request, await required(store, volume_id, "volume"))
     node = await curves.file(found, query.get("path", ""), rank, volume_id)
-    response = web.StreamResponse(headers={"Content-Type": "application/octet-stream"})
-    response.content_length = max(node.size - offset, 0)
-    await response.prepare(request)
-    async for chunk in curves.read(node, offset):
-        await response.write(chunk)
-    return response
+    return await send_content(reader, request, node, {}, start=offset)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import os
-from contextlib import ExitStack
 from functools import partial
 from itertools import islice
 
@@ -14,15 +13,13 @@ from aiohttp import web
 from hostd.api.auth import owner_rules
 from hostd.api.auth.admission import Owner, RequestId, caller_of, owner_of, workspace_of
 from hostd.api.auth.border import own_object, unguarded
-from hostd.api.file_stream import OFFSET_QUERY, READ_BYTES, StoredFile, send_files
+from hostd.api.file_stream import OFFSET_QUERY, StoredFile, send_content, send_files
 from hostd.api.route import reply, route, whole_number
 from hostd.control.objects.volume_reads import OpenVersion, VolumeReads
 from hostd.control.objects.volumes import Volumes
 from hostd.control.storage.leases import Lease, Leases
 from hostd.errors import InvalidError
-from hostd.fs import CAS, FileSystem
-from hostd.fs.pieces import pieces_of
-from hostd.fs.tree import Piece
+from hostd.fs.streaming.reader import ContentReader
 from hostd.fs.volumes import find, listing, regular_files
 from hostd.ids import ContainerId
 from hostd.model import (
@@ -127,8 +124,7 @@ def _place_of(cursor: str) -> tuple[int | None, str]:
     event="downloaded files of {}",
 )
 async def read_volume_files(
-    cas: CAS,
-    fs: FileSystem,
+    reader: ContentReader,
     reads: VolumeReads,
     leases: Leases,
     request: web.Request,
@@ -143,7 +139,7 @@ async def read_volume_files(
     files = await asyncio.to_thread(
         lambda: [StoredFile(*each) for each in regular_files(version.tree, wanted.paths)]
     )
-    send = partial(send_files, cas, fs, request, files)
+    send = partial(send_files, reader, request, files)
     return await (leases.during(version.lease, send) if "lease" in request.query else send())
 
 
@@ -156,8 +152,7 @@ async def read_volume_files(
     rule=owner_rules.object_user,
 )
 async def read_volume_file(
-    cas: CAS,
-    fs: FileSystem,
+    reader: ContentReader,
     reads: VolumeReads,
     leases: Leases,
     request: web.Request,
@@ -175,38 +170,11 @@ async def read_volume_file(
         raise InvalidError(f"{path!r} is a directory")
     start = min(node.size, whole_number("offset", request.query.get("offset", "0")))
     length = whole_number("length", request.query.get("length", str(node.size)))
-    end = min(node.size, start + length)
-    response = web.StreamResponse(headers={"Content-Type": "application/octet-stream"})
-    response.content_length = end - start
+    headers = {}
     may_go_on = "lease" in request.query and (start > 0 or length <= node.size)
     if may_go_on and await leases.renew(version.lease):
-        response.headers[LEASED_VERSION] = str(version.number)
-    wanted, at = [], 0
-    for piece in pieces_of(node):
-        if max(start, at) < min(end, at + piece.size):
-            wanted.append((piece, max(start - at, 0), min(end - at, piece.size)))
-        at += piece.size
-    with ExitStack() as stack:
-        # All are opened first: what is missing is an error, and no answer that breaks off.
-        files = [await _opened(cas, fs, piece, stack) for piece, _, _ in wanted]
-        await response.prepare(request)
-        for file, (piece, first, last) in zip(files, wanted, strict=True):
-            if file is None:
-                await response.write(piece.data[first:last])
-                continue
-            for offset in range(first, last, READ_BYTES):
-                size = min(READ_BYTES, last - offset)
-                await response.write(await asyncio.to_thread(os.pread, file, size, offset))
-    return response
-
-
-async def _opened(cas: CAS, fs: FileSystem, piece: Piece, stack: ExitStack) -> int | None:
-    if piece.digest is None:
-        return None
-    await fs.have_blob(piece.digest)
-    descriptor = await asyncio.to_thread(cas.open, piece.digest)
-    stack.callback(os.close, descriptor)
-    return descriptor
+        headers[LEASED_VERSION] = str(version.number)
+    return await send_content(reader, request, node, headers, start=start, end=start + length)
 
 
 @route(

@@ -13,12 +13,14 @@ import base64
 import errno
 import hashlib
 import os
+import sys
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any, BinaryIO, Final
 
 import boto3
 import botocore.session
+from boto3.s3.transfer import TransferConfig
 from botocore import UNSIGNED
 from botocore.config import Config
 from botocore.credentials import AssumeRoleWithWebIdentityProvider, CredentialResolver
@@ -30,6 +32,7 @@ CONNECTIONS: Final = 16
 TIMEOUT_S: Final = 20
 TRIES: Final = 4
 HASH_BYTES: Final = 1 << 20
+PART_BYTES_MIN, PARTS_MAX = 8 << 20, 10_000
 DEFAULT_REGION: Final = "us-east-1"
 _ERRNO: Final = {
     "404": errno.ENOENT,
@@ -56,11 +59,29 @@ class BucketError(OSError):
     """What the service answered, as an errno."""
 
 
+class _Pieces:
+    """Lets boto3 read pieces of any sizes as it reads a pipe."""
+
+    def __init__(self, pieces: Iterator[bytes]) -> None:
+        self._pieces = pieces
+        self._rest = b""
+
+    def read(self, count: int = sys.maxsize) -> bytes:
+        parts, size = [self._rest], len(self._rest)
+        while size < count and (piece := next(self._pieces, None)) is not None:
+            parts.append(piece)
+            size += len(piece)
+        data = b"".join(parts)
+        self._rest = data[count:]
+        return data[:count]
+
+
 class Bucket:
     """Paths are relative, without a slash at either end; ``""`` is the top."""
 
     def __init__(self, options: BucketOptions) -> None:
         self._options = options
+        self.listed = 0
         self._extra = {"RequestPayer": "requester"} if options.requester_pays else {}
         self._client = _client(options)
 
@@ -108,6 +129,7 @@ class Bucket:
         token: dict[str, str] = {}
         while True:
             page = self._call("list_objects_v2", **arguments, **token)
+            self.listed += len(page.get("Contents", ()))
             yield page
             if not page.get("IsTruncated"):
                 return
@@ -138,6 +160,13 @@ class Bucket:
             copy.seek(0)
             key = self._key(path)
             self._guarded(self._client.upload_fileobj, copy, self._options.bucket, key, extra)
+
+    def upload_stream(self, path: str, pieces: Iterator[bytes], size: int) -> None:
+        """Make or replace a file of this size, with only a few of its parts in memory."""
+        config = TransferConfig(multipart_chunksize=max(PART_BYTES_MIN, -(-size // PARTS_MAX)))
+        config.max_in_memory_upload_chunks = 2
+        arguments = _Pieces(pieces), self._options.bucket, self._key(path), self._extra or None
+        self._guarded(self._client.upload_fileobj, *arguments, Config=config)
 
     def write(self, path: str, data: bytes) -> None:
         """Make or replace a small file."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import stat
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
 from hostd.clock import Clock
@@ -15,7 +15,6 @@ from hostd.control.work.jobs import require_0_3
 from hostd.errors import NotFoundError
 from hostd.fs import FileSystem, ImageStore, Node
 from hostd.fs.patching import view_of
-from hostd.fs.pieces import pieces_of
 from hostd.model import VolumeMount
 from hostd.model.job_provenance import EventFile, EventFileList
 from hostd.store import ObjectRow, Store
@@ -24,7 +23,6 @@ from hostd.store.origins import WrittenFile
 
 MARK = "tfevents"
 """TensorBoard reads the files that have this in their name."""
-READ_BYTES = 1 << 20
 HINT = (
     "let it write them to its working directory, $HOSTD_OUTPUT or a volume, as with"
     ' SummaryWriter("runs") or report_to="tensorboard"'
@@ -94,21 +92,6 @@ class JobCurves:
         if node is None or not stat.S_ISREG(node.mode):
             raise NotFoundError(f"{found.title} has no event file {path!r:.200}")
         return node
-
-    async def read(self, node: Node, offset: int) -> AsyncIterator[bytes]:
-        """Yield a file from an offset on. Of one that grows, only the last pieces are fetched."""
-        for piece in pieces_of(node):
-            start, offset = min(offset, piece.size), max(offset - piece.size, 0)
-            if piece.digest is None:
-                yield piece.data[start:]
-            elif start < piece.size:
-                await self.fs.have_blob(piece.digest)
-                descriptor = await asyncio.to_thread(self.images.cas.open, piece.digest)
-                try:
-                    for at in range(start, piece.size, READ_BYTES):
-                        yield await asyncio.to_thread(os.pread, descriptor, READ_BYTES, at)
-                finally:
-                    os.close(descriptor)
 
 
 def _without_files(found: Found) -> str:

@@ -111,8 +111,7 @@ class JobDiffs:
             return node.inline if stat.S_ISREG(node.mode) else b"-> " + node.target + b"\n"
         if node.size > most:
             return None
-        await self.fs.have_blob(node.digest)
-        return await asyncio.to_thread(self.images.cas.read, node.digest)
+        return b"".join([part async for part in self.fs.reader.file(node)])
 
     async def _packages(self, row: JobRow) -> dict[str, str]:
         """Return the versions of the packages of pip, conda and dpkg in a job's root."""

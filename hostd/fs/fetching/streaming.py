@@ -74,7 +74,7 @@ class BlobReader:
         if chunks.size >= BIG_BLOB_MIN:  # hostd-fs takes every blob with a list for a big one.
             await run_to_end(self._threads, partial(self._store.keep, d, chunks))
 
-    async def stream(self, d: Digest, size: int, offset: int) -> AsyncGenerator[bytes]:
+    async def stream(self, d: Digest, size: int, offset: int, end: int) -> AsyncGenerator[bytes]:
         """Yield the blob's bytes from an offset on. Each piece was checked before."""
         if not 0 <= offset <= size:
             raise InvalidError(f"offset {offset} is outside blob {d}, which has {size} bytes")
@@ -98,7 +98,7 @@ class BlobReader:
             first, skip = divmod(offset, CHUNK_BYTES)
             parts = in_order(
                 lambda n: self._read(d, chunks.length(n), chunks.hash(n), n * CHUNK_BYTES),
-                range(first, len(chunks)),
+                range(first, -(-end // CHUNK_BYTES)),
                 WINDOW,
             )
         async with contextlib.aclosing(parts):

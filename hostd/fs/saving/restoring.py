@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import stat
-from collections.abc import Iterator
+from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 from typing import Final
 
@@ -17,10 +17,13 @@ BLOCK_BYTES: Final = 4096
 O_NEW: Final = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC
 _ZERO_BLOCK: Final = bytes(BLOCK_BYTES)
 _ZERO_PIECE: Final = bytes(PIECE_BYTES)
+Content = Callable[[Node], Iterable[bytes]]
 
 
-def restore_tree(cas: CAS, tree: Tree, target: Path) -> None:
-    """Create a directory with the files of a tree, whose blobs must be on this host. Blocks.
+def restore_tree(cas: CAS, tree: Tree, target: Path, content: Content | None = None) -> None:
+    """Create a directory with the files of a tree. Blocks.
+
+    Without ``content``, which gives the bytes of a file, the blobs must be on this host.
 
     Raises:
         Error, OSError: a blob is missing, or the disk is full.
@@ -31,11 +34,11 @@ def restore_tree(cas: CAS, tree: Tree, target: Path) -> None:
         if (first := first_names.setdefault(id(node), path)) != path:
             os.link(first, name, dst_dir_fd=parent, follow_symlinks=False)
             return
-        create(cas, node, parent, name)
+        create(cas, node, parent, name, content)
         if node.is_dir:
             fd = os.open(name, O_DIRECTORY, dir_fd=parent)
             try:
-                for inner, child in node.children.items():
+                for inner, child in sorted(node.children.items()):
                     restore(child, fd, inner, path + b"/" + inner)
             finally:
                 os.close(fd)
@@ -48,7 +51,7 @@ def restore_tree(cas: CAS, tree: Tree, target: Path) -> None:
         os.close(top)
 
 
-def create(cas: CAS, node: Node, parent: int, name: bytes) -> None:
+def create(cas: CAS, node: Node, parent: int, name: bytes, content: Content | None = None) -> None:
     """Create a file with its content, or an empty directory, where no container can interfere."""
     if node.is_dir:
         os.mkdir(name, 0o700, dir_fd=parent)
@@ -58,7 +61,7 @@ def create(cas: CAS, node: Node, parent: int, name: bytes) -> None:
         os.mknod(name, node.mode, node.rdev, dir_fd=parent)
     else:
         with open(os.open(name, O_NEW, 0o600, dir_fd=parent), "wb") as file:
-            for data in content_of(cas, node):
+            for data in content(node) if content else content_of(cas, node):
                 for part in _split_at_holes(data):
                     if _ZERO_PIECE.startswith(part):
                         file.seek(len(part), os.SEEK_CUR)

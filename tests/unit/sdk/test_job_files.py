@@ -30,7 +30,7 @@ class Host:
     def request(self, *_, **__):
         return {"items": [self.record(path) for path in (*self.links, *self.files)]}
 
-    def chunks(self, method, route, body):
+    def chunks(self, method, route, body, timeout):
         self.asked.append(paths := json.loads(body)["paths"])
         data = b"".join(json.dumps(self.record(p)).encode() + b"\n" + self.files[p] for p in paths)
         for start in range(0, len(data), 7):

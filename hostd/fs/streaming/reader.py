@@ -1,0 +1,166 @@
+"""Reads files and ranges of them on the event loop. Every byte is checked before it is given."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import os
+from collections.abc import AsyncGenerator, Callable, Iterable, Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import aclosing, suppress
+from functools import partial
+from typing import Final, TypeVar
+
+from blake3 import blake3
+
+from hostd.errors import BlobError, BlobMissingError
+from hostd.fs.cas import CAS
+from hostd.fs.chunks import BIG_BLOB_MIN
+from hostd.fs.fetch import ASK_AGAIN_S, Fetcher
+from hostd.fs.fetching.window import in_order
+from hostd.fs.pieces import pieces_of
+from hostd.fs.sources import BATCH_BLOBS_MAX, may_return
+from hostd.fs.tree import Node
+from hostd.ids import Digest, hex_of
+
+SMALL_BYTES: Final = 1 << 20
+"""Files up to this size are read whole, and many of them together."""
+GROUP_BYTES, GROUP_FILES = 2 << 20, 256
+BATCHES_AT_ONCE: Final = 4
+THREADS: Final = 8
+"""The reader has its own, because all threads of the loop may be waiting for it."""
+
+T = TypeVar("T")
+
+
+def groups(
+    items: Iterable[T], size_of: Callable[[T], int], count_max: int = GROUP_FILES
+) -> Iterator[list[T]]:
+    """Divide small files, in their order, into groups that are worth reading together."""
+    group: list[T] = []
+    size = 0
+    for item in items:
+        group.append(item)
+        if (size := size + size_of(item)) >= GROUP_BYTES or len(group) == count_max:
+            yield group
+            group, size = [], 0
+    if group:
+        yield group
+
+
+def blob_sizes(nodes: Iterable[Node]) -> dict[Digest, int]:
+    """Return the blobs that hold the content of these files, with their sizes."""
+    return {each.digest: each.size for node in nodes for each in pieces_of(node) if each.digest}
+
+
+class ContentReader:
+    """Reads this host's copy if there is one. Its methods raise the errors of ``Fetcher.fetch``."""
+
+    def __init__(self, cas: CAS, fetcher: Fetcher) -> None:
+        self.cas = cas
+        self.fetcher = fetcher
+        self._threads = ThreadPoolExecutor(THREADS, "hostd-stream")
+
+    async def size_of(self, blob: Digest) -> int:
+        """Return the size of a blob that no index describes."""
+        with suppress(BlobMissingError):
+            return self.cas.size(blob)
+        return (await self.fetcher.chunk_list(blob)).size
+
+    async def file(
+        self, node: Node, start: int = 0, end: int | None = None
+    ) -> AsyncGenerator[bytes]:
+        """Yield a regular file, or its bytes from ``start`` up to ``end``."""
+        at, end = 0, node.size if end is None else end
+        for piece in pieces_of(node):
+            first, last = max(start - at, 0), min(end - at, piece.size)
+            at += piece.size
+            if first >= last:
+                continue
+            if piece.digest is None:
+                yield piece.data[first:last]
+                continue
+            async with aclosing(self._range(piece.digest, piece.size, first, last)) as parts:
+                async for part in parts:
+                    yield part
+
+    async def small_blobs(
+        self, sizes: Mapping[Digest, int], *, may_lack: bool = False
+    ) -> dict[Digest, bytes]:
+        """Return whole blobs. With ``may_lack``, leave out those that no batch has brought."""
+        found = await self._in_thread(partial(self._read_here, sizes))
+        absent = [blob for blob in sizes if blob not in found]
+        batches = list(groups(absent, sizes.__getitem__, BATCH_BLOBS_MAX))
+        answers = in_order(lambda n: self._batch(batches[n]), range(len(batches)), BATCHES_AT_ONCE)
+        async with aclosing(answers):
+            async for answer in answers:
+                found |= answer
+        for blob in absent:
+            if blob not in found and not may_lack:
+                parts = self._range(blob, sizes[blob], 0, sizes[blob])
+                found[blob] = b"".join([part async for part in parts])
+        return found
+
+    async def check(self, sizes: Mapping[Digest, int]) -> None:
+        """Raise unless each blob is here or another holder serves it."""
+        absent = await self._in_thread(lambda: [e for e in sizes if not self.cas.has(e)])
+        for group in groups((e for e in absent if sizes[e] <= SMALL_BYTES), sizes.__getitem__):
+            await self.small_blobs({blob: sizes[blob] for blob in group})
+        for blob in (each for each in absent if sizes[each] > SMALL_BYTES):
+            async with aclosing(self._range(blob, sizes[blob], 0, 1)) as parts:
+                await anext(parts)
+
+    async def _range(self, blob: Digest, size: int, at: int, end: int) -> AsyncGenerator[bytes]:
+        """Yield a part of a blob, and wait for a holder that is expected back."""
+        if size < BIG_BLOB_MIN and self.cas.has(blob):
+            with suppress(BlobError):  # The copy was damaged, or has just been dropped.
+                yield await self._in_thread(partial(self._read_range_here, blob, at, end))
+                return
+        clock, until_s = asyncio.get_running_loop().time, math.inf
+        while True:
+            try:
+                async with aclosing(self.fetcher.stream(blob, size, at, end)) as parts:
+                    async for part in parts:
+                        yield part[: end - at]
+                        at, until_s = at + len(part), math.inf
+                        if at >= end:
+                            break
+                return
+            except BlobMissingError as error:
+                until_s = min(until_s, clock() + self.fetcher.timeout_s)
+                if not may_return(error) or clock() > until_s:
+                    raise
+            await asyncio.sleep(ASK_AGAIN_S)
+
+    def _read_range_here(self, blob: Digest, start: int, end: int) -> bytes:
+        with open(self.cas.open(blob), "rb", buffering=0) as file:
+            return os.pread(file.fileno(), end - start, start)
+
+    def _read_here(self, blobs: Iterable[Digest]) -> dict[Digest, bytes]:
+        found = {}
+        for blob in blobs:
+            with suppress(BlobError):
+                found[blob] = self.cas.read(blob)
+        return found
+
+    async def _batch(self, blobs: Sequence[Digest]) -> dict[Digest, bytes]:
+        found: dict[Digest, bytes] = {}
+        sources = self.fetcher.source_list
+        for source in sources.ordered():
+            if not (wanted := [blob for blob in blobs if blob not in found]):
+                break
+            delivered: dict[Digest, bytes] = {}
+            try:
+                async with sources.request(source, sources.timeout_s):
+                    await source.fetch_batch(wanted, delivered.__setitem__)
+            except (BlobError, OSError) as error:
+                sources.blame(source, error)
+            found |= await self._in_thread(partial(_whole, delivered))
+        return found
+
+    async def _in_thread(self, call: Callable[[], T]) -> T:
+        return await asyncio.get_running_loop().run_in_executor(self._threads, call)
+
+
+def _whole(blobs: Mapping[Digest, bytes]) -> dict[Digest, bytes]:
+    return {name: data for name, data in blobs.items() if blake3(data).hexdigest() == hex_of(name)}
