@@ -18,6 +18,7 @@ dotted name in upper case with ``_``; the flag is ``--`` and the dotted name wit
     listen = "0.0.0.0:7901"         host:port for other hosts; opened by the first join token
     advertise = ""                  host or host:port where they reach this one; "" finds it out
     replicas = 2                    hosts that must have content before it is acknowledged
+    capacity_bytes = -1             sets this host's share of the content; 0: none; -1: by its disks
     bucket = ""                     s3://name/prefix: another holder of all content; "": none
     bucket_endpoint = ""            URL of an S3 service that is not Amazon's
     bucket_counts = false           it is one of the replicas
@@ -162,6 +163,7 @@ class PeerConfig:
     listen: str = "0.0.0.0:7901"
     advertise: str = ""
     replicas: int = 2
+    capacity_bytes: int = -1
     bucket: str = ""
     bucket_endpoint: str = ""
     bucket_counts: bool = False
@@ -580,6 +582,7 @@ _RANGES: Mapping[str, tuple[float, float]] = {
     "limits.image_days": (0, 3_650),
     "web.redirect_after_s": (0, 86_400),
     "peer.replicas": (1, 10),
+    "peer.capacity_bytes": (-1, 1 << 60),
 }
 _RUN_DIR_LENGTH_MAX = 60
 """A socket's name has 108 bytes (unix(7)), and ours lie some directories below."""

@@ -40,13 +40,14 @@ from hostd.control.hosts import past
 from hostd.control.hosts.cloud_lab import LeaderLab, keep_cloud, restore_cloud
 from hostd.control.hosts.draining import drain_hosts
 from hostd.control.hosts.shortages import tell_shortages
+from hostd.control.notify.copy_alerts import CopyAlerts
 from hostd.control.notify.file_alerts import FileAlerts
-from hostd.control.storage.holdings import StateRoots
 from hostd.control.usage.usage import keep_usage, restore_usage
 from hostd.errors import Error
 from hostd.log import configure, get_logger
 from hostd.peer import program
 from hostd.peer.agreed_clock import AgreedClock
+from hostd.peer.storage.layout_updates import keep_layout
 from hostd.runtime.volumes.unsaved import keep_expiring_unsaved
 from hostd.sandbox.snapshots import expire_snapshots
 from hostd.store import Housekeeper
@@ -214,7 +215,7 @@ def _leader_loops(daemon: Assembly) -> list[Loop]:
     state, content, scheduling = daemon.state, daemon.content, daemon.scheduling
     work, control = daemon.work, daemon.control
     store, clock, cluster = state.store, state.clock, state.cluster
-    needed = StateRoots(store, clock).needed
+    storage = content.storage
     gpu_watch = GPUWatch(
         state.config,
         store,
@@ -228,8 +229,9 @@ def _leader_loops(daemon: Assembly) -> list[Loop]:
         work.jobs,
     )
     return [
-        partial(content.copies.run, needed),
-        partial(content.copies.fill_vault, needed),
+        partial(keep_layout, store, clock, storage.holders, storage.counter),
+        storage.repair.repair_copies,
+        CopyAlerts(store, clock, state.history, control.copy_reports).run,
         content.sites.run,
         partial(drain_hosts, work.dispatcher, cluster, clock),
         partial(keep_usage, store, scheduling.allocator, control.shares),
@@ -309,6 +311,7 @@ def _host_loops(daemon: Assembly) -> list[Loop]:
         daemon.content.fs.run,
         host.runtime.watch_network,
         daemon.keeper.run,
+        daemon.content.storage.repair.notify_leader,
         partial(keep_expiring_unsaved, state.config, state.clock),
         work.launcher.run,
         work.custody.run,

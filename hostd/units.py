@@ -192,3 +192,17 @@ def spell_memory(mib: int) -> str:
     if mib < 1_024:
         return f"{mib} MiB"
     return f"{mib * 10 // 1_024 / 10:.10g} GiB"
+
+
+_UNITS = ("B", "KiB", "MiB", "GiB", "TiB")
+
+
+def size_text(count: float | None) -> str:
+    """Bytes with three digits and a binary unit."""
+    if count is None:
+        return "-"
+    unit = 0
+    while count >= 1000 and unit < len(_UNITS) - 1:
+        count /= 1024
+        unit += 1
+    return f"{count:.0f} {_UNITS[unit]}" if unit == 0 else f"{count:.3g} {_UNITS[unit]}"

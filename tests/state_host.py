@@ -16,13 +16,13 @@ from hostd.agent.functions.credentials import ContainerCredentials
 from hostd.api.server import application
 from hostd.assembly.api import api_parts
 from hostd.assembly.control import Control
+from hostd.assembly.storage import Storage
 from hostd.clock import Clock, SystemClock
 from hostd.config import Config
 from hostd.control.access.identities import Identities
 from hostd.control.lifecycle import Lifecycle
 from hostd.fs import CAS, Fetcher, ImageStore
 from hostd.fs.streaming.reader import ContentReader
-from hostd.peer.copies import Copies
 from hostd.runtime.volumes.volumes import VolumeWriter
 from hostd.scheduler.loop import Allocator
 from hostd.store import History, Sealer, Store
@@ -53,6 +53,15 @@ class Alone:
     leads = is_alone = True
     is_guest = False
     peers = None
+    is_elected = True
+    host_id = "ho-alone"
+
+    @property
+    def hosts(self):
+        return {}
+
+    async def wait_leader(self):
+        return self.host_id
 
 
 class Parts(SimpleNamespace):
@@ -112,7 +121,6 @@ class StateHost:
             history=History(self.data_dir / "history.db", clock=self.clock),
             cas=cas,
             images=images,
-            copies=Copies(cluster, None, cas, replicas=1),
             credentials=ContainerCredentials(TOKEN),
             fs=Local(cas),
             attachments=NoContainers(),
@@ -122,6 +130,17 @@ class StateHost:
             volumes=VolumeWriter(store=store, images=images, fs=None, clock=self.clock),
         )
         vars(parts).update(given)
+        parts.storage = Storage(
+            parts.config,
+            store,
+            self.clock,
+            cluster,
+            images=images,
+            fetcher=parts.fetcher,
+            external=None,
+            deleted=lambda: asyncio.sleep(0),
+        )
+        parts.copies = parts.copies or parts.storage.copies
         self.control = Control(parts, parts, parts, parts, parts, None, None, None)
         areas = dict.fromkeys(("state", "content", "host", "scheduling", "work"), parts)
         self._runner = web.AppRunner(

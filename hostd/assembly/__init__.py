@@ -17,10 +17,9 @@ from hostd.assembly.state import State
 from hostd.assembly.work import Survivors, Work
 from hostd.clock import Clock
 from hostd.config import Config
-from hostd.control.storage.holdings import StateRoots
+from hostd.control.storage.holdings import AppRoots, BuildRoots
 from hostd.control.storage.version_release import VersionRelease
 from hostd.control.usage.metrics import Metrics
-from hostd.fs import StoreKeeper
 from hostd.peer import Upgrades
 
 
@@ -57,25 +56,28 @@ class Assembly:
         await host.start(survivors.mounts, survivors.live, survivors.gpus())
         scheduling = self.scheduling = Scheduling(state, host)
         work = self.work = Work(state, content, host, scheduling, survivors)
-        self.keeper = StoreKeeper(
-            content.images,
-            content.fetcher,
-            roots=[
-                StateRoots(state.store, state.clock),
-                content.fs,
-                host.deferred,
-                host.attachments,
-                host.caches.models,
-                *work.roots(),
-            ],
-            budget_bytes=state.config.fs.cas_bytes_max,
-            deleted=content.fs.expect_deletions,
-        )
+        storage = content.storage
+        self.keeper = storage.keeper
+        storage.inventory.roots = [*storage.inventory.roots, AppRoots(work.dispatcher)]
+        storage.local.roots = [
+            BuildRoots(state.store, state.clock),
+            content.fs,
+            host.deferred,
+            host.attachments,
+            host.caches.models,
+            *work.roots(),
+        ]
+        host.caches.free_store = self.keeper.free
         host.caches.delete_blobs = self.keeper.release
         host.caches.release_versions = VersionRelease(
-            state.store, state.clock, content.images, self.keeper, state.host_id
+            state.store,
+            state.clock,
+            content.images,
+            self.keeper,
+            state.host_id,
+            content.fs.have_index,
         ).make_room
-        self.keeper.clock_ahead_us = state.cluster.agreed_clock.machine_ahead_us
+        storage.local.clock_ahead_us = state.cluster.agreed_clock.machine_ahead_us
         self.upgrades = Upgrades(
             data_dir=state.data, fs=content.fs, cas=content.cas, begin_anew=self.begin_anew
         )
@@ -100,3 +102,4 @@ class Assembly:
         scheduling.monitor.refresh_here()
         if state.lab is None:  # A guest answers no other guests.
             state.cluster.offer(self.control.guest_requests.offer)
+            state.cluster.offer(self.control.content_check.offer)

@@ -31,6 +31,7 @@ from hostd.control.access.guest_grants import GuestGrants
 from hostd.control.access.identities import Identities
 from hostd.control.access.tree_search import TreeSearch
 from hostd.control.lifecycle import Lifecycle
+from hostd.control.storage.copy_reports import CopyReports
 from hostd.control.usage.metrics import Metrics
 from hostd.fs import CAS, FileSystem, ImageStore, StoreKeeper
 from hostd.fs.streaming.reader import ContentReader
@@ -128,6 +129,7 @@ def api_parts(daemon: Assembly) -> Parts:
         FileSystem: content.fs,
         ContentReader: content.fs.reader,
         StoreKeeper: daemon.keeper,
+        CopyReports: daemon.control.copy_reports,
         VolumeWriter: host.volumes,
         Attachments: host.attachments,
         Runtime: host.runtime,

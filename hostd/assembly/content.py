@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from hostd.assembly.state import State
+from hostd.assembly.storage import Storage
 from hostd.cloud.bootstrap.instance import MachineEnd, offer_instance
 from hostd.config import Config
 from hostd.control.storage.holdings import StoredTraces
@@ -26,7 +27,6 @@ from hostd.fs.read_around import ReadAround
 from hostd.fs.streaming.blocking import BlockingReader
 from hostd.ids import ImageId, is_guest
 from hostd.peer import Peers
-from hostd.peer.copies import Copies
 from hostd.peer.exchange import BlobServer, sources_of
 from hostd.peer.first_reads import LabTraces, offer_traces
 from hostd.peer.joining import PKI
@@ -111,15 +111,17 @@ class Content:
         self.fetcher.on_miss = ReadAround(
             self.images, self.fetcher, self.prefetcher, self.fs
         ).note_miss
-        peer = state.config.peer
-        self.copies = Copies(
+        self.storage = Storage(
+            config,
+            state.store,
+            state.clock,
             state.cluster,
-            self.fs,
-            self.cas,
-            replicas=peer.replicas,
-            vault=self.bucket,
-            vault_counts=peer.bucket_counts,
+            images=self.images,
+            fetcher=self.fetcher,
+            external=self.bucket,
+            deleted=self.fs.let_go_of_deleted,
         )
+        self.copies = self.storage.copies
         self.sites = Sites(partial(state.store.hosts.all, removed=True))
 
     def offer(self, keeper: StoreKeeper, machine_end: MachineEnd) -> None:
@@ -127,16 +129,18 @@ class Content:
         config, cluster = self._state.config, self._state.cluster
         blobs = BlobServer(self.cas, self.images, self.fetcher, keeper)
         cluster.offer(partial(join_blobs, config, self.fetcher, blobs, self._buckets()))
-        cluster.offer(self.copies.offer)
+        cluster.offer(self.storage.offer)
         cluster.offer(partial(offer_staging, self.prefetcher.stage))
         cluster.offer(partial(self._join_site, machine_end))
 
-    async def secure(self, image: ImageId) -> None:
-        """Return when enough hosts have an image."""
+    async def secure(
+        self, image: ImageId, *, after: ImageId | None = None, writer: str = ""
+    ) -> None:
+        """Return when enough hosts have an image; see ``fs.garbage.Secure``."""
         if self._state.lab is not None:
             await self._state.lab.deliver(image)
         else:
-            await self.copies.secure(images=[image])
+            await self.copies.secure(images=[image], after=after, writer=writer)
 
     def _buckets(self) -> list[BlobSource]:
         return [] if self.bucket is None else [self.bucket]

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from functools import partial
-
 from hostd.assembly.content import Content
 from hostd.assembly.host import Host
 from hostd.assembly.scheduling import Scheduling
@@ -52,7 +50,7 @@ from hostd.control.objects.volume_users import VolumeUsers
 from hostd.control.objects.volumes import Volumes
 from hostd.control.storage.backups import Backups
 from hostd.control.storage.content_check import ContentCheck
-from hostd.control.storage.content_search import ContentSearch
+from hostd.control.storage.copy_reports import CopyReports
 from hostd.control.storage.disk_usage import DiskReport
 from hostd.control.storage.leases import Leases
 from hostd.control.storage.upload_expiry import UploadExpiry
@@ -102,6 +100,16 @@ class Control:
         host_upgrades: Upgrades,
     ) -> None:
         self._keeper, self._metrics, self._host_upgrades = keeper, metrics, host_upgrades
+        storage = content.storage
+        self.copy_reports = CopyReports(
+            state.config,
+            state.store,
+            state.clock,
+            storage.holders,
+            storage.inventory,
+            storage.counter,
+            storage.repair,
+        )
         self.leading = Leading()
         self._wire_objects(state, content, host, scheduling, work)
         self._wire_hosts(state, content, host, scheduling, work)
@@ -154,6 +162,7 @@ class Control:
             work.jobs,
             work.single_attempts,
             self._metrics,
+            self.copy_reports,
         )
         self.membership = Membership(
             config,
@@ -400,21 +409,8 @@ class Control:
     def _wire_storage(self, state: State, content: Content, work: Work) -> None:
         """Wire the checks and backups of what is stored."""
         config, store, cluster = state.config, state.store, state.cluster
-        self.content_check = ContentCheck(
-            config,
-            store,
-            state.host_id,
-            cluster,
-            state.sealer,
-            content.cas,
-            content.images,
-            content.fetcher,
-        )
-        self.upload_expiry = UploadExpiry(
-            store,
-            state.clock,
-            partial(ContentSearch, config, cluster, content.cas, content.images, content.fetcher),
-        )
+        self.content_check = ContentCheck(store, state.sealer, self.copy_reports)
+        self.upload_expiry = UploadExpiry(store, state.clock, content.copies.locate)
         self.backups = Backups(
             config,
             store,

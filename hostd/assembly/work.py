@@ -267,6 +267,7 @@ class Work:
             fs=content.fs,
             images=content.images,
             host_name=parts.host_name,
+            locate=content.copies.locate,
             secure=content.secure,
         )
 

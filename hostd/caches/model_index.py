@@ -21,8 +21,8 @@ import msgspec
 from hostd.caches.records import read_record, write_record
 from hostd.caches.scopes import MODELS, Scopes
 from hostd.fs import CAS
-from hostd.fs.eviction import is_open
 from hostd.fs.garbage import Needed
+from hostd.fs.reclaim.eviction import is_open
 from hostd.fs.stamps import stamp_of
 from hostd.ids import Digest, hex_of, now_us
 

@@ -95,6 +95,7 @@ class Caches:
         self._trimming = asyncio.Lock()
         self.delete_blobs: Callable[[Collection[Digest]], Awaitable[object]] | None = None
         """Deletes those of the blobs that nothing else needs."""
+        self.free_store: Callable[[int], Awaitable[None]] | None = None
         self.release_versions: Callable[[int, bool], Awaitable[None]] | None = None
         """Is called after the caches have given way, with the bytes that should be free, and
         whether that is urgent."""
@@ -288,7 +289,9 @@ class Caches:
         """Free so many bytes if the caches have them: the alternative is to end a container."""
         with contextlib.suppress(Error, OSError):  # The caller measures what has come of it.
             wanted = shutil.disk_usage(self._directory).free + size_bytes
-            await self._trim(size_bytes, is_urgent=True)
+            if self.free_store is not None:  # Other hosts give these back faster than the hub.
+                await self.free_store(wanted)
+            await self._trim(wanted - shutil.disk_usage(self._directory).free, is_urgent=True)
             if self.release_versions is not None:
                 await self.release_versions(wanted, True)
 

@@ -292,10 +292,11 @@ def lost(settings: Settings, host: str, reason: str) -> None:
 
 @command.command("remove")
 @click.argument("host")
+@click.option("--force", is_flag=True, help="Also if it has the last copy of some content.")
 @click.pass_obj
-def remove(settings: Settings, host: str) -> None:
+def remove(settings: Settings, host: str, force: bool) -> None:
     """Remove a host for good; it needs a new token to come back."""
     if is_terminal(sys.stdin) and not settings.yes:
         click.confirm(f"Remove host {host} from the cluster?", abort=True, err=True)
-    record = settings.change("DELETE", _path(host))
+    record = settings.change("DELETE", _path(host) + ("?force=1" if force else ""))
     print_record(settings, record, [("removed", f"{record['id']} {record['name']}")])

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import partial
+from typing import Any
 
 import click
 
@@ -45,4 +47,16 @@ def command(settings: Settings) -> None:
         record["problems"] = answer["items"]
         failing = [("failing", f"{each['function']}: {each['text']}") for each in answer["items"]]
         lines += failing or [("apps", "no crash loop, no failing schedule")]
+        lines += _copies(get, record)
     print_record(settings, {"id": record["host_id"], **record}, lines)
+
+
+def _copies(get: Callable[[str], Any], record: dict[str, Any]) -> Lines:
+    """Add the last count of copies to the record, and return its line."""
+    try:
+        record["copies"] = get("/api/v1/cluster/copies")
+    except NotFoundError:  # Leaders before 0.4.0 count none.
+        return []
+    except Error as error:
+        return [("copies", f"not known: {error.text}")]
+    return [("copies", record["copies"]["summary"])]

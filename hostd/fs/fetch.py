@@ -297,20 +297,6 @@ class Fetcher:
         )
         return await self._sources.ask(f"the manifest of image {image}", ask, missing)
 
-    async def kept_elsewhere(self, digests: Collection[Digest]) -> set[Digest]:
-        """Those of the blobs that some source has and will keep for ``sources.KEEP_S``."""
-        kept: set[Digest] = set()
-        for source in self._sources.ordered():
-            rest = [d for d in digests if d not in kept]
-            if not rest:
-                break
-            try:
-                async with asyncio.timeout(self.timeout_s):
-                    kept |= await source.keeps(rest)
-            except (BlobError, OSError) as error:
-                self._sources.blame(source, error)
-        return kept
-
     async def _once(self, key: _Key, work: Callable[[], Awaitable[None]]) -> None:
         """Do the work, or wait for whoever does it already."""
         while (running := self._running.get(key)) is not None:

@@ -1,24 +1,26 @@
-"""The life of a host's store: what it holds, collecting garbage, keeping its budget, scrubbing.
+"""The life of a host's store: what it holds, collecting garbage, making room, scrubbing.
 
-``run`` does all of it in the background: garbage every hour, the budget every minute, the scrub all
-the time and slowly. The methods do the same at once, for a person.
+``run`` does all of it in the background. The methods do the same at once, for a person.
 """
 
 from __future__ import annotations
 
 import asyncio
 import os
-import shutil
-from collections.abc import AsyncGenerator, Awaitable, Callable, Collection, Sequence
-from dataclasses import dataclass
+import sys
+from collections.abc import AsyncGenerator, Awaitable, Callable, Collection
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
 
 from hostd.errors import Error
-from hostd.fs.eviction import Evicted, Evictor
 from hostd.fs.fetch import Fetcher
-from hostd.fs.garbage import GRACE_S, Collected, Collector, GarbageRoots
-from hostd.fs.image import ImageStore
+from hostd.fs.garbage import GRACE_MIN_S, GRACE_S, UPLOADS_KEPT_S, Collected
+from hostd.fs.reclaim.collector import Collector
+from hostd.fs.reclaim.eviction import Evicted, Evictor, Pressure
+from hostd.fs.reclaim.lab import Lab
+from hostd.fs.reclaim.local_store import LocalStore
+from hostd.fs.reclaim.room import RoomMaker
 from hostd.fs.scrub import Scrubbed, Scrubber
 from hostd.ids import Digest, ImageId
 from hostd.log import get_logger
@@ -27,8 +29,8 @@ log = get_logger(__name__)
 
 COLLECT_EVERY_S: Final = 3600.0
 BUDGET_EVERY_S: Final = 60.0
-SCARCE_SHARE, SCARCE_GRACE_S, SCARCE_EVERY_S = 0.2, 3600.0, 600.0
-"""With less of the disk free, garbage goes sooner: jobs replace large checkpoints all day."""
+LOW_MARK: Final = 0.9
+"""Room is made down to this part of the budget, so that it need not be made all the time."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -50,76 +52,87 @@ class StoreKeeper:
     """Looks after one store."""
 
     def __init__(
-        self,
-        images: ImageStore,
-        fetcher: Fetcher,
-        *,
-        roots: Sequence[GarbageRoots],
-        budget_bytes: int,
-        deleted: Callable[[], None],
+        self, local: LocalStore, fetcher: Fetcher, lab: Lab, deleted: Callable[[], Awaitable[None]]
     ) -> None:
-        """Make a keeper; ``deleted`` is told when blobs were deleted on purpose."""
-        self._images = images
-        self._cas = images.cas
-        self._budget_bytes = budget_bytes
-        self._deleted = deleted
-        self.clock_ahead_us: Callable[[], int] = int
-        """How far the machine's clock is known to be ahead; files look older by so much."""
-        self._collector = Collector(images, fetcher, roots)
-        self._evictor = Evictor(images, fetcher)
+        """Make a keeper; ``deleted`` is awaited when blobs were deleted on purpose."""
+        self._local, self._images, self._cas = local, local.images, local.cas
+        self._collector = Collector(local, lab, deleted)
+        self._evictor = Evictor(local, lab, deleted)
         self._scrubber = Scrubber(self._cas, fetcher)
+        self.room = RoomMaker(local, self._collector, self._evictor)
 
     async def run(self) -> None:
         """Look after the store for ever."""
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(_repeat(self._tidy, COLLECT_EVERY_S))
-            tasks.create_task(_repeat(self.tidy_if_scarce, SCARCE_EVERY_S))
-            tasks.create_task(_repeat(self._keep_budget, BUDGET_EVERY_S))
+            tasks.create_task(_repeat(self._sync_and_keep_budget, BUDGET_EVERY_S))
+            tasks.create_task(self.room.run())
             tasks.create_task(self._scrubber.run())
 
-    async def tidy_if_scarce(self) -> None:
-        """Collect younger garbage too, if the disk is nearly full."""
-        disk = await asyncio.to_thread(shutil.disk_usage, self._cas.root)
-        if disk.free < disk.total * SCARCE_SHARE:
-            await self._tidy(SCARCE_GRACE_S)
-
-    async def _tidy(self, grace_s: float = GRACE_S) -> None:
-        done = await self.collect(grace_s=grace_s)
+    async def _tidy(self) -> None:
+        done = await self.collect()
         if done.blobs:
             log.info("garbage collected", blobs=done.blobs, size_bytes=done.bytes)
 
-    async def _keep_budget(self) -> None:
+    async def _sync_and_keep_budget(self) -> None:
         # What was fetched or built in haste is made durable here, and need not be hashed again.
         await asyncio.to_thread(self._cas.sync)
-        done = await self.make_room()
-        if done.blobs or done.over_bytes:
-            log.info("made room", blobs=done.blobs, freed=done.bytes, over=done.over_bytes)
+        if (done := await self.keep_budget()).blobs:
+            log.info("made room", blobs=done.blobs, freed=done.bytes)
 
     async def collect(
-        self, *, grace_s: float = GRACE_S, dry_run: bool = False, deleted: Collection[ImageId] = ()
+        self,
+        *,
+        grace_s: float = GRACE_S,
+        dry_run: bool = False,
+        deleted: Collection[ImageId] = (),
+        spare: bool = False,
     ) -> Collected:
-        """Delete what nobody needs; see ``Collector.collect``."""
-        grace_s += max(self.clock_ahead_us(), 0) / 1e6
-        done = await self._collector.collect(grace_s=grace_s, dry_run=dry_run, deleted=deleted)
-        self._deleted()
-        return done
+        """Delete what nobody needs; see ``Collector.collect``.
+
+        Args:
+            grace_s: one that is shorter than the default also holds for unused uploads.
+            spare: also drop the caches that nothing on this host uses.
+        """
+        kept_s = max(grace_s, GRACE_MIN_S if grace_s < GRACE_S else UPLOADS_KEPT_S)
+        done = await self._collector.collect(
+            grace_s=grace_s, uploads_kept_s=kept_s, dry_run=dry_run, deleted=deleted
+        )
+        if not spare:
+            return done
+        more = await self._evictor.evict(lambda: sys.maxsize, Pressure.ASKED, dry_run=dry_run)
+        kept = max(done.kept - more.blobs, 0)
+        return replace(
+            done, blobs=done.blobs + more.blobs, bytes=done.bytes + more.bytes, kept=kept
+        )
 
     async def release(self, blobs: Collection[Digest]) -> None:
         """Delete those of a cache's blobs that nothing else needs, however young they are."""
-        grace_s = GRACE_S + max(self.clock_ahead_us(), 0) / 1e6
-        await self._collector.collect(grace_s=grace_s, released=blobs)
-        self._deleted()
+        await self._collector.collect(
+            grace_s=GRACE_S, uploads_kept_s=UPLOADS_KEPT_S, released=blobs
+        )
 
-    async def make_room(self) -> Evicted:
-        """Delete what is safe elsewhere, if the store is over its budget."""
-        done = await self._evictor.make_room(self._budget_bytes)
-        if done.blobs:
-            self._deleted()
-        return done
+    async def drop_spare(self, blobs: Collection[Digest]) -> None:
+        """Drop this host's copies of these blobs, unless it owns them or their owners lack them."""
+        await self._evictor.drop_spare(blobs)
+
+    async def free(self, free_bytes: int) -> None:
+        """Delete garbage, replaced checkpoints and spare copies until so much is free."""
+        await self.room.make_room(lambda: free_bytes - self._cas.space().free_bytes)
+
+    async def keep_budget(self) -> Evicted:
+        """Drop spare copies if the store is over ``fs.cas_bytes_max``."""
+        local = self._local
+        if not local.budget_bytes or await local.in_thread(local.used_bytes) <= local.budget_bytes:
+            return Evicted()
+        target = int(local.budget_bytes * LOW_MARK)
+        return await self._evictor.evict(
+            lambda: local.estimated_bytes() - target, Pressure.BLOCKED, is_for_budget=True
+        )
 
     async def promise(self, digests: Collection[Digest]) -> set[Digest]:
-        """For other hosts: those of the blobs that are here, and stay for ``sources.KEEP_S``."""
-        return await self._evictor.promise(digests)
+        """Confirm copies to a guest or to a host of an earlier release, which drops its own."""
+        return set(map(Digest, await self._local.in_thread(self._local.confirm, digests)))
 
     def verify(self) -> AsyncGenerator[Scrubbed, None]:
         """Hash every blob now, as fast as the disk allows."""
@@ -132,11 +145,11 @@ class StoreKeeper:
     def _measure(self) -> StoreUse:
         return StoreUse(
             blobs=sum(1 for _ in self._cas),
-            bytes=self._evictor.used_bytes(),
+            bytes=self._local.used_bytes(),
             partial=_count(self._cas.root / "partial"),
             quarantined=_count(self._cas.root / "quarantine"),
             images=len(self._images.list()),
-            budget_bytes=self._budget_bytes,
+            budget_bytes=self._local.budget_bytes,
         )
 
 

@@ -32,6 +32,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Literal, NamedTuple, TypeVar
 
+from hostd import libc
 from hostd.errors import (
     AlreadyExistsError,
     ContainerStartError,
@@ -519,6 +520,18 @@ class FileSystem:
         """Blobs were deleted on purpose: no reason to look at every image again."""
         self._census.forget()
         self._unwatch()
+
+    async def let_go_of_deleted(self) -> None:
+        """Free the space of deleted blobs: an overlay keeps every file that it has looked up."""
+        self.expect_deletions()
+
+        def drop_names(paths: Sequence[Path]) -> None:
+            for path in paths:
+                with contextlib.suppress(OSError):  # It is not mounted yet, or not any more.
+                    libc.drop_cached_names(os.fsencode(path))
+
+        paths = [root.path for root in self._roots.values()]
+        await self._in_thread(lambda: drop_names(paths))
 
     def _unwatch(self) -> None:
         if self._layers is not None:

@@ -419,7 +419,7 @@ async def serve(arguments: argparse.Namespace) -> None:
             await link.call()
             nursery.start_soon(follow, nursery.cancel_scope)
             nursery.start_soon(link.send_notes)
-            nursery.start_soon(_close_idle, trees)
+            nursery.start_soon(_close_idle, trees, cas)
             # Before the first request is read: those that wait may be for images.
             with trio.move_on_after(BRIEFING_TIMEOUT_S):
                 await filesystem.briefed.wait()
@@ -429,10 +429,11 @@ async def serve(arguments: argparse.Namespace) -> None:
         pyfuse3.close(unmount=False)
 
 
-async def _close_idle(trees: TreeFS) -> None:
+async def _close_idle(trees: TreeFS, cas: CAS) -> None:
     while True:
-        await trio.sleep(IDLE_FILE_S / 2)
-        trees.close_idle(IDLE_FILE_S / 2)
+        await trio.sleep(1.0)
+        space = cas.space()  # An open blob cannot give way when the disks are short.
+        trees.close_idle(IDLE_FILE_S if space.free_bytes * 5 > space.total_bytes else 0)
 
 
 def main(arguments: Sequence[str]) -> None:

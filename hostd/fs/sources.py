@@ -1,7 +1,7 @@
 """Who may have the blobs that this host lacks: the protocol, and a directory as its simplest form.
 
-Four questions are asked: for (a part of) one blob, for many small ones in one request, for the
-manifest of an image, and which blobs are safe with this source. Nothing that a source delivers is
+Three questions are asked: for (a part of) one blob, for many small ones in one request and for the
+manifest of an image. Nothing that a source delivers is
 trusted: blobs, chunks and manifests are hashed by whoever asked. A source only has to be quick to
 say "not here".
 """
@@ -11,7 +11,7 @@ from __future__ import annotations
 import asyncio
 import os
 import threading
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, Protocol, TypeVar, runtime_checkable
@@ -31,9 +31,6 @@ BATCH_BYTES_MAX: Final = 8 << 20
 THREADS: Final = 8
 """Of each source. Their own: the loop's may all wait for us, and a network mount that hangs must
 not take the threads of others."""
-
-KEEP_S: Final = 600.0
-"""How long a source keeps what it said it keeps; who asked deletes its own copy well before."""
 
 
 Bytes = bytes | bytearray | memoryview
@@ -104,14 +101,6 @@ class BlobSource(Protocol):
         """
         ...
 
-    async def keeps(self, digests: Collection[Digest]) -> set[Digest]:
-        """Those of the blobs that it has whole, and will not delete for KEEP_S from now on.
-
-        The asker wants to delete its own copies. Two hosts that ask each other at the same time
-        both promise, so both keep theirs: a host deletes nothing that it promised to keep.
-        """
-        ...
-
 
 @runtime_checkable
 class HasCopies(Protocol):
@@ -171,10 +160,6 @@ class DirectorySource:
             return await self._in_thread(path.read_bytes)
         except FileNotFoundError:
             raise BlobMissingError(f"{self.name} lacks image {image}") from None
-
-    async def keeps(self, digests: Collection[Digest]) -> set[Digest]:
-        """None: whoever owns the directory promised nothing."""
-        return set()
 
     async def _in_thread(self, call: Callable[[], T]) -> T:
         return await asyncio.get_running_loop().run_in_executor(self._threads, call)

@@ -14,7 +14,7 @@ import dataclasses
 import os
 import signal
 import time
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -38,6 +38,7 @@ from hostd.errors import (
     StorageFullError,
     is_disk_full,
 )
+from hostd.fs.garbage import Secure
 from hostd.ids import ImageId, is_guest
 from hostd.jobs import ends, slurm_spec
 from hostd.jobs.container_spec import container_spec, prepare_root
@@ -91,7 +92,7 @@ class Jobs:
     images: ImageStore
     credentials: ContainerCredentials
     templates: Templates
-    secure: Callable[[ImageId], Awaitable[None]]
+    secure: Secure
     """Waits until enough hosts have an image."""
     on_ended: Callable[[str], None]
     """The processes of this container have ended."""
@@ -496,7 +497,10 @@ class JobAttempt(Attempt, Workload):
     async def _save(self, saver: Saver, *, is_last: bool) -> None:
         layer = await finish_in_thread(lambda: saver.save(is_last=is_last))
         if layer is not None:
-            await self._jobs.secure(layer)
+            is_named = saver.reported not in self._parts.reports.layers
+            after = saver.reported if is_named else None
+            await self._jobs.secure(layer, after=after, writer=self.id)
+            saver.reported = layer
             self._parts.reports.files(self.id, layer)
 
     async def _save_while_running(self, saver: Saver, has_ended: asyncio.Event) -> None:

@@ -32,6 +32,8 @@ class Saver(LayerSaver):
         """``layers`` are the job's own, below the files of earlier attempts."""
         paths = self._paths = kept.paths
         self._upper = root.upper
+        self.reported: ImageId | None = None
+        """The last save that was secured and reported to the state."""
         self.unkept = ""
         """After the last save: a sentence about large files that lie outside the saved ones."""
         super().__init__(

@@ -453,18 +453,6 @@ class PeerSource:
                 return text
         raise BlobMissingError(f"no other host has image {image}")
 
-    async def keeps(self, digests: Collection[Digest]) -> set[Digest]:
-        """Ask one host after the other, until all are promised."""
-        kept: set[Digest] = set()
-        for host_id in self._peers.lab:
-            if rest := [d for d in digests if d not in kept]:
-                try:
-                    answer = await self._peers.request(host_id, KEEP, Names(rest), Holdings)
-                except Error:
-                    continue
-                kept |= set(answer.digests)
-        return kept & set(digests)
-
     # --- who has what ---------------------------------------------------------------------------
 
     def _holders(self, d: Digest, chunk: int | None = None) -> Sequence[HostId]:
@@ -575,10 +563,6 @@ class SiteSource(PeerSource):
     def _missing(self, d: Digest, asked: Collection[HostId]) -> BlobMissingError:
         self._known.pop(d, None)
         return BlobMissingError(f"no host of this site has blob {d}")
-
-    async def keeps(self, digests: Collection[Digest]) -> set[Digest]:
-        """None: an instance may end at any time."""
-        return set()
 
 
 @dataclass(frozen=True, slots=True)

@@ -2,18 +2,9 @@
 
 from __future__ import annotations
 
-_UNITS = ("B", "KiB", "MiB", "GiB", "TiB")
+from hostd.units import size_text
 
-
-def size(count: float | None) -> str:
-    """Bytes with three digits and a binary unit."""
-    if count is None:
-        return "-"
-    unit = 0
-    while count >= 1000 and unit < len(_UNITS) - 1:
-        count /= 1024
-        unit += 1
-    return f"{count:.0f} {_UNITS[unit]}" if unit == 0 else f"{count:.3g} {_UNITS[unit]}"
+size = size_text
 
 
 def plain(text: object) -> str:

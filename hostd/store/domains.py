@@ -62,7 +62,14 @@ from hostd.store import (
 )
 from hostd.store.access import id_blocks, uploaders, user_names, workspace_ties
 from hostd.store.change import Apply, Change, Domain
-from hostd.store.files import conflicts, left_homes, read_leases, retired_versions, served_weights
+from hostd.store.files import (
+    conflicts,
+    left_homes,
+    read_leases,
+    retired_versions,
+    served_weights,
+    storage_layout,
+)
 
 DOMAINS: tuple[Domain, ...] = (
     images.DOMAIN,
@@ -117,6 +124,7 @@ DOMAINS: tuple[Domain, ...] = (
     job_replays.DOMAIN,
     conflicts.DOMAIN,
     left_homes.DOMAIN,
+    storage_layout.DOMAIN,
     job_workspaces.DOMAIN,
     joining.DOMAIN,
     model_usage.DOMAIN,

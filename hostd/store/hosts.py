@@ -52,7 +52,7 @@ No token admits a host of the third role, guest (``guests.py``)."""
 HostState = Literal["active", "cordoned", "draining", "leaving", "removed"]
 """leaving: drained, and without a vote. removed: refused for ever."""
 EMPTIED: Final = ("draining", "leaving")
-"""States of hosts that lose their work, and get no copies of content."""
+"""States of hosts that lose their work."""
 
 # --- commands -------------------------------------------------------------------------------------
 

@@ -56,7 +56,7 @@ class Mentions:
     async def all(
         self,
         *,
-        uploads_since_us: int,
+        uploads_since_us: int | None,
         wheels_since_us: int | None = None,
         with_retained: bool = True,
     ) -> Mentioned:
@@ -64,9 +64,17 @@ class Mentions:
 
         Args:
             uploads_since_us: older uploads are left out, unless something names their SHA-256.
+                With None, all count as older.
             wheels_since_us: wheels that no step has used since are left out; None: all are.
             with_retained: include the versions of volumes that stay only while there is room.
         """
+        # A name that moves from a later table to an earlier one during the search would be missed.
+        async with self._reader.snapshot() as reader:
+            return await Mentions(reader)._all(uploads_since_us, wheels_since_us, with_retained)
+
+    async def _all(
+        self, uploads_since_us: int | None, wheels_since_us: int | None, with_retained: bool
+    ) -> Mentioned:
         names: set[str] = set()
         for table in await self._tables():
             if table not in _APART:
@@ -77,20 +85,35 @@ class Mentions:
             retained = await self._reader.rows(f"SELECT DISTINCT image_id FROM {RETAINED}")  # noqa: S608
             names.update(row[0] for row in retained)
         uploads = await self._reader.rows(
-            "SELECT digest FROM uploads"
-            " WHERE at_us >= ? OR sha256 IN (SELECT value FROM json_each(?))",
-            (uploads_since_us, json.dumps([name for name in names if name.startswith("sha256:")])),
+            "SELECT digest FROM uploads WHERE sha256 IN (SELECT value FROM json_each(?))",
+            (json.dumps([name for name in names if name.startswith("sha256:")]),),
         )
+        if uploads_since_us is not None:
+            recent = "SELECT digest FROM uploads WHERE at_us >= ?"
+            uploads += await self._reader.rows(recent, (uploads_since_us,))
         await asyncio.to_thread(names.update, (row[0] for row in uploads))
+        return Mentioned(
+            images=frozenset(ImageId(name) for name in names if name.startswith("im-")),
+            blobs=frozenset(Digest(name) for name in names if name.startswith("blake3:")),
+            cached_images=await self.build_steps(wheels_since_us),
+        )
+
+    async def build_steps(self, wheels_since_us: int | None) -> frozenset[ImageId]:
+        """Return ``Mentioned.cached_images`` alone."""
         layers = await self._reader.rows(
             "SELECT DISTINCT image_id FROM layers WHERE key NOT LIKE ? OR at_us >= ?",
             (f"{WHEEL_KEYS}%", wheels_since_us),
         )
-        return Mentioned(
-            images=frozenset(ImageId(name) for name in names if name.startswith("im-")),
-            blobs=frozenset(Digest(name) for name in names if name.startswith("blake3:")),
-            cached_images=frozenset(ImageId(row[0]) for row in layers),
+        return frozenset(ImageId(row[0]) for row in layers)
+
+    async def uploaded_since(self, digests: Sequence[str], since_us: int) -> set[str]:
+        """Return those of the blobs that a client has uploaded since a time."""
+        rows = await self._reader.rows(
+            "SELECT digest FROM uploads"
+            " WHERE digest IN (SELECT value FROM json_each(?)) AND at_us >= ?",
+            (json.dumps(digests), since_us),
         )
+        return {row[0] for row in rows}
 
     async def images_in_use(self) -> set[ImageId]:
         """The images that anything names, apart from the list of images and the caches."""

@@ -6,7 +6,9 @@ each query here is its own transaction. The queries themselves are in the module
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+import asyncio
+from collections.abc import AsyncIterator, Iterable
+from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
 from urllib.parse import quote
@@ -17,14 +19,26 @@ import aiosqlite
 class Reader:
     """Queries on the state database. Safe to use from many tasks: queries run one after another."""
 
-    def __init__(self, db: aiosqlite.Connection) -> None:
+    def __init__(self, db: aiosqlite.Connection, path: Path) -> None:
         self._db = db
+        self._path = path
 
     @classmethod
     async def open(cls, path: Path) -> Reader:
         """Connect to a database that the writer has open."""
         uri = f"file:{quote(str(path))}?mode=ro"
-        return cls(await aiosqlite.connect(uri, uri=True, isolation_level=None))
+        return cls(await aiosqlite.connect(uri, uri=True, isolation_level=None), path)
+
+    @asynccontextmanager
+    async def snapshot(self) -> AsyncIterator[Reader]:
+        """Yield a reader whose queries all see one moment, and hold up nobody else's."""
+        opening = asyncio.get_running_loop().create_task(self.open(self._path))
+        try:
+            reader = await asyncio.shield(opening)
+            await reader.rows("BEGIN")
+            yield reader
+        finally:
+            await (await opening).close()
 
     async def close(self) -> None:
         """End the connection and its thread."""

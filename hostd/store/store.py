@@ -61,6 +61,7 @@ from hostd.store.files.left_homes import LeftHomes
 from hostd.store.files.read_leases import ReadLeases
 from hostd.store.files.retired_versions import RetiredVersions
 from hostd.store.files.served_weights import ServedWeights
+from hostd.store.files.storage_layout import StorageLayout
 from hostd.store.former_workers import FormerWorkers
 from hostd.store.gpu_names import GPUNames
 from hostd.store.guests import Guests
@@ -184,6 +185,7 @@ class Store:
         self.served_weights = ServedWeights(reader)
         self.job_import_times = JobImportTimes(reader)
         self.conflicts = Conflicts(reader)
+        self.storage_layout = StorageLayout(reader)
         self.left_homes = LeftHomes(reader)
         self.job_outputs = JobOutputs(reader)
         self.job_workspaces = JobWorkspaces(reader)

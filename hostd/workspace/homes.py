@@ -18,9 +18,10 @@ import contextlib
 import os
 import shutil
 from collections import defaultdict
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable, Collection, Coroutine
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Any
 
 from msgspec import UNSET
 from msgspec.structs import replace
@@ -29,12 +30,12 @@ from hostd.clock import scaled
 from hostd.errors import BlobError, ContainerStartError, Error, StorageFullError
 from hostd.fs import FileSystem, ImageStore
 from hostd.fs.durable import syncfs
-from hostd.fs.garbage import Needed
+from hostd.fs.garbage import Needed, Secure
 from hostd.fs.ownership import Owner
 from hostd.fs.patching import tree_with_pieces
 from hostd.fs.saving.restoring import restore_tree
 from hostd.fs.streaming.blocking import BlockingReader
-from hostd.ids import ImageId, now_us
+from hostd.ids import Digest, ImageId, now_us
 from hostd.log import get_logger
 from hostd.model.conflicts import KEPT_US, files_text
 from hostd.runtime.allocation import finish_in_thread
@@ -47,6 +48,8 @@ from hostd.store.workspaces import SavedFiles, SaveWorkspace, WorkspaceRow
 log = get_logger(__name__)
 
 TEND_EVERY_S = scaled(30.0)
+LOCATE_S = 600.0
+"""Asking the lab for a million blobs takes less than a minute."""
 ORPHAN_KEPT_S = 86_400
 """A directory is kept so long after its workspace has left; with unsaved files, for ``KEPT_US``."""
 
@@ -57,6 +60,8 @@ class ContentCheck:
 
     blob_losses: int | None = None
     due_s: float = 0.0
+    locate: Callable[[Collection[Digest]], Collection[Digest]] = lambda _: ()
+    """Returns those of some blobs that other hosts have. Blocks."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -142,19 +147,29 @@ class Homes:
         fs: FileSystem,
         images: ImageStore,
         host_name: Callable[[], str],
-        secure: Callable[[ImageId], Awaitable[None]],
+        secure: Secure,
+        locate: Callable[[Collection[Digest]], Coroutine[Any, Any, set[Digest]]],
     ) -> None:
         """``secure`` returns when enough hosts have an image."""
         self.in_use: dict[Home, asyncio.Event] = {}
         """The homes of running workspaces, each with the event of that run's end."""
-        self.checks = defaultdict[Home, ContentCheck](ContentCheck)
         self.sizes = sizes
         self._directory = sizes.directory
+        self.checks = defaultdict[Home, ContentCheck](self._new_check)
+        self._locate = locate
         self._store = store
         self._fs = fs
         self._images = images
         self._host_name = host_name
         self._secure = secure
+
+    def _new_check(self) -> ContentCheck:
+        loop = asyncio.get_running_loop()
+
+        def locate(blobs: Collection[Digest]) -> set[Digest]:
+            return asyncio.run_coroutine_threadsafe(self._locate(blobs), loop).result(LOCATE_S)
+
+        return ContentCheck(locate=locate)
 
     def of(self, workspace_id: str, moves: int) -> Home:
         """Return the directory of a workspace, which may not exist yet."""
@@ -192,8 +207,11 @@ class Homes:
         """Bring the host's newest copy onto enough hosts and into the state."""
         saved = home.saved()
         workspace_id, _, moves = home.directory.name.partition(".")
-        for image in filter(None, (saved.root, saved.home)):
-            await self._secure(image)
+        row = await self._store.workspaces.get(workspace_id)
+        named = (row.saved.root, row.saved.home) if row is not None else (None, None)
+        for image, after in zip((saved.root, saved.home), named, strict=True):
+            if image is not None and image != after:
+                await self._secure(image, after=after, writer=workspace_id)
         if not self._store.all_hosts_know(SCHEMA):
             saved = replace(saved, status=UNSET)
         await self._store.propose(

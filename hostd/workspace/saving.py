@@ -60,6 +60,7 @@ class WorkspaceSaver:
             saved=self._saved.home,
             cache_file=home.directory / "stat-cache",
             dropped=NOT_SAVED_OF_HOME,
+            locate=check.locate,
         )
         self._problems: dict[str, str] = {}
 

@@ -10,6 +10,7 @@ from pathlib import Path
 
 from aiohttp import web
 
+from hostd.api.auth.ownership import is_exempt
 from hostd.api.forwarding import Forwarder
 from hostd.api.route import reply_list, route
 from hostd.clock import Clock
@@ -19,9 +20,11 @@ from hostd.control.hosts import cluster_check, policy
 from hostd.control.lifecycle import Lifecycle
 from hostd.control.storage.backups import Backups, finding
 from hostd.control.storage.content_check import ContentCheck
+from hostd.control.storage.copy_reports import CopyReports
 from hostd.control.usage.shares import Shares
 from hostd.errors import ConflictError, InternalError, InvalidError
 from hostd.model import BackupInfo, DoctorCheck, LeaderChange, LeaderInfo, MemberInfo
+from hostd.model.copies import CopyReport
 from hostd.model.policy import Policy, PolicyChange
 from hostd.peer import Cluster
 from hostd.store import StateCopy, Store, recovery, snapshot
@@ -79,7 +82,7 @@ async def move_leader(
     grows=True,
     reply=DoctorCheck,
     many=True,
-    query=(("fresh", "look for missing content now; else that may be a minute old"),),
+    query=(("fresh", "count the copies now; else the last count is used"),),
     here=True,
     state_only=True,
 )
@@ -103,9 +106,19 @@ async def check_cluster(  # noqa: PLR0913 - one for each part that it uses
     if not store.cluster.is_leader:
         return await forwarder.forward(request, await cluster.wait_leader())
     found = await cluster_check.findings(store, config.store)
-    found += await content_check.findings(is_fresh="fresh" in request.query)
+    found += await content_check.findings(
+        is_fresh="fresh" in request.query, with_paths=is_exempt(request)
+    )
     found.append(finding(await backups.show(), clock.wall_us()))
     return reply_list([*found, *await cloud_pools.findings()])
+
+
+@route(
+    "GET /cluster/copies", grows=True, query=(("fresh", "count now; else the last count is used"),)
+)
+async def show_copies(reports: CopyReports, request: web.Request) -> CopyReport:
+    """Show how much content lacks copies or is lost, and how far the repair is."""
+    return await reports.report(is_fresh="fresh" in request.query, with_paths=is_exempt(request))
 
 
 @route("GET /cluster/policy", state_only=True)

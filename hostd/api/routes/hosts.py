@@ -81,13 +81,21 @@ async def change_host(hosts: Hosts, ref: str, wanted: HostChange) -> HostInfo:
     return await hosts.change(ref, wanted)
 
 
-@route("DELETE /hosts/{id}", grows=True, role="admin", event="removed host {}")
-async def remove_host(hosts: Hosts, request_id: RequestId, ref: str) -> HostInfo:
+@route(
+    "DELETE /hosts/{id}",
+    query=(("force", "1: also if it has the last copy of some content"),),
+    grows=True,
+    role="admin",
+    event="removed host {}",
+)
+async def remove_host(
+    hosts: Hosts, request: web.Request, request_id: RequestId, ref: str
+) -> HostInfo:
     """Remove a host from the cluster.
 
     The host needs a new token to come back.
     """
-    return await hosts.remove(request_id, ref)
+    return await hosts.remove(request_id, ref, force=request.query.get("force") in ("1", "true"))
 
 
 @route("POST /hosts/{id}/lost", role="admin", event="declared host {} lost")

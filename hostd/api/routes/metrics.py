@@ -8,6 +8,7 @@ from hostd.api.route import route
 from hostd.clock import Clock
 from hostd.control.gpus.gpus import GPUViews
 from hostd.control.hosts.hosts import Hosts
+from hostd.control.storage.copy_reports import CopyReports
 from hostd.control.usage.metrics import Metrics
 from hostd.fs import CAS
 from hostd.functions import Scheduler
@@ -32,9 +33,12 @@ async def scrape(
     dispatcher: Scheduler,
     hosts: Hosts,
     gpu_views: GPUViews,
+    copy_reports: CopyReports,
 ) -> web.Response:
     """The cluster's figures, for Prometheus."""
     from hostd.control.usage import prometheus  # noqa: PLC0415 - most clusters are never scraped
 
-    body = await prometheus.exposition(store, clock, cas, allocator, dispatcher, hosts, gpu_views)
+    body = await prometheus.exposition(
+        store, clock, cas, allocator, dispatcher, hosts, gpu_views, await copy_reports.last_report()
+    )
     return web.Response(body=body, headers={"Content-Type": prometheus.MEDIA_TYPE})

@@ -163,11 +163,6 @@ class BlobBucket:
         """Read it; BlobMissingError when the image is not there."""
         return await self._in_thread(lambda: self._read(_manifest(image), 0, 1 << 40))
 
-    async def keeps(self, digests: Collection[Digest]) -> set[Digest]:
-        """All that is there: nothing is deleted."""
-        known = await self._look()
-        return {d for d in digests if _blob(d) in known}
-
     async def _in_thread(self, call: Callable[[], T]) -> T:
         return await asyncio.get_running_loop().run_in_executor(self._threads, call)
 

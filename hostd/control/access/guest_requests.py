@@ -49,7 +49,7 @@ if TYPE_CHECKING:
     from hostd.control.access.guest_grants import GuestGrants
     from hostd.fs import ImageStore
     from hostd.peer import Cluster, Peers
-    from hostd.peer.copies import Copies
+    from hostd.peer.storage.copies import Copies
     from hostd.runtime.attachments import Attachments
     from hostd.scheduler.loop import Allocator
     from hostd.store import Sealer, Store
@@ -383,7 +383,7 @@ class _Guest:
         """Have all of it in the lab: the guest may be gone in a moment."""
         if self._delivered.get(image, 0) > time.monotonic():
             return
-        await self._leader.copies.take(self._id, images=[image])
+        await self._leader.copies.take(self._id, image)
         now_s = time.monotonic()
         for old in [key for key, until_s in self._delivered.items() if until_s < now_s]:
             del self._delivered[old]

@@ -7,10 +7,11 @@ from dataclasses import dataclass
 from hostd.allocations.single_attempts import SingleAttempts
 from hostd.clock import Clock
 from hostd.control.objects.repeats import repeatable
+from hostd.control.storage.copy_reports import CopyReports
 from hostd.control.usage.metrics import Metrics
 from hostd.errors import ConflictError
 from hostd.functions.attempt_log import AttemptLog
-from hostd.ids import HostId
+from hostd.ids import HostId, is_guest
 from hostd.jobs.controller import JobController
 from hostd.model import HostChange, HostInfo
 from hostd.peer import Cluster
@@ -29,6 +30,7 @@ class Hosts:
     job_controller: JobController
     single_attempts: SingleAttempts
     metrics: Metrics
+    copy_reports: CopyReports
 
     def info_of(self, row: HostRow) -> HostInfo:
         """A host as the API shows it."""
@@ -81,11 +83,13 @@ class Hosts:
         return self.info_of(await self.store.hosts.find(host.id))
 
     @repeatable
-    async def remove(self, request_id: str, ref: str) -> HostInfo:
+    async def remove(self, request_id: str, ref: str, *, force: bool = False) -> HostInfo:
         """Take a host out of the cluster; it may not come back without a new token."""
         host = await self.store.hosts.find(ref)
         if len(await self.store.hosts.all()) == 1:
             raise ConflictError(f"host {host.id} is the only one of its cluster")
+        if not force and not is_guest(host.id):
+            await self.copy_reports.require_other_copies(host)
         await self.cluster.remove(host, request_id, self.info_of(host))
         return self.info_of(host)
 

@@ -15,7 +15,7 @@ from hostd.errors import ConflictError
 from hostd.ids import HostId
 from hostd.model import JoinOrder, JoinOutcome
 from hostd.peer import Cluster, JoinToken, mark_leaving, request_join, save_pending
-from hostd.peer.copies import Copies
+from hostd.peer.storage.copies import Copies
 from hostd.store import HostRow, Store
 
 

@@ -11,7 +11,7 @@ from hostd.errors import ConflictError, Error
 from hostd.ids import Digest, HostId
 from hostd.model import BundleRef, HostUpgrade, HostVersionChange, UpgradePlan
 from hostd.peer import Cluster, Upgrades
-from hostd.peer.copies import Copies
+from hostd.peer.storage.copies import Copies
 from hostd.peer.upgrade import (
     BUNDLE,
     CHANGE,

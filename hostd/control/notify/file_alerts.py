@@ -62,7 +62,9 @@ class FileAlerts:
                     event = Event(
                         "unsaved", row.id, row.name, person, text, None, now_us, "workspace"
                     )
-                    await self._raise(f"{key} {person}", event, (), quiet_us)
+                    await raise_alert(
+                        self._store, self._clock, f"{key} {person}", event, (), quiet_us
+                    )
                 self._record_event(row.id, f"{row.owner}'s workspace {row.name}")
                 self._quiet_until_us[key] = now_us + quiet_us
 
@@ -92,16 +94,15 @@ class FileAlerts:
                 "unsaved", volume_id, last.volume, person, text, None, last.at_us, "volume"
             )
             key = f"conflict {person} {work} {volume_id} {is_refused}"
-            await self._raise(key, event, job.program.notify if job else (), CONFLICTS_QUIET_US)
-        self._last_conflict = found[-1].id if found else self._last_conflict
-
-    async def _raise(self, key: str, event: Event, own: Sequence[str], quiet_us: int) -> None:
-        default = await self._store.notifications.default_of(event.owner)
-        if targets := tuple(each.text for each in targets_for(event.event, own, default)):
-            now_us = self._clock.wall_us()
-            await self._store.propose(
-                RaiseAlert(at_us=now_us, key=key, event=event, targets=targets, quiet_us=quiet_us)
+            await raise_alert(
+                self._store,
+                self._clock,
+                key,
+                event,
+                job.program.notify if job else (),
+                CONFLICTS_QUIET_US,
             )
+        self._last_conflict = found[-1].id if found else self._last_conflict
 
     def _record_event(self, workspace_id: str, title: str) -> None:
         """Add an event. Everybody reads those, so it names no file."""
@@ -116,4 +117,16 @@ class FileAlerts:
                 outcome="done",
                 request="",
             )
+        )
+
+
+async def raise_alert(
+    store: Store, clock: Clock, key: str, event: Event, own: Sequence[str], quiet_us: int
+) -> None:
+    """Notify an event's owner at these targets or their usual ones, unless it was done lately."""
+    default = await store.notifications.default_of(event.owner)
+    if targets := tuple(each.text for each in targets_for(event.event, own, default)):
+        at_us = clock.wall_us()
+        await store.propose(
+            RaiseAlert(at_us=at_us, key=key, event=event, targets=targets, quiet_us=quiet_us)
         )

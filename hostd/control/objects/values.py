@@ -19,7 +19,7 @@ from hostd.fs.image import SourceEntry
 from hostd.ids import Digest
 from hostd.model import BlobReply, SourceFile, Value
 from hostd.peer import Cluster
-from hostd.peer.copies import Copies
+from hostd.peer.storage.copies import Copies
 from hostd.store import RecordUploads, Store, Upload
 from hostd.store.access import uploaders
 

@@ -301,7 +301,7 @@ class Backups:
         """What is missing, and how the backups fare if there are any."""
         if self.cluster.is_guest:
             return []
-        found, status = await self.content_check.findings(is_fresh=True), await self.show()
+        found, status = await self.content_check.for_doctor(), await self.show()
         return [*found, finding(status, self.clock.wall_us())] if status.plan else found
 
 

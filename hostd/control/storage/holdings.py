@@ -6,13 +6,12 @@ from collections.abc import Sequence
 from typing import Final
 
 from hostd.clock import Clock
-from hostd.fs.garbage import Needed
+from hostd.fs.garbage import UPLOADS_KEPT_S, Needed
 from hostd.functions.service import Scheduler
 from hostd.ids import ImageId
 from hostd.store import RecordTrace, Store
 
-UPLOADS_KEPT_US: Final = 7 * 24 * 3600 * 1_000_000
-"""A client that comes back within a week need not send its files again."""
+UPLOADS_KEPT_US: Final = int(UPLOADS_KEPT_S * 1e6)
 WHEELS_KEPT_US: Final = 30 * 24 * 3600 * 1_000_000
 """After the last step that installed a wheel from the store."""
 
@@ -48,12 +47,25 @@ class StateRoots:
         self._clock = clock
 
     async def needed(self) -> Needed:
-        """Images and blobs in any table."""
+        """Images and blobs in any table but that of uploads, which a collection asks apart."""
         now_us = self._clock.wall_us()
         found = await self._store.mentions.all(
-            uploads_since_us=now_us - UPLOADS_KEPT_US, wheels_since_us=now_us - WHEELS_KEPT_US
+            uploads_since_us=None, wheels_since_us=now_us - WHEELS_KEPT_US
         )
         return Needed(found.images, found.blobs, found.cached_images)
+
+
+class BuildRoots:
+    """Build steps stay on the host that has them, and have no owners."""
+
+    def __init__(self, store: Store, clock: Clock) -> None:
+        self._store = store
+        self._clock = clock
+
+    async def needed(self) -> Needed:
+        """Return the images of all cached steps."""
+        since_us = self._clock.wall_us() - WHEELS_KEPT_US
+        return Needed(cached_images=await self._store.mentions.build_steps(since_us))
 
 
 class AppRoots:

@@ -7,14 +7,14 @@ The row is useful for as long as the blob exists, because a client then need not
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import Final
 
 from hostd.clock import Clock, scaled
-from hostd.control.storage.content_search import ContentSearch
 from hostd.control.storage.holdings import UPLOADS_KEPT_US
 from hostd.errors import Error
+from hostd.ids import Digest
 from hostd.log import get_logger
 from hostd.store import ForgetUploads, Store
 
@@ -31,8 +31,8 @@ class UploadExpiry:
 
     store: Store
     clock: Clock
-    new_search: Callable[[], ContentSearch]
-    """A search remembers every blob that it has found, so each page of rows gets a new one."""
+    locate: Callable[[set[Digest]], Awaitable[set[Digest]]]
+    """Returns those of the blobs that exist somewhere in the lab."""
 
     async def expire_uploads(self) -> None:
         """Delete the useless records once a day, until cancelled. It runs on the leader."""
@@ -56,7 +56,8 @@ class UploadExpiry:
         old_uploads = self.store.images.old_uploads
         count, after = 0, ""
         while page := await old_uploads(before_us, after=after, limit=PAGE_ROWS):
-            if absent := await self.new_search().absent(set(page) - named):
+            unnamed = set(page) - named
+            if absent := unnamed - await self.locate(unnamed):
                 # The search takes time, and a client may have sent one of these meanwhile.
                 gone = absent.intersection(
                     await old_uploads(before_us, after=after, limit=PAGE_ROWS)

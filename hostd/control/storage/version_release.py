@@ -9,15 +9,16 @@ from __future__ import annotations
 import asyncio
 import shutil
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 
 from hostd.clock import Clock, scaled
 from hostd.control.storage.holdings import UPLOADS_KEPT_US
-from hostd.errors import BlobError, NotFoundError
+from hostd.errors import BlobError, Error, NotFoundError
 from hostd.fs import ImageStore, StoreKeeper
 from hostd.fs.cas import WANTED_S
 from hostd.fs.census import Census
+from hostd.fs.reclaim.eviction import Pressure
 from hostd.ids import Digest, HostId, ImageId
 from hostd.log import get_logger
 from hostd.store import Store
@@ -56,13 +57,20 @@ class VersionRelease:
     """Makes room on one host."""
 
     def __init__(
-        self, store: Store, clock: Clock, images: ImageStore, keeper: StoreKeeper, host_id: HostId
+        self,
+        store: Store,
+        clock: Clock,
+        images: ImageStore,
+        keeper: StoreKeeper,
+        host_id: HostId,
+        have_index: Callable[[ImageId], Awaitable[None]],
     ) -> None:
         self._store = store
         self._clock = clock
         self._images = images
         self._keeper = keeper
         self._host_id = host_id
+        self._have_index = have_index
         self._lock = asyncio.Lock()
         self._tries: dict[bool, tuple[int, int]] = {}
         """The time of the last urgent and the last ordinary try, and what each left lacking."""
@@ -92,7 +100,7 @@ class VersionRelease:
         if not (retained := await self._store.retired_versions.retained()):
             return
         self._tries[is_urgent] = now_us, lacking()
-        await self._keeper.tidy_if_scarce()
+        await self._keeper.room.make_room(lacking, Pressure.FULL)
         self._pending = [each for each in self._pending if each[0] > now_us]
         coming_bytes = 0 if is_urgent else await asyncio.to_thread(self._pending_bytes)
         if (rest := lacking() - coming_bytes) > 0:
@@ -108,6 +116,9 @@ class VersionRelease:
         others = await self._store.mentions.all(
             uploads_since_us=now_us - UPLOADS_KEPT_US, with_retained=False
         )
+        for image in {*others.images, *(each.image_id for each in retained)}:
+            with suppress(Error):  # An owner has blobs of images that it has never read.
+                await self._have_index(image)
         blobs = await asyncio.to_thread(self._own_blobs, retained, others)
         sizes = {each: sum(blobs[each].values()) for each in retained}
         if not (chosen := await asyncio.to_thread(choose, sizes, lacking_bytes)):
@@ -130,7 +141,7 @@ class VersionRelease:
         census = Census(self._images, seen.__contains__)
 
         def unseen(image: ImageId) -> dict[Digest, int]:
-            with suppress(NotFoundError, BlobError):  # This host does not have the image.
+            with suppress(NotFoundError, BlobError):  # No host has the image.
                 seen.update(found := census.lacking(image))
                 return found
             return {}

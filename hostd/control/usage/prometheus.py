@@ -15,6 +15,7 @@ from hostd.control.gpus.gpus import GPUViews
 from hostd.control.hosts.hosts import Hosts
 from hostd.fs import CAS
 from hostd.functions import Scheduler
+from hostd.model.copies import CopyReport
 from hostd.scheduler.loop import Allocator
 from hostd.store import Store
 
@@ -42,6 +43,7 @@ async def exposition(
     dispatcher: Scheduler,
     cluster_hosts: Hosts,
     gpu_views: GPUViews,
+    copies: CopyReport | None,
 ) -> bytes:
     """All figures, as the leader knows them."""
     accounting = store.accounting
@@ -55,6 +57,7 @@ async def exposition(
         *_usage(await accounting.sums(["user", "kind"])),
         *_calls(dispatcher),
         *_store(store, cas),
+        *(_copies(copies) if copies is not None else ()),
     ]
     return generate_latest(_Scrape(metrics))
 
@@ -177,3 +180,17 @@ def _store(store: Store, cas: CAS) -> Iterator[Metric]:
     yield _one("cas_written_bytes_total", text, blobs.bytes_written)
     text = "Damaged blobs that the leader has found since it started."
     yield _one("cas_quarantined_blobs_total", text, blobs.blobs_quarantined)
+
+
+def _copies(report: CopyReport) -> Iterator[Metric]:
+    for name, text, figure in (
+        ("bytes", "Distinct content that the lab needs.", report.bytes),
+        ("lacking_bytes", "Content with too few copies.", report.lacking_bytes),
+        ("lost_bytes", "Content that no holder which answers has.", report.lost_bytes),
+        ("lost_objects", "Volumes, jobs and the like with such content.", len(report.lost)),
+        ("repair_left_bytes", "Content that the repair has yet to copy.", report.moving_bytes),
+        ("repair_copied_bytes", "Content that the present repair has copied.", report.copied_bytes),
+        ("hosts_may_fail", "Hosts whose disks may fail without a loss.", report.hosts_may_fail),
+        ("counted_timestamp_seconds", "Time of the last count.", report.counted_at_us / 1e6),
+    ):
+        yield _one(f"content_{name}", text, figure)

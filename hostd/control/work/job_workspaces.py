@@ -33,7 +33,7 @@ from hostd.jobs.mending import OUTPUT_IN_WORKSPACE, Places, for_workspace, sort_
 from hostd.model import HostMount, Identity, ImageConfig, VolumeMount
 from hostd.model.jobs import GIT_PATHS_MAX, GitState
 from hostd.model.workspaces import WorkspaceInfo, WorkspaceRequest
-from hostd.peer.copies import Copies
+from hostd.peer.storage.copies import Copies
 from hostd.store import Sealer, Store
 from hostd.store.job_actions import Revision, TaskFiles
 from hostd.store.job_records import JobRow

@@ -32,7 +32,7 @@ from hostd.jobs.options import Condition, parse_array, parse_dependency, parse_s
 from hostd.jobs.waiting import request_of
 from hostd.model.jobs import TIME_S, JobDetails, JobProgram, JobTerms, NewJob
 from hostd.model.slurm import SlurmJob
-from hostd.peer.copies import Copies
+from hostd.peer.storage.copies import Copies
 from hostd.scheduler.bound_to_lab import cloud_mode
 from hostd.scheduler.loop import Allocator
 from hostd.scheduler.request import AllocationRequest

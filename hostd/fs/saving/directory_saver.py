@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from pathlib import Path
 
 import msgspec
@@ -17,7 +17,7 @@ from hostd.fs.saving.stat_cache import Listing, with_changes
 from hostd.fs.saving.updates import changes_of
 from hostd.fs.saving.walk import Scope
 from hostd.fs.tree import Tree
-from hostd.ids import ImageId
+from hostd.ids import Digest, ImageId
 from hostd.log import get_logger
 from hostd.model import ImageConfig
 
@@ -43,8 +43,13 @@ class DirectorySaver:
         saved: ImageId | None,
         cache_file: Path,
         dropped: Collection[str] = (),
+        locate: Callable[[Collection[Digest]], Collection[Digest]] = lambda _: (),
     ) -> None:
-        """Go on from the last copy. Without a stat cache that fits it, all files are read once."""
+        """Go on from the last copy. Without a stat cache that fits it, all files are read once.
+
+        ``locate`` returns those of some blobs that other hosts have.
+        """
+        self._locate = locate
         self.reader = ChangeReader(directory, images.cas, scope=Scope(dropped=dropped))
         self._images, self._saved = images, saved
         self._journal, self._number = Journal(cache_file), 0
@@ -55,7 +60,7 @@ class DirectorySaver:
         """Store what has changed, and return the image of the whole directory.
 
         Args:
-            checks_content: also store the unchanged files again whose blobs this host has lost.
+            checks_content: also store the unchanged files again whose blobs are lost.
 
         Raises:
             Error, OSError: the files cannot be read or stored.
@@ -70,10 +75,11 @@ class DirectorySaver:
     def _save(self, *, checks_content: bool) -> ImageId:
         images = self._images
         image = self._saved or images.save(Tree(), ImageConfig())
-        if checks_content and images.cas.invalid(images.blobs(image), is_wanted=False):
+        if checks_content and (absent := images.cas.invalid(images.blobs(image), is_wanted=False)):
             if images.cas.invalid(images.manifest(image).own_blobs()):
                 raise BlobMissingError(f"the index of {image} is lost")
-            self.reader.forget_lost_content(view_of(images, image).tree.root)
+            if len(elsewhere := self._locate(absent)) < len(absent):
+                self.reader.forget_lost_content(view_of(images, image).tree.root, elsewhere)
         saved = view_of(images, image).tree.root
         if (update := self.reader.read(saved, is_background=True)) is not None:
             change = change_of(view_of(images, image), changes_of(saved, update))

@@ -11,7 +11,7 @@ import errno
 import os
 import stat
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Container, Mapping, Sequence
 from dataclasses import dataclass
 from functools import cached_property
 from typing import Any, Final, NamedTuple
@@ -29,7 +29,7 @@ from hostd.fs.saving.overlay import METACOPY, LowerLayers, Origin
 from hostd.fs.saving.stat_cache import SETTLED_NS, UNKNOWN, stamp_of
 from hostd.fs.saving.updates import GONE
 from hostd.fs.tree import Node, Tree, whiteout
-from hostd.ids import hex_of
+from hostd.ids import Digest, hex_of
 
 REWRITE_NS: Final = 2_000_000_000
 """An open file that has shrunk and was written so shortly ago is taken to be half rewritten."""
@@ -292,9 +292,10 @@ def node_of(status: os.stat_result, **content: Any) -> Node:
     )
 
 
-def has_content(cas: CAS, node: Node) -> bool:
+def has_content(cas: CAS, node: Node, elsewhere: Container[Digest] = ()) -> bool:
     """Return whether this host's store has all blobs of a node, undamaged."""
-    return not cas.invalid(each.digest for each in pieces_of(node) if each.digest)
+    absent = cas.invalid(each.digest for each in pieces_of(node) if each.digest)
+    return all(name in elsewhere for name in absent)
 
 
 def begins_with(fd: int, node: Node) -> bool:

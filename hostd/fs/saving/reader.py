@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import os
 import time
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Container, Iterable
 from pathlib import Path
 from typing import Final
 
@@ -25,6 +25,7 @@ from hostd.fs.saving.stat_cache import Listing, with_changes
 from hostd.fs.saving.walk import Changes, Scope, Walk
 from hostd.fs.shedding import spare_dropped
 from hostd.fs.tree import Node, Tree
+from hostd.ids import Digest
 
 WATCH_FROM: Final = 200
 """A layer with so many names is worth watching."""
@@ -134,14 +135,19 @@ class ChangeReader:
                 self.cache.forget(path)
                 name_in(self._named, path)
 
-    def forget_lost_content(self, saved: Node) -> None:
-        """Make the next reading store those files again whose blobs are missing or damaged."""
+    def forget_lost_content(self, saved: Node, elsewhere: Container[Digest] = ()) -> None:
+        """Make the next reading store those files again whose blobs are missing or damaged.
+
+        Blobs that are ``elsewhere`` are not lost: this host has dropped its spare copy.
+        """
         for path, listing in () if self.cache is None else list(self.cache.walk()):
             nodes = (Tree(saved).lookup(path) or Node(mode=0)).children.items()
             self.forget(
                 path + b"/" + name
                 for name, node in nodes
-                if node.digest and name in listing.files and not has_content(self._cas, node)
+                if node.digest
+                and name in listing.files
+                and not has_content(self._cas, node, elsewhere)
             )
 
     def finish(self) -> None:

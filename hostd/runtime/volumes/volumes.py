@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from hostd.clock import Clock
 from hostd.errors import ConflictError
 from hostd.fs import Node, Tree
+from hostd.fs.garbage import Secure
 from hostd.fs.patching import Change, change_of, save_patched, save_plain, view_of
 from hostd.fs.saving.merging import Loss, Merge, files_in
 from hostd.fs.volume_space import Space, measure
@@ -53,7 +54,7 @@ class VolumeWriter:
         images: ImageStore,
         fs: FileSystem | None,
         clock: Clock,
-        secure: Callable[[ImageId], Awaitable[None]] | None = None,
+        secure: Secure | None = None,
     ) -> None:
         """``secure`` waits until enough hosts have the content of an image."""
         self._store = store
@@ -220,6 +221,10 @@ class VolumeWriter:
                 if record.lost:
                     await self._record(volume_id, record)
                 return Committed(base, image, base)
+            if self._secure is not None:
+                container = record.author.container_id
+                after, writer = image if base else None, container and f"{container} {volume_id}"
+                await self._secure(changed, after=after, writer=writer)
             try:
                 return await self._append(
                     volume_id, base, changed, record, request_id, is_draft=is_draft
@@ -247,8 +252,6 @@ class VolumeWriter:
         *,
         is_draft: bool,
     ) -> Committed:
-        if self._secure is not None:
-            await self._secure(image)
         manifest = self._images.manifest(image)
         command = CommitVolume(
             at_us=self._clock.wall_us(),

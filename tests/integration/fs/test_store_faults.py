@@ -12,11 +12,11 @@ import pytest
 
 from hostd.errors import StorageFullError
 from hostd.fs import CAS, Fetcher, ImageStore, Tree, ingest_directory
-from hostd.fs.garbage import Collector, Needed
 from hostd.fs.mounting import mount, unmount
 from hostd.fs.tree import directory
-from hostd.ids import Digest, ImageId
+from hostd.ids import Digest
 from hostd.model import ImageConfig
+from tests.support.storage_hosts import Named, storage_of
 
 CALLS = ("open", "write", "fdatasync", "fsync", "rename", "link", "unlink", "mkdir", "chmod")
 CALLS_MAX = 400
@@ -99,20 +99,10 @@ def test_a_kill_at_any_step_leaves_whole_blobs_only(tmp_path: Path, action: str)
     pytest.fail("never ended")
 
 
-class Needs:
-    """Somebody who needs one image."""
-
-    def __init__(self, image: ImageId) -> None:
-        self.image = image
-
-    async def needed(self) -> Needed:
-        return Needed(images=frozenset([self.image]))
-
-
 def test_a_kill_at_any_step_of_a_collection_costs_no_needed_blob(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ):
-    monkeypatch.setattr("hostd.fs.garbage.GRACE_MIN_S", 0.0)
+    monkeypatch.setattr("hostd.fs.reclaim.collector.GRACE_MIN_S", 0.0)
     sources = Sources(tmp_path)
     cas = CAS(sources.root)
     images = ImageStore(cas, sources.images)
@@ -123,7 +113,9 @@ def test_a_kill_at_any_step_of_a_collection_costs_no_needed_blob(
 
     def collect() -> None:
         cas = CAS(sources.root)
-        found = Collector(ImageStore(cas, sources.images), Fetcher(cas, [], 5.0), [Needs(kept)])
+        found = storage_of(
+            ImageStore(cas, sources.images), Fetcher(cas, [], 5.0), named=Named([kept])
+        ).keeper
         asyncio.run(found.collect(grace_s=0.0))
 
     steps = 0

@@ -2,23 +2,19 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Iterator
 from pathlib import Path
-from types import SimpleNamespace
-from typing import Any
 
 import boto3
 import pytest
 
 from hostd.cloud.buckets.blob_bucket import BlobBucket, options_of
-from hostd.errors import BlobMissingError, StorageFullError
+from hostd.errors import BlobMissingError
 from hostd.fs import CAS, Fetcher, ImageStore
 from hostd.fs.arrival import have_index
-from hostd.fs.garbage import Needed
 from hostd.ids import Digest, ImageId
-from hostd.peer.copies import Copies
 from tests.fakes.s3 import empty_s3
+from tests.support.storage_hosts import Named, storage_of
 
 KEYS = {"AWS_ACCESS_KEY_ID": "user", "AWS_SECRET_ACCESS_KEY": "secret", "HOME": "/"}
 LARGE = bytes(range(256)) * 20_000
@@ -50,15 +46,13 @@ class Host:
         self, directory: Path, endpoint: str, *, bucket: str = "lab", counts: bool
     ) -> None:
         self.cas = CAS(directory / "cas")
-        self.images = self._images = ImageStore(self.cas, directory / "images")
+        self.images = ImageStore(self.cas, directory / "images")
         options = options_of(f"s3://{bucket}/{directory.parent.name}", endpoint, KEYS)
         self.bucket = BlobBucket(options, self.cas, self.images)
         self.fetcher = Fetcher(self.cas, [self.bucket], 20)
-        alone: Any = SimpleNamespace(peers=None, hosts={})
-        here: Any = self
-        self.copies = Copies(
-            alone, here, self.cas, replicas=2, vault=self.bucket, vault_counts=counts
-        )
+        self.bucket.role, self.named = "replica" if counts else "extra", Named()
+        self.storage = storage_of(self.images, self.fetcher, named=self.named, external=self.bucket)
+        self.copies = self.storage.copies
 
     async def have_blob(self, d: Digest) -> None:
         await self.fetcher.fetch(d)
@@ -78,7 +72,7 @@ async def test_another_host_gets_images_and_blobs_from_the_bucket(
     assert await one.copies.secure(images=[image]) == []
 
     two = Host(tmp_path / "two", endpoint, counts=False)
-    assert await two.bucket.keeps([blob, large]) == {blob, large}
+    assert await two.bucket.confirm([blob, large]) == {blob, large}
     assert await two.copies.get(blob) == b"a result" * 500
     await have_index(two.images, two.fetcher, image)
     await two.complete_image(image)
@@ -93,19 +87,13 @@ async def test_what_the_state_names_comes_to_the_bucket_in_the_background(
     host = Host(tmp_path / "one", endpoint, counts=False)
     old = host.cas.put_bytes(b"from before" * 500)
 
-    async def needed() -> Needed:
-        return Needed(blobs=frozenset([old]))
-
-    filling = asyncio.create_task(host.copies.fill_vault(needed))
-    new = await host.copies.put(b"new" * 500)
-    async with asyncio.timeout(30):
-        while await host.bucket.keeps([old, new]) != {old, new}:  # noqa: ASYNC110 - nobody tells
-            await asyncio.sleep(0.01)
-    filling.cancel()
+    host.named.blobs = {old, await host.copies.put(b"new" * 500)}
+    await host.storage.repair.repair_once(await host.storage.counter.count())
+    assert await host.bucket.confirm(host.named.blobs) == host.named.blobs
 
 
 async def test_a_bucket_that_counts_and_refuses_is_told(tmp_path: Path, endpoint: str) -> None:
     host = Host(tmp_path / "one", endpoint, bucket="absent", counts=True)
     blob = host.cas.put_bytes(b"lost?" * 500)
     (error,) = await host.copies.secure(blobs=[blob])
-    assert isinstance(error, StorageFullError)
+    assert "bucket absent took no copy" in str(error)

@@ -2,45 +2,33 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 import subprocess
 import sys
 import time
 from collections.abc import Collection
 from pathlib import Path
-from types import SimpleNamespace
 
 import pytest
 
 from hostd.errors import TimeoutError
-from hostd.fs import CAS, DirectorySource, Fetcher, ImageStore, StoreKeeper, Tree
+from hostd.fs import CAS, DirectorySource, Fetcher, ImageStore, Tree
 from hostd.fs.chunks import BIG_BLOB_MIN, ChunkStore
-from hostd.fs.garbage import Needed
 from hostd.fs.recent import Recent
 from hostd.ids import Digest, ImageId
 from hostd.model import ImageConfig
+from tests.support.storage_hosts import Named, storage_of
 
 OLD_S = 3 * 24 * 3600
 
 
-class Roots:
-    """Needs what it is told to."""
-
-    def __init__(self) -> None:
-        self.images: set[ImageId] = set()
-        self.blobs: set[Digest] = set()
-        self.error: Exception | None = None
-
-    async def needed(self) -> Needed:
-        if self.error is not None:
-            raise self.error
-        return Needed(frozenset(self.images), frozenset(self.blobs))
-
-
 class Keeping(DirectorySource):
-    """Another host that keeps what it has."""
+    """An external store that keeps what it has."""
 
-    async def keeps(self, digests: Collection[Digest]) -> set[Digest]:
+    role = "owner"
+
+    async def confirm(self, digests: Collection[Digest]) -> set[Digest]:
         return {d for d in digests if (self._directory / d[7:9] / d[9:]).exists()}
 
 
@@ -51,15 +39,17 @@ class Host:
         self.cas = CAS(top / "cas")
         self.other = CAS(top / "other" / "cas")
         self.images = ImageStore(self.cas, top / "images")
-        self.roots = Roots()
+        self.roots = Named()
         self.old, self.new = self.image(b"old"), self.image(b"new")
         os.utime(top / "images" / f"{self.old}.json", (1, 1))
         for blob in self.cas:
             self.other.put_bytes(self.cas.read(blob))
         self.fetcher = Fetcher(self.cas, [Keeping(self.other.objects)], 5.0)
-        self.keeper = StoreKeeper(
-            self.images, self.fetcher, roots=[self.roots], budget_bytes=budget_bytes, deleted=bool
+        storage = storage_of(
+            self.images, self.fetcher, named=self.roots, external=self.fetcher.sources[0]
         )
+        self.keeper, self.local = storage.keeper, storage.local
+        self.local.budget_bytes = budget_bytes
         # A file's ctime cannot be set: the test lives some days later instead.
         later = time.time_ns() + OLD_S * 10**9
         monkeypatch.setattr("time.time_ns", lambda: later)
@@ -117,32 +107,31 @@ async def test_root_that_cannot_answer_stops_the_collection(host: Host) -> None:
     assert host.lacks(host.old) == 0
 
 
-async def test_room_is_made_from_the_image_used_longest_ago(
+async def test_room_is_made_from_the_image_that_is_not_in_use(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     host = Host(tmp_path, monkeypatch, budget_bytes=130_000)
-    with host.cas.path(next(iter(host.images.open_index(host.old).digests()))).open("rb"):
-        done = await host.keeper.make_room()
-        assert done.blobs == 3, "one is open"
-    assert host.lacks(host.old) == 3
+    host.local.roots = [Named([host.new])]
+    old = host.images.open_index(host.old).digests()
+    with host.cas.path(min(old)).open("rb"):
+        await host.keeper.keep_budget()
+    assert len(host.cas.invalid(old)) == 3, "one is open"
     assert host.lacks(host.new) == 0
-    assert (await host.keeper.make_room()).blobs == 0
+    assert (await host.keeper.keep_budget()).blobs == 0
 
 
-async def test_nothing_goes_that_no_other_host_keeps_or_that_was_promised(
+async def test_nothing_goes_that_no_other_host_keeps_nor_an_index_in_use(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     host = Host(tmp_path, monkeypatch, budget_bytes=1)
     blobs = set(host.cas)
-    promised = next(iter(host.images.open_index(host.old).digests()))
-    assert await host.keeper.promise([promised]) == {promised}
+    host.local.roots = [Named([host.old, host.new])]
     only_here = next(iter(host.images.open_index(host.new).digests()))
     host.other.delete(only_here)
-    done = await host.keeper.make_room()
+    done = await host.keeper.keep_budget()
     indexes = {Digest(host.images.manifest(image).index) for image in (host.old, host.new)}
-    assert set(host.cas) == {promised, only_here, *indexes}
-    assert done.blobs == len(blobs) - 4
-    assert done.over_bytes > 0
+    assert set(host.cas) == {only_here, *indexes}
+    assert done.blobs == len(blobs) - 3
 
 
 async def begin_big_blob(host: Host) -> Digest:
@@ -158,7 +147,7 @@ async def test_incomplete_blob_makes_room_and_comes_again(
 ) -> None:
     host = Host(tmp_path, monkeypatch, budget_bytes=1 << 20)
     big = await begin_big_blob(host)
-    assert (await host.keeper.make_room()).blobs == 1
+    assert (await host.keeper.keep_budget()).blobs == 1
     assert (await host.keeper.use()).partial == 0
     await host.fetcher.fetch(big)
     assert host.cas.verify(big)
@@ -175,7 +164,7 @@ async def test_part_of_a_blob_that_is_here_whole_is_garbage(host: Host) -> None:
 
 LOOKS_WHILE_ANOTHER_OPENS = """
 import fcntl, os, sys
-from hostd.fs.eviction import is_open
+from hostd.fs.reclaim.eviction import is_open
 
 def opened_meanwhile(frame, event, function):
     if event == "c_call" and function is fcntl.fcntl and "fd" in frame.f_locals:
@@ -224,12 +213,15 @@ def _stamp(path: Path) -> bytes:
     return stamp_of(path.stat())
 
 
-@pytest.mark.parametrize(("free", "is_kept"), [(50, True), (10, False)])
-async def test_garbage_of_some_hours_goes_when_the_disk_is_nearly_full(
-    host: Host, monkeypatch: pytest.MonkeyPatch, free: int, is_kept: bool
+@pytest.mark.parametrize(("hours", "is_kept"), [(0.5, True), (2, False)])
+async def test_garbage_of_some_hours_goes_inside_a_write_that_lacks_room(
+    host: Host, monkeypatch: pytest.MonkeyPatch, hours: float, is_kept: bool
 ) -> None:
-    later = time.time_ns() + (2 * 3600 - OLD_S) * 10**9
+    garbage = host.cas.put_bytes(b"only here" * 999)
+    later = time.time_ns() + int(hours * 3600 - OLD_S) * 10**9
     monkeypatch.setattr("time.time_ns", lambda: later)
-    monkeypatch.setattr("shutil.disk_usage", lambda _: SimpleNamespace(total=100, free=free))
-    await host.keeper.tidy_if_scarce()
-    assert bool(host.images.list()) is is_kept
+    running = asyncio.create_task(host.keeper.room.run())
+    await asyncio.sleep(0)
+    await asyncio.to_thread(host.cas.reclaimer.make_room_from_thread, lambda: host.cas.has(garbage))
+    running.cancel()
+    assert host.cas.has(garbage) is is_kept

@@ -18,17 +18,17 @@ from blake3 import blake3
 from hostd.errors import AuthError, BlobCorruptError, BlobMissingError, ConnectionError
 from hostd.errors import PermissionDeniedError as Denied
 from hostd.fs import CAS, Fetcher, ImageStore
-from hostd.fs.arrival import have_index
 from hostd.fs.sources import may_return
-from hostd.ids import Digest, ImageId, image_id
+from hostd.ids import Digest, image_id
 from hostd.peer import bulk, exchange, site
 from hostd.peer.bulk import Part
-from hostd.peer.copies import Copies
 from hostd.peer.exchange import BULK_MIN, HAVE, READ, BlobServer, sources_of
 from hostd.peer.peers import SPARE, SPARES, Peers
 from hostd.peer.reports import REPORT, Ask, HostReport, Reporter
 from hostd.peer.site import NEIGHBOURS, Neighbours, Sites, join_site
+from hostd.peer.storage.copies import Copies
 from tests.integration.fs.fs_host import until
+from tests.support.storage_hosts import storage_of
 from tests.unit.peer.hosts_on_loopback import hosts, meet
 from tests.unit.peer.test_bulk import ABSENT, Sink
 
@@ -43,8 +43,6 @@ class Host:
         self.cas = CAS(directory / self.id)
         self.images = ImageStore(self.cas, directory / self.id / "images")
         self.fetcher = Fetcher(self.cas, sources_of(peers), 60.0)
-        self.have_blob = self.fetcher.fetch
-        self.have_index = partial(have_index, self.images, self.fetcher)
         self.row = SimpleNamespace(id=self.id, state="active", site="", private_address="")
         self.opened: list[str] = []
         nothing: Any = None
@@ -55,18 +53,9 @@ class Host:
             self.row.site, self.row.private_address = "near", peers.where
             join_site(peers)
 
-    async def prepare_image(self, image: ImageId) -> None:
-        await self.have_index(image)
-
-    async def complete_image(self, image: ImageId) -> None:
-        for d in self.images.blobs(image):
-            await self.fetcher.fetch(d)
-
     def copies(self, everybody: list[Host]) -> Copies:
-        cluster: Any = SimpleNamespace(peers=self.peers, hosts={h.id: h.row for h in everybody})
-        made = Copies(cluster, self, self.cas, replicas=2)
-        made.offer(self.peers)
-        return made
+        rows = {each.id: each.row for each in everybody}
+        return storage_of(self.images, self.fetcher, peers=self.peers, rows=rows).copies
 
 
 @asynccontextmanager
@@ -164,7 +153,6 @@ async def test_a_guest_asks_its_site_before_the_lab(
         assert not {HAVE, READ} & set(lab.opened)
         assert lab.peers.bulk_server.sent_bytes.total() == sent
         assert first.peers.sent_to_lab_bytes < BULK_MIN
-        assert await second.fetcher.sources[0].keeps(names) == set()
 
 
 async def test_readers_on_a_guest_wait_for_a_lab_that_is_away(tmp_path: Path) -> None:
@@ -184,7 +172,7 @@ async def test_guests_get_no_copies_and_hear_of_no_blobs(tmp_path: Path) -> None
         assert all(map(other.cas.has, names))
         with pytest.raises(BlobMissingError):
             await leader.fetcher.fetch(guests[0].cas.put_bytes(b"not handed in"))
-        assert await leader.fetcher.sources[0].keeps([ABSENT]) == set()
+        assert await copies.locate([ABSENT]) == set()
         assert [each.opened for each in guests] == [[], []]
 
 
@@ -196,17 +184,20 @@ async def test_what_a_guest_makes_is_in_the_lab_when_it_is_acknowledged(
         leader, other, guest, bystander = everybody
         copies, _ = leader.copies(everybody), other.copies(everybody)
         Reporter(tmp_path).offer(guest.peers)
-        file, result = guest.cas.put_bytes(BIG), guest.cas.put_bytes(b"a result")
+        file = guest.cas.put_bytes(BIG)
         image = guest.images.source_index([("/checkpoint", file, 0o644, "file", None)])
-        await copies.take(guest.id, images=[image], blobs=[result])
+        await copies.take(guest.id, image)
         for each in (leader, other):
             assert file in each.images.blobs(image)
-            assert (each.cas.read(file), each.cas.read(result)) == (BIG, b"a result")
+            assert each.cas.read(file) == BIG
         assert bystander.opened == []
         report = await leader.peers.request(guest.id, REPORT, Ask(), HostReport)
         assert len(BIG) < report.sent_to_lab_bytes < 1.5 * len(BIG)  # Once, for two copies.
+        gone = guest.cas.put_bytes(bytes(2_000))
+        image = guest.images.source_index([("/gone", gone, 0o644, "file", None)])
+        guest.cas.delete(gone)
         with pytest.raises(BlobMissingError):
-            await copies.take(guest.id, blobs=[ABSENT])
+            await copies.take(guest.id, image)
 
 
 async def test_an_index_that_hostd_did_not_write_is_refused_every_time(tmp_path: Path) -> None:
@@ -221,7 +212,7 @@ async def test_an_index_that_hostd_did_not_write_is_refused_every_time(tmp_path:
         guest.images.adopt(image, text)
         for _ in range(2):
             with pytest.raises(BlobCorruptError):
-                await copies.take(guest.id, images=[image])
+                await copies.take(guest.id, image)
 
 
 async def test_the_leader_tells_guests_their_site_and_who_was_removed(

@@ -10,7 +10,6 @@ import pytest
 
 import hostd
 from hostd.cli.group import run_command_line
-from hostd.control.storage.holdings import StateRoots
 from hostd.errors import (
     AlreadyExistsError,
     ConflictError,
@@ -18,7 +17,6 @@ from hostd.errors import (
     PermissionDeniedError,
     QuotaExceededError,
 )
-from hostd.fs import garbage
 from hostd.sdk.client import Client
 from hostd.store import Housekeeper
 from hostd.store.deleted_volumes import KEPT_US
@@ -33,11 +31,9 @@ def put(volume, name, data):
 def collect(host, monkeypatch):
     """Everything that the state does not name, however young."""
     parts = host.parts
-    monkeypatch.setattr(garbage, "GRACE_MIN_S", -60)
-    monkeypatch.setattr("hostd.control.storage.holdings.UPLOADS_KEPT_US", -60_000_000)
-    monkeypatch.setattr(parts.cas, "was_wanted", lambda _: False)
-    roots = [StateRoots(parts.store, parts.clock)]
-    host.do(garbage.Collector(parts.images, parts.fetcher, roots).collect(grace_s=-60))
+    monkeypatch.setattr("hostd.fs.reclaim.collector.GRACE_MIN_S", -60)
+    monkeypatch.setattr("hostd.fs.keeper.GRACE_MIN_S", -60)
+    host.do(parts.storage.keeper.collect(grace_s=-60))
     return sum(parts.cas.size(name) for name in parts.cas)
 
 

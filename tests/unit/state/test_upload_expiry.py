@@ -64,11 +64,11 @@ def test_a_file_that_is_sent_again_during_the_search_keeps_its_record(own, monke
     blobs = upload(own, data)
     own.clock.ahead_us = UPLOADS_KEPT_US + 60_000_000
 
-    async def absent_then_sent(_search, wanted):
+    async def absent_then_sent(_wanted):
         again = (Upload(name_of(data), blobs[data]),)
         await own.parts.store.propose(RecordUploads(uploads=again, at_us=own.clock.wall_us()))
-        return set(wanted)
+        return set()
 
-    monkeypatch.setattr(upload_expiry.ContentSearch, "absent", absent_then_sent)
+    monkeypatch.setitem(vars(own.control.upload_expiry), "locate", absent_then_sent)
     assert expire(own) == 0
     assert recorded(own, data) == blobs

@@ -1,0 +1,58 @@
+"""Finds the objects and files to which lost blobs belong."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping, Sequence
+from typing import Final
+
+from hostd.errors import Error
+from hostd.fs import ImageStore
+from hostd.fs.patches import hides
+from hostd.fs.reclaim import image_parts
+from hostd.fs.reclaim.partitions import is_image
+from hostd.ids import ImageId
+from hostd.model.copies import LostObject
+
+PATHS_MAX: Final = 100
+
+
+def lost_objects(
+    images: ImageStore,
+    holders: Mapping[str, Sequence[str]],
+    lost: Collection[str],
+) -> list[LostObject]:
+    """Return the objects that need something lost, in the order of ``holders``. Blocks.
+
+    Args:
+        holders: the objects that need each image and single blob.
+        lost: blobs, and images whose files cannot be listed.
+    """
+    by_part: dict[image_parts.Part, list[bytes]] = {}
+
+    def lost_paths(image: ImageId) -> list[bytes]:
+        layers, paths = images.patches_of(image), list[bytes]()
+        for number, part in enumerate(image_parts.parts_of(images, image)):
+            if part not in by_part:
+                files = image_parts.visible_files(images, part, ())
+                by_part[part] = [at for at, blobs in files if any(e in lost for e, _ in blobs)]
+            paths += (at for at in by_part[part] if not any(hides(e, at) for e in layers[number:]))
+        return paths
+
+    found: dict[str, set[bytes]] = {}
+    has_blobs = not all(map(is_image, lost))
+    for name, objects in holders.items():
+        try:
+            is_listed = has_blobs and is_image(name) and name not in lost
+            paths = lost_paths(ImageId(name)) if is_listed else []
+        except Error:  # The state has named it since the count.
+            continue
+        for each in objects if paths or name in lost else ():
+            found.setdefault(each, set()).update(paths)
+    return [
+        LostObject(
+            name=name,
+            count=len(paths),
+            paths=[each.decode(errors="backslashreplace") for each in sorted(paths)[:PATHS_MAX]],
+        )
+        for name, paths in found.items()
+    ]

@@ -1,0 +1,247 @@
+"""Brings new content to its owners before it is acknowledged.
+
+The writer orders each owner to fetch what it lacks. An owner that is full or absent passes to the
+next host in the partition's order. With too few hosts the write is acknowledged all the same, since
+work must go on: the writer's copy stays, and the leader counts and repairs what is lacking.
+
+Guests never count. They get no copies, and what they make is brought to the lab (``take``).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections import defaultdict
+from collections.abc import Callable, Collection, Iterable, Mapping
+from typing import TYPE_CHECKING, Final
+
+from hostd.errors import BlobError, BlobMissingError, ConflictError, Error, NotFoundError
+from hostd.fs.arrival import have_index
+from hostd.fs.garbage import Needed
+from hostd.fs.reclaim.image_parts import Difference, difference
+from hostd.fs.reclaim.partitions import partition_of
+from hostd.fs.reclaim.rules import REPLACED_BYTES_MIN
+from hostd.ids import Digest, HostId, ImageId
+from hostd.log import get_logger
+from hostd.peer.exchange import from_guest
+from hostd.peer.storage import messages
+from hostd.peer.storage.holders import Holders, ask_all
+from hostd.peer.storage.layout import next_holders
+from hostd.peer.storage.messages import Content, Names, Nothing, Order, Taken, batches
+from hostd.peer.storage.placement import Placement
+
+if TYPE_CHECKING:
+    from hostd.fs import Fetcher
+
+log = get_logger(__name__)
+
+CONFIRM_AGAIN_S: Final = 30.0
+"""A save that took longer asks for all copies once more, which renews their grace period."""
+BATCH_BYTES_MAX: Final = 64 << 30
+"""Large, so that the owners of different files fetch at the same time."""
+HAND_OVER_S: Final = 600.0
+"""For the leader's count, not for the copying."""
+
+
+class Copies:
+    """Sees that new content has enough copies. Use it from the event loop."""
+
+    def __init__(self, holders: Holders, fetcher: Fetcher) -> None:
+        self._holders, self._placements, self._fetcher = holders, holders.placements, fetcher
+        self._local = holders.here.local
+        self._images, self._cas = self._local.images, self._local.cas
+        self.count_soon: Callable[[], None] = lambda: None
+        """Is called when content has got too few copies."""
+
+    async def secure(
+        self,
+        *,
+        images: Collection[ImageId] = (),
+        blobs: Collection[Digest] = (),
+        after: ImageId | None = None,
+        writer: str = "",
+    ) -> list[Error]:
+        """Return when the owners have this content, which may lie on any host.
+
+        Args:
+            after: an image that the state names. What the images share with it is not checked.
+            writer: who replaces ``after``, one save at a time. What it drops may go soon.
+
+        Returns:
+            Why some of it has too few copies. The leader has been told.
+        """
+        placements = self._placements
+        is_alone = len(placements.members()) == 1 and placements.external is None
+        if is_alone and not (after and writer):
+            return []
+        sizes = await self._local.in_thread(self._sizes_of, blobs) if blobs else {}
+        replaced: list[str] = []
+        for image in images:
+            added, removed = await self._difference(image, after)
+            sizes.update(added.items())
+            sizes[image] = 0
+            replaced += (name for name, size in removed.items() if size >= REPLACED_BYTES_MIN)
+        if placements.has_older_hosts:
+            return await self._secure_among_older(Content([*images], [*blobs]), sizes)
+        errors = await self._place_all(sizes, writer, is_alone=is_alone)
+        if writer and (replaced := [name for name in replaced if name not in sizes]):
+            await self._holders.tell_replaced(Names(replaced, writer))
+        return errors
+
+    def _sizes_of(self, blobs: Collection[Digest]) -> dict[str, int]:
+        sizes: dict[str, int] = dict.fromkeys(blobs, 0)
+        for name in blobs:
+            with contextlib.suppress(BlobMissingError):
+                sizes[name] = self._cas.size(name)
+        return sizes
+
+    async def _difference(self, image: ImageId, after: ImageId | None) -> Difference:
+        with contextlib.suppress(BlobError, NotFoundError):
+            return await asyncio.to_thread(difference, self._images, image, after)
+        await have_index(self._images, self._fetcher, image)
+        return await asyncio.to_thread(difference, self._images, image, None)
+
+    async def _place_all(
+        self, sizes: dict[str, int], writer: str, *, is_alone: bool
+    ) -> list[Error]:
+        clock, reasons = asyncio.get_running_loop().time, set[str]()
+        for _ in range(2):
+            began_s, reasons = clock(), set()
+            for batch in batches(sizes, BATCH_BYTES_MAX):
+                self._holders.here.hold(batch, writer)
+                if not is_alone:
+                    reasons |= await self._place(await self._placements.current(), batch, writer)
+            if reasons or clock() - began_s < CONFIRM_AGAIN_S:
+                break
+        return self._report(reasons)
+
+    def _report(self, reasons: Collection[str]) -> list[Error]:
+        if reasons:
+            log.warning("content has too few copies", why=sorted(reasons))
+            self.count_soon()
+        return [ConflictError(each) for each in sorted(reasons)]
+
+    async def _place(self, placement: Placement, sizes: Mapping[str, int], writer: str) -> set[str]:
+        """Order copies until each name has enough or no host is left; return why some lack any."""
+        exported, failures = await self._export(sizes)
+        wanted = {e: placement.copies - placement.external_copies * (e in exported) for e in sizes}
+        absent = placement.capacities.keys() - self._placements.present()
+        holders = {name: set[HostId]() for name in sizes}
+        unable = {name: set(absent) for name in sizes}
+        reasons = {f"host {self._placements.name_of(host)} is away" for host in absent}
+        orders: dict[HostId, dict[str, int]] = defaultdict(dict)
+
+        async def send(host: HostId) -> Taken:
+            return await self._holders.order(host, Order(orders[host], writer))
+
+        while True:
+            orders.clear()
+            for name, size in sizes.items():
+                order = placement.order(partition_of(name))
+                for host in next_holders(order, holders[name], unable[name], wanted[name]):
+                    orders[host][name] = size
+            if not orders:
+                break
+            for host, taken in (await ask_all(orders, send)).items():
+                failed = {*taken.without_room, *taken.missing}
+                for name in orders[host]:
+                    (unable if name in failed else holders)[name].add(host)
+                if failed:
+                    reasons.add(f"host {self._placements.name_of(host)} took no copy: {taken.why}")
+        is_short = any(len(holders[name]) < wanted[name] for name in sizes)
+        return failures | reasons if is_short else failures
+
+    async def _export(self, sizes: Mapping[str, int]) -> tuple[set[str], set[str]]:
+        """Return what an external store that counts has taken, and why it has not taken all."""
+        external = self._placements.external
+        if external is None or external.role == "extra":  # The repair fills an extra one.
+            return set(), set()
+        taken = await self._holders.here.export(sizes)
+        failures = {f"{external.name} took no copy: {taken.why}"} if taken.why else set()
+        return sizes.keys() - {*taken.without_room, *taken.missing}, failures
+
+    async def _secure_among_older(self, content: Content, sizes: Mapping[str, int]) -> list[Error]:
+        """Copy whole images, which is all that hosts of earlier releases understand."""
+        exported, failures = await self._export(sizes)
+        copies = self._placements.replicas - 1 - (len(exported) == len(sizes))
+        return self._report(failures | await self._copy_whole(content, copies))
+
+    async def _copy_whole(self, content: Content, copies: int) -> set[str]:
+        """Let the hosts that follow this one have it, so that it is always the same ones."""
+        own, reasons = self._holders.host_id, set()
+        others = (self._placements.present() & self._placements.staying()) - {own}
+        for host in sorted(others, key=lambda each: (each < own, each)):
+            try:
+                if copies > 0:
+                    await self._holders.bring_whole(host, content)
+                    copies -= 1
+            except Error as error:
+                reasons.add(f"host {self._placements.name_of(host)} took no copy: {error}")
+        return reasons if copies > 0 else set()
+
+    async def take(self, guest: HostId, image: ImageId) -> None:
+        """Secure an image that a guest has made. It passes through this host a batch at a time.
+
+        Raises:
+            Error: some of it did not arrive, or is not what its name says.
+        """
+        with from_guest(guest):
+            await have_index(self._images, self._fetcher, image, is_suspect=True)
+        added = (await self._difference(image, None)).added
+        known = await self.locate(added)
+        new: dict[str, int] = {name: size for name, size in added.items() if name not in known}
+        for batch in batches(new, self._local.working_bytes()):
+            with from_guest(guest):
+                await self._holders.here.fetch(batch)
+            await self._local.in_thread(self._local.make_durable, batch)
+            await self.secure(blobs=[Digest(name) for name in batch])
+        await asyncio.to_thread(self._cas.sync)
+        await self.secure(images=[image])
+
+    async def hand_over(self, needed: Needed) -> None:
+        """Return if the lab does not need the copies of this host, which is leaving.
+
+        Raises:
+            ConflictError: it does. The field ``waits`` says that the copying goes on.
+        """
+        placements = self._placements
+        if not (placements.present() & placements.staying()) - {self._holders.host_id}:
+            raise ConflictError(
+                "no other host is there that could take the content of this one",
+                hint="hostctl host list shows why: unreachable, or leaving too",
+            )
+        # Without its build steps, every image would be built from its beginning.
+        steps = [each for each in needed.cached_images - needed.images if self._local.has(each)]
+        if not placements.has_older_hosts:
+            leader, peers = await placements.cluster.wait_leader(), self._holders.peers
+            await peers.request(
+                leader, messages.HANDED_OVER, Nothing(), Nothing, timeout_s=HAND_OVER_S
+            )
+            await self._copy_whole(Content(steps, []), 1)
+            return
+        parts = [Content([image], []) for image in (*needed.images, *steps)]
+        for part in (*parts, Content([], list(needed.blobs))):
+            if reasons := await self._copy_whole(part, placements.replicas):
+                raise ConflictError(
+                    f"other hosts could not take all content of this one: {min(reasons)}",
+                    hint="see to that, then try again; what was copied stays there",
+                )
+
+    async def locate(self, blobs: Iterable[Digest]) -> set[Digest]:
+        """Return those of the blobs that a holder which answers has. Nothing is fetched."""
+        return set(map(Digest, (await self._holders.find(blobs)).names))
+
+    async def put(self, data: bytes) -> Digest:
+        """Store bytes, here and on their owners."""
+        digest = await asyncio.to_thread(self._cas.put_bytes, data)
+        await self.secure(blobs=[digest])
+        return digest
+
+    async def get(self, digest: Digest) -> bytes:
+        """The bytes of a blob, fetched when this host lacks it.
+
+        Raises:
+            BlobMissingError: no host has it.
+        """
+        await self._fetcher.fetch(digest)
+        return await asyncio.to_thread(self._cas.read, digest)

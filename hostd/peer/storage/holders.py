@@ -1,0 +1,183 @@
+"""Asks any holder of the lab in the same way: this host, another, or one of an earlier release."""
+
+from __future__ import annotations
+
+import asyncio
+import builtins
+import contextlib
+from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
+from functools import partial
+from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
+
+import msgspec
+
+from hostd.errors import ConnectionError, Error
+from hostd.fs.reclaim.partitions import is_image
+from hostd.fs.sources import BATCH_BLOBS_MAX
+from hostd.ids import Digest, HostId
+from hostd.peer import exchange
+from hostd.peer.storage import messages
+from hostd.peer.storage.holder import Holder
+from hostd.peer.storage.messages import (
+    Content,
+    Listing,
+    ListRequest,
+    Names,
+    Nothing,
+    Order,
+    Summary,
+    Taken,
+)
+from hostd.peer.storage.placement import Placements
+from hostd.store.files.storage_layout import SCHEMA
+
+if TYPE_CHECKING:
+    from hostd.peer.peers import Peers
+
+ANSWER_S: Final = 60.0
+"""For a question that needs the host's disk. A host that is gone is noticed within seconds."""
+SILENCE_S: Final = 180.0
+"""An order fails when its host reports no progress for so long; it may wait for room meanwhile."""
+BRING_S: Final = 3600.0
+"""Hosts of earlier releases report no progress."""
+Q = TypeVar("Q", bound=msgspec.Struct)
+R = TypeVar("R", bound=msgspec.Struct)
+T = TypeVar("T")
+
+
+class Found(NamedTuple):
+    """What a search of the lab has found."""
+
+    names: set[str]
+    is_certain: bool
+    """Every holder has answered, so what is not found is lost."""
+
+
+class Holders:
+    """Sends requests to the lab's hosts. Unless a method says otherwise, it raises their errors."""
+
+    def __init__(self, placements: Placements, here: Holder) -> None:
+        self.placements, self.here = placements, here
+        self.host_id = placements.cluster.host_id
+
+    @property
+    def peers(self) -> Peers:
+        """The connections to other hosts."""
+        if (peers := self.placements.cluster.peers) is None:
+            raise ConnectionError("this host is not connected to others")
+        return peers
+
+    def is_older(self, host: HostId) -> bool:
+        """Return whether a connected host has a release that knows no owners."""
+        hello = None if host == self.host_id else self.peers.hello_of(host)
+        return hello is not None and hello.schema < SCHEMA
+
+    async def _ask(
+        self, host: HostId, service: str, asked: Q, reply: type[R], own: Callable[[Q], Awaitable[R]]
+    ) -> R:
+        if host == self.host_id:
+            return await own(asked)
+        return await self.peers.request(host, service, asked, reply, timeout_s=ANSWER_S)
+
+    async def order(self, host: HostId, order: Order) -> Taken:
+        """Have a host take copies. A host that fails counts as one without room."""
+        try:
+            if host == self.host_id:
+                return await self.here.take(order, is_writer=order.writer is not None)
+            if self.is_older(host):
+                blobs = [Digest(name) for name in order.sizes if not is_image(name)]
+                got = await self.bring_whole(host, Content([], blobs))
+                return Taken(missing=list(order.sizes.keys() - set(got.blobs)))
+            return await self._send_order(host, order)
+        except (Error, OSError) as error:
+            return Taken(without_room=list(order.sizes), why=str(error))
+
+    async def _send_order(self, host: HostId, order: Order) -> Taken:
+        channel = self.peers.open(host, messages.TAKE)
+        channel.send_nowait(msgspec.msgpack.encode(order))
+        channel.end()
+        decoder = msgspec.msgpack.Decoder(Taken | None)
+        try:
+            while answer := await asyncio.wait_for(channel.receive(), SILENCE_S):
+                if isinstance(taken := decoder.decode(answer), Taken):
+                    return taken
+        except builtins.TimeoutError:
+            raise ConnectionError(f"it made no progress for {SILENCE_S:.0f} s") from None
+        finally:
+            channel.reset()
+        raise ConnectionError("it gave no answer")
+
+    async def bring_whole(self, host: HostId, wanted: Content) -> Content:
+        """Have another host fetch whole images and blobs, and return those that it has."""
+        return await self.peers.request(host, messages.BRING, wanted, Content, timeout_s=BRING_S)
+
+    async def confirm(self, host: HostId, names: Sequence[Digest]) -> Sequence[str]:
+        """Return the copies of another host on which this one may rely when it drops its own."""
+        if self.is_older(host) or self.peers.is_guest:
+            asked = exchange.Names(list(names))
+            return (await self.peers.request(host, exchange.KEEP, asked, exchange.Holdings)).digests
+        found = await self._ask(host, messages.CONFIRM, Names([*names]), Names, self.here.confirm)
+        return found.names
+
+    async def summary(self, host: HostId) -> Summary | None:
+        """Return a host's summary; None for a host of an earlier release."""
+        if self.is_older(host):
+            return None
+        return await self._ask(host, messages.SUMMARY, Nothing(), Summary, self.here.summary)
+
+    async def listing(self, host: HostId, asked: ListRequest, needed: Collection[str]) -> Listing:
+        """List a host's partitions. One of an earlier release is asked for each needed name."""
+        if self.is_older(host):
+            return Listing(await self._find_on(host, list(needed)))
+        return await self._ask(host, messages.LIST, asked, Listing, self.here.listing)
+
+    async def _find_on(self, host: HostId, names: list[str]) -> list[str]:
+        if not self.is_older(host):
+            return (await self._ask(host, messages.FIND, Names(names), Names, self.here.find)).names
+        blobs, found = [Digest(name) for name in names if not is_image(name)], list[str]()
+        for start in range(0, len(blobs), BATCH_BLOBS_MAX):
+            asked = exchange.Names(blobs[start : start + BATCH_BLOBS_MAX])
+            found += (
+                await self.peers.request(host, exchange.HAVE, asked, exchange.Holdings)
+            ).digests
+        return found
+
+    async def find(self, names: Iterable[str]) -> Found:
+        """Search this host, the others and the external store, without fetching. Raises nothing."""
+        placements, found = self.placements, set[str]()
+        others = placements.present() - {self.host_id}
+        is_certain = placements.present() == placements.members()
+        for batch in messages.batches(dict.fromkeys(names, 0)):
+            for hosts in ({self.host_id}, others):
+                if rest := [name for name in batch if name not in found]:
+                    answers = await ask_all(hosts, partial(self._find_on, names=rest))
+                    found.update(*answers.values())
+                    is_certain &= len(answers) == len(hosts)
+            if placements.external is not None and (rest := [e for e in batch if e not in found]):
+                try:
+                    found |= await placements.external.confirm(rest)
+                except (Error, OSError):
+                    is_certain = False
+        return Found(found, is_certain)
+
+    async def tell_replaced(self, told: Names) -> None:
+        """Tell all hosts that a writer has replaced these blobs. Raises nothing."""
+
+        async def tell(host: HostId) -> None:
+            await self._ask(host, messages.REPLACED, told, Nothing, self.here.note_replaced)
+
+        await ask_all(self.placements.present(), tell)
+
+
+async def ask_all(
+    hosts: Iterable[HostId], ask: Callable[[HostId], Awaitable[T]]
+) -> dict[HostId, T]:
+    """Ask hosts at the same time, and return the answers of those that gave one."""
+    answers = {}
+
+    async def ask_one(host: HostId) -> None:
+        with contextlib.suppress(Error, OSError):
+            answers[host] = await ask(host)
+
+    await asyncio.gather(*map(ask_one, hosts))
+    return answers

@@ -1,0 +1,112 @@
+"""What hosts tell each other about copies. A name is a digest, or the id of a manifest."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import Final
+
+import msgspec
+
+from hostd.ids import Digest, ImageId
+
+ORDER_NAMES_MAX, ORDER_BYTES_MAX = 2_000, 256 << 20
+TAKE: Final = "storage.take"
+CONFIRM: Final = "storage.confirm"
+FIND: Final = "storage.find"
+REPLACED: Final = "storage.replaced"
+SUMMARY: Final = "storage.summary"
+LIST: Final = "storage.list"
+READ_NEEDS: Final = "storage.read_needs"
+NEEDS: Final = "storage.needs"
+COUNT_SOON: Final = "storage.count_soon"
+HANDED_OVER: Final = "storage.handed_over"
+BRING: Final = "content.bring"
+"""Hosts of releases before 0.4.0 know only this one."""
+
+
+class Nothing(msgspec.Struct, frozen=True):
+    """A request or an answer without content."""
+
+
+class Names(msgspec.Struct, frozen=True):
+    """Some blobs and manifests."""
+
+    names: list[str]
+    writer: str = ""
+
+
+class Order(msgspec.Struct, frozen=True):
+    """Asks a host to keep copies."""
+
+    sizes: dict[str, int]
+    """In bytes, by name; 0 if it is not known."""
+    writer: str | None = None
+    """Who is about to name them in the state; None for a repair."""
+    is_for_external: bool = False
+    """The host puts them into the external store instead."""
+
+
+class Taken(msgspec.Struct, frozen=True):
+    """Answers an order. What it does not list is on the host's disk."""
+
+    without_room: list[str] = []
+    missing: list[str] = []
+    """No holder gave them."""
+    why: str = ""
+
+
+class Summary(msgspec.Struct, frozen=True):
+    """Describes a host's store."""
+
+    capacity_bytes: int
+    is_capacity_set: bool
+    """The admin has chosen it."""
+    versions: list[int]
+    """For each partition, a number that changes with its content."""
+
+
+class ListRequest(msgspec.Struct, frozen=True):
+    """Asks for all names of some partitions, and for the sizes of some blobs."""
+
+    partitions: list[int]
+    unsized: list[str]
+
+
+class Listing(msgspec.Struct, frozen=True):
+    """Answers a ``ListRequest``."""
+
+    names: list[str]
+    sizes: dict[str, int] = {}
+
+
+class NeedsRequest(msgspec.Struct, frozen=True):
+    """Asks which of these names the lab needs."""
+
+    names: list[str]
+    uploads_kept_s: float
+    deleted: list[ImageId]
+
+
+class Needs(msgspec.Struct, frozen=True):
+    """Has a ``Need`` for each name."""
+
+    needs: bytes
+
+
+class Content(msgspec.Struct, frozen=True, array_like=True):
+    """What a host shall have whole."""
+
+    images: list[ImageId]
+    blobs: list[Digest]
+
+
+def batches(sizes: Mapping[str, int], bytes_max: int = ORDER_BYTES_MAX) -> Iterator[dict[str, int]]:
+    """Cut names into orders. A blob that is larger than the limit has an order of its own."""
+    batch, room = dict[str, int](), bytes_max
+    for name, size in sizes.items():
+        if batch and (size > room or len(batch) == ORDER_NAMES_MAX):
+            yield batch
+            batch, room = {}, bytes_max
+        batch[name], room = size, room - size
+    if batch:
+        yield batch
