@@ -21,7 +21,7 @@ FORMATTED := hostd tests benchmarks scripts examples
 # What `make test` leaves to `make test-slow` and `make test-vm`.
 QUICK := not long and not vm
 
-.PHONY: help setup demo demo-cloud bundle lock lint-ui test test-fast fuzz test-root test-cluster test-slow test-vm soak soak-files sim sim-cloud mutants bench screenshots fmt lint type house check clean
+.PHONY: help setup demo demo-cloud bundle lock lint-ui test test-fast fuzz test-root test-cluster test-slow test-vm soak soak-files sim sim-storage sim-cloud mutants bench screenshots fmt lint type house check clean
 
 help: ## This list
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/\1\t\2/p' Makefile | expand -t 16
@@ -84,6 +84,9 @@ soak: soak-files ## Those stories, then real clusters under load and faults: MIN
 
 sim: $(READY) ## Clusters under virtual time: SEEDS=5000 stories from seed FIRST=0
 	HOSTD_SIM_SEEDS=$(or $(SEEDS),5000) HOSTD_SIM_FIRST=$(or $(FIRST),0) $(PYTEST) --timeout=0 tests/sim/test_clusters.py -k story
+
+sim-storage: $(READY) ## The laws of copies, caches and garbage on 50 hosts: SEEDS=10000 stories from seed FIRST=0
+	HOSTD_SIM_SEEDS=$(or $(SEEDS),10000) HOSTD_SIM_FIRST=$(or $(FIRST),0) $(PYTEST) --timeout=0 tests/sim/test_storage_laws.py
 
 sim-cloud: $(READY) ## The laws of cloud pools under virtual time: SEEDS=10000 stories from seed FIRST=0
 	HOSTD_SIM_SEEDS=$(or $(SEEDS),10000) HOSTD_SIM_FIRST=$(or $(FIRST),0) HOSTD_SIM_KILLED=5 $(PYTEST) --timeout=0 tests/sim/test_cloud_laws.py

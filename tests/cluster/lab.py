@@ -235,6 +235,24 @@ class Lab:
         """Give the small disk its space back."""
         (self.hosts[-1].data_dir / "filler").unlink(missing_ok=True)
 
+    def wipe_store(self, host: DaemonProcess) -> None:
+        """Delete every blob and manifest of a host. Its state and its containers stay."""
+        for pattern in ("cas/objects/*/*", "cas/late/*/*", "cas/partial/*", "images/im-*"):
+            for path in host.data_dir.glob(pattern):
+                path.unlink()
+
+    def wait_for_copies(self) -> None:
+        """Return when ``cluster check`` finds all content, with enough copies."""
+
+        def check() -> bool:
+            host = next(each for each in self.hosts if each.is_running)
+            found = host.client().request("GET", "/api/v1/cluster/check?fresh=1")["items"]
+            if failed := [each["found"] for each in found if each["status"] == "fail"]:
+                raise OSError(failed)
+            return True
+
+        wait_for("cluster check passes", check)
+
     def join_all(self) -> None:
         """Make one cluster of all hosts."""
         with ThreadPoolExecutor(len(self.hosts)) as pool:

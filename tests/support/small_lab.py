@@ -9,7 +9,7 @@ from pathlib import Path
 from blake3 import blake3
 
 from tests.cluster.lab import Lab, wait_for
-from tests.daemon_process import CACHE
+from tests.daemon_process import CACHE, ROOT
 
 MIB = 2**20
 
@@ -108,7 +108,15 @@ class SmallLab(Lab):
         return sum(e.stat().st_size for e in self.host(number).data_dir.glob("cas/objects/*/*"))
 
     def wait_until_healthy(self):
-        def is_healthy():
-            return self.try_ctl("cluster", "check").returncode == 0
+        self.wait_for_copies()
 
-        wait_for("cluster check passes", is_healthy)
+    def replace(self, number):
+        """Let a host die with its disk, remove it, and let an empty one join in its place."""
+        host, gone = self.host(number), self.id(number)
+        host.kill9()
+        sweep = ["sh", ROOT / "install.sh", "--quiet", "--sweep", host.run_dir]
+        subprocess.run([*host.prefix, *sweep], check=True, timeout=120)
+        shutil.rmtree(host.data_dir)
+        wait_for("the removal", lambda: self.api("DELETE", f"/hosts/{gone}"))
+        self.join(host)
+        wait_for("all hosts are members", lambda: all(map(self.is_whole, self.hosts)))

@@ -22,15 +22,18 @@ CAPACITY_DRIFT: Final = 1.4
 """A measured capacity counts once it has changed by this factor: jobs' own files come and go."""
 
 
-def shares(capacities: Mapping[HostId, int], copies: int) -> dict[HostId, int]:
-    """Return how many partitions each host should own. None can own a partition twice."""
+def shares(
+    capacities: Mapping[HostId, int], copies: int, owned: Counter[HostId]
+) -> dict[HostId, int]:
+    """Return how many partitions each host should own, rounded towards what it has ``owned``."""
     exact: dict[HostId, float] = {}
     slots, total = float(PARTITIONS * copies), sum(capacities.values())
     for host in sorted(capacities, key=lambda each: (-capacities[each], each)):
         exact[host] = min(PARTITIONS, slots * capacities[host] / total)
         slots, total = slots - exact[host], total - capacities[host]
     found = {host: int(share) for host, share in exact.items()}
-    by_remainder = sorted(exact, key=lambda host: found[host] - exact[host])
+    uneven = (host for host in exact if exact[host] > found[host])
+    by_remainder = sorted(uneven, key=lambda e: (owned[e] <= found[e], found[e] - exact[e]))
     for host in by_remainder[: PARTITIONS * copies - sum(found.values())]:
         found[host] += 1
     return found
@@ -42,7 +45,7 @@ def assign(
     """Return the owners of each partition. ``earlier`` is empty for the first layout."""
     capacities = {host: size for host, size in capacities.items() if size > 0}
     copies = min(replicas, len(capacities))
-    wanted = shares(capacities, copies)
+    wanted = shares(capacities, copies, Counter(host for owners in earlier for host in owners))
     if not any(host in capacities for owners in earlier for host in owners):
         slots = [host for host, share in wanted.items() for _ in range(share)]
         return tuple(tuple(sorted(slots[number::PARTITIONS])) for number in range(PARTITIONS))
