@@ -55,7 +55,8 @@ class MountWaiter:
         if not (config.run_dir / "lock").exists():  # No daemon has run since the boot.
             entries = config.runtime.host_directories.split(",")
             paths = (entry.partition(":")[0].strip() for entry in entries)
-            self._wait_for_host_directories([Path(path) for path in paths if path])
+            shared = [Path(path) for path in paths if path]
+            self._wait_for_host_directories([*shared, *config.fs.directory_list()])
 
     def record_mount_of(self, data_dir: Path) -> None:
         """Record the mount point below which the data directory lies at present."""
@@ -123,8 +124,8 @@ class MountWaiter:
         if thread.is_alive():
             is_over.set()
             _say(
-                "warning: a mount of runtime.host_directories is missing or silent after"
-                f" {self.wait_s:g} s; hostd starts without it"
+                "warning: a mount of fs.directories or runtime.host_directories is missing or"
+                f" silent after {self.wait_s:g} s; hostd starts without it"
             )
 
 

@@ -38,6 +38,7 @@ dotted name in upper case with ``_``; the flag is ``--`` and the dotted name wit
     mode = "auto"                   erofs | tmpfs | fuse | auto: how images are served
     fetch_timeout_s = 20.0          a missing blob becomes EIO when nothing arrives for so long
     cas_bytes_max = 0               bytes on disk; over it, blobs that others keep go; 0: no limit
+    directories = ""                more directories for the store, on other disks; with commas
     source_dir = ""                 blobs of another host (ab/cdef…), asked for missing ones
 
     [runtime]
@@ -198,7 +199,12 @@ class FSConfig:
     fuse_bypass: bool = True
     fetch_timeout_s: float = 20.0
     cas_bytes_max: int = 0
+    directories: str = ""
     source_dir: str = ""
+
+    def directory_list(self) -> list[Path]:
+        """Return the directories that the store has besides the data directory."""
+        return [Path(each.strip()) for each in self.directories.split(",") if each.strip()]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -529,6 +535,8 @@ def _convert(key: str, value: Any, wanted: Any, source: str) -> Any:
         if amount is None:
             raise ConfigError(f"{source}: {key} is {value!r}, expected {unit.expected}")
         return units.round_up(amount) if wanted is int else amount
+    if key == "fs.directories" and isinstance(value, list):
+        value = ",".join(map(str, value))
     if wanted is str and isinstance(value, str):
         return value
     if wanted == Mapping[str, str]:
@@ -547,6 +555,7 @@ def _convert_table(value: Any, problem: ConfigError) -> dict[str, str]:
     return dict(value)
 
 
+_DIRECTORY_OPTIONS_MAX = 2_600
 _CHOICES: Mapping[str, tuple[str, ...]] = {
     "store.engine": ("embedded", "etcd"),
     "fs.mode": ("erofs", "tmpfs", "fuse", "auto"),
@@ -591,6 +600,29 @@ _RUN_DIR_LENGTH_MAX = 60
 def _check_cache(cache: CacheConfig) -> None:
     if not re.fullmatch(r"(https?://[^\s?#@/]+(/[^\s?#]*)?)?", cache.hub_url):
         raise ConfigError("cache.hub_url must be an http:// or https:// URL without a password")
+
+
+def _check_store_directories(config: Config) -> None:
+    paths = config.fs.directory_list()
+    for path in paths:
+        if not path.is_absolute() or ".." in path.parts or not str(path).isprintable():
+            raise ConfigError(
+                f"fs.directories has {str(path)!r}, expected absolute paths, separated by commas"
+            )
+        if paths.count(path) > 1:
+            raise ConfigError(f"fs.directories has {path} twice")
+        for own in (config.data_dir, config.run_dir):
+            if path.is_relative_to(own):
+                raise ConfigError(
+                    f"fs.directories has {path}, which is part of hostd's own {own}",
+                    hint="name only further disks: the store always uses the data directory",
+                )
+    # Each is two layers of every container's root, and mount(2) takes 4,096 bytes of options.
+    if sum(2 * len(bytes(each)) + 41 for each in paths) > _DIRECTORY_OPTIONS_MAX:
+        raise ConfigError(
+            "fs.directories has too many or too long paths for the kernel's mount options",
+            hint="40 paths like /mnt/disk1 fit; or join the disks with LVM",
+        )
 
 
 def _check_api(api: APIConfig) -> None:
@@ -705,6 +737,7 @@ def _check(config: Config) -> None:
                 f"runtime.host_directories has {entry!r}, expected absolute paths, separated by"
                 " commas, each with or without :ro, :root and :owner=NAME"
             )
+    _check_store_directories(config)
     _check_cache(config.cache)
     _check_api(config.api)
     _check_patience(config.runtime)

@@ -23,7 +23,7 @@ _MFD_CLOEXEC = 1
 _RWF_NOWAIT = 8
 _FSCONFIG, _FSPICK = 431, 433
 _AT_FDCWD, _FSPICK_CLOEXEC, _FSCONFIG_RECONFIGURE = -100, 1, 7
-_FALLOC_KEEP_SIZE = 1
+_FALLOC_KEEP_SIZE, _FALLOC_PUNCH_HOLE = 1, 2
 _SPAWN_SETSIGDEF, _SPAWN_SETSIGMASK, _SPAWN_SETSID = 0x04, 0x08, 0x80
 _Opaque = ctypes.c_long * 128
 """Room for a posix_spawnattr_t, a posix_spawn_file_actions_t or a sigset_t: at most 336 bytes."""
@@ -87,6 +87,12 @@ def rename(source: tuple[int, bytes], target: tuple[int, bytes], flags: int) -> 
 def allocate_ahead(fd: int, size: int) -> None:
     """Give a file the blocks for so many bytes, and leave its size: fallocate(2)."""
     checked(c.fallocate64(fd, _FALLOC_KEEP_SIZE, ctypes.c_int64(0), ctypes.c_int64(size)))
+
+
+def punch_hole(fd: int, offset: int, size: int) -> None:
+    """Free the blocks of a range, which then reads as zeros: fallocate(2)."""
+    mode = _FALLOC_KEEP_SIZE | _FALLOC_PUNCH_HOLE
+    checked(c.fallocate64(fd, mode, ctypes.c_int64(offset), ctypes.c_int64(size)))
 
 
 def drop_cached_names(mount_point: bytes) -> None:

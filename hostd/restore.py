@@ -23,6 +23,7 @@ from hostd.backup.repository import Repository
 from hostd.clock import SystemClock
 from hostd.config import Config
 from hostd.errors import BlobCorruptError, ConflictError, Error, FileError, InvalidError
+from hostd.fs.disks.roster import attach
 from hostd.model.backups import BackupSummary
 from hostd.peer.joining import CLOUD_CREDENTIALS
 from hostd.sdk.units import size
@@ -114,6 +115,7 @@ async def _from_repository(config: Config, options: argparse.Namespace, ask: Ask
         if options.without_cloud:
             keys = {k: v for k, v in keys.items() if not k.startswith(CLOUD_CREDENTIALS)}
         with _machine(config, options, ask):
+            attach(config.data_dir / "cas", config.fs.directory_list())
             problems = await restoring.download(repository, backup, config.data_dir, progress)
             _refuse(problems, options)
             _take(config, keys, options, ask)

@@ -22,6 +22,7 @@ from hostd.fs import (
     ImageStore,
     StoreKeeper,
 )
+from hostd.fs.disks.roster import attach
 from hostd.fs.prefetch import Prefetcher
 from hostd.fs.read_around import ReadAround
 from hostd.fs.streaming.blocking import BlockingReader
@@ -71,6 +72,7 @@ class Content:
 
     def __init__(self, state: State) -> None:
         self._state = state
+        attach(state.data / "cas", state.config.fs.directory_list())
         self.cas = CAS(state.data / "cas")
         self.cas.reserve_bytes = reserve_of(state.data, state.config.runtime.disk_reserve_mib)
         self.images = ImageStore(self.cas, state.data / "images")

@@ -131,7 +131,7 @@ def _private(path: str, flags: int) -> int:
 
 
 async def _bring(repository: Repository, cas: CAS, blob: Blob) -> None:
-    path = Path(cas.scratch_name())
+    path = Path(cas.directory_for(blob[1]).scratch.name())
     try:
         with storage_errors(), path.open("wb") as file:  # noqa: ASYNC230
 

@@ -76,7 +76,11 @@ class Download:
         self.has_ended = asyncio.Event()
         """It has failed, or the file is in the cache."""
         self.error: Error | None = None
-        self._writer = _ReadableWriter(cas, expected=None, size_max=file.size_bytes, sync=True)
+        home = cas.disks.home  # Containers get hard links of models, on the data disk.
+        place = home if cas.room(home) >= file.size_bytes else cas.directory_for(file.size_bytes)
+        self._writer = _ReadableWriter(
+            cas, expected=None, size_max=file.size_bytes, sync=True, within=place
+        )
         self._checksum = Checksum(file)
         self._arrived_bytes = 0
         self._is_checked = False

@@ -20,7 +20,9 @@ import msgspec
 
 from hostd.caches.records import read_record, write_record
 from hostd.caches.scopes import MODELS, Scopes
+from hostd.errors import Error
 from hostd.fs import CAS
+from hostd.fs.disks.moving import bring_home
 from hostd.fs.garbage import Needed
 from hostd.fs.reclaim.eviction import is_open
 from hostd.fs.stamps import stamp_of
@@ -55,6 +57,7 @@ class ModelIndex:
         self._is_running = is_running
         self._lock = threading.Lock()
         """Held while an entry or its links change."""
+        self._bringing = threading.Lock()
 
     def find(self, key: str) -> Digest | None:
         """Return the blob of a file if it is here; says nothing of its bytes."""
@@ -85,6 +88,11 @@ class ModelIndex:
 
     def show(self, key: str, digest: Digest, scope: Path, holder: str) -> None:
         """Make a file appear in a scope's directory of models. Raises OSError."""
+        try:
+            with self._bringing:
+                bring_home(self._cas, digest)
+        except Error as error:
+            raise OSError(error.text) from error
         self.add(key, digest, holder)
         blob, link = self._cas.path(digest), scope / MODELS / key
         with self._lock:

@@ -67,7 +67,8 @@ class Batch:
         self._move = move
         self._sync = sync
         self._pending: dict[Digest, _Pending] = {}
-        self._placed: list[Digest] = []
+        self._folders: set[str] = set()
+        """Those that have got names."""
         self._linked_bytes = 0
         self._syncing: Future[None] | None = None
         """The sync of the whole file system that many links have begun."""
@@ -141,8 +142,7 @@ class Batch:
         name = digest(hash_fd(fd, os.fstat(fd), may_shrink=True))
         if self._cas.is_verified(name):
             return name, self._cas.size(name)
-        self._cas.check_room(os.fstat(fd).st_blocks * 512)
-        with storage_errors(), self._unfinished() as (path, copy):
+        with storage_errors(), self._unfinished(os.fstat(fd).st_blocks * 512) as (path, copy):
             copy_sparse(fd, copy, os.fstat(fd).st_size)
             status = os.fstat(copy)
             name = digest(hash_fd(copy, status))
@@ -202,7 +202,7 @@ class Batch:
         """
         if self._syncing is None:
             return
-        self._cas.check_room(0, so_far=self._linked_bytes)
+        self._cas.check_data_disk(0, so_far=self._linked_bytes)
         self._ahead = self._ahead or LinkAhead(self._syncing)
         files = ((name, self._pending[name]) for name in self._for_ahead)
         self._ahead.add(
@@ -237,7 +237,7 @@ class Batch:
                 self._sync_bytes()
             stamps += [self._place(name) for name in list(self._pending)]
             if self._sync:
-                self._sync_names({self._cas.directory_of(name) for name in self._placed})
+                self._sync_names(self._folders)
         self._cas.record(stamps, persist=self._sync)
 
     def _take_linked(self) -> list[tuple[bytes, bytes]]:
@@ -251,12 +251,12 @@ class Batch:
             stamps = {name: each for name, each in stamps.items() if self._cas.is_verified(name)}
         linked = [self._pending.pop(name) for name in stamps]
         self._cas.count_written(len(linked), sum(each.facts[1] for each in linked))
-        self._placed += stamps
+        self._folders.update(map(self._cas.disks.home.folder, stamps))
         return [(_key(name), stamp) for name, stamp in stamps.items()]
 
     def _prepare_links(self) -> None:
         """Give the files that will be linked the attributes of blobs, while the disk writes."""
-        self._cas.check_room(0, so_far=self._linked_bytes)
+        self._cas.check_data_disk(0, so_far=self._linked_bytes)
         now_ns = blob_time_ns()
         for pending in self._pending.values():
             if pending.is_link:
@@ -267,7 +267,7 @@ class Batch:
             write.result()  # The kernel reports a failed write only once.
 
     def _target(self, name: Digest) -> str:
-        return f"{self._cas.directory_of(name)}/{name[9:]}"
+        return f"{self._cas.disks.home.folder(name)}/{name[9:]}"
 
     def _link(self, name: Digest, source: bytes) -> os.stat_result:
         """As ``CAS.adopt``, but the file keeps its name."""
@@ -289,7 +289,7 @@ class Batch:
         if (status.st_ino, status.st_size, status.st_mtime_ns) != pending.facts:
             self._cas.quarantine(name)
             raise changed(pending.path)
-        self._placed.append(name)
+        self._folders.add(self._cas.disks.around(pending.path).folder(name))
         return _key(name), stamp_of(status)
 
     def _sync_bytes(self) -> None:
@@ -333,25 +333,24 @@ class Batch:
 
     def _copied(self, name: Digest, fd: int, status: os.stat_result, source: bytes) -> _Pending:
         """A copy of an open file, hashed from the copy."""
-        self._cas.check_room(status.st_blocks * 512)
-        with self._unfinished() as (path, copy):
+        with self._unfinished(status.st_blocks * 512) as (path, copy):
             copy_sparse(fd, copy, status.st_size)
             if digest(hash_fd(copy, os.fstat(copy))) != name:
                 raise changed(source)
             return _Pending(path, _facts(os.fstat(copy)), is_copy=True)
 
     def _written(self, data: bytes | memoryview) -> _Pending:
-        self._cas.check_room(len(data))
-        with self._unfinished() as (path, copy):
+        with self._unfinished(len(data)) as (path, copy):
             done = os.write(copy, data)
             while done < len(data):
                 done += os.write(copy, data[done:])
             return _Pending(path, _facts(os.fstat(copy)), is_copy=True)
 
     @contextmanager
-    def _unfinished(self) -> Iterator[tuple[bytes, int]]:
+    def _unfinished(self, size: int) -> Iterator[tuple[bytes, int]]:
         """A new file, open for writing; it is removed if the block fails."""
-        path = os.fsencode(self._cas.scratch_name())
+        self._cas.check_room(size)
+        path = os.fsencode(self._cas.directory_for(size).scratch.name())
         fd = os.open(path, _O_TMP, BLOB_MODE)
         try:
             yield path, fd

@@ -51,7 +51,7 @@ class WriteBehind:
 
     def __init__(self, cas: CAS) -> None:
         self._cas = cas
-        self._scratch = cas.scratch_name()
+        self._scratches = {each: each.scratch.name() for each in cas.disks.all}
         self._group: Group = []
         self._begin = self._end = 0
         """Of the group in the memory."""
@@ -115,18 +115,23 @@ class WriteBehind:
         """The last group is written here."""
         self._wait(0)
         if self._group:
-            self._cas.check_room(self._end - self._begin)
             with memoryview(self._memory) as memory:
-                written = write_group(memory, self._group, str(self._cas.objects), self._scratch)
+                written = write_group(memory, self._group, *self._place())
             self._note(self._group, written)
             self._group, self._end = [], self._begin
         self._wait_for_disk()
 
+    def _place(self) -> tuple[str, str]:
+        """Return the ``objects`` that has room for the group, and a path for unfinished files."""
+        self._cas.check_room(size := self._end - self._begin)
+        directory = self._cas.directory_for(size)
+        return str(directory.objects), self._scratches[directory]
+
     def _hand_over(self) -> None:
-        self._cas.check_room(self._end - self._begin)
+        place = self._place()
         self._link = self._link or self._start()
         with suppress(ConnectionError):  # ``_wait`` tells of it.
-            self._link.send(marshal.dumps(self._group))
+            self._link.send(marshal.dumps((self._group, *place)))
         self._under_way.append(self._group)
         self._group = []
         self._begin = self._end = (self._begin + SLOT_BYTES) % len(self._memory)
@@ -144,7 +149,7 @@ class WriteBehind:
     def _start(self) -> socket.socket:
         ours, theirs = socket.socketpair(type=socket.SOCK_SEQPACKET)
         self._stack.enter_context(ours).settimeout(GROUP_TIMEOUT_S)
-        arguments = (str(self._memory_fd), str(self._cas.objects), self._scratch)
+        arguments = (str(self._memory_fd), str(self._cas.objects))  # The second shows in ps.
         with theirs:
             process = subprocess.Popen(
                 [sys.executable, "-I", "-S", behind_program.__file__, *arguments],
@@ -167,7 +172,7 @@ class WriteBehind:
                     hint="try again; dmesg on the host tells of a lack of memory or a bad disk",
                 ) from None
             if isinstance(answer, int):
-                raise OSError(answer, os.strerror(answer), self._scratch)
+                raise OSError(answer, os.strerror(answer))
             self._note(self._under_way.popleft(), answer)
 
     def _note(self, group: Group, written: Written) -> None:
@@ -179,5 +184,6 @@ class WriteBehind:
         self._pending.difference_update(digest(text) for text, _, _ in group)
 
     def _remove_unfinished(self) -> None:
-        with suppress(FileNotFoundError):
-            os.unlink(self._scratch)
+        for directory, path in self._scratches.items():
+            with suppress(FileNotFoundError, *directory.tolerated):
+                os.unlink(path)

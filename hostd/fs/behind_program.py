@@ -1,8 +1,8 @@
 """The process that writes blobs for ``behind.py``; it imports little, to start at once.
 
-Arguments: the shared memory's descriptor, the store's ``objects``, a path for unfinished files.
-Standard input is a socket. A message names a group of blobs in that memory, and is answered with
-the stamps of their files, or with an errno. The process ends when the socket does.
+The argument is the shared memory's descriptor, and standard input is a socket. A message names a
+group of blobs in that memory, an ``objects`` directory and a path for unfinished files. It is
+answered with the stamps of the files, or with an errno. The process ends when the socket does.
 """
 
 from __future__ import annotations
@@ -39,14 +39,14 @@ def write_group(memory: memoryview, group: Group, objects: str, scratch: str) ->
     return written
 
 
-def main(memory_fd: str, objects: str, scratch: str) -> None:
+def main(memory_fd: str) -> None:
     """Write groups until there are no more, or until the daemon has gone."""
     memory = memoryview(mmap.mmap(int(memory_fd), 0, prot=mmap.PROT_READ))
     try:
         while message := os.read(0, MESSAGE_BYTES_MAX):
             answer: Written | int | None
             try:
-                answer = write_group(memory, marshal.loads(message), objects, scratch)
+                answer = write_group(memory, *marshal.loads(message))
             except OSError as error:
                 answer = error.errno
             os.write(0, marshal.dumps(answer))
@@ -55,4 +55,4 @@ def main(memory_fd: str, objects: str, scratch: str) -> None:
 
 
 if __name__ == "__main__":
-    main(*sys.argv[1:])
+    main(sys.argv[1])

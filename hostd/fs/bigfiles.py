@@ -2,7 +2,8 @@
 
 The daemon writes chunks into a partial file and hashes them (``chunks.py``, ``fetch.py``); here
 that file is read, after the daemon has said that the chunk is in it. Each chunk is asked for once
-while the file is open. When the blob is complete the file is renamed, which an open file does not
+while the file is open, and again if the daemon has dropped it (``fetching/drop_counters.py``).
+When the blob is complete the file is renamed, which an open file does not
 notice; when another file took its place (it was deleted and is fetched again), the new one is
 opened and nothing is taken for granted. Chunks of a blob that is complete, but was not hashed since
 the disk was mounted, are hashed here when they are first read.
@@ -16,14 +17,16 @@ import errno
 import os
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from itertools import chain
 from typing import Final
 
 from blake3 import blake3
 
 from hostd import libc
-from hostd.errors import Error
+from hostd.errors import BlobMissingError, Error
 from hostd.fs.cas import CAS
-from hostd.fs.chunks import CHUNK_BYTES, ChunkStore
+from hostd.fs.chunks import BIG_BLOB_MIN, CHUNK_BYTES, ChunkStore
+from hostd.fs.fetching.drop_counters import DropCounters
 from hostd.ids import Digest, digest, hex_of
 from hostd.log import get_logger
 
@@ -35,6 +38,9 @@ _DIGITS: Final = 15
 
 ATTEMPTS_MAX: Final = 8
 """Questions for one chunk. Each file that takes the blob's place meanwhile costs one or two."""
+
+DROPS_MAX: Final = 100
+"""A read fails when its chunks are dropped under it so many times."""
 
 REPLY_BYTES: Final = 1 << 20
 """The kernel asks for no more at a time."""
@@ -55,8 +61,8 @@ class _BigFile:
         self.descriptor = -1
         self.version = 0
         """Counts the descriptors."""
-        self.known: set[int] = set()
-        """Chunks that are in the file behind the descriptor."""
+        self.known: dict[int, bytes] = {}
+        """Chunks that were in the file behind the descriptor, each with its drop counter."""
         self.is_suspect = False
         """That file is complete, and was not hashed since the disk was mounted."""
 
@@ -74,6 +80,7 @@ class BigFiles:
     ) -> None:
         self._cas = cas
         self._chunks = ChunkStore(cas)
+        self._drops = DropCounters(cas.root)
         self._fetch_chunk = fetch_chunk
         self._released = released
         self._read_in_thread = read_in_thread
@@ -85,10 +92,16 @@ class BigFiles:
     def size(self, d: Digest) -> int | None:
         """Bytes of a big blob, or None: it is small, or unknown here."""
         file = self._open.get(d)
-        if file is not None:
+        if file is not None and file.size >= BIG_BLOB_MIN:
             return file.size
         chunks = self._chunks.find(d)
         return None if chunks is None else chunks.size
+
+    def served_size(self, d: Digest) -> int | None:
+        """Return the size of a big blob, or of a small one that is on this host."""
+        with suppress(BlobMissingError):
+            return self.size(d) or self._cas.size(d)
+        return None
 
     def inode(self, d: Digest) -> int:
         """The inode number of a blob's file in /data; the same in every hostd-fs."""
@@ -102,7 +115,10 @@ class BigFiles:
         if found is None:
             # An earlier hostd-fs gave this number to the kernel.
             start = f"{inode ^ INODE_BIT:0{_DIGITS}x}"
-            digits = next((name for name in self._chunks.names() if name.startswith(start)), None)
+            here = map(hex_of, self._cas.names(int(start[:2], 16)))
+            digits = next(
+                (name for name in chain(self._chunks.names(), here) if name.startswith(start)), None
+            )
             if digits is None:
                 raise OSError(errno.ESTALE, "no such blob")
             found = self._names[inode] = digest(digits)
@@ -114,7 +130,7 @@ class BigFiles:
         """Make a blob readable until as many ``release`` calls; EIO when it is unknown."""
         file = self._open.get(d)
         if file is None:
-            size = self.size(d)
+            size = self.served_size(d)
             if size is None:
                 raise OSError(errno.EIO, "the blob has no chunks")
             file = self._open[d] = _BigFile(size)
@@ -133,17 +149,32 @@ class BigFiles:
         if not wanted:
             return b""
         numbers = range(offset // CHUNK_BYTES, (offset + wanted - 1) // CHUNK_BYTES + 1)
-        # Again from the first: when another file takes the blob's place, nothing is known of it.
-        while lacking := [number for number in numbers if number not in file.known]:
-            await self._bring(d, file, lacking[0])
-        return await read_file(file.descriptor, wanted, offset, self._read_in_thread)
+        for _ in range(DROPS_MAX):
+            # Again from the first: when another file takes the blob's place, nothing is known.
+            while lacking := [number for number in numbers if number not in file.known]:
+                await self._bring(d, file, lacking[0])
+            version, before = file.version, [file.known[number] for number in numbers]
+            try:
+                data = await read_file(file.descriptor, wanted, offset, self._read_in_thread)
+            except OSError:
+                if file.version == version:
+                    raise
+                continue  # Another reader has closed the descriptor.
+            if file.version == version and before == [self._drops.read(d, n) for n in numbers]:
+                return data
+            for number in numbers:
+                file.known.pop(number, None)
+        raise OSError(errno.EIO, "the disk has no room to hold a chunk until it is read")
 
     async def _bring(self, d: Digest, file: _BigFile, number: int) -> None:
         """Wait until a chunk is in the file behind the descriptor."""
         for _ in range(ATTEMPTS_MAX):
-            version = file.version
+            version, drops = file.version, self._drops.read(d, number)
             await self._ask(d, number)
-            self._follow(d, file)
+            try:
+                self._follow(d, file)
+            except FileNotFoundError:  # It was deleted to make room.
+                continue
             # The answer was about this file only if it was the blob's before the question, too.
             if file.version != version:
                 continue
@@ -152,7 +183,7 @@ class BigFiles:
                 continue
             if is_good:
                 # No await here: the descriptor and what is known of it change together.
-                file.known.add(number)
+                file.known[number] = drops
                 return
             log.error("blob was damaged on the disk and is in quarantine", blob=d)
             self._cas.quarantine(d)
@@ -169,7 +200,7 @@ class BigFiles:
         """Hash a chunk of a blob that is on this host."""
         chunks = self._chunks.find(d)
         if chunks is None:
-            return False
+            return file.size < BIG_BLOB_MIN and self._cas.is_whole(d)
         descriptor = os.dup(file.descriptor)  # Another reader may close the first.
         try:
             start, length = number * CHUNK_BYTES, chunks.length(number)
@@ -198,11 +229,11 @@ class BigFiles:
         That comes first: a build or a pull may have stored it beside a partial file, which then
         keeps its holes. And last, since a partial file moves there when it is complete.
         """
-        whole = self._cas.path(d)
-        for path in (whole, self._chunks.partial_path(d), whole):
+        for is_whole in (True, False, True):
+            path = self._cas.path(d) if is_whole else self._chunks.partial_path(d)
             with suppress(FileNotFoundError):
-                return os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC), path is whole
-        raise OSError(errno.EIO, "the blob is gone")
+                return os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC), is_whole
+        raise FileNotFoundError(errno.ENOENT, "the blob is gone")
 
     def release(self, d: Digest) -> None:
         """Undo one ``open``."""

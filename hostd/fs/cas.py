@@ -7,6 +7,8 @@
     root/quarantine/<64 hex>   damaged blobs, the last of each name, for a person to look at
     root/verified              stamps of blobs that were found whole (``stamps.py``)
 
+Each directory of ``fs.directories`` has the first four too (``disks/``).
+
 Promises:
 
 - A name appears in ``objects`` in one step, with all of its bytes, and these are on disk by then: a
@@ -31,20 +33,21 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final, NamedTuple, Protocol
+from typing import Final, Protocol
 
 from blake3 import blake3
 
 from hostd import libc
 from hostd.errors import BlobCorruptError, BlobMissingError, StorageFullError
+from hostd.fs.disks.directory import FAN_OUT, Space, StoreDirectory
+from hostd.fs.disks.disk_set import DiskSet
 from hostd.fs.durable import storage_errors, sync_directory, syncfs
 from hostd.fs.recent import Recent
-from hostd.fs.scratch import Scratch
 from hostd.fs.stamps import Stamps, era_of, stamp_of
 from hostd.fs.writer import BLOB_MODE, BlobWriter
 from hostd.ids import Digest, digest, hex_of
 
-__all__ = ["CAS", "BlobWriter", "CASStatistics", "hash_fd"]
+__all__ = ["CAS", "BlobWriter", "CASStatistics", "Space", "hash_fd"]
 
 MMAP_MIN: Final = 8 << 20
 """From this size on hashing uses all cores; below, threads cost more than they bring (measured)."""
@@ -53,7 +56,6 @@ SMALL_BYTES: Final = 64 << 10
 """Content up to this size may use half of the reserve: removing files stores a patch."""
 WANTED_S: Final = 3600.0
 """A build step, or an upload, names its blobs well within this time after it stored them."""
-_FAN_OUT: Final = tuple(f"{number:02x}" for number in range(256))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -67,13 +69,6 @@ class CASStatistics:
     blobs_quarantined: int
     stamps: int
     """Blobs known to be whole."""
-
-
-class Space(NamedTuple):
-    """The size of a store's disks, and what is free there, including the reserve."""
-
-    total_bytes: int
-    free_bytes: int
 
 
 class Reclaimer(Protocol):
@@ -112,24 +107,24 @@ def hash_fd(fd: int, status: os.stat_result, *, may_shrink: bool = False) -> str
 
 
 class CAS:
-    """A store of blobs below one directory."""
+    """A store of blobs below one directory, and in those that were attached to it."""
 
     def __init__(self, root: Path) -> None:
         self.root = root
-        self.objects = root / "objects"
-        self.late = root / "late"
-        self._objects = str(self.objects)
-        self._late = str(self.late)
-        self._quarantine = root / "quarantine"
         with storage_errors():
-            for part in (root, self.objects, self.late, self._quarantine):
-                part.mkdir(mode=0o700, parents=True, exist_ok=True)
-            _make_fan_out(self._objects)
-            self._scratch = Scratch(root / "tmp")
-        self._stamps = Stamps(root / "verified", era_of(root))
+            self.disks = DiskSet(root)
+        self._home = self.disks.home
+        self.objects = self._home.objects
+        self.late = self._home.late
+        eras = b"".join(era_of(each.root) for each in self.disks.all)
+        self._stamps = Stamps(
+            root / "verified", blake3(eras).digest() if self.disks.added else eras
+        )
         self._wanted = Recent(WANTED_S)
         self._counters = {name: itertools.count() for name in ("written", "hashed", "quarantined")}
         self._bytes_written = 0
+        self._lost_at_ns: dict[tuple[Path, int], int] = {}
+        self._returned_at_ns = 0
         self.refused_bytes = 0
         """The size of the largest blob that found no room. Whoever makes room resets it."""
         self.reserve_bytes = 0
@@ -138,7 +133,8 @@ class CAS:
 
     def close(self) -> None:
         """Remove the unfinished files. Not needed: the next start does it as well."""
-        self._scratch.close()
+        for each in self.disks.all:
+            each.scratch.close()
 
     def path(self, name: Digest) -> Path:
         """Where the blob lies, or would."""
@@ -161,43 +157,81 @@ class CAS:
 
     def space(self) -> Space:
         """Return the size of the store's disks, and what is free there."""
-        disk = os.fstatvfs(self._scratch.fd)
-        return Space(disk.f_blocks * disk.f_frsize, disk.f_bavail * disk.f_frsize)
+        return self.disks.space(self.reserve_bytes)
 
-    def check_room(self, size: int, *, so_far: int = 0) -> None:
+    def room(self, directory: StoreDirectory) -> int:
+        """Return how many more bytes of content a directory takes. It may be negative."""
+        return self.disks.room(directory, self.reserve_bytes)
+
+    def largest_blob_bytes(self) -> int:
+        """Return the size above which a blob fits no directory, whatever is deleted."""
+        disks = ((each, each.disk()) for each in self.disks.writable())
+        return max(self.room(each) + disk.total_bytes - disk.free_bytes for each, disk in disks)
+
+    def directory_for(self, size: int) -> StoreDirectory:
+        """Return the directory with the most room, or the store's own if none has enough."""
+        if not self.disks.others:
+            return self._home
+        best = max(self.disks.writable(), key=self.room)
+        return best if self.room(best) >= size else self._home
+
+    def check_room(
+        self, size: int, *, so_far: int = 0, within: StoreDirectory | None = None
+    ) -> None:
         """Refuse so many more bytes of a blob if they reach into the reserve; StorageFullError.
 
         Outside the event loop, it first waits while garbage and spare copies are deleted.
-        """
-        if self._lacking(size, so_far) > 0:
-            if self.reclaimer is not None:
-                self.reclaimer.make_room_from_thread(lambda: self._lacking(size, so_far))
-            self._refuse_without_room(size, so_far)
 
-    async def wait_for_room(self, size: int) -> None:
+        Args:
+            within: the bytes must go to this directory, not to any. They may then also take the
+                containers' part of the data disk.
+        """
+        if self._lacking(size, so_far, within) > 0:
+            if self.reclaimer is not None and size <= self._size_max(within):
+                self.reclaimer.make_room_from_thread(lambda: self._lacking(size, so_far, within))
+            self._refuse_without_room(size, so_far, within)
+
+    def check_data_disk(self, size: int, *, so_far: int = 0) -> None:
+        """Do ``check_room`` for bytes that are written to the data directory."""
+        self.check_room(size, so_far=so_far, within=self._home)
+
+    async def wait_for_room(self, size: int, within: StoreDirectory | None = None) -> None:
         """Do on the event loop what ``check_room`` does in a thread."""
-        if self._lacking(size, 0) > 0:
-            if self.reclaimer is not None:
-                await self.reclaimer.make_room(lambda: self._lacking(size, 0))
-            self._refuse_without_room(size, 0)
+        if self._lacking(size, 0, within) > 0:
+            if self.reclaimer is not None and size <= self._size_max(within):
+                await self.reclaimer.make_room(lambda: self._lacking(size, 0, within))
+            self._refuse_without_room(size, 0, within)
+
+    def has_room(self, size: int, within: StoreDirectory) -> bool:
+        """Return whether ``wait_for_room`` would return at once."""
+        return self._lacking(size, 0, within) <= 0
 
     def note_fetched(self, digests: Collection[Digest]) -> None:
         """Announce that these blobs are about to be stored as copies of those of other holders."""
         if self.reclaimer is not None:
             self.reclaimer.note_fetched(digests)
 
-    def _lacking(self, size: int, so_far: int) -> int:
+    def _size_max(self, within: StoreDirectory | None) -> int:
+        """No cache is deleted for more than this, since it would be in vain."""
+        return self.largest_blob_bytes() if within is None else within.disk().total_bytes
+
+    def _lacking(self, size: int, so_far: int, within: StoreDirectory | None) -> int:
         if not self.reserve_bytes:
             return 0
-        reserve = self.reserve_bytes // (2 if so_far + size <= SMALL_BYTES else 1)
-        return reserve + size - self.space().free_bytes
+        is_small = so_far + size <= SMALL_BYTES
+        directory = within or self.directory_for(size)
+        if directory is self._home and (within is not None or is_small):
+            return self.reserve_bytes // (2 if is_small else 1) + size - directory.disk().free_bytes
+        return size - max(map(self.room, [within] if within else self.disks.writable()))
 
-    def _refuse_without_room(self, size: int, so_far: int) -> None:
-        if self._lacking(size, so_far) > 0:
+    def _refuse_without_room(self, size: int, so_far: int, within: StoreDirectory | None) -> None:
+        if self._lacking(size, so_far, within) > 0:
+            why = f"hostd keeps the last {self.reserve_bytes >> 20} MiB of this disk for its state"
+            if self.disks.others and within is not self._home:
+                why = "a file must fit one of this host's store directories, and none has the room"
             self.refused_bytes = max(self.refused_bytes, so_far + size)
             raise StorageFullError(
-                f"no space is left for {size:,} more bytes: hostd keeps the last"
-                f" {self.reserve_bytes >> 20} MiB of this disk for its state",
+                f"no space is left for {size:,} more bytes: {why}",
                 hint="hostctl disk shows what takes it",
             )
 
@@ -233,7 +267,8 @@ class CAS:
 
     def _put(self, name: Digest, data: bytes, *, sync: bool) -> bytes:
         """Write what was hashed; the file's stamp."""
-        path = self._scratch.name()
+        directory = self.directory_for(len(data))
+        path = directory.scratch.name()
         fd = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, BLOB_MODE)
         try:
             done = os.write(fd, data)
@@ -249,7 +284,7 @@ class CAS:
         finally:
             os.close(fd)
         if sync:
-            sync_directory(self.directory_of(name))
+            sync_directory(directory.folder(name))
         return stamp_of(status)
 
     def writer(
@@ -350,18 +385,18 @@ class CAS:
             os.close(fd)
         if not is_whole:
             self.quarantine(name)
+            return bool(self.disks.added) and self.is_verified(name, is_wanted=False)
         return is_whole
 
     def is_verified(self, name: Digest, *, is_wanted: bool = True) -> bool:
         """Whether the blob is here and this very file was found whole before; hashes nothing."""
-        text = hex_of(name)
-        key = bytes.fromhex(text)
+        key = _key(name)
         if not self._stamps.is_known(key):
             return False
         if is_wanted:
             self._wanted.add(key)
         try:
-            status = os.stat(f"{self._objects}/{text[:2]}/{text[2:]}")
+            status = os.stat(self._file(name))
         except FileNotFoundError:
             return False
         return self._stamps.is_verified(key, stamp_of(status))
@@ -385,18 +420,27 @@ class CAS:
     def quarantine(self, name: Digest) -> None:
         """Take a blob out of the store and keep its bytes aside."""
         self._stamps.forget(_key(name))
-        with suppress(FileNotFoundError):
-            os.rename(self._file(name), self._quarantine / hex_of(name))
-            next(self._counters["quarantined"])
-        with suppress(FileNotFoundError):
-            os.unlink(self._late_file(name))
+        holder = self.disks.holder(name)
+        with self.disks.removing:
+            with suppress(FileNotFoundError):
+                os.rename(holder.file(name), holder.quarantine / hex_of(name))
+                next(self._counters["quarantined"])
+            with suppress(FileNotFoundError):
+                os.unlink(holder.late_file(name))
+        if self.disks.added:  # The kernel would read a second file of this name unchecked.
+            with suppress(BlobMissingError):
+                self.verify(name)
+
+    def quarantined(self) -> list[Path]:
+        """Return the damaged files that were put aside."""
+        return [e.quarantine / name for e in self.disks.all for name in e.listing(e.quarantine)]
 
     def delete(self, name: Digest) -> None:
         """Remove a blob; no error if it is not here."""
         self._stamps.forget(_key(name))
-        for path in (self._late_file(name), self._file(name)):
-            with suppress(FileNotFoundError):
-                os.unlink(path)
+        with self.disks.removing:
+            for each in self.disks.all:
+                each.remove(name)
 
     def link_late(self, name: Digest) -> None:
         """Show the blob in ``late`` too. Use this and not link(2): a link changes the file's stamp.
@@ -404,22 +448,23 @@ class CAS:
         Raises:
             BlobMissingError: it is not here.
         """
+        holder = self.disks.holder(name)
         was_verified = self.is_verified(name)
         with storage_errors():
             with suppress(FileExistsError):
-                os.mkdir(f"{self._late}/{name[7:9]}", 0o700)
+                os.mkdir(f"{holder.late}/{name[7:9]}", 0o700)
             try:
-                os.link(self._file(name), self._late_file(name))
+                os.link(holder.file(name), holder.late_file(name))
             except FileExistsError:
-                if os.path.samefile(self._file(name), self._late_file(name)):
+                if os.path.samefile(holder.file(name), holder.late_file(name)):
                     return
-                temporary = self._scratch.name()
-                os.link(self._file(name), temporary)
-                os.rename(temporary, self._late_file(name))
+                temporary = holder.scratch.name()
+                os.link(holder.file(name), temporary)
+                os.rename(temporary, holder.late_file(name))
             except FileNotFoundError:
                 raise _missing(name) from None
         if was_verified:
-            self._stamps.record([(_key(name), stamp_of(os.stat(self._file(name))))])
+            self._stamps.record([(_key(name), stamp_of(os.stat(holder.file(name))))])
 
     def sync(self) -> None:
         """Put on disk whatever was stored so far without ``sync`` (syncfs(2)).
@@ -429,19 +474,19 @@ class CAS:
         """
         held = self._stamps.take_held()
         with storage_errors():
-            syncfs(self._scratch.fd)
+            for each in self.disks.writable():
+                syncfs(each.scratch.fd)
         self._stamps.record(held)
 
     def __iter__(self) -> Iterator[Digest]:
         """Every blob, in no order; those that come or go meanwhile may be left out."""
-        for partition in range(len(_FAN_OUT)):
+        for partition in range(len(FAN_OUT)):
             yield from self.names(partition)
 
     def names(self, partition: int) -> list[Digest]:
         """Return the blobs whose digests begin with this byte."""
-        part = _FAN_OUT[partition]
-        found = os.listdir(f"{self._objects}/{part}")
-        return [Digest(f"blake3:{part}{name}") for name in found if len(name) == 62]
+        found = [name for each in self.disks.all for name in each.names(partition)]
+        return list(dict.fromkeys(found)) if self.disks.added else found
 
     def files(self, partition: int) -> Iterator[tuple[Digest, os.stat_result]]:
         """Yield the blobs of a partition, each with the status of its file."""
@@ -451,7 +496,16 @@ class CAS:
 
     def changed_at_ns(self, partition: int) -> int:
         """Return the wall time at which a blob of a partition last came or went."""
-        return os.stat(f"{self._objects}/{_FAN_OUT[partition]}").st_mtime_ns
+        times = []
+        for each in self.disks.all:
+            try:
+                times.append(os.stat(f"{each.objects}/{FAN_OUT[partition]}").st_mtime_ns)
+            except each.tolerated:
+                times.append(self._lost_at_ns.setdefault((each.root, partition), time.time_ns()))
+            else:
+                if self._lost_at_ns.pop((each.root, partition), None):
+                    self._returned_at_ns = time.time_ns()
+        return max(*times, self._returned_at_ns)
 
     def statistics(self) -> CASStatistics:
         """Counters since the start of this process."""
@@ -466,15 +520,15 @@ class CAS:
     # --- for batch.py, behind.py and writer.py --------------------------------------------------
 
     def scratch_name(self) -> str:
-        """A path for an unfinished file."""
-        return self._scratch.name()
+        """A path for an unfinished file on the data disk."""
+        return self._home.scratch.name()
 
     def adopt(self, name: Digest, source: str | bytes) -> os.stat_result:
         """Move a finished file into place; the caller has hashed and synced it.
 
         The caller syncs the directory afterwards, and then calls ``record``.
         """
-        target = self._file(name)
+        target = self.disks.around(source).file(name)
         os.rename(source, target)
         status = os.stat(target)
         self.count_written(1, status.st_size)
@@ -490,25 +544,16 @@ class CAS:
         """Note that these blobs are whole."""
         self._stamps.record(stamps, persist=persist)
 
-    def directory_of(self, name: Digest) -> str:
-        """The directory that holds the blob."""
-        return f"{self._objects}/{name[7:9]}"
-
     # --- within ----------------------------------------------------------------------------------
 
     def _file(self, name: Digest) -> str:
-        text = hex_of(name)
-        return f"{self._objects}/{text[:2]}/{text[2:]}"
-
-    def _late_file(self, name: Digest) -> str:
-        text = hex_of(name)
-        return f"{self._late}/{text[:2]}/{text[2:]}"
+        return self.disks.holder(name).file(name)
 
     def _open(self, name: Digest) -> int:
-        try:
-            return os.open(self._file(name), os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC)
-        except FileNotFoundError:
-            raise _missing(name) from None
+        for _ in self.disks.all:  # It may have just moved.
+            with suppress(FileNotFoundError):
+                return os.open(self._file(name), os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC)
+        raise _missing(name)
 
     def _hash_matches(self, name: Digest, fd: int) -> bool:
         """Hash an open blob; notes its stamp if it is whole. A read error counts as damage."""
@@ -537,16 +582,6 @@ class CAS:
             hint="build the image again, or fetch the blob from another host",
             digest=name,
         )
-
-
-def _make_fan_out(root: str) -> None:
-    present = set(os.listdir(root))
-    for part in _FAN_OUT:
-        if part not in present:
-            with suppress(FileExistsError):
-                os.mkdir(f"{root}/{part}", 0o700)
-    if len(present) < len(_FAN_OUT):
-        sync_directory(root)
 
 
 def _read_all(fd: int, size: int) -> bytes:

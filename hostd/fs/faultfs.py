@@ -50,6 +50,10 @@ class Big(Protocol):
         """Bytes of a big blob; None for all others."""
         ...
 
+    def served_size(self, d: Digest) -> int | None:
+        """Return the size of a big blob, or of a small one that is on this host."""
+        ...
+
     def inode(self, d: Digest) -> int:
         """The number of its file."""
         ...
@@ -81,10 +85,10 @@ class FaultFS:
         is_data = parent >= _DATA_PAIRS
         if _REST.fullmatch(name) is not None:
             d = digest(f"{parent - (_DATA_PAIRS if is_data else _FAULT_PAIRS):02x}{name.decode()}")
-            is_big = self._big.size(d) is not None
-            if is_data and is_big:
+            # A root that is older than a directory of the store has no layer for its small blobs.
+            if is_data and self._big.served_size(d) is not None:
                 return self._big.inode(d)
-            if not is_data and not is_big:
+            if not is_data and self._big.size(d) is None:
                 await self._fault(d)
         if is_data:
             raise OSError(errno.EIO, "the blob is not on this host")

@@ -44,10 +44,13 @@ from hostd.errors import (
     TimeoutError,
 )
 from hostd.fs.cas import CAS
-from hostd.fs.chunks import BIG_BLOB_MIN, CHUNK_BYTES, ChunkList, ChunkStore, PartialBlob
+from hostd.fs.chunks import BIG_BLOB_MIN, CHUNK_BYTES, ChunkList, ChunkStore
 from hostd.fs.fetching.buffers import BlobIsBig, SmallBlobBuffer
+from hostd.fs.fetching.chunk_cache import ChunkCache, NoRoomAhead
+from hostd.fs.fetching.partial_blob import PartialBlob
 from hostd.fs.fetching.source_list import SourceList, WatchedSink
 from hostd.fs.fetching.streaming import BlobReader
+from hostd.fs.fetching.threads import run_to_end
 from hostd.fs.fetching.unlisted import UnlistedBlob
 from hostd.fs.readahead import ReadAhead
 from hostd.fs.sources import BATCH_BLOBS_MAX, BATCH_BYTES_MAX, BlobSource, may_return
@@ -59,7 +62,7 @@ log = get_logger(__name__)
 BATCHES_PARALLEL = 4
 """Of one ``fetch_many``; more did not help behind 1 and 5 ms (measured)."""
 
-CHUNKS_PARALLEL = 4
+CHUNKS_PARALLEL = 8
 """Of one big blob that is wanted whole."""
 
 THREADS = 8
@@ -112,10 +115,9 @@ class Fetcher:
         """Is told of each small blob that a reader waits for."""
         self._listeners: dict[Digest, list[Callable[[int], None]]] = {}
         """They are told how many bytes of a big blob are here."""
-        self._arriving_bytes = 0
         self._running: dict[_Key, asyncio.Future[Outcome]] = {}
-        self._partials: dict[Digest, PartialBlob] = {}
-        self._ahead = ReadAhead(self._bring_chunk, self.spawn)
+        self.partials = ChunkCache(cas, self._chunks, timeout_s)
+        self._ahead = ReadAhead(self._bring_ahead, self.spawn)
         self._threads = ThreadPoolExecutor(THREADS, "hostd-fetch")
         self._reader = BlobReader(cas, self._chunks, self._sources, self._threads)
         self._storing = ThreadPoolExecutor(1, "hostd-store")
@@ -156,7 +158,9 @@ class Fetcher:
         if self._tasks is None:
             work.close()
             return None
-        return self._tasks.create_task(_quietly(work))
+        task = self._tasks.create_task(_quietly(work))
+        task.add_done_callback(lambda _: work.close())  # It may be cancelled before it begins.
+        return task
 
     # --- blobs -----------------------------------------------------------------------------------
 
@@ -334,8 +338,8 @@ class Fetcher:
                 size = big.size
             else:
                 return
-        if chunks := chunks or await self._reader.holders_list(d):
-            await self._fetch_all_chunks(d, chunks)
+        if chunks or await self._reader.holders_list(d):
+            await self._fetch_all_chunks(d)
         else:
             blob = UnlistedBlob(d, size, self._sources, self._threads)
             await blob.download(self._cas, self._chunks, functools.partial(self._report, d))
@@ -432,75 +436,91 @@ class Fetcher:
             BlobMissingError: the blob has no such chunk, or no source has it.
             BlobCorruptError, TimeoutError, StorageFullError: as ``fetch``.
         """
-        if self._cas.has(d):
+        if self._is_whole_here(d):
             return
-        partial = self._partial(d)
+        partial = self.partials.find(d)
+        if partial is None:  # A small blob, for a root that lacks the layer of its directory.
+            await self._for_reader(lambda: self.fetch(d))
+            self._chunks.partial_path(d).unlink(missing_ok=True)
+            return
+        if not 0 <= number < len(partial.chunks):
+            raise BlobMissingError(f"blob {d} has no chunk {number}", blob=d)
+        self.partials.note_read(partial, number)
         self._ahead.note(d, number, len(partial.chunks))
-        await self._for_reader(lambda: self._bring_chunk(d, number))
+        if not partial.holds(number):
+            await self._for_reader(lambda: self._bring_chunk(d, number))
+            self.partials.note_read(partial, number)
 
     def arriving(self, d: Digest) -> PartialBlob | None:
         """What there is of a big blob that this host is fetching: others may have it already."""
-        return self._partials.get(d)
+        return self.partials.blobs.get(d)
 
     def release(self, d: Digest) -> None:
-        """Nobody reads this big blob any more: stop reading ahead."""
+        """Nobody reads this big blob any more: stop reading ahead, and keep it if it is complete.
+
+        It stays a partial file until now, because an open blob could not give way.
+        """
         self._ahead.stop(d)
+        if (partial := self.arriving(d)) is not None:
+            self.partials.note_closed(partial)
+            if partial.is_complete:
+                self.spawn(self._finish(partial))
+
+    async def _bring_ahead(self, d: Digest, number: int) -> None:
+        with contextlib.suppress(NoRoomAhead):
+            await self._bring_chunk(d, number, is_ahead=True)
+
+    async def _bring_chunk(self, d: Digest, number: int, *, is_ahead: bool = False) -> None:
+        if not self._is_whole_here(d) and not (partial := self._partial(d)).holds(number):
+            await self._once((d, number), lambda: self._get_chunk(partial, number, is_ahead))
+
+    def _is_whole_here(self, d: Digest) -> bool:
+        if not self._cas.has(d):
+            return False
+        # If the blob were evicted just now, hostd-fs would take our answer to be about this file.
+        self._chunks.partial_path(d).unlink(missing_ok=True)
+        return True
 
     def _partial(self, d: Digest) -> PartialBlob:
-        partial = self._partials.get(d)
-        if partial is None:
-            chunks = self._chunks.find(d)
-            if chunks is None:
-                raise BlobMissingError(f"blob {d} has no chunks", blob=d)
-            partial = self._partials[d] = PartialBlob(self._cas, self._chunks, d, chunks)
+        if (partial := self.partials.find(d)) is None:
+            raise BlobMissingError(f"blob {d} has no chunks", blob=d)
         return partial
 
-    async def _bring_chunk(self, d: Digest, number: int) -> None:
-        if self._cas.has(d):
-            return
-        partial = self._partial(d)
-        if not 0 <= number < len(partial.chunks):
-            raise BlobMissingError(f"blob {d} has no chunk {number}", blob=d)
-        partial.forget_lost()
-        if number not in partial.present:
-            await self._once((d, number), lambda: self._get_chunk(partial, number))
-        if partial.is_complete:
-            self.spawn(self._finish(partial))
-
-    async def _get_chunk(self, partial: PartialBlob, number: int) -> None:
-        if await self._in_thread(lambda: partial.recover(number)):
-            return
-
+    async def _get_chunk(self, partial: PartialBlob, number: int, is_ahead: bool) -> None:
         offset, length = number * CHUNK_BYTES, partial.chunks.length(number)
 
         async def ask(source: BlobSource) -> None:
-            with contextlib.closing(partial.writer(number)) as writer:
-                await source.fetch(partial.name, WatchedSink(writer), offset=offset, length=length)
-                writer.commit()
+            writer = partial.writer(file, number)
+            await source.fetch(partial.name, WatchedSink(writer), offset=offset, length=length)
+            writer.check()
 
-        self._arriving_bytes += length
-        try:
-            await self._cas.wait_for_room(self._arriving_bytes)
-            await self._sources.ask_for_bytes(partial.name, offset, ask)
-        finally:
-            self._arriving_bytes -= length
-        self._count["chunks"] += 1
+        while not partial.holds(number):  # The file may be deleted meanwhile.
+            async with self.partials.filling(partial, number) as file:
+                is_there = partial.is_zeros(number)
+                if number in partial.written:
+                    check = functools.partial(partial.is_right, file, number)
+                    is_there = await run_to_end(self._threads, check)
+                if not is_there:
+                    async with self.partials.room(partial, is_ahead=is_ahead):
+                        await self._sources.ask_for_bytes(partial.name, offset, ask)
+                    self._count["chunks"] += 1
+                partial.accept(file, number)
 
     async def _finish(self, partial: PartialBlob) -> None:
         """Make a blob of its chunks; once, and for as long as hashing takes."""
         await self._once((partial.name, _WHOLE), lambda: self._complete(partial))
 
     async def _complete(self, partial: PartialBlob) -> None:
-        if self._partials.get(partial.name) is not partial:
+        if self.arriving(partial.name) is not partial or not partial.is_complete:
             return
-        try:
-            await self._in_thread(partial.finish)
-        finally:
-            del self._partials[partial.name]
+        with self.partials.finishing(partial) as file:
+            await run_to_end(self._threads, lambda: partial.finish(file))
         self._count["fetched"] += 1
         log.info("big blob is complete", blob=partial.name, size_bytes=partial.chunks.size)
 
-    async def _fetch_all_chunks(self, d: Digest, chunks: ChunkList) -> None:
+    async def _fetch_all_chunks(self, d: Digest) -> None:
+        partial = self._partial(d)
+        chunks = partial.chunks
         # Each host in another order: those that begin together soon have something for each other.
         numbers = random.sample(range(len(chunks)), len(chunks))
         total = 0
@@ -511,9 +531,12 @@ class Fetcher:
             total += chunks.length(number)
             self._report(d, total)
 
-        await _in_parallel(bring, numbers, CHUNKS_PARALLEL)
-        if (partial := self._partials.get(d)) is not None:
-            await self._finish(partial)
+        if not partial.is_complete:
+            async with self.partials.kept_whole(partial):
+                await _in_parallel(bring, numbers, CHUNKS_PARALLEL)
+        await self._finish(partial)
+        if not self._cas.has(d):
+            raise BlobMissingError(f"blob {d} was deleted while it arrived", blob=d)
 
     async def _in_thread(self, call: Callable[[], T]) -> T:
         return await asyncio.get_running_loop().run_in_executor(self._threads, call)

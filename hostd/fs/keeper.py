@@ -6,14 +6,13 @@
 from __future__ import annotations
 
 import asyncio
-import os
 import sys
 from collections.abc import AsyncGenerator, Awaitable, Callable, Collection
 from dataclasses import dataclass, replace
-from pathlib import Path
 from typing import Final
 
 from hostd.errors import Error
+from hostd.fs.disks.moving import Mover
 from hostd.fs.fetch import Fetcher
 from hostd.fs.garbage import GRACE_MIN_S, GRACE_S, UPLOADS_KEPT_S, Collected
 from hostd.fs.reclaim.collector import Collector
@@ -59,7 +58,8 @@ class StoreKeeper:
         self._collector = Collector(local, lab, deleted)
         self._evictor = Evictor(local, lab, deleted)
         self._scrubber = Scrubber(self._cas, fetcher)
-        self.room = RoomMaker(local, self._collector, self._evictor)
+        self._partials, self._mover = fetcher.partials, Mover(self._cas, deleted)
+        self.room = RoomMaker(local, self._collector, self._evictor, self._partials, self._mover)
 
     async def run(self) -> None:
         """Look after the store for ever."""
@@ -67,6 +67,7 @@ class StoreKeeper:
             tasks.create_task(_repeat(self._tidy, COLLECT_EVERY_S))
             tasks.create_task(_repeat(self._sync_and_keep_budget, BUDGET_EVERY_S))
             tasks.create_task(self.room.run())
+            tasks.create_task(self._mover.run())
             tasks.create_task(self._scrubber.run())
 
     async def _tidy(self) -> None:
@@ -117,8 +118,8 @@ class StoreKeeper:
         await self._evictor.drop_spare(blobs)
 
     async def free(self, free_bytes: int) -> None:
-        """Delete garbage, replaced checkpoints and spare copies until so much is free."""
-        await self.room.make_room(lambda: free_bytes - self._cas.space().free_bytes)
+        """Delete garbage, replaced checkpoints and spare copies until the data disk has so much."""
+        await self.room.make_room(lambda: free_bytes - self._cas.disks.home.disk().free_bytes)
 
     async def keep_budget(self) -> Evicted:
         """Drop spare copies if the store is over ``fs.cas_bytes_max``."""
@@ -126,9 +127,11 @@ class StoreKeeper:
         if not local.budget_bytes or await local.in_thread(local.used_bytes) <= local.budget_bytes:
             return Evicted()
         target = int(local.budget_bytes * LOW_MARK)
-        return await self._evictor.evict(
+        done = await self._evictor.evict(
             lambda: local.estimated_bytes() - target, Pressure.BLOCKED, is_for_budget=True
         )
+        local.note_dropped(await self._partials.shed(local.estimated_bytes() - target))
+        return done
 
     async def promise(self, digests: Collection[Digest]) -> set[Digest]:
         """Confirm copies to a guest or to a host of an earlier release, which drops its own."""
@@ -146,15 +149,11 @@ class StoreKeeper:
         return StoreUse(
             blobs=sum(1 for _ in self._cas),
             bytes=self._local.used_bytes(),
-            partial=_count(self._cas.root / "partial"),
-            quarantined=_count(self._cas.root / "quarantine"),
+            partial=len(list(self._images.chunks.partials())),
+            quarantined=len(self._cas.quarantined()),
             images=len(self._images.list()),
             budget_bytes=self._local.budget_bytes,
         )
-
-
-def _count(directory: Path) -> int:
-    return len(os.listdir(directory))
 
 
 async def _repeat(work: Callable[[], Awaitable[None]], every_s: float) -> None:

@@ -104,7 +104,7 @@ class ImageLayers:
         self._in_thread = in_thread
         self._layers: OrderedDict[_Key, Layer] = OrderedDict()
         self._mount_lock = threading.Lock()
-        self._watch = BlobWatch(images.cas.objects)
+        self._watch = BlobWatch([each.objects for each in images.cas.disks.all])
         self._whole: set[Digest] = set()
         """Blobs that a check found whole and hashed. Touching any blob replaces this set."""
 
@@ -331,7 +331,8 @@ class ImageLayers:
         self, image: ImageId, invalid: Sequence[Digest]
     ) -> BlobCorruptError | BlobMissingError:
         """That no source has these blobs, in terms of the image."""
-        damaged = [d for d in invalid if (self._cas.root / "quarantine" / hex_of(d)).exists()]
+        aside = {path.name for path in self._cas.quarantined()}
+        damaged = [d for d in invalid if hex_of(d) in aside]
         blobs = damaged or invalid
         kind = BlobCorruptError if damaged else BlobMissingError
         what = "damaged" if damaged else "missing"

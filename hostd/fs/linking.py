@@ -263,7 +263,7 @@ def unlink_blobs(upper: Path, cas: CAS) -> None:
         )
         with contextlib.suppress(OSError):  # The blob is gone, or the path is too long.
             os.unlink(path)
-            if is_whole and (status := os.stat(cas.path(name))).st_ino == inode:
+            if is_whole and (status := os.stat(cas.disks.home.file(name))).st_ino == inode:
                 stamps[name] = stamp_of(status)
         if len(stamps) >= STAMPS_AT_ONCE:
             record()
@@ -298,7 +298,7 @@ def separate(upper: Path, cas: CAS) -> None:
 
 def _is_blob(cas: CAS, name: Digest, inode: int) -> bool:
     try:
-        return os.stat(cas.path(name)).st_ino == inode
+        return os.stat(cas.disks.home.file(name)).st_ino == inode
     except FileNotFoundError:
         return False
 
@@ -306,7 +306,7 @@ def _is_blob(cas: CAS, name: Digest, inode: int) -> bool:
 def _copy(cas: CAS, source: str, target: str) -> None:
     with open(source, "rb") as old:
         status = os.fstat(old.fileno())
-        cas.check_room(status.st_blocks * 512)
+        cas.check_data_disk(status.st_blocks * 512)
         with open(target, "wb") as new:
             copy_sparse(old.fileno(), new.fileno(), status.st_size)
 

@@ -13,7 +13,6 @@ from __future__ import annotations
 import asyncio
 import math
 import os
-import shutil
 import time
 from collections.abc import Collection
 from dataclasses import dataclass, field
@@ -149,7 +148,7 @@ class Prefetcher:
 
     def shortage(self, size: int, files: int, *, beside: _Entry | None = None) -> str:
         """Say why so much more does not fit beside the other transfers; empty if it fits."""
-        free = shutil.disk_usage(self._cas.root).free - self._cas.reserve_bytes
+        free = self._cas.space().free_bytes - self._cas.reserve_bytes
         others = (e for e in self._entries.values() if e is not beside and is_running(e.transfer))
         room = ROOM_SHARE * min(free, self._budget_bytes or free)
         room = max(room - sum(each.presence.lacking_bytes for each in others), 0)

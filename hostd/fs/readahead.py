@@ -28,7 +28,6 @@ class _Reading:
 
     runs: dict[int, int] = field(default_factory=dict)
     """The chunk that would continue a run, and the length of that run."""
-    asked: set[int] = field(default_factory=set)
     tasks: set[asyncio.Task[None]] = field(default_factory=set)
 
 
@@ -43,18 +42,19 @@ class ReadAhead:
     def note(self, d: Digest, number: int, count: int) -> None:
         """Somebody wants this chunk, of so many."""
         reading = self._readings.setdefault(d, _Reading())
+        if number + 1 in reading.runs and number not in reading.runs:
+            return  # The same chunk was asked for again.
         run = reading.runs.pop(number, 0) + 1
         reading.runs[number + 1] = run
         if len(reading.runs) > RUNS_MAX:
             del reading.runs[next(iter(reading.runs))]
-        ahead = min(AHEAD_MAX, 2 * run) if run > 1 else 0
-        for later in range(number + 1, min(number + 1 + ahead, count)):
-            if later not in reading.asked:
-                reading.asked.add(later)
-                task = self._spawn(self._one(d, later))
-                if task is not None:
-                    reading.tasks.add(task)
-                    task.add_done_callback(reading.tasks.discard)
+        for later in range(
+            number + max(_window(run - 1), 1), min(number + 1 + _window(run), count)
+        ):
+            task = self._spawn(self._one(d, later))
+            if task is not None:
+                reading.tasks.add(task)
+                task.add_done_callback(reading.tasks.discard)
 
     async def _one(self, d: Digest, number: int) -> None:
         await self._bring(d, number)
@@ -65,3 +65,8 @@ class ReadAhead:
         if reading is not None:
             for task in list(reading.tasks):
                 task.cancel()
+
+
+def _window(run: int) -> int:
+    """Return how many chunks are fetched ahead after so many were read in a row."""
+    return min(AHEAD_MAX, 2 * run) if run > 1 else 0

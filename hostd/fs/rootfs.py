@@ -184,7 +184,10 @@ class FileSystem:
         self._whiteouts = self._run_dir / "images" / whiteouts.NAME
         self._scratch_candidates = (data_dir.resolve() / "rootfs", self._run_dir / "scratch")
         options = ServerOptions(
-            run_dir=self._run_dir, cas=cas.objects.parent, fetch_timeout_s=fetcher.timeout_s
+            run_dir=self._run_dir,
+            cas=cas.root,
+            directories=[each.root for each in cas.disks.added],
+            fetch_timeout_s=fetcher.timeout_s,
         )
         self._supervisor = Supervisor(options, fetcher)
         own = replace(options, run_dir=self._run_dir / "xattrs", xattrs=True)
@@ -589,7 +592,9 @@ class FileSystem:
     async def _way(self, images: Sequence[ImageId], *, plain_upper: bool) -> _Way:
         """How to mount a root of these images."""
         found, depth, served = self._found, len(images), self._supervisor.mountpoint
-        data = (self._cas.objects, served / "fault", self._cas.late, served / "data")
+        disks = [each for each in self._cas.disks.all if each.is_readable()]
+        objects, late = [each.objects for each in disks], [each.late for each in disks]
+        data = (*objects, served / "fault", *late, served / "data")
         if found.hidden is not None and not plain_upper:
             fits = [await self._ready_layers.can_hide(each, found.hidden) for each in images]
             if all(fits):

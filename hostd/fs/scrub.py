@@ -22,7 +22,7 @@ from typing import Final
 from hostd.errors import BlobMissingError, Error
 from hostd.fs.cas import CAS
 from hostd.fs.fetch import Fetcher
-from hostd.ids import Digest, digest
+from hostd.ids import Digest
 from hostd.log import get_logger
 
 log = get_logger(__name__)
@@ -88,11 +88,9 @@ class Scrubber:
 
     def _verify_part(self, part: int) -> tuple[int, int, Sequence[Digest]]:
         """In a thread: count and size of the blobs of one directory, and the damaged ones."""
-        prefix = f"{part:02x}"
         size, damaged = 0, []
-        names = [name for name in os.listdir(self._cas.objects / prefix) if len(name) == 62]
-        for name in names:
-            d = digest(prefix + name)
+        names = self._cas.names(part)
+        for d in names:
             found = verify_quietly(self._cas, d)
             if found is None:
                 damaged.append(d)

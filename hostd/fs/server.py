@@ -212,7 +212,7 @@ class HostdFS(pyfuse3.Operations):
             return self._tree_entry(inode)
         if self._is_own_directory(inode):
             return _directory_entry(inode)
-        size = self._big.size(self._big.name(inode)) or 0
+        size = self._big.served_size(self._big.name(inode)) or 0
         return _file_entry(inode, _BLOB_ATTRIBUTES._replace(size=size))
 
     def _make_tree_entry(self, inode: int) -> pyfuse3.EntryAttributes:
@@ -446,6 +446,7 @@ def main(arguments: Sequence[str]) -> None:
     parser.add_argument("--xattrs", action="store_true", help="serve extended attributes")
     parser.add_argument("--fetch-timeout-s", type=float, default=20.0)
     parser.add_argument("--code", help="which code this is; only for whoever reads the command")
+    parser.add_argument("--directory", action="append", help="likewise, the added directories")
     parser.add_argument("--log-level", default="info")
     chosen = parser.parse_args(arguments)
     sys.stderr = _Stderr()

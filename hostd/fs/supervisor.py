@@ -29,7 +29,7 @@ import socket
 import struct
 import subprocess
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from itertools import count
@@ -106,6 +106,8 @@ class ServerOptions:
     run_dir: Path
     cas: Path
     fetch_timeout_s: float
+    directories: Sequence[Path] = ()
+    """The added directories of the store. A hostd-fs that knows others is replaced."""
     xattrs: bool = False
     """Serve extended attributes. Without, the kernel asks for them once and never again."""
 
@@ -283,6 +285,7 @@ class Supervisor:
         }
         command = [sys.executable, "-m", "hostd.fs.server"]
         command += [str(part) for pair in arguments.items() for part in pair]
+        command += [f"--directory={each}" for each in options.directories]
         return command + (["--xattrs"] if options.xattrs else [])
 
     def _popen(self) -> subprocess.Popen[bytes]:
@@ -592,6 +595,6 @@ def _environment() -> dict[str, str]:
 def _code_tag() -> str:
     """Changes with the code that hostd-fs is made of."""
     here = Path(hostd.__file__).parent
-    files = sorted((*here.glob("*.py"), *(here / "fs").glob("*.py")))
+    files = sorted((*here.glob("*.py"), *(here / "fs").rglob("*.py")))
     stamps = [(path.name, (status := path.stat()).st_size, status.st_mtime_ns) for path in files]
     return f"{hostd.__version__}-{blake3(repr(stamps).encode()).hexdigest(8)}"

@@ -27,7 +27,7 @@ from hostd.fs.fetch import Fetcher
 from hostd.fs.image import ImageStore
 from hostd.fs.probe import FSMode
 from hostd.fs.supervisor import Supervisor
-from hostd.ids import Digest, ImageId, hex_of
+from hostd.ids import Digest, ImageId
 from hostd.log import get_logger
 
 log = get_logger(__name__)
@@ -225,8 +225,7 @@ class Tracer:
             self._threads.submit(self._read_ahead, blobs[start :: WARM_THREADS - 1])
 
     def _path(self, d: Digest) -> str:
-        digits = hex_of(d)
-        return f"{self._cas.objects}/{digits[:2]}/{digits[2:]}"
+        return self._cas.disks.holder(d).file(d)
 
     def _is_cold(self, d: Digest) -> bool:
         try:

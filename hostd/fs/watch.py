@@ -11,6 +11,8 @@ before an image's first root is for the latter (inotify(7)).
 
 from __future__ import annotations
 
+import itertools
+from collections.abc import Sequence
 from pathlib import Path
 
 from hostd import inotify
@@ -24,14 +26,14 @@ _MASK = inotify.MODIFY | inotify.ATTRIB | inotify.MOVED_FROM | inotify.DELETE | 
 class BlobWatch:
     """Says whether blobs below ``objects`` were touched since it was last asked."""
 
-    def __init__(self, objects: Path) -> None:
+    def __init__(self, directories: Sequence[Path]) -> None:
         """Begin to watch; without inotify nothing is ever noticed, with a warning."""
         self._inotify: inotify.Inotify | None = None
         self.losses = 0
         """It grows whenever ``touched`` finds that a blob may be gone or damaged."""
         try:
             self._inotify = inotify.Inotify()
-            for number in range(256):
+            for objects, number in itertools.product(directories, range(256)):
                 self._inotify.add(objects / f"{number:02x}", _MASK)
         except OSError as error:
             log.warning("changes to blobs will not be noticed", why=error.strerror)

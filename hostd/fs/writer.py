@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final, Self
 from blake3 import blake3
 
 from hostd.errors import BlobCorruptError, PayloadTooLargeError
+from hostd.fs.disks.directory import StoreDirectory
 from hostd.fs.durable import storage_errors, sync_directory
 from hostd.fs.stamps import stamp_of
 from hostd.ids import Digest, digest
@@ -24,6 +25,16 @@ HOLE_BYTES_MIN: Final = 64 << 10
 _ZEROS: Final = bytes(8 << 20)
 
 
+def write_sparse(descriptor: int, data: bytes | bytearray | memoryview) -> None:
+    """Append bytes to a file, as a hole if they are many zeros."""
+    view = memoryview(data)
+    if len(view) >= HOLE_BYTES_MIN and _ZEROS.startswith(view):
+        os.ftruncate(descriptor, os.lseek(descriptor, len(view), os.SEEK_CUR))
+        return
+    while view:
+        view = view[os.write(descriptor, view) :]
+
+
 class BlobWriter:
     """One blob in the making: ``with cas.writer() as w: w.write(…); name = w.commit()``.
 
@@ -31,18 +42,29 @@ class BlobWriter:
     """
 
     def __init__(
-        self, cas: CAS, *, expected: Digest | None, size_max: int | None, sync: bool
+        self,
+        cas: CAS,
+        *,
+        expected: Digest | None,
+        size_max: int | None,
+        sync: bool,
+        within: StoreDirectory | None = None,
     ) -> None:
+        """Begin a blob. With ``within``, its file stays in that directory."""
         self._cas = cas
         self._expected = expected
         self._size_max = size_max
         self._sync = sync
         self._hasher = blake3(max_threads=1)
-        self._path = cas.scratch_name()
         self.size = 0
-        flags = os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC
+        self._may_move = within is None
+        self._begin(within or cas.directory_for(0))
+
+    def _begin(self, directory: StoreDirectory) -> None:
+        path = directory.scratch.name()
         with storage_errors():
-            self._fd = os.open(self._path, flags, BLOB_MODE)
+            self._fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, BLOB_MODE)
+        self._directory, self._path = directory, path
 
     def __enter__(self) -> Self:
         return self
@@ -72,15 +94,34 @@ class BlobWriter:
                 size_bytes=self.size,
                 limit_bytes=self._size_max,
             )
-        self._cas.check_room(len(data), so_far=self.size - len(data))
+        self._make_room(len(data))
         self._hasher.update(data)
-        view = memoryview(data)
         with storage_errors():
-            if len(view) >= HOLE_BYTES_MIN and _ZEROS.startswith(view):
-                os.ftruncate(self._fd, os.lseek(self._fd, len(view), os.SEEK_CUR))
-                return
-            while view:
-                view = view[os.write(self._fd, view) :]
+            write_sparse(self._fd, data)
+
+    def _make_room(self, more: int) -> None:
+        """Go on in another directory if this one is full and another has room for all of it."""
+        cas, so_far = self._cas, self.size - more
+        if self._may_move and cas.disks.others and cas.room(self._directory) < more:
+            if cas.room(other := cas.directory_for(self.size)) >= self.size:
+                self._move_to(other)
+            cas.check_room(more, so_far=so_far)
+        cas.check_room(more, so_far=so_far, within=self._directory)
+
+    def _move_to(self, directory: StoreDirectory) -> None:
+        old = self._fd, self._path, self._directory
+        self._begin(directory)
+        try:
+            with storage_errors():
+                for offset in range(0, os.fstat(old[0]).st_size, len(_ZEROS)):
+                    write_sparse(self._fd, os.pread(old[0], len(_ZEROS), offset))
+        except BaseException:
+            self.abort()
+            self._fd, self._path, self._directory = old
+            raise
+        os.close(old[0])
+        with suppress(OSError):  # Its disk may be gone.
+            os.unlink(old[1])
 
     def commit(self) -> Digest:
         """Give the content its name and its place; on disk when this returns (if ``sync``).
@@ -101,7 +142,7 @@ class BlobWriter:
             status = self._cas.adopt(name, self._path)
             self._path = ""
             if self._sync:
-                sync_directory(self._cas.directory_of(name))
+                sync_directory(self._directory.folder(name))
         self._cas.record([(bytes.fromhex(name[7:]), stamp_of(status))], persist=self._sync)
         self.abort()
         return name

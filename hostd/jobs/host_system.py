@@ -17,6 +17,7 @@ import msgspec
 
 from hostd.config import DEFAULT_PATH, Config
 from hostd.errors import PermissionDeniedError
+from hostd.fs.disks.roster import STORE
 from hostd.model import HostMount
 from hostd.model.slurm import UnixUser
 from hostd.model.users import ROOT_NAMES, Mounter
@@ -83,8 +84,9 @@ def _own_files(config: Config) -> list[str]:
     api, store = config.api, config.store
     keys = (api.key or api.certificate, store.key or store.certificate)
     passwords = (store.password_file, config.mail.password_file)
+    stores = [os.path.realpath(each / STORE) for each in config.fs.directory_list()]
     paths = (config.data_dir, config.run_dir, DEFAULT_PATH.parent, *keys, *passwords)
-    return [os.path.realpath(each) for each in paths if each]
+    return [os.path.realpath(each) for each in paths if each] + stores
 
 
 def _is_in(path: str, directories: Iterable[str]) -> bool:

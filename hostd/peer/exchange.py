@@ -37,14 +37,14 @@ from hostd.errors import BlobMissingError, ConnectionError, Error, NotFoundError
 from hostd.fs.chunks import BIG_BLOB_MIN, CHUNK_BYTES, ChunkList
 from hostd.fs.fetching.progress import Watchdog, current_watch
 from hostd.fs.sources import BATCH_BLOBS_MAX, Bytes, Sink, announce_size
-from hostd.ids import Digest, HostId, ImageId, hex_of, is_guest
+from hostd.ids import Digest, HostId, ImageId, is_guest
 from hostd.log import get_logger
 from hostd.peer.bulk import Part
 from hostd.peer.channel import Channel, Priority
 
 if TYPE_CHECKING:
     from hostd.fs import CAS, Fetcher, ImageStore, StoreKeeper
-    from hostd.fs.chunks import PartialBlob
+    from hostd.fs.fetching.partial_blob import PartialBlob
     from hostd.peer.peers import Peers
 
 log = get_logger(__name__)
@@ -148,11 +148,11 @@ class BlobServer:
         return file, rest if part.length is None else min(rest, part.length)
 
     def _open(self, part: Part) -> int:
-        whole = f"{self._cas.directory_of(part.digest)}/{hex_of(part.digest)[2:]}"
+        whole = self._cas.disks.holder(part.digest).file(part.digest)
         paths: list[str | Path] = [whole]
         arriving = self._fetcher.arriving(part.digest)
         if arriving is not None and part.length and arriving.has(part.offset, part.length):
-            paths = [whole, arriving.path, whole]  # It moves when it is complete.
+            paths = [whole, arriving.path, arriving.directory.file(part.digest)]  # It may move.
         for path in paths:
             with contextlib.suppress(FileNotFoundError):
                 return os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC)
@@ -633,8 +633,10 @@ def _remember(table: OrderedDict[K, V], key: K, value: V, limit: int) -> V:
 
 
 def _bits(blob: PartialBlob) -> bytes:
-    bits = sum(1 << number for number in blob.present.copy())
-    return bits.to_bytes(len(blob.chunks) // 8 + 1, "little")
+    bits = bytearray(len(blob.chunks) // 8 + 1)
+    for number in blob.present:
+        bits[number >> 3] |= 1 << (number & 7)
+    return bytes(bits)
 
 
 def _sizes(holdings: Holdings) -> dict[Digest, int]:

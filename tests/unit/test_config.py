@@ -34,6 +34,9 @@ def test_flag_beats_environment_beats_file(tmp_path):
     ("text", "said"),
     [
         ("[fs]\nmod = 'fuse'", "fs.mod is not a setting"),
+        ("[fs]\ndirectories = '/a, b'", "has 'b', expected absolute paths"),
+        ("[fs]\ndirectories = ['/a', '/a/']", "has /a twice"),
+        ("[fs]\ndirectories = '/var/lib/hostd/more'", "part of hostd's own"),
         ("speed = 1", "speed is not a setting"),
         ("[fs]\nmode = 'nfs'", "expected erofs, tmpfs, fuse or auto"),
         ("[fs]\nmode = 3", "fs.mode is 3"),

@@ -6,6 +6,7 @@ import asyncio
 
 from hostd.build import base, base_archive
 from hostd.config import Config
+from hostd.control.hosts.store_directories import check_store_directories
 from hostd.model import DoctorCheck
 from hostd.peer.people import OPEN_THE_WEB, is_beyond_loopback
 from hostd.runtime.doctor.checks import check_host
@@ -15,7 +16,13 @@ from hostd.store.etcd import health
 def all_checks(config: Config) -> list[DoctorCheck]:
     """Every finding, in the order in which a person reads them. Blocks."""
     etcd = asyncio.run(health.findings(config.store)) if config.store.engine == "etcd" else []
-    return [*check_host(config), check_base_image(config), *check_web_port(config), *etcd]
+    return [
+        *check_host(config),
+        *check_store_directories(config),
+        check_base_image(config),
+        *check_web_port(config),
+        *etcd,
+    ]
 
 
 def check_web_port(config: Config) -> list[DoctorCheck]:

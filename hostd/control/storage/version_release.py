@@ -7,7 +7,6 @@ that frees space on this host.
 from __future__ import annotations
 
 import asyncio
-import shutil
 from collections import Counter
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
@@ -91,7 +90,7 @@ class VersionRelease:
         refused_bytes, cas.refused_bytes = cas.refused_bytes, 0
 
         def lacking() -> int:
-            return free_bytes + refused_bytes - shutil.disk_usage(cas.root).free
+            return free_bytes + refused_bytes - cas.space().free_bytes
 
         is_urgent = is_urgent or refused_bytes > 0
         last_us, last_bytes = self._tries.get(is_urgent, (now_us, 0))

@@ -95,6 +95,9 @@ class UnlistedBlob:
         """
         # Unchecked bytes stay out of the blob's own partial file, which containers may read.
         path = store.partial_path(digest(blake3(b"unlisted " + self._name.encode()).hexdigest()))
+        if not path.exists():
+            path = cas.directory_for(CHUNK_BYTES).partial / path.name
+        room = partial(cas.wait_for_room, CHUNK_BYTES, cas.disks.around(path))
         with storage_errors():
             file = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, BLOB_MODE | 0o200)
 
@@ -108,7 +111,7 @@ class UnlistedBlob:
             cas.record([(bytes.fromhex(hex_of(self._name)), stamp_of(status))])
 
         try:
-            chunks = await self._from_any_copy(partial(self._append, cas, file, arrived))
+            chunks = await self._from_any_copy(partial(self._append, room, file, arrived))
             await run_to_end(self._threads, partial(adopt, chunks))
         finally:
             if not os.fstat(file).st_size:
@@ -116,7 +119,11 @@ class UnlistedBlob:
             os.close(file)
 
     async def _append(
-        self, cas: CAS, file: int, arrived: Callable[[int], None], sources: SourceList
+        self,
+        room: Callable[[], Awaitable[None]],
+        file: int,
+        arrived: Callable[[int], None],
+        sources: SourceList,
     ) -> ChunkList:
         builder = ListBuilder()
         os.ftruncate(file, os.fstat(file).st_size // CHUNK_BYTES * CHUNK_BYTES)
@@ -134,7 +141,7 @@ class UnlistedBlob:
                     out.writelines(pieces)
 
         async def take(pieces: Sequence[bytes]) -> None:
-            await cas.wait_for_room(CHUNK_BYTES)
+            await room()
             await run_to_end(self._threads, partial(write, pieces))
             arrived(builder.size)
 

@@ -185,7 +185,7 @@ class Delivery:
         if new.size - start > APPENDED_BYTES_MAX:
             return False
         data = b"".join(content_of(self._cas, new, start))
-        self._cas.check_room(new.size)
+        self._cas.check_data_disk(new.size)
         with open(path, "rb") as local:
             local.seek(start)
             if local.read(len(data)) != data[: old.size - start]:

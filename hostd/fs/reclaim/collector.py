@@ -185,7 +185,7 @@ class Collector:
                 if (is_stale or self._cas.has(name)) and not is_open(path):
                     path.unlink()
         limit_ns = time.time_ns() - int(QUARANTINE_S * 1e9)
-        for entry in os.scandir(self._cas.root / "quarantine"):
+        for entry in self._cas.quarantined():
             if entry.stat().st_ctime_ns < limit_ns:
                 os.unlink(entry)
 

@@ -15,6 +15,8 @@ from collections.abc import Callable, Collection
 from typing import Final
 
 from hostd.errors import BlobMissingError, Error
+from hostd.fs.disks.moving import Mover
+from hostd.fs.fetching.chunk_cache import ChunkCache
 from hostd.fs.garbage import GRACE_S
 from hostd.fs.reclaim.collector import Collector
 from hostd.fs.reclaim.eviction import JUST_USED_S, Evictor, Pressure
@@ -41,7 +43,15 @@ REST_S: Final = 60.0
 class RoomMaker:
     """The ``Reclaimer`` of a host's store."""
 
-    def __init__(self, local: LocalStore, collector: Collector, evictor: Evictor) -> None:
+    def __init__(
+        self,
+        local: LocalStore,
+        collector: Collector,
+        evictor: Evictor,
+        partials: ChunkCache,
+        mover: Mover,
+    ) -> None:
+        self._partials, self._mover = partials, mover
         self._local, self._cas = local, local.cas
         self._collector, self._evictor = collector, evictor
         self._loop: asyncio.AbstractEventLoop | None = None
@@ -86,15 +96,27 @@ class RoomMaker:
             return
         try:
             async with asyncio.timeout(WAIT_S):
+                if pressure >= Pressure.FULL and await self._is_cheaply_made(lacking):
+                    return
                 collected = self._garbage_collected
                 self._garbage_wanted.set()
                 await _wait(collected, GARBAGE_FIRST_S)
                 async with self._lock:
                     await self._evict(lacking, pressure)
+                while pressure >= Pressure.FULL and await self._partials.shed(lacking()):
+                    pass
                 if lacking() > 0 and pressure == Pressure.BLOCKED:
                     await _wait(collected, GARBAGE_WAIT_S)
         except (Error, OSError) as error:
             log.warning("no room was made", why=str(error) or "it took too long")
+
+    async def _is_cheaply_made(self, lacking: Callable[[], int]) -> bool:
+        """Drop what readers of streamed files have passed, and move blobs to added disks."""
+        await self._partials.shed(lacking(), only_streamed=True)
+        while (before := lacking()) > 0 and await self._mover.move_some(before):
+            if lacking() >= before:
+                break
+        return lacking() <= 0
 
     async def _evict(self, lacking: Callable[[], int], pressure: Pressure) -> None:
         began_s = time.monotonic()

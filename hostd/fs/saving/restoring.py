@@ -66,7 +66,7 @@ def create(cas: CAS, node: Node, parent: int, name: bytes, content: Content | No
                     if _ZERO_PIECE.startswith(part):
                         file.seek(len(part), os.SEEK_CUR)
                     else:
-                        cas.check_room(len(part), so_far=file.tell())
+                        cas.check_data_disk(len(part), so_far=file.tell())
                         file.write(part)
             file.truncate(node.size)
 

@@ -35,6 +35,8 @@ class Big:
     def size(self, d: Digest) -> int | None:
         return 1 << 30 if d == self._blob else None
 
+    served_size = size
+
     def inode(self, d: Digest) -> int:
         return 1 << 62
 

@@ -1,0 +1,95 @@
+"""One directory of a store: its layout, and how much of its disk content may take."""
+
+from __future__ import annotations
+
+import os
+from contextlib import suppress
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from hostd.fs.durable import sync_directory
+from hostd.fs.scratch import Scratch
+from hostd.ids import Digest, hex_of
+
+FAN_OUT: Final = tuple(f"{number:02x}" for number in range(256))
+
+
+class Space(NamedTuple):
+    """The size of a store's disks, and what is free there, including the reserve."""
+
+    total_bytes: int
+    free_bytes: int
+
+
+class StoreDirectory:
+    """Holds blobs, and the unfinished files that become blobs by a rename."""
+
+    def __init__(self, root: Path, *, may_fail: bool) -> None:
+        """Make the layout. If it ``may_fail``, a broken disk looks empty and full at once."""
+        self.root = root
+        self.objects = root / "objects"
+        self.late = root / "late"
+        self.partial = root / "partial"
+        self.quarantine = root / "quarantine"
+        self.withheld_bytes = 0
+        """The part of the disk that is not the store's."""
+        self.tolerated: tuple[type[OSError], ...] = (OSError,) if may_fail else ()
+        """The errors that only mean that this directory's blobs are absent."""
+        self._objects = str(self.objects)
+        for part in (root, self.objects, self.late, self.partial, self.quarantine):
+            part.mkdir(mode=0o700, parents=True, exist_ok=True)
+        if absent := set(FAN_OUT).difference(os.listdir(self.objects)):
+            for name in sorted(absent):
+                (self.objects / name).mkdir(0o700, exist_ok=True)
+            for path in (self.objects, root):
+                sync_directory(str(path))
+        self.scratch = Scratch(root / "tmp")
+        self.device = os.fstat(self.scratch.fd).st_dev
+
+    def file(self, name: Digest) -> str:
+        """Return the path that a blob has in this directory."""
+        text = hex_of(name)
+        return f"{self._objects}/{text[:2]}/{text[2:]}"
+
+    def late_file(self, name: Digest) -> str:
+        """Return the path of a blob's second name, which it gets when it is fetched on demand."""
+        text = hex_of(name)
+        return f"{self.late}/{text[:2]}/{text[2:]}"
+
+    def folder(self, name: Digest) -> str:
+        """Return the folder of ``file``."""
+        return f"{self._objects}/{name[7:9]}"
+
+    def remove(self, name: Digest) -> None:
+        """Remove both names of a blob, if it is here."""
+        for path in (self.late_file(name), self.file(name)):
+            with suppress(FileNotFoundError, *self.tolerated):
+                os.unlink(path)
+
+    def listing(self, folder: Path) -> list[str]:
+        """Return the names in one of this directory's folders."""
+        with suppress(*self.tolerated):
+            return os.listdir(folder)
+        return []
+
+    def names(self, partition: int) -> list[Digest]:
+        """Return the blobs whose digests begin with this byte."""
+        part = FAN_OUT[partition]
+        found = self.listing(self.objects / part)
+        return [Digest(f"blake3:{part}{name}") for name in found if len(name) == 62]
+
+    def is_readable(self) -> bool:
+        """Return whether its folders can be layers of a mount."""
+        return not self.tolerated or all(map(os.path.isdir, (self.objects, self.late)))
+
+    def is_working(self) -> bool:
+        """Return False once an added disk was unmounted, emptied or made read-only."""
+        return not self.tolerated or os.access(self.scratch.path, os.W_OK)
+
+    def disk(self) -> Space:
+        """Return the figures of the whole file system."""
+        with suppress(*self.tolerated):
+            if self.is_working():
+                disk = os.fstatvfs(self.scratch.fd)
+                return Space(disk.f_blocks * disk.f_frsize, disk.f_bavail * disk.f_frsize)
+        return Space(0, 0)
