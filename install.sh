@@ -397,6 +397,19 @@ install_packages() {
     esac
 }
 
+# The tests of peer.bucket start a real S3 server. Debian has none, so it comes from conda-forge.
+install_s3_server() {
+    case $for_tests in 1 | slow) ;; *) return 0 ;; esac
+    if command -v weed >/dev/null || [ -x /opt/hostd-tests/bin/weed ]; then return 0; fi
+    if ! micromamba=$(command -v micromamba); then
+        warn "neither SeaweedFS nor micromamba is here, so the tests with a real S3 server are skipped"
+        return 0
+    fi
+    ask "Install SeaweedFS into /opt/hostd-tests? [Y/n]" y "install it" || return 0
+    run_as_root "$micromamba" create -q -y -p /opt/hostd-tests -c conda-forge 'seaweedfs>=4.18' ||
+        die 5 "micromamba could not install SeaweedFS"
+}
+
 # ask QUESTION DEFAULT WHAT: whether the answer is yes. Enter gives the default, y or n.
 ask() {
     if [ "$yes" = 1 ] || [ "$dry_run" = 1 ]; then return 0; fi
@@ -986,6 +999,7 @@ main() {
     packages)
         check_machine
         install_packages
+        install_s3_server
         ;;
     develop)
         check_machine

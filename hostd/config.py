@@ -19,9 +19,10 @@ dotted name in upper case with ``_``; the flag is ``--`` and the dotted name wit
     advertise = ""                  host or host:port where they reach this one; "" finds it out
     replicas = 2                    hosts that must have content before it is acknowledged
     capacity_bytes = -1             sets this host's share of the content; 0: none; -1: by its disks
-    bucket = ""                     s3://name/prefix: another holder of all content; "": none
+    bucket = ""                     s3://name/prefix or /a/directory: another holder of all content
     bucket_endpoint = ""            URL of an S3 service that is not Amazon's
     bucket_counts = false           it is one of the replicas
+    bucket_owns = false             its copy is enough, and hosts are only caches
 
     [store]
     engine = "embedded"             embedded | etcd: what orders the cluster's commands
@@ -168,6 +169,7 @@ class PeerConfig:
     bucket: str = ""
     bucket_endpoint: str = ""
     bucket_counts: bool = False
+    bucket_owns: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -649,9 +651,20 @@ def _check_patience(runtime: RuntimeConfig) -> None:
         )
 
 
-def _check_bucket(address: str) -> None:
-    if not re.fullmatch(r"(s3://[a-z0-9][a-z0-9.-]+(/.*)?)?", address):
-        raise ConfigError(f"peer.bucket is {address!r}, expected s3://name or s3://name/prefix")
+def _check_bucket(peer: PeerConfig) -> None:
+    if not re.fullmatch(r"(s3://[a-z0-9][a-z0-9.-]+(/.*)?|/+[^/].*)?", peer.bucket):
+        raise ConfigError(
+            f"peer.bucket is {peer.bucket!r}, expected s3://name or s3://name/prefix,"
+            " or the absolute path of a directory"
+        )
+    if peer.bucket_owns and not peer.bucket:
+        raise ConfigError("peer.bucket_owns is true, but peer.bucket names no bucket or directory")
+    if peer.bucket_endpoint and peer.bucket.startswith("/"):
+        raise ConfigError("peer.bucket_endpoint is set, but peer.bucket is a directory")
+    if peer.bucket and not re.fullmatch(r"(?i)(https?://\S+)?", peer.bucket_endpoint):
+        raise ConfigError(
+            f"peer.bucket_endpoint is {peer.bucket_endpoint!r}, expected http://… or https://…"
+        )
 
 
 def _check_store(store: StoreConfig) -> None:
@@ -741,7 +754,7 @@ def _check(config: Config) -> None:
     _check_cache(config.cache)
     _check_api(config.api)
     _check_patience(config.runtime)
-    _check_bucket(config.peer.bucket)
+    _check_bucket(config.peer)
     _check_store(config.store)
     _check_registries(config.build)
     _check_web(config.web)

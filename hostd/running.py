@@ -258,6 +258,7 @@ def _leader_loops(daemon: Assembly) -> list[Loop]:
         daemon.metrics.run,
         partial(past.gather, cluster, state.history, daemon.metrics),
         Housekeeper(store, clock).run,
+        control.bucket_garbage.run,
         control.image_expiry.expire_images,
         control.upload_expiry.expire_uploads,
         control.deployments.tend,
@@ -326,6 +327,7 @@ def _host_loops(daemon: Assembly) -> list[Loop]:
         host.disk_guard.run,
         host.disk_guard.homes.run,
         host.caches.run,
+        daemon.content.bucket_monitor.run,
         control.model_usage.run,
         host.gpu_guard.run,
         partial(

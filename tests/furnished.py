@@ -238,6 +238,7 @@ class Furnished:
             "POST /volumes/{id}/remove": {"path": "/d", "recursive": True},
             "POST /volumes/{id}/copy": {"sources": ["/d"], "target": "/c", "recursive": True},
             "POST /volumes/{id}/restore": {"version": 1},
+            "PUT /bucket/collection": {"is_on": False},
             "PUT /volumes/{id}/quota": {"size_bytes": 10**9},
             "PUT /users/{id}/quota": {"size_bytes": 10**9},
             "POST /session": {"code": self.tokens["bob"]["token"]},

@@ -21,6 +21,7 @@ from hostd.clock import Clock, SystemClock
 from hostd.config import Config
 from hostd.control.access.identities import Identities
 from hostd.control.lifecycle import Lifecycle
+from hostd.control.storage.external.monitor import ExternalMonitor
 from hostd.fs import CAS, Fetcher, ImageStore
 from hostd.fs.streaming.reader import ContentReader
 from hostd.runtime.volumes.volumes import VolumeWriter
@@ -140,6 +141,7 @@ class StateHost:
             external=None,
             deleted=lambda: asyncio.sleep(0),
         )
+        parts.bucket_monitor = ExternalMonitor(parts.config.peer, store, self.clock, cluster, None)
         parts.copies = parts.copies or parts.storage.copies
         self.control = Control(parts, parts, parts, parts, parts, None, None, None)
         areas = dict.fromkeys(("state", "content", "host", "scheduling", "work"), parts)

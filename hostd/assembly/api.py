@@ -32,6 +32,7 @@ from hostd.control.access.identities import Identities
 from hostd.control.access.tree_search import TreeSearch
 from hostd.control.lifecycle import Lifecycle
 from hostd.control.storage.copy_reports import CopyReports
+from hostd.control.storage.external.monitor import ExternalMonitor
 from hostd.control.usage.metrics import Metrics
 from hostd.fs import CAS, FileSystem, ImageStore, StoreKeeper
 from hostd.fs.streaming.reader import ContentReader
@@ -124,6 +125,7 @@ def api_parts(daemon: Assembly) -> Parts:
         Sealer: state.sealer,
         Issuer: state.issuer,
         History: state.history,
+        ExternalMonitor: content.bucket_monitor,
         CAS: content.cas,
         ImageStore: content.images,
         FileSystem: content.fs,

@@ -6,12 +6,13 @@ import os
 from collections.abc import Collection, Sequence
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from hostd.assembly.state import State
 from hostd.assembly.storage import Storage
 from hostd.cloud.bootstrap.instance import MachineEnd, offer_instance
+from hostd.cloud.buckets.blob_bucket import BlobBucket, open_blob_place
 from hostd.config import Config
+from hostd.control.storage.external.monitor import ExternalMonitor
 from hostd.control.storage.holdings import StoredTraces
 from hostd.fs import (
     CAS,
@@ -36,9 +37,6 @@ from hostd.peer.trust import Trust
 from hostd.runtime.disk_guard import reserve_of
 from hostd.scheduler.staging import offer_staging
 
-if TYPE_CHECKING:
-    from hostd.cloud.buckets.blob_bucket import BlobBucket
-
 
 def blob_sources(config: Config) -> list[BlobSource]:
     """Where missing blobs are asked for."""
@@ -55,16 +53,12 @@ def join_blobs(
     fetcher.sources = [*blob_sources(config), *sources_of(peers), *bucket]
 
 
-def open_bucket(config: Config, cas: CAS, images: ImageStore) -> BlobBucket | None:
+def open_bucket(config: Config, images: ImageStore) -> BlobBucket | None:
     """The bucket that holds all content too, if there is one."""
     if not config.peer.bucket:
         return None
-    # boto3 costs 40 MB and a quarter of a second: only who needs it loads it.
-    from hostd.cloud.buckets.blob_bucket import BlobBucket, options_of  # noqa: PLC0415
-
-    return BlobBucket(
-        options_of(config.peer.bucket, config.peer.bucket_endpoint, os.environ), cas, images
-    )
+    place = open_blob_place(config.peer.bucket, config.peer.bucket_endpoint, os.environ)
+    return BlobBucket(config.peer.bucket, place, images)
 
 
 class Content:
@@ -81,12 +75,11 @@ class Content:
         """Start the file system. The mounts in ``keep`` and ``spare`` are still in use."""
         state = self._state
         config, data = state.config, state.data
-        self.bucket = (
-            None if is_guest(state.host_id) else open_bucket(config, self.cas, self.images)
+        self.bucket = None if is_guest(state.host_id) else open_bucket(config, self.images)
+        self.bucket_monitor = ExternalMonitor(
+            config.peer, state.store, state.clock, state.cluster, self.bucket
         )
-        if self.bucket is not None:
-            self.bucket.role = "replica" if config.peer.bucket_counts else "extra"
-            state.stack.callback(self.bucket.close)
+        await self.bucket_monitor.start()
         sources = [*blob_sources(config), *self._buckets()]
         self.fetcher = Fetcher(self.cas, sources, config.fs.fetch_timeout_s)
         # Containers that outlived the last daemon ask before ``join_blobs`` has run.

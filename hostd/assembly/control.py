@@ -52,6 +52,7 @@ from hostd.control.storage.backups import Backups
 from hostd.control.storage.content_check import ContentCheck
 from hostd.control.storage.copy_reports import CopyReports
 from hostd.control.storage.disk_usage import DiskReport
+from hostd.control.storage.external.garbage import BucketGarbage
 from hostd.control.storage.leases import Leases
 from hostd.control.storage.upload_expiry import UploadExpiry
 from hostd.control.usage.curves import UsageCurves
@@ -422,6 +423,9 @@ class Control:
             content.images,
             content.fetcher,
             self.content_check,
+        )
+        self.bucket_garbage = BucketGarbage(
+            store, state.clock, content.bucket, content.storage.inventory
         )
         self.disk_report = DiskReport(
             config, store, state.host_id, cluster, content.images, work.agent

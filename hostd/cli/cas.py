@@ -7,15 +7,12 @@ import sys
 
 import click
 
-from hostd.cli.amounts import Duration
 from hostd.cli.group import CommandGroup
 from hostd.cli.output import print_record
 from hostd.cli.settings import Settings
+from hostd.cli.storage import garbage
 from hostd.cli.units import size
-from hostd.errors import BlobCorruptError, InvalidError
-
-GRACE_MIN_S = 60
-"""As the API has it."""
+from hostd.errors import BlobCorruptError
 
 
 @click.group(cls=CommandGroup)
@@ -35,33 +32,6 @@ def stats(settings: Settings) -> None:
         ("images", f"{record['images']:,}"),
         ("incomplete", f"{record['partial']:,}"),
         ("quarantined", f"{record['quarantined']:,}"),
-    ]
-    print_record(settings, record, lines)
-
-
-@command.command("gc")
-@click.option("-n", "--dry-run", is_flag=True, help="Only say what would be deleted.")
-@click.option(
-    "--grace",
-    type=Duration(),
-    default="1d",
-    help="Keep blobs that are younger than this, such as 90s, 30m or 1d.",
-)
-@click.pass_obj
-def collect(settings: Settings, dry_run: bool, grace: float) -> None:
-    """Delete blobs that no image, app or other object needs."""
-    if grace < GRACE_MIN_S:
-        raise InvalidError(
-            f"--grace {grace:g}s is less than {GRACE_MIN_S}s",
-            hint="builds and uploads store content before anything names it",
-        )
-    body = {"grace_s": grace, "dry_run": dry_run}
-    record = settings.client().request("POST", "/api/v1/cas/gc", body, timeout=settings.timeout_s)
-    lines = [
-        ("would delete" if dry_run else "deleted", f"{record['blobs']:,} blobs"),
-        ("space", size(record["bytes"])),
-        ("images", f"{record['images']:,}"),
-        ("kept", f"{record['kept']:,} blobs, {record['young']:,} of them only for their age"),
     ]
     print_record(settings, record, lines)
 
@@ -89,3 +59,7 @@ def verify(settings: Settings) -> None:
             f"{len(last['damaged']) - last['healed']} damaged blobs could not be replaced",
             hint="build the images that need them again",
         )
+
+
+command.add_command(garbage.collect)
+command.add_command(garbage.switch_bucket)

@@ -69,6 +69,8 @@ class CollectRequest(Record, frozen=True, kw_only=True):
     dry_run: bool = False
     images: list[str] = []
     """Images that have just been deleted: their blobs go whatever their age."""
+    keeps_caches: bool = False
+    """Leave the spare copies of content that other hosts own. That is implied by ``images``."""
 
 
 class CollectReply(Reply, frozen=True, kw_only=True):

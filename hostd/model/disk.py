@@ -8,13 +8,14 @@ from msgspec import Meta
 
 from hostd.model.base import Record, Reply
 
-HEADROOM_SHARE, HEADROOM_BYTES_MAX = 40, 16 << 30
+HEADROOM_SHARE, HEADROOM_BYTES_MAX = 50, 8 << 30
+"""Less than a host keeps free by dropping caches, so a disk that is full of them has room."""
 
 
 def headroom_of(total_bytes: int, reserve_bytes: int) -> int:
     """Return the space above the state's reserve that homes and new work leave to running work."""
     usual = min(total_bytes // HEADROOM_SHARE, HEADROOM_BYTES_MAX)
-    return max(usual, min(reserve_bytes // 2, total_bytes // 10))
+    return max(usual, min(reserve_bytes // 3, total_bytes // 10))
 
 
 class DiskItem(Reply, frozen=True, kw_only=True):
@@ -57,4 +58,31 @@ class PruneReply(Reply, frozen=True, kw_only=True):
     steps: int
     freed_bytes: dict[str, int | None]
     """By the host's name; null: it did not answer, and frees its part within a day."""
+    dry_run: bool
+
+
+class BucketCollection(Record, frozen=True, kw_only=True):
+    """Whether this cluster collects the garbage of its bucket or NAS."""
+
+    is_on: bool
+    takes_over: bool = False
+    """Replace the mark of another cluster, or of the one from whose backup this was restored."""
+
+
+class BucketCollectRequest(Record, frozen=True, kw_only=True):
+    """Collect the garbage of the bucket or NAS now."""
+
+    grace_s: Annotated[float, Meta(ge=60)] = 24 * 3600.0
+    """Younger garbage stays. It lies in the trash for as long again, and for two hours at least."""
+    dry_run: bool = False
+
+
+class BucketCollected(Reply, frozen=True, kw_only=True):
+    """What a collection in the bucket or NAS has done, or would do."""
+
+    id: str
+    deleted_bytes: int = 0
+    trash_bytes: int = 0
+    """What a later collection deletes, unless somebody needs it by then."""
+    kept_bytes: int = 0
     dry_run: bool

@@ -64,6 +64,7 @@ from hostd.store.access import id_blocks, uploaders, user_names, workspace_ties
 from hostd.store.change import Apply, Change, Domain
 from hostd.store.files import (
     conflicts,
+    external_store,
     left_homes,
     read_leases,
     retired_versions,
@@ -125,6 +126,7 @@ DOMAINS: tuple[Domain, ...] = (
     conflicts.DOMAIN,
     left_homes.DOMAIN,
     storage_layout.DOMAIN,
+    external_store.DOMAIN,
     job_workspaces.DOMAIN,
     joining.DOMAIN,
     model_usage.DOMAIN,

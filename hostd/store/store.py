@@ -57,6 +57,7 @@ from hostd.store.deleted_volumes import DeletedVolumes
 from hostd.store.dicts import Dicts
 from hostd.store.disk import BALLAST_BYTES, Disk, Outcome
 from hostd.store.files.conflicts import Conflicts
+from hostd.store.files.external_store import ExternalStoreState
 from hostd.store.files.left_homes import LeftHomes
 from hostd.store.files.read_leases import ReadLeases
 from hostd.store.files.retired_versions import RetiredVersions
@@ -186,6 +187,7 @@ class Store:
         self.job_import_times = JobImportTimes(reader)
         self.conflicts = Conflicts(reader)
         self.storage_layout = StorageLayout(reader)
+        self.external_store = ExternalStoreState(reader)
         self.left_homes = LeftHomes(reader)
         self.job_outputs = JobOutputs(reader)
         self.job_workspaces = JobWorkspaces(reader)

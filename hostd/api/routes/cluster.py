@@ -21,6 +21,7 @@ from hostd.control.lifecycle import Lifecycle
 from hostd.control.storage.backups import Backups, finding
 from hostd.control.storage.content_check import ContentCheck
 from hostd.control.storage.copy_reports import CopyReports
+from hostd.control.storage.external.monitor import ExternalMonitor
 from hostd.control.usage.shares import Shares
 from hostd.errors import ConflictError, InternalError, InvalidError
 from hostd.model import BackupInfo, DoctorCheck, LeaderChange, LeaderInfo, MemberInfo
@@ -94,6 +95,7 @@ async def check_cluster(  # noqa: PLR0913 - one for each part that it uses
     cloud_pools: CloudPools,
     content_check: ContentCheck,
     backups: Backups,
+    bucket: ExternalMonitor,
     forwarder: Forwarder,
     request: web.Request,
 ) -> web.StreamResponse:
@@ -110,7 +112,7 @@ async def check_cluster(  # noqa: PLR0913 - one for each part that it uses
         is_fresh="fresh" in request.query, with_paths=is_exempt(request)
     )
     found.append(finding(await backups.show(), clock.wall_us()))
-    return reply_list([*found, *await cloud_pools.findings()])
+    return reply_list([*found, *await bucket.findings(), *await cloud_pools.findings()])
 
 
 @route(

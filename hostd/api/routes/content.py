@@ -101,7 +101,12 @@ async def collect_garbage(
         raise InvalidError("images has something that is no image's whole id")
     if deleted:
         await store.barrier()
-    done = await keeper.collect(grace_s=wanted.grace_s, dry_run=wanted.dry_run, deleted=deleted)
+    done = await keeper.collect(
+        grace_s=wanted.grace_s,
+        dry_run=wanted.dry_run,
+        deleted=deleted,
+        spare=not (deleted or wanted.keeps_caches),
+    )
     return CollectReply(
         id=host_id,
         blobs=done.blobs,

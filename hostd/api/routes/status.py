@@ -18,6 +18,7 @@ from hostd.control.hosts import policy
 from hostd.control.hosts.doctor import all_checks
 from hostd.control.lifecycle import Lifecycle
 from hostd.control.storage.backups import Backups
+from hostd.control.storage.external.monitor import ExternalMonitor
 from hostd.control.work.containers import Containers
 from hostd.fs import CAS, FileSystem
 from hostd.functions import Scheduler
@@ -83,19 +84,20 @@ async def show_status(  # noqa: PLR0913 - one for each part that it uses
 async def doctor(
     config: Config,
     store: Store,
-    host_id: HostId,
     cluster: Cluster,
     allocator: Allocator,
     monitor: HostMonitor,
     backups: Backups,
     users: Users,
+    bucket: ExternalMonitor,
 ) -> list[DoctorCheck]:
     """What the host can and lacks."""
     checks = await asyncio.to_thread(all_checks, config)
     checks += await backups.lab_findings()
     checks += [] if cluster.is_guest else await users.findings()
+    checks += await bucket.findings()
     checks += gpu_alerts.findings(allocator, monitor)
-    checks += _clock_findings(host_id, cluster)
+    checks += _clock_findings(cluster.host_id, cluster)
     return [*checks, *policy.findings(store.policy)]
 
 

@@ -1,36 +1,50 @@
-"""A bucket of an S3 service as another holder of the cluster's content.
+"""A bucket of an S3 service, or a directory on a NAS, as a holder of the lab's content.
 
-    <prefix>/blobs/ab/<62 hex>      blobs, as in a host's own store
-    <prefix>/images/<id>.json       manifests; one is there when all blobs of its image are
-
-The leader brings what the cluster has (``peer.copies``); hosts fetch what no other host has.
-Nothing is deleted there, so what one host saw in the bucket is there for good.
+It is an ``ExternalStore`` for saves and counts, and the last ``BlobSource`` for reads. Answers come
+from the place itself, because other hosts write there too. What lies in the trash is still there:
+it is read and listed, and ``confirm`` takes it out again.
 """
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import errno
-from collections.abc import Callable, Collection, Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
+import os
+import time
+from collections import defaultdict
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from functools import partial
-from typing import Final, TypeVar
+from pathlib import Path
+from typing import Final
 
-from hostd.cloud.buckets.bucket import Bucket, BucketError
+from hostd.cloud.buckets.blob_place import (
+    IMAGES,
+    TRASH,
+    BlobPlace,
+    Entry,
+    Progress,
+    directory_of,
+    name_at,
+    path_of,
+)
 from hostd.cloud.buckets.bucket_options import BucketOptions
+from hostd.cloud.buckets.nas_directory import NASDirectory
+from hostd.cloud.buckets.place_threads import SILENCE_S, PlaceThreads, for_all
 from hostd.errors import BlobMissingError, StorageFullError
-from hostd.fs import CAS, ImageStore
-from hostd.fs.reclaim.partitions import is_image, partition_of
-from hostd.fs.sources import Bytes, Gate, Sink
-from hostd.ids import Digest, ImageId, hex_of
+from hostd.fs import ImageStore
+from hostd.fs.reclaim.partitions import PARTITIONS, is_image, partition_of
+from hostd.fs.sources import Gate, Sink, announce_size
+from hostd.ids import Digest, ImageId
 from hostd.peer.storage.external import Role
 
-THREADS: Final = 16
-"""As many connections: one upload takes some 20 ms, whatever its size."""
-PIECE_BYTES: Final = 4 << 20
 ADDRESS: Final = "s3://"
-
-T = TypeVar("T")
+LISTED_PER_REQUEST: Final = 20
+"""Listing so many objects takes about as long as asking for one."""
+ASSUMED_ENTRIES: Final = 200
+"""The size of a directory that has not been listed yet."""
+MANIFESTS_FRESH_S: Final = 5.0
+"""All manifests lie in one directory, whose listing serves each partition once within this time."""
 
 
 def options_of(address: str, endpoint: str, environ: Mapping[str, str]) -> BucketOptions:
@@ -45,132 +59,226 @@ def options_of(address: str, endpoint: str, environ: Mapping[str, str]) -> Bucke
     )
 
 
+def open_blob_place(address: str, endpoint: str, environ: Mapping[str, str]) -> BlobPlace:
+    """Return the bucket or directory of ``peer.bucket``, without touching it."""
+    if not address.startswith(ADDRESS):
+        return NASDirectory(Path(address))
+    # boto3 costs 40 MB and a quarter of a second, so only a lab with a bucket loads it.
+    from hostd.cloud.buckets.bucket import Bucket  # noqa: PLC0415
+
+    return Bucket(options_of(address, endpoint, environ))
+
+
 class BlobBucket:
-    """A ``BlobSource`` that also takes content. Use it from the event loop."""
+    """Holds blobs and manifests in a ``BlobPlace``. Use it from the event loop."""
 
-    def __init__(self, options: BucketOptions, cas: CAS, images: ImageStore) -> None:
-        self.name = f"bucket {options.bucket}"
-        self._bucket = Bucket(options)
-        self._cas = cas
-        self._images = images
-        self._threads = ThreadPoolExecutor(THREADS, "hostd-bucket")
-        self._known: set[str] | None = None
-        """Paths of what is there; None: nobody has looked yet."""
-        self._looking = asyncio.Lock()
+    def __init__(
+        self, address: str, place: BlobPlace, images: ImageStore, *, silence_s: float = SILENCE_S
+    ) -> None:
+        self.name = f"{'bucket' if address.startswith(ADDRESS) else 'directory'} {address}"
+        self.role: Role = "extra"
+        self.place = place
+        self.may_have_trash = True
+        """It is false while garbage has never been collected here, which saves requests."""
+        self.refusal = ""
+        """Why the lab must not rely on the place at present. Reads are tried all the same."""
+        self.requests = PlaceThreads(silence_s)
+        """For short calls, which must not queue behind transfers."""
+        self._reads, self._writes = PlaceThreads(silence_s), PlaceThreads(silence_s)
+        self._images, self._cas = images, images.cas
+        self._entry_counts: dict[str, int] = {}
+        self._manifests: dict[int, set[str]] = {}
+        self._manifests_until_s = 0.0
+        self._listing_manifests = asyncio.Lock()
 
-    role: Role = "extra"
+    @contextlib.contextmanager
+    def explaining(self) -> Iterator[None]:
+        """Turn the failures of the place into StorageFullError."""
+        try:
+            yield
+        except OSError as error:
+            raise StorageFullError(
+                f"{self.name} cannot be used: {error.strerror or error}",
+                hint="hostctl cluster check shows which hosts reach it",
+            ) from error
 
-    def close(self) -> None:
-        """Let its threads end."""
-        self._threads.shutdown(wait=False, cancel_futures=True)
+    def _check_usable(self) -> None:
+        if self.refusal:
+            raise OSError(errno.EIO, self.refusal)
 
-    # --- taking ---------------------------------------------------------------------------------
+    # --- ExternalStore --------------------------------------------------------------------------
 
     async def confirm(self, names: Collection[str]) -> set[str]:
-        """See ``ExternalStore``."""
-        known = await self._look()
-        return {
-            e
-            for e in names
-            if (_manifest(ImageId(e)) if is_image(e) else _blob(Digest(e))) in known
-        }
+        """Return those that are there, with the size that they have on this host."""
+        by_directory = await asyncio.to_thread(_by_directory, names)
+        sizes, unlisted = dict[str, int](), list[str]()
 
-    async def listing(self, partition: int) -> set[str]:
-        """See ``ExternalStore``."""
-        paths = await self._look()
-        blobs = {f"blake3:{e[6:8]}{e[9:]}" for e in paths if e.startswith("blobs/")}
-        images = {e[7:-5] for e in paths if e.startswith("images/")}
-        return {each for each in blobs | images if partition_of(each) == partition}
+        async def check_directory(directory: str) -> None:
+            wanted = by_directory[directory]
+            cost = 1 + self._entry_counts.get(directory, ASSUMED_ENTRIES) / LISTED_PER_REQUEST
+            if len(wanted) <= cost or isinstance(self.place, NASDirectory):
+                unlisted.extend(wanted)
+                return
+            found = await self.contents(directory)
+            sizes.update((name, found[name].size) for name in wanted & found.keys())
+            if self.may_have_trash and (absent := wanted - found.keys()):
+                unlisted.extend(absent.intersection(await self.contents(TRASH + directory)))
+
+        async def check(name: str) -> None:
+            if found := await self.requests.run(partial(self._find, path_of(name))):
+                sizes[name] = found.size
+
+        with self.explaining():
+            self._check_usable()
+            await for_all(by_directory, check_directory)
+            await for_all(unlisted, check)
+        return await asyncio.to_thread(lambda: {e for e in sizes if self._is_whole(e, sizes[e])})
+
+    def _find(self, path: str, progress: Progress) -> Entry | None:
+        if (found := self.place.stat(path)) is not None or not self.may_have_trash:
+            return found
+        return self.place.stat(path) if self.take_from_trash(path, progress) else None
+
+    def take_from_trash(self, path: str, progress: Progress) -> bool:
+        """Put a file back from the trash, and return whether it was there. Blocks."""
+        if self.place.stat(TRASH + path) is None:
+            return False
+        try:
+            # The copy in the trash stays, since the collector's deletion may still be on its way.
+            self.place.move(TRASH + path, path, progress, may_keep=True)
+        except OSError as error:
+            if error.errno != errno.ENOENT:
+                raise
+        return True
+
+    def _is_whole(self, name: str, size: int) -> bool:
+        try:
+            return size > 0 if is_image(name) else size == self._cas.size(Digest(name))
+        except BlobMissingError:
+            return True
 
     async def save(self, names: Collection[str]) -> None:
-        """See ``ExternalStore``."""
-        try:
-            await self._upload_blobs([Digest(each) for each in names if not is_image(each)])
-            for image in map(ImageId, filter(is_image, names)):
-                text = await self._in_thread(partial(self._images.text, image))
-                await self._in_thread(partial(self._bucket.write, _manifest(image), text))
-                (await self._look()).add(_manifest(image))
-        except OSError as error:
-            raise StorageFullError(f"{self.name} does not take content: {error}") from error
+        """Store these durably, the manifests last."""
+        with self.explaining():
+            self._check_usable()
+            await for_all((Digest(e) for e in names if not is_image(e)), self._save_blob)
+            await for_all(map(ImageId, filter(is_image, names)), self._save_manifest)
 
-    async def _upload_blobs(self, digests: Sequence[Digest]) -> None:
-        for start in range(0, len(digests), THREADS):
-            await asyncio.gather(*map(self._upload, digests[start : start + THREADS]))
+    async def _save_blob(self, name: Digest) -> None:
+        def store(progress: Progress) -> None:
+            with os.fdopen(self._cas.open(name), "rb") as file:
+                self.place.store(path_of(name), file, progress)
 
-    async def _upload(self, d: Digest) -> None:
-        def upload() -> None:
-            with self._cas.path(d).open("rb") as file:
-                self._bucket.upload(_blob(d), file)
+        # Verifying a large blob is silent for long, so that happens outside the time limit.
+        await asyncio.to_thread(self._cas.is_whole, name)
+        await self._writes.run(store)
 
-        await self._in_thread(upload)
-        (await self._look()).add(_blob(d))
+    async def _save_manifest(self, image: ImageId) -> None:
+        await self.requests.run(
+            lambda _: self.place.write(path_of(image), self._images.text(image))
+        )
+        self._manifests.get(partition_of(image), set()).add(image)
 
-    async def _look(self) -> set[str]:
-        """What is there: asked once, with one request for 1,000 blobs."""
-        async with self._looking:
-            if self._known is None:
-                self._known = await self._in_thread(lambda: set(self._bucket.files()))
-            return self._known
+    async def listing(self, partition: int) -> set[str]:
+        """Return all names of a partition."""
+        with self.explaining():
+            self._check_usable()
+            return await self._manifests_of(partition) | await self._names(directory_of(partition))
 
-    # --- giving: BlobSource ---------------------------------------------------------------------
+    async def _manifests_of(self, partition: int) -> set[str]:
+        async with self._listing_manifests:
+            if partition not in self._manifests or time.monotonic() > self._manifests_until_s:
+                self._manifests = await asyncio.to_thread(_by_partition, await self._names(IMAGES))
+                self._manifests_until_s = time.monotonic() + MANIFESTS_FRESH_S
+            return self._manifests.pop(partition)
+
+    async def _names(self, directory: str) -> set[str]:
+        found = set(await self.contents(directory))
+        return found.union(await self.contents(TRASH + directory) if self.may_have_trash else ())
+
+    async def contents(self, directory: str) -> dict[str, Entry]:
+        """Return the blobs or manifests of one directory by their names. Raises OSError."""
+
+        def read(progress: Progress) -> dict[str, Entry]:
+            found = {}
+            for entry in self.place.entries(directory):
+                progress()
+                if not entry.is_directory and (name := name_at(f"{directory}/{entry.name}")):
+                    found[name] = entry
+            return found
+
+        found = await self.requests.run(read)
+        self._entry_counts[directory] = len(found)
+        return found
+
+    # --- BlobSource -----------------------------------------------------------------------------
 
     async def fetch(
         self, d: Digest, sink: Sink, *, offset: int = 0, length: int | None = None
     ) -> None:
-        """Read it piece by piece; BlobMissingError when it is not there."""
+        """Write a blob, or a range of it, to the sink."""
         gate = Gate()
+
+        def copy(progress: Progress) -> None:
+            for piece in self._pieces(d, offset, length, partial(announce_size, sink)):
+                progress()
+                gate.write(sink, piece)
+
         try:
-            await self._in_thread(lambda: self._copy(d, sink, gate, offset, length))
+            await self._reads.run(copy)
         finally:
             gate.close()
-
-    def _copy(self, d: Digest, sink: Sink, gate: Gate, offset: int, length: int | None) -> None:
-        if length is None:
-            found = self._bucket.find(_blob(d))
-            if found is None or found.is_directory:
-                raise BlobMissingError(f"{self.name} lacks blob {d}")
-            length = found.size - offset
-        while length > 0:
-            piece: Bytes = self._read(_blob(d), offset, min(length, PIECE_BYTES))
-            if not piece or not gate.write(sink, piece):
-                return
-            offset, length = offset + len(piece), length - len(piece)
-
-    def _read(self, path: str, offset: int, length: int) -> bytes:
-        try:
-            return self._bucket.read(path, offset, length)
-        except BucketError as error:
-            if error.errno == errno.ENOENT:
-                raise BlobMissingError(f"{self.name} lacks {path}") from None
-            raise
 
     async def fetch_batch(
         self, digests: Sequence[Digest], deliver: Callable[[Digest, bytes], None]
     ) -> None:
-        """Read them side by side."""
+        """Deliver the small blobs that are there."""
 
         async def bring(d: Digest) -> None:
-            pieces = bytearray()
-            try:
-                await self._in_thread(lambda: pieces.extend(self._read(_blob(d), 0, 1 << 40)))
-            except BlobMissingError:
-                return
-            deliver(d, bytes(pieces))
+            with contextlib.suppress(BlobMissingError):
+                deliver(d, await self._reads.run(partial(self._read, d)))
 
-        await asyncio.gather(*map(bring, digests))
+        await for_all(digests, bring)
 
     async def fetch_manifest(self, image: ImageId) -> bytes:
-        """Read it; BlobMissingError when the image is not there."""
-        return await self._in_thread(lambda: self._read(_manifest(image), 0, 1 << 40))
+        """Return an image's manifest."""
+        return await self.requests.run(partial(self._read, image))
 
-    async def _in_thread(self, call: Callable[[], T]) -> T:
-        return await asyncio.get_running_loop().run_in_executor(self._threads, call)
+    def _read(self, name: str, progress: Progress) -> bytes:
+        pieces = []
+        for piece in self._pieces(name, 0, None, lambda _: None):
+            progress()
+            pieces.append(piece)
+        return b"".join(pieces)
+
+    def _pieces(
+        self, name: str, offset: int, length: int | None, on_size: Callable[[int], None]
+    ) -> Iterator[bytes]:
+        path = path_of(name)
+        # The third try finds a file that has left the trash between the first two.
+        for each in (path, TRASH + path, path):
+            with contextlib.closing(self.place.pieces(each, offset, length, on_size)) as pieces:
+                try:
+                    first = next(pieces, b"")
+                except OSError as error:
+                    if error.errno != errno.ENOENT:
+                        raise
+                    continue
+                yield first
+                yield from pieces
+                return
+        raise BlobMissingError(f"{self.name} lacks {name}")
 
 
-def _blob(d: Digest) -> str:
-    digits = hex_of(d)
-    return f"blobs/{digits[:2]}/{digits[2:]}"
+def _by_directory(names: Collection[str]) -> dict[str, set[str]]:
+    found = defaultdict(set)
+    for name in names:
+        found[path_of(name).rpartition("/")[0]].add(name)
+    return found
 
 
-def _manifest(image: ImageId) -> str:
-    return f"images/{image}.json"
+def _by_partition(names: Collection[str]) -> dict[int, set[str]]:
+    found = {number: set[str]() for number in range(PARTITIONS)}
+    for name in names:
+        found[partition_of(name)].add(name)
+    return found

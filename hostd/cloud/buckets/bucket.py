@@ -14,8 +14,8 @@ import errno
 import hashlib
 import os
 import sys
-from collections.abc import Iterator, Mapping
-from dataclasses import dataclass
+from collections.abc import Callable, Generator, Iterator, Mapping
+from contextlib import closing
 from typing import Any, BinaryIO, Final
 
 import boto3
@@ -26,6 +26,7 @@ from botocore.config import Config
 from botocore.credentials import AssumeRoleWithWebIdentityProvider, CredentialResolver
 from botocore.exceptions import BotoCoreError, ClientError
 
+from hostd.cloud.buckets.blob_place import Entry, Progress
 from hostd.cloud.buckets.bucket_options import BucketOptions
 
 CONNECTIONS: Final = 16
@@ -33,6 +34,9 @@ TIMEOUT_S: Final = 20
 TRIES: Final = 4
 HASH_BYTES: Final = 1 << 20
 PART_BYTES_MIN, PARTS_MAX = 8 << 20, 10_000
+SINGLE_BYTES_MAX: Final = 1 << 20
+"""Files up to this size are stored without the threads of a managed transfer."""
+PIECE_BYTES: Final = 256 << 10
 DEFAULT_REGION: Final = "us-east-1"
 _ERRNO: Final = {
     "404": errno.ENOENT,
@@ -43,16 +47,6 @@ _ERRNO: Final = {
     "InvalidAccessKeyId": errno.EACCES,
     "SignatureDoesNotMatch": errno.EACCES,
 }
-
-
-@dataclass(frozen=True, slots=True)
-class Entry:
-    """A file or directory."""
-
-    name: str
-    is_directory: bool = False
-    size: int = 0
-    mtime_ns: int = 0
 
 
 class BucketError(OSError):
@@ -90,22 +84,21 @@ class Bucket:
         name = path.rpartition("/")[2]
         if not path:
             return Entry("", is_directory=True)
+        if (found := self.stat(path)) is not None:
+            return found
+        below = self._call("list_objects_v2", Prefix=self._key(path) + "/", MaxKeys=1)
+        return Entry(name, is_directory=True) if below.get("KeyCount") else None
+
+    def stat(self, path: str) -> Entry | None:
+        """Return a file's size and time, or None if it is not there."""
         try:
             found = self._call("head_object", Key=self._key(path))
         except BucketError as error:
             if error.errno != errno.ENOENT:
                 raise
-        else:
-            mtime_ns = int(found["LastModified"].timestamp() * 1e9)
-            return Entry(name, size=found["ContentLength"], mtime_ns=mtime_ns)
-        below = self._call("list_objects_v2", Prefix=self._key(path) + "/", MaxKeys=1)
-        return Entry(name, is_directory=True) if below.get("KeyCount") else None
-
-    def files(self) -> Iterator[str]:
-        """Paths of all files, in all directories."""
-        for page in self._pages(Prefix=self._options.key_prefix):
-            for each in page.get("Contents", ()):
-                yield each["Key"][len(self._options.key_prefix) :]
+            return None
+        mtime_ns = int(found["LastModified"].timestamp() * 1e9)
+        return Entry(path.rpartition("/")[2], size=found["ContentLength"], mtime_ns=mtime_ns)
 
     def sizes(self, directory: str) -> dict[str, int]:
         """Of all files below a directory, by path."""
@@ -145,6 +138,35 @@ class Bucket:
             raise BucketError(errno.EIO, str(error)) from error
         return data
 
+    def pieces(
+        self, path: str, offset: int, length: int | None, on_size: Callable[[int], None]
+    ) -> Generator[bytes, None, None]:
+        """Yield a range of a file from one request (``BlobPlace``)."""
+        if length == 0:
+            return
+        last = "" if length is None else offset + length - 1
+        span = {"Range": f"bytes={offset}-{last}"} if offset or length else {}
+        answer = self._call("get_object", Key=self._key(path), **span)
+        with closing(answer["Body"]) as body:
+            if length is None:
+                on_size(answer["ContentLength"])
+            while piece := self._guarded(body.read, PIECE_BYTES):
+                yield piece
+
+    def store(self, path: str, file: BinaryIO, progress: Progress) -> None:
+        """Store a file of any size (``BlobPlace``)."""
+        if os.fstat(file.fileno()).st_size <= SINGLE_BYTES_MAX:
+            self.write(path, file.read())
+        else:
+            self.upload(path, file, progress)
+
+    def move(self, source: str, target: str, progress: Progress, *, may_keep: bool) -> None:
+        """Copy a file inside the service, and then delete the original (``BlobPlace``)."""
+        self.copy(source, target, progress)
+        if not may_keep:
+            progress()
+            self.remove(source)
+
     def download(self, path: str, file: BinaryIO) -> None:
         """Write a whole file into an open one."""
         extra = self._extra or None
@@ -152,14 +174,21 @@ class Bucket:
             self._client.download_fileobj, self._options.bucket, self._key(path), file, extra
         )
 
-    def upload(self, path: str, file: BinaryIO) -> None:
+    def upload(self, path: str, file: BinaryIO, progress: Progress = lambda: None) -> None:
         """Make or replace a file; large ones in parts, several at a time."""
         extra = self._extra or None
         # The transfer closes what it reads; the file stays its caller's.
         with os.fdopen(os.dup(file.fileno()), "rb") as copy:
             copy.seek(0)
             key = self._key(path)
-            self._guarded(self._client.upload_fileobj, copy, self._options.bucket, key, extra)
+            self._guarded(
+                self._client.upload_fileobj,
+                copy,
+                self._options.bucket,
+                key,
+                extra,
+                lambda _: progress(),
+            )
 
     def upload_stream(self, path: str, pieces: Iterator[bytes], size: int) -> None:
         """Make or replace a file of this size, with only a few of its parts in memory."""
@@ -180,11 +209,18 @@ class Bucket:
         """Remove a file, or the mark of a directory."""
         self._call("delete_object", Key=self._key(path) + ("/" if is_directory else ""))
 
-    def copy(self, source: str, target: str) -> None:
+    def copy(self, source: str, target: str, progress: Progress = lambda: None) -> None:
         """Copy a file inside the bucket."""
         origin = {"Bucket": self._options.bucket, "Key": self._key(source)}
         key = self._key(target)
-        self._guarded(self._client.copy, origin, self._options.bucket, key, self._extra or None)
+        self._guarded(
+            self._client.copy,
+            origin,
+            self._options.bucket,
+            key,
+            self._extra or None,
+            lambda _: progress(),
+        )
 
     def _key(self, path: str) -> str:
         return self._options.key_prefix + path

@@ -29,7 +29,8 @@ import msgspec
 import pyfuse3
 import trio
 
-from hostd.cloud.buckets.bucket import Bucket, BucketError, Entry
+from hostd.cloud.buckets.blob_place import Entry
+from hostd.cloud.buckets.bucket import Bucket, BucketError
 from hostd.cloud.buckets.bucket_options import BucketOptions
 
 FRESH_S: Final = 1.0

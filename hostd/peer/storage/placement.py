@@ -57,6 +57,7 @@ class Placements:
         self.replicas = replicas
         """This host's setting. The leader's is in the layout, and counts for all hosts."""
         self._store = store
+        self._role: Role | None = None
         self._last: tuple[Layout | None, Placement] | None = None
 
     @property
@@ -92,6 +93,9 @@ class Placements:
     async def current(self) -> Placement:
         """Return the placement. Until the leader has recorded a layout, all hosts count alike."""
         recorded, hosts = await self._store.storage_layout.get(), self.staying()
+        role = self.external.role if self.external is not None else None
+        if role != self._role:  # It becomes the owner when all hosts have agreed on that.
+            self._role, self._last = role, None
         if self._last is None or self._last[0] is not recorded or self._last[1].hosts != hosts:
             equal = dict.fromkeys(hosts, 1)
             layout = recorded or Layout(
@@ -100,6 +104,5 @@ class Placements:
                 owners=assign((), equal, self.replicas),
                 is_counted=len(self.members()) == 1,
             )
-            role = self.external.role if self.external is not None else None
             self._last = recorded, Placement(layout, hosts, role)
         return self._last[1]

@@ -1,0 +1,26 @@
+"""Routes for the garbage of the lab's bucket or NAS."""
+
+from __future__ import annotations
+
+from hostd.api.route import route
+from hostd.control.storage.external.garbage import BucketGarbage
+from hostd.model.disk import BucketCollected, BucketCollection, BucketCollectRequest
+
+
+@route(
+    "PUT /bucket/collection", role="admin", event="set whether the bucket's garbage is collected"
+)
+async def set_bucket_collection(
+    garbage: BucketGarbage, wanted: BucketCollection
+) -> BucketCollection:
+    """Turn the collection of the bucket's garbage on or off."""
+    await garbage.switch(wanted)
+    return wanted
+
+
+@route("POST /bucket/gc", grows=True, role="operator", event="cleaned the bucket")
+async def collect_bucket_garbage(
+    garbage: BucketGarbage, wanted: BucketCollectRequest
+) -> BucketCollected:
+    """Collect the bucket's garbage now."""
+    return await garbage.collect(wanted.grace_s, dry_run=wanted.dry_run)

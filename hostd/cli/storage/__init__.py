@@ -1,0 +1,1 @@
+"""Commands that limit and free the space of the lab's store."""

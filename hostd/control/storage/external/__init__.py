@@ -1,0 +1,1 @@
+"""Watches the lab's bucket or NAS, and collects its garbage."""
