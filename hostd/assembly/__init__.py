@@ -17,7 +17,7 @@ from hostd.assembly.state import State
 from hostd.assembly.work import Survivors, Work
 from hostd.clock import Clock
 from hostd.config import Config
-from hostd.control.storage.holdings import AppRoots, BuildRoots
+from hostd.control.storage.holdings import BuildRoots
 from hostd.control.storage.version_release import VersionRelease
 from hostd.control.usage.metrics import Metrics
 from hostd.peer import Upgrades
@@ -58,7 +58,6 @@ class Assembly:
         work = self.work = Work(state, content, host, scheduling, survivors)
         storage = content.storage
         self.keeper = storage.keeper
-        storage.inventory.roots = [*storage.inventory.roots, AppRoots(work.dispatcher)]
         storage.local.roots = [
             BuildRoots(state.store, state.clock),
             content.fs,

@@ -29,6 +29,8 @@ log = get_logger(__name__)
 
 RATE_BYTES_S: Final = 20e6
 """Of the background scrub: 1 TB in 14 hours, a few percent of a disk and of a core."""
+FILE_BYTES: Final = 1 << 20
+"""Each file counts as at least so large, since it costs a seek and some system calls."""
 PAUSE_S: Final = 24 * 3600.0
 """Between two passes."""
 BEGIN_S: Final = 10 * 60.0
@@ -84,7 +86,7 @@ class Scrubber:
             with suppress(OSError):  # A full disk costs the next daemon a repetition, no more.
                 await asyncio.to_thread(self._mark.write_text, f"{(part + 1) % PARTS}\n")
             yield found
-            await asyncio.sleep(size / rate_bytes_s)
+            await asyncio.sleep(max(size, blobs * FILE_BYTES) / rate_bytes_s)
 
     def _verify_part(self, part: int) -> tuple[int, int, Sequence[Digest]]:
         """In a thread: count and size of the blobs of one directory, and the damaged ones."""

@@ -6,6 +6,7 @@ Python object, so millions of them cause no long pauses of the interpreter.
 
 from __future__ import annotations
 
+import itertools
 import threading
 from collections.abc import Iterable, Sequence, Set
 from dataclasses import dataclass, field
@@ -17,7 +18,7 @@ from hostd.fs.image import ImageStore
 from hostd.fs.patches import Patch, hides
 from hostd.fs.reclaim import image_parts
 from hostd.fs.reclaim.image_parts import Blob, Part
-from hostd.fs.reclaim.partitions import PARTITIONS, paced
+from hostd.fs.reclaim.partitions import PARTITIONS, is_image, paced, partition_of
 from hostd.ids import Digest, ImageId
 
 _RECORD: Final = Struct("<32sQi")
@@ -104,6 +105,15 @@ class Inventory:
             records = self._references.merged(number)
         found = paced(_RECORD.iter_unpack(records))
         return {Digest(f"blake3:{key.hex()}"): size for key, size, _ in found}
+
+    def among(self, names: Iterable[str]) -> set[str]:
+        """Return those of some names that are listed blobs."""
+        found = set[str]()
+        blobs = sorted(name for name in paced(names) if not is_image(name))
+        for number, group in itertools.groupby(paced(blobs), partition_of):
+            listed = self.partition(number)
+            found.update(name for name in group if name in listed)
+        return found
 
     def summary(self, number: int) -> int:
         """Return a number that changes when a partition does."""

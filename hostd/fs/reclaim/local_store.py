@@ -44,7 +44,7 @@ class LocalStore:
         """The blobs that roots need outside any image."""
         self.root_images: frozenset[ImageId] = frozenset()
         self._confirmed = Recent(WANTED_S)
-        self._synced_at_ns = 0
+        self._synced_at_ns = self._clock_offset_ns = 0
         self._sizes: dict[int, tuple[int, int]] = {}
         self._unwritten_bytes = 0
         self._reading_roots = asyncio.Lock()
@@ -99,6 +99,9 @@ class LocalStore:
 
     def make_durable(self, names: Collection[str]) -> None:
         """Sync the disks, unless all of these are older than the last sync. Blocks."""
+        offset_ns = time.time_ns() - time.monotonic_ns()
+        if abs(offset_ns - self._clock_offset_ns) > CLOCK_TICK_NS // 2:  # The clock was set.
+            self._synced_at_ns, self._clock_offset_ns = 0, offset_ns
         if any(self._written_at_ns(name) >= self._synced_at_ns for name in paced(names)):
             began_ns = time.time_ns() - CLOCK_TICK_NS
             self.cas.sync()

@@ -78,6 +78,7 @@ class Holder:
         peers.serve(messages.TAKE, self._serve_order)
         peers.answer(messages.CONFIRM, Names, lambda _, asked: self.confirm(asked))
         peers.answer(messages.FIND, Names, lambda _, asked: self.find(asked))
+        peers.answer(messages.IN_USE, Names, lambda _, asked: self.in_use(asked))
         peers.answer(messages.REPLACED, Names, lambda _, told: self.note_replaced(told))
         peers.answer(messages.SUMMARY, Nothing, lambda _, asked: self.summary(asked))
         peers.answer(messages.LIST, ListRequest, lambda _, asked: self.listing(asked))
@@ -153,8 +154,9 @@ class Holder:
         if room() >= sum(sizes.values()):
             return set()
         new = await local.in_thread(costs)
-        if new and self.room is not None:
-            await self.room.make_room(lambda: sum(new.values()) - room(), Pressure.HIGH)
+        largest = self._cas.largest_blob_bytes()
+        if (fitting := [size for size in new.values() if size <= largest]) and self.room:
+            await self.room.make_room(lambda: sum(fitting) - room(), Pressure.HIGH)
         refused, left = set(), room()
         for name in sorted(new, key=new.__getitem__):
             if (left := left - new[name]) < 0:
@@ -229,6 +231,12 @@ class Holder:
     async def find(self, asked: Names) -> Names:
         """Return those that are here."""
         return Names(await self.local.in_thread(list, filter(self.local.has, asked.names)))
+
+    async def in_use(self, asked: Names) -> Names:
+        """Return those that this host's own work needs, whether it has a copy or not."""
+        await self.local.read_roots()
+        blobs = await self.local.in_thread(self.local.in_use.among, asked.names)
+        return Names([*blobs, *self.local.root_images.intersection(asked.names)])
 
     async def note_replaced(self, told: Names) -> Nothing:
         """Let blobs go without a grace period, once the state has stopped naming them."""

@@ -160,6 +160,14 @@ class Holders:
                     is_certain = False
         return Found(found, is_certain)
 
+    async def in_use_elsewhere(self, names: list[str]) -> set[str]:
+        """Return those that the work of other connected hosts needs."""
+        others = [e for e in self.placements.present() - {self.host_id} if not self.is_older(e)]
+        asked = (
+            self._ask(e, messages.IN_USE, Names(names), Names, self.here.in_use) for e in others
+        )
+        return {name for answer in await asyncio.gather(*asked) for name in answer.names}
+
     async def tell_replaced(self, told: Names) -> None:
         """Tell all hosts that a writer has replaced these blobs. Raises nothing."""
 

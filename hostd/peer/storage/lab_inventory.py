@@ -6,16 +6,15 @@ The leader does this for all hosts, so only it needs every index. Any host can s
 from __future__ import annotations
 
 import asyncio
-import itertools
 from collections import OrderedDict
 from collections.abc import Collection, Iterator, Sequence
 from typing import TYPE_CHECKING, Final
 
 from hostd.errors import BlobError, ConflictError, Error, NotFoundError
-from hostd.fs.garbage import GarbageRoots
+from hostd.fs.garbage import UPLOADS_KEPT_S, GarbageRoots
 from hostd.fs.reclaim.inventory import Inventory
 from hostd.fs.reclaim.lab import Need
-from hostd.fs.reclaim.partitions import PARTITIONS, is_image, paced, partition_of
+from hostd.fs.reclaim.partitions import PARTITIONS, paced, partition_of
 from hostd.ids import Digest, ImageId
 from hostd.log import get_logger
 from hostd.peer.storage import messages
@@ -52,6 +51,8 @@ class LabInventory:
         """Those of them that some holder has, and why they did not arrive."""
         self._lost: set[ImageId] = set()
         """Those of them that were nowhere while every holder answered."""
+        self._misses_an_index = False
+        """A volume, job or the like has lost its index, which an admin may still bring back."""
         self._deleted: OrderedDict[frozenset[ImageId], Inventory] = OrderedDict()
         self._lock = asyncio.Lock()
         self._begun = self._finished = 0
@@ -82,6 +83,9 @@ class LabInventory:
             unreadable = await in_thread(self.blobs.update, images, blobs)
         self.unreadable, self.images = unreadable, images | self.blobs.images
         self._lost &= unreadable
+        self._misses_an_index = bool(self._lost) and not self._lost.isdisjoint(
+            await self._store.holders.all()
+        )
         self.manifests = await in_thread(_by_partition, images)
 
     async def _fetch_indexes(self, images: Iterator[ImageId]) -> None:
@@ -133,15 +137,18 @@ class LabInventory:
         needed = await self.needed(asked.names, asked.uploads_kept_s)
         deleted = set[str]()
         if (listed := self._deleted.get(frozenset(asked.deleted))) is not None:
-            deleted = await self._local.in_thread(_among, listed, asked.names)
+            deleted = await self._local.in_thread(listed.among, asked.names)
         found = dict.fromkeys(deleted, Need.DELETED) | dict.fromkeys(needed, Need.NEEDED)
-        return Needs(bytes(found.get(name, Need.NONE) for name in asked.names))
+        # The files of a lost index look like garbage. They stay until their room is wanted.
+        is_routine = asked.uploads_kept_s >= UPLOADS_KEPT_S
+        other = Need.NEEDED if is_routine and self._misses_an_index else Need.NONE
+        return Needs(bytes(found.get(name, other) for name in asked.names))
 
     async def needed(self, names: Collection[str], uploads_kept_s: float) -> set[str]:
         """Return those that the state names or that were uploaded lately; errors as above."""
         async with self._lock:
             self._require_complete()
-            found = await self._local.in_thread(_among, self.blobs, names)
+            found = await self._local.in_thread(self.blobs.among, names)
             found.update(name for name in names if name in self.images)
         since_us = self._clock.wall_us() - int(uploads_kept_s * 1e6)
         rest = [name for name in names if name not in found]
@@ -151,15 +158,6 @@ class LabInventory:
         """Free the list's memory, unless it is being used."""
         if not self._lock.locked():
             self.blobs, self._finished = Inventory(self._local.images), 0
-
-
-def _among(inventory: Inventory, names: Collection[str]) -> set[str]:
-    found = set[str]()
-    blobs = sorted(name for name in paced(names) if not is_image(name))
-    for number, group in itertools.groupby(paced(blobs), partition_of):
-        listed = inventory.partition(number)
-        found.update(name for name in group if name in listed)
-    return found
 
 
 def _by_partition(images: Collection[ImageId]) -> list[list[ImageId]]:

@@ -11,7 +11,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from hostd.errors import Error
-from hostd.fs.reclaim.lab import AskNeeds, Duty
+from hostd.fs.reclaim.lab import AskNeeds, Duty, Need
 from hostd.fs.reclaim.partitions import PARTITIONS, partition_of
 from hostd.ids import Digest, HostId, ImageId
 from hostd.peer.storage import messages
@@ -55,15 +55,21 @@ class LabView:
         return partial(self._needs, host, asked)
 
     async def _needs(self, host: HostId, asked: NeedsRequest, names: Sequence[str]) -> bytes:
-        found = b""
+        found = bytearray()
         for start in range(0, len(names), ASKED_MAX):
             part = replace(asked, names=list(names[start : start + ASKED_MAX]))
             if host == self._holders.host_id:
-                found += (await self._inventory.needs(part)).needs
+                answer = await self._inventory.needs(part)
             else:
                 request = self._holders.peers.request
-                found += (await request(host, messages.NEEDS, part, Needs, timeout_s=NEEDS_S)).needs
-        return found
+                answer = await request(host, messages.NEEDS, part, Needs, timeout_s=NEEDS_S)
+            needs = dict(zip(part.names, answer.needs, strict=True))
+            unnamed = [name for name, need in needs.items() if need != Need.NEEDED]
+            if unnamed and not self._cluster.is_guest:
+                # A container reads lazily, also from a version that the state has dropped.
+                needs |= dict.fromkeys(await self._holders.in_use_elsewhere(unnamed), Need.NEEDED)
+            found.extend(needs[name] for name in part.names)
+        return bytes(found)
 
     async def duty(self) -> Duty:
         """Return what the lab expects of this host. A guest's copies never count."""

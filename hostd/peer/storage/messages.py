@@ -13,6 +13,7 @@ ORDER_NAMES_MAX, ORDER_BYTES_MAX = 2_000, 256 << 20
 TAKE: Final = "storage.take"
 CONFIRM: Final = "storage.confirm"
 FIND: Final = "storage.find"
+IN_USE: Final = "storage.in_use"
 REPLACED: Final = "storage.replaced"
 SUMMARY: Final = "storage.summary"
 LIST: Final = "storage.list"

@@ -6,10 +6,11 @@ from contextlib import nullcontext
 import pytest
 
 from hostd.errors import ConflictError
-from hostd.fs.garbage import Needed
+from hostd.fs.arrival import have_index
+from hostd.fs.garbage import UPLOADS_KEPT_S, Needed
 from hostd.fs.reclaim import collector, eviction
 from hostd.fs.reclaim.rules import REPLACED_BYTES_MIN
-from tests.support.storage_hosts import storage_lab
+from tests.support.storage_hosts import Named, storage_lab
 
 
 @pytest.fixture(autouse=True)
@@ -179,3 +180,29 @@ async def test_a_host_cannot_leave_while_the_others_have_no_room(tmp_path):
         await lab.repair()
         with pytest.raises(ConflictError, match=r"could not take 1\.95 KiB.*has no room"):
             await leaver.copies.hand_over(Needed())
+
+
+async def test_a_replaced_checkpoint_stays_while_a_container_on_any_host_has_it_mounted(tmp_path):
+    async with storage_lab(tmp_path, 4) as lab:
+        writer, reader = lab.hosts[2:]
+        *old, new = writer.write(10, REPLACED_BYTES_MIN)
+        first = await lab.save(writer, old, writer="job")
+        await have_index(reader.images, reader.fetcher, first)
+        reader.storage.local.roots = [Named([first])]
+        await lab.save(writer, [new], after=first, writer="job")
+        for host in lab.hosts:
+            await host.keeper.collect(grace_s=0)
+        assert min(len(lab.holders(blob)) for blob in old) >= 2
+
+
+async def test_the_files_of_a_lost_index_outlast_routine_collections(tmp_path, monkeypatch):
+    async with storage_lab(tmp_path, 2) as lab:
+        host = lab.hosts[1]
+        image = await lab.save(host, blobs := host.write(2))
+        monkeypatch.setattr(lab.store.holders, "all", lambda: asyncio.sleep(0, {image: ["job 1"]}))
+        for each in lab.hosts:
+            each.images.delete(image)
+        await host.keeper._collector.collect(grace_s=0, uploads_kept_s=UPLOADS_KEPT_S)
+        assert all(map(host.cas.has, blobs))
+        await host.keeper.collect(grace_s=0)
+        assert not any(map(host.cas.has, blobs))
