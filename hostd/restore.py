@@ -17,15 +17,18 @@ from typing import Any
 
 from hostd.assembly.directories import lock_directory
 from hostd.backup import restoring
-from hostd.backup.keys import open_keys
+from hostd.backup.keys import open_keys, read_keys
+from hostd.backup.partial_restore import send_rest
 from hostd.backup.places import BUCKET, open_place
-from hostd.backup.repository import Repository
+from hostd.backup.repository import Backup, Repository
 from hostd.clock import SystemClock
 from hostd.config import Config
 from hostd.errors import BlobCorruptError, ConflictError, Error, FileError, InvalidError
+from hostd.fs import CAS
 from hostd.fs.disks.roster import attach
 from hostd.model.backups import BackupSummary
 from hostd.peer.joining import CLOUD_CREDENTIALS
+from hostd.sdk.client import Client
 from hostd.sdk.units import size
 from hostd.store import recovery
 from hostd.store.holders import is_used
@@ -49,6 +52,8 @@ def add_options(command: argparse.ArgumentParser) -> None:
     only = command.add_mutually_exclusive_group().add_argument
     only("--list", action="store_true", help="only list the backups")
     only("--check", action="store_true", help="only try the passphrase and read every byte")
+    only("--partial", action="store_true", help="only the content that fits in half of this disk")
+    only("--rest", action="store_true", help="send what the running cluster lacks to its hosts")
     add("--allow-missing", action="store_true", help="although some content is absent or damaged")
     add("--discard-state", action="store_true", help="although this host is not empty")
     add("--without-cloud", action="store_true", help="leave out the pools' credentials: a drill")
@@ -74,6 +79,8 @@ def restore(config: Config, options: argparse.Namespace, ask: Ask) -> int:
 
 def _from_file(config: Config, options: argparse.Namespace, ask: Ask) -> None:
     file = Path(options.source)
+    if options.partial or options.rest:
+        raise InvalidError(f"{file} holds no content, so leave out --partial and --rest")
     recovery.verify(file)
     print(f"{file} is sound. It holds the state alone: no content, no keys")
     if options.list or options.check:
@@ -112,17 +119,52 @@ async def _from_repository(config: Config, options: argparse.Namespace, ask: Ask
             _refuse(await restoring.check(repository, backup, progress), options)
             print("checked: the passphrase opens it, and every byte was read")
             return
+        if options.rest:
+            _require_same_lab(config, keys)
+            contents = await repository.contents(backup)
+            with closing(Client(socket_path=str(config.socket))) as client:
+                _refuse(await send_rest(repository, contents, client, progress), options)
+            print("restored: the hosts have the backup's content")
+            return
         if options.without_cloud:
             keys = {k: v for k, v in keys.items() if not k.startswith(CLOUD_CREDENTIALS)}
         with _machine(config, options, ask):
             attach(config.data_dir / "cas", config.fs.directory_list())
-            problems = await restoring.download(repository, backup, config.data_dir, progress)
+            if not options.partial:
+                _warn_if_too_large(config, backup)
+            problems = await restoring.download(
+                repository, backup, config.data_dir, progress, is_partial=options.partial
+            )
             _refuse(problems, options)
             _take(config, keys, options, ask)
     print(
         "hint: this is the only host; hostctl host token lets others join, with empty disks\n"
         "hint: backups are paused until hostctl backup resume"
     )
+    if options.partial:
+        print(
+            "hint: files are missing until the other hosts have joined and you have run:"
+            f" hostd restore {options.source} --backup {backup.summary.id} --rest"
+        )
+
+
+def _require_same_lab(config: Config, keys: dict[str, str]) -> None:
+    if read_keys(config.data_dir).get("secret-key") != keys.get("secret-key"):
+        raise ConflictError(
+            "this host is not in the cluster of that backup", hint="--partial comes before --rest"
+        )
+
+
+def _warn_if_too_large(config: Config, backup: Backup) -> None:
+    """It is no refusal, because holes take no space and an earlier try may have brought a part."""
+    with closing(CAS(config.data_dir / "cas")) as cas:
+        free = cas.space().free_bytes
+    if backup.summary.size_bytes > free:
+        print(
+            f"warning: this host has only {size(free)} free; --partial restores a backup onto"
+            " several hosts",
+            file=sys.stderr,
+        )
 
 
 def _line(summary: BackupSummary) -> str:

@@ -97,6 +97,8 @@ class Assembly:
         host.offer()
         state.cluster.offer(scheduling.monitor.offer)
         state.cluster.offer(self.upgrades.offer)
+        state.cluster.offer(self.control.upload_hosts.offer)
+        state.cluster.offer(self.control.home_copies.offer)
         host.gpu_guard.look()  # Only now has the table all that an earlier daemon left.
         scheduling.monitor.refresh_here()
         if state.lab is None:  # A guest answers no other guests.

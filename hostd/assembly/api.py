@@ -24,6 +24,7 @@ from hostd.api.reader_address import ReaderAddresses
 from hostd.api.routes.artifacts import CallFiles
 from hostd.api.routes.sandbox_start import StartAnswers
 from hostd.api.server import APIServer, application
+from hostd.api.upload_relay import UploadRelay
 from hostd.build import Builder
 from hostd.clock import Clock
 from hostd.config import Config
@@ -71,6 +72,7 @@ def api_parts(daemon: Assembly) -> Parts:
     own = (
         addresses,
         forwarder,
+        UploadRelay(control.upload_hosts, forwarder),
         DiskProbe(partial(touch_store, content.cas)),
         Entrance(
             state.host_id,

@@ -44,6 +44,7 @@ from hostd.control.objects.objects import Objects
 from hostd.control.objects.queues import Queues
 from hostd.control.objects.secrets import Secrets
 from hostd.control.objects.unfinished_uploads import UnfinishedUploads
+from hostd.control.objects.upload_hosts import UploadHosts
 from hostd.control.objects.values import Uploads
 from hostd.control.objects.volume_reads import VolumeReads
 from hostd.control.objects.volume_users import VolumeUsers
@@ -61,6 +62,7 @@ from hostd.control.usage.model_usage import ModelUsage
 from hostd.control.usage.shares import Shares
 from hostd.control.work.attempt_logs import AttemptLogs
 from hostd.control.work.containers import Containers
+from hostd.control.work.home_copies import HomeCopies
 from hostd.control.work.job_curves import JobCurves
 from hostd.control.work.job_diff import JobDiffs
 from hostd.control.work.job_files import JobFiles
@@ -135,7 +137,10 @@ class Control:
         store, clock, cluster = state.store, state.clock, state.cluster
         unfinished = UnfinishedUploads(content.cas)
         self.uploads = Uploads(
-            store, clock, cluster, content.cas, content.fs, content.copies, unfinished
+            store, clock, cluster, content.cas, content.fs, content.copies, unfinished, self._keeper
+        )
+        self.upload_hosts = UploadHosts(
+            state.config, state.host_id, cluster, content.cas, unfinished
         )
         self.volume_users = VolumeUsers(
             store, cluster, host.attachments, scheduling.allocator, work.dispatcher
@@ -285,8 +290,15 @@ class Control:
             images=content.images,
             registration=self.registration,
         )
+        self.home_copies = HomeCopies(state.host_id, state.cluster, work.homes)
         self.workspaces = WorkspaceControl(
-            store, clock, state.identities, work.placer, work.single_attempts, self.registration
+            store,
+            clock,
+            state.identities,
+            work.placer,
+            work.single_attempts,
+            self.registration,
+            self.home_copies,
         )
         attempt_logs = AttemptLogs(
             config,
@@ -342,7 +354,7 @@ class Control:
             self.registration,
             self.jobs_as_calls,
         )
-        self.artifacts = Artifacts(store, clock, content.cas, work.dispatcher, self.uploads)
+        self.artifacts = Artifacts(store, clock, work.dispatcher, self.uploads)
         self.scheduled = ScheduledFunctions(store, clock, work.dispatcher, work.schedules)
         self.app_problems = AppProblems(
             store, clock, state.history, work.dispatcher, self.scheduled

@@ -269,6 +269,18 @@ class Repository:
         if digest(hasher.hexdigest()) != name:
             raise BlobCorruptError(f"{_path(name)} in {self.name} is damaged")
 
+    def pieces(self, blob: Blob, start: int) -> Iterator[bytes]:
+        """Yield a blob from an offset on, to a thread whose receiver checks it; BlobError."""
+        path, size = _path(blob[0]), blob[1]
+        for offset in range(start, size, PIECE_BYTES):
+            try:
+                piece = self._place.read(path, offset, length := min(PIECE_BYTES, size - offset))
+            except OSError as error:
+                raise BlobMissingError(f"{path} in {self.name} cannot be read: {error}") from None
+            if len(piece) < length:
+                raise BlobCorruptError(f"{path} in {self.name} is damaged")
+            yield piece
+
     async def get(self, blob: Blob) -> bytes:
         """A blob that fits in memory; errors as ``read``."""
         data = bytearray()

@@ -10,19 +10,20 @@ import asyncio
 import datetime
 import os
 import shutil
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from pathlib import Path
 
 import msgspec
 
 from hostd.backup.keys import FILES
+from hostd.backup.partial_restore import first_part
 from hostd.backup.repository import Backup, Blob, Manifest, Repository, for_each
 from hostd.clock import Clock
 from hostd.errors import BlobCorruptError, BlobError, ConflictError, InvalidError, NotFoundError
 from hostd.fs import CAS, ImageStore
 from hostd.fs.durable import storage_errors, sync_directory
 from hostd.fs.writer import BLOB_MODE
-from hostd.ids import HostId, new_id
+from hostd.ids import Digest, HostId, new_id
 from hostd.peer import joining, trust
 from hostd.peer.joining import CLOUD_CREDENTIALS, PKI
 from hostd.peer.trust import write_secret
@@ -85,7 +86,12 @@ async def check(repository: Repository, backup: Backup, progress: Progress) -> l
 
 
 async def download(
-    repository: Repository, backup: Backup, data_dir: Path, progress: Progress
+    repository: Repository,
+    backup: Backup,
+    data_dir: Path,
+    progress: Progress,
+    *,
+    is_partial: bool = False,
 ) -> list[str]:
     """Bring state and content to a data directory; what was wrong with blobs that did not come.
 
@@ -112,11 +118,15 @@ async def download(
             problems[blob[0]] = str(error)
         progress(blob[1])
 
+    async def bring_all(names: Collection[Digest]) -> None:
+        absent = await asyncio.to_thread(cas.invalid, [e for e in names if e not in problems])
+        await for_each(((name, contents.blobs[name]) for name in absent), bring)
+
     try:
+        wanted = await first_part(contents, images, bring_all) if is_partial else contents.blobs
         # Twice: a daemon that runs here may take the first ones for garbage before the last come.
         for _ in range(2):
-            absent = await asyncio.to_thread(cas.invalid, contents.blobs.keys() - problems.keys())
-            await for_each(((name, contents.blobs[name]) for name in absent), bring)
+            await bring_all(wanted)
         for image, manifest in contents.images.items():
             if manifest not in problems:
                 images.adopt(image, cas.read(manifest))

@@ -33,7 +33,7 @@ from hostd.build.site import Site
 from hostd.build.steps import SCRIPT_PATH, DirectoryWork, PlannedStep, RunWork
 from hostd.build.wheels import Wheels, installer_args
 from hostd.clock import Clock
-from hostd.errors import ContainerStartError, Error, ImageBuildError, InvalidError
+from hostd.errors import BlobMissingError, ContainerStartError, Error, ImageBuildError, InvalidError
 from hostd.fs import CAS, ImageStore, IndexReader, RootFS, Tree, apply_upper
 from hostd.ids import Digest, ImageId
 from hostd.log import get_logger
@@ -119,7 +119,11 @@ class Executor:
             if isinstance(step.work, CopyWork | DirectoryWork) and step.work.owner:
                 for blob in account_blobs(parent):
                     await self._fs.have_blob(blob)
-            return await asyncio.to_thread(self._put, step, parent, digests)
+            try:
+                return await asyncio.to_thread(self._put, step, parent, digests)
+            except BlobMissingError:  # A spare copy was dropped while earlier steps ran.
+                await self._layers.uploaded([step])
+                return await asyncio.to_thread(self._put, step, parent, digests)
         except InvalidError as error:
             if step.position is None:
                 raise

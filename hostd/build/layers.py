@@ -19,7 +19,7 @@ from hostd.build.copying import Source
 from hostd.build.expiry import kept_key, parent_key, use_key
 from hostd.build.steps import PlannedStep
 from hostd.clock import Clock
-from hostd.errors import BlobError, Error, NotFoundError, PermissionDeniedError
+from hostd.errors import BlobError, BlobMissingError, Error, NotFoundError, PermissionDeniedError
 from hostd.fs import CAS, ImageManifest, ImageStore, Tree
 from hostd.ids import Digest, ImageId
 from hostd.log import get_logger
@@ -43,8 +43,10 @@ class Layers:
         store: Store,
         clock: Clock,
         bring: Callable[[ImageId], Awaitable[None]] | None = None,
+        fetch: Callable[[dict[Digest, int]], Awaitable[None]] | None = None,
     ) -> None:
-        """``bring`` gets an image that another host has."""
+        """``bring`` gets an image that another host has, and ``fetch`` blobs of these sizes."""
+        self._fetch = fetch
         self._bring = bring
         self._cas = cas
         self._images = images
@@ -182,20 +184,26 @@ class Layers:
             await self.note(image, [kept_key(image)])
 
     async def uploaded(self, steps: Sequence[PlannedStep]) -> dict[str, Digest]:
-        """For every file that these steps copy, the blob that a client sent.
+        """For every file that these steps copy, the blob that a client sent; it is fetched.
 
         Raises:
             NotFoundError: a file was not sent; it names its path.
         """
         wanted: dict[str, str] = {}
+        sizes: dict[str, int] = {}
         for step in steps:
             for source in step.sources:
                 assert isinstance(source, Source), "sources are bound before they are wanted"
                 for entry in source.entries:
                     if entry.digest is not None:
                         wanted[entry.digest] = posixpath.join(source.name, entry.path)
+                        sizes[entry.digest] = entry.size_bytes
         found = await self._store.images.uploads(d for d in wanted if d.startswith("sha256:"))
         found |= {d: Digest(d) for d in wanted if d.startswith("blake3:")}
+        absent = {blob: sizes[name] for name, blob in found.items() if not self._cas.has(blob)}
+        if absent and self._fetch is not None:
+            with contextlib.suppress(BlobMissingError):  # The error below names the file.
+                await self._fetch(absent | await self._store.images.upload_sizes(absent))
         for digest, path in wanted.items():
             if digest not in found or not self._cas.has(found[digest]):
                 raise NotFoundError(

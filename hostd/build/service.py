@@ -152,7 +152,14 @@ class Builder:
         self._clock = clock
         self._scratch = data_dir / "build"
         self._run_dir = run_dir / "build"
-        self._layers = Layers(cas=cas, images=images, store=store, clock=clock, bring=fs.have_index)
+        self._layers = Layers(
+            cas=cas,
+            images=images,
+            store=store,
+            clock=clock,
+            bring=fs.have_index,
+            fetch=fs.have_blobs,
+        )
         self._puller = Puller(cas=cas, layers=self._layers)
         self._bases = Bases(
             cas=cas,

@@ -11,7 +11,7 @@ from hostd.fs.fetch import Fetcher
 from hostd.fs.image import ImageStore
 from hostd.fs.patches import Patches, composed, pieced
 from hostd.fs.patching import check_patch
-from hostd.fs.tree import directory
+from hostd.fs.tree import Node, directory
 from hostd.ids import Digest, ImageId
 
 
@@ -70,11 +70,14 @@ def _check_patches(images: ImageStore, image: ImageId, patches: Patches) -> None
                 images.checked.add(patch.digest)
 
 
-async def have_pieces(images: ImageStore, fetcher: Fetcher, image: ImageId) -> None:
-    """Have what its files in pieces are made of, as far as they are files of the image."""
+async def have_pieces(
+    images: ImageStore, fetcher: Fetcher, image: ImageId, change: Node | None = None
+) -> None:
+    """Have the pieces of the files that the image has, after a change if one is given."""
 
     def absent() -> list[Digest]:
         patch = functools.reduce(composed, images.patches_of(image), directory())
+        patch = patch if change is None else composed(patch, change)
         return images.cas.invalid(each.digest for each in pieced(patch) if each.digest)
 
     for name in await asyncio.to_thread(absent):

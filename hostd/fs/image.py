@@ -18,16 +18,17 @@ import os
 import re
 import threading
 from collections import OrderedDict
-from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from tempfile import TemporaryFile
+from types import MappingProxyType
 from typing import BinaryIO, Final, Literal, TypeVar
 
 import msgspec
 from blake3 import blake3
 
-from hostd.errors import BlobCorruptError, InvalidError, NotFoundError
+from hostd.errors import BlobCorruptError, InvalidError, NotFoundError, ResourceExhaustedError
 from hostd.fs.cas import CAS, PIECE_BYTES, hash_fd
 from hostd.fs.census import Census
 from hostd.fs.chunks import ChunkList, ChunkStore
@@ -45,6 +46,10 @@ from hostd.ids import Digest, ImageId, hex_of, image_id
 from hostd.model import ImageConfig
 
 MANIFESTS_MAX: Final = 1024
+MANIFEST_BYTES_MAX: Final = 256 << 20
+"""A manifest travels between hosts in one message."""
+LARGE_IMAGE_BYTES, LARGE_MANIFESTS_MAX = 16 << 30, 8
+"""The manifest of a larger image has many chunk hashes, so only a few such stay in memory."""
 READERS_MAX: Final = 32
 """Open indexes; each is a mapping of some MiB and the directories that were looked into."""
 TREE_ENTRIES_MAX: Final = 100_000
@@ -62,6 +67,9 @@ _ID: Final = re.compile(r"im-[0-9a-z]{26}")
 
 SourceEntry = tuple[str, Digest | None, int, Literal["file", "dir", "symlink"], str | None]
 """Absolute path, blob, permissions, kind, target."""
+Described = Mapping[Digest, int | bytes]
+"""What an index needs of blobs that may lie elsewhere: the size, or the content of a tiny one."""
+UNDESCRIBED: Final[Described] = MappingProxyType({})
 
 
 class BigFile(msgspec.Struct, frozen=True, kw_only=True):
@@ -244,13 +252,18 @@ class ImageStore:
     def save_manifest(self, manifest: ImageManifest, *, sync: bool = True) -> ImageId:
         """Store an image of which all else is stored already; StorageFullError."""
         text = msgspec.json.encode(manifest, order="deterministic")
+        if len(text) > MANIFEST_BYTES_MAX:
+            raise ResourceExhaustedError(
+                f"{manifest.size_bytes / 2**40:.1f} TiB of large files are more than one volume,"
+                " job or image can hold",
+                hint="divide the files among several volumes",
+            )
         name = image_id(blake3(text).digest())
         if _content_of(self._path(name)) == text:
             os.utime(self._path(name))  # It is wanted again: see ``saved_at_ns``.
         else:
             self._write(name, text, sync=sync)
-        with self._lock:
-            _remember(self._manifests, name, manifest, MANIFESTS_MAX)
+        self._remember_manifest(name, manifest)
         return name
 
     def adopt(self, name: ImageId, text: bytes) -> ImageManifest:
@@ -277,8 +290,7 @@ class ImageStore:
         known = self._manifests.get(name)
         if known is None:
             known = self._read(name)
-            with self._lock:
-                _remember(self._manifests, name, known, MANIFESTS_MAX)
+            self._remember_manifest(name, known)
         return known
 
     def text(self, name: ImageId) -> bytes:
@@ -405,27 +417,45 @@ class ImageStore:
                 self._trees.pop(base, None)
 
     def file_node(
-        self, name: Digest, mode: int = 0o644, *, mtime_ns: int, uid: int = 0, gid: int = 0
+        self,
+        name: Digest,
+        mode: int = 0o644,
+        described: Described = UNDESCRIBED,
+        *,
+        mtime_ns: int,
+        uid: int = 0,
+        gid: int = 0,
     ) -> Node:
         """The node of a regular file whose content is a stored blob; small ones are read inline.
 
         Raises:
-            BlobMissingError: the blob is not here.
+            BlobMissingError: the blob is neither here nor described.
             BlobCorruptError: the blob was damaged.
         """
-        size = self.cas.size(name)
+        size = described[name] if name in described else self.cas.size(name)
+        if isinstance(size, bytes):
+            return small_file(size, mode, mtime_ns=mtime_ns, uid=uid, gid=gid)
         if size <= INLINE_MAX:
             return small_file(self.cas.read(name), mode, mtime_ns=mtime_ns, uid=uid, gid=gid)
         return blob_file(name, size, mode, mtime_ns=mtime_ns, uid=uid, gid=gid)
 
-    def source_index(self, files: Sequence[SourceEntry], *, base: ImageId | None = None) -> ImageId:
+    def source_index(
+        self,
+        files: Sequence[SourceEntry],
+        described: Described = UNDESCRIBED,
+        *,
+        base: ImageId | None = None,
+    ) -> ImageId:
         """An image with these files only, for an overlay's upper layers on top of an image.
 
         ``base`` and the errors are those of ``source_node`` and ``save_source``.
         """
-        return self.save_source(((each[0], self.source_node(each)) for each in files), base=base)
+        nodes = ((each[0], self.source_node(each, described)) for each in files)
+        return self.save_source(nodes, base=base)
 
-    def source_node(self, entry: SourceEntry, **attributes: int) -> Node:
+    def source_node(
+        self, entry: SourceEntry, described: Described = UNDESCRIBED, **attributes: int
+    ) -> Node:
         """Return the node of a client's file, which may have a ``uid``, ``gid`` or ``mtime_ns``.
 
         Raises:
@@ -441,7 +471,7 @@ class ImageStore:
             raise InvalidError("a source file has no digest")
         if "mtime_ns" not in attributes:
             attributes["mtime_ns"] = source_mtime_ns(digest)
-        return self.file_node(digest, mode, **attributes)
+        return self.file_node(digest, mode, described, **attributes)
 
     def save_source(
         self,
@@ -508,6 +538,17 @@ class ImageStore:
             python=python,
         )
 
+    def _remember_manifest(self, name: ImageId, manifest: ImageManifest) -> None:
+        def is_large(each: ImageManifest) -> bool:
+            return bool(each.big_files) and each.size_bytes > LARGE_IMAGE_BYTES
+
+        with self._lock:
+            _remember(self._manifests, name, manifest, MANIFESTS_MAX)
+            if is_large(manifest):
+                large = [other for other, each in self._manifests.items() if is_large(each)]
+                for other in large[:-LARGE_MANIFESTS_MAX]:
+                    del self._manifests[other]
+
     def _remember_tree(self, name: ImageId, tree: Tree) -> None:
         trees = self._trees
         _remember(trees, name, tree, len(trees) + 1)
@@ -529,7 +570,8 @@ class ImageStore:
         with storage_errors():
             fd = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
             try:
-                os.write(fd, text)
+                while text:  # A disk that fills takes only a part.
+                    text = text[os.write(fd, text) :]
                 if sync:
                     os.fdatasync(fd)
                 os.rename(temporary, self._path(name))

@@ -18,9 +18,9 @@ import msgspec
 
 from hostd.fs.erofs import write_index
 from hostd.fs.image import ImageStore
-from hostd.fs.patches import INLINE_BYTES_MAX, Patch, Patches, composed
+from hostd.fs.patches import INLINE_BYTES_MAX, Patch, Patches, composed, pieced
 from hostd.fs.pieces import joined
-from hostd.fs.tree import Node, Tree, facts_of, merge_layer
+from hostd.fs.tree import Node, Tree, directory, facts_of, merge_layer, place, whiteout
 from hostd.fs.view import View
 from hostd.ids import ImageId
 from hostd.model import ImageConfig
@@ -30,6 +30,8 @@ PATCHED_BYTES_MIN: Final = 16 << 10
 PATCHED_BYTES_MAX: Final = 8 << 20
 """About 70,000 files."""
 ROW_BYTES_MIN: Final = 32
+JOINED_BYTES_MAX: Final = 8 << 20
+"""A host fetches at most so many bytes of pieces in order to write a volume's index."""
 
 
 @dataclass(slots=True)
@@ -194,6 +196,31 @@ def save_plain(
     patch = _one_patch(images, image, more, sync=sync)
     tree = View(images.open_index(base), () if patch is None else (patch,)).tree
     return images.save_streamed(tree, config, sync=sync, volume=volume, label=label)
+
+
+def save_around_pieces(
+    images: ImageStore, image: ImageId, change: Change, volume: str
+) -> ImageId | None:
+    """Like ``save_plain``, but large files whose pieces lie elsewhere stay in a patch.
+
+    Returns:
+        None if joining all pieces on this host costs little, or a patch cannot hold those files.
+    """
+    assert change.patch is not None, image
+    patch = functools.reduce(composed, (*images.patches_of(image), change.patch))
+    absent = (each for each in pieced(patch) if each.digest and not images.cas.has(each.digest))
+    if sum(each.size for each in absent) <= JOINED_BYTES_MAX:
+        return None
+    hiding, files = directory(implicit=True), directory(implicit=True)
+    for path, node in Tree(patch).walk():
+        if node.pieces:
+            place(hiding, path, whiteout())
+            place(files, path, node)
+    hidden = change_of(view_of(images, image, change.patch), hiding).patch
+    assert hidden is not None, image
+    rest = Change(composed(change.patch, hidden), has_hard_links=change.has_hard_links)
+    plain = save_plain(images, image, rest, ImageConfig(), sync=True, volume=volume)
+    return save_patched(images, plain, change_of(view_of(images, plain), files), volume)
 
 
 def save_with_pieces(images: ImageStore, tree: Tree, config: ImageConfig) -> ImageId:

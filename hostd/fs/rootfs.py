@@ -63,6 +63,7 @@ from hostd.fs.streaming.reader import ContentReader
 from hostd.fs.supervisor import ServerOptions, Supervisor, SupervisorStatistics
 from hostd.fs.survivors import Survivor
 from hostd.fs.tracing import NoTraces, TraceBook, Tracer
+from hostd.fs.tree import Node
 from hostd.ids import Digest, ImageId, new_id
 from hostd.log import get_logger
 
@@ -391,9 +392,9 @@ class FileSystem:
         await self.have_index(image)
         return await self._flats.of(image)
 
-    async def have_pieces(self, image: ImageId) -> None:
+    async def have_pieces(self, image: ImageId, change: Node | None = None) -> None:
         """Have all that a new index of a patched image needs; errors as ``have_blob``."""
-        await have_pieces(self._images, self._fetcher, image)
+        await have_pieces(self._images, self._fetcher, image, change)
 
     async def mount_rootfs(
         self,

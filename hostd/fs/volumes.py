@@ -27,6 +27,11 @@ ROOT_MODE: Final = 0o777
 ENTRIES_MAX: Final = 4_000_000
 """Uploads may fill a volume with so many names. A host keeps about 200 bytes in memory for each
 blob, and the index of so many names has about a gigabyte."""
+FILE_BYTES_MAX: Final = 4 << 40
+"""An uploaded file must be one object in a backup's bucket, where S3 allows 5 TiB."""
+VOLUME_BYTES_MAX: Final = 10 << 40
+"""Uploads may fill a volume with so many bytes. Its manifest lists the chunks of big files, which
+takes up to 22 MiB for each TiB, and must stay below ``image.MANIFEST_BYTES_MAX``."""
 
 
 def empty_volume() -> Tree:

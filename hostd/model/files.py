@@ -42,9 +42,21 @@ class GroupReply(Reply, frozen=True, kw_only=True):
 
 
 class UnfinishedUpload(Reply, frozen=True, kw_only=True):
-    """How much of a file the leader has from an upload that broke off."""
+    """How much of a file the cluster has from an upload that broke off."""
 
     size_bytes: int
+
+
+class UploadLimits(Reply, frozen=True, kw_only=True):
+    """The most that uploads can bring into this cluster."""
+
+    file_bytes: int
+    disk_bytes: int
+    """The largest disk of a host. Each file must fit on one disk."""
+    volume_bytes: int
+    volume_entries: int
+    free_bytes: int | None
+    """The free space of the hosts, divided by the number of copies. None if a bucket counts."""
 
 
 class BlobReply(Reply, frozen=True, kw_only=True):

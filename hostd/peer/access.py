@@ -75,7 +75,9 @@ SERVICES: Mapping[str, Caller] = {
     "upgrade.change": _LAB,
     "upgrade.install": _LAB,
     "upgrade.tell": _LAB,
+    "upload.room": _LAB,
     "volume.users": _LAB,
+    "workspace.copying": _LAB,
 }
 
 

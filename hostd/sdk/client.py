@@ -84,6 +84,8 @@ class _Connection(http.client.HTTPConnection):
     def __init__(self, client: Client, host: str) -> None:
         super().__init__(host)
         self._client = client
+        self.early_answer: BufferedReader | None = None
+        """It came before the end of the request, so the connection cannot be used again."""
 
     def connect(self) -> None:
         self.sock = self._client._connect()
@@ -91,40 +93,34 @@ class _Connection(http.client.HTTPConnection):
     def stream(
         self, method: str, path: str, body: Iterator[bytes], headers: dict[str, str]
     ) -> None:
-        """Send a request with a long body, and stop as soon as the host refuses it.
+        """Send a request with a long body, and stop if the host answers first, as to refuse it."""
 
-        Raises:
-            Error: the refusal.
-        """
-        sock = self.sock
-
-        def check_refusal() -> None:
-            if not _is_readable(sock):
-                return
-            # TLS has messages of its own, so a readable socket need not have an answer.
-            with sock.makefile("rb") as reader:
-                if not Wait(0, sock, reader).is_over():
-                    return
-                opened: Any = SimpleNamespace(makefile=lambda _: reader)
-                with http.client.HTTPResponse(opened) as response:
-                    response.begin()
-                    raise _problem(response.status, response.read(ERROR_BYTES_MAX))
+        def is_answered() -> bool:
+            if self.early_answer is None and _is_readable(self.sock):
+                # TLS has messages of its own, so a readable socket need not have an answer.
+                reader = self.sock.makefile("rb")
+                if Wait(0, self.sock, reader).is_over():
+                    self.early_answer = reader
+                else:
+                    reader.close()
+            return self.early_answer is not None
 
         def checked() -> Iterator[bytes]:
             for piece in filter(None, body):
-                check_refusal()
+                if is_answered():
+                    raise BrokenPipeError
                 yield piece
 
         try:
             self.request(method, path, checked(), headers)
-        except (BrokenPipeError, ConnectionResetError):
-            check_refusal()
-            raise
+        except OSError:
+            if not is_answered():
+                raise
 
     def answer(self) -> Steps[http.client.HTTPResponse]:
         """Wait for the head of the answer to the request that was sent."""
         self._answering = sock = self.sock
-        reader = sock.makefile("rb")
+        reader = self.early_answer or sock.makefile("rb")
         try:
             status = yield from _final_status_line(sock, reader)
             opened: Any = SimpleNamespace(makefile=lambda _: _Resumed(status, reader))
@@ -531,7 +527,8 @@ class Client:
     def _give_back(self, connection: _Connection) -> None:
         interrupting.watch(None)
         with self._lock:
-            if connection.sock is not None and len(self._idle) < IDLE_CONNECTIONS_MAX:
+            is_usable = connection.sock is not None and connection.early_answer is None
+            if is_usable and len(self._idle) < IDLE_CONNECTIONS_MAX:
                 self._idle.append(connection)
                 return
         connection.close()

@@ -244,7 +244,7 @@ class VolumeFile(AbstractBufferedFile):  # type: ignore[misc]  # fsspec is not t
         return self._reader.read(self._inside, start, end - start)
 
     def _initiate_upload(self) -> None:
-        self._spool = tempfile.TemporaryFile(prefix="hostd-volume-")  # noqa: SIM115 - commit closes it
+        self._spool = tempfile.NamedTemporaryFile(prefix="hostd-volume-")  # noqa: SIM115 - commit closes it
 
     def _upload_chunk(self, final: bool = False) -> bool:
         self._spool.write(self.buffer.getvalue())
@@ -256,8 +256,8 @@ class VolumeFile(AbstractBufferedFile):  # type: ignore[misc]  # fsspec is not t
         """Put what was written into the volume."""
         volume, inside = self.fs._volume(self.path)
         with self._spool as spool, volume.batch_upload(force=True) as batch:
-            spool.seek(0)
-            batch.put_file(spool, inside)
+            spool.flush()
+            batch.put_file(spool.name, inside, 0o644)  # An open file would be read into memory.
 
     def discard(self) -> None:
         """Drop what was written."""

@@ -202,13 +202,14 @@ class _Requests:
         progress: Callable[[], int] = int,
     ) -> None:
         """Repeat a request until it succeeds, and count only the bytes of its last try."""
-        counted = 0
+        counted = peak = 0
 
         def count(size: int, *, has_moved: bool = True) -> None:
-            nonlocal counted
+            nonlocal counted, peak
             if self.is_stopped.is_set():
                 raise Error("the upload was stopped")
             counted += size
+            peak = max(peak, counted)
             self._transfer.add(size, has_moved=has_moved)
 
         def act() -> None:
@@ -216,7 +217,7 @@ class _Requests:
             attempt(count)
 
         try:
-            repeat(self._client, act, progress=progress)
+            repeat(self._client, act, progress=lambda: peak + progress())
         except BlobCorruptError as error:
             name = error.fields.get("digest")
             source = next((each for each in sources if each.digest == name), sources[0])

@@ -14,13 +14,14 @@ from hostd.sdk.interrupting import in_thread
 from hostd.sdk.options import check_path, whole_number
 from hostd.sdk.output import default_observer
 from hostd.sdk.source import Entry
+from hostd.sdk.transfer.limits import UploadSize
 from hostd.sdk.transfer.volume_put import VolumePut, size_of
 from hostd.sdk.transfer.volume_tree import VolumeTree
 from hostd.sdk.units import is_utf8, plain
 from hostd.sdk.upload import Contents
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterator
     from types import TracebackType
     from typing import BinaryIO
 
@@ -53,6 +54,7 @@ class BatchUpload:
         self._files: dict[str, Union[Entry, dict[str, object]]] = {}
         """The record of each path. A directory's files are hashed only while they are uploaded."""
         self._unread_bytes = 0
+        self._size = UploadSize(volume)
 
     resolve = Refused("VolumeUploadContextManager.resolve")
 
@@ -82,6 +84,7 @@ class BatchUpload:
                 raise FileNotFoundError(f"{local}: {error.strerror}") from None
             if not stat.S_ISREG(status.st_mode):
                 raise InvalidError(f"{local} is no file", hint="put_directory takes directories")
+            self._size.add(local, status.st_size)
             entry = Entry(_clean(remote), local, mode=stat.S_IMODE(status.st_mode))
             record = self._contents.describe([entry])[0]
         else:
@@ -113,6 +116,7 @@ class BatchUpload:
             # The file may change in the block, so its status is not passed on.
             self._files[path] = entry._replace(remote=path, status=None)
             self._unread_bytes += size_of(entry)
+            self._size.add(entry.local, size_of(entry))
         tree.check(hint="rename it")
 
     def __enter__(self) -> Self:
@@ -126,6 +130,7 @@ class BatchUpload:
     ) -> None:
         if kind is not None or not self._files:
             return
+        self._size.check(may_replace=self._force, warn=warnings.warn)
         client, contents = self._volume._client, self._contents
         with contents.uploading(client, self._observer, self._unread_bytes) as upload:
             files = [each for each in self._files.values() if not isinstance(each, Entry)]
@@ -166,7 +171,7 @@ def put_directory(
     """
     put = VolumePut(volume, top, force=force, observer=observer, warn=warn)
     put.send_directory(
-        _prefix(check_path("remote_path", remote)), STEP_FILES, lambda: _size_of(top)
+        _prefix(check_path("remote_path", remote)), STEP_FILES, lambda: _all_entries(top)
     )
 
 
@@ -184,17 +189,15 @@ def put_file(
     put.send_file(_clean(check_path("remote_path", remote)))
 
 
-def _size_of(top: str) -> int:
-    """Return the bytes of a large directory, and refuse it at once if no volume could take it."""
-    total = 0
+def _all_entries(top: str) -> Iterator[Entry]:
+    """Yield what a large directory holds, and refuse it if no volume has so many names."""
     for number, entry in enumerate(VolumeTree(top, str, files_only=False).entries()):
         if number == ENTRIES_MAX:
             raise ResourceExhaustedError(
                 f"{plain(top)} has more than {ENTRIES_MAX:,} files, which is the limit of a volume",
                 hint="pack small files into archives, or divide them among several volumes",
             )
-        total += size_of(entry)
-    return total
+        yield entry
 
 
 def _prefix(directory: str) -> str:

@@ -375,6 +375,15 @@ class Images:
         )
         return msgspec.json.decode(found[0][0], type=dict[str, Digest])
 
+    async def upload_sizes(self, blobs: Iterable[Digest]) -> dict[Digest, int]:
+        """Return the sizes of those blobs that clients have uploaded."""
+        found = await self._reader.rows(
+            "SELECT json_group_object(digest, size_bytes) FROM uploads"
+            " WHERE digest IN (SELECT value FROM json_each(?))",
+            (msgspec.json.encode(list(blobs)).decode(),),
+        )
+        return msgspec.json.decode(found[0][0], type=dict[Digest, int])
+
     async def old_uploads(self, before_us: int, *, after: str, limit: int) -> list[Digest]:
         """Return a page of the blobs that were last uploaded before a time, in sorted order."""
         rows = await self._reader.rows(

@@ -18,7 +18,8 @@ import contextlib
 import os
 import shutil
 from collections import defaultdict
-from collections.abc import Callable, Collection, Coroutine
+from collections.abc import Callable, Collection, Coroutine, Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -153,6 +154,7 @@ class Homes:
         """``secure`` returns when enough hosts have an image."""
         self.in_use: dict[Home, asyncio.Event] = {}
         """The homes of running workspaces, each with the event of that run's end."""
+        self._copying: list[Home] = []
         self.sizes = sizes
         self._directory = sizes.directory
         self.checks = defaultdict[Home, ContentCheck](self._new_check)
@@ -175,6 +177,19 @@ class Homes:
         """Return the directory of a workspace, which may not exist yet."""
         return Home(self._directory / f"{workspace_id}.{moves}")
 
+    @contextmanager
+    def copying(self, home: Home) -> Iterator[None]:
+        """Mark work that grows with a home, so that a start or a stop waits for it."""
+        self._copying.append(home)
+        try:
+            yield
+        finally:
+            self._copying.remove(home)
+
+    def is_copying(self, home: Home) -> bool:
+        """Return whether such work is under way."""
+        return home in self._copying
+
     async def prepare(self, home: Home, saved: SavedFiles) -> SavedFiles:
         """Make sure that the home is here, and return the newer of the host's copy and this one.
 
@@ -192,7 +207,8 @@ class Homes:
             return saved
         await self._fs.have_index(saved.home)
         try:
-            await finish_in_thread(lambda: home.make(self._images, saved.home, reader))
+            with self.copying(home):
+                await finish_in_thread(lambda: home.make(self._images, saved.home, reader))
         except (BlobError, StorageFullError, OSError) as error:
             await asyncio.to_thread(shutil.rmtree, home.directory, ignore_errors=True)
             if isinstance(error, BlobError | TimeoutError):

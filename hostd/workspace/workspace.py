@@ -406,9 +406,10 @@ class Workspace(InteractiveAttempt, Workload):
             await self.allocation.stop()
         self.allocation.release()
         await self.allocation.wait_evicted()
-        problem = await self._save_files(after_run=self.id)
-        attachments = self._parts.allocations.attachments
-        uncommitted = [] if attachments is None else await attachments.detach(self.id)
+        with self._kind.homes.copying(self._home):
+            problem = await self._save_files(after_run=self.id)
+            attachments = self._parts.allocations.attachments
+            uncommitted = [] if attachments is None else await attachments.detach(self.id)
         with contextlib.suppress(Error, OSError):  # That includes the time limit.
             async with asyncio.timeout(PUBLISH_TIMEOUT_S):
                 await self._kind.homes.publish(self._home)

@@ -2,26 +2,47 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncIterator
+from functools import partial
 from typing import Annotated
 
 from aiohttp import web
 
+from hostd.api.auth.admission import warn
 from hostd.api.auth.border import unguarded
 from hostd.api.auth.content_access import ContentAccess
-from hostd.api.auth.unix_identity import author_of
+from hostd.api.auth.unix_identity import author_of, is_admin
 from hostd.api.file_stream import send_content
-from hostd.api.route import route, whole_number
-from hostd.control.objects.values import Uploads
-from hostd.errors import BlobMissingError, InvalidError
+from hostd.api.route import reply, route, whole_number
+from hostd.api.upload_relay import UploadRelay
+from hostd.control.objects.upload_hosts import UploadHosts
+from hostd.control.objects.values import Sender, Uploads
+from hostd.errors import BlobMissingError, ConnectionError, InvalidError, PermissionDeniedError
 from hostd.fs.streaming.reader import ContentReader
 from hostd.fs.tree import blob_file
 from hostd.ids import Digest, is_digest
 from hostd.model import BlobReply, MissingReply, MissingRequest
-from hostd.model.files import GroupReply, UnfinishedUpload
+from hostd.model.files import GroupReply, UnfinishedUpload, UploadLimits
 
 READ_BYTES = 1 << 20
+SILENT_S = 600.0
+"""An upload whose client sends nothing for so long is ended, and can be resumed."""
+RESTORE = ("restore", "1: an admin sends blobs of a backup, under their BLAKE3 digests")
 Uploader = Annotated[str, author_of]
+
+
+def _sender_of(request: web.Request) -> Sender:
+    is_restore = request.query.get("restore") == "1"
+    if is_restore and not is_admin(request):
+        raise PermissionDeniedError("only an admin may restore the blobs of a backup")
+    return Sender(author_of(request), partial(warn, request), is_restore)
+
+
+@route("GET /upload-limits", containers=unguarded)
+async def show_upload_limits(hosts: UploadHosts) -> UploadLimits:
+    """Show how large a file, a volume and an upload can be."""
+    return await hosts.limits()
 
 
 @route("POST /blobs/missing", grows=True, containers=unguarded)
@@ -34,42 +55,66 @@ async def list_missing(
     return MissingReply(missing=[name for name in wanted.digests if usable.get(name) not in have])
 
 
-@route("POST /blobs", grows=True, containers=unguarded)
-async def put_blobs(uploads: Uploads, owner: Uploader, request: web.Request) -> GroupReply:
+@route("POST /blobs", grows=True, query=(RESTORE,), reply=GroupReply, containers=unguarded)
+async def put_blobs(
+    uploads: Uploads, relay: UploadRelay, request: web.Request
+) -> web.StreamResponse:
     """Upload many files of up to 1 MiB each.
 
     Each is a line of JSON with its ``digest`` (SHA-256) and ``size_bytes``, and then its bytes.
     """
-    return GroupReply(files=await uploads.store_group(owner, _batches_of_pieces(request)))
+    sender = _sender_of(request)
+
+    async def store() -> web.Response:
+        files = await uploads.store_group(sender, _batches_of_pieces(request))
+        return reply(GroupReply(files=files))
+
+    return await relay.answer(request, store, size=request.content_length)
 
 
 @route("GET /blobs/{digest}/unfinished", role="user", containers=unguarded)
-async def get_unfinished_upload(uploads: Uploads, owner: Uploader, name: str) -> UnfinishedUpload:
+async def get_unfinished_upload(hosts: UploadHosts, owner: Uploader, name: str) -> UnfinishedUpload:
     """Show where your upload that broke off can go on."""
-    return UnfinishedUpload(size_bytes=uploads.unfinished.size_of(owner, name))
+    return UnfinishedUpload(size_bytes=await hosts.kept_bytes(owner, name))
 
 
 @route(
     "PUT /blobs/{digest}",
     grows=True,
-    query=(("offset", "the body begins at this byte; what arrives is kept for an hour"),),
+    query=(("offset", "the body begins at this byte; what arrives is kept for an hour"), RESTORE),
+    reply=BlobReply,
     containers=unguarded,
 )
-async def put_blob(uploads: Uploads, owner: Uploader, request: web.Request, name: str) -> BlobReply:
+async def put_blob(
+    uploads: Uploads, relay: UploadRelay, request: web.Request, name: str
+) -> web.StreamResponse:
     """Upload content by its SHA-256.
 
     The body is streamed into the store, and kept only if it hashes to its name.
     """
     given = request.query.get("offset")
     offset = None if given is None else whole_number("offset", given)
-    chunks = (b"".join(pieces) async for pieces in _batches_of_pieces(request))
-    return await uploads.store_upload(owner, name, chunks, offset)
+    sender, size = _sender_of(request), request.content_length
+
+    async def store() -> web.Response:
+        chunks = (b"".join(pieces) async for pieces in _batches_of_pieces(request))
+        return reply(await uploads.store_upload(sender, name, chunks, offset))
+
+    return await relay.answer(request, store, size=size, name=name, offset=offset or 0)
+
+
+async def _next_piece(request: web.Request) -> bytes:
+    try:
+        async with asyncio.timeout(SILENT_S):
+            return await request.content.readany()
+    except TimeoutError:
+        raise ConnectionError(f"the client has sent nothing for {SILENT_S:g} s") from None
 
 
 async def _batches_of_pieces(request: web.Request) -> AsyncIterator[list[bytes]]:
     """Yield the pieces of the body in batches that are worth handing to a thread."""
     pieces, size = [], 0
-    async for piece in request.content.iter_any():
+    while piece := await _next_piece(request):
         pieces.append(piece)
         if (size := size + len(piece)) >= READ_BYTES:
             yield pieces

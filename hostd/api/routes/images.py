@@ -9,8 +9,9 @@ from aiohttp import web
 
 from hostd.api.auth.admission import RequestId, owner_of
 from hostd.api.file_stream import send_stream
-from hostd.api.route import LINES, body_of, route
+from hostd.api.route import LINES, body_of, reply_list, route
 from hostd.api.routes.builds import follow
+from hostd.api.upload_relay import UploadRelay
 from hostd.build import Builder
 from hostd.build.overlap import IMAGES_MAX, overlap
 from hostd.control.apps.registration import readable_image
@@ -64,8 +65,10 @@ async def prune_images(image_expiry: ImageExpiry, wanted: PruneRequest) -> Prune
     return await image_expiry.prune(wanted)
 
 
-@route("POST /images/import", grows=True, event="imported images")
-async def import_image(store: Store, builder: Builder, request: web.Request) -> list[ImageInfo]:
+@route("POST /images/import", grows=True, reply=ImageInfo, many=True, event="imported images")
+async def import_image(
+    store: Store, builder: Builder, relay: UploadRelay, request: web.Request
+) -> web.StreamResponse:
     """Import images from an archive.
 
     The body is the archive.
@@ -73,9 +76,14 @@ async def import_image(store: Store, builder: Builder, request: web.Request) -> 
     name = request.query.get("name")
     if name is not None and NAME.fullmatch(name) is None:
         raise InvalidError(f"name {name[:80]!r} cannot be an image's")
-    pieces = request.content.iter_chunked(PIECE_BYTES)
-    images = await builder.exchange.read(pieces, name=name, is_files=_is_files(request))
-    return [image_info(await image_row(store, image)) for image in images]
+    is_files = _is_files(request)
+
+    async def unpack() -> web.Response:
+        pieces = request.content.iter_chunked(PIECE_BYTES)
+        images = await builder.exchange.read(pieces, name=name, is_files=is_files)
+        return reply_list([image_info(await image_row(store, image)) for image in images])
+
+    return await relay.answer(request, unpack, size=None)  # The archive may be compressed.
 
 
 @route("GET /images/{ref}/archive", grows=True, media="application/x-tar")

@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-import asyncio
 from dataclasses import dataclass
 
 from hostd.clock import Clock
 from hostd.control.objects.values import Uploads
 from hostd.errors import InvalidError, NotFoundError
-from hostd.fs import CAS
 from hostd.functions import Scheduler
 from hostd.ids import ContainerId, Digest
 from hostd.model import NewArtifacts
@@ -22,7 +20,6 @@ class Artifacts:
 
     store: Store
     clock: Clock
-    cas: CAS
     dispatcher: Scheduler
     uploads: Uploads
 
@@ -45,9 +42,5 @@ class Artifacts:
                 raise InvalidError(f"artifact {path[:80]!r} has no plain relative path")
             if name not in blobs:
                 raise NotFoundError(f"artifact {path[:80]} was not uploaded")
-        return await asyncio.to_thread(
-            lambda: [
-                (path, blobs[name], self.cas.path(blobs[name]).stat().st_size)
-                for path, name in files.items()
-            ]
-        )
+        sizes = await self.uploads.sizes_of(blobs.values())
+        return [(path, blobs[name], sizes[blobs[name]]) for path, name in files.items()]

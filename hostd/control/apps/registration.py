@@ -15,7 +15,7 @@ from hostd.control.images.images import image_row
 from hostd.control.objects.values import Uploads
 from hostd.errors import InvalidError, NotFoundError
 from hostd.fs import CAS, FileSystem, ImageStore
-from hostd.fs.image import SourceEntry
+from hostd.fs.image import Described, SourceEntry
 from hostd.functions import calendar
 from hostd.functions.endpoints import label_of
 from hostd.ids import AppId, FunctionId, ImageId, new_id
@@ -100,8 +100,8 @@ class Registration:
         if not files:
             return (image,)
 
-        def make(entries: list[SourceEntry]) -> ImageId:
-            return self.images.source_index(mount_points(self.cas) + entries, base=image)
+        def make(entries: list[SourceEntry], described: Described) -> ImageId:
+            return self.images.source_index(mount_points(self.cas) + entries, described, base=image)
 
         return await self.uploads.with_entries(files, make), image
 

@@ -7,7 +7,7 @@ import hashlib
 from collections.abc import AsyncIterable
 from functools import partial
 
-from hostd.errors import BlobCorruptError, ConflictError, Error
+from hostd.errors import BlobCorruptError, ConflictError, ConnectionError, Error
 from hostd.fs import CAS
 from hostd.ids import Digest
 from hostd.runtime.allocation import finish_in_thread
@@ -22,8 +22,8 @@ KEPT_FROM_BYTES = 8 << 20
 class _Upload:
     """The part of one file that has arrived."""
 
-    def __init__(self, cas: CAS) -> None:
-        self.writer = cas.writer()
+    def __init__(self, cas: CAS, name: str) -> None:
+        self.writer = cas.writer(expected=Digest(name) if name.startswith("blake3:") else None)
         self.sha256 = hashlib.sha256()
         self.writing = asyncio.Lock()
         self.sender: object = None
@@ -41,11 +41,23 @@ class UnfinishedUploads:
     def __init__(self, cas: CAS) -> None:
         self._cas = cas
         self._uploads: dict[tuple[str, str], _Upload] = {}
+        self._whole: dict[tuple[str, str], tuple[Digest, int]] = {}
+        """Files that have arrived, and whose copying to other hosts may still be interrupted."""
 
     def size_of(self, owner: str, name: str) -> int:
         """Return how many bytes of a file have arrived."""
+        if (whole := self._whole_of(owner, name)) is not None:
+            return whole[1]
         upload = self._uploads.get((owner, name))
         return 0 if upload is None else upload.writer.size
+
+    def forget_whole(self, owner: str, name: str) -> None:
+        """Note that a file has its copies and its record, so that nobody will resume it."""
+        self._whole.pop((owner, name), None)
+
+    def _whole_of(self, owner: str, name: str) -> tuple[Digest, int] | None:
+        whole = self._whole.get((owner, name))
+        return whole if whole is not None and self._cas.is_verified(whole[0]) else None
 
     async def receive(
         self, owner: str, name: str, chunks: AsyncIterable[bytes], offset: int | None
@@ -53,7 +65,7 @@ class UnfinishedUploads:
         """Store a file, and return its blob and its size.
 
         Args:
-            name: its ``sha256:`` digest.
+            name: its ``sha256:`` or ``blake3:`` digest.
             chunks: its content from ``offset`` on.
             offset: None if the client cannot resume, so that nothing is kept for it.
 
@@ -62,21 +74,28 @@ class UnfinishedUploads:
             ConflictError: the bytes before the offset are not here, or a later request took over.
         """
         key, sender = (owner, name), object()
+        if offset and (whole := self._whole_of(owner, name)) is not None and offset <= whole[1]:
+            async for _ in chunks:
+                pass
+            return whole
         if offset is None:
-            upload = _Upload(self._cas)
+            upload = _Upload(self._cas, name)
         elif offset > self.size_of(owner, name):
             raise ConflictError(f"the first {offset:,} bytes of upload {name} are not here")
         else:
-            upload = self._uploads.pop(key) if key in self._uploads else _Upload(self._cas)
+            upload = self._uploads.pop(key) if key in self._uploads else _Upload(self._cas, name)
             self._uploads[key] = upload
         upload.sender = sender
         if upload.expiry is not None:
             upload.expiry.cancel()
         is_over = True
         try:
-            return await self._fill(upload, sender, name, chunks, offset or 0)
+            whole = await self._fill(upload, sender, name, chunks, offset or 0)
+            if offset is not None:
+                self._whole = dict([*self._whole.items(), (key, whole)][-KEPT_MAX:])
+            return whole
         except BaseException as error:
-            is_refused = isinstance(error, Error)
+            is_refused = isinstance(error, Error) and not isinstance(error, ConnectionError)
             is_over = is_refused or upload.writer.size < KEPT_FROM_BYTES
             raise
         finally:
@@ -102,7 +121,7 @@ class UnfinishedUploads:
             at += len(chunk)
         async with upload.writing:
             check_turn()
-            if f"sha256:{upload.sha256.hexdigest()}" != name:
+            if name.startswith("sha256:") and f"sha256:{upload.sha256.hexdigest()}" != name:
                 raise BlobCorruptError(f"upload {name} is {at} bytes that hash to something else")
             self._forget(upload)
             return await finish_in_thread(upload.writer.commit), upload.writer.size

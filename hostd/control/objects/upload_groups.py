@@ -8,6 +8,7 @@ from collections.abc import AsyncIterable, Iterable, Sequence
 from functools import partial
 
 import msgspec
+from blake3 import blake3
 
 from hostd.errors import BlobCorruptError, InvalidError
 from hostd.fs import CAS
@@ -37,13 +38,15 @@ class UploadGroups:
         self._feeding = asyncio.Lock()
         """Threads that hash many small files at once spend their time passing the GIL."""
 
-    async def store(self, body: AsyncIterable[Sequence[bytes]]) -> tuple[Upload, ...]:
+    async def store(
+        self, body: AsyncIterable[Sequence[bytes]], *, by_blake3: bool = False
+    ) -> tuple[Upload, ...]:
         """Put the files of one request on the disk. After an error, they are left as garbage."""
         blobs = self._idle.pop() if self._idle else WriteBehind(self._cas)
         unwanted = [blobs]
         self._requests += 1
         try:
-            group = UploadGroup(self._cas, blobs)
+            group = UploadGroup(self._cas, blobs, by_blake3=by_blake3)
             async for pieces in body:
                 async with self._feeding:
                     await finish_in_thread(partial(group.feed, pieces))
@@ -66,7 +69,8 @@ def _close_all(writers: list[WriteBehind]) -> None:
 class UploadGroup:
     """Stores the files of one request as its body arrives. Its methods block."""
 
-    def __init__(self, cas: CAS, blobs: WriteBehind) -> None:
+    def __init__(self, cas: CAS, blobs: WriteBehind, *, by_blake3: bool = False) -> None:
+        self._by_blake3 = by_blake3
         self._cas = cas
         self._blobs = blobs
         self._rest: list[bytes] = []
@@ -123,7 +127,8 @@ class UploadGroup:
         return line
 
     def _add(self, name: str, content: memoryview) -> None:
-        if f"sha256:{hashlib.sha256(content).hexdigest()}" != name:
+        hasher = blake3(content) if self._by_blake3 else hashlib.sha256(content)
+        if f"{hasher.name}:{hasher.hexdigest()}" != name:
             text = f"upload {name[:80]!r} is {len(content)} bytes that hash to something else"
             raise BlobCorruptError(text, digest=name[:80])
         self._uploads.append(Upload(name, self._blobs.put(content), len(content)))

@@ -4,19 +4,20 @@ from __future__ import annotations
 
 import asyncio
 import re
-from collections.abc import AsyncIterable, Callable, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterable, Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import cached_property
-from typing import TypeVar
+from typing import NamedTuple, TypeVar
 
 from hostd.clock import Clock
 from hostd.control.objects.unfinished_uploads import UnfinishedUploads
 from hostd.control.objects.upload_groups import UploadGroups
 from hostd.errors import BlobMissingError, InvalidError, NotFoundError
-from hostd.fs import CAS, FileSystem
-from hostd.fs.image import SourceEntry
-from hostd.ids import Digest
+from hostd.fs import CAS, FileSystem, StoreKeeper
+from hostd.fs.erofs_format import INLINE_MAX
+from hostd.fs.image import UNDESCRIBED, Described, SourceEntry
+from hostd.ids import Digest, is_digest
 from hostd.model import BlobReply, SourceFile, Value
 from hostd.peer import Cluster
 from hostd.peer.storage.copies import Copies
@@ -26,7 +27,18 @@ from hostd.store.access import uploaders
 _SHA256 = re.compile(r"sha256:[0-9a-f]{64}")
 LOOKS_ON_LOOP = 100
 """Checking whether more than this many blobs are here would hold up the event loop."""
+CACHED_BYTES_MAX = 1 << 20
+"""A smaller upload is mostly code or a value, which this host will soon read, so its copy stays."""
 T = TypeVar("T")
+
+
+class Sender(NamedTuple):
+    """Who uploads."""
+
+    owner: str
+    warn: Callable[[str], None]
+    is_restore: bool = False
+    """An admin sends blobs that the state names already, by their BLAKE3. They need no records."""
 
 
 @dataclass(frozen=True)
@@ -40,32 +52,53 @@ class Uploads:
     fs: FileSystem
     copies: Copies
     unfinished: UnfinishedUploads
+    keeper: StoreKeeper
 
     @cached_property
     def _groups(self) -> UploadGroups:
         return UploadGroups(self.cas)
 
     async def store_upload(
-        self, owner: str, name: str, chunks: AsyncIterable[bytes], offset: int | None
+        self, sender: Sender, name: str, chunks: AsyncIterable[bytes], offset: int | None
     ) -> BlobReply:
         """Stream an upload into the content store; it is kept only when it hashes to its name."""
-        if _SHA256.fullmatch(name) is None:
+        if not (is_digest(name) if sender.is_restore else _SHA256.fullmatch(name)):
+            kind = "blake3" if sender.is_restore else "sha256"
             raise InvalidError(
-                f"upload name {name[:80]!r} is not sha256: and 64 hexadecimal digits"
+                f"upload name {name[:80]!r} is not {kind}: and 64 hexadecimal digits"
             )
-        digest, size = await self.unfinished.receive(owner, name, chunks, offset)
-        await self._record(owner, (Upload(name, digest, size),))
+        digest, size = await self.unfinished.receive(sender.owner, name, chunks, offset)
+        await self._deliver(sender, (Upload(name, digest, size),))
+        self.unfinished.forget_whole(sender.owner, name)
         return BlobReply(digest=digest, size_bytes=size)
 
-    async def store_group(self, owner: str, body: AsyncIterable[Sequence[bytes]]) -> int:
+    async def store_group(self, sender: Sender, body: AsyncIterable[Sequence[bytes]]) -> int:
         """Store the small files of one request together, all or none, and return their number."""
-        uploads = await self._groups.store(body)
+        uploads = await self._groups.store(body, by_blake3=sender.is_restore)
         if uploads:
-            await self._record(owner, uploads)
+            await self._deliver(sender, uploads)
         return len(uploads)
 
+    async def _deliver(self, sender: Sender, uploads: tuple[Upload, ...]) -> None:
+        """Bring what has arrived on this host to its owners, and record it."""
+        blobs = [each.digest for each in uploads]
+        is_large = sum(each.size_bytes for each in uploads) > CACHED_BYTES_MAX
+        if await self.copies.secure(blobs=blobs) and is_large:
+            sender.warn(
+                "some of the upload has too few copies, because hosts are full or away;"
+                " hostctl cluster check shows which"
+            )
+        if not sender.is_restore:
+            await self._record(sender.owner, uploads)
+        if is_large:
+            await self.drop_spare(blobs)
+
+    async def drop_spare(self, blobs: Iterable[Digest]) -> None:
+        """Drop this host's copies of uploads that their owners have."""
+        if not self.cluster.is_alone:
+            await self.keeper.drop_spare(set(blobs))
+
     async def _record(self, owner: str, uploads: tuple[Upload, ...]) -> None:
-        await self.copies.secure(blobs=[each.digest for each in uploads])
         at_us = self.clock.wall_us()
         if self.store.all_hosts_know(uploaders.SCHEMA):
             key = await self.store.user_names.cache_key(owner)
@@ -76,24 +109,35 @@ class Uploads:
             await self.store.propose(RecordUploads(uploads=uploads, at_us=at_us))
 
     async def with_entries(
-        self, files: Sequence[SourceFile], make: Callable[[list[SourceEntry]], T]
+        self, files: Sequence[SourceFile], make: Callable[[list[SourceEntry], Described], T]
     ) -> T:
         """Return what ``make``, in a thread, makes of a client's files with their blobs.
 
         ``make`` looks at every blob, and raises BlobMissingError for one that is not on this host.
-        Only then are blobs sought on other hosts, and it runs once more.
+        It then runs once more with a description of all blobs, for which none is fetched.
 
         Raises:
             NotFoundError: a file was not uploaded.
         """
         names = [file.digest for file in files if file.digest is not None]
 
-        def make_with(blobs: Mapping[str, Digest]) -> T:
-            return make([_entry_of(file, blobs) for file in files])
+        def make_with(blobs: Mapping[str, Digest], described: Described) -> T:
+            return make([_entry_of(file, blobs) for file in files], described)
 
         with suppress(BlobMissingError):
-            return await asyncio.to_thread(make_with, await self._recorded(names))
-        return await asyncio.to_thread(make_with, await self.digests_of(names))
+            return await asyncio.to_thread(make_with, await self._recorded(names), UNDESCRIBED)
+        blobs = await self.digests_of(names)
+        sizes = await self.sizes_of(blobs.values())
+        tiny = {blob: size for blob, size in sizes.items() if size <= INLINE_MAX}
+        described: Described = {**sizes, **await self.fs.reader.small_blobs(tiny)}
+        return await asyncio.to_thread(make_with, blobs, described)
+
+    async def sizes_of(self, blobs: Collection[Digest]) -> dict[Digest, int]:
+        """Return the sizes of blobs on any host. The size that a client states is never used."""
+        sizes = await self.store.images.upload_sizes(blobs)
+        for blob in set(blobs) - sizes.keys():
+            sizes[blob] = await self.fs.reader.size_of(blob)
+        return sizes
 
     async def _recorded(self, names: Iterable[str]) -> dict[str, Digest]:
         """Return the blobs that were uploaded under these names, which need not be on this host."""
@@ -104,16 +148,20 @@ class Uploads:
     async def digests_of(self, names: Iterable[str]) -> dict[str, Digest]:
         """What the store has under names like ``sha256:…`` and ``blake3:…``; the rest is left out.
 
-        What another host has is brought here.
+        The blobs may lie on any host.
         """
         found = await self._recorded(names)
-        absent = await self._absent(set(found.values()))
-        if absent and self.cluster.peers is not None:
-            await asyncio.gather(*map(self.fs.have_blob, absent), return_exceptions=True)
-            absent = await self._absent(absent)
+        absent = await self.nowhere(set(found.values()))
         return {name: blob for name, blob in found.items() if blob not in absent}
 
-    async def _absent(self, blobs: set[Digest]) -> set[Digest]:
+    async def nowhere(self, blobs: Collection[Digest]) -> set[Digest]:
+        """Return those of the blobs that neither this host nor another holder has."""
+        absent = await self._absent(blobs)
+        if absent and self.fs.reader.fetcher.sources:
+            absent -= await self.copies.locate(absent)
+        return absent
+
+    async def _absent(self, blobs: Collection[Digest]) -> set[Digest]:
         def look() -> set[Digest]:
             return {blob for blob in blobs if not self.cas.has(blob)}
 

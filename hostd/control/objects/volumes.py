@@ -14,9 +14,16 @@ from hostd.control.objects.objects import object_info, required
 from hostd.control.objects.repeats import repeatable
 from hostd.control.objects.values import Uploads
 from hostd.errors import AlreadyExistsError, NotFoundError, ResourceExhaustedError
-from hostd.fs import ImageStore, Node
-from hostd.fs.image import SourceEntry
-from hostd.fs.volumes import ENTRIES_MAX, with_copies, with_files, with_tree, without
+from hostd.fs import ImageStore, Node, Tree
+from hostd.fs.image import Described, SourceEntry
+from hostd.fs.volumes import (
+    ENTRIES_MAX,
+    VOLUME_BYTES_MAX,
+    with_copies,
+    with_files,
+    with_tree,
+    without,
+)
 from hostd.ids import ImageId
 from hostd.model import (
     ObjectInfo,
@@ -40,6 +47,12 @@ MANY_FILES = 50_000
 """An upload of so many leaves enough freed memory behind to be worth giving back."""
 
 
+def _growth(tree: Tree, layer: Node) -> int:
+    """Return how many more bytes a tree has with the files of a layer."""
+    pairs = ((tree.lookup(path), new) for path, new in Tree(layer).walk() if not new.is_dir)
+    return sum(new.size - (old.size if old else 0) for old, new in pairs)
+
+
 @dataclass(frozen=True)
 class Volumes:
     """Changes the files, versions and quotas of volumes."""
@@ -50,10 +63,12 @@ class Volumes:
     volume_writer: VolumeWriter
     uploads: Uploads
 
-    def _nodes(self, files: list[SourceEntry], times_ns: Iterable[int]) -> list[tuple[str, Node]]:
+    def _nodes(
+        self, files: list[SourceEntry], described: Described, times_ns: Iterable[int]
+    ) -> list[tuple[str, Node]]:
         """In a thread: small files are read into the index."""
         return [
-            (each[0], self.images.source_node(each, mtime_ns=time_ns))
+            (each[0], self.images.source_node(each, described, mtime_ns=time_ns))
             for each, time_ns in zip(files, times_ns, strict=False)
         ]
 
@@ -99,12 +114,23 @@ class Volumes:
         make = functools.partial(self._nodes, times_ns=tree.times_ns if tree else repeat(now_ns))
         layer_with = functools.partial(with_tree, top=tree.directory) if tree else with_files
         files = await self.uploads.with_entries(wanted.files, make)
-        edit = functools.partial(
-            layer_with, files=files, force=wanted.force, skips_equal=skips_equal, now_ns=now_ns
-        )
+        room = VOLUME_BYTES_MAX - (latest.size_bytes if latest else 0)
+
+        def edit(old: Tree) -> Node:
+            layer = layer_with(
+                old, files, force=wanted.force, skips_equal=skips_equal, now_ns=now_ns
+            )
+            if sum(node.size for _, node in files) > room and _growth(old, layer) > max(room, 0):
+                raise ResourceExhaustedError(
+                    f"uploads may fill a volume with {VOLUME_BYTES_MAX / 2**40:g} TiB at most",
+                    hint="divide the files among several volumes",
+                )
+            return layer
+
         done = await self.volume_writer.change(
             volume_id, edit, author=VolumeAuthor(title="upload", owner=user), request_id=request_id
         )
+        await self.uploads.drop_spare(node.digest for _, node in files if node.digest)
         if len(files) >= MANY_FILES:
             await asyncio.to_thread(libc.return_free_memory)
         return done.version

@@ -11,13 +11,13 @@ from dataclasses import dataclass
 
 from hostd.agent.functions.function_spec import HOME
 from hostd.agent.functions.interpreter import NAMES
-from hostd.build.placing import owner_ids
+from hostd.build.placing import account_blobs, owner_ids
 from hostd.control.apps.registration import mount_points
 from hostd.control.objects.values import Uploads
 from hostd.control.work.job_program import check_program
 from hostd.errors import BlobError, Error, NotFoundError
 from hostd.fs import CAS, FileSystem, ImageStore, Node
-from hostd.fs.image import SourceEntry
+from hostd.fs.image import Described, SourceEntry
 from hostd.fs.tree import directory
 from hostd.ids import Digest, ImageId
 from hostd.jobs.container_spec import PATH_FILE, PATH_FILE_TEXT
@@ -45,17 +45,25 @@ class JobLayers:
             NotFoundError: a file was not uploaded, or an unchanged one is not at hand.
         """
         await self.fs.prepare_image(image)
-        earlier, unchanged = None, []
+        if self.images.manifest(image).config.user:
+            for blob in account_blobs(await asyncio.to_thread(self.images.tree, image)):
+                await self.fs.have_blob(blob)
+        earlier = None
+        unchanged: list[tuple[str, Node]] = []
         if job.unchanged is not None:
             earlier = await self._earlier_layer(image, job.directory, job.unchanged, owner)
-            unchanged = await asyncio.to_thread(
+            unchanged, absent = await asyncio.to_thread(
                 self._directories_with, job.unchanged, earlier, image, self.fs.whole_blobs()
             )
+            if lost := await self.uploads.nowhere(absent):
+                raise _not_at_hand(
+                    job.unchanged, f"the lab lacks the content of {absent[min(lost)]}"
+                )
 
-        def make(entries: list[SourceEntry]) -> ImageId:
+        def make(entries: list[SourceEntry], described: Described) -> ImageId:
             own = self._own_entries(image, job)
             paths = (path for path, *_ in own + entries)
-            nodes = list(zip(paths, self._nodes(image, job, own + entries), strict=True))
+            nodes = list(zip(paths, self._nodes(image, job, own + entries, described), strict=True))
             return self.images.save_source(unchanged + nodes, base=image, earlier=earlier)
 
         return await self.uploads.with_entries(job.source, make), image
@@ -77,16 +85,17 @@ class JobLayers:
 
     def _directories_with(
         self, files: UnchangedFiles, layer: ImageId, image: ImageId, whole: Container[Digest]
-    ) -> list[tuple[str, Node]]:
+    ) -> tuple[list[tuple[str, Node]], dict[Digest, str]]:
         """Return implicit directories that hold the unchanged files, each before those inside it.
 
-        The files' blobs must be on this host.
+        The second result has the blobs that this host lacks, each with the path of a file.
         """
         try:
             tree, below = self.images.tree(layer), self.images.tree(image)
         except (NotFoundError, BlobError) as error:
             raise _not_at_hand(files, error.text) from error
         found: dict[bytes, Node] = {}
+        absent: dict[Digest, str] = {}
         for path, names in files.names.items():
             real = below.resolve(os.fsencode(path))
             parent = None if real == b"/" else tree.lookup(real)
@@ -97,9 +106,10 @@ class JobLayers:
                 if node is None or not stat.S_ISREG(node.mode):
                     raise _not_at_hand(files, f"it has no file {path}/{name:.255}")
                 if not (node.digest is None or node.digest in whole or self.cas.has(node.digest)):
-                    raise _not_at_hand(files, f"this host lacks the content of {path}/{name}")
+                    absent[node.digest] = f"{path}/{name}"
                 taken[key] = node
-        return [(os.fsdecode(real), found[real]) for real in sorted(found) if found[real].children]
+        filled = sorted(real for real in found if found[real].children)
+        return [(os.fsdecode(real), found[real]) for real in filled], absent
 
     def _own_entries(self, image: ImageId, job: NewJob) -> list[SourceEntry]:
         """Return what hostd adds to the files of every job."""
@@ -111,7 +121,9 @@ class JobLayers:
             entries.append((f"{packages}/{PATH_FILE}", content, 0o644, "file", None))
         return entries
 
-    def _nodes(self, image: ImageId, job: NewJob, entries: list[SourceEntry]) -> list[Node]:
+    def _nodes(
+        self, image: ImageId, job: NewJob, entries: list[SourceEntry], described: Described
+    ) -> list[Node]:
         uid, gid = self._owner_of_files(image)
         own = f"{HOME}/", f"{job.directory}/"
 
@@ -121,7 +133,7 @@ class JobLayers:
                 found["mtime_ns"] = min(max(time_ns, 0), _MTIME_NS_MAX)
             return found
 
-        return [self.images.source_node(each, **attributes(each[0])) for each in entries]
+        return [self.images.source_node(each, described, **attributes(each[0])) for each in entries]
 
     def _site_packages(self, image: ImageId, env: Mapping[str, str]) -> str | None:
         """That of the first Python on the job's PATH."""

@@ -13,6 +13,7 @@ from hostd.clock import Clock, scaled
 from hostd.control.access.identities import Identities
 from hostd.control.access.standing import check_can_tie, tie_to_workspace, untie_from_workspace
 from hostd.control.apps.registration import Registration
+from hostd.control.work.home_copies import HomeCopies
 from hostd.control.work.placer import Placer
 from hostd.errors import (
     ConflictError,
@@ -48,7 +49,7 @@ log = get_logger(__name__)
 
 LOOK_S, TEND_EVERY_S = 0.02, scaled(5.0)
 WAIT_S = 600.0
-"""How long a request waits for a start or a stop, which may have a large home to copy."""
+"""How long a request waits for a start or a stop while its host copies no files."""
 
 
 @dataclass(frozen=True)
@@ -61,6 +62,7 @@ class WorkspaceControl:
     placer: Placer
     attempts: SingleAttempts
     registration: Registration
+    home_copies: HomeCopies
     _starts: defaultdict[str, asyncio.Lock] = field(
         default_factory=lambda: defaultdict(asyncio.Lock)
     )
@@ -197,6 +199,8 @@ class WorkspaceControl:
         if row.host_id and not self.attempts.host(row.host_id).is_connected:
             self._check_saved(row, wanted)  # Giving its run up cannot be undone.
         await self.stop(row, f"it was moved to host {host.name}")
+        if row.host_id and not (await self._row(row.id)).is_saved_whole:
+            await self.home_copies.wait_published(row.host_id, row.id, row.moves)
         self._check_saved(await self._row(row.id), wanted)
         await self.store.propose(
             workspaces.MoveWorkspace(at_us=self.clock.wall_us(), id=row.id, host_id=host.id)
@@ -316,12 +320,17 @@ class WorkspaceControl:
         self, row: WorkspaceRow, container_id: str, *, until_end: bool = False
     ) -> JobAttemptRow | None:
         """Return an attempt when it has ended, or without ``until_end`` when it runs."""
-        until_s = asyncio.get_running_loop().time() + WAIT_S
+        asked_s = asyncio.get_running_loop().time()
+        until_s = asked_s + WAIT_S
         while asyncio.get_running_loop().time() < until_s:
             found = await self.attempts.find(container_id)
             if found is None or found.ended_at_us or (found.began_at_us and not until_end):
                 return found
             self._check_host(row)
+            if (now_s := asyncio.get_running_loop().time()) > asked_s + WAIT_S / 10:
+                asked_s = now_s
+                if await self.home_copies.is_copying(found.host_id, row.id, row.moves):
+                    until_s = now_s + WAIT_S
             await asyncio.sleep(LOOK_S)
         raise TimeoutError(
             f"workspace {row.name} still {'stops' if until_end else 'starts'} after"

@@ -14,7 +14,14 @@ from hostd.clock import Clock
 from hostd.errors import ConflictError
 from hostd.fs import Node, Tree
 from hostd.fs.garbage import Secure
-from hostd.fs.patching import Change, change_of, save_patched, save_plain, view_of
+from hostd.fs.patching import (
+    Change,
+    change_of,
+    save_around_pieces,
+    save_patched,
+    save_plain,
+    view_of,
+)
 from hostd.fs.saving.merging import Loss, Merge, files_in
 from hostd.fs.volume_space import Space, measure
 from hostd.fs.volumes import empty_volume
@@ -202,8 +209,10 @@ class VolumeWriter:
         done, written = await asyncio.to_thread(patch)
         if not isinstance(done, Change):
             return done, written
+        if new := await asyncio.to_thread(save_around_pieces, images, image, done, volume_id):
+            return new, written
         if self._fs is not None:
-            await self._fs.have_pieces(image)
+            await self._fs.have_pieces(image, done.patch)
         return await asyncio.to_thread(rewrite, done), written
 
     async def _commit(

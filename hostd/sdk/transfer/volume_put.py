@@ -11,12 +11,13 @@ from typing import TYPE_CHECKING
 
 from hostd.errors import InvalidError
 from hostd.sdk.source import Entry
+from hostd.sdk.transfer.limits import UploadSize
 from hostd.sdk.transfer.volume_tree import VolumeTree
 from hostd.sdk.units import plain
 from hostd.sdk.upload import Contents
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Callable, Iterable, Iterator
 
     from hostd.sdk.output import Observer
     from hostd.sdk.upload import Upload
@@ -57,6 +58,8 @@ class VolumePut:
         directory, name = posixpath.split(path)
         entry = Entry(name, self._local, mode=stat.S_IMODE(status.st_mode), status=status)
 
+        self._checked_size([entry], may_replace=self._force)
+
         def send() -> None:
             client = self._volume._client
             with self._contents.uploading(client, self._observer, status.st_size) as upload:
@@ -64,14 +67,18 @@ class VolumePut:
 
         self._run(send, "the file's modification time is not kept")
 
-    def send_directory(self, directory: str, step_names: int, measure: Callable[[], int]) -> None:
-        """Put the directory there, so many names at a time. ``measure`` sizes up a large one."""
+    def send_directory(
+        self, directory: str, step_names: int, measure: Callable[[], Iterable[Entry]]
+    ) -> None:
+        """Put the directory there, so many names at a time. ``measure`` lists a large one."""
 
         def send() -> None:
             entries = self._tree.entries()
             step = list(islice(entries, step_names))
             has_steps = len(step) == step_names
-            size_bytes = measure() if has_steps else sum(map(size_of, step))
+            size_bytes = self._checked_size(
+                measure() if has_steps else step, may_replace=self._force or has_steps
+            )
             if not self._tree.files_only:
                 top = os.stat(self._local)
                 step.insert(
@@ -91,6 +98,13 @@ class VolumePut:
             "modification times, empty directories and the modes of directories are not kept,"
             " and links to files become copies",
         )
+
+    def _checked_size(self, entries: Iterable[Entry], *, may_replace: bool) -> int:
+        total = UploadSize(self._volume)
+        for entry in entries:
+            total.add(entry.local, size_of(entry))
+        total.check(may_replace=may_replace, warn=self._warn)
+        return total.size_bytes
 
     def _run(self, send: Callable[[], None], lost_before_0_4: str) -> None:
         try:

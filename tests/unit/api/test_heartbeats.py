@@ -49,6 +49,7 @@ async def port(disk_answers: threading.Event) -> AsyncIterator[int]:
     app = web.Application(middlewares=[answer_problems, beats])
     for route in (
         Route("GET", "/grows", slow, "", grows=True),
+        Route("POST", "/grows", slow, "", grows=True),
         Route("GET", "/plain", slow, ""),
         Route("POST", "/refuse", refuse, "", grows=True),
     ):
@@ -127,6 +128,12 @@ async def test_only_clients_that_understand_heartbeats_get_them(
     with closing(writer):
         writer.write(f"GET /grows?s=0.2 HTTP/1.1\r\nHost: lab\r\n{headers}\r\n\r\n".encode())
         assert (await reader.readline()).split()[1] == status
+
+
+async def test_a_success_may_come_before_the_end_of_the_body(client: Client) -> None:
+    padding = itertools.repeat(bytes(2**18))
+    assert await asyncio.to_thread(client.upload, "/grows?s=0", padding) == "done"
+    assert await ask(client, "/grows?s=0") == "done"
 
 
 async def test_a_refusal_ends_an_upload_of_any_size(client: Client) -> None:

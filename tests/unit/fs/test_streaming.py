@@ -7,22 +7,25 @@ import os
 import random
 from contextlib import closing
 from pathlib import Path
+from urllib.request import Request, urlopen
 
 import pytest
 
-from hostd.backup.places import Directory
+from hostd.backup.places import Directory, open_place
 from hostd.backup.repository import Repository
 from hostd.build.packing import pack
 from hostd.clock import SystemClock
 from hostd.errors import BlobCorruptError, BlobMissingError
 from hostd.fs import CAS, DirectorySource, Fetcher, ImageStore, Node, Tree
 from hostd.fs.chunks import BIG_BLOB_MIN, CHUNK_BYTES
+from hostd.fs.patching import change_of, save_around_pieces, save_with_pieces, view_of
 from hostd.fs.saving.restoring import restore_tree
 from hostd.fs.streaming.blocking import BlockingReader
 from hostd.fs.streaming.reader import ContentReader
-from hostd.fs.tree import Piece, blob_file, directory
+from hostd.fs.tree import Piece, blob_file, directory, facts_of
 from hostd.ids import digest
 from hostd.model import ImageConfig
+from tests.fakes.s3 import empty_s3
 
 pytestmark = pytest.mark.anyio
 
@@ -120,3 +123,32 @@ async def test_a_backup_keeps_no_stream_that_is_not_its_blob(tmp_path: Path) -> 
         with pytest.raises(BlobCorruptError):
             await repository.upload_stream((digest("0" * 64), 5), [b"other"])
         assert await repository.blobs() == {}
+
+
+@pytest.mark.parametrize("size", [5, 17 << 20])
+def test_a_stream_reaches_a_bucket_whole(size: int) -> None:
+    data, keys = os.urandom(size), {"AWS_ACCESS_KEY_ID": "dummy", "AWS_SECRET_ACCESS_KEY": "dummy"}
+    with empty_s3() as url:
+        urlopen(Request(f"{url}/lab", method="PUT")).close()
+        place = open_place("s3://lab/backups", url, keys)
+        pieces = (data[at : at + 999_999] for at in range(0, size, 999_999))
+        place.upload_stream("blob", pieces, size)
+        assert place.read("blob", 0, size + 1) == data
+
+
+def test_a_new_index_leaves_a_large_growing_file_in_its_pieces(there: CAS, tmp_path: Path) -> None:
+    images, pieces = (
+        ImageStore(there, tmp_path / "a"),
+        (Piece(1 << 40, digest("1" * 64)), Piece(1, None, b"x")),
+    )
+    log = blob_file(digest("2" * 64), (1 << 40) + 1, pieces=pieces)
+    root = directory(children={b"logs": directory(0o700, children={b"log": log})})
+    image = save_with_pieces(images, Tree(root), ImageConfig())
+    change = change_of(view_of(images, image), tree_of(there, [bytes(2_000)]).root)
+    assert change.patch is not None
+    expected = {path: facts_of(e) for path, e in view_of(images, image, change.patch).tree.walk()}
+    new = save_around_pieces(images, image, change, "vo-1")
+    assert new is not None
+    assert {path: facts_of(e) for path, e in view_of(images, new).tree.walk()} == expected
+    assert images.manifest(new).size_bytes == log.size + 2_000
+    assert images.tree(images.base_of(new)).lookup(b"/0") is not None

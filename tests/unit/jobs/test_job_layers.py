@@ -9,7 +9,8 @@ import pytest
 from hostd.control.objects.values import Uploads
 from hostd.control.work.job_layer import JobLayers
 from hostd.errors import NotFoundError
-from hostd.fs import CAS, ImageStore, Tree
+from hostd.fs import CAS, Fetcher, ImageStore, Tree
+from hostd.fs.streaming.reader import ContentReader
 from hostd.fs.tree import directory, symlink
 from hostd.model import ImageConfig, SourceFile
 from hostd.model.jobs import NewJob, UnchangedFiles
@@ -26,13 +27,14 @@ def images(tmp_path, monkeypatch):
 
 def layers_of(images, earlier=None, workdir="/job"):
     """Files are named by their blobs. Ada's job "fc-1" has the ``earlier`` layers."""
-    fs = SimpleNamespace(prepare_image=AsyncMock(), whole_blobs=frozenset)
+    reader = ContentReader(images.cas, Fetcher(images.cas, [], 20))
+    fs = SimpleNamespace(prepare_image=AsyncMock(), whole_blobs=frozenset, reader=reader)
     row = SimpleNamespace(owner="ada", layers=earlier, program=SimpleNamespace(directory=workdir))
     store = SimpleNamespace(
         images=SimpleNamespace(uploads=AsyncMock(return_value={})),
         jobs=SimpleNamespace(get=AsyncMock(side_effect={"fc-1": row}.get)),
     )
-    uploads = Uploads(store, None, SimpleNamespace(peers=None), images.cas, fs, None, None)
+    uploads = Uploads(store, None, SimpleNamespace(peers=None), images.cas, fs, None, None, None)
     return JobLayers(images.cas, images, fs, uploads, store)
 
 

@@ -1,0 +1,67 @@
+"""Lets the leader wait for a workspace's host while that host saves or restores a large home."""
+
+from __future__ import annotations
+
+import math
+from dataclasses import dataclass
+from typing import Final
+
+import msgspec
+
+from hostd.errors import Error
+from hostd.ids import HostId
+from hostd.log import get_logger
+from hostd.peer import Cluster, Peers
+from hostd.workspace.homes import Homes
+
+log = get_logger(__name__)
+
+SERVICE: Final = "workspace.copying"
+ASK_S: Final = 30.0
+
+
+class _Question(msgspec.Struct, frozen=True):
+    workspace_id: str
+    moves: int
+    publishes: bool
+
+
+class _Answer(msgspec.Struct, frozen=True):
+    is_copying: bool
+
+
+@dataclass(frozen=True)
+class HomeCopies:
+    """Asks a host about one home. A host that cannot answer counts as one that copies nothing."""
+
+    host_id: HostId
+    cluster: Cluster
+    homes: Homes
+
+    def offer(self, peers: Peers) -> None:
+        """Answer the leader's questions."""
+        peers.answer(SERVICE, _Question, self._answer)
+
+    async def is_copying(self, host: str, workspace_id: str, moves: int) -> bool:
+        """Return whether the host is restoring the home, or saving it after a stop."""
+        return await self._ask(HostId(host), _Question(workspace_id, moves, False), ASK_S)
+
+    async def wait_published(self, host: str, workspace_id: str, moves: int) -> None:
+        """Wait while the host brings its last save to the owners, unless they fall silent."""
+        await self._ask(HostId(host), _Question(workspace_id, moves, True), math.inf)
+
+    async def _ask(self, host: HostId, question: _Question, limit_s: float) -> bool:
+        try:
+            if host == self.host_id or (peers := self.cluster.peers) is None:
+                return (await self._answer(host, question)).is_copying
+            answer = await peers.request(host, SERVICE, question, _Answer, timeout_s=limit_s)
+        except (Error, OSError) as error:
+            log.info("a host has not said how far a home is copied", host=host, why=str(error))
+            return False
+        return answer.is_copying
+
+    async def _answer(self, _asker: HostId, question: _Question) -> _Answer:
+        home = self.homes.of(question.workspace_id, question.moves)
+        if question.publishes and home.saved().at_us:
+            await self.homes.publish(home)
+        return _Answer(self.homes.is_copying(home))
