@@ -8,7 +8,7 @@ import pytest
 
 from tests.cluster.lab import Lab, installed
 from tests.releases import unpack_release
-from tests.support.file_story import Story
+from tests.support.file_story import STEPS, Story
 
 pytestmark = [pytest.mark.cluster, pytest.mark.root]
 FIRST = int(os.environ.get("HOSTD_STORY_FIRST", "0"))
@@ -34,7 +34,7 @@ def stories_on(install):
 def test_the_story_finds_the_losses_of_release_0_3_0(tmp_path):
     install = partial(installed, version="0.3.0", source=unpack_release("0.3.0", tmp_path))
     with stories_on(install) as new_story, new_story(0) as story:
-        story.tell(LENGTH)
+        story.tell(LENGTH, STEPS)
         lost = story.lost_in_silence()
     print(f"{len(lost)} of {len(story.written)} writes are lost in silence")
     assert lost

@@ -37,6 +37,8 @@ STEPS = {
     "switch_quota": 1,
     "kill_daemon": 1,
 }
+STORE_STEPS = {"collect_garbage": 1, "lose_copies": 1}
+"""Release 0.3.0 counts no copies."""
 
 
 class Story:
@@ -47,6 +49,7 @@ class Story:
         self.host, self.image, self.log = lab.hosts[0], image, []
         self.host_ids = [host_id_of(each) for each in lab.hosts]
         self.lines = (f"line-{number}" for number in itertools.count())
+        self.began_s = time.time()
         self.written, self.destroyed = set(), set()
         self.workspaces, self.tasks, self.has_quota = [], [], False
         self.volume = hostd.Volume.from_name(
@@ -75,8 +78,8 @@ class Story:
         for workspace in self.workspaces:
             self.ask("DELETE", f"/workspaces/{workspace}")
 
-    def tell(self, length):
-        for step in self.dice.choices(list(STEPS), list(STEPS.values()), k=length):
+    def tell(self, length, steps=STEPS | STORE_STEPS):
+        for step in self.dice.choices(list(steps), list(steps.values()), k=length):
             self.log.append(step)
             getattr(self, step)()
         while self.tasks:
@@ -132,6 +135,25 @@ class Story:
     def switch_quota(self):
         self.has_quota = not self.has_quota
         self.ask("PUT", f"{self.route}/quota", {"size_bytes": 1 if self.has_quota else None})
+
+    def collect_garbage(self):
+        self.ask("POST", f"/hosts/{self.dice.choice(self.host_ids)}/cas/gc", {"grace_s": 60})
+
+    def lose_copies(self):
+        """One disk loses the story's files that the other has too, and the repair restores them."""
+        loser, other = (
+            each.data_dir / "cas/objects" for each in self.dice.sample(self.lab.hosts, 2)
+        )
+        for path in loser.glob("*/*"):
+            with suppress(FileNotFoundError):
+                is_new = path.stat().st_mtime > self.began_s
+                if (
+                    is_new
+                    and (other / path.relative_to(loser)).exists()
+                    and b"line-" in path.read_bytes()[:16]
+                ):
+                    path.unlink()
+        self.lab.wait_for_copies()
 
     def kill_daemon(self):
         shown = (self.ask("GET", f"/workspaces/{each}") for each in self.workspaces)
