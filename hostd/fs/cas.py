@@ -229,7 +229,8 @@ class CAS:
             why = f"hostd keeps the last {self.reserve_bytes >> 20} MiB of this disk for its state"
             if self.disks.others and within is not self._home:
                 why = "a file must fit one of this host's store directories, and none has the room"
-            self.refused_bytes = max(self.refused_bytes, so_far + size)
+            if size <= self._size_max(within):
+                self.refused_bytes = max(self.refused_bytes, so_far + size)
             raise StorageFullError(
                 f"no space is left for {size:,} more bytes: {why}",
                 hint="hostctl disk shows what takes it",

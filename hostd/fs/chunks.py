@@ -107,8 +107,14 @@ class ChunkStore:
 
     def forget(self, name: Digest) -> None:
         """Remove the list and what there is of an incomplete blob."""
-        for path in (self._lists / hex_of(name), self.partial_path(name)):
-            path.unlink(missing_ok=True)
+        (self._lists / hex_of(name)).unlink(missing_ok=True)
+        self.remove_partial(name)
+
+    def remove_partial(self, name: Digest) -> None:
+        """Remove a blob's partial file. A disk that was away may have brought a second one."""
+        for each in self._cas.disks.all:
+            if os.access(path := f"{each.partial}/{hex_of(name)}", os.F_OK):
+                Path(path).unlink(missing_ok=True)
 
     def partial_path(self, name: Digest) -> Path:
         """Where an incomplete blob lies; a path that does not exist if there is none."""

@@ -339,11 +339,17 @@ class Fetcher:
             else:
                 return
         if chunks or await self._reader.holders_list(d):
-            await self._fetch_all_chunks(d)
-        else:
-            blob = UnlistedBlob(d, size, self._sources, self._threads)
-            await blob.download(self._cas, self._chunks, functools.partial(self._report, d))
-            self._count["fetched"] += 1
+            try:
+                await self._fetch_all_chunks(d)
+            except BlobCorruptError:  # The fault may be the list's, and the digest needs none.
+                log.warning("no copy fits the chunk list of a blob", blob=d)
+            else:
+                return
+        blob = UnlistedBlob(d, size, self._sources, self._threads)
+        await blob.download(self._cas, self._chunks, functools.partial(self._report, d))
+        self._chunks.remove_partial(d)
+        self.partials.forget(d)
+        self._count["fetched"] += 1
 
     async def _bring_small(self, d: Digest) -> None:
         async def ask(source: BlobSource) -> list[bytes]:
@@ -441,7 +447,7 @@ class Fetcher:
         partial = self.partials.find(d)
         if partial is None:  # A small blob, for a root that lacks the layer of its directory.
             await self._for_reader(lambda: self.fetch(d))
-            self._chunks.partial_path(d).unlink(missing_ok=True)
+            self._chunks.remove_partial(d)
             return
         if not 0 <= number < len(partial.chunks):
             raise BlobMissingError(f"blob {d} has no chunk {number}", blob=d)
@@ -449,7 +455,8 @@ class Fetcher:
         self._ahead.note(d, number, len(partial.chunks))
         if not partial.holds(number):
             await self._for_reader(lambda: self._bring_chunk(d, number))
-            self.partials.note_read(partial, number)
+            if self.arriving(d) is partial:
+                self.partials.note_read(partial, number)
 
     def arriving(self, d: Digest) -> PartialBlob | None:
         """What there is of a big blob that this host is fetching: others may have it already."""
@@ -458,7 +465,7 @@ class Fetcher:
     def release(self, d: Digest) -> None:
         """Nobody reads this big blob any more: stop reading ahead, and keep it if it is complete.
 
-        It stays a partial file until now, because an open blob could not give way.
+        On a tight disk it has stayed a partial file, because an open blob cannot give way.
         """
         self._ahead.stop(d)
         if (partial := self.arriving(d)) is not None:
@@ -473,12 +480,14 @@ class Fetcher:
     async def _bring_chunk(self, d: Digest, number: int, *, is_ahead: bool = False) -> None:
         if not self._is_whole_here(d) and not (partial := self._partial(d)).holds(number):
             await self._once((d, number), lambda: self._get_chunk(partial, number, is_ahead))
+            if self.partials.may_stay(partial):
+                self.spawn(self._finish(partial))
 
     def _is_whole_here(self, d: Digest) -> bool:
         if not self._cas.has(d):
             return False
         # If the blob were evicted just now, hostd-fs would take our answer to be about this file.
-        self._chunks.partial_path(d).unlink(missing_ok=True)
+        self._chunks.remove_partial(d)
         return True
 
     def _partial(self, d: Digest) -> PartialBlob:

@@ -21,7 +21,7 @@ from pathlib import Path
 from typing import Final
 
 from hostd import libc
-from hostd.errors import StorageFullError
+from hostd.errors import BlobMissingError, StorageFullError
 from hostd.fs.cas import CAS
 from hostd.fs.chunks import CHUNK_BYTES, ChunkStore
 from hostd.fs.disks.directory import StoreDirectory
@@ -93,6 +93,10 @@ class ChunkCache:
         self._streamed.discard(blob)
         self._open.discard(blob)
 
+    def may_stay(self, blob: PartialBlob) -> bool:
+        """Return whether a file is complete, and the disk can spare it while it is open."""
+        return blob.is_complete and self._cas.room(blob.directory) > 2 * _headroom(blob.directory)
+
     def _dequeue(self, chunk: _Chunk) -> bool:
         queues = (self._passed, self._current, self._unread)
         return any(queue.pop(chunk, None) is not None for queue in queues)
@@ -134,20 +138,24 @@ class ChunkCache:
             try:
                 yield file.fileno()
             finally:
-                del self.blobs[blob.name]
-                self._open.discard(blob)
-                self._streamed.discard(blob)
-                for number in blob.written:
-                    self._dequeue((blob, number))
+                self.forget(blob.name)
+
+    def forget(self, d: Digest) -> None:
+        """Take a blob out of the cache, because its partial file is gone."""
+        if (blob := self.blobs.pop(d, None)) is not None:
+            self.note_closed(blob)
+            for number in blob.written:
+                self._dequeue((blob, number))
 
     @contextlib.contextmanager
     def _opened(self, blob: PartialBlob) -> Iterator[int]:
-        try:
-            file = os.open(blob.path, os.O_RDWR | os.O_CLOEXEC)
-        except OSError:
-            if blob.exists():
-                raise
-            self._streamed.discard(blob)
+        if self.blobs.get(blob.name) is not blob:  # Two records of one file would disagree.
+            raise BlobMissingError(f"blob {blob.name} was replaced meanwhile", may_return=True)
+        file = None
+        if blob.exists():
+            with contextlib.suppress(FileNotFoundError):
+                file = os.open(blob.path, os.O_RDWR | os.O_CLOEXEC)
+        if file is None:
             file = blob.create(self._directory_for(blob))
         try:
             if os.fstat(file).st_size != blob.chunks.size:
@@ -196,7 +204,7 @@ class ChunkCache:
 
         disk, room = place.disk(), cas.room(place)
         is_too_large = blob.lacking_bytes > room + disk.total_bytes - disk.free_bytes
-        headroom = min(disk.total_bytes // HEADROOM_SHARE, HEADROOM_BYTES_MAX)
+        headroom = _headroom(place)
         if is_too_large or (room < headroom and time.monotonic() < self._tight_until_s):
             self._streamed.add(blob)
         if room < needed() and blob not in self._streamed:
@@ -222,14 +230,17 @@ class ChunkCache:
             await asyncio.sleep(0 if has_dropped else JUST_ASKED_S)
 
     async def shed(self, size: int, *, only_streamed: bool = False) -> int:
-        """Drop up to so many bytes of the chunks that no reader is at, and return how many."""
+        """Drop up to so many bytes of chunks, and return how many. A second call may find more."""
         if size <= 0:
             return 0
         for d in list(self._store.partials()):  # An earlier daemon's files may still be open.
             self.find(d)
         async with self._dropping:
             spare = (e for e in self._spare() if not only_streamed or e[0][0] in self._streamed)
-            return await self._drop(size, spare, None)
+            dropped = await self._drop(size, spare, None)
+            return (
+                dropped if dropped or only_streamed else await self._drop(size, self._all(), None)
+            )
 
     def _spare(self) -> Iterator[tuple[_Chunk, float]]:
         """Yield the chunks that readers will not need soon, the least useful first."""
@@ -260,7 +271,7 @@ class ChunkCache:
             if len(holes) * CHUNK_BYTES >= size:
                 break
             chosen.append((blob, number))
-            if number in blob.written and blob.exists():
+            if self.blobs.get(blob.name) is blob and number in blob.written and blob.exists():
                 holes.append((blob, number))
         try:
             # No await until all counters are raised: see ``drop_counters.py``.
@@ -281,6 +292,10 @@ class ChunkCache:
         for blob, number in holes:
             blob.written.discard(number)
         return len(holes) * CHUNK_BYTES
+
+
+def _headroom(directory: StoreDirectory) -> int:
+    return min(directory.disk().total_bytes // HEADROOM_SHARE, HEADROOM_BYTES_MAX)
 
 
 def _punch(chunks: Sequence[tuple[Path, int]]) -> None:

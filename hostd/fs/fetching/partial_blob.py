@@ -48,8 +48,9 @@ class PartialBlob:
             self.written.update(n for n in _chunks_with_data(file.fileno()) if n < len(chunks))
 
     def exists(self) -> bool:
-        """Return whether the file is there. If it was deleted, forget what it had."""
-        if self.is_finishing or os.access(self.path, os.F_OK):
+        """Return whether hostd-fs would find this very file. If not, forget what it had."""
+        is_first = not self._cas.disks.added or self._store.partial_path(self.name) == self.path
+        if self.is_finishing or (is_first and os.access(self.path, os.F_OK)):
             return True
         self.present.clear()
         self.written.clear()
@@ -84,7 +85,7 @@ class PartialBlob:
         self.written.clear()
         self.directory, self.path = directory, directory.partial / hex_of(self.name)
         with storage_errors():
-            self.path.unlink(missing_ok=True)
+            self._store.remove_partial(self.name)
             return os.open(self.path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, BLOB_MODE | 0o200)
 
     def is_right(self, file: int, number: int) -> bool:

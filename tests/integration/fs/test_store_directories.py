@@ -16,7 +16,7 @@ from hostd.errors import StorageFullError
 from hostd.fs import CAS, DirectorySource, Fetcher, ImageStore
 from hostd.fs.batch import Batch
 from hostd.fs.behind import WriteBehind
-from hostd.fs.chunks import BIG_BLOB_MIN
+from hostd.fs.chunks import BIG_BLOB_MIN, ChunkStore
 from hostd.fs.disks.moving import Mover, bring_home
 from hostd.fs.disks.roster import STORE, attach
 from tests.integration.fs.fs_host import Host, bytes_of, until
@@ -201,3 +201,13 @@ def test_new_directory_waits_for_its_line_in_fstab(tmp_path: Path) -> None:
     (place := tmp_path / "disk").mkdir()
     (fstab := tmp_path / "fstab").write_text(f"/dev/absent {place} ext4 nofail 0 2\n")
     assert "not mounted" in attach(tmp_path / "cas", [place], fstab).entries[str(place)].problem
+
+
+async def test_partial_file_on_a_returning_disk_gives_no_zeros(machine: Machine) -> None:
+    cas, content = machine.start(machine.a), os.urandom(BIG_BLOB_MIN)
+    fetcher, name = Fetcher(cas, [RangeSource(content)], 60.0), name_of(content)
+    await fetcher.chunk_list(name, len(content))
+    await fetcher.fetch_chunk(name, 0)
+    (cas.disks.home.partial / name[7:]).write_bytes(bytes(100))
+    await fetcher.fetch_chunk(name, 0)
+    assert ChunkStore(cas).partial_path(name).read_bytes()[:100] == content[:100]

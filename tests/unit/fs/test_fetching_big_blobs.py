@@ -10,7 +10,7 @@ import pytest
 
 from hostd.errors import BlobCorruptError, BlobMissingError, InvalidError, TimeoutError
 from hostd.fs import CAS, Fetcher
-from hostd.fs.chunks import BIG_BLOB_MIN, CHUNK_BYTES, ChunkStore
+from hostd.fs.chunks import BIG_BLOB_MIN, CHUNK_BYTES, ChunkList, ChunkStore
 from tests.support.blob_sources import RangeSource, name_of
 
 BIG = os.urandom(BIG_BLOB_MIN + 12_345)
@@ -105,3 +105,24 @@ async def test_silent_source_is_passed_over(cas: CAS) -> None:
     silent.silent_after = 0
     await Fetcher(cas, [silent, RangeSource(b"content")], 1.0).fetch(name_of(b"content"))
     assert cas.has(name_of(b"content"))
+
+
+async def test_wrong_chunk_list_is_replaced(cas: CAS) -> None:
+    ChunkStore(cas).keep(NAME, wrong := ChunkList(len(BIG), bytes(5 * 32)))
+    await Fetcher(cas, [RangeSource(BIG)], 30.0).fetch(NAME, len(BIG))
+    assert cas.verify(NAME)
+    assert ChunkStore(cas).find(NAME) != wrong
+
+
+async def test_wait_for_room_is_no_lack_of_progress(cas: CAS) -> None:
+    class SlowReclaimer:
+        async def make_room(self, lacking) -> None:
+            await asyncio.sleep(1.0)
+            cas.reserve_bytes = 0
+
+        def note_fetched(self, digests) -> None:
+            pass
+
+    cas.reclaimer, cas.reserve_bytes = SlowReclaimer(), cas.space().total_bytes - 2**20
+    await Fetcher(cas, [RangeSource(BIG[:100_000])], 0.5).fetch(name_of(BIG[:100_000]))
+    assert cas.reserve_bytes == 0
