@@ -26,3 +26,11 @@ def large_buffer(size: int) -> memoryview:
     with suppress(OSError):  # The kernel has none.
         memory.madvise(_HUGE_PAGE)
     return memoryview(memory)
+
+
+def aligned_buffer(size: int) -> memoryview:
+    """Return writable memory that begins at a page, for copies from and to the page cache.
+
+    A large bytearray begins 16 bytes into a page, which makes such copies slow on AMD processors.
+    """
+    return memoryview(mmap.mmap(-1, size, flags=mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS))

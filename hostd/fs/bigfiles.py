@@ -29,6 +29,7 @@ from hostd.fs.chunks import BIG_BLOB_MIN, CHUNK_BYTES, ChunkStore
 from hostd.fs.fetching.drop_counters import DropCounters
 from hostd.ids import Digest, digest, hex_of
 from hostd.log import get_logger
+from hostd.memory import aligned_buffer
 
 log = get_logger(__name__)
 
@@ -44,7 +45,7 @@ DROPS_MAX: Final = 100
 
 REPLY_BYTES: Final = 1 << 20
 """The kernel asks for no more at a time."""
-_reply = memoryview(bytearray(REPLY_BYTES))
+_reply = aligned_buffer(REPLY_BYTES)
 
 FetchChunk = Callable[[Digest, int], Awaitable[None]]
 ReadInThread = Callable[[Callable[[], bytes]], Awaitable[bytes]]

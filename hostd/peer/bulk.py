@@ -33,7 +33,7 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 from struct import Struct
-from typing import Protocol
+from typing import Any, Protocol
 
 import msgspec
 
@@ -42,6 +42,7 @@ from hostd.fs.fetching.progress import current_watch
 from hostd.fs.sources import BATCH_BLOBS_MAX, Gate, Sink
 from hostd.ids import Digest, HostId, is_guest
 from hostd.log import get_logger
+from hostd.memory import aligned_buffer
 from hostd.peer.trust import Trust, host_of, server_name_of
 
 log = get_logger(__name__)
@@ -97,6 +98,16 @@ class Shelf(Protocol):
 
 
 _parts = msgspec.msgpack.Decoder(list[Part])
+
+
+class _Receiving(threading.local):
+    """Each thread receives into the same memory every time."""
+
+    def __init__(self) -> None:
+        self.buffer = aligned_buffer(BUFFER_BYTES)
+
+
+_receiving = _Receiving()
 
 
 class _Socket(ssl.SSLSocket):
@@ -225,7 +236,7 @@ class _Outgoing:
     def __init__(self, tls: ssl.SSLSocket, count: Callable[[int], None]) -> None:
         self._tls = tls
         self._count = count
-        self._buffer = memoryview(bytearray(BUFFER_BYTES))
+        self._buffer = aligned_buffer(BUFFER_BYTES)
         self._filled = 0
 
     def length(self, length: int) -> None:
@@ -235,6 +246,8 @@ class _Outgoing:
         self._filled += _LENGTH.size
 
     def file(self, descriptor: int, offset: int, length: int) -> None:
+        if length > BUFFER_BYTES:
+            self.flush()  # Pages and records then begin where the buffer does, on both sides.
         while length > 0:
             room = self._buffer[self._filled : self._filled + length]
             count = os.preadv(descriptor, [room], offset)
@@ -246,7 +259,9 @@ class _Outgoing:
 
     def flush(self) -> None:
         self._count(self._filled)
-        self._tls.sendall(self._buffer[: self._filled])
+        write, rest = _session(self._tls).write, self._buffer[: self._filled]
+        while rest:
+            rest = rest[write(rest) :]
         self._filled = 0
 
 
@@ -283,12 +298,20 @@ def _fill(
     tls: ssl.SSLSocket, room: memoryview, on_progress: Callable[[], None] = lambda: None
 ) -> None:
     """Receive exactly so many bytes."""
+    read = _session(tls).read
     while room:
-        count = tls.recv_into(room)
+        count = read(len(room), room)
         if not count:
             raise EOFError("the connection ended in the middle")
         room = room[count:]
         on_progress()
+
+
+def _session(tls: ssl.SSLSocket) -> Any:
+    """Return the C object behind a socket. The wrappers cost three Python calls for each 16 KiB."""
+    if (session := tls._sslobj) is None:  # type: ignore[attr-defined]
+        raise OSError("the connection is closed")
+    return session
 
 
 def _prepare(connection: socket.socket) -> None:
@@ -495,7 +518,7 @@ class _Reading:
             _fill(tls, memoryview(header))
         except (OSError, EOFError) as error:
             raise _Stale(str(error)) from error
-        buffer = memoryview(bytearray(BUFFER_BYTES))
+        buffer = _receiving.buffer
         for number in range(len(self._parts)):
             if number:
                 _fill(tls, memoryview(header))

@@ -41,6 +41,7 @@ from hostd.ids import Digest, HostId, ImageId, is_guest
 from hostd.log import get_logger
 from hostd.peer.bulk import Part
 from hostd.peer.channel import Channel, Priority
+from hostd.peer.holder_speeds import HolderSpeeds
 
 if TYPE_CHECKING:
     from hostd.fs import CAS, Fetcher, ImageStore, StoreKeeper
@@ -223,7 +224,7 @@ class PeerSource:
         self._peers = peers
         self._known: OrderedDict[Digest, _Known] = OrderedDict()
         self._sending: dict[HostId, int] = {}
-        """Bytes that each host was sending when it was asked last, to whomever."""
+        """Bytes that each host was sending to others when it was asked last."""
         self._asked: dict[HostId, int] = {}
         """Bytes that each host shall send to us, counted from when they are asked for."""
         self._latest: tuple[HostId | None, float] = None, 0.0
@@ -238,6 +239,7 @@ class PeerSource:
         self._stalled_until_s: dict[HostId, float] = {}
         """Hosts that fell silent in a transfer are asked last until then."""
         self._transfers = Watchdog()
+        self._speeds = HolderSpeeds()
 
     def _hosts(self) -> tuple[HostId, ...]:
         """Who is asked."""
@@ -260,6 +262,7 @@ class PeerSource:
         holders = self._holders(d, chunk=offset // CHUNK_BYTES if length else None)
         for host_id in holders:
             rest = None if length is None else length - tally.size
+            began_s, queued = time.monotonic(), self._asked.get(host_id, 0)
             try:
                 with _counted(self._asked, host_id, size), tally.noting(host_id, senders):
                     part = Part(d, offset + tally.size, rest)
@@ -271,6 +274,9 @@ class PeerSource:
                     self._silent.add(host_id)
                 log.info("blob not fetched; asking others", host=host_id, blob=d, why=str(error))
             else:
+                if size >= CHUNK_BYTES:
+                    beside = (queued + self._asked[host_id]) // 2
+                    self._speeds.note(host_id, size + beside, time.monotonic() - began_s)
                 self._latest = host_id, asyncio.get_running_loop().time() + LATEST_S
                 return
         raise self._missing(d, asked)
@@ -470,7 +476,13 @@ class PeerSource:
         damaged = self._damaged.get(d, ())
         now_s = time.monotonic()
         stalled = {each for each, until_s in self._stalled_until_s.items() if until_s > now_s}
-        return sorted(there, key=lambda e: (e in damaged, e in stalled, is_guest(e), self._load(e)))
+        slowness = self._speeds.slowness()
+
+        def rank(each: HostId) -> tuple[bool, bool, bool, float]:
+            duration = (self._load(each) + CHUNK_BYTES) * slowness.get(each, 1.0)
+            return each in damaged, each in stalled, is_guest(each), duration
+
+        return sorted(there, key=rank)
 
     def _load(self, host_id: HostId) -> int:
         """Bytes that a host has to send first."""
@@ -512,7 +524,13 @@ class PeerSource:
                 await asyncio.wait(asking, timeout=LATECOMERS_S)
             for task in asking:
                 task.cancel()
-        self._sending |= {host_id: each.sending_bytes for host_id, each in answers.items()}
+        self._note_holdings(names, answers, now_s)
+
+    def _note_holdings(
+        self, names: Sequence[Digest], answers: dict[HostId, Holdings], now_s: float
+    ) -> None:
+        for host_id, answer in answers.items():
+            self._sending[host_id] = max(answer.sending_bytes - self._asked.get(host_id, 0), 0)
         sizes = {host_id: _sizes(each) for host_id, each in answers.items()}
         for d in names:
             chunks: dict[HostId, int] = {}
@@ -523,6 +541,9 @@ class PeerSource:
                     chunks[host_id] = int.from_bytes(bits, "little")
             if chunks:
                 size = max(each.get(d, 0) for each in sizes.values())
+                if size >= BIG_BLOB_MIN and d in self._known:
+                    # A holder whose link we fill answers late, and is a holder all the same.
+                    chunks |= {e: n for e, n in self._known[d].hosts.items() if e not in answers}
                 known_s = KNOWN_S if size < BIG_BLOB_MIN else KNOWN_BIG_S
                 self._known[d] = _Known(now_s + known_s, chunks, size)
         while len(self._known) > KNOWN_MAX:

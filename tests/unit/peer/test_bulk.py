@@ -334,3 +334,18 @@ async def test_holder_whose_disk_hangs_is_passed_over(tmp_path: Path) -> None:
         finally:
             over.set()
         assert cas.verify(name)
+
+
+async def test_chunks_are_shared_among_holders_except_a_slow_one(
+    tmp_path: Path, monkeypatch
+) -> None:
+    monkeypatch.setattr(exchange, "LATECOMERS_S", 60.0)
+    monkeypatch.setattr(exchange, "ASK_TIMEOUT_S", 60.0)
+    monkeypatch.setattr(exchange, "KNOWN_S", 600.0)
+    async with asker_and_holders(tmp_path, 3) as (asker, holders, stores):
+        (name,), source = {cas.put_bytes(BIG) for cas in stores}, PeerSource(asker)
+        await source._learn([name])
+        for peers, seconds in zip(holders, (1.0, 0.01, 0.02), strict=True):
+            source._speeds.note(peers.host_id, CHUNK_BYTES, seconds)
+        await asyncio.gather(*(source.fetch(name, Sink(), length=BULK_MIN) for _ in range(6)))
+        assert [each.bulk_server.sent_bytes.total() // BULK_MIN for each in holders] == [0, 3, 3]
