@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import time
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Mapping
 from typing import TYPE_CHECKING, Final
@@ -18,6 +19,7 @@ from typing import TYPE_CHECKING, Final
 from hostd.errors import BlobError, BlobMissingError, ConflictError, Error, NotFoundError
 from hostd.fs.arrival import have_index
 from hostd.fs.garbage import Needed
+from hostd.fs.reclaim.collector import NAMING_S
 from hostd.fs.reclaim.image_parts import Difference, difference
 from hostd.fs.reclaim.partitions import partition_of
 from hostd.fs.reclaim.rules import REPLACED_BYTES_MIN
@@ -50,6 +52,9 @@ class Copies:
         self._holders, self._placements, self._fetcher = holders, holders.placements, fetcher
         self._local = holders.here.local
         self._images, self._cas = self._local.images, self._local.cas
+        self.is_counted: Callable[[ImageId], bool] = lambda _: False
+        """Says whether the repair looks after an image already."""
+        self._secured_at_s: dict[ImageId, float] = {}
         self.count_soon: Callable[[], None] = lambda: None
         """Is called when content has got too few copies."""
 
@@ -74,6 +79,11 @@ class Copies:
         is_alone = len(placements.members()) == 1 and placements.external is None
         if is_alone and not (after and writer):
             return []
+        if after is None and not writer:  # Every run of a cached build asks for its image again.
+            images = [each for each in images if not self._is_secured(each)]
+        if not images and not blobs:
+            return []
+        began_s = time.monotonic()
         sizes = await self._local.in_thread(self._sizes_of, blobs) if blobs else {}
         replaced: list[str] = []
         for image in images:
@@ -86,7 +96,14 @@ class Copies:
         errors = await self._place_all(sizes, writer, is_alone=is_alone)
         if writer and (replaced := [name for name in replaced if name not in sizes]):
             await self._holders.tell_replaced(Names(replaced, writer))
+        if not errors and after is None and not writer:
+            self._secured_at_s |= dict.fromkeys(images, began_s)
         return errors
+
+    def _is_secured(self, image: ImageId) -> bool:
+        since_s = time.monotonic() - NAMING_S
+        self._secured_at_s = {e: at_s for e, at_s in self._secured_at_s.items() if at_s > since_s}
+        return image in self._secured_at_s or self.is_counted(image)
 
     def _sizes_of(self, blobs: Collection[Digest]) -> dict[str, int]:
         sizes: dict[str, int] = dict.fromkeys(blobs, 0)

@@ -9,14 +9,14 @@ from __future__ import annotations
 import asyncio
 import math
 import time
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Container, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
 from hostd.clock import scaled
 from hostd.errors import Error
 from hostd.fs.reclaim.partitions import PARTITIONS, is_image
-from hostd.ids import HostId
+from hostd.ids import HostId, ImageId
 from hostd.peer.storage.holders import Holders, ask_all
 from hostd.peer.storage.lab_inventory import LabInventory
 from hostd.peer.storage.messages import Listing, ListRequest, Summary
@@ -41,6 +41,8 @@ class Count:
     conditions: Conditions
     away: set[HostId]
     """The hosts that did not answer."""
+    images: Container[ImageId]
+    """The images that were counted."""
     total: Tally = field(default_factory=Tally)
     external_problem: str = ""
     took_s: float = 0.0
@@ -73,6 +75,13 @@ class CopyCounter:
         peers = self._placements.cluster.peers
         return frozenset(peers.lately_lost(REBOOT_S) if peers is not None else ())
 
+    def has_enough_copies(self, image: ImageId) -> bool:
+        """Return whether an image is named, and the last count found nothing lacking."""
+        last = self.last
+        if last is None or last.total.blobs["lacking"] or last.total.bytes["lost"]:
+            return False
+        return image in last.images and image in self._inventory.named
+
     async def count(self, *, is_thorough: bool = False) -> Count:
         """Return a count that began after this call. A thorough one lists the external store too.
 
@@ -103,7 +112,9 @@ class CopyCounter:
             only_repairs=placements.has_older_hosts,
         )
         away = placements.members() - summaries.keys()
-        count = Count(began_s=began_s, conditions=conditions, away=away)
+        count = Count(
+            began_s=began_s, conditions=conditions, away=away, images=self._inventory.named
+        )
         changed = await self._in_thread(self._changed, summaries, conditions)
         while changed:
             needed = await self._in_thread(self._read_some, changed, conditions)

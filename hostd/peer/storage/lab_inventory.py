@@ -43,6 +43,8 @@ class LabInventory:
         self.blobs = Inventory(self._local.images)
         self.images: frozenset[ImageId] = frozenset()
         """All that are needed, with the plain images below patched ones."""
+        self.named: frozenset[ImageId] = frozenset()
+        """The images that the state names, and whose blobs are listed."""
         self.manifests: list[list[ImageId]] = [[] for _ in range(PARTITIONS)]
         """The images that the state names, by partition."""
         self.unreadable: set[ImageId] = set()
@@ -82,6 +84,7 @@ class LabInventory:
             await asyncio.gather(*(self._fetch_indexes(rest) for _ in range(FETCHES_PARALLEL)))
             unreadable = await in_thread(self.blobs.update, images, blobs)
         self.unreadable, self.images = unreadable, images | self.blobs.images
+        self.named = images - unreadable
         self._lost &= unreadable
         self._misses_an_index = bool(self._lost) and not self._lost.isdisjoint(
             await self._store.holders.all()

@@ -206,3 +206,14 @@ async def test_the_files_of_a_lost_index_outlast_routine_collections(tmp_path, m
         assert all(map(host.cas.has, blobs))
         await host.keeper.collect(grace_s=0)
         assert not any(map(host.cas.has, blobs))
+
+
+async def test_a_counted_image_is_secured_again_without_a_message(tmp_path):
+    async with storage_lab(tmp_path, 2) as lab:
+        leader, other = lab.hosts
+        image = await lab.save(other, other.write(3))
+        await lab.repair()
+        await lab.connect([leader])
+        assert await leader.copies.secure(images=[image]) == []
+        await lab.repair()
+        assert await leader.copies.secure(images=[image]) != []
