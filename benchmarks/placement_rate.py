@@ -90,7 +90,7 @@ async def simulated_cluster(hosts: int) -> tuple[Scheduler, Allocator, Any, list
     launcher: Any = EchoLauncher()
     clock, limits = SystemClock(), LimitsConfig(containers_max=100)
     allocator = Allocator(clock)
-    monitor = HostMonitor(allocator, cluster, clock, report_here=lambda: REPORT, limits=limits)
+    monitor = HostMonitor(allocator, cluster, clock, report_here=lambda _: REPORT, limits=limits)
     await monitor.rebuild()
     everywhere = ClusterLauncher(
         launcher, SimpleNamespace(**{**vars(cluster), "leads": False}), refused=monitor.refused

@@ -239,6 +239,8 @@ class Furnished:
             "POST /volumes/{id}/copy": {"sources": ["/d"], "target": "/c", "recursive": True},
             "POST /volumes/{id}/restore": {"version": 1},
             "PUT /bucket/collection": {"is_on": False},
+            "PUT /users/{id}/storage-quota": {"size_bytes": None},
+            "POST /volumes/{id}/fits": {"size_bytes": 1, "paths": ["/d"]},
             "PUT /volumes/{id}/quota": {"size_bytes": 10**9},
             "PUT /users/{id}/quota": {"size_bytes": 10**9},
             "POST /session": {"code": self.tokens["bob"]["token"]},

@@ -19,6 +19,7 @@ from hostd.api.auth.openid import OPENID, OpenID
 from hostd.api.auth.parts import AUTH_PARTS, AuthParts
 from hostd.api.binding import Parts, bind, part_of
 from hostd.api.bodies.checks import check_body
+from hostd.api.bodies.upload_quota import keep_quotas
 from hostd.api.forwarding import pass_on
 from hostd.api.heartbeats import send_heartbeats
 from hostd.api.problems import answer_problems
@@ -76,6 +77,7 @@ def application(parts: Parts) -> web.Application:
         keep_border,
         events.note_changes,
         owner_rules.keep_owners,
+        keep_quotas,
     ]
     app = web.Application(
         middlewares=[answer_problems, *(web.middleware(bind(each, parts)) for each in middlewares)],

@@ -18,6 +18,7 @@ from hostd.assembly.work import Survivors, Work
 from hostd.clock import Clock
 from hostd.config import Config
 from hostd.control.storage.holdings import BuildRoots
+from hostd.control.storage.spare_space import SpareSpace
 from hostd.control.storage.version_release import VersionRelease
 from hostd.control.usage.metrics import Metrics
 from hostd.peer import Upgrades
@@ -67,6 +68,8 @@ class Assembly:
             *work.roots(),
         ]
         host.caches.free_store = self.keeper.free
+        self.spare_space = SpareSpace(self.keeper)
+        host.reporter.spare_bytes = self.spare_space.estimate
         host.caches.delete_blobs = self.keeper.release
         host.caches.release_versions = VersionRelease(
             state.store,
@@ -103,4 +106,5 @@ class Assembly:
         scheduling.monitor.refresh_here()
         if state.lab is None:  # A guest answers no other guests.
             state.cluster.offer(self.control.guest_requests.offer)
+            state.cluster.offer(self.control.disk_report.offer)
             state.cluster.offer(self.control.content_check.offer)

@@ -49,6 +49,9 @@ from hostd.control.objects.values import Uploads
 from hostd.control.objects.volume_reads import VolumeReads
 from hostd.control.objects.volume_users import VolumeUsers
 from hostd.control.objects.volumes import Volumes
+from hostd.control.storage.accounts.accounts import StorageAccounts
+from hostd.control.storage.accounts.attribution import Attribution
+from hostd.control.storage.accounts.upload_quotas import UploadQuotas
 from hostd.control.storage.backups import Backups
 from hostd.control.storage.content_check import ContentCheck
 from hostd.control.storage.copy_reports import CopyReports
@@ -85,6 +88,7 @@ from hostd.control.work.slurm_views import SlurmViews
 from hostd.control.work.workspaces import WorkspaceControl
 from hostd.fs import StoreKeeper
 from hostd.peer import Upgrades
+from hostd.peer.storage.lab_view import LabView
 from hostd.store.origins import OriginIndex
 
 
@@ -124,7 +128,8 @@ class Control:
         self.served_models = ServedModels(work.dispatcher, self.deployments)
         self.model_usage = ModelUsage(state.store, state.clock)
         self._wire_cloud(state, scheduling)
-        self._wire_storage(state, content, work)
+        self._wire_storage(state, content)
+        self._wire_accounts(state, content, host, scheduling, work)
 
     def areas(self) -> list[object]:
         """Return the objects that were wired here, so that the API can give them to handlers."""
@@ -419,7 +424,7 @@ class Control:
             store, clock, self.leading, self.cloud_credentials, self.cloud_pools, self.pool_editor
         )
 
-    def _wire_storage(self, state: State, content: Content, work: Work) -> None:
+    def _wire_storage(self, state: State, content: Content) -> None:
         """Wire the checks and backups of what is stored."""
         config, store, cluster = state.config, state.store, state.cluster
         self.content_check = ContentCheck(store, state.sealer, self.copy_reports)
@@ -437,8 +442,23 @@ class Control:
             self.content_check,
         )
         self.bucket_garbage = BucketGarbage(
-            store, state.clock, content.bucket, content.storage.inventory
+            store,
+            state.clock,
+            content.bucket,
+            LabView(content.storage.holders, content.storage.inventory),
+            content.storage.local,
         )
+
+    def _wire_accounts(
+        self, state: State, content: Content, host: Host, scheduling: Scheduling, work: Work
+    ) -> None:
+        """Wire whose content fills the disks, and the users' quotas."""
+        store, clock = state.store, state.clock
+        attribution = Attribution(store, clock, content.images, content.storage.inventory)
+        self.storage_accounts = StorageAccounts(
+            store, clock, attribution, lambda: scheduling.monitor.reports
+        )
+        self.upload_quotas = UploadQuotas(store, self.storage_accounts, host.volumes)
         self.disk_report = DiskReport(
-            config, store, state.host_id, cluster, content.images, work.agent
+            state.config, store, state.cluster, content.cas, work.agent, attribution
         )

@@ -158,6 +158,7 @@ class Host:
         self.reporter.gpu_holds = self.gpu_guard.holds
         self.reporter.idle_jobs = self.meter.idle_jobs
         self.reporter.disk_reserve_bytes = content.cas.reserve_bytes
+        self.reporter.homes = self.disk_guard.homes.sizes
         self.reporter.saving = self.allocations.saving
 
     def offer(self) -> None:

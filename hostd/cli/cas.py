@@ -10,7 +10,7 @@ import click
 from hostd.cli.group import CommandGroup
 from hostd.cli.output import print_record
 from hostd.cli.settings import Settings
-from hostd.cli.storage import garbage
+from hostd.cli.storage import garbage, quotas
 from hostd.cli.units import size
 from hostd.errors import BlobCorruptError
 
@@ -63,3 +63,4 @@ def verify(settings: Settings) -> None:
 
 command.add_command(garbage.collect)
 command.add_command(garbage.switch_bucket)
+command.add_command(quotas.discard_uploads)

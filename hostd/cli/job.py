@@ -14,7 +14,7 @@ from hostd.cli.failures import report
 from hostd.cli.group import CommandGroup
 from hostd.cli.job_get import get
 from hostd.cli.output import print_list, print_record
-from hostd.cli.settings import Settings
+from hostd.cli.settings import Settings, is_terminal
 from hostd.cli.units import plain
 from hostd.errors import ConflictError, ConnectionError, Error, NotFoundError, VersionMismatchError
 from hostd.sdk import job_update
@@ -302,6 +302,16 @@ def rerun(settings: Settings, /, jobs: tuple[str, ...], **flags: Any) -> int:
 def set_priority(settings: Settings, jobs: tuple[str, ...], priority: int) -> int:
     """Set the priority of jobs among their owner's queued jobs. A higher number starts first."""
     return _change(settings, jobs, "priority", f"priority {priority}", {"priority": priority})
+
+
+@command.command("purge")
+@_JOBS
+@click.pass_obj
+def purge(settings: Settings, jobs: tuple[str, ...]) -> int:
+    """Delete jobs that have ended, with their files and logs. That cannot be undone."""
+    if is_terminal(sys.stdin) and not settings.yes:
+        click.confirm(f"Delete {', '.join(jobs)} with all files and logs?", abort=True, err=True)
+    return _change(settings, jobs, "purge", "purged")
 
 
 @command.command("keep")

@@ -12,6 +12,7 @@ from hostd.cli import user_invite, user_provider
 from hostd.cli.group import CommandGroup
 from hostd.cli.output import Columns, print_list, print_record
 from hostd.cli.settings import Settings, is_terminal
+from hostd.cli.storage import quotas
 from hostd.cli.units import age
 
 ROLES = ("viewer", "user", "operator", "admin")
@@ -107,3 +108,6 @@ def delete(settings: Settings, names: tuple[str, ...]) -> None:
             click.confirm(f"Remove {name} and their tokens?", abort=True, err=True)
         record = settings.change("DELETE", f"/api/v1/users/{name}")
         print_record(settings, record, [("removed", record["name"])])
+
+
+command.add_command(quotas.set_quota)

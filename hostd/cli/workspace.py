@@ -246,3 +246,13 @@ def delete(settings: Settings, name: str) -> None:
 def restore(settings: Settings, name: str) -> None:
     """Bring a deleted workspace back."""
     _print_state(settings, ask(settings, name, "restore"))
+
+
+@command.command("purge")
+@click.argument("name")
+@click.pass_obj
+def purge(settings: Settings, name: str) -> None:
+    """Discard a deleted workspace without waiting a day, which frees its space."""
+    if is_terminal(sys.stdin) and not settings.yes:
+        click.confirm(f"Give up deleted workspace {name} for good?", abort=True, err=True)
+    _print_state(settings, ask(settings, name, "purge"))

@@ -28,6 +28,8 @@ class DiskItem(Reply, frozen=True, kw_only=True):
     bytes: int
     freed_by: str = ""
     """The command or the rule that gives the space back."""
+    is_charged: bool = False
+    """Whether it counts toward its owner's quota."""
 
 
 class DiskUsage(Reply, frozen=True, kw_only=True):
@@ -86,3 +88,45 @@ class BucketCollected(Reply, frozen=True, kw_only=True):
     """What a later collection deletes, unless somebody needs it by then."""
     kept_bytes: int = 0
     dry_run: bool
+
+
+class UserDisk(Reply, frozen=True, kw_only=True):
+    """What one person stores in the lab. The name is empty for what belongs to nobody."""
+
+    name: str
+    bytes: int
+    charged_bytes: int
+    """The part that counts toward the quota."""
+    quota_bytes: int | None
+
+
+class LabDisk(Reply, frozen=True, kw_only=True):
+    """What the lab stores. Sizes are those of one copy, and the largest come first."""
+
+    id: str
+    users: list[UserDisk]
+    items: list[DiskItem]
+
+
+class DiscardedUploads(Reply, frozen=True, kw_only=True):
+    """The unused uploads that a user has given up."""
+
+    id: str
+    bytes: int
+
+
+class UploadCheck(Record, frozen=True, kw_only=True):
+    """Asks whether files of this total size would fit a volume's quotas."""
+
+    size_bytes: Annotated[int, Meta(ge=0)]
+    paths: Annotated[list[str], Meta(max_length=100_000)] = []
+    """Some of their paths. What the volume has there would be replaced, and is subtracted."""
+
+
+class UploadVerdict(Reply, frozen=True, kw_only=True):
+    """The answer to an ``UploadCheck``."""
+
+    replaced_bytes: int
+    refusal: str = ""
+    """It is empty if the files fit."""
+    hint: str | None = None

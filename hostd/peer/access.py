@@ -58,6 +58,7 @@ SERVICES: Mapping[str, Caller] = {
     "host.hello": _LAB,
     "host.leave": _LAB,
     "host.renew": _LAB,
+    "disk.owners": _LAB,
     "host.report": _LAB,
     "jobs.lines": _LAB,
     "jobs.wake": _LAB,

@@ -30,6 +30,8 @@ class Ask(msgspec.Struct, frozen=True, array_like=True):
 
     with_allocations: bool = False
     """Only the leader needs them."""
+    wanted_disk_bytes: int = 0
+    """The most disk that a waiting request asks for."""
 
 
 class HostReport(msgspec.Struct, frozen=True, array_like=True):
@@ -68,6 +70,10 @@ class HostReport(msgspec.Struct, frozen=True, array_like=True):
     """For how many seconds these containers of jobs have used neither processor nor GPU."""
     disk_reserve_bytes: int = 0
     """The part of the free disk that is kept for the state. Releases before 0.4.0 report none."""
+    homes: Mapping[str, int] = {}
+    """The sizes of the workspaces' homes, as in ``HomeSizes``."""
+    disk_spare_bytes: int = 0
+    """Garbage and caches that would give way. It is 0 unless more is wanted than is free."""
 
 
 class Reporter:
@@ -84,6 +90,8 @@ class Reporter:
     ) -> None:
         self.is_stopping = False
         self.disk_reserve_bytes = 0
+        self.spare_bytes: Callable[[], int] = int
+        self.homes: Mapping[str, int] = {}
         self.saving: Collection[str] = ()
         self.offers: Callable[[], Sequence[str]] = tuple
         self.gpu_outages: Callable[[], Mapping[str, GPUOutage]] = dict
@@ -104,7 +112,7 @@ class Reporter:
         psutil.cpu_percent()
         self._cpu_share, self._measured_s = 0.0, time.monotonic()
 
-    def report(self, *, with_allocations: bool = True) -> HostReport:
+    def report(self, wanted_disk_bytes: int = 0, *, with_allocations: bool = True) -> HostReport:
         """The machine as it is now; takes about a millisecond."""
         memory = psutil.virtual_memory()
         disk = shutil.disk_usage(self._data_dir)
@@ -122,6 +130,8 @@ class Reporter:
             disk_bytes=disk.total,
             disk_free_bytes=disk.free,
             disk_reserve_bytes=self.disk_reserve_bytes,
+            homes=dict(self.homes) if with_allocations else {},
+            disk_spare_bytes=self.spare_bytes() if wanted_disk_bytes > disk.free else 0,
             gpus=list(self._gpus),
             gpu_use=self._gpu_use(),
             images=list(self._images()),
@@ -140,7 +150,7 @@ class Reporter:
         """Let other hosts ask."""
 
         async def answer(host: HostId, ask: Ask) -> HostReport:
-            report = self.report(with_allocations=ask.with_allocations)
+            report = self.report(ask.wanted_disk_bytes, with_allocations=ask.with_allocations)
             if any(key == host and hello.schema < 4 for key, hello in peers.hellos()):
                 # Release 0.2.0 would send shells and build steps to services that are gone.
                 limits = {**report.limits, "shells": 0, "build_steps": 0}

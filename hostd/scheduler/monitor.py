@@ -46,7 +46,7 @@ class HostMonitor:
         cluster: Cluster,
         clock: Clock,
         *,
-        report_here: Callable[[], HostReport],
+        report_here: Callable[[int], HostReport],
         limits: LimitsConfig,
     ) -> None:
         """``limits`` are this host's, and stand in for those of a host of version 0.1.0."""
@@ -90,7 +90,8 @@ class HostMonitor:
 
     def refresh_here(self) -> None:
         """Take this host's own report."""
-        self._note(self._cluster.host_id, self._report_here(), self._clock.monotonic_us())
+        report = self._report_here(self._wanted_disk_bytes())
+        self._note(self._cluster.host_id, report, self._clock.monotonic_us())
 
     async def refresh(self, host_id: HostId) -> None:
         """Take one host's report at once."""
@@ -113,6 +114,10 @@ class HostMonitor:
         for host_id in sorted(known):
             self._set(host_id)
 
+    def _wanted_disk_bytes(self) -> int:
+        lines = self._allocator.queue.lines
+        return MIB * max((shape.constraints.disk_mib for _, shape in lines), default=0)
+
     def _connected(self) -> tuple[HostId, ...]:
         return self._cluster.peers.connected if self._cluster.peers is not None else ()
 
@@ -134,7 +139,11 @@ class HostMonitor:
         asked_us, leads = self._clock.monotonic_us(), self._cluster.leads
         try:
             report = await peers.request(
-                host_id, REPORT, Ask(with_allocations=leads), HostReport, timeout_s=timeout_s
+                host_id,
+                REPORT,
+                Ask(leads, self._wanted_disk_bytes()),
+                HostReport,
+                timeout_s=timeout_s,
             )
             if is_guest(host_id):
                 assert self.check_guest is not None, host_id
@@ -174,7 +183,7 @@ class HostMonitor:
             is_reachable=not absence,
             is_leader=is_here,
             disk_mib=report.disk_bytes // MIB if report is not None else 0,
-            disk_free_mib=report.disk_free_bytes // MIB if report is not None else 0,
+            disk_free_mib=_room_bytes(report) // MIB if report is not None else 0,
             is_disk_full=report is not None and _is_disk_full(report),
             is_disk_short=report is not None and _is_disk_short(report),
             cpu_used=report.cpu_used if report is not None else 0.0,
@@ -210,6 +219,10 @@ class HostMonitor:
             shells=limits.get("shells", 0),
             starts=STARTS_PER_CORE * report.cpu_count,
         )
+
+
+def _room_bytes(report: HostReport) -> int:
+    return report.disk_free_bytes + report.disk_spare_bytes
 
 
 def _is_disk_full(report: HostReport) -> bool:

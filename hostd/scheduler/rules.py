@@ -35,6 +35,8 @@ class Rules:
     """That each owner has held in the days that a cap counts."""
     gpu_names: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
     """The kinds of GPUs that a name means here."""
+    over_quota: Mapping[str, str] = field(default_factory=dict)
+    """Why the jobs of these owners wait: they store more than their quota."""
     preempts: bool = True
     preempt_after_s: float = 600
     """A job that is no scavenger runs so long before it may be preempted."""
@@ -93,6 +95,8 @@ class Caps:
 
     def allowed(self, request: AllocationRequest) -> tuple[tuple[str, ...], str]:
         """The GPU wishes that the caps leave a request; if they leave none, why."""
+        if request.kind == "job" and request.owner in self._rules.over_quota:
+            return (), self._rules.over_quota[request.owner]
         wishes = request.demand.gpu
         for party, rule in self._rules.binding(request.owner) if wishes else ():
             hours_max = rule.gpu_hours_max

@@ -15,6 +15,7 @@ from hostd.sdk.options import check_path, whole_number
 from hostd.sdk.output import default_observer
 from hostd.sdk.source import Entry
 from hostd.sdk.transfer.limits import UploadSize
+from hostd.sdk.transfer.quota_check import check_quotas
 from hostd.sdk.transfer.volume_put import VolumePut, size_of
 from hostd.sdk.transfer.volume_tree import VolumeTree
 from hostd.sdk.units import is_utf8, plain
@@ -132,6 +133,8 @@ class BatchUpload:
             return
         self._size.check(may_replace=self._force, warn=warnings.warn)
         client, contents = self._volume._client, self._contents
+        read = (int(str(e["size_bytes"])) for e in self._files.values() if isinstance(e, dict))
+        check_quotas(self._volume, self._unread_bytes + sum(read), self._files)
         with contents.uploading(client, self._observer, self._unread_bytes) as upload:
             files = [each for each in self._files.values() if not isinstance(each, Entry)]
             unread = (each for each in self._files.values() if isinstance(each, Entry))

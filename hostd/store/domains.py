@@ -66,10 +66,12 @@ from hostd.store.files import (
     conflicts,
     external_store,
     left_homes,
+    purging,
     read_leases,
     retired_versions,
     served_weights,
     storage_layout,
+    storage_quotas,
 )
 
 DOMAINS: tuple[Domain, ...] = (
@@ -127,6 +129,8 @@ DOMAINS: tuple[Domain, ...] = (
     left_homes.DOMAIN,
     storage_layout.DOMAIN,
     external_store.DOMAIN,
+    storage_quotas.DOMAIN,
+    purging.DOMAIN,
     job_workspaces.DOMAIN,
     joining.DOMAIN,
     model_usage.DOMAIN,

@@ -335,6 +335,11 @@ def _expire(db: sqlite3.Connection, _index: int, command: ExpireJobs) -> int:
         " AND id NOT IN (SELECT value FROM json_each(?)) ORDER BY ended_at_us, number LIMIT ?",
         (command.before_us, _json(command.kept), command.limit),
     ).fetchall()
+    return delete_jobs(db, ids)
+
+
+def delete_jobs(db: sqlite3.Connection, ids: list[tuple[str]]) -> int:
+    """Delete ended jobs with their tasks and attempts, and return their number."""
     for table in ("job_attempts", "job_rank_files", "job_tasks"):
         db.executemany(f"DELETE FROM {table} WHERE job_id = ?", ids)  # noqa: S608 - constants
     db.executemany("DELETE FROM jobs WHERE id = ?", ids)

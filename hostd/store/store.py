@@ -59,10 +59,12 @@ from hostd.store.disk import BALLAST_BYTES, Disk, Outcome
 from hostd.store.files.conflicts import Conflicts
 from hostd.store.files.external_store import ExternalStoreState
 from hostd.store.files.left_homes import LeftHomes
+from hostd.store.files.owned_content import OwnedContent
 from hostd.store.files.read_leases import ReadLeases
 from hostd.store.files.retired_versions import RetiredVersions
 from hostd.store.files.served_weights import ServedWeights
 from hostd.store.files.storage_layout import StorageLayout
+from hostd.store.files.storage_quotas import StorageQuotas
 from hostd.store.former_workers import FormerWorkers
 from hostd.store.gpu_names import GPUNames
 from hostd.store.guests import Guests
@@ -188,6 +190,8 @@ class Store:
         self.conflicts = Conflicts(reader)
         self.storage_layout = StorageLayout(reader)
         self.external_store = ExternalStoreState(reader)
+        self.owned_content = OwnedContent(reader)
+        self.storage_quotas = StorageQuotas(reader)
         self.left_homes = LeftHomes(reader)
         self.job_outputs = JobOutputs(reader)
         self.job_workspaces = JobWorkspaces(reader)

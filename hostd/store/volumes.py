@@ -22,6 +22,7 @@ from hostd.store import objects
 from hostd.store.change import Change, Domain, Reject
 from hostd.store.files.conflicts import CommitRecord, record_commit
 from hostd.store.files.retired_versions import RETAINED, prune, retire
+from hostd.store.files.storage_quotas import OF_VOLUME, StorageQuota, charge_commit
 from hostd.store.reading import Reader
 
 VERSIONS_MAX = 100
@@ -156,6 +157,8 @@ def _commit(db: sqlite3.Connection, _index: int, command: CommitVolume) -> int:
         text = f"volume {command.volume_id} is at version {last[0]}, not {command.version - 1}"
         raise Reject(ConflictError(text))
     _check_quotas(db, command)
+    if command.writer:  # A client's bytes were counted when they were uploaded.
+        charge_commit(db, command.volume_id, command.size_bytes - _used(db, command.volume_id))
     if command.record is not UNSET:
         record_commit(
             db, command.volume_id, command.record, version=command.version, at_us=command.at_us
@@ -235,12 +238,13 @@ class Volumes:
         rows = await self._reader.rows(sql, (volume_id,) * 2)
         return [VersionRow(*row) for row in rows]
 
-    async def limits(self, volume_id: str) -> list[Limit]:
+    async def limits(self, volume_id: str) -> list[Limit | StorageQuota]:
         """Return the quotas of a volume and of its owner."""
-        return [
+        limits = [
             Limit(what, size_bytes, (await self._reader.rows(_USED, (subject,)))[0][0])
             for subject, what, size_bytes in await self._reader.rows(_QUOTAS, (volume_id,))
         ]
+        return [*limits, *map(StorageQuota._make, await self._reader.rows(OF_VOLUME, (volume_id,)))]
 
     async def quotas(self) -> dict[str, int]:
         """In bytes, by the id of a volume or a user."""

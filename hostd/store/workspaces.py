@@ -241,6 +241,11 @@ class WorkspaceRows:
         """Return the one with this whole id."""
         return next(iter(await self._select("id = ?", workspace_id)), None)
 
+    async def was_purged(self, workspace_id: str) -> bool:
+        """Return whether somebody has lately given a workspace up for good."""
+        sql = "SELECT 1 FROM purged_workspaces WHERE id = ?"
+        return bool(await self._reader.rows(sql, (workspace_id,)))
+
     async def named(self, owner: str, name: str) -> list[WorkspaceRow]:
         """Return a person's workspaces of a name: the present one, then the latest deleted."""
         order = "ORDER BY deleted_at_us > 0, deleted_at_us DESC"

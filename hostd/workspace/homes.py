@@ -263,6 +263,9 @@ class Homes:
             mark.unlink(missing_ok=True)
             if home.saved().at_us > row.saved.at_us:
                 await self.publish(home)
+        elif home not in self.in_use and await self._store.workspaces.was_purged(workspace_id):
+            await asyncio.to_thread(shutil.rmtree, home.directory)
+            self.checks.pop(home, None)
         elif home not in self.in_use and (not mark.exists() or _has_expired(mark)):
             await self._store.barrier()  # A host that is cut off does not judge by its old state.
             if await self._store.workspaces.get(workspace_id) != row:

@@ -56,6 +56,7 @@ from hostd.workspace import furnishing
 from hostd.workspace.file_warnings import TerminalNotices, restart_warning
 from hostd.workspace.homes import Homes
 from hostd.workspace.idleness import Activity
+from hostd.workspace.quota_watch import wait_for_excess
 from hostd.workspace.saving import WorkspaceSaver
 from hostd.workspace.subordinate_ids import first_id_of, move_into_block
 
@@ -332,10 +333,16 @@ class Workspace(InteractiveAttempt, Workload):
 
     def _helpers(self) -> Sequence[Coroutine[Any, Any, None]]:
         watches = [self._stop_when_idle()] if self._order.request.idle_s else []
+        watches.append(self._stop_over_quota())
         assert self.container is not None, self.id
         if (pid := self.container.pid) is not None:
             watches += [each.follow(pid, self._standstill) for each in self._volumes()]
         return [self._keep_saving(), self._notices.run(Activity(self.container).warn), *watches]
+
+    async def _stop_over_quota(self) -> None:
+        kind, owner, home = self._kind, self.allocation.held.owner, self._home.directory.name
+        reason = await wait_for_excess(kind.store, owner, kind.homes.sizes, home, self.notify)
+        self.end(TERMINATED, reason)
 
     async def _stop_when_idle(self) -> None:
         assert self.container is not None, self.id

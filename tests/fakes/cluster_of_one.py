@@ -94,7 +94,7 @@ class ClusterOfOne:
         engine: Any = self.scheduler._engine
         engine._tokens = itertools.count(1)  # Tests name inputs by them.
 
-    def _report_here(self) -> HostReport:
+    def _report_here(self, _wanted_disk_bytes: int) -> HostReport:
         """Containers of an earlier daemon hold their part until they are resumed."""
         held = [
             request_of(each.function, name="").held(each.id, each.gpus, None)

@@ -12,9 +12,11 @@ from aiohttp import web
 
 from hostd.api.route import LINES, line_of, route, start_lines
 from hostd.control.apps.registration import readable_image
+from hostd.control.storage.accounts.accounts import StorageAccounts, unless_it_fails
 from hostd.control.storage.disk_usage import DiskReport
 from hostd.errors import InvalidError
 from hostd.fs import FileSystem, ImageStore, StoreKeeper
+from hostd.fs.garbage import GRACE_S
 from hostd.ids import HostId, ImageId
 from hostd.model import (
     CollectReply,
@@ -93,7 +95,11 @@ async def show_disk(disk_report: DiskReport) -> DiskUsage:
 
 @route("POST /cas/gc", grows=True, role="operator", event="cleaned the store")
 async def collect_garbage(
-    store: Store, host_id: HostId, keeper: StoreKeeper, wanted: CollectRequest
+    store: Store,
+    host_id: HostId,
+    keeper: StoreKeeper,
+    accounts: StorageAccounts,
+    wanted: CollectRequest,
 ) -> CollectReply:
     """Delete blobs that nobody needs."""
     deleted = [ImageId(each) for each in wanted.images if _IMAGE_ID.fullmatch(each)]
@@ -107,6 +113,9 @@ async def collect_garbage(
         deleted=deleted,
         spare=not (deleted or wanted.keeps_caches),
     )
+    if wanted.grace_s < GRACE_S and store.cluster.is_leader and not wanted.dry_run:
+        with unless_it_fails():
+            await accounts.discard_older_uploads(None, wanted.grace_s)  # Their content is going.
     return CollectReply(
         id=host_id,
         blobs=done.blobs,

@@ -9,6 +9,7 @@ from hostd.api.auth.admission import RequestId
 from hostd.api.route import route
 from hostd.clock import Clock
 from hostd.control.objects.volumes import Volumes
+from hostd.control.storage.accounts.accounts import StorageAccounts
 from hostd.model import ObjectInfo
 from hostd.model.objects import DeletedVolume, VolumeUndelete
 from hostd.store import Store
@@ -38,12 +39,16 @@ async def undelete_volume(
 
 @route(
     "DELETE /deleted-volumes/{id}",
+    grows=True,
     rule=owner_rules.deleted_volume_owner,
     event="gave up deleted volume {}",
 )
-async def purge_volume(volumes: Volumes, request_id: RequestId, ref: str) -> DeletedVolume:
+async def purge_volume(
+    volumes: Volumes, accounts: StorageAccounts, request_id: RequestId, ref: str
+) -> DeletedVolume:
     """Give up a deleted volume.
 
     The garbage collector frees the blobs later.
     """
-    return await volumes.purge(request_id, ref)
+    async with accounts.freeing():
+        return await volumes.purge(request_id, ref)

@@ -147,6 +147,16 @@ async def cancel_job(
     return await job_views.details_of(found, forecasts=False)
 
 
+@route("POST /jobs/{id}/purge", grows=True, event="purged job {}")
+async def purge_job(
+    store: Store, job_views: JobViews, jobs: Jobs, request: web.Request
+) -> JobDetails:
+    """Delete a job that has ended, with its files and its log."""
+    details = await job_views.details_of(found := await _own(store, request), forecasts=False)
+    await jobs.purge(found)
+    return details
+
+
 @route("POST /jobs/{id}/hold", event="held job {}")
 async def hold_job(
     store: Store, job_views: JobViews, jobs: Jobs, request: web.Request

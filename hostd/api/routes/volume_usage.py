@@ -9,6 +9,7 @@ from hostd.api.auth.admission import RequestId
 from hostd.api.route import body_of, reply, route
 from hostd.control.objects.objects import required
 from hostd.control.objects.volumes import Volumes
+from hostd.control.storage.accounts.accounts import StorageAccounts
 from hostd.model import Done, VolumeQuota, VolumeUsage
 from hostd.store import Store
 
@@ -77,9 +78,12 @@ async def _set_quota(volumes: Volumes, request: web.Request, subject: str) -> we
     rule=owner_rules.object_owner,
     event="dropped earlier versions of {}",
 )
-async def prune_volume(volumes: Volumes, request_id: RequestId, volume_id: str) -> Done:
+async def prune_volume(
+    volumes: Volumes, accounts: StorageAccounts, request_id: RequestId, volume_id: str
+) -> Done:
     """Drop a volume's earlier versions.
 
     The garbage collector frees the blobs later.
     """
-    return Done(count=await volumes.prune(request_id, volume_id))
+    async with accounts.freeing():
+        return Done(count=await volumes.prune(request_id, volume_id))

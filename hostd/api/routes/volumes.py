@@ -13,10 +13,12 @@ from aiohttp import web
 from hostd.api.auth import owner_rules
 from hostd.api.auth.admission import Owner, RequestId, caller_of, owner_of, workspace_of
 from hostd.api.auth.border import own_object, unguarded
+from hostd.api.auth.unix_identity import author_of
 from hostd.api.file_stream import OFFSET_QUERY, StoredFile, send_content, send_files
 from hostd.api.route import reply, route, whole_number
 from hostd.control.objects.volume_reads import OpenVersion, VolumeReads
 from hostd.control.objects.volumes import Volumes
+from hostd.control.storage.accounts.upload_quotas import UploadQuotas
 from hostd.control.storage.leases import Lease, Leases
 from hostd.errors import InvalidError
 from hostd.fs.streaming.reader import ContentReader
@@ -188,6 +190,7 @@ async def read_volume_file(
 )
 async def upload_volume_files(
     volumes: Volumes,
+    quotas: UploadQuotas,
     request: web.Request,
     request_id: RequestId,
     volume_id: str,
@@ -195,9 +198,10 @@ async def upload_volume_files(
 ) -> VolumeDone:
     """Put uploaded files into a volume."""
     skips_equal = request.query.get("skip_equal") == "1"
-    version = await volumes.upload(
-        request_id, volume_id, wanted, user=owner_of(request), skips_equal=skips_equal
-    )
+    async with quotas.putting(volume_id, wanted, author_of(request)):
+        version = await volumes.upload(
+            request_id, volume_id, wanted, user=owner_of(request), skips_equal=skips_equal
+        )
     return VolumeDone(version=version)
 
 

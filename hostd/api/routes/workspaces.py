@@ -87,3 +87,9 @@ async def restore_workspace(workspaces: WorkspaceControl, who: Who, ref: str) ->
     """Bring a deleted workspace back."""
     row = await workspaces.find(who, ref, is_deleted=True)
     return await workspaces.mark(row, is_deleted=False)
+
+
+@route("POST /workspaces/{id}/purge", grows=True, event="gave up deleted workspace {}")
+async def purge_workspace(workspaces: WorkspaceControl, who: Who, ref: str) -> WorkspaceInfo:
+    """Give up a deleted workspace."""
+    return await workspaces.purge(await workspaces.find(who, ref, is_deleted=True))

@@ -38,11 +38,17 @@ def _subject(event: Event) -> str:
     """Return what an event is about. Hosts of version 0.2.0 could not store "host" or "token"."""
     if event.job_id.startswith(("tk-", "wk-")):
         return "token"
+    if event.job_id.startswith("us-"):
+        return "user"
     return "host" if event.job_id.startswith(("ho-", "hg-")) else event.subject
 
 
 def _verb(event: Event) -> str:
-    special = {"host": "needs an administrator", "token": "expires soon"}
+    special = {
+        "host": "needs an administrator",
+        "token": "expires soon",
+        "user": "needs to make room",
+    }
     return special.get(_subject(event), VERBS[event.event])
 
 
@@ -57,6 +63,7 @@ def message_of(event: Event, hint: str = "") -> Message:
     commands = {"job": "job show {}", "function": "explain {}", "backup": "backup list"}
     commands |= {"container": "events", "host": "doctor", "token": "token list"}
     commands |= {"volume": "volume conflicts {}", "workspace": "workspace show {}"}
+    commands |= {"user": "disk --lab"}
     advice = hint and f"\nHint: {hint}"
     return Message(
         f"{_subject(event).title()} {event.name} {_verb(event)}",

@@ -1,49 +1,50 @@
-"""Finds out what fills this host's disk, and whose it is. It looks at every file."""
+"""Finds out what fills this host's disk, and whose it is. It looks at every file.
+
+A host owns blobs of images whose indexes it does not have, so the leader tells it whose they are.
+"""
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
-import os
 import shutil
+from array import array
 from collections import Counter
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import NamedTuple
+from typing import Final
+
+import msgspec
 
 from hostd.agent.agent import Agent
-from hostd.build import base
-from hostd.build.expiry import BuildCache
 from hostd.config import Config
+from hostd.control.storage.accounts.attribution import Attribution, Measurement, key_of
+from hostd.control.storage.accounts.labels import UNKNOWN, Label
 from hostd.errors import Error
-from hostd.fs.census import Census
-from hostd.fs.image import ImageStore
-from hostd.ids import Digest, HostId, ImageId
-from hostd.model.disk import DiskItem, DiskUsage
-from hostd.peer import Cluster
+from hostd.fs import CAS
+from hostd.fs.reclaim.partitions import PARTITIONS, paced
+from hostd.ids import HostId
+from hostd.log import get_logger
+from hostd.model.disk import DiskUsage
+from hostd.peer import Cluster, Peers
+from hostd.peer.storage.messages import Nothing
 from hostd.runtime.disk_use import BLOCK_BYTES, layer_bytes, used_bytes
 from hostd.store import Store
-from hostd.store.files import served_weights
 
-_IN_USE = "unnamed images in use", "hostctl image prune, after their apps and jobs"
-_UNUSED = "unused images and build steps", "hostctl image prune"
-_DIRECTORIES = {
-    "logs": ("logs", "the oldest go beyond 7 days or 1 GiB"),
-    "build-cache": ("package caches", "the oldest go beyond 30 days or 20 GiB"),
-    "unsaved": ("unsaved files", "hostctl doctor names them"),
-}
+log = get_logger(__name__)
 
+OWNERS: Final = "disk.owners"
+OWNERS_TIMEOUT_S: Final = 900.0
+_DIRECTORIES: Final = {"logs": "logs", "build-cache": "package caches", "unsaved": "unsaved files"}
 
-class _Label(NamedTuple):
-    kind: str
-    name: str = ""
-    owner: str = ""
-    freed_by: str = ""
+_Keys = list[tuple[Label, Iterable[int]]]
 
 
-_Claim = tuple[_Label, Iterable[str]]
-"""An item with its images and blobs."""
+class Owners(msgspec.Struct, frozen=True, array_like=True):
+    """The lab's items, each with the packed keys of its blobs."""
+
+    items: list[tuple[Label, bytes]]
 
 
 @dataclass(frozen=True)
@@ -52,137 +53,113 @@ class DiskReport:
 
     config: Config
     store: Store
-    host_id: HostId
     cluster: Cluster
-    images: ImageStore
+    cas: CAS
     agent: Agent
+    attribution: Attribution
+
+    def offer(self, peers: Peers) -> None:
+        """Tell other hosts whose their blobs are."""
+
+        async def answer(_host: HostId, _asked: Nothing) -> Owners:
+            found = await self.attribution.measure(with_images=True)
+            return Owners([(label, keys.tobytes()) for label, keys in found.keys.items()])
+
+        peers.answer(OWNERS, Nothing, answer)
 
     async def disk_usage(self) -> DiskUsage:
-        """Return this host's disk. Content counts for the first that needs it, in ``_claims``."""
-        data_dir = self.config.data_dir
-        allocations = self.agent.allocations
-        writers = [
-            (_Label(f"running {e.held.kind}", e.held.name or e.id, e.held.owner, "its end"), upper)
+        """Return this host's disk. A blob counts for the first item that needs it."""
+        data_dir, allocations = self.config.data_dir, self.agent.allocations
+        directories = await self._homes() + [
+            (Label(f"running {e.held.kind}", e.held.name or e.id, e.held.owner), upper)
             for e in allocations.unclosed.values()
             for upper in allocations.uppers_of(e)
         ]
-        sizes = await asyncio.to_thread(_content_sizes, self.images, await self._claims())
-        await asyncio.to_thread(_add_directories, sizes, data_dir, writers)
+        items, rest = await self._owners()
         if allocations.caches is not None:
-            label = _Label("compiled kernels", freed_by="cache.compiled_bytes_max")
-            sizes[label] = await asyncio.to_thread(allocations.caches.compiled_bytes)
-        disk, row = shutil.disk_usage(data_dir), self.cluster.hosts.get(self.host_id)
-        sizes[_Label("outside hostd")] = disk.used - sizes.total()
+            items.append((Label("cached models"), map(key_of, await allocations.caches.blobs())))
+        sizes = await asyncio.to_thread(_content_sizes, self.cas, items, rest)
+        await asyncio.to_thread(_add_directories, sizes, data_dir, directories)
+        if allocations.caches is not None:
+            sizes[Label("compiled kernels")] = await asyncio.to_thread(
+                allocations.caches.compiled_bytes
+            )
+        disks = await asyncio.to_thread(_disks_of, self.cas, data_dir)
+        row = self.cluster.hosts.get(self.cluster.host_id)
+        sizes[Label("outside hostd")] = sum(each.used for each in disks) - sizes.total()
         return DiskUsage(
-            id=self.host_id,
+            id=self.cluster.host_id,
             host=row.name if row is not None else "",
             data_dir=str(data_dir),
-            total_bytes=disk.total,
-            free_bytes=disk.free,
-            items=[
-                DiskItem(**e._asdict(), bytes=size) for e, size in sizes.most_common() if size > 0
-            ],
+            total_bytes=sum(each.total for each in disks),
+            free_bytes=sum(each.free for each in disks),
+            items=[label.item(size) for label, size in sizes.most_common() if size > 0],
         )
 
-    async def _claims(self) -> list[_Claim]:
-        store = self.store
-        cache = await asyncio.to_thread(BuildCache, await store.images.layers())
-        claims: list[_Claim] = [
-            (_Label("base image"), filter(None, [cache.image_of(base.recipe_key())]))
-        ]
-        claims += await self._claims_of_volumes()
-        owners, delete = cache.owners(), "hostctl image delete"
-        for row in reversed(await store.images.all()):
-            owner = owners.get(row.id, "")
-            if row.names or not cache.is_built(row.id):
-                claims.append(
-                    (_Label("image", next(iter(row.names), row.id), owner, delete), [row.id])
-                )
-        in_use = cache.with_ancestors(await store.mentions.images_in_use())
-        for image in sorted(cache.images, key=lambda each: each not in in_use):
-            kind, freed_by = _IN_USE if image in in_use else _UNUSED
-            claims.append((_Label(kind, "", owners.get(image, ""), freed_by), [image]))
-        claims += await self._claims_of_work()
-        if (caches := self.agent.allocations.caches) is not None:
-            label = _Label("cached models", freed_by="cache.models_bytes_max")
-            claims.append((label, await caches.blobs()))
-        mentioned = await store.mentions.all(uploads_since_us=0)
-        other = _Label("uploads and deleted volumes", freed_by="they go within 7 days")
-        return [*claims, (other, [*mentioned.images, *mentioned.blobs])]
+    async def _owners(self) -> tuple[_Keys, Label]:
+        """Return the items with their blobs, and what to call all other blobs."""
+        try:
+            return await self._ask_leader(), Label("garbage")
+        except Error as error:  # A full disk may be the very reason, so the report must go on.
+            log.info("the leader does not say whose the content is", why=str(error))
+        found = await self.attribution.measure(with_images=True, may_fetch=False)
+        self.attribution.forget()
+        return [*found.keys.items()], Label(UNKNOWN)
 
-    async def _claims_of_volumes(self) -> list[_Claim]:
-        """Return volumes' histories, and then what only models and replays need of them."""
-        store = self.store
-        retained = {each[:2] for each in await store.retired_versions.retained()}
-        histories, weights, replays = list[_Claim](), list[_Claim](), list[_Claim]()
-        for volume in await store.objects.all("volume"):
-            name, owner = (
-                f"{volume.environment}/{volume.name}".removeprefix("main/"),
-                volume.owner_name,
-            )
-            for row in await store.volumes.versions(volume.id):
-                if owner == served_weights.OWNER:
-                    claims, label = weights, _Label("served weights", freed_by="hostctl model stop")
-                elif (volume.id, row.version) in retained:
-                    freed_by = "hostctl volume prune, or when the disk is short"
-                    claims, label = replays, _Label("versions for replays", name, owner, freed_by)
-                else:
-                    freed_by = "hostctl volume rm, prune or delete"
-                    claims, label = histories, _Label("volume", name, owner, freed_by)
-                claims.append((label, [row.image_id]))
-        return histories + weights + replays
+    async def _ask_leader(self) -> _Keys:
+        peers, leader = self.cluster.peers, await self.cluster.wait_leader()
+        if peers is None or leader == self.cluster.host_id:
+            return [*(await self.attribution.measure(with_images=True)).keys.items()]
+        told = await peers.request(leader, OWNERS, Nothing(), Owners, timeout_s=OWNERS_TIMEOUT_S)
+        # Only the host that has run a build step has its index.
+        own, claims = Measurement(), await self.attribution.claims_of_images()
+        await asyncio.to_thread(self.attribution.add_claims, own, claims)
+        return [*((label, array("Q", keys)) for label, keys in told.items), *own.keys.items()]
 
-    async def _claims_of_work(self) -> list[_Claim]:
-        """Return jobs' files and logs by user, and the content of apps, calls and the like."""
-        holders = {
-            name: each[0].partition(" ")[::2]
-            for name, each in (await self.store.holders.all()).items()
-        }
-        ids = {name for kind, name in holders.values() if kind == "job"}
-        owners = await self.store.jobs.owners_of(ids)
-        claims: list[_Claim] = []
-        for content, (kind, name) in holders.items():
-            if kind == "job":
-                label = _Label("jobs' files and logs", "", owners.get(name, ""), "limits.job_days")
-            elif kind == "call":
-                label = _Label("results of calls", freed_by="limits.results_days")
+    async def _homes(self) -> list[tuple[Label, Path]]:
+        rows, found = {row.id: row for row in await self.store.workspaces.all()}, []
+        for path in (self.config.data_dir / "workspaces").glob("ws-*.*"):
+            workspace_id, _, moves = path.name.partition(".")
+            if (row := rows.get(workspace_id)) is None:
+                found.append((Label("former home", workspace_id), path))
             else:
-                label = _Label(kind, name)
-            claims.append((label, [content]))
-        return claims
+                kind = "deleted workspace" if row.deleted_at_us else "home"
+                kind = kind if moves == str(row.moves) else "former home"
+                found.append((Label(kind, row.name, row.owner), path))
+        return found
 
 
-def _content_sizes(images: ImageStore, claims: Sequence[_Claim]) -> Counter[_Label]:
-    cas, seen, sizes = images.cas, set[Digest](), Counter[_Label]()
-    census = Census(images, seen.__contains__)
+def _disks_of(cas: CAS, data_dir: Path) -> list[shutil._ntuple_diskusage]:
+    """Return each file system of the store once."""
+    found = {}
+    for path in (data_dir, *(each.root for each in cas.disks.others)):
+        with contextlib.suppress(OSError):  # The disk is broken.
+            found[path.stat().st_dev] = shutil.disk_usage(path)
+    return list(found.values())
 
-    def count(label: _Label, blobs: Iterable[Digest]) -> None:
-        for blob in blobs:
-            if blob not in seen:
-                seen.add(blob)
-                with contextlib.suppress(FileNotFoundError):  # Only other hosts have it.
-                    sizes[label] += os.stat(cas.path(blob)).st_blocks * BLOCK_BYTES
 
-    for label, names in claims:
-        for name in names:
-            with contextlib.suppress(Error):  # The image is not on this host.
-                is_image = name.startswith("im-")
-                count(label, images.blobs(ImageId(name), census) if is_image else [Digest(name)])
-    count(_Label("garbage", freed_by="hostctl cas gc, or within a day"), cas)
+def _content_sizes(cas: CAS, items: _Keys, rest: Label) -> Counter[Label]:
+    files = (each for number in range(PARTITIONS) for each in cas.files(number))
+    here = {key_of(name): status.st_blocks * BLOCK_BYTES for name, status in files}
+    sizes = Counter[Label]()
+    for label, keys in items:
+        shown = label._replace(kind="saved home") if label.kind == "home" else label
+        sizes[shown] += sum(here.pop(key, 0) for key in paced(keys))
+    sizes[rest] = sum(here.values())
+    sides = (e.root / name for e in cas.disks.all for name in ("partial", "quarantine", "tmp"))
+    sizes[Label("incomplete and damaged content")] = sum(map(used_bytes, sides))
     return sizes
 
 
 def _add_directories(
-    sizes: Counter[_Label], data_dir: Path, writers: Sequence[tuple[_Label, Path]]
+    sizes: Counter[Label], data_dir: Path, directories: Sequence[tuple[Label, Path]]
 ) -> None:
-    for label, upper in writers:
-        if upper.is_relative_to(data_dir):
-            sizes[label] += layer_bytes(upper)
-    for name, (kind, freed_by) in _DIRECTORIES.items():
-        sizes[_Label(kind, freed_by=freed_by)] = used_bytes(data_dir / name)
-    sizes[_Label("incomplete and damaged content", freed_by="within 7 days")] = sum(
-        used_bytes(data_dir / "cas" / name) for name in ("partial", "quarantine", "tmp")
-    )
+    for label, path in directories:
+        if path.is_relative_to(data_dir):
+            sizes[label] += layer_bytes(path)
+    for name, kind in _DIRECTORIES.items():
+        sizes[Label(kind)] = used_bytes(data_dir / name)
+    sizes[Label("reserve for full homes")] = used_bytes(data_dir / "workspaces" / "ballast")
     for path in data_dir.glob("*.db*"):
         with contextlib.suppress(FileNotFoundError):
-            sizes[_Label("state and history")] += path.stat().st_blocks * BLOCK_BYTES
+            sizes[Label("state and history")] += path.stat().st_blocks * BLOCK_BYTES

@@ -40,10 +40,12 @@ class Shares:
             is_capped = any(each.gpu_hours_max for each in (*users.values(), *groups.values()))
             hours = await self._gpu_hours() if is_capped else {}
             names = await self.gpu_names.kinds_by_name()
+            quotas = (await store.storage_quotas.all()).values()
+            over = {each.user: each.excess for each in quotas if each.excess}
             rules = replace(
                 allocator.rules, users=users, groups=groups, gpu_hours=hours, gpu_names=names
             )
-            allocator.set_rules(replace(rules, preempts=store.policy.preemption))
+            allocator.set_rules(replace(rules, preempts=store.policy.preemption, over_quota=over))
 
     async def _gpu_hours(self) -> dict[str, float]:
         since_us = self.clock.wall_us() - (GPU_HOURS_DAYS - 1) * DAY_US

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from hostd.clock import Clock
 from hostd.config import Config
 from hostd.control.apps.registration import Registration
+from hostd.control.storage.accounts.accounts import require_0_4
 from hostd.control.work.job_layer import JobLayers
 from hostd.control.work.job_views import Found, JobFilter, JobViews, resolve_job
 from hostd.errors import (
@@ -37,6 +38,7 @@ from hostd.scheduler.bound_to_lab import cloud_mode
 from hostd.scheduler.loop import Allocator
 from hostd.scheduler.request import AllocationRequest
 from hostd.store import Store, job_actions
+from hostd.store.files.purging import PurgeJob
 from hostd.store.job_records import JobRow
 from hostd.store.jobs import AddJob, JobStatus
 from hostd.units import memory_text, spell_limit
@@ -243,6 +245,18 @@ class Jobs:
         return str(
             dependency._replace(conditions=tuple([await whole(c) for c in dependency.conditions]))
         )
+
+    async def purge(self, found: Found) -> None:
+        """Let a job expire now. Raises ConflictError while it is open, kept or waited for."""
+        require_0_4(self.store, "purging a job")
+        job_id = found.row.id
+        if found.position is not None:
+            raise InvalidError("an array is only purged whole", hint=f"hostctl job purge {job_id}")
+        if job_id in (await self.job_controller.ready()).dependencies.target_ids:
+            raise ConflictError(
+                f"a queued job depends on job {job_id}", hint="cancel that one first"
+            )
+        await self.store.propose(PurgeJob(at_us=self.clock.wall_us(), job_id=job_id))
 
     def check_count(self, jobs: OpenJobs, owner: str) -> None:
         """Refuse one more job if its owner has as many as they may; QuotaExceededError."""

@@ -13,6 +13,7 @@ from hostd.clock import Clock, scaled
 from hostd.control.access.identities import Identities
 from hostd.control.access.standing import check_can_tie, tie_to_workspace, untie_from_workspace
 from hostd.control.apps.registration import Registration
+from hostd.control.storage.accounts.accounts import require_0_4
 from hostd.control.work.home_copies import HomeCopies
 from hostd.control.work.placer import Placer
 from hostd.errors import (
@@ -37,6 +38,7 @@ from hostd.model.workspaces import (
     WorkspaceState,
 )
 from hostd.store import Store, workspaces
+from hostd.store.files.purging import PurgeWorkspace
 from hostd.store.guests import Grant
 from hostd.store.job_records import JobAttemptRow
 from hostd.store.workspaces import WorkspaceRow
@@ -183,6 +185,13 @@ class WorkspaceControl:
         if is_deleted:
             return await self.stop(await self._row(row.id), "it was deleted")
         return await self.info_of(row.id)
+
+    async def purge(self, row: WorkspaceRow) -> WorkspaceInfo:
+        """Give up a deleted workspace before its day is over."""
+        require_0_4(self.store, "purging a workspace")
+        info = await self.stop(row, "it was deleted")
+        await self.store.propose(PurgeWorkspace(at_us=self.clock.wall_us(), workspace_id=row.id))
+        return info
 
     async def move(self, row: WorkspaceRow, wanted: WorkspaceMove) -> WorkspaceInfo:
         """Stop a workspace, and give it another host.

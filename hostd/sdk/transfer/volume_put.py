@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 from hostd.errors import InvalidError
 from hostd.sdk.source import Entry
 from hostd.sdk.transfer.limits import UploadSize
+from hostd.sdk.transfer.quota_check import check_quotas
 from hostd.sdk.transfer.volume_tree import VolumeTree
 from hostd.sdk.units import plain
 from hostd.sdk.upload import Contents
@@ -61,6 +62,7 @@ class VolumePut:
         self._checked_size([entry], may_replace=self._force)
 
         def send() -> None:
+            check_quotas(self._volume, status.st_size, [path])
             client = self._volume._client
             with self._contents.uploading(client, self._observer, status.st_size) as upload:
                 self._send_step([entry], 0, upload, directory, skips_equal=False)
@@ -84,6 +86,10 @@ class VolumePut:
                 step.insert(
                     0, Entry(".", self._local, "dir", stat.S_IMODE(top.st_mode), status=top)
                 )
+            again = VolumeTree(self._local, str, files_only=False).entries() if has_steps else step
+            check_quotas(
+                self._volume, size_bytes, (directory + e.remote for e in again if size_of(e))
+            )
             client = self._volume._client
             with self._contents.uploading(client, self._observer, size_bytes) as upload:
                 for number in count():

@@ -205,7 +205,7 @@ FREE = (
 CHECKED_BY_HANDLER = (
     *("/jobs", "/objects", "/stream", "/shell", "/proxy-tokens", "/tokens", "/notifications"),
     *("/artifacts", "/volumes/{id}/commit", "/volumes/{id}/reload", "/calls/{id}/result"),
-    *("/slurm/jobs", "/workspaces", "/origins", "/tensorboard"),
+    *("/slurm/jobs", "/workspaces", "/origins", "/tensorboard", "/cluster/disk", "/unused-uploads"),
 )
 
 

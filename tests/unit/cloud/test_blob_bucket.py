@@ -18,6 +18,8 @@ from hostd.control.storage.external.monitor import ExternalMonitor
 from hostd.errors import BlobMissingError, ConflictError, StorageFullError
 from hostd.fs import CAS, Fetcher, ImageStore
 from hostd.fs.arrival import have_index
+from hostd.fs.reclaim.lab import Need
+from hostd.fs.reclaim.local_store import LocalStore
 from hostd.fs.reclaim.partitions import partition_of
 from hostd.model.disk import BucketCollection
 from hostd.store import Store
@@ -36,17 +38,19 @@ def service(tmp_path_factory):
         yield started
 
 
-class Inventory:
-    """Answers from what was needed at its last refresh, as the leader's does."""
+class Needs:
+    """Answers from what was needed when a collection began, as the leader does."""
 
     def __init__(self, named):
         self._named = named
 
-    async def refresh(self):
-        self._known = set(self._named)
+    async def read_needs(self, uploads_kept_s, deleted):
+        known = set(self._named)
 
-    async def needed(self, names, uploads_kept_s):
-        return self._known.intersection(names)
+        async def ask(names):
+            return [Need.NEEDED if name in known else Need.NONE for name in names]
+
+        return ask
 
 
 class Host:
@@ -57,14 +61,15 @@ class Host:
         self.images = ImageStore(self.cas, directory / "images")
         self.place = open_blob_place(config.bucket, config.bucket_endpoint, KEYS)
         self.bucket = BlobBucket(config.bucket, self.place, self.images, silence_s=silence_s)
-        self.inventory = Inventory(self.needed)
         self.fetcher = Fetcher(self.cas, [self.bucket], 20)
         cluster = SimpleNamespace(
             host_id=directory.name, hosts=members, is_guest=False, is_elected=not members
         )
         members[directory.name] = SimpleNamespace(name=directory.name)
         self.monitor = ExternalMonitor(config, store, SystemClock(), cluster, self.bucket)
-        self.garbage = garbage.BucketGarbage(store, SystemClock(), self.bucket, self.inventory)
+        self.garbage = garbage.BucketGarbage(
+            store, SystemClock(), self.bucket, Needs(self.needed), LocalStore(self.images)
+        )
 
     async def put(self, content):
         await self.bucket.save([name := self.cas.put_bytes(content)])
@@ -285,6 +290,15 @@ async def test_a_writer_that_finds_a_blob_while_it_is_collected_keeps_it(site, h
     await leader.collect()
     assert confirmed == {name}
     assert leader.place.stat(path_of(name)) is not None
+
+
+@only_directory
+async def test_what_only_the_leaders_own_containers_use_is_no_garbage(site):
+    host, mounted = await site.host("one"), Named()
+    mounted.blobs = {await host.put(b"of a pruned version")}
+    host.garbage.local.roots = [mounted]
+    await host.garbage.switch(ON)
+    assert (await host.collect()).trash_bytes == 0
 
 
 async def test_a_second_cluster_neither_collects_nor_relies_on_a_marked_place(site):

@@ -1,20 +1,23 @@
 """The allocator's waiters, and how the ledger follows the reports of hosts."""
 
 import asyncio
+import dataclasses
+import shutil
 from types import SimpleNamespace
 
 import pytest
 
 from hostd.clock import SystemClock
 from hostd.config import LimitsConfig
+from hostd.control.storage.spare_space import SpareSpace
 from hostd.errors import ConnectionError, ResourceExhaustedError
 from hostd.model import GPU
 from hostd.model.allocations import HeldAllocation
-from hostd.peer.reports import HostReport
+from hostd.peer.reports import HostReport, Reporter
 from hostd.scheduler import loop
 from hostd.scheduler.loop import Allocator
 from hostd.scheduler.monitor import HostMonitor
-from hostd.scheduler.request import AllocationRequest, Demand
+from hostd.scheduler.request import AllocationRequest, Constraints, Demand
 from tests.fakes.unlike_hosts import A100, UnlikeHosts, host
 
 
@@ -135,7 +138,7 @@ async def test_hosts_bring_their_own_limits_and_those_of_the_released_version_th
     cluster = SimpleNamespace(host_id="here", hosts=rows, peers=peers, leads=False)
     allocator, limits = Allocator(SystemClock()), LimitsConfig(containers_max=7)
     monitor = HostMonitor(
-        allocator, cluster, SystemClock(), report_here=lambda: HostReport(*sizes), limits=limits
+        allocator, cluster, SystemClock(), report_here=lambda _: HostReport(*sizes), limits=limits
     )
     await monitor.rebuild()
     accounts = allocator.ledger.accounts
@@ -148,3 +151,33 @@ async def test_hosts_bring_their_own_limits_and_those_of_the_released_version_th
     old, new = accounts["old"].free, accounts["new"].free
     assert (old.containers, old.shells, old.gpus) == (7, 0, ())
     assert (new.containers, new.shells) == (3, 1)
+
+
+async def test_caches_count_as_room_for_a_request_that_asks_for_more_disk_than_is_free(tmp_path):
+    disk, scans = shutil.disk_usage(tmp_path), []
+
+    async def collect(**options):
+        scans.append(options)
+        return SimpleNamespace(bytes=disk.total)
+
+    spare, reporter = SpareSpace(SimpleNamespace(collect=collect)), Reporter(tmp_path)
+    reporter.spare_bytes = spare.estimate
+    cluster = SimpleNamespace(host_id="here", hosts={}, peers=None, leads=True)
+    allocator = Allocator(SystemClock())
+    monitor = HostMonitor(
+        allocator, cluster, SystemClock(), report_here=reporter.report, limits=LimitsConfig()
+    )
+    large = dataclasses.replace(
+        sandbox("large"), constraints=Constraints(disk_mib=disk.total >> 20)
+    )
+    measuring = asyncio.create_task(spare.run())
+    await asyncio.sleep(0)
+    assert scans == []
+    waiting = asyncio.create_task(hold(allocator, large))
+    async with asyncio.timeout(30):
+        while not waiting.done():
+            monitor.refresh_here()
+            await asyncio.sleep(0.01)
+    await waiting
+    measuring.cancel()
+    assert scans == [{"dry_run": True, "spare": True}]

@@ -14,7 +14,7 @@ import errno
 import re
 import secrets
 from collections import Counter
-from collections.abc import Awaitable, Callable, Collection, Sequence
+from collections.abc import Awaitable, Callable, Collection
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
@@ -36,10 +36,11 @@ from hostd.cloud.buckets.place_threads import for_all
 from hostd.control.storage.external.monitor import TAKE_OVER, read_collector_mark
 from hostd.errors import ConflictError, Error, VersionMismatchError
 from hostd.fs.garbage import GRACE_S, UPLOADS_KEPT_S
+from hostd.fs.reclaim.lab import AskNeeds, Lab, Need
+from hostd.fs.reclaim.local_store import LocalStore
 from hostd.fs.reclaim.partitions import PARTITIONS
 from hostd.log import get_logger
 from hostd.model.disk import BucketCollected, BucketCollection
-from hostd.peer.storage.lab_inventory import LabInventory
 from hostd.store import Store
 from hostd.store.files.external_store import SCHEMA, SetCollector
 
@@ -52,8 +53,6 @@ _UNFINISHED: Final = re.compile(r"(.+)\.[0-9a-f]{8}\.partial")
 _OF_THE_NAS: Final = (".", "@", "#", "lost+found")
 """Snapshots, recycle bins and the like begin with these."""
 
-NeededAmong = Callable[[Sequence[str]], Awaitable[Collection[str]]]
-
 
 @dataclass(frozen=True)
 class BucketGarbage:
@@ -62,7 +61,9 @@ class BucketGarbage:
     store: Store
     clock: Clock
     bucket: BlobBucket | None
-    inventory: LabInventory
+    lab: Lab
+    """Knows what the state names, and what other hosts' containers have mounted."""
+    local: LocalStore
     _lock: asyncio.Lock = field(default_factory=asyncio.Lock)
 
     async def run(self) -> None:
@@ -110,11 +111,11 @@ class BucketGarbage:
                     await self._check_allowed(bucket)
                 # The time comes first: the needs must be newer than the end of a stay in the trash.
                 now_ns = await bucket.requests.run(partial(_time_of, bucket))
-                await self.inventory.refresh()
                 uploads_kept_s = grace_s if grace_s < GRACE_S else max(grace_s, UPLOADS_KEPT_S)
+                await self.local.read_roots()
                 sweep = _Sweep(
                     bucket,
-                    partial(self.inventory.needed, uploads_kept_s=uploads_kept_s),
+                    partial(self._needed_among, await self.lab.read_needs(uploads_kept_s, ())),
                     now_ns,
                     grace_s,
                     dry_run,
@@ -123,6 +124,12 @@ class BucketGarbage:
                 for directory in await bucket.requests.run(partial(_directories_of, bucket)):
                     await sweep.clean(directory)
         return BucketCollected(id=bucket.name, dry_run=dry_run, **sweep.sizes)
+
+    async def _needed_among(self, ask: AskNeeds, names: list[str]) -> set[str]:
+        needs, local = zip(names, await ask(names), strict=True), self.local
+        found = {name for name, need in needs if need == Need.NEEDED}
+        found.update((local.root_images | local.in_use.images).intersection(names))
+        return found | await local.in_thread(local.in_use.among, names)
 
     def _required(self) -> BlobBucket:
         if self.bucket is None:
@@ -153,7 +160,7 @@ class _Sweep:
     """One pass over the place."""
 
     bucket: BlobBucket
-    needed_among: NeededAmong
+    needed_among: Callable[[list[str]], Awaitable[set[str]]]
     now_ns: int
     grace_s: float
     is_dry: bool

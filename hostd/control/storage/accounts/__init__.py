@@ -1,0 +1,1 @@
+"""Works out whose content fills the lab, and enforces the users' quotas."""

@@ -1,0 +1,90 @@
+"""Finds the content that the state keeps for each person."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from typing import Final
+
+from hostd.store.files import served_weights
+from hostd.store.files.retired_versions import RETAINED
+from hostd.store.reading import Reader
+
+UPLOADS_AT_ONCE: Final = 10_000
+_NAME = "iif(o.environment = 'main', '', o.environment || '/') || o.name"
+_VOLUME = f"""{_NAME}, coalesce((SELECT name FROM users WHERE id = o.owner), w.owner, ''),
+    v.image_id, 0 FROM {{}} v JOIN objects o ON o.id = v.volume_id
+    LEFT JOIN owners w ON subject = o.id"""  # noqa: S608
+_NEWEST = "(SELECT max(version) FROM volume_versions WHERE volume_id = o.id)"
+_VERSIONS = f"{_VOLUME.format('volume_versions')} WHERE w.owner IS NOT '{served_weights.OWNER}'"
+_WORKSPACE = "name, owner, json_extract(saved, '$.{}'), 0 FROM workspaces WHERE deleted_at_us {}"
+_VALUES = f"""{_NAME}, coalesce((SELECT name FROM users WHERE id = o.owner), w.owner, ''),
+    blob, u.size_bytes FROM {{}} JOIN objects o ON o.id = {{}} JOIN uploads u ON u.digest = blob
+    LEFT JOIN owners w ON subject = o.id"""  # noqa: S608
+_OF_JOB = "JOIN jobs ON jobs.id = job_id"
+_QUERIES: Final = {
+    "volume": [f"{_VERSIONS} AND version = {_NEWEST}"],
+    "home": [_WORKSPACE.format("home", "= 0")],
+    "workspace": [_WORKSPACE.format("root", "= 0")],
+    "jobs' files and logs": [
+        "'', owner, t.atom, 0 FROM jobs, json_each(layers) t"
+        " WHERE t.key < json_array_length(layers) - 1",
+        f"'', owner, files, 0 FROM job_tasks {_OF_JOB}",
+        f"'', owner, files, 0 FROM job_rank_files {_OF_JOB}",
+        "'', owner, blob, size_bytes FROM job_logs JOIN job_attempts USING (container_id)"
+        f" {_OF_JOB}",
+    ],
+    "dict": [_VALUES.format("dict_entries", "dict_id")],
+    "queue": [_VALUES.format("queue_items", "queue_id")],
+    "old versions": [f"{_VERSIONS} AND version < {_NEWEST}"],
+    "deleted volume": [
+        f"{_NAME}, coalesce((SELECT name FROM users WHERE users.id = user_id), owner),"  # noqa: S608
+        " json_extract(t.value, '$[2]'), 0 FROM deleted_volumes o, json_each(versions) t"
+    ],
+    "deleted workspace": [_WORKSPACE.format(part, "> 0") for part in ("home", "root")],
+    "served weights": [
+        "'', '', image_id, 0 FROM volume_versions JOIN owners ON subject = volume_id"
+        f" WHERE owner = '{served_weights.OWNER}'"
+    ],
+    "versions for kept jobs": [
+        f"'', owner, image_id, 0 FROM job_volumes {_OF_JOB} WHERE is_kept AND NOT is_empty"
+    ],
+    "versions for replays": [_VOLUME.format(f"(SELECT * FROM {RETAINED})")],  # noqa: S608
+    "conflicts": [_VOLUME.format("volume_conflicts")],
+    "results of calls": [
+        f"'', coalesce(owner, ''), blob, {size} FROM {table} LEFT JOIN owners ON subject = call_id"
+        for table, size in (("artifacts", "size_bytes"), ("call_inputs", "0"))
+    ],
+}
+"""Each selects a name, an owner, an image or a blob, and a blob's size if the state knows it.
+The kinds that last longest come first."""
+_UPLOADS = """
+SELECT max(sha256), json_group_array(json_array(digest, size_bytes, at_us, uploader)) FROM (
+    SELECT sha256, digest, size_bytes, at_us, coalesce(uploader, '') AS uploader
+    FROM uploads LEFT JOIN upload_requests USING (at_us) WHERE sha256 > ? ORDER BY sha256 LIMIT ?
+)
+"""
+
+
+class OwnedContent:
+    """Searches the state."""
+
+    def __init__(self, reader: Reader) -> None:
+        self._reader = reader
+
+    async def all(self) -> dict[tuple[str, str, str], dict[str, int]]:
+        """Return images and blobs by their holder's kind, name and owner."""
+        found: dict[tuple[str, str, str], dict[str, int]] = {}
+        async with self._reader.snapshot() as reader:
+            for kind, queries in _QUERIES.items():
+                for query in queries:
+                    for name, owner, content, size in await reader.rows(f"SELECT DISTINCT {query}"):
+                        if content and content.startswith(("im-", "blake3:")):
+                            found.setdefault((kind, name, owner), {}).setdefault(content, size)
+        return found
+
+    async def uploads(self) -> AsyncIterator[str]:
+        """Yield JSON pages of all uploads, each with its blob, size, time and uploader's key."""
+        after = ""
+        while (row := (await self._reader.rows(_UPLOADS, (after, UPLOADS_AT_ONCE)))[0])[0]:
+            after, page = row
+            yield page
