@@ -230,8 +230,5 @@ async def finish_restore(store: Store, data_dir: Path, host_id: HostId, clock: C
         await store.propose(PlanBackups(at_us=now_us, plan=plan, sealed=sealed))
     if status.running is not None:
         await store.propose(EndBackup(at_us=now_us, id=status.running.id))
-    if (collector := await store.external_store.collector()).token:
-        # The bucket has newer content than this state names, and the old cluster may still live.
-        await store.propose(msgspec.structs.replace(collector, at_us=now_us, is_restored=True))
     (data_dir / RESTORED).unlink()
     sync_directory(str(data_dir))

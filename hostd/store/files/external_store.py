@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sqlite3
+from typing import NamedTuple
 
 import msgspec
 
@@ -54,8 +55,19 @@ class SetCollector(Change, frozen=True, kw_only=True):
 
     token: str = ""
     """It is empty while the collection is off."""
-    is_restored: bool = False
-    """The token has come out of a backup, so it allows no collection."""
+    epoch: int = 0
+    """The state's epoch, which every restore and every recovery raises."""
+
+
+class Collector(NamedTuple):
+    """Whether this cluster collects the garbage."""
+
+    token: str
+    is_restored: bool
+    """The token is of an earlier epoch, and allows no collection. The place may have content that
+    this state has lost, and the original cluster may still run."""
+    epoch: int
+    """The present one."""
 
 
 def _report(db: sqlite3.Connection, _index: int, command: ReportExternalView) -> None:
@@ -86,7 +98,9 @@ class ExternalStoreState:
         rows = await self._reader.rows("SELECT host_id, view FROM external_views")
         return {row[0]: msgspec.json.decode(row[1], type=ExternalView) for row in rows}
 
-    async def collector(self) -> SetCollector:
+    async def collector(self) -> Collector:
         """Return the state of the collection."""
-        rows = await self._reader.rows("SELECT command FROM external_collector")
-        return msgspec.json.decode(rows[0][0], type=SetCollector) if rows else SetCollector(at_us=0)
+        sql = "SELECT epoch, (SELECT command FROM external_collector) FROM meta"
+        ((epoch, text),) = await self._reader.rows(sql)
+        last = msgspec.json.decode(text, type=SetCollector) if text else SetCollector(at_us=0)
+        return Collector(last.token, bool(last.token) and last.epoch != epoch, epoch)

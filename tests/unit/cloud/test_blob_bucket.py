@@ -4,11 +4,12 @@ import asyncio
 import io
 import os
 import signal
+import sqlite3
+from contextlib import closing
 from types import SimpleNamespace
 
 import pytest
 
-from hostd.backup.restoring import RESTORED, finish_restore
 from hostd.clock import SystemClock
 from hostd.cloud.buckets.blob_bucket import BlobBucket, open_blob_place
 from hostd.cloud.buckets.blob_place import MOUNT_MARK, TRASH, path_of
@@ -22,7 +23,7 @@ from hostd.fs.reclaim.lab import Need
 from hostd.fs.reclaim.local_store import LocalStore
 from hostd.fs.reclaim.partitions import partition_of
 from hostd.model.disk import BucketCollection
-from hostd.store import Store
+from hostd.store import Store, recovery
 from tests.support.seaweed import BUCKET, KEYS, seaweed
 from tests.support.storage_hosts import Named, storage_of
 
@@ -322,12 +323,19 @@ async def test_a_place_that_also_holds_backups_is_not_collected(site):
 
 
 @only_directory
-async def test_a_restored_cluster_collects_only_after_taking_over(site, tmp_path):
+@pytest.mark.parametrize("way", ["restore", "recover"])
+async def test_a_restored_cluster_collects_only_after_taking_over(site, tmp_path, way):
     host = await site.host("one")
     await host.garbage.switch(ON)
     await host.put(b"newer than the backup")
-    (tmp_path / RESTORED).touch()
-    await finish_restore(host.store, tmp_path, "one", SystemClock())
+    copy = tmp_path / ("backup" if way == "restore" else "again.db")
+    with closing(sqlite3.connect(tmp_path / "lab.db")) as db:
+        db.execute("VACUUM INTO ?", (str(copy),))
+    if way == "restore":
+        recovery.restore(copy, tmp_path / "again.db")
+    else:
+        recovery.recover(copy)
+    host = await site.host("two", cluster="again")
     assert "since the restore" in await host.says()
     for attempt in (host.collect(), host.garbage.switch(ON)):
         with pytest.raises(ConflictError, match=r"restored|backup"):

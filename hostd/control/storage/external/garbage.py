@@ -97,7 +97,9 @@ class BucketGarbage:
             if mark:
                 await _write_mark(bucket, "")
             token = secrets.token_hex(16) if wanted.is_on else ""
-            await self.store.propose(SetCollector(at_us=self.clock.wall_us(), token=token))
+            await self.store.propose(
+                SetCollector(at_us=self.clock.wall_us(), token=token, epoch=own.epoch)
+            )
             if token:
                 await _write_mark(bucket, token)
                 bucket.may_have_trash = True
