@@ -32,6 +32,7 @@ def test_a_lack_of_copies_and_a_lost_file_are_shown_everywhere():
     with SmallLab(3) as lab:
         shards = put_shards(lab)
         lab.job(2, "seq 9999 >model.pt", "--wait")
+        lab.wait_for_copies()
         assert "have 2 copies, so any 1 of the hosts may fail" in lab.try_ctl("status").stdout
         lab.host(3).stop()
         alone = sum(len(each) for each in shards.values() if len(lab.holders(each)) == 1)

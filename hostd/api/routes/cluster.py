@@ -120,6 +120,8 @@ async def check_cluster(  # noqa: PLR0913 - one for each part that it uses
 )
 async def show_copies(reports: CopyReports, request: web.Request) -> CopyReport:
     """Show how much content lacks copies or is lost, and how far the repair is."""
+    if "fresh" not in request.query:
+        await reports.require_count()
     return await reports.report(is_fresh="fresh" in request.query, with_paths=is_exempt(request))
 
 

@@ -28,6 +28,8 @@ from hostd.store import HostRow, Store
 from hostd.units import size_text
 
 OBJECTS_NAMED_MAX, PATHS_NAMED_MAX = 50, 5
+FIRST_COUNT_S: Final = 2.0
+"""``hostctl status`` must not wait while a million blobs are listed."""
 REMOVAL_WAIT_S: Final = 15.0
 """The removal of a host waits so long for the repair to copy what only that host has."""
 _FIX = "hostd restore brings back a backup; or write, build or deploy these again, or delete them"
@@ -76,6 +78,18 @@ class CopyReports:
             summary="",
         )
         return replace(report, summary=self._summary(report))
+
+    async def require_count(self) -> None:
+        """Wait briefly for a new leader's first count, and raise ConflictError if it takes long."""
+        deadline_s = time.monotonic() + FIRST_COUNT_S
+        if self.counter.last is None:
+            self.repair.count_soon()
+        while self.counter.last is None:
+            if time.monotonic() > deadline_s:
+                raise ConflictError(
+                    "the leader is still counting", hint="hostctl cluster check waits for it"
+                )
+            await asyncio.sleep(0.05)
 
     async def last_report(self) -> CopyReport | None:
         """Describe the last count, without waiting for the first."""

@@ -82,7 +82,7 @@ class Holders:
     async def order(self, host: HostId, order: Order) -> Taken:
         """Have a host take copies. A host that fails counts as one without room."""
         try:
-            if host == self.host_id:
+            if host == self.host_id or (order.is_for_external and self.is_older(host)):
                 return await self.here.take(order, is_writer=order.writer is not None)
             if self.is_older(host):
                 blobs = [Digest(name) for name in order.sizes if not is_image(name)]

@@ -53,6 +53,7 @@ class Repair:
         """Why holders have failed their last order, by their names."""
         self._is_due = False
         self._is_stuck = False
+        self._last_moves: list[Move] = []
         self._leader_wanted = asyncio.Event()
 
     def offer(self, peers: Peers) -> None:
@@ -117,6 +118,7 @@ class Repair:
     async def repair_once(self, count: Count) -> bool:
         """Carry out a count's most urgent moves. Return whether another round may get further."""
         if not count.total.moves:
+            self._is_stuck, self._last_moves = False, []
             if not (count.total.blobs["lacking"] or count.total.kept_back):
                 self.copied_bytes, self.problems = 0, {}
             return False
@@ -129,7 +131,9 @@ class Repair:
             work = (self._work(*key, sizes, rest, until_s) for key, sizes in queues[have].items())
             if goes_on := any(await asyncio.gather(*work)) or self._counter.full() != full:
                 break
-        self._is_stuck = not goes_on
+        # Copies that are acknowledged and then not found must not keep the leader busy.
+        goes_on &= count.total.moves != self._last_moves
+        self._is_stuck, self._last_moves = not goes_on, count.total.moves if goes_on else []
         return goes_on
 
     async def _work(
