@@ -38,8 +38,9 @@ REQUEST = "guest.request"
 ASK_S = 60.0
 """For a leader to be there and answer: an election, or a restart of the only member."""
 CURVE_S = 2.0
-DELIVER_S = 6 * 3_600.0
-"""For the lab to fetch an image. The instance's lease ends a wait for a lab that is gone."""
+DELIVER_S = math.inf
+"""The lab's fetch of an image ends when it falls silent, and the instance's lease ends a wait for a
+lab that is gone."""
 AGAIN_S = 0.1
 CREDENTIALS_MAX = 10_000
 

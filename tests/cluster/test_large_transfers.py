@@ -3,6 +3,7 @@
 import hashlib
 import json
 import os
+import signal
 import subprocess
 import sys
 import tarfile
@@ -11,6 +12,7 @@ import pytest
 
 import hostd
 from hostd.errors import InvalidError, StorageFullError
+from hostd.sdk.transfer.resuming import resumed_chunks
 from hostd.sdk.transfer.volume_reader import VolumeReader
 from tests.cluster.lab import wait_for
 from tests.releases import unpack_release
@@ -157,6 +159,32 @@ def test_a_workspace_moves_although_its_last_copy_is_slow(lab):
         lab.throttle(3, None)
     assert run("cd; sha256sum model") == before
     lab.ctl("workspace", "stop", "desk")
+
+
+def test_a_download_goes_on_when_one_holder_freezes(lab, data):
+    volume = hostd.Volume.from_name("set", client=lab.host(1).client())
+    chunks = resumed_chunks(volume._client, volume._path("content?path=set/shard-0000"))
+    found = hashlib.sha256(next(chunks))
+    lab.host(3).process.send_signal(signal.SIGSTOP)
+    try:
+        for chunk in chunks:
+            found.update(chunk)
+    finally:
+        lab.host(3).process.send_signal(signal.SIGCONT)
+    assert found.hexdigest() == sums(data)["shard-0000"]
+    lab.wait_until_healthy()
+
+
+def test_an_upload_does_not_wait_for_ever_for_a_frozen_owner(lab):
+    files = lab.data_set("frozen", [40 * MIB])
+    lab.ctl("volume", "create", "frozen")
+    lab.host(3).process.send_signal(signal.SIGSTOP)
+    try:
+        lab.ctl("volume", "put", "frozen", files)
+    finally:
+        lab.host(3).process.send_signal(signal.SIGCONT)
+    assert 2 in lab.holders((files / "shard-0000").read_bytes())
+    lab.wait_until_healthy()
 
 
 def test_an_upload_resumes_under_another_leader(lab):
