@@ -15,7 +15,6 @@ from hostd.cli.output import Columns, Item, print_list
 from hostd.cli.settings import Settings, is_terminal
 from hostd.cli.units import moment, plain, size
 from hostd.errors import AlreadyExistsError, InvalidError, NotFoundError, VersionMismatchError
-from hostd.sdk.transfer.resuming import resumed_chunks
 
 CAUSES = {
     "replaced": "replaced by {}",
@@ -127,6 +126,8 @@ def _print_copy(settings: Settings, base: str, found: Sequence[Item]) -> None:
             hint="name one conflict by its id, or give --get a directory",
         )
     query = f"conflict={found[0]['id']}&path={quote(found[0]['path'], safe='')}"
+    from hostd.sdk.transfer.resuming import resumed_chunks
+
     sys.stdout.buffer.writelines(resumed_chunks(settings.client(), f"{base}/content?{query}"))
 
 

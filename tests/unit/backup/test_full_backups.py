@@ -207,7 +207,10 @@ def test_missing_content_is_named_and_its_backup_is_not_whole(site):
     for _ in range(2):
         site.blob(site.host.parts.cas.objects, lost).unlink()
     status, text = site.hostctl("cluster", "check")
-    assert (status, "on no host: content of queue q, volume lost\n" in text) == (1, True), text
+    assert (status, "on no host: content of volume lost ['/file'], queue q\n" in text) == (
+        1,
+        True,
+    ), text
     for _ in range(2):
         status, text = site.hostctl("backup", "create")
         assert (status != 0, "no host: queue q, volume lost" in text) == (True, True), text

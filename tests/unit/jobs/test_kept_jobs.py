@@ -1,6 +1,7 @@
 """What a kept job protects from expiry and from garbage collection, on the real tables."""
 
 import asyncio
+import contextlib
 
 import pytest
 
@@ -43,6 +44,7 @@ def lab():
 
 def protected(lab):
     """Return whether garbage collection spares the old version, and whether a replay expects so."""
+    lab.snapshot = lambda: contextlib.nullcontext(lab)
     images = asyncio.run(Mentions(lab).all(uploads_since_us=0)).images
     return OLD in images, [
         each.is_stored for each in asyncio.run(JobVolumes(lab).read_by(JOB, None))
