@@ -88,6 +88,7 @@ def main() -> None:
     lab = Lab(2)
     for host in lab.hosts:
         host.settings["peer.replicas"] = 1
+    lab.hosts[1].settings["peer.capacity_bytes"] = 0
     with lab:
         lab.join_all()
         pip = [sys.executable, "-m", "pip", "install", "-q", "--target", str(lab.shared)]

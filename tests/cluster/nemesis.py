@@ -38,6 +38,7 @@ class Nemesis:
             self.kill_all,
             self.fill_disk,
             self.set_clock,
+            self.wipe_store,
         ]
         if lab.etcd is not None:  # Its members share the faults of their hosts' network.
             self._faults += [self.kill_etcd, self.stop_etcd, self.kill_all_etcd, self.compact_etcd]
@@ -124,6 +125,15 @@ class Nemesis:
         yield
         self._lab.free_disk()
         revive(self._lab)
+
+    @contextmanager
+    def wipe_store(self, number: int) -> Iterator[None]:
+        """A host loses all of its content, as soon as ``cluster check`` says that one may."""
+        self._lab.wait_for_copies()
+        self._host(number).kill9()
+        self._lab.wipe_store(self._host(number))
+        self._host(number).start()
+        yield
 
     @contextmanager
     def set_clock(self, number: int) -> Iterator[None]:

@@ -72,7 +72,7 @@ def test_a_data_set_larger_than_all_disks_is_put_and_read_and_survives_wiped_sto
     assert json.loads(done.stdout)["kept_bytes"] > 2 * DISK_MIB * MIB
     restart_all(lab, wipe_store)
     assert checksum_of(data) in read_by_job(lab, 1)
-    lab.wait_until_healthy()
+    lab.wait_for_copies()
 
 
 @pytest.mark.parametrize("lab", ["directory"], indirect=True)

@@ -49,11 +49,11 @@ def test_disk_is_added_under_a_running_job_and_refilled_after_its_loss(tmp_path)
         wait_for("the job reads all of its files", lambda: first in lab.ctl("logs", job))
 
         second = put(lab, "second", [130 * MIB])
-        lab.wait_until_healthy()
+        lab.wait_for_copies()
         host.stop()
         shutil.rmtree(added / "hostd-store")
         host.start()
         assert "was found empty" in host.hostctl("doctor").stdout
-        lab.wait_until_healthy()
+        lab.wait_for_copies()
         assert 130 * MIB in map(os.path.getsize, added.glob("hostd-store/objects/*/*"))
         assert second in lab.job(2, "md5sum /v/data/*", "--wait", "--volume", "second:/v")

@@ -32,7 +32,7 @@ def test_a_backup_is_made_and_restored_by_a_host_that_is_smaller_than_one_file(t
         lab.hostd(lab.host(1), "restore", *source, "--rest")
         lab.ctl("volume", "get", "set", "set", got := lab.work / "got")
         assert [name for name, data in expected.items() if (got / name).read_bytes() != data] == []
-        lab.wait_until_healthy()
+        lab.wait_for_copies()
 
 
 def test_an_upload_that_fills_the_lab_says_so_and_earlier_files_stay_readable():

@@ -27,7 +27,7 @@ LARGE = (LEADER_MIB + 5) * MIB
 def lab():
     with SmallLab(3, disks={1: LEADER_MIB, 2: 2_000, 3: 2_000}) as running:
         running.wait_safe()
-        running.wait_until_healthy()
+        running.wait_for_copies()
         yield running
 
 
@@ -172,7 +172,7 @@ def test_a_download_goes_on_when_one_holder_freezes(lab, data):
     finally:
         lab.host(3).process.send_signal(signal.SIGCONT)
     assert found.hexdigest() == sums(data)["shard-0000"]
-    lab.wait_until_healthy()
+    lab.wait_for_copies()
 
 
 def test_an_upload_does_not_wait_for_ever_for_a_frozen_owner(lab):
@@ -184,7 +184,7 @@ def test_an_upload_does_not_wait_for_ever_for_a_frozen_owner(lab):
     finally:
         lab.host(3).process.send_signal(signal.SIGCONT)
     assert 2 in lab.holders((files / "shard-0000").read_bytes())
-    lab.wait_until_healthy()
+    lab.wait_for_copies()
 
 
 def test_an_upload_resumes_under_another_leader(lab):

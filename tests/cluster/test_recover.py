@@ -43,7 +43,7 @@ def test_one_host_goes_on_alone_and_gets_the_files_that_only_another_one_had(tmp
         kept.start()
         for each in kept.client().request("GET", "/api/v1/hosts", timeout=20)["items"]:
             if not each["is_connected"]:
-                kept.hostctl("--yes", "host", "remove", each["id"], check=True)
+                kept.hostctl("--yes", "host", "remove", "--force", each["id"], check=True)
         get = ("volume", "get", "v", "/data", str(tmp_path / "back"))
         failed = kept.hostctl(*get)
         assert failed.returncode != 0
@@ -51,7 +51,9 @@ def test_one_host_goes_on_alone_and_gets_the_files_that_only_another_one_had(tmp
         assert "volume v" in kept.hostctl("cluster", "check").stdout
 
         kept.stop()
-        copy_content(other.data_dir, kept.data_dir)
+        for host in lab.hosts:
+            if host is not kept:
+                copy_content(host.data_dir, kept.data_dir)
         kept.start()
         kept.hostctl(*get, check=True)
         found = (each for each in (tmp_path / "back").rglob("*") if each.is_file())

@@ -34,6 +34,7 @@ def lab(tmp_path_factory):
     made = Lab(2, small_disk_mib=SMALL_DISK_MIB)
     for host in made.hosts:
         host.settings["peer.replicas"] = 1
+    made.hosts[1].settings["peer.capacity_bytes"] = 0
     with SimulatedDriver(tmp_path_factory.mktemp("driver"), 1) as driver:
         second = made.hosts[1]
         plain, second.prefix = second.prefix, [*second.prefix, *driver.prefix]

@@ -107,9 +107,6 @@ class SmallLab(Lab):
     def stored_bytes(self, number):
         return sum(e.stat().st_size for e in self.host(number).data_dir.glob("cas/objects/*/*"))
 
-    def wait_until_healthy(self):
-        self.wait_for_copies()
-
     def replace(self, number):
         """Let a host die with its disk, remove it, and let an empty one join in its place."""
         host, gone = self.host(number), self.id(number)
