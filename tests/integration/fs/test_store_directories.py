@@ -10,6 +10,8 @@ from pathlib import Path
 
 import pytest
 
+from hostd.caches.model_index import ModelIndex
+from hostd.caches.scopes import Scopes
 from hostd.config import Config, FSConfig
 from hostd.control.hosts.store_directories import check_store_directories
 from hostd.errors import StorageFullError
@@ -211,3 +213,12 @@ async def test_partial_file_on_a_returning_disk_gives_no_zeros(machine: Machine)
     (cas.disks.home.partial / name[7:]).write_bytes(bytes(100))
     await fetcher.fetch_chunk(name, 0)
     assert ChunkStore(cas).partial_path(name).read_bytes()[:100] == content[:100]
+
+
+def test_model_on_an_added_disk_can_be_linked_for_containers(machine: Machine) -> None:
+    cas, scope = machine.start(machine.a), machine.data / "scopes/one"
+    for folder in (scope / "models", machine.data / "models"):
+        folder.mkdir(parents=True)
+    index = ModelIndex(machine.data / "models", cas, Scopes(scope.parent), lambda _: True)
+    index.show("a" * 64, name := cas.put_bytes(b"weights"), scope, "container")
+    assert (scope / "models" / ("a" * 64)).samefile(cas.path(name))
