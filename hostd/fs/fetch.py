@@ -147,11 +147,11 @@ class Fetcher:
 
     async def run(self) -> None:
         """Do what nobody waits for, until cancelled."""
-        try:
-            async with asyncio.TaskGroup() as self._tasks:
+        async with asyncio.TaskGroup() as self._tasks:
+            try:
                 await asyncio.Event().wait()
-        finally:
-            self._tasks = None
+            finally:
+                self._tasks = None  # A group that is shutting down takes no more tasks.
 
     def spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None] | None:
         """Do something that nobody waits for; None when ``run`` does not run."""

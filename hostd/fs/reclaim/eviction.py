@@ -50,7 +50,7 @@ class Pressure(enum.IntEnum):
     FULL = 3
     """Owned copies too, if other hosts have enough."""
     BLOCKED = 4
-    """Borrowed copies too, if one other holder has the blob: the alternative is a failed read."""
+    """Borrowed copies too, if one other holder has the blob: otherwise work could not go on."""
 
 
 @dataclass(slots=True, kw_only=True)

@@ -14,6 +14,7 @@ import time
 from collections.abc import Callable, Collection
 from typing import Final
 
+from hostd.fs.chunks import BIG_BLOB_MIN
 from hostd.errors import BlobMissingError, Error
 from hostd.fs.disks.moving import Mover
 from hostd.fs.fetching.chunk_cache import ChunkCache
@@ -77,7 +78,8 @@ class RoomMaker:
 
     def note_fetched(self, digests: Collection[Digest]) -> None:
         """Mark new copies as borrowed if this host has no room to keep them."""
-        if self._local.room_bytes() < 0:
+        # A big blob is on the disk by this time, but smaller ones have yet to take their room.
+        if self._local.room_bytes() < min(BIG_BLOB_MIN, self._local.working_bytes()):
             self._local.rules.borrow(name for name in digests if not self._cas.has(name))
 
     def make_room_from_thread(self, lacking: Callable[[], int]) -> None:
@@ -158,8 +160,8 @@ class RoomMaker:
             await self._collector.collect_replaced(GRACE_S)
 
     async def _watch_disks(self) -> None:
-        levels = {Pressure.FULL: self._lacking_for_jobs, Pressure.LOW: self._lacking_for_ease}
-        due_s = {Pressure.FULL: 0.0, Pressure.LOW: time.monotonic() + 10 * REST_S}
+        levels = {Pressure.BLOCKED: self._lacking_for_jobs, Pressure.LOW: self._lacking_for_ease}
+        due_s = {Pressure.BLOCKED: 0.0, Pressure.LOW: time.monotonic() + 10 * REST_S}
         while True:
             await asyncio.sleep(CHECK_EVERY_S)
             for pressure, lacking in levels.items():
