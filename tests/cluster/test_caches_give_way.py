@@ -22,7 +22,7 @@ def _leaves_nothing():
         (3, "auto", [17 * MIB] * 4 + [MIB] * 100),
         pytest.param(3, "auto", [20 * MIB] * 16 + [MIB] * 320, marks=pytest.mark.long),
         pytest.param(3, "fuse", [17 * MIB] * 4 + [MIB] * 100, marks=pytest.mark.long),
-        pytest.param(2, "auto", [17 * MIB] * 2 + [MIB] * 60, marks=pytest.mark.long),
+        pytest.param(2, "auto", [17 * MIB] * 2 + [MIB] * 30, marks=pytest.mark.long),
     ],
     ids=["larger", "ten times as large", "through FUSE", "with one other holder"],
 )

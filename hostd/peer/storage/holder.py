@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 import math
 import time
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING, Final
 
 import msgspec
@@ -109,21 +109,33 @@ class Holder:
         refused = await self._without_room(sizes, is_writer=is_writer)
         accepted = sizes.keys() - refused
         self.hold({name: sizes[name] for name in accepted}, order.writer)
-        here, why = await local.in_thread(local.keep, accepted), ""
+        # No await since the room was checked: two orders must not both count on the same bytes.
+        with self._reserving(sum(sizes[name] for name in accepted)):
+            here, why = await local.in_thread(local.keep, accepted), ""
         if absent := {name: sizes[name] for name in accepted - here}:
-            self._arriving_bytes += sum(absent.values())
             try:
-                await self.fetch(absent)
+                with self._reserving(sum(absent.values())):
+                    await self.fetch(absent)
             except StorageFullError:
                 refused |= absent.keys()
             except Error as error:
                 why = str(error)
-            finally:
-                self._arriving_bytes -= sum(absent.values())
-            here |= await local.in_thread(local.keep, absent)
+            arrived = set(absent)
+            if local.room_bytes() < 0:  # A blob of unknown size may have turned out too large.
+                unfit = {e for e in arrived if not sizes[e] and local.rules.is_borrowed(e)}
+                arrived, refused = arrived - unfit, refused | unfit
+            here |= await local.in_thread(local.keep, arrived)
         await local.in_thread(local.make_durable, here & absent.keys() if is_writer else here)
         why = why or ("it has no room" if refused - here else "")
         return Taken(list(refused - here), list(accepted - here - refused), why)
+
+    @contextlib.contextmanager
+    def _reserving(self, size: int) -> Iterator[None]:
+        self._arriving_bytes += size
+        try:
+            yield
+        finally:
+            self._arriving_bytes -= size
 
     def hold(self, sizes: Mapping[str, int], writer: str | None) -> None:
         """Protect blobs that a writer is about to name from the collection of replaced ones."""

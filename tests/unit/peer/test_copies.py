@@ -10,6 +10,7 @@ from hostd.fs.arrival import have_index
 from hostd.fs.garbage import UPLOADS_KEPT_S, Needed
 from hostd.fs.reclaim import collector, eviction
 from hostd.fs.reclaim.rules import REPLACED_BYTES_MIN
+from hostd.peer.storage.messages import Order
 from tests.support.storage_hosts import Named, storage_lab
 
 
@@ -217,3 +218,13 @@ async def test_a_counted_image_is_secured_again_without_a_message(tmp_path):
         assert await leader.copies.secure(images=[image]) == []
         await lab.repair()
         assert await leader.copies.secure(images=[image]) != []
+
+
+async def test_orders_that_arrive_together_do_not_share_the_same_room(tmp_path):
+    async with storage_lab(tmp_path, 2) as lab:
+        writer, small = lab.hosts
+        small.set_free(small.storage.local.working_bytes() + 3_000)
+        small.storage.local.budget_bytes = 3_000
+        orders = (Order({blob: 2_000}) for blob in writer.write(4))
+        await asyncio.gather(*map(small.storage.holders.here.take, orders))
+        assert len(list(small.cas)) == 1
