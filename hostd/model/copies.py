@@ -12,7 +12,7 @@ class HostCopies(Reply, frozen=True, kw_only=True):
     name: str
     is_away: bool
     capacity_bytes: int
-    """As the layout has it; 0 while there is no layout."""
+    """The capacity that the layout has recorded, or 0 while there is no layout."""
     owned_share: float
     """The part of all content of which it should have a copy, from 0 to 1."""
     held_bytes: int

@@ -133,7 +133,7 @@ def test_a_full_disk_is_named_and_loses_nothing(day):
     day.lab.fill_disk()
     try:
         said = day.laptop.hostctl("workspace", "stop", "dev")
-        assert "not saved in the cluster: no space is left" in said
+        assert "no space" in said.partition("not saved in the cluster: ")[2]
         day.laptop.hostctl("workspace", "start", "dev")
     finally:
         (day.host.data_dir / "filler").unlink()

@@ -42,7 +42,7 @@ CONFIRM_AGAIN_S: Final = 30.0
 BATCH_BYTES_MAX: Final = 64 << 30
 """Large, so that the owners of different files fetch at the same time."""
 HAND_OVER_S: Final = 600.0
-"""For the leader's count, not for the copying."""
+"""A leaving host waits so long for the leader's count. The copying has no limit."""
 
 
 class Copies:

@@ -37,7 +37,7 @@ class Count:
     """One count of the whole lab."""
 
     began_s: float
-    """On the monotonic clock."""
+    """This time is monotonic."""
     conditions: Conditions
     away: set[HostId]
     """The hosts that did not answer."""

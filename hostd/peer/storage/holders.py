@@ -35,7 +35,7 @@ if TYPE_CHECKING:
     from hostd.peer.peers import Peers
 
 ANSWER_S: Final = 60.0
-"""For a question that needs the host's disk. A host that is gone is noticed within seconds."""
+"""A host may need its disk to answer. One that is gone is noticed within seconds."""
 SILENCE_S: Final = 180.0
 """An order fails when its host reports no progress for so long; it may wait for room meanwhile."""
 BRING_S: Final = 3600.0

@@ -40,7 +40,7 @@ class Order(msgspec.Struct, frozen=True):
     """Asks a host to keep copies."""
 
     sizes: dict[str, int]
-    """In bytes, by name; 0 if it is not known."""
+    """The size of each in bytes, or 0 if it is not known."""
     writer: str | None = None
     """Who is about to name them in the state; None for a repair."""
     is_for_external: bool = False

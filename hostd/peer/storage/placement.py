@@ -30,7 +30,7 @@ class Placement:
         self.copies = max(1, min(layout.replicas, len(self.capacities) + worth))
         """How many copies each blob needs: ``replicas``, if the lab has so many holders."""
         self.external_copies = worth or int(external is not None and len(hosts) == 1)
-        """For how many of them the external store counts. A lone host may rely on any."""
+        """The external store counts as so many of them. A lone host may rely on any."""
         self._orders: dict[Owners, Owners] = {}
         self._owners = self.copies - worth
 

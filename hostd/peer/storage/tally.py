@@ -14,7 +14,7 @@ from hostd.peer.storage.layout import next_holders
 from hostd.peer.storage.placement import Placement
 
 LISTED_MAX: Final = 500
-"""Of the moves and lost names of a partition. The next count finds further ones."""
+"""A partition's tally lists so many moves and lost names. The next count finds further ones."""
 
 
 class Move(NamedTuple):
