@@ -14,8 +14,8 @@ import time
 from collections.abc import Callable, Collection
 from typing import Final
 
-from hostd.fs.chunks import BIG_BLOB_MIN
 from hostd.errors import BlobMissingError, Error
+from hostd.fs.chunks import BIG_BLOB_MIN
 from hostd.fs.disks.moving import Mover
 from hostd.fs.fetching.chunk_cache import ChunkCache
 from hostd.fs.garbage import GRACE_S
