@@ -20,6 +20,9 @@ SLOT: Final = 32
 """A nid counts these."""
 SUPER_OFFSET: Final = 1024
 MAGIC: Final = 0xE0F5E1E2
+LABEL_OFFSET: Final = SUPER_OFFSET + 64
+LABEL_BYTES_MAX: Final = 15
+"""``volume_name`` in the superblock has 16 bytes. Linux 6.12 and older need a NUL among them."""
 FIRST_OFFSET: Final = SUPER_OFFSET + 128
 """Of the root, or block 1 if it does not fit: older kernels have 16 bits for its nid."""
 INLINE_MAX: Final = 1024
@@ -73,6 +76,19 @@ FILE_TYPES: Mapping[int, int] = {
 OVERLAY: Final = b"trusted.overlay."
 REDIRECT_BYTES: Final = 66
 """``/ab/`` and 62 hexadecimal digits."""
+
+
+def label_field(label: bytes) -> bytes:
+    """Return the 16 bytes that hold a label at ``LABEL_OFFSET``."""
+    assert len(label) <= LABEL_BYTES_MAX, label
+    return label.ljust(LABEL_BYTES_MAX + 1, b"\0")
+
+
+def with_label(index: bytes | bytearray, label: bytes) -> bytes:
+    """Return a copy of an index that has this label."""
+    field = label_field(label)
+    view = memoryview(index)
+    return b"".join((view[:LABEL_OFFSET], field, view[LABEL_OFFSET + len(field) :]))
 
 
 def xattr_entry(name: bytes, value: bytes) -> bytes:

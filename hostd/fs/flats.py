@@ -13,6 +13,7 @@ from typing import Final
 from weakref import WeakValueDictionary
 
 from hostd.fs.arrival import have_pieces
+from hostd.fs.erofs_format import LABEL_BYTES_MAX
 from hostd.fs.fetch import Fetcher
 from hostd.fs.image import ImageStore
 from hostd.fs.ownership import Owner
@@ -74,7 +75,7 @@ class Flats:
 
     def _make(self, image: ImageId, owner: Owner | None) -> ImageId:
         manifest = self._images.manifest(image)
-        volume = (manifest.volume or "").encode()[-12:]
+        volume = (manifest.volume or "").encode()[len(LABEL) - LABEL_BYTES_MAX :]
         if owner is not None:
             return self._images.save_owned_copy(image, owner, OWNED_LABEL + volume)
         name, label = manifest.volume or "", LABEL + volume

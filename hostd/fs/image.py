@@ -34,7 +34,7 @@ from hostd.fs.census import Census
 from hostd.fs.chunks import ChunkList, ChunkStore
 from hostd.fs.durable import storage_errors, sync_directory
 from hostd.fs.erofs import stream_index, write_index
-from hostd.fs.erofs_format import INLINE_MAX, SUPER_OFFSET, BlobFiles
+from hostd.fs.erofs_format import INLINE_MAX, LABEL_OFFSET, BlobFiles, label_field, with_label
 from hostd.fs.index import IndexReader
 from hostd.fs.ownership import Owner
 from hostd.fs.patches import Patches, PatchStore
@@ -60,8 +60,6 @@ SOURCE_MTIME_NS: Final = 1_577_836_800_000_000_000
 that zip files can hold it."""
 MTIME_SPREAD_HEX: Final = 5
 """Hexadecimal digits of a file's digest that are added as seconds: up to 12 days."""
-_LABEL_OFFSET: Final = SUPER_OFFSET + 64
-"""Of ``volume_name`` in the superblock, 16 bytes."""
 _V = TypeVar("_V")
 _ID: Final = re.compile(r"im-[0-9a-z]{26}")
 
@@ -163,7 +161,7 @@ class ImageStore:
                 ``CAS.sync``, for steps on the way to an image. A power failure may then cost the
                 image (``manifest`` or ``open_index`` say so), but gives no wrong one.
             volume: of which it is a version.
-            label: up to 16 bytes for its index; no other host takes such a one.
+            label: up to 15 bytes for its index; no other host takes such a one.
 
         Raises:
             InvalidError: the tree cannot be an image.
@@ -171,7 +169,7 @@ class ImageStore:
         """
         data = write_index(tree)
         if label:
-            data = b"".join((data[:_LABEL_OFFSET], label, data[_LABEL_OFFSET + len(label) :]))
+            data = with_label(data, label)
         index = self.cas.put_bytes(data, sync=sync)
         manifest = self._describe(Summary.of_tree(tree), index, len(data), config, python)
         manifest = msgspec.structs.replace(manifest, volume=volume or msgspec.UNSET)
@@ -196,8 +194,8 @@ class ImageStore:
             return files
 
         with self._streamed(tree, summary.add, copied) as file, self.cas.writer(sync=sync) as blob:
-            file.seek(_LABEL_OFFSET)
-            file.write(label)
+            file.seek(LABEL_OFFSET)
+            file.write(label_field(label))
             file.seek(0)
             while piece := file.read(PIECE_BYTES):
                 blob.write(piece)
@@ -241,10 +239,9 @@ class ImageStore:
         """Store a copy of a plain image in which all files have one owner; as ``save``."""
         # The files of a workspace's own services, such as a database, keep their owners.
         data = self.open_index(name).with_owner(*owner, spared=WORKSPACE_IDS)
-        data[_LABEL_OFFSET : _LABEL_OFFSET + len(label)] = label
         manifest = msgspec.structs.replace(
             self.manifest(name),
-            index=self.cas.put_bytes(bytes(data), sync=False),
+            index=self.cas.put_bytes(with_label(data, label), sync=False),
             owned_copy=OwnedCopy(name, owner),
         )
         return self.save_manifest(manifest, sync=False)
