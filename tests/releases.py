@@ -5,8 +5,8 @@ from pathlib import Path
 
 from tests.daemon_process import ROOT
 
-COMMITS = {"0.1.0": "4e35cd1", "0.2.0": "0b5babb", "0.3.0": "8f7409b"}
-SCHEMAS = {"0.1.0": 2, "0.2.0": 3, "0.3.0": 4}
+COMMITS = {"0.1.0": "4e35cd1", "0.2.0": "0b5babb", "0.3.0": "8f7409b", "0.4.0": "a2e313b"}
+SCHEMAS = {"0.1.0": 2, "0.2.0": 3, "0.3.0": 4, "0.4.0": 5}
 """The schema of each release's state."""
 
 

@@ -30,7 +30,7 @@ from hostd.sdk.volume_upload import put_directory
 from tests.cluster.lab import wait_for
 from tests.daemon_process import DaemonProcess, free_port
 from tests.lossy import lossy_proxy
-from tests.releases import COMMITS, unpack_release
+from tests.releases import COMMITS, SCHEMAS, unpack_release
 from tests.unix_accounts import person
 
 SETTINGS = {"api.listen": f"127.0.0.1:{free_port()}"}
@@ -294,8 +294,11 @@ def test_client_and_daemon_work_with_those_of_a_release(daemon, name, tmp_path, 
     old.program = [*python, "-m", "hostd.daemon"]
     with old:
         volume(old, "create", name)
-        assert "links to files become copies" in volume(old, "put", name, tmp_path / "d")
-        assert "time is not kept" in volume(old, "put", name, tmp_path / "d/large")
+        is_before_0_4 = SCHEMAS[release] < 5
+        said = volume(old, "put", name, tmp_path / "d")
+        assert ("links to files become copies" in said) == is_before_0_4
+        said = volume(old, "put", name, tmp_path / "d/large")
+        assert ("time is not kept" in said) == is_before_0_4
         volume(old, "get", name, "d", tmp_path / "b")
         pieces = hostd.Volume.from_name(name, client=old.client()).read_file("d/model.pt")
         assert sha256(b"".join(pieces)) == sha256(files["model.pt"])
