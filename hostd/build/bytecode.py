@@ -106,7 +106,7 @@ class Compiler:
             stack.push_async_callback(allocations.fs.forget_image, image)
             # Not in the host's table: it works for a step that waits, and has that step's place.
             allocation = await stack.enter_async_context(Allocation(allocations, held))
-            setup = Setup(layers=[image], plain_upper=True)
+            setup = Setup(layers=[image])
             container = await allocation.start(setup, _Compiling(held.id, self.python, folder))
             try:
                 async with asyncio.timeout(TIMEOUT_S):

@@ -35,6 +35,7 @@ from hostd.build.wheels import Wheels, installer_args
 from hostd.clock import Clock
 from hostd.errors import BlobMissingError, ContainerStartError, Error, ImageBuildError, InvalidError
 from hostd.fs import CAS, ImageStore, IndexReader, RootFS, Tree, apply_upper
+from hostd.fs.saving.overlay import REDIRECT
 from hostd.ids import Digest, ImageId
 from hostd.log import get_logger
 from hostd.model import ImageConfig
@@ -268,7 +269,6 @@ class Executor:
         order, lines = step.order, step.tail.lines
         setup = Setup(
             layers=[order.parent],
-            plain_upper=True,
             environment=order.environment,
             mounts=order.volumes,
             site="none",  # A step has all of the site's settings already.
@@ -427,6 +427,8 @@ def _holds_only(upper: Path, path: bytes, expected: Collection[bytes]) -> bool:
             for name in path.strip(b"/").split(b"/"):
                 fd = os.open(name, _O_DIRECTORY, dir_fd=fd)
                 stack.callback(os.close, fd)
+                if REDIRECT in os.listxattr(fd):
+                    return False  # A renamed directory has further entries in the image.
             names = os.listdir(fd)
         except OSError:
             return False

@@ -6,15 +6,14 @@ and gives the parent's tree with the step's changes, so that a step costs what i
 The walk goes from directory to directory by descriptor and never follows a link, since the
 files come from containers. It holds one descriptor for each level, hence the limit on depth.
 
-What an upper directory means (kernel 6.18, verified; docs.kernel.org/filesystems/overlayfs.html),
-when the overlay was mounted with the options that DESIGN.md gives: a character device 0:0 is a
-whiteout (the kernel hard-links whiteouts to each other: these are no hard links of ours);
-``trusted.overlay.opaque=y`` on a directory hides the parent's; every other ``trusted.overlay.*``
-is the kernel's own note and is dropped. A file or directory that is there at all is there with all
-of its content and attributes: its copy-up was complete.
+What an upper directory means (docs.kernel.org/filesystems/overlayfs.html): a character device 0:0
+is a whiteout (the kernel hard-links whiteouts to each other: these are no hard links of ours);
+``trusted.overlay.opaque=y`` on a directory hides the parent's. A renamed directory and a
+metadata-only copy get their content from the lower layers (``saving/overlay.py``). Every other
+``trusted.overlay.*`` is the kernel's own note and is dropped.
 
-Dropped as well: ``user.overlay.*``, attributes that an index cannot hold, and in directories the
-character devices 0:0, which no container could see anyway.
+Dropped as well: ``user.overlay.*``, SELinux labels, attributes that an index cannot hold, and in
+directories the character devices 0:0, which no container could see anyway.
 """
 
 from __future__ import annotations
@@ -30,6 +29,7 @@ from hostd.fs.batch import Batch
 from hostd.fs.cas import CAS
 from hostd.fs.erofs_format import INLINE_MAX
 from hostd.fs.ownership import restore_owners
+from hostd.fs.saving.overlay import METACOPY, NO_ORIGIN, ROOT_ORIGIN, LowerLayers, Origin
 from hostd.fs.tree import Node, Tree, merge_layer
 from hostd.ids import Digest
 
@@ -39,8 +39,11 @@ _O_FILE: Final = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
 _O_DIR: Final = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
 _KEPT: Final = ("user.", "trusted.", "security.", "system.posix_acl_")
 _OVERLAY: Final = ("trusted.overlay.", "user.overlay.")
-_REFUSED: Final = ("trusted.overlay.metacopy", "trusted.overlay.redirect")
-_OPAQUE: Final = "trusted.overlay.opaque"
+_SELINUX: Final = "security.selinux"
+"""SELinux labels every file by the policy of its host."""
+
+Content = tuple[Digest | None, bytes | None, int]
+"""The blob of a file or else its inline bytes, and its size."""
 
 
 def ingest_directory(path: Path, cas: CAS, *, move: bool = False, sync: bool = True) -> Tree:
@@ -56,7 +59,7 @@ def ingest_directory(path: Path, cas: CAS, *, move: bool = False, sync: bool = T
         InvalidError: directories nest deeper than 256.
     """
     with Batch(cas, move=move, sync=sync) as batch:
-        return Tree(_walk(path, batch, is_upper=False, drop=frozenset()).root)
+        return Tree(_walk(path, batch, lower=None, drop=frozenset()).root)
 
 
 def apply_upper(
@@ -81,10 +84,10 @@ def apply_upper(
     Raises:
         StorageFullError: no space is left.
         ConflictError: a file changed meanwhile: something still runs in the container.
-        InvalidError: the overlay was mounted with redirects or metacopy, or nests too deep.
+        InvalidError: directories nest too deep.
     """
     with Batch(cas, move=move, sync=sync) as batch:
-        walk = _walk(upper, batch, is_upper=True, drop=frozenset(drop))
+        walk = _walk(upper, batch, lower=LowerLayers(lambda: [parent]), drop=frozenset(drop))
     if is_owned:
         restore_owners(walk.root, parent.lookup)
     layer = Tree(walk.root)
@@ -96,9 +99,10 @@ def apply_upper(
 class _Walk:
     """One pass over a directory."""
 
-    def __init__(self, batch: Batch, *, is_upper: bool, drop: frozenset[bytes]) -> None:
+    def __init__(self, batch: Batch, *, lower: LowerLayers | None, drop: frozenset[bytes]) -> None:
         self.batch = batch
-        self.is_upper = is_upper
+        self._lower = lower
+        """What lies below an upper directory. A plain directory has None."""
         self.drop = drop
         self.disturbed: set[bytes] = set()
         self.root = Node(mode=stat.S_IFDIR)
@@ -110,24 +114,26 @@ class _Walk:
         try:
             status = os.fstat(fd)
             self._device = status.st_dev
-            self.root = self._directory(fd, status, path, b"", 0)
+            self.root = self._directory(fd, status, path, b"", 0, ROOT_ORIGIN)
         finally:
             os.close(fd)
 
     def _directory(
-        self, fd: int, status: os.stat_result, real: bytes, path: bytes, depth: int
+        self, fd: int, status: os.stat_result, real: bytes, path: bytes, depth: int, origin: Origin
     ) -> Node:
         if depth > DEPTH_MAX:
             raise InvalidError(f"directories nest deeper than {DEPTH_MAX}: {path[:100]!r}…")
-        xattrs, opaque = _directory_xattrs(fd, is_upper=self.is_upper)
+        xattrs = kept_xattrs(fd, os.listxattr(fd))
         children: dict[bytes, Node] = {}
         if status.st_dev == self._device:
             for name, kind in self.names_in(fd, path):
                 below = path + b"/" + name
                 if below in self.drop:
                     self.disturbed.add(path or b"/")
-                elif (node := self._entry(fd, name, kind, real, below, depth)) is not None:
+                elif (node := self._entry(fd, name, kind, real, below, depth, origin)) is not None:
                     children[name] = node
+        if self._lower is not None and origin.is_moved:
+            children |= self._lower.children(origin, covered=children)
         return Node(
             mode=status.st_mode,
             uid=status.st_uid,
@@ -135,7 +141,7 @@ class _Walk:
             mtime_ns=status.st_mtime_ns,
             xattrs=xattrs,
             children=children,
-            opaque=opaque,
+            opaque=self._lower is not None and (origin.path is None or origin.is_moved),
         )
 
     def names_in(self, fd: int, path: bytes) -> list[tuple[bytes, int]]:
@@ -144,7 +150,14 @@ class _Walk:
             return [(entry.name, _kind(entry)) for entry in entries]
 
     def _entry(
-        self, parent: int, name: bytes, kind: int, real: bytes, path: bytes, depth: int
+        self,
+        parent: int,
+        name: bytes,
+        kind: int,
+        real: bytes,
+        path: bytes,
+        depth: int,
+        above: Origin,
     ) -> Node | None:
         if kind == stat.S_IFREG:
             fd = os.open(name, _O_FILE, dir_fd=parent)
@@ -153,26 +166,35 @@ class _Walk:
         else:
             return self._special(parent, name)
         try:
-            status = os.fstat(fd)
+            status, names = os.fstat(fd), os.listxattr(fd)
             if kind == stat.S_IFDIR:
-                return self._directory(fd, status, real + b"/" + name, path, depth + 1)
-            return self.regular(fd, status, real + b"/" + name)
+                origin = NO_ORIGIN if self._lower is None else above.of_entry(name, fd, names)
+                return self._directory(fd, status, real + b"/" + name, path, depth + 1, origin)
+            data = None
+            if self._lower is not None and METACOPY in names:
+                data = self._lower.content(above.of_entry(name, fd, names), status.st_size)
+            return self._regular(fd, status, real + b"/" + name, names, data)
         finally:
             os.close(fd)
 
-    def regular(self, fd: int, status: os.stat_result, real: bytes) -> Node:
-        """The node of an open file; its content goes to the batch."""
+    def store(self, fd: int, status: os.stat_result, real: bytes, *, has_xattrs: bool) -> Content:
+        """Give the content of an open file to the batch."""
+        if status.st_size > INLINE_MAX:
+            return self.batch.add(fd, status, real, has_xattrs=has_xattrs), None, status.st_size
+        return None, os.read(fd, INLINE_MAX + 1), status.st_size
+
+    def _regular(
+        self, fd: int, status: os.stat_result, real: bytes, names: list[str], data: Node | None
+    ) -> Node:
+        """Return the node of an open file. A metadata-only copy has its content in ``data``."""
         key = (status.st_dev, status.st_ino)
         if status.st_nlink > 1 and key in self._linked:
             return self._linked[key]
-        names = os.listxattr(fd)
-        xattrs = _xattrs(fd, names, is_upper=self.is_upper) if names else {}
-        digest: Digest | None = None
-        inline: bytes | None = None
-        if status.st_size > INLINE_MAX:
-            digest = self.batch.add(fd, status, real, has_xattrs=bool(names))
+        xattrs = kept_xattrs(fd, names) if names else {}
+        if data is None:
+            digest, inline, size = self.store(fd, status, real, has_xattrs=bool(names))
         else:
-            inline = os.read(fd, INLINE_MAX + 1)
+            digest, inline, size = data.digest, data.inline, data.size
         node = Node(
             mode=status.st_mode,
             uid=status.st_uid,
@@ -181,7 +203,7 @@ class _Walk:
             xattrs=xattrs,
             digest=digest,
             inline=inline,
-            size=status.st_size,
+            size=size,
         )
         if status.st_nlink > 1:
             self._linked[key] = node
@@ -192,7 +214,7 @@ class _Walk:
         status = os.stat(name, dir_fd=parent, follow_symlinks=False)
         is_whiteout = stat.S_ISCHR(status.st_mode) and status.st_rdev == 0
         if is_whiteout:
-            return Node(mode=stat.S_IFCHR) if self.is_upper else None
+            return None if self._lower is None else Node(mode=stat.S_IFCHR)
         key = (status.st_dev, status.st_ino)
         if status.st_nlink > 1 and key in self._linked:
             return self._linked[key]
@@ -205,7 +227,7 @@ class _Walk:
             uid=status.st_uid,
             gid=status.st_gid,
             mtime_ns=status.st_mtime_ns,
-            xattrs=_xattrs(at, names, is_upper=self.is_upper),
+            xattrs=kept_xattrs(at, names),
             rdev=status.st_rdev,
             target=target,
             size=len(target),
@@ -216,24 +238,14 @@ class _Walk:
 
 
 class UpperWalk(_Walk):
-    """Reads the writable layer of a container without its parent: ``start``, then ``root``."""
+    """Reads the writable layer of a container as a layer: ``start``, then ``root``."""
 
-    def __init__(self, batch: Batch) -> None:
-        super().__init__(batch, is_upper=True, drop=frozenset())
-
-
-def file_xattrs(fd: int, names: list[str]) -> dict[bytes, bytes]:
-    """The attributes of an open file in a writable layer that an index keeps."""
-    return _xattrs(fd, names, is_upper=True)
+    def __init__(self, batch: Batch, lower: LowerLayers) -> None:
+        super().__init__(batch, lower=lower, drop=frozenset())
 
 
-def kept_xattrs(at: int | bytes, names: list[str]) -> dict[bytes, bytes]:
-    """Return those of a file's extended attributes that are its own and fit an index."""
-    return _xattrs(at, names, is_upper=False)
-
-
-def _walk(path: Path, batch: Batch, *, is_upper: bool, drop: frozenset[bytes]) -> _Walk:
-    walk = _Walk(batch, is_upper=is_upper, drop=drop)
+def _walk(path: Path, batch: Batch, *, lower: LowerLayers | None, drop: frozenset[bytes]) -> _Walk:
+    walk = _Walk(batch, lower=lower, drop=drop)
     walk.start(os.fsencode(path))
     batch.commit()
     return walk
@@ -246,27 +258,14 @@ def _kind(entry: os.DirEntry[bytes]) -> int:
     return stat.S_IFDIR if entry.is_dir(follow_symlinks=False) else 0
 
 
-def _xattrs(at: int | bytes, names: list[str], *, is_upper: bool) -> dict[bytes, bytes]:
-    """The attributes that belong to the file and fit an index."""
+def kept_xattrs(at: int | bytes, names: list[str]) -> dict[bytes, bytes]:
+    """Return those of a file's extended attributes that are its own and fit an index."""
     found = {}
     for name in names:
-        if is_upper and name in _REFUSED:
-            raise InvalidError(
-                f"upper directory holds {name}: its overlay was mounted with metacopy or redirects",
-                hint="mount build steps with metacopy=off,redirect_dir=off,index=off",
-            )
-        if name.startswith(_KEPT) and not name.startswith(_OVERLAY):
+        if name.startswith(_KEPT) and not name.startswith(_OVERLAY) and name != _SELINUX:
             follow = isinstance(at, int)
             found[os.fsencode(name)] = os.getxattr(at, name, follow_symlinks=follow)
     return found
-
-
-def _directory_xattrs(fd: int, *, is_upper: bool) -> tuple[dict[bytes, bytes], bool]:
-    names = os.listxattr(fd)
-    if not names:
-        return {}, False
-    opaque = is_upper and _OPAQUE in names and os.getxattr(fd, _OPAQUE) == b"y"
-    return _xattrs(fd, names, is_upper=is_upper), opaque
 
 
 def _calm(layer: Tree, path: bytes, parent: Tree) -> None:

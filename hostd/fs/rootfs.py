@@ -362,7 +362,7 @@ class FileSystem:
             if self._images.manifest(image).patches:
                 return  # Only a copy is mounted, when somebody needs it.
         try:
-            way = await self._way([image], plain_upper=False)
+            way = await self._way([image])
             await self._ready_layers.ensure(image, way.mode)
         except OSError as error:
             text = f"image {image} cannot be mounted: {error.strerror}"
@@ -401,7 +401,6 @@ class FileSystem:
         name: str,
         layers: Sequence[ImageId],
         *,
-        plain_upper: bool = False,
         is_shifted: bool = False,
         function: str | None = None,
         owner: Owner | None = None,
@@ -412,8 +411,6 @@ class FileSystem:
         Args:
             name: unique; a part of paths.
             layers: the images.
-            plain_upper: every file in the writable layer must have all of its content, because
-                somebody will read that layer by itself. For a build step.
             is_shifted: show it with the owners that a container with a user namespace needs, where
                 this host can; ``first_id`` tells.
             function: what will start there. Its first start is traced; for later ones, what that
@@ -435,7 +432,7 @@ class FileSystem:
             if owner is not None:
                 root = await self._with_owner(root, owner)
                 layers, is_shifted = root.owned_copies, False
-            way = await self._way(layers, plain_upper=plain_upper)
+            way = await self._way(layers)
             if follows:
                 way = way._replace(metacopy=True, has_stubs=bool(way.data))
             with self._ready_layers.pinned(layers, way.mode) as pinned:
@@ -590,17 +587,17 @@ class FileSystem:
 
     # --- within ----------------------------------------------------------------------------------
 
-    async def _way(self, images: Sequence[ImageId], *, plain_upper: bool) -> _Way:
+    async def _way(self, images: Sequence[ImageId]) -> _Way:
         """How to mount a root of these images."""
         found, depth, served = self._found, len(images), self._supervisor.mountpoint
         disks = [each for each in self._cas.disks.all if each.is_readable()]
         objects, late = [each.objects for each in disks], [each.late for each in disks]
         data = (*objects, served / "fault", *late, served / "data")
-        if found.hidden is not None and not plain_upper:
+        if found.hidden is not None:
             fits = [await self._ready_layers.can_hide(each, found.hidden) for each in images]
             if all(fits):
                 return _Way(found.hidden, data=data, metacopy=True, is_hidden=True)
-        if found.mode == "fuse" or (plain_upper and (found.metacopy or depth > 1)):
+        if found.mode == "fuse":
             return _Way("fuse", data=(), metacopy=False)
         return _Way(found.mode, data=data, metacopy=found.metacopy or depth > 1)
 

@@ -70,7 +70,6 @@ class Setup:
     """What a container is made of, as ``mount_rootfs`` and ``Attachments.attach`` take it."""
 
     layers: Sequence[ImageId]
-    plain_upper: bool = False
     is_shifted: bool = False
     function: str | None = None
     environment: str = "main"
@@ -372,7 +371,6 @@ class Allocation:
         root = self.root = await self._host.fs.mount_rootfs(
             self.id,
             setup.layers,
-            plain_upper=setup.plain_upper,
             is_shifted=setup.is_shifted,
             function=setup.function,
             owner=access.owner,

@@ -150,7 +150,7 @@ class Mounts:
         name = f"{own.name}-{new_id('im')}"
         async with contextlib.AsyncExitStack() as undo:
             root = await self._fs.mount_rootfs(
-                name, [image], plain_upper=True, is_shifted=own.first_id > 0, owner=own.owner
+                name, [image], is_shifted=own.first_id > 0, owner=own.owner
             )
             undo.push_async_callback(self._fs.unmount_rootfs, root)
             if path in self._images:

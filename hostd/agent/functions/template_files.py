@@ -19,7 +19,9 @@ from hostd import inotify, libc
 from hostd.fs import CAS, ImageStore, IndexReader, Node, RootFS, Tree, whiteout
 from hostd.fs.batch import Batch
 from hostd.fs.erofs_format import INLINE_MAX
-from hostd.fs.ingest import UpperWalk, file_xattrs
+from hostd.fs.ingest import Content, UpperWalk
+from hostd.fs.patching import view_of
+from hostd.fs.saving.overlay import LowerLayers
 from hostd.ids import ImageId
 from hostd.model import ImageConfig
 from hostd.runtime import syscalls
@@ -47,10 +49,11 @@ def written_layer(root: RootFS, placed: Collection[str], cas: CAS, images: Image
         placed: paths that are left out.
 
     Raises:
-        InvalidError: the writable layer has files without their content.
+        InvalidError: its directories nest too deep.
         StorageFullError: no space is left.
     """
     below = [images.open_index(image) for image in root.images]
+    lower = LowerLayers(lambda: [view_of(images, image).tree for image in root.images])
     dropped = {os.fsencode(path) for path in placed}
 
     def settled(node: Node, path: bytes, hides: bool) -> Node:
@@ -63,7 +66,7 @@ def written_layer(root: RootFS, placed: Collection[str], cas: CAS, images: Image
         return node.replace(children=children, opaque=False)
 
     with Batch(cas, move=False, sync=False) as batch:
-        walk = _CopyingWalk(batch)
+        walk = _CopyingWalk(batch, lower)
         walk.start(os.fsencode(root.upper))
         batch.commit()
     return images.save(Tree(settled(walk.root, b"", hides=False)), ImageConfig(), sync=False)
@@ -72,20 +75,12 @@ def written_layer(root: RootFS, placed: Collection[str], cas: CAS, images: Image
 class _CopyingWalk(UpperWalk):
     """Hashes a copy of each file: the template may be writing to it."""
 
-    def regular(self, fd: int, status: os.stat_result, real: bytes) -> Node:
-        xattrs = file_xattrs(fd, os.listxattr(fd))
+    def store(self, fd: int, status: os.stat_result, real: bytes, *, has_xattrs: bool) -> Content:
         data = os.read(fd, INLINE_MAX + 1)
-        digest, size = (None, len(data)) if len(data) <= INLINE_MAX else self.batch.add_copy(fd)
-        return Node(
-            mode=status.st_mode,
-            uid=status.st_uid,
-            gid=status.st_gid,
-            mtime_ns=status.st_mtime_ns,
-            xattrs=xattrs,
-            digest=digest,
-            inline=None if digest else data,
-            size=size,
-        )
+        if len(data) <= INLINE_MAX:
+            return None, data, len(data)
+        digest, size = self.batch.add_copy(fd)
+        return digest, None, size
 
 
 def _names(indexes: Sequence[IndexReader], path: bytes) -> Iterator[bytes]:

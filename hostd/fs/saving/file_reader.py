@@ -147,8 +147,7 @@ class FileReader:
         """Return the extended attributes that are saved."""
         if self.is_plain or not names:
             return {}
-        # SELinux labels every file by the policy of its host.
-        return kept_xattrs(file, [name for name in names if name != "security.selinux"])
+        return kept_xattrs(file, names)
 
     def _quietly(
         self, directory: OpenDirectory, names: Sequence[bytes], *, is_unit: bool

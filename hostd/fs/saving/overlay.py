@@ -91,6 +91,17 @@ class LowerLayers:
         stack = [] if origin.path is None else self._stack(origin.path)
         return {name for each in stack for name in each.children}
 
+    def children(self, origin: Origin, covered: Collection[bytes] = ()) -> dict[bytes, Node]:
+        """Return all that shows in a directory and below it, except the names in ``covered``."""
+        found = {}
+        for name in self.names(origin).difference(covered):
+            node = self.node(origin.child(name))
+            if node is not None and node.is_dir:
+                found[name] = node.replace(children=self.children(origin.child(name)))
+            elif node is not None:
+                found[name] = node
+        return found
+
     def content(self, origin: Origin, size: int) -> Node:
         """Return the node that has the data of a metadata-only copy of this size."""
         if self._has_stubs and origin.path is not None and origin.path.startswith(_STUB_PREFIX):

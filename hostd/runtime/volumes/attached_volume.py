@@ -162,7 +162,6 @@ class AttachedVolume:
         root = await self._parts.fs.mount_rootfs(
             name,
             [plain],
-            plain_upper=not (self.mount.read_only or self.follows),
             follows=self.follows,
             is_shifted=self._is_shifted,
             owner=self._owner,

@@ -7,6 +7,7 @@ That time is in a file beside the layer, so layers of release 0.2.0 get the whol
 from __future__ import annotations
 
 import asyncio
+import os
 import shutil
 from collections.abc import Awaitable, Callable
 from pathlib import Path
@@ -14,6 +15,8 @@ from typing import TYPE_CHECKING
 
 from hostd.clock import Clock, scaled
 from hostd.config import Config
+from hostd.fs.erofs_format import NAME_MAX
+from hostd.fs.saving.overlay import METACOPY
 from hostd.log import get_logger
 from hostd.model import DoctorCheck
 from hostd.runtime.disk_use import used_bytes
@@ -25,6 +28,7 @@ log = get_logger(__name__)
 
 DIRECTORY = "unsaved"
 SEEN_SUFFIX = ".seen-at-us"
+UNWRITTEN_SUFFIX = b".content-unchanged"
 EVERY_S = scaled(3_600.0)
 DAY_US = 86_400 * 1_000_000
 
@@ -34,7 +38,25 @@ def keep_unsaved(root: RootFS, data_dir: Path) -> Path:
     place = data_dir / DIRECTORY / root.name
     place.parent.mkdir(mode=0o700, exist_ok=True)
     shutil.move(root.upper, place)
+    try:
+        _mark_unwritten(place)
+    except OSError as error:
+        log.warning("unsaved files may hold zeros", path=str(place), why=str(error))
     return place
+
+
+def _mark_unwritten(layer: Path) -> None:
+    """Mark the names whose content is not in the layer, because they were only renamed or touched.
+
+    Outside its overlay, a metadata-only copy has the right size and holds zeros. Nobody must take
+    that for a checkpoint. Renaming it needs no room, and the disk may be full.
+    """
+    for _, _, names, fd in os.fwalk(os.fsencode(layer)):
+        for name in names:
+            place = b"/proc/self/fd/%d/%b" % (fd, name)
+            if METACOPY in os.listxattr(place, follow_symlinks=False):
+                marked = name[: NAME_MAX - len(UNWRITTEN_SUFFIX)] + UNWRITTEN_SUFFIX
+                os.rename(name, marked, src_dir_fd=fd, dst_dir_fd=fd)
 
 
 def _layers(data_dir: Path) -> list[Path]:

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from hostd.errors import ConflictError, InvalidError
+from hostd.errors import ConflictError
 from hostd.fs import CAS, Node, Tree, apply_upper, ingest_directory
 from hostd.fs.batch import FILES_MAX
 from hostd.fs.erofs import write_index
@@ -58,9 +58,9 @@ class Bench:
         finally:
             unmount(self.base / "meta")
 
-    def step(self, action: Callable[[Path], object]) -> Tree:
+    def step(self, action: Callable[[Path], object], *, metacopy: bool = False) -> Tree:
         """Do something in the container's root; the result is proved to be the merged view."""
-        with self.mounted() as merged:
+        with self.mounted(metacopy=metacopy) as merged:
             action(merged)
             expected = ingest_directory(merged, self.cas)
         result = apply_upper(self.parent, self.upper, self.cas)
@@ -247,18 +247,23 @@ def test_what_the_steps_mounts_made_leaves_no_trace(bench: Bench):
     assert at(result, b"/run").children == {}
 
 
-def test_an_upper_with_files_that_have_no_data_is_refused(bench: Bench):
-    with bench.mounted(metacopy=True) as merged:
-        (merged / "usr/lib/large3").chmod(0o600)
-    with pytest.raises(InvalidError, match="metacopy"):
-        apply_upper(bench.parent, bench.upper, bench.cas)
+def test_a_metadata_only_copy_keeps_its_content(bench: Bench):
+    result = bench.step(sh("chmod 600 usr/lib/large3; mv usr/lib/large3 etc/three"), metacopy=True)
+    assert "trusted.overlay.metacopy" in os.listxattr(bench.upper / "etc/three")
+    assert at(result, b"/etc/three").digest == at(bench.parent, b"/usr/lib/large3").digest
 
 
-def test_an_upper_with_a_renamed_directory_is_refused(bench: Bench):
-    with bench.mounted(metacopy=True) as merged:
-        (merged / "opt/pkg").rename(merged / "opt/moved")
-    with pytest.raises(InvalidError, match="redirect"):
-        apply_upper(bench.parent, bench.upper, bench.cas)
+def test_a_renamed_directory_brings_its_files_along(bench: Bench):
+    result = bench.step(sh("rm -r etc; mv opt/pkg etc; rm etc/file; touch etc/new"), metacopy=True)
+    assert "trusted.overlay.redirect" in os.listxattr(bench.upper / "etc")
+    assert sorted(at(result, b"/etc").children) == [b"new", b"sub"]
+
+
+def test_the_selinux_labels_of_a_host_stay_out_of_images(bench: Bench):
+    with bench.mounted() as merged:
+        (merged / "new").touch()
+    os.setxattr(bench.upper / "new", "security.selinux", b"system_u:object_r:var_lib_t:s0\0")
+    assert at(apply_upper(bench.parent, bench.upper, bench.cas), b"/new").xattrs == {}
 
 
 def test_a_file_that_something_still_writes_to_is_refused(bench: Bench):
@@ -306,8 +311,9 @@ def test_deep_and_strange_names(bench: Bench):
 
 
 @pytest.mark.parametrize("seed", range(12))
-def test_any_sequence_of_operations(bench: Bench, seed: int):
-    bench.step(lambda root: Chaos(root, random.Random(seed)).run(150))
+@pytest.mark.parametrize("metacopy", [False, True])
+def test_any_sequence_of_operations(bench: Bench, seed: int, metacopy: bool):
+    bench.step(lambda root: Chaos(root, random.Random(seed)).run(150), metacopy=metacopy)
 
 
 class Chaos:

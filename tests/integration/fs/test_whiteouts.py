@@ -92,7 +92,6 @@ async def test_what_whiteouts_would_spoil_stays_with_hostd_fs(host, source):
         root = await fs.mount_rootfs("db", [plain, with_db])
         assert not is_bypassed(root)
         assert await asyncio.to_thread((root.path / "db").is_dir)
-        assert not is_bypassed(await fs.mount_rootfs("step", [plain], plain_upper=True))
 
 
 async def test_an_image_is_bypassed_once_it_is_here_and_a_lost_blob_is_fetched(
