@@ -21,7 +21,7 @@ from pathlib import Path
 import pytest
 from hypothesis import settings
 
-from hostd import libc
+from hostd import kernel, libc
 from hostd.runtime import syscalls
 from hostd.runtime.orphans import OrphanReaper
 from tests.daemon_process import DaemonProcess, shared_data_dir
@@ -137,9 +137,11 @@ def _strict(report: object) -> object:
 
 
 @pytest.fixture(scope="module", autouse=True)
-def _stands_alone() -> Iterator[None]:
+def _stands_alone(request: pytest.FixtureRequest) -> Iterator[None]:
     """Let no module depend on which one its worker ran before."""
     environ = dict(os.environ)
+    if request.node.get_closest_marker("own_kernel"):
+        os.environ[kernel.SWITCH_VARIABLE] = kernel.OWN_KERNEL
     yield
     os.environ.clear()
     os.environ.update(environ)

@@ -24,12 +24,16 @@ from functools import cache
 from pathlib import Path
 from typing import Any
 
+from hostd import kernel
 from hostd.clock import TIME_SCALE_VARIABLE, SystemClock
 from hostd.config import RuntimeConfig
 from hostd.errors import Error
 from hostd.ids import ImageId
 from hostd.sdk.client import Client
 from hostd.store import RecordLayer, Store
+
+# Tests and benchmarks take the code paths of a lab's kernel, in this process and in its daemons.
+os.environ.setdefault(kernel.SWITCH_VARIABLE, "6.8")
 
 ROOT = Path(__file__).resolve().parent.parent
 CACHE = Path(os.environ.get("HOSTD_TEST_CACHE", f"/var/tmp/hostd-test-{os.getuid()}-v1"))
@@ -60,6 +64,8 @@ class DaemonProcess:
         quiet["build.registries"] = '{ "docker.io" = "127.0.0.1:1" }'
         quiet["runtime.stop_grace_s"] = str(RuntimeConfig().stop_grace_s * self.time_scale)
         self.settings = {**quiet, **settings}
+        self.kernel = os.environ.get(kernel.SWITCH_VARIABLE, "")
+        """The daemon uses only what this version of Linux offers."""
         self.prefix: list[str] = []
         """Runs the daemon in another namespace."""
         self.program = [sys.executable, "-m", "hostd.daemon"]
@@ -92,6 +98,7 @@ class DaemonProcess:
             flags += ["--" + key.replace(".", "-").replace("_", "-"), str(value)]
         environ = {k: v for k, v in os.environ.items() if not k.startswith("HOSTD_")}
         environ[TIME_SCALE_VARIABLE] = str(self.time_scale)
+        environ[kernel.SWITCH_VARIABLE] = self.kernel
         with self.log_path.open("ab") as log:
             self.process = subprocess.Popen(
                 [*self.prefix, *self.program, "agent", "--data-dir", str(self.data_dir),

@@ -13,12 +13,14 @@ a mounted tree is always whole.
 
 from __future__ import annotations
 
+import errno
 import os
 import secrets
 import stat
 from pathlib import Path
 from typing import Final
 
+from hostd import kernel
 from hostd.fs import mounting
 from hostd.fs.erofs_format import OVERLAY
 from hostd.fs.index import IndexReader
@@ -125,5 +127,7 @@ def _finish(file: int, node: Node) -> None:
         os.chown(file, node.uid, node.gid)
     os.chmod(file, stat.S_IMODE(node.mode))
     for attribute, value in node.xattrs.items():
+        if attribute.startswith(b"user."):
+            kernel.TMPFS_USER_XATTRS.refuse_if_hidden(errno.EOPNOTSUPP)
         os.setxattr(file, attribute, value)
     os.utime(file, ns=(node.mtime_ns, node.mtime_ns))

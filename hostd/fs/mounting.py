@@ -22,7 +22,8 @@ from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from hostd import libc
+from hostd import kernel, libc
+from hostd.fs.erofs_format import LABEL_BYTES_MAX, LABEL_OFFSET
 
 MS_RDONLY = 1
 MS_NOSUID = 2
@@ -269,13 +270,23 @@ def mount_erofs(image: Path, target: Path) -> None:
     The target keeps nodev and nosuid: only an overlay on top of it is given to programs.
     """
     flags = MS_RDONLY | MS_NOSUID | MS_NODEV
+    if kernel.imitated_version() is not None:
+        _refuse_full_label(image)
     try:
+        kernel.EROFS_FROM_FILES.refuse_if_hidden(errno.ENOTBLK)
         mount(str(image), target, "erofs", flags=flags, options="")
     except OSError as error:
         if error.errno != errno.ENOTBLK:
             raise
         with _loop_device(image) as device:
             mount(device, target, "erofs", flags=flags, options="")
+
+
+def _refuse_full_label(image: Path) -> None:
+    """Refuse an index whose label has no NUL, as all kernels that the switch imitates do."""
+    with image.open("rb") as file:
+        if b"\0" not in os.pread(file.fileno(), LABEL_BYTES_MAX + 1, LABEL_OFFSET):
+            raise OSError(errno.EUCLEAN, os.strerror(errno.EUCLEAN))
 
 
 @contextlib.contextmanager
@@ -324,6 +335,10 @@ def mount_overlay(target: Path, layers: OverlayLayers, *, metacopy: bool = False
     lower layer, not only from the lowest (and before Linux 6.16 from none without it), but chown
     and rename may leave files without data in the upper.
     """
+    if layers.data:
+        kernel.DATA_ONLY_LAYERS.refuse_if_hidden(errno.EINVAL)
+        if not metacopy:
+            kernel.DATA_LAYERS_WITHOUT_METACOPY.refuse_if_hidden(errno.EINVAL)
     lower = ":".join(_escape(path) for path in layers.lower)
     lower += "".join(f"::{_escape(path)}" for path in layers.data)
     options = ["index=off,xino=off", f"lowerdir={lower}"]

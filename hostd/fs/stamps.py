@@ -29,7 +29,7 @@ from typing import Final
 
 from blake3 import blake3
 
-from hostd import libc
+from hostd import kernel, libc
 from hostd.fs.hash_table import HashTable
 
 _RECORD: Final = Struct("<32s32s")
@@ -44,6 +44,7 @@ _HASH: Final = Struct("<q")
 _EARLIER, _LATELY = b"e", b"l"
 """In memory, one of these follows each hash. It says whether the blob was hashed in this era."""
 
+_STATX_MNT_ID: Final = 0x1000
 _STATX_MNT_ID_UNIQUE: Final = 0x4000
 _STATX_BYTES: Final = 256
 _STATX_MNT_ID_AT: Final = 0x90
@@ -53,13 +54,17 @@ _AT_FDCWD: Final = -100
 def era_of(directory: Path) -> bytes:
     """32 bytes that change whenever the directory's file system is mounted.
 
-    Before Linux 6.8 the kernel cannot tell mounts apart: then every process has an era of its own.
+    Before Linux 6.8 the kernel reuses the ids of mounts. There a disk that is mounted again without
+    a reboot may keep its era, and only the scrub finds what has rotted meanwhile.
     """
     status = ctypes.create_string_buffer(_STATX_BYTES)
     path = os.fsencode(directory)
-    if libc.c.statx(_AT_FDCWD, path, 0, _STATX_MNT_ID_UNIQUE, status) == 0:
+    wanted = _STATX_MNT_ID
+    if not kernel.UNIQUE_MOUNT_IDS.is_hidden():
+        wanted |= _STATX_MNT_ID_UNIQUE
+    if libc.c.statx(_AT_FDCWD, path, 0, wanted, status) == 0:
         answered = int.from_bytes(status.raw[:4], sys.byteorder)
-        if answered & _STATX_MNT_ID_UNIQUE:
+        if answered & wanted:
             boot = Path("/proc/sys/kernel/random/boot_id").read_bytes()
             mount = status.raw[_STATX_MNT_ID_AT : _STATX_MNT_ID_AT + 8]
             return blake3(boot + mount).digest()

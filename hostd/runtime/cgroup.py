@@ -17,6 +17,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Literal
 
+from hostd import kernel
 from hostd.runtime.small_files import read_text, write_bytes
 from hostd.runtime.spec import Usage
 
@@ -197,7 +198,11 @@ class Cgroup:
             peak = _read_int(memory_v1 / "memory.max_usage_in_bytes")
         else:
             memory = _read_int(unified / "memory.current") if unified else 0
-            peak = _read_int(unified / "memory.peak") if unified else 0
+            peak = (
+                _read_int(unified / "memory.peak")
+                if unified and not kernel.MEMORY_PEAK.is_hidden()
+                else 0
+            )
             if unified and not peak and self.met_memory_limit():  # Linux has the file from 5.19 on.
                 peak = _read_int(unified / "memory.max")
         self._seen_bytes = max(self._seen_bytes, peak, memory)
@@ -212,7 +217,9 @@ class Cgroup:
         """Whether the kernel keeps the peak; otherwise ``usage`` knows only its own readings."""
         unified = self._paths.get(UNIFIED)
         return "memory" in self._paths or (
-            unified is not None and (unified / "memory.peak").exists()
+            unified is not None
+            and (unified / "memory.peak").exists()
+            and not kernel.MEMORY_PEAK.is_hidden()
         )
 
     def members(self) -> list[int]:

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import errno
 import fcntl
 import os
 import signal
@@ -16,7 +17,7 @@ import struct
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
-from hostd import libc
+from hostd import kernel, libc
 from hostd.runtime import small_files, syscalls
 
 GROUP_POLL_S = 0.002
@@ -141,6 +142,7 @@ def _status_of_stranger(pid: int, pidfd: int) -> int:
         info = bytearray(PIDFD_INFO.size)
         PIDFD_INFO.pack_into(info, 0, PIDFD_INFO_EXIT, 0)
         with contextlib.suppress(OSError):
+            kernel.PIDFD_EXIT_STATUS.refuse_if_hidden(errno.ENOTTY)
             fcntl.ioctl(pidfd, PIDFD_GET_INFO, info)
             mask, status = PIDFD_INFO.unpack(info)
             if mask & PIDFD_INFO_EXIT:

@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-import os
-import re
 import threading
 from typing import Final
 
-from hostd import inotify
+from hostd import inotify, kernel
 from hostd.log import get_logger
 
 log = get_logger(__name__)
@@ -31,7 +29,7 @@ _slots = threading.Semaphore(WATCHES_MAX)
 
 def is_supported() -> bool:
     """Before Linux 6.5 what is written through an overlay makes no event in its upper directory."""
-    return [int(each) for each in re.findall(r"\d+", os.uname().release)[:2]] >= [6, 5]
+    return kernel.UPPER_EVENTS.is_expected()
 
 
 def name_in(named: Named | None, path: bytes, *, is_whole: bool = True) -> None:

@@ -15,7 +15,7 @@ from hostd.fs.mounting import OverlayLayers, mount_erofs, mount_overlay, unmount
 from hostd.fs.tree import blob_file, directory, small_file, symlink
 from tests.integration.fs.real_trees import MANY, compared, fill
 
-pytestmark = pytest.mark.root
+pytestmark = [pytest.mark.root, pytest.mark.own_kernel]
 
 
 @contextmanager

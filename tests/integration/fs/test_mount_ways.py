@@ -129,7 +129,7 @@ async def test_host_without_erofs_serves_from_a_tmpfs_and_says_why(
     async with host.running("auto") as fs:
         assert (fs.mode, fs.why) == (
             "tmpfs",
-            "a redirect from a tmpfs into a data layer was read; not from EROFS: refused by the test",
+            "a redirect from a tmpfs into a data layer was read, with metacopy=on; not from EROFS: refused by the test",
         )
         root = await fs.mount_rootfs("root", [image])
         assert (root.path / "big").read_bytes() == (source / "big").read_bytes()

@@ -21,7 +21,7 @@ from hostd.fs.mounting import OverlayLayers, mount_erofs, mount_overlay, unmount
 from hostd.fs.tree import differences
 from tests.integration.fs.real_trees import CAPABILITY
 
-pytestmark = pytest.mark.root
+pytestmark = [pytest.mark.root, pytest.mark.own_kernel]
 
 
 class Bench:
