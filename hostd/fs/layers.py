@@ -366,7 +366,13 @@ class ImageLayers:
             if mounting.mounts_below(target):
                 return
             target.mkdir(0o700, exist_ok=True)
-            mount_index(index, target, mode)
+            try:
+                mount_index(index, target, mode)
+            except OSError as error:
+                if mode != "erofs":
+                    raise
+                log.warning("an image is laid out in a tmpfs", image=target.name, why=str(error))
+                mount_index(index, target, "tmpfs")
 
     def _unmount(self, image: ImageId) -> None:
         with self._mount_lock:

@@ -22,6 +22,8 @@ from typing import Literal
 
 from hostd.errors import ContainerStartError
 from hostd.fs import erofs, metatree, mounting, whiteouts
+from hostd.fs.erofs_format import LABEL_BYTES_MAX, with_label
+from hostd.fs.shifted import Shift
 from hostd.fs.tree import Tree, blob_file, directory
 from hostd.ids import digest
 
@@ -33,6 +35,8 @@ _SOURCES: Mapping[KernelMode, str] = {"erofs": "EROFS", "tmpfs": "a tmpfs"}
 
 WRITABLE_LAYERS_FIX = "put data_dir on ext4, XFS, Btrfs or ZFS 2.2 or newer, and not on NFS"
 _CONTENT = b"hostd can serve images from here\n" * 128
+_LABEL = b"p" * LABEL_BYTES_MAX
+"""The index of a volume has a label of this length (``flats.py``)."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -79,6 +83,16 @@ def probe(
         bench.clear()
 
 
+def problem_with_shift(directory_: Path, found: Findings, shift: Shift) -> str:
+    """Return why a root cannot have shifted owners in the way that was found, or else nothing."""
+    assert found.mode != "fuse"
+    bench = _Bench(directory_, shift)
+    try:
+        return bench.problem_with(found.mode, found.scratch, metacopy=found.metacopy)
+    finally:
+        bench.clear()
+
+
 def _try_kernel(bench: _Bench, scratch: Path, wanted: str) -> Findings:
     problems: dict[str, str] = {}
     for mode, source in _SOURCES.items():
@@ -116,7 +130,8 @@ def mount_index(index: Path, target: Path, mode: KernelMode) -> None:
 class _Bench:
     """The place of the experiment: an image with one file, a CAS with one blob, a mount point."""
 
-    def __init__(self, top: Path) -> None:
+    def __init__(self, top: Path, shift: Shift | None = None) -> None:
+        self._mount_overlay = shift.mount_overlay if shift else mounting.mount_overlay
         self._top = top
         self._image = top / "image.erofs"
         self._objects = top / "objects"
@@ -135,11 +150,11 @@ class _Bench:
         # Before Linux 6.6 a tmpfs refuses such an attribute, which images may have.
         xattrs = {b"user.probe": b"1"}
         root.children[b"file"] = blob_file(digest(digits), len(_CONTENT), xattrs=xattrs)
-        self._image.write_bytes(erofs.write_index(Tree(root)))
+        self._image.write_bytes(with_label(erofs.write_index(Tree(root)), _LABEL))
         root = directory()
         root.children[b"file"] = blob_file(digest(digits), len(_CONTENT))
         self._bare_image = top / "bare.erofs"
-        self._bare_image.write_bytes(erofs.write_index(Tree(root)))
+        self._bare_image.write_bytes(with_label(erofs.write_index(Tree(root)), _LABEL))
 
     def clear(self) -> None:
         """Unmount and remove everything."""
@@ -196,9 +211,12 @@ class _Bench:
         work.mkdir()
         layers = mounting.OverlayLayers(lower=lower, data=data, upper=upper, work=work)
         try:
-            mounting.mount_overlay(self._root, layers, metacopy=metacopy)
+            self._mount_overlay(self._root, layers, metacopy=metacopy)
             (self._root / "written").write_bytes(b"")
-            return (self._root / "file").read_bytes() if data or metacopy else b""
+            if not (data or metacopy):
+                return b""
+            # With metacopy, a rename puts a redirect into the upper, which not every disk takes.
+            return (self._root / "file").rename(self._root / "renamed").read_bytes()
         finally:
             mounting.sweep(self._root)
             shutil.rmtree(own, ignore_errors=True)

@@ -29,6 +29,7 @@ import time
 from collections.abc import Callable, Collection, Container, Mapping, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 from typing import Literal, NamedTuple, TypeVar
 
@@ -55,7 +56,7 @@ from hostd.fs.layers import SERVER_TIMEOUT_S, ImageLayers, Layer
 from hostd.fs.linking import separate, unlink_blobs
 from hostd.fs.mounting import OverlayLayers
 from hostd.fs.ownership import Owner
-from hostd.fs.probe import WRITABLE_LAYERS_FIX, Findings, FSMode, probe
+from hostd.fs.probe import WRITABLE_LAYERS_FIX, Findings, FSMode, probe, problem_with_shift
 from hostd.fs.saving.overlay import STUBS, stubs_of
 from hostd.fs.shifted import FIRST_ID, Shift
 from hostd.fs.stat_ahead import StatAhead
@@ -155,7 +156,14 @@ class _Way(NamedTuple):
     has_stubs: bool = False
 
 
-class _ServerGoneError(ContainerStartError):
+_FUSE_WAY = _Way("fuse", data=(), metacopy=False)
+
+
+class _RefusedError(ContainerStartError):
+    """The kernel has refused a mount, which may still work in another way."""
+
+
+class _ServerGoneError(_RefusedError):
     """A mount failed as it does when hostd-fs is dead."""
 
 
@@ -363,7 +371,11 @@ class FileSystem:
                 return  # Only a copy is mounted, when somebody needs it.
         try:
             way = await self._way([image])
-            await self._ready_layers.ensure(image, way.mode)
+            try:
+                await self._ensure(image, way)
+            except _RefusedError as error:
+                log.warning("an image is served by hostd-fs instead", why=error.text)
+                await self._ensure(image, _FUSE_WAY)
         except OSError as error:
             text = f"image {image} cannot be mounted: {error.strerror}"
             raise ContainerStartError(text) from error
@@ -433,32 +445,56 @@ class FileSystem:
                 root = await self._with_owner(root, owner)
                 layers, is_shifted = root.owned_copies, False
             way = await self._way(layers)
-            if follows:
-                way = way._replace(metacopy=True, has_stubs=bool(way.data))
-            with self._ready_layers.pinned(layers, way.mode) as pinned:
-                mount_ns = sum([await self._ready_layers.ensure(i, way.mode) for i in layers])
-                ensured = time.perf_counter_ns()
-                for image in layers:
-                    self._images.note_use(image)
-                if way.mode != "fuse" and any(layer.unhashed for layer in pinned):
-                    way = way._replace(data=(self._supervisor.mountpoint / "check", *way.data))
-                if function is not None:
-                    way, pinned = await self._traced(root, function, way, pinned)
-                if is_shifted and not way.is_hidden and await self._can_shift(way.mode):
-                    root = replace(root, first_id=FIRST_ID)
-                await self._mount(root, pinned, way)
+            if is_shifted and not way.is_hidden and await self._can_shift(way.mode):
+                root = replace(root, first_id=FIRST_ID)
+            mount = partial(self._mount_in_way, root, started, function=function, follows=follows)
+            try:
+                root = await mount(way)
+            except _RefusedError as error:
+                # hostd-fs cannot shift owners, and a failed mount must not weaken a sandbox.
+                if way.mode == "fuse" or root.first_id:
+                    raise
+                log.warning("a root is served by hostd-fs instead", root=name, why=error.text)
+                self._tracer.let_go(name)
+                root = await mount(_FUSE_WAY)
         except BaseException:
             del self._roots[name]
             self._tracer.let_go(name)
             raise
+        self._roots[name] = root
+        return root
+
+    async def _mount_in_way(
+        self, root: RootFS, started_ns: int, way: _Way, *, function: str | None, follows: bool
+    ) -> RootFS:
+        """Mount a claimed root in one way, and return it with the times of its phases."""
+        layers = root.owned_copies or root.images
+        if follows:
+            way = way._replace(metacopy=True, has_stubs=bool(way.data))
+        with self._ready_layers.pinned(layers, way.mode) as pinned:
+            mount_ns = sum([await self._ensure(image, way) for image in layers])
+            ensured = time.perf_counter_ns()
+            for image in layers:
+                self._images.note_use(image)
+            if way.mode != "fuse" and any(layer.unhashed for layer in pinned):
+                way = way._replace(data=(self._supervisor.mountpoint / "check", *way.data))
+            if function is not None:
+                way, pinned = await self._traced(root, function, way, pinned)
+            await self._mount(root, pinned, way)
         phases = {
-            "image_index": (ensured - started - mount_ns) // 1000,
+            "image_index": (ensured - started_ns - mount_ns) // 1000,
             "mount": mount_ns // 1000,
             "overlay": (time.perf_counter_ns() - ensured) // 1000,
         }
-        root = replace(root, phases_us=phases, is_served_by_kernel=way.mode != "fuse")
-        self._roots[name] = root
-        return root
+        return replace(root, phases_us=phases, is_served_by_kernel=way.mode != "fuse")
+
+    async def _ensure(self, image: ImageId, way: _Way) -> int:
+        try:
+            return await self._ready_layers.ensure(image, way.mode)
+        except OSError as error:
+            if isinstance(error, Error):  # A fetch has failed, which no other way would mend.
+                raise
+            raise _RefusedError(f"image {image} cannot be mounted: {error.strerror}") from error
 
     def stat_ahead(self, root: RootFS, directory: Path, *, volume: str) -> None:
         """Look up the files below a directory of a volume's root, in the background."""
@@ -598,7 +634,7 @@ class FileSystem:
             if all(fits):
                 return _Way(found.hidden, data=data, metacopy=True, is_hidden=True)
         if found.mode == "fuse":
-            return _Way("fuse", data=(), metacopy=False)
+            return _FUSE_WAY
         return _Way(found.mode, data=data, metacopy=found.metacopy or depth > 1)
 
     async def _can_shift(self, mode: FSMode) -> bool:
@@ -615,11 +651,12 @@ class FileSystem:
         return self._shift is not False
 
     def _try_shift(self) -> Shift:
-        """In a thread: see that the file system of upper directories can do it, too."""
+        """In a thread: mount a small root with shifted owners."""
         shift = Shift()
         try:
-            with shift.views(self._run_dir / "rootfs" / "+shift", [self._found.scratch]):
-                return shift
+            if problem := problem_with_shift(self._run_dir / "probe", self._found, shift):
+                raise OSError(errno.EOPNOTSUPP, problem)
+            return shift
         except BaseException:
             shift.close()
             raise
@@ -667,7 +704,7 @@ class FileSystem:
         except OSError as error:
             if is_disk_full(error):
                 raise StorageFullError("no space for a container's files") from error
-            kind = _ServerGoneError if error.errno in _GONE else ContainerStartError
+            kind = _ServerGoneError if error.errno in _GONE else _RefusedError
             text = f"root file system {root.name} cannot be mounted: {error.strerror}"
             raise kind(text) from error
 
@@ -712,20 +749,13 @@ class FileSystem:
             os.chmod(root.upper, stat.S_IMODE(top.mode))
             os.utime(root.upper, ns=(top.mtime_ns, top.mtime_ns))
             if root.first_id:
-                self._mount_shifted(root, layers, way)
+                assert isinstance(self._shift, Shift)
+                self._shift.mount_overlay(root.path, layers, metacopy=way.metacopy)
             else:
                 mounting.mount_overlay(root.path, layers, metacopy=way.metacopy)
         except BaseException:
             self._remove(root, keep_upper=False)
             raise
-
-    def _mount_shifted(self, root: RootFS, layers: OverlayLayers, way: _Way) -> None:
-        """In a thread: the overlay of views; data layers have no owners that show."""
-        assert isinstance(self._shift, Shift)
-        place = root.path.with_name(f"+{root.name}")
-        with self._shift.views(place, [root.upper.parent, *layers.lower]) as (own, *lower):
-            views = replace(layers, lower=lower, upper=own / "upper", work=own / "work")
-            mounting.mount_overlay(root.path, views, metacopy=way.metacopy)
 
     def _remove(self, root: RootFS, *, keep_upper: bool) -> None:
         """In a thread: the mount goes now, the writable layer when the janitor comes to it."""

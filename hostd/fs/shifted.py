@@ -17,6 +17,7 @@ import os
 import struct
 import subprocess
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -114,6 +115,20 @@ class Shift:
                 mounting.unmount(view, lazy=True)
                 view.rmdir()
             place.rmdir()
+
+    def mount_overlay(
+        self, target: Path, layers: mounting.OverlayLayers, *, metacopy: bool
+    ) -> None:
+        """Mount a writable overlay of views. Data layers have no owners that show.
+
+        Raises:
+            OSError: the kernel refuses.
+        """
+        assert layers.upper is not None
+        place = target.with_name(f"+{target.name}")
+        with self.views(place, [layers.upper.parent, *layers.lower]) as (own, *lower):
+            views = replace(layers, lower=lower, upper=own / "upper", work=own / "work")
+            mounting.mount_overlay(target, views, metacopy=metacopy)
 
     def mount(self, source: Path, target: Path, *, with_submounts: bool = False) -> None:
         """Show a directory at another place.

@@ -9,10 +9,15 @@ from typing import NoReturn
 
 import pytest
 
+from hostd import kernel
 from hostd.errors import ContainerStartError
-from hostd.fs import Tree, directory, mounting, small_file
+from hostd.fs import Tree, directory, ingest_directory, mounting, small_file
 from hostd.fs.erofs import write_index
+from hostd.fs.ownership import Owner
 from hostd.fs.probe import probe
+from hostd.fs.shifted import FIRST_ID
+from hostd.ids import new_id
+from hostd.model import ImageConfig
 from tests.integration.fs.fs_host import Host, until
 
 pytestmark = pytest.mark.root
@@ -146,8 +151,7 @@ async def test_half_made_tmpfs_is_nowhere(
     async with host.running("tmpfs") as fs:
         with monkeypatch.context() as patched:
             patched.setattr(os, "symlink", no_memory)
-            with pytest.raises(ContainerStartError, match="no memory"):
-                await fs.prepare_image(image)
+            await fs.prepare_image(image)
         assert host.mounts() == ["fs"]
         root = await fs.mount_rootfs("root", [image])
         assert (root.path / "link").readlink() == Path("dir/other")
@@ -174,6 +178,62 @@ async def test_host_with_loop_devices_only_serves_by_erofs(
         assert fs.mode == "erofs"
         root = await fs.mount_rootfs("root", [image])
         assert (root.path / "big").read_bytes() == (source / "big").read_bytes()
+
+
+@pytest.mark.parametrize(
+    ("version", "mode", "metacopy", "hidden"),
+    [("5.15", "fuse", False, "erofs"), ("6.8", "erofs", True, None)],
+)
+def test_the_switch_leads_to_the_way_of_its_kernel(
+    tmp_path, monkeypatch, version, mode, metacopy, hidden
+):
+    monkeypatch.setenv(kernel.SWITCH_VARIABLE, version)
+    found = probe(tmp_path / "probe", [tmp_path], wanted="auto", may_hide=True)
+    assert (found.mode, found.metacopy, found.hidden) == (mode, metacopy, hidden)
+
+
+async def test_the_copy_of_a_volume_has_a_label_that_old_kernels_mount(host, source):
+    tree = ingest_directory(source, host.cas)
+    image = host.images.save(tree, ImageConfig(), volume=new_id("vo"))
+    async with host.running("erofs") as fs:
+        await fs.mount_rootfs("root", [image], owner=Owner(1000, 1000))
+        assert [each.fstype for each in mounting.mounts_below(host.run_dir / "images")] == ["erofs"]
+
+
+def refuse_metacopy(monkeypatch):
+    real = mounting.mount
+
+    def mount(source, target, fstype, *, flags, options):
+        if "metacopy=on" in options:
+            raise OSError(errno.EINVAL, "refused by the test")
+        real(source, target, fstype, flags=flags, options=options)
+
+    monkeypatch.setattr(mounting, "mount", mount)
+
+
+@pytest.mark.parametrize("version", ["5.15", "6.8"])
+@pytest.mark.parametrize(
+    ("refusals", "is_served_by_kernel"),
+    [([refuse_erofs], True), ([refuse_erofs, refuse_tmpfs], False), ([refuse_metacopy], False)],
+)
+async def test_a_mount_that_fails_after_the_probe_tries_the_next_way(
+    host, source, monkeypatch, version, refusals, is_served_by_kernel
+):
+    monkeypatch.setenv(kernel.SWITCH_VARIABLE, version)
+    image = host.save(source)
+    async with host.running("auto+whiteouts") as fs:
+        for refuse in refusals:
+            refuse(monkeypatch)
+        root = await fs.mount_rootfs("root", [image], function="f")
+        assert root.is_served_by_kernel == is_served_by_kernel
+        assert (root.path / "big").read_bytes() == (source / "big").read_bytes()
+
+
+async def test_a_root_is_shifted_on_a_kernel_that_needs_metacopy(host, source, monkeypatch):
+    monkeypatch.setenv(kernel.SWITCH_VARIABLE, "6.8")
+    async with host.running("auto") as fs:
+        root = await fs.mount_rootfs("root", [host.save(source)], is_shifted=True)
+        assert (root.path / "big").stat().st_uid == FIRST_ID
 
 
 async def test_read_ahead_of_the_server_is_raised(host: Host) -> None:
