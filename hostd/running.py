@@ -48,6 +48,7 @@ from hostd.log import configure, get_logger
 from hostd.peer import program
 from hostd.peer.agreed_clock import AgreedClock
 from hostd.peer.storage.layout_updates import keep_layout
+from hostd.runtime.mount_guard import guard_mounts
 from hostd.runtime.volumes.unsaved import keep_expiring_unsaved
 from hostd.sandbox.snapshots import expire_snapshots
 from hostd.store import Housekeeper
@@ -342,6 +343,7 @@ def _host_loops(daemon: Assembly) -> list[Loop]:
         daemon.content.bucket_monitor.run,
         control.model_usage.run,
         host.gpu_guard.run,
+        partial(guard_mounts, host.allocations),
         partial(
             tell_shortages, state.store, state.clock, state.cluster, state.history, host.allocations
         ),

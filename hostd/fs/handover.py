@@ -1,9 +1,8 @@
 """How a hostd-fs takes over the kernel's FUSE connection from the one before it.
 
 The daemon opens /dev/fuse, mounts, and keeps the descriptor; every hostd-fs inherits it. When one
-dies the connection lives: requests wait in the kernel until the next one reads them, and what the
-dead one had read but not answered is sent again (FUSE_NOTIFY_RESEND, Linux 6.9). Containers notice
-a pause.
+dies the connection lives: requests wait in the kernel until the next one reads them. The daemon
+sees to those that the dead one had read but not answered (``fusemount.py``).
 
 libfuse cannot adopt a connection that was opened before: it waits for the INIT request, which the
 kernel sends once. So libfuse always starts on a socket, on which it is given INIT: the kernel's, or
@@ -16,7 +15,6 @@ from __future__ import annotations
 import os
 import socket
 from pathlib import Path
-from struct import Struct
 from typing import Final
 
 import pyfuse3
@@ -25,10 +23,6 @@ import trio
 REQUEST_BYTES_MAX: Final = (1 << 20) + 4096
 """The kernel wants room for its largest request (fuse(4))."""
 REPLY_BYTES_MAX: Final = 4096
-
-_NOTIFY: Final = Struct("<IiQ")
-_RESEND: Final = 7
-"""linux/fuse.h: struct fuse_out_header with unique 0, FUSE_NOTIFY_RESEND."""
 
 PULL_TIMEOUT_S: Final = 5.0
 
@@ -39,9 +33,6 @@ async def connect(filesystem: pyfuse3.Operations, fuse: int, saved: Path) -> Non
     Args:
         fuse: descriptor of /dev/fuse, mounted.
         saved: file with the kernel's INIT; when it is not there yet, this is the first process.
-
-    Raises:
-        OSError: EINVAL when this kernel cannot send requests again: the mount is of no more use.
     """
     own, kernel = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
     pyfuse3.init(filesystem, f"/dev/fd/{own.fileno()}", set())
@@ -55,8 +46,6 @@ async def connect(filesystem: pyfuse3.Operations, fuse: int, saved: Path) -> Non
         saved.write_bytes(request)
         os.write(fuse, reply)
     os.dup2(fuse, own.detach(), inheritable=False)
-    if not is_first:
-        os.write(fuse, _NOTIFY.pack(_NOTIFY.size, _RESEND, 0))
 
 
 async def _answer(kernel: socket.socket) -> bytes:

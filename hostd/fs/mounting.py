@@ -18,7 +18,7 @@ import fcntl
 import os
 import re
 import struct
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -115,16 +115,20 @@ def mount(source: str, target: Path, fstype: str, *, flags: int, options: str) -
         raise OSError(code, text, str(target))
 
 
-@contextlib.contextmanager
-def detached_tmpfs() -> Iterator[int]:
+def detached_tmpfs() -> contextlib.AbstractContextManager[int]:
     """A new tmpfs without limits that is mounted nowhere: a descriptor of its root (O_PATH).
 
     It goes with the descriptor, unless it was given to ``attach``.
     """
-    context = libc.syscall(_SYS_FSOPEN, b"tmpfs", _CLOEXEC)
+    return _detached(b"tmpfs", {b"size": b"0", b"nr_inodes": b"0"})
+
+
+@contextlib.contextmanager
+def _detached(fstype: bytes, options: Mapping[bytes, bytes]) -> Iterator[int]:
+    context = libc.syscall(_SYS_FSOPEN, fstype, _CLOEXEC)
     try:
-        for option in (b"size", b"nr_inodes"):
-            libc.syscall(_SYS_FSCONFIG, context, _FSCONFIG_SET_STRING, option, b"0", 0)
+        for option, value in options.items():
+            libc.syscall(_SYS_FSCONFIG, context, _FSCONFIG_SET_STRING, option, value, 0)
         libc.syscall(_SYS_FSCONFIG, context, _FSCONFIG_CMD_CREATE, None, None, 0)
         detached = libc.syscall(_SYS_FSMOUNT, context, _CLOEXEC, 0)
     finally:
@@ -241,11 +245,18 @@ def make_tree_read_only(top: Path) -> None:
     libc.syscall(_SYS_MOUNT_SETATTR, _AT_FDCWD, path, _AT_RECURSIVE, attributes, size)
 
 
-def abort_fuse(device: str) -> bool:
-    """Fail every request of a FUSE connection, now and later; False when fusectl is not mounted."""
+def open_fuse_control(device: str, name: str, flags: int) -> int:
+    """Open a control file of a FUSE connection, also where fusectl is not mounted; OSError."""
     minor = device.partition(":")[2]
+    with _detached(b"fusectl", {}) as top:
+        return os.open(f"{minor}/{name}", flags, dir_fd=top)
+
+
+def abort_fuse(device: str) -> bool:
+    """Fail every request of a FUSE connection, now and later; False when it is gone."""
     try:
-        Path(f"/sys/fs/fuse/connections/{minor}/abort").write_text("1")
+        with open(open_fuse_control(device, "abort", os.O_WRONLY), "w") as file:
+            file.write("1")
     except OSError:
         return False
     return True

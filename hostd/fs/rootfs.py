@@ -54,6 +54,7 @@ from hostd.fs.image import ImageStore
 from hostd.fs.index import Attributes
 from hostd.fs.layers import SERVER_TIMEOUT_S, ImageLayers, Layer
 from hostd.fs.linking import separate, unlink_blobs
+from hostd.fs.mount_faults import MountFaults
 from hostd.fs.mounting import OverlayLayers
 from hostd.fs.ownership import Owner
 from hostd.fs.probe import WRITABLE_LAYERS_FIX, Findings, FSMode, probe, problem_with_shift
@@ -198,9 +199,12 @@ class FileSystem:
             directories=[each.root for each in cas.disks.added],
             fetch_timeout_s=fetcher.timeout_s,
         )
-        self._supervisor = Supervisor(options, fetcher)
+        self._supervisor = Supervisor(options, fetcher, self._note_fault)
         own = replace(options, run_dir=self._run_dir / "xattrs", xattrs=True)
-        self._xattr_server = Supervisor(own, fetcher)
+        self._xattr_server = Supervisor(own, fetcher, self._note_fault)
+        self._servers = (self._supervisor, self._xattr_server)
+        self._faults = MountFaults()
+        cas.disks.is_served = lambda root: all(each.knows_directory(root) for each in self._servers)
         self._xattr_lock = asyncio.Lock()
         self._has_xattr_server = False
         self._tracer = Tracer(images, fetcher, self._supervisor, traces or NoTraces())
@@ -235,7 +239,7 @@ class FileSystem:
             await self._supervisor.start()
             if (self._run_dir / "xattrs" / "fs.pid").exists():
                 await self._start_xattr_server()
-            survivors = await self._in_thread(lambda: self._find_survivors(keep))
+            survivors = await self._in_thread(lambda: self._find_roots(keep))
             self._findings = await self._in_thread(lambda: self._prepare(survivors, spare))
         except BaseException:
             await self.close()
@@ -243,6 +247,9 @@ class FileSystem:
         self.mode, self.why = self._findings.mode, self._findings.why
         scratch = self._findings.scratch
         self._roots = {each.name: _as_root(each, scratch, self._images) for each in survivors}
+        for server in self._servers:
+            if not server.has_adopted:
+                self._faults.note(survivors, server.mountpoint, is_lost=True)
         self._tracer.adopt({s.name: s.recorded for s in survivors if s.recorded is not None})
         self._layers = ImageLayers(
             self._images,
@@ -260,7 +267,7 @@ class FileSystem:
     def adopt_rootfs(self, name: str) -> RootFS | None:
         """A root that ``start`` was told to keep, to be used like any other.
 
-        None: it is not mounted any more, or the hostd-fs that served all of it died meanwhile.
+        None: it is not mounted any more. A broken one (``faults``) is kept for its writable layer.
         """
         return self._roots.get(name)
 
@@ -308,14 +315,17 @@ class FileSystem:
         self._fetcher.spawn(self._xattr_server.run())
         self._has_xattr_server = True
 
-    def _find_survivors(self, keep: Collection[str]) -> Sequence[Survivor]:
-        """The roots that can be kept: one on a mount that is dead is of no use."""
-        dead = [s.mountpoint for s in (self._supervisor, self._xattr_server) if not s.has_adopted]
-        return [
-            survivor
-            for survivor in survivors.find(self._run_dir / "rootfs", keep)
-            if not any(mount in path.parents for mount in dead for path in survivor.lower)
-        ]
+    def _find_roots(self, names: Collection[str]) -> Sequence[Survivor]:
+        return list(survivors.find(self._run_dir / "rootfs", names))
+
+    def _note_fault(self, mountpoint: Path, *, is_lost: bool) -> None:
+        self._faults.note(self._find_roots(self._roots), mountpoint, is_lost=is_lost)
+
+    def faults(self) -> MountFaults:
+        """Return which roots a failure of hostd-fs has harmed, as of this moment."""
+        for server in self._servers:
+            server.check_connection()
+        return self._faults
 
     def _prepare(self, kept: Sequence[Survivor], spare: Collection[Path]) -> Findings:
         self._sweep(("rootfs", "probe"), spare=[*spare, *(survivor.path for survivor in kept)])
@@ -510,6 +520,7 @@ class FileSystem:
         self._stat_ahead.end(rootfs.name)
         await self._in_thread(lambda: self._remove(rootfs, keep_upper=keep_upper))
         self._roots.pop(rootfs.name, None)
+        self._faults.forget(rootfs.name)
         await self._tracer.finish(rootfs.name)
         self._tracer.let_go(rootfs.name)
 
@@ -720,7 +731,7 @@ class FileSystem:
         except builtins.TimeoutError:
             self._undo_later(work, root)
             text = f"root file system {root.name} was not mounted within {MOUNT_TIMEOUT_S} s"
-            raise ContainerStartError(text, hint="hostd-fs hangs; it is restarted") from None
+            raise ContainerStartError(text, hint="hostd-fs hangs; try again") from None
         except asyncio.CancelledError:
             self._undo_later(work, root)
             raise

@@ -1,15 +1,15 @@
 """The daemon's side of hostd-fs: starts it, talks to it, notices its death, starts it again.
 
 The daemon holds the FUSE connection, so a mount outlives its hostd-fs: the next one is told about
-the images and goes on where the last one died (``handover.py``). Containers notice a pause. A hung
-hostd-fs (stopped, or stuck) is killed and replaced in the same way. When that fails, or happens
-several times in a row, the connection is aborted and a new one mounted on the same path. Overlays
-made before then keep the dead mount below them: in the EROFS way they only lose blobs that are not
-on this host, in the FUSE way they are broken and their containers end.
+the images and goes on where the last one died (``handover.py``). Containers notice a pause.
 
 And hostd-fs outlives its daemon. The next one finds it (``leftover.py``), takes a copy of the
-connection and waits for it to call. One that runs other code, or with other options, is replaced
-like one that died.
+connection and waits for it to call.
+
+One that hangs, or that runs other code or options, is replaced as soon as that loses no request:
+at once from Linux 6.9 on, and else at an idle moment (``draining.py``). It serves until then. When
+several die in a row, the connection is aborted and a new one mounted on the same path. Overlays
+made before then keep the dead mount below them; ``on_fault`` reports that, and every lost request.
 
 Concurrency: everything runs on the daemon's loop, with three tasks at most: ``run``, the handler of
 the one control connection, and below it one task for each fetch that hostd-fs asked for. The daemon
@@ -43,7 +43,7 @@ import hostd
 from hostd import libc
 from hostd.backoff import backoff_s
 from hostd.errors import BlobMissingError, ContainerStartError, Error
-from hostd.fs import control, leftover
+from hostd.fs import control, draining, leftover
 from hostd.fs.fusemount import FuseMount
 from hostd.fs.leftover import Leftover
 from hostd.fs.slots import Slot, SlotBook
@@ -57,7 +57,10 @@ READY_TIMEOUT_S = 60.0
 
 PING_INTERVAL_S = 2.0
 PONG_TIMEOUT_S = 10.0
-"""A hostd-fs that does not answer for this long hangs: readers get errors after 12 s at most."""
+"""A hostd-fs that does not answer for this long hangs."""
+
+STALL_MAX_S = 120.0
+"""One that hangs for so long is killed, even if the reads that it has begun fail by that."""
 
 CALL_TIMEOUT_S = 3.0
 """For a hostd-fs that outlived its daemon to call the next one; it tries 20 times a second."""
@@ -99,6 +102,13 @@ class Provider(Protocol):
         ...
 
 
+class FaultListener(Protocol):
+    """Is called on the daemon's loop, perhaps several times for one fault."""
+
+    def __call__(self, mountpoint: Path, *, is_lost: bool) -> None:
+        """Note that a connection is lost for good, or else that some of its requests fail."""
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ServerOptions:
     """How hostd-fs is started."""
@@ -130,7 +140,12 @@ class _Server:
     pidfd: int
     child: subprocess.Popen[bytes] | None
     """None: an earlier daemon's, in another process or before this one called exec."""
+    command: Sequence[str]
     started_s: float
+    is_outdated: bool = False
+    """It runs other code or options, and serves only until it can be replaced."""
+    is_drained: bool = False
+    """It is stopped, and holds no request."""
     connected: asyncio.Event = field(default_factory=asyncio.Event)
     pong: asyncio.Event = field(default_factory=asyncio.Event)
     ended: asyncio.Event = field(default_factory=asyncio.Event)
@@ -152,7 +167,8 @@ class _Server:
 class Supervisor:
     """Keeps one hostd-fs alive."""
 
-    def __init__(self, options: ServerOptions, provider: Provider) -> None:
+    def __init__(self, options: ServerOptions, provider: Provider, on_fault: FaultListener) -> None:
+        self._on_fault = on_fault
         self._options = options
         self._provider = provider
         self._mount = FuseMount(options.run_dir)
@@ -181,8 +197,9 @@ class Supervisor:
         """
         found = await self._in_thread(self._find_leftover)
         if found is not None:
+            self.has_adopted = True
             # Before anybody can call: only this process is listened to.
-            self._supervise(found.pid, found.pidfd)
+            self._supervise(found.pid, found.pidfd, found.command)
         self._listener = await asyncio.start_unix_server(
             self._converse, self._socket, limit=control.LINE_BYTES_MAX
         )
@@ -193,7 +210,6 @@ class Supervisor:
             except (OSError, Error) as error:
                 log.warning("hostd-fs begins anew", why=str(error))
             else:
-                self.has_adopted = True
                 return
         await self._spawn()
 
@@ -201,15 +217,35 @@ class Supervisor:
         """Go on with a hostd-fs, or let another one go on in its place."""
         server = self._server
         assert server is not None
-        if found.command == self._command(found.fuse_there):
-            with contextlib.suppress(builtins.TimeoutError, Error):
-                async with asyncio.timeout(CALL_TIMEOUT_S):
-                    await self._prepare(server, is_new=False)
-                log.info("hostd-fs is adopted", pid=server.pid, images=len(self.slots.named))
-                return
+        draining.resume(server.pidfd)  # The last daemon may have died while it had stopped it.
+        is_different = found.command != self._command(found.fuse_there)
+        server.is_outdated = is_different and await self._in_thread(self._can_successor_start)
+        if await self._wait_answer(server, server.connected, CALL_TIMEOUT_S):
+            with contextlib.suppress(Error):
+                await self._prepare(server, is_new=False)
+                is_due = server.is_outdated and (await self._drain(server) or found.is_before_0_4)
+                if not is_due:
+                    log.info("hostd-fs is adopted", pid=server.pid, is_outdated=is_different)
+                    return
         log.info("hostd-fs is replaced", pid=server.pid)
         await self._bury(server, keep_mount=True)
         await self._spawn()
+
+    def _can_successor_start(self) -> bool:
+        """In a thread: load the code of a new hostd-fs, before a working one is given up for it."""
+        try:
+            subprocess.run(
+                [*self._command(0), "--help"],
+                stdin=subprocess.DEVNULL,
+                stdout=subprocess.DEVNULL,
+                env=_environment(),
+                timeout=READY_TIMEOUT_S,
+                check=True,
+            )
+        except (OSError, subprocess.SubprocessError) as error:
+            log.warning("a new hostd-fs cannot start, so the old one goes on", why=str(error))
+            return False
+        return True
 
     async def run(self) -> None:
         """Watch hostd-fs for ever; restart it when it dies or hangs."""
@@ -227,7 +263,7 @@ class Supervisor:
             attempt += 1
             self._restarts += 1
             try:
-                await self._spawn()
+                await self._spawn(keep_mount=self._mount.is_open and attempt < TAKEOVERS_MAX)
             except (OSError, Error) as error:
                 log.warning("hostd-fs cannot be started", why=str(error), attempt=attempt)
 
@@ -239,36 +275,47 @@ class Supervisor:
                 async with asyncio.timeout(STOP_TIMEOUT_S):
                     await server.ended.wait()
             await self._bury(server)
+        if self._mount.is_open:  # It has waited for the next hostd-fs.
+            await self._in_thread(self._mount.close)
         if self._listener is not None:
             self._listener.close()
             self._socket.unlink(missing_ok=True)
         self._threads.shutdown(wait=False)
         self._watchdog.shutdown(wait=False)
 
-    async def _spawn(self) -> None:
-        """Start hostd-fs on a new mount, or on the old one; returns when it offers all images."""
+    async def _spawn(self, *, keep_mount: bool = False) -> None:
+        """Start hostd-fs on a new mount, or on the old one; returns when it offers all images.
+
+        Args:
+            keep_mount: for another try, if this one fails.
+        """
         if not self._mount.is_open:
             await self._in_thread(self._mount.open)
         # Inline, a millisecond: a thread could start it just when this task is cancelled.
         child = self._popen()
-        server = self._supervise(child.pid, libc.pidfd_open(child.pid), child)
+        command = self._command(self._mount.descriptor)
+        server = self._supervise(child.pid, libc.pidfd_open(child.pid), command, child)
         try:
             async with asyncio.timeout(READY_TIMEOUT_S):
                 await self._prepare(server)
         except builtins.TimeoutError:
-            await self._bury(server)
+            await self._bury(server, keep_mount=keep_mount)
             text = f"hostd-fs was not ready within {READY_TIMEOUT_S} s"
             raise ContainerStartError(text, hint="the daemon's log has its output") from None
         except Error:
-            await self._bury(server)
+            await self._bury(server, keep_mount=keep_mount)
             raise
         log.info("hostd-fs is ready", pid=server.pid)
 
     def _supervise(
-        self, pid: int, pidfd: int, child: subprocess.Popen[bytes] | None = None
+        self,
+        pid: int,
+        pidfd: int,
+        command: Sequence[str],
+        child: subprocess.Popen[bytes] | None = None,
     ) -> _Server:
         loop = asyncio.get_running_loop()
-        server = self._server = _Server(pid, pidfd, child, started_s=loop.time())
+        server = self._server = _Server(pid, pidfd, child, command, started_s=loop.time())
         loop.add_reader(pidfd, self._on_death, server)
         return server
 
@@ -329,29 +376,80 @@ class Supervisor:
                 reply.set_result("hostd-fs ended")
 
     async def _wait_death(self, server: _Server) -> None:
-        """Returns when it has ended, or has not answered a ping in time."""
+        """Return when it has ended, or is to be killed because it hangs or is outdated."""
         for value in count():
             with contextlib.suppress(builtins.TimeoutError):
                 async with asyncio.timeout(PING_INTERVAL_S):
                     await server.ended.wait()
                 return
+            if server.is_outdated and await self._drain(server):
+                return
             server.pong.clear()
             self._send(server, control.Ping(value=value))
-            # Asks the mount itself, too. A request that hangs is answered after the take-over.
+            if not await self._wait_answer(server, server.pong, PONG_TIMEOUT_S):
+                return
+            # The mount is asked only now, since this request would keep it from being idle.
+            server.pong.clear()
             answered = asyncio.get_running_loop().run_in_executor(
                 self._watchdog, os.statvfs, self.mountpoint
             )
             answered.add_done_callback(lambda done: done.cancelled() or done.exception())
+            answered.add_done_callback(lambda _: server.pong.set())
+            if not await self._wait_answer(server, server.pong, PONG_TIMEOUT_S):
+                return
+            if answered.done() and (error := answered.exception()) is not None:
+                log.warning("the mount of hostd-fs is dead", why=str(error))
+                return
+
+    async def _wait_answer(self, server: _Server, answer: asyncio.Event, timeout_s: float) -> bool:
+        """Return True when it has answered, and False when it has ended or is to be killed."""
+        loop = asyncio.get_running_loop()
+        until_s = loop.time() + STALL_MAX_S
+        while not (answer.is_set() or server.ended.is_set()):
             try:
-                async with asyncio.timeout(PONG_TIMEOUT_S):
-                    await server.pong.wait()
-                    await asyncio.shield(answered)
+                async with asyncio.timeout(timeout_s):
+                    await answer.wait()
             except builtins.TimeoutError:
-                log.warning("hostd-fs hangs and is killed", pid=server.pid)
-                return
-            except OSError as error:
-                log.warning("the mount of hostd-fs is dead", why=error.strerror)
-                return
+                if await self._drain(server) or (loop.time() > until_s and not answer.is_set()):
+                    log.warning("hostd-fs hangs and is killed", pid=server.pid)
+                    return False
+                log.warning("hostd-fs hangs, and its readers wait for it", pid=server.pid)
+        return not server.ended.is_set()
+
+    async def _drain(self, server: _Server) -> bool:
+        """Return whether it can be killed without losing a request. If so, it must be, at once."""
+        if self._mount.resend_unanswered():
+            return True
+        server.is_drained = await draining.stop_when_idle(
+            server.pid, server.pidfd, lambda: self._mount.is_idle() and not server.replies
+        )
+        return server.is_drained
+
+    def _pass_on_requests(self, server: _Server) -> bool:
+        """See to what a dead hostd-fs has not answered, and return whether the mount can go on."""
+        if self._mount.is_aborted():
+            return False
+        if server.is_drained or self._mount.resend_unanswered() or self._mount.is_idle():
+            return True
+        log.warning("reads that hostd-fs had begun have failed", pid=server.pid)
+        # The report comes first, so that no job can end by a failed read before it.
+        self._on_fault(self.mountpoint, is_lost=False)
+        try:
+            self._mount.fail_unanswered()
+        except OSError as error:
+            log.warning("the connection of hostd-fs cannot be kept", why=str(error))
+            return False
+        return True
+
+    def check_connection(self) -> None:
+        """Report a lost connection at once. Its readers fail before hostd-fs has ended."""
+        if self._mount.is_aborted():
+            self._on_fault(self.mountpoint, is_lost=True)
+
+    def knows_directory(self, root: Path) -> bool:
+        """Return whether the present hostd-fs reads blobs from an added directory of the store."""
+        server = self._server
+        return server is None or f"--directory={root}" in server.command
 
     async def _bury(self, server: _Server, *, keep_mount: bool = False) -> None:
         """Make sure that it is dead; may be repeated if cut short.
@@ -368,7 +466,9 @@ class Supervisor:
         if server.conversation is not None:
             await asyncio.wait((server.conversation,), timeout=STOP_TIMEOUT_S)
         await self._in_thread(server.reap)
-        if not keep_mount:
+        if not (keep_mount and self._pass_on_requests(server)):
+            self.has_adopted = False
+            self._on_fault(self.mountpoint, is_lost=True)
             await self._in_thread(self._mount.close)
         self._pid_file.unlink(missing_ok=True)
         if self._server is server:

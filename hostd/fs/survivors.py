@@ -24,6 +24,7 @@ class Survivor:
     upper: Path
     work: Path
     lower: Sequence[Path]
+    data: Sequence[Path] = ()
 
     @property
     def images(self) -> Sequence[ImageId]:
@@ -56,4 +57,5 @@ def find(directory: Path, names: Collection[str]) -> Iterator[Survivor]:
                     upper=layers.upper,
                     work=layers.work,
                     lower=layers.lower,
+                    data=layers.data,
                 )

@@ -30,6 +30,7 @@ from hostd.agent.functions.templates import Templates
 from hostd.agent.saved_state import SavedContainer
 from hostd.clock import scaled
 from hostd.errors import (
+    ConnectionError,
     ContainerStartError,
     Error,
     InvalidError,
@@ -53,6 +54,7 @@ from hostd.log import get_logger
 from hostd.model import LogLine
 from hostd.model.conflicts import files_text
 from hostd.model.jobs import JobOutcome
+from hostd.runtime import mount_guard
 from hostd.runtime.allocation import Setup, Workload, finish_in_thread
 from hostd.runtime.attachments import Attached
 from hostd.runtime.container import Container
@@ -443,6 +445,9 @@ class JobAttempt(Attempt, Workload):
             self.say(f"the job was killed: {text}")
         output = await self._last_output(kept) if exited.status else []
         named = ends.name_end(self._job, kept, exited, self._not_executed, output)
+        is_unexplained = exited.shortage is None or isinstance(exited.shortage, ConnectionError)
+        if named.outcome == "failed" and is_unexplained and self.allocation.has_suspect_mounts():
+            named = ends.End("interrupted", f"was interrupted: {mount_guard.LOST}")
         kept.is_ended_by_shortage = named.is_shortage
         end = self._ended(named.outcome, named.reason, is_plain=named.is_plain)
         status = exited.status if named.status is None else named.status

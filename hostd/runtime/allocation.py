@@ -283,6 +283,19 @@ class Allocation:
         held, known = self.held, {gpu.id: gpu for gpu in self._host.gpus.offered}
         return sum(known[e].fraction(held.gpu_memory_mib) if e in known else 1 for e in held.gpus)
 
+    def has_broken_mounts(self) -> bool:
+        """Return whether its root or one of its volumes has lost hostd-fs for good."""
+        return self._host.fs.faults().is_any_broken(self._root_names())
+
+    def has_suspect_mounts(self) -> bool:
+        """Return whether one of its reads may have failed because hostd-fs has."""
+        return self._host.fs.faults().is_any_suspect(self._root_names())
+
+    def _root_names(self) -> list[str]:
+        """Return the names of its overlays. Each upper lies in a directory of that name."""
+        owner = self._host.unclosed.get(self.lender_id, self)
+        return [upper.parent.name for upper in self._host.uppers_of(owner)]
+
     async def __aenter__(self) -> Allocation:
         return self
 
@@ -429,7 +442,8 @@ class Allocation:
         self._own(container, workload)
         if root is None:
             raise ConnectionError(f"the files of {self.id} were lost while hostd was away")
-        if has_mounts and attachments is not None and not attachments.is_whole(self.id):
+        lacks_mount = has_mounts and attachments is not None and not attachments.is_whole(self.id)
+        if lacks_mount or self.has_broken_mounts():
             raise ConnectionError(f"a mount of {self.id} was lost while hostd was away")
         return container
 

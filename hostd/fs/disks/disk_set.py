@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import threading
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Final
 
@@ -43,6 +43,8 @@ class DiskSet:
         added_bytes = sum(each.disk().total_bytes for each in self.others)
         share = self.home.disk().total_bytes // CONTAINERS_SHARE
         self.home.withheld_bytes = min(share, added_bytes // 2)
+        self.is_served: Callable[[Path], bool] = lambda _: True
+        """An added directory gets no blobs while a hostd-fs runs that does not know its root."""
         self.moved: dict[Digest, StoreDirectory] = {}
         """The new places of blobs whose old files are about to be removed."""
         self.removing = threading.Lock()
@@ -66,12 +68,15 @@ class DiskSet:
 
     def room(self, directory: StoreDirectory, reserve: int) -> int:
         """Return how many more bytes of content a directory takes. It may be negative."""
+        if directory is not self.home and not self.is_served(directory.root):
+            return 0
         kept = directory.withheld_bytes + (reserve if directory.device == self.home.device else 0)
         return directory.disk().free_bytes - kept
 
     def writable(self) -> list[StoreDirectory]:
         """Return the directories that get new blobs."""
-        return [self.home, *(each for each in self.others if each.is_working())]
+        served = (each for each in self.others if self.is_served(each.root))
+        return [self.home, *(each for each in served if each.is_working())]
 
     def space(self, reserve: int) -> Space:
         """Return the sum of the disks, without what is withheld from the store."""

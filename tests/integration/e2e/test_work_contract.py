@@ -16,6 +16,7 @@ from urllib.parse import unquote
 import pytest
 
 import hostd
+from hostd import kernel
 from hostd.errors import ConflictError, InvalidError, NotFoundError, PermissionDeniedError
 from hostd.model.work import WORK_KINDS
 from tests.cluster.lab import wait_for
@@ -32,8 +33,9 @@ each_kind = pytest.mark.parametrize("kind", WORK_KINDS)
 each_enterable_kind = pytest.mark.parametrize("kind", [e for e in WORK_KINDS if e != "build"])
 
 
-@pytest.fixture(scope="module")
-def lab(tmp_path_factory):
+@pytest.fixture(scope="module", params=["6.8", "5.15"])
+def lab(request, tmp_path_factory):
+    os.environ[kernel.SWITCH_VARIABLE] = request.param
     with workspace_lab(tmp_path_factory, **{"web.listen": f"127.0.0.1:{free_port()}"}) as made:
         made.root = Person(made.host, made.host.client(), {})
         made.order = Order(made.ada, made.image, tmp_path_factory.mktemp("work"))

@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from hostd import kernel
 from hostd.fs import CAS, ImageStore
 from tests.integration.fs.fs_host import Host
 
@@ -29,6 +30,14 @@ def source(tmp_path: Path) -> Path:
     (top / "dir" / "small").write_bytes(b"inline")
     (top / "link").symlink_to("dir/other")
     return top
+
+
+@pytest.fixture
+def resending_kernel(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Let the kernel send the requests of a dead hostd-fs again, as it does from Linux 6.9 on."""
+    monkeypatch.setenv(kernel.SWITCH_VARIABLE, kernel.OWN_KERNEL)
+    if not kernel.FUSE_RESEND.is_expected():
+        pytest.skip("not here: this kernel cannot send FUSE requests again")
 
 
 @pytest.fixture(params=["erofs", "fuse"])

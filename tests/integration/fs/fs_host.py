@@ -6,13 +6,22 @@ import asyncio
 import contextlib
 import subprocess
 import sys
+import threading
 import time
 from collections.abc import AsyncIterator, Callable, Collection, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TypeVar
 
-from hostd.fs import CAS, BlobSource, Fetcher, FileSystem, ImageStore, ingest_directory
+from hostd.fs import (
+    CAS,
+    BlobSource,
+    DirectorySource,
+    Fetcher,
+    FileSystem,
+    ImageStore,
+    ingest_directory,
+)
 from hostd.fs.tracing import TraceBook
 from hostd.ids import Digest, ImageId
 from hostd.model import ImageConfig
@@ -114,6 +123,20 @@ async def until(condition: Callable[[], T | None], *, within_s: float = WAIT_S) 
 def copy_of_objects(host: Host, to: Path) -> Path:
     subprocess.run(["cp", "-a", host.cas.objects, to], check=True)
     return to
+
+
+class GatedSource(DirectorySource):
+    """Answers only when the test allows it, so that hostd-fs holds a request until then."""
+
+    def __init__(self, directory: Path) -> None:
+        super().__init__(directory)
+        self.asked = threading.Event()
+        self.may_answer = asyncio.Event()
+
+    async def fetch(self, *arguments, **options):
+        self.asked.set()
+        await self.may_answer.wait()
+        await super().fetch(*arguments, **options)
 
 
 READER = """

@@ -13,9 +13,12 @@ from pathlib import Path
 
 import pytest
 
-from hostd.fs import DirectorySource, desertion
+from hostd.fs import CAS, DirectorySource, desertion
+from hostd.fs.disks.roster import attach
+from hostd.fs.supervisor import Supervisor
 from hostd.ids import ImageId
-from tests.integration.fs.fs_host import Host, copy_of_objects, reader, until
+from tests.integration.fs.fs_host import GatedSource, Host, bytes_of, copy_of_objects, reader, until
+from tests.support.disks import ext4_disk
 
 pytestmark = pytest.mark.root
 
@@ -36,7 +39,7 @@ async def main():
     cas = CAS(top / "data" / "cas")
     fs = FileSystem(cas=cas, images=ImageStore(cas, top / "data" / "images"), data_dir=top / "data",
                     run_dir=top / "run", mode=mode.partition("+")[0], may_hide="+" in mode,
-                    fetcher=Fetcher(cas, [], 5.0))
+                    fetcher=Fetcher(cas, [], 60.0))
     await fs.start()
     for number in range(3):
         root = await fs.mount_rootfs(f"root{number}", [image])
@@ -75,6 +78,7 @@ async def ended(pid: int) -> None:
     await until(is_gone)
 
 
+@pytest.mark.usefixtures("resending_kernel")
 async def test_next_daemon_goes_on_with_the_server_and_the_roots_that_are_needed(
     host: Host, source: Path, tmp_path: Path, mode: str
 ) -> None:
@@ -87,7 +91,9 @@ async def test_next_daemon_goes_on_with_the_server_and_the_roots_that_are_needed
         # Nobody can bring this one until there is a daemon again.
         host.cas.delete(host.blob_of(image, b"/dir/other"))
         waiting = asyncio.create_task(asyncio.to_thread((root / "link").read_bytes))
-        async with host.running(mode, sources=[other], keep=["root0", "gone"]) as fs:
+        async with host.running(
+            mode, sources=[other], keep=["root0", "gone"], timeout_s=60.0
+        ) as fs:
             assert fs.statistics().server.pid == pid
             assert await waiting == (source / "dir/other").read_bytes()
             points = {"fs", "rootfs/root0"} | ({f"images/{image}"} if mode == "erofs" else set())
@@ -110,6 +116,7 @@ async def test_next_daemon_goes_on_with_the_server_and_the_roots_that_are_needed
             assert not kept.upper.exists()
 
 
+@pytest.mark.usefixtures("resending_kernel")
 async def test_server_of_other_code_is_replaced_below_its_mount(
     host: Host, source: Path, mode: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -130,6 +137,53 @@ async def test_server_of_other_code_is_replaced_below_its_mount(
         assert fs.adopt_rootfs("root0") is not None
 
 
+async def test_without_resend_an_outdated_server_serves_until_it_is_idle(
+    host, source, tmp_path, mode, monkeypatch
+):
+    image = host.save(source)
+    other = GatedSource(copy_of_objects(host, tmp_path / "other"))
+    pid = await killed_daemon(host, image, mode)
+    root = host.run_dir / "rootfs" / "root0"
+    host.cas.delete(host.blob_of(image, b"/dir/other"))
+    monkeypatch.setattr("hostd.fs.supervisor._code_tag", lambda: "9.9.9")
+    monkeypatch.setattr(Supervisor, "_can_successor_start", lambda _: other.asked.wait(60))
+    with ext4_disk(tmp_path / "added", 32) as added:
+        attach(host.cas.root, [added])
+        with contextlib.closing(CAS(host.cas.root)) as host.cas:
+            waiting = asyncio.create_task(bytes_of(root / "link"))
+            async with host.running(mode, sources=[other], keep=["root0"], timeout_s=60) as fs:
+                assert fs.statistics().server.pid == pid
+                assert host.cas.disks.writable() == [host.cas.disks.home]
+                other.may_answer.set()
+                assert await waiting == (source / "dir/other").read_bytes()
+                await host.server_pid(fs, other_than=pid)
+                assert host.cas.disks.writable() == list(host.cas.disks.all)
+                assert await bytes_of(root / "big") == (source / "big").read_bytes()
+                assert not fs.faults().is_any_suspect(["root0"])
+
+
+async def test_without_resend_a_busy_reader_notices_no_replacement(host, source, monkeypatch):
+    pid = await killed_daemon(host, host.save(source), "fuse")
+    monkeypatch.setattr("hostd.fs.supervisor._code_tag", lambda: "9.9.9")
+    async with (
+        reader(host.run_dir / "rootfs/root0/big", source / "big", seconds=4.0) as findings,
+        host.running("fuse", keep=["root0"]) as fs,
+    ):
+        await host.server_pid(fs, other_than=pid)
+        good, errors, _ = await findings()
+        assert good > 0
+        assert errors == "-"
+
+
+async def test_a_server_stays_if_its_successor_cannot_start(host, source, monkeypatch):
+    pid = await killed_daemon(host, host.save(source), "fuse")
+    monkeypatch.setattr("hostd.fs.supervisor._code_tag", lambda: "9.9.9")
+    monkeypatch.setenv("PYTHONHOME", "/nonexistent")
+    async with host.running("fuse", keep=["root0"]) as fs:
+        assert fs.statistics().server.pid == pid
+        assert await bytes_of(host.run_dir / "rootfs/root0/big") == (source / "big").read_bytes()
+
+
 async def test_root_below_whiteouts_is_kept_with_its_images(host: Host, source: Path) -> None:
     image = host.save(source)
     await killed_daemon(host, image, "fuse+whiteouts")
@@ -143,7 +197,7 @@ async def test_root_below_whiteouts_is_kept_with_its_images(host: Host, source: 
             assert content == (source / "big").read_bytes()
 
 
-async def test_server_that_hangs_is_replaced_below_its_mount(
+async def test_server_that_was_left_stopped_serves_the_next_daemon(
     host: Host, source: Path, mode: str
 ) -> None:
     image = host.save(source)
@@ -166,10 +220,10 @@ async def test_daemon_after_the_death_of_both_keeps_what_needs_no_server(
     await ended(pid)
     async with host.running(mode, keep=["root0"]) as fs:
         kept = fs.adopt_rootfs("root0")
-        if mode == "fuse":
-            assert kept is None
-        else:
-            assert kept is not None
+        assert kept is not None
+        assert (kept.upper / "written").read_bytes() == b"x" * 1000
+        assert fs.faults().is_any_broken(["root0"]) == (mode == "fuse")
+        if mode != "fuse":
             assert (kept.path / "big").read_bytes() == (source / "big").read_bytes()
 
 

@@ -12,10 +12,11 @@ from pathlib import Path
 import pytest
 
 from hostd.errors import BlobCorruptError, BlobMissingError, ContainerStartError
-from hostd.fs import DirectorySource, Sink
+from hostd.fs import DirectorySource, Sink, draining
 from hostd.ids import Digest
 from tests.integration.fs.fs_host import (
     WAIT_S,
+    GatedSource,
     Host,
     bytes_of,
     copy_of_objects,
@@ -240,6 +241,7 @@ async def test_source_that_hangs_is_an_io_error_in_time(
 # --- hostd-fs -------------------------------------------------------------------------------------
 
 
+@pytest.mark.usefixtures("resending_kernel")
 async def test_containers_outlive_their_server(
     host: Host, source: Path, tmp_path: Path, mode: str
 ) -> None:
@@ -267,6 +269,7 @@ async def test_containers_outlive_their_server(
     assert host.mounts() == []
 
 
+@pytest.mark.usefixtures("resending_kernel")
 async def test_read_that_waits_when_the_server_dies_is_answered_by_the_next(
     host: Host, source: Path, tmp_path: Path, mode: str
 ) -> None:
@@ -296,6 +299,7 @@ async def test_server_killed_many_times_keeps_coming_back(host: Host, source: Pa
         assert host.mounts().count("fs") == 1
 
 
+@pytest.mark.usefixtures("resending_kernel")
 async def test_hung_server_is_killed_and_its_readers_are_served_by_the_next(
     host: Host, source: Path, mode: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -310,6 +314,54 @@ async def test_hung_server_is_killed_and_its_readers_are_served_by_the_next(
         assert await read_error(root.path / "dir" / "other") == errno.EIO
         assert await read_error(root.path / "big") == 0
         await host.server_pid(fs, other_than=first)
+
+
+@pytest.fixture
+async def held_read(host, source, tmp_path, mode):
+    """A root, and a read in it that hostd-fs has begun and not answered."""
+    image = host.save(source)
+    other = GatedSource(copy_of_objects(host, tmp_path / "other"))
+    async with host.running(mode, sources=[other], timeout_s=60.0) as fs:
+        root = await fs.mount_rootfs("root", [image])
+        host.cas.delete(host.blob_of(image, b"/dir/other"))
+        reading = asyncio.ensure_future(read_error(root.path / "link"))
+        await until(other.asked.is_set)
+        yield fs, root, other, reading
+
+
+async def test_without_resend_a_stalled_server_keeps_its_reads(host, held_read, monkeypatch):
+    fs, _, other, reading = held_read
+    searches, search = [], draining.stop_when_idle
+
+    async def noted(*arguments):
+        searches.append(await search(*arguments))
+        return searches[-1]
+
+    monkeypatch.setattr(draining, "stop_when_idle", noted)
+    monkeypatch.setattr("hostd.fs.supervisor.PONG_TIMEOUT_S", 0.2)
+    pid = await host.server_pid(fs)
+    await stop(pid)
+    await until(lambda: searches)
+    os.kill(pid, signal.SIGCONT)
+    other.may_answer.set()
+    assert await reading == 0
+    assert not fs.faults().is_any_suspect(["root"])
+
+
+@pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGSTOP])
+async def test_without_resend_a_lost_server_costs_only_the_reads_that_it_held(
+    host, source, held_read, monkeypatch, number
+):
+    fs, root, other, reading = held_read
+    with monkeypatch.context() as impatient:
+        impatient.setattr("hostd.fs.supervisor.PONG_TIMEOUT_S", 0.2)
+        impatient.setattr("hostd.fs.supervisor.STALL_MAX_S", 0.0)
+        os.kill(await host.server_pid(fs), number)
+        await until(lambda: fs.faults().is_any_suspect(["root"]))
+    assert await reading in (errno.ECONNABORTED, errno.EIO)
+    other.may_answer.set()
+    assert await bytes_of(root.path / "link") == (source / "dir/other").read_bytes()
+    assert not fs.faults().is_any_broken(["root"])
 
 
 async def test_mount_over_a_hung_server_does_not_block_the_loop(
