@@ -8,6 +8,8 @@ READY := $(VENV)/.ready
 TEST_READY := $(VENV)/.ready-for-tests
 SLOW_READY := $(VENV)/.ready-for-slow-tests
 PYTEST := $(PYTHON) -m pytest -q --durations=25
+# The long suites leave out what has passed on this commit. docs/internals/long-tests.md explains the options in ARGS.
+RESUMABLE = $(PYTEST) --resume $(ARGS)
 # Each module whole in one worker, in the order of tests/conftest.py. More workers than cores, since tests wait much.
 WORKERS ?= 4
 SIDE_BY_SIDE := -n $(WORKERS) --dist loadfile --no-loadscope-reorder
@@ -23,7 +25,7 @@ MYPY_CLIENT := $(VENV)/bin/mypy hostd/cli hostd/sdk --follow-imports silent --ex
 # What CI leaves to `make test-slow` and `make test-vm`.
 QUICK := not long and not vm
 
-.PHONY: help setup demo demo-cloud bundle lock client-types lint-ui test test-extended test-fast fuzz test-root test-cluster test-slow test-vm soak soak-files sim sim-storage sim-cloud mutants bench screenshots fmt lint type type-clients house check clean
+.PHONY: help setup demo demo-cloud bundle lock client-types lint-ui test test-extended test-fast fuzz test-root test-cluster test-slow test-vm test-release soak soak-files sim sim-storage sim-cloud mutants bench screenshots fmt lint type type-clients house check clean
 
 help: ## This list
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/\1\t\2/p' Makefile | expand -t 16
@@ -75,26 +77,31 @@ test-cluster: $(TEST_READY) ## Tests with daemons in network namespaces
 	$(STRICT) $(PYTEST) -m "cluster and $(QUICK)"
 
 test-slow: $(SLOW_READY) ## Long tests: the nemesis, repeated passes of the UI, comparisons with other tools
-	$(STRICT) $(PYTEST) -m "long and not vm"
+	$(STRICT) $(RESUMABLE) -m "long and not vm"
 
 test-vm: $(SLOW_READY) ## From the piped install.sh to a job, and live volumes between two hosts, in virtual machines
-	$(STRICT) $(PYTEST) -m vm --timeout=0 -s
+	$(STRICT) $(RESUMABLE) -m vm --timeout=0 -s
+
+test-release: ## Every long suite of a release. It goes on where it stopped; ARGS=--pending lists what is left
+	@status=0; for suite in test-slow test-vm sim-storage soak-files "soak -o soak-files" "soak -o soak-files ENGINE=etcd"; do \
+		$(MAKE) $$suite || status=1; \
+	done; exit $$status
 
 soak-files: $(TEST_READY) ## Random stories of writers that share a volume: SEEDS=200 from seed FIRST=0
-	HOSTD_STORY_SEEDS=$(or $(SEEDS),200) HOSTD_STORY_FIRST=$(or $(FIRST),0) $(STRICT) $(PYTEST) tests/cluster/test_file_story.py
+	HOSTD_STORY_SEEDS=$(or $(SEEDS),200) HOSTD_STORY_FIRST=$(or $(FIRST),0) $(STRICT) $(RESUMABLE) tests/cluster/test_file_story.py
 
 soak: soak-files ## Those stories, then real clusters under load and faults: MINUTES=10, HOSTS=3 or 5, SEED=1, ENGINE=embedded or etcd
 	HOSTD_SOAK_MINUTES=$(or $(MINUTES),10) HOSTD_SOAK_HOSTS=$(or $(HOSTS),3) HOSTD_SOAK_SEED=$(or $(SEED),1) \
-	HOSTD_SOAK_ENGINE=$(or $(ENGINE),embedded) $(STRICT) $(PYTEST) --timeout=0 -s tests/cluster/test_nemesis.py -k nothing_acknowledged
+	HOSTD_SOAK_ENGINE=$(or $(ENGINE),embedded) $(STRICT) $(RESUMABLE) --timeout=0 -s tests/cluster/test_nemesis.py -k nothing_acknowledged
 
 sim: $(READY) ## Clusters under virtual time: SEEDS=5000 stories from seed FIRST=0
-	HOSTD_SIM_SEEDS=$(or $(SEEDS),5000) HOSTD_SIM_FIRST=$(or $(FIRST),0) $(PYTEST) --timeout=0 tests/sim/test_clusters.py -k story
+	HOSTD_SIM_SEEDS=$(or $(SEEDS),5000) HOSTD_SIM_FIRST=$(or $(FIRST),0) $(RESUMABLE) --timeout=0 tests/sim/test_clusters.py -k story
 
 sim-storage: $(READY) ## The laws of copies, caches and garbage on 50 hosts: SEEDS=10000 stories from seed FIRST=0
-	HOSTD_SIM_SEEDS=$(or $(SEEDS),10000) HOSTD_SIM_FIRST=$(or $(FIRST),0) $(PYTEST) --timeout=0 tests/sim/test_storage_laws.py
+	HOSTD_SIM_SEEDS=$(or $(SEEDS),10000) HOSTD_SIM_FIRST=$(or $(FIRST),0) $(RESUMABLE) --timeout=0 tests/sim/test_storage_laws.py
 
 sim-cloud: $(READY) ## The laws of cloud pools under virtual time: SEEDS=10000 stories from seed FIRST=0
-	HOSTD_SIM_SEEDS=$(or $(SEEDS),10000) HOSTD_SIM_FIRST=$(or $(FIRST),0) HOSTD_SIM_KILLED=5 $(PYTEST) --timeout=0 tests/sim/test_cloud_laws.py
+	HOSTD_SIM_SEEDS=$(or $(SEEDS),10000) HOSTD_SIM_FIRST=$(or $(FIRST),0) HOSTD_SIM_KILLED=5 $(RESUMABLE) --timeout=0 tests/sim/test_cloud_laws.py
 
 mutants: $(READY) ## Deliberate bugs in the core of the store, each of which the tests must catch (weekly)
 	$(PYTHON) -m tests.sim.mutants

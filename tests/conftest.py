@@ -27,6 +27,8 @@ from hostd.runtime.orphans import OrphanReaper
 from tests.daemon_process import DaemonProcess, shared_data_dir
 from tests.support.suites import is_extended
 
+pytest_plugins = ["tests.support.resume.plugin"]
+
 # A shell that starts the suite in the background makes it ignore Ctrl-C, and programs inherit that.
 signal.signal(signal.SIGINT, signal.default_int_handler)
 

@@ -1,0 +1,81 @@
+"""The results of the long suites, in a file that outlives the run which wrote it."""
+
+import hashlib
+import json
+import os
+import subprocess
+from contextlib import suppress
+
+import pytest
+
+PATH = ".test-data/results.jsonl"
+SETTING_PREFIXES = ("HOSTD_SIM_", "HOSTD_SOAK_", "HOSTD_STORY_", "HOSTD_TEST_")
+"""These variables change what a test does, so a result counts only for the same values."""
+NO_SETTINGS = ("HOSTD_TEST_CACHE", "HOSTD_TEST_STRICT")
+HASH_LENGTH = 12
+
+
+class Journal:
+    """Each line is one outcome of one test on one revision. Lines are only ever appended."""
+
+    def __init__(self, root):
+        self._path = root / PATH
+        self._settings = {
+            name: value
+            for name, value in os.environ.items()
+            if name.startswith(SETTING_PREFIXES) and name not in NO_SETTINGS
+        }
+        self._path.parent.mkdir(exist_ok=True)
+        self._path.touch()
+
+    def add(self, test, revision, outcome, **details):
+        result = {"test": test, "revision": revision, "outcome": outcome, **details}
+        with self._path.open("a") as file:
+            # The line break comes first, to end a line that a killed run left unfinished.
+            file.write("\n" + json.dumps({**result, "settings": self._settings}))
+
+    def outcomes(self, revisions):
+        """Return the latest outcome of each test that ran on one of these revisions."""
+        results = (each for each in self._read() if each["revision"] in revisions)
+        return {each["test"]: each["outcome"] for each in results}
+
+    def last_passes(self):
+        """Return the revision on which each test passed last."""
+        results = (each for each in self._read() if each["outcome"] == "passed")
+        return {each["test"]: each["revision"] for each in results}
+
+    def _read(self):
+        results = []
+        for line in self._path.read_text().splitlines():
+            with suppress(json.JSONDecodeError):
+                results.append(json.loads(line))
+        return [each for each in results if each["settings"] == self._settings]
+
+
+def current_revision(root):
+    """Return the commit, followed by a digest of the uncommitted changes if there are any."""
+    commit = _git(root, "rev-parse", "HEAD")[:HASH_LENGTH]
+    changes = _git(root, "diff", "--binary", "--no-ext-diff", "HEAD")
+    for name in _git(root, "ls-files", "-z", "--others", "--exclude-standard").split("\0"):
+        if (root / name).is_file():
+            changes += name + _git(root, "hash-object", "--", name)
+    if not changes:
+        return commit
+    return f"{commit}+{hashlib.sha256(os.fsencode(changes)).hexdigest()[:6]}"
+
+
+def commits_since(root, first):
+    """Return a commit, and the commits that HEAD has beyond it."""
+    commit = _git(root, "rev-parse", "--verify", f"{first}^{{commit}}").strip()
+    later = _git(root, "rev-list", f"{commit}..HEAD").split()
+    return {each[:HASH_LENGTH] for each in (commit, *later)}
+
+
+def _git(root, *arguments):
+    done = subprocess.run(["git", *arguments], cwd=root, capture_output=True, timeout=60)
+    if done.returncode != 0:
+        raise pytest.UsageError(
+            f"Results are recorded by commit, but `git {' '.join(arguments)}` failed: "
+            + os.fsdecode(done.stderr).strip()
+        )
+    return os.fsdecode(done.stdout)
