@@ -61,6 +61,8 @@ THREADS = 64
 SETTLE_S = 0.1
 """For results and lines that were read to reach their clients before a restart."""
 SYSTEMCTL_TIMEOUT_S = 5.0
+HAND_OVER_S = 5.0
+"""A leader that stops waits this long for a successor: enough to ask each of four voters."""
 
 
 class Orders:
@@ -299,7 +301,7 @@ async def hand_over(daemon: Assembly) -> None:
     if not state.cluster.leads or state.cluster.is_alone:
         return
     try:
-        await state.store.transfer_leadership()
+        await state.store.transfer_leadership(timeout_s=HAND_OVER_S)
     except Error as error:
         log.warning("no other host takes the lead", why=str(error))
     else:

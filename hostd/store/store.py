@@ -81,6 +81,7 @@ from hostd.store.job_volumes import JobVolumes
 from hostd.store.job_workspaces import JobWorkspaces
 from hostd.store.joining import Joining
 from hostd.store.lab.settings import SettingRecords
+from hostd.store.leadership_transfer import LeadershipTransfer
 from hostd.store.memory_snapshots import MemorySnapshots
 from hostd.store.mentions import Mentions
 from hostd.store.notifications import Notifications
@@ -119,6 +120,9 @@ SNAPSHOT_RETRY_S = 2.0
 """Before a copy of the state is made again for a member that did not take it."""
 HAND_OVER_S = 1.0
 """A leader that is closed waits so long for its successor."""
+TRANSFER_S = 20.0
+"""A transfer of the leadership gives up after this time, before hostctl's own timeout."""
+TRANSFER_STEP_S = 0.05
 MOVE_HINT = "a cluster moves to the other engine by backup and restore (docs/guides/etcd.md)"
 
 
@@ -219,6 +223,7 @@ class Store:
         self._view_changed = asyncio.Event()
         # Elections must not fall together on hosts that start together.
         chance = random.Random(os.urandom(16))
+        self._clock = clock
         self._replica = self._make_replica(clock, chance.randrange)
         if transport is not None:
             self.connect(transport)
@@ -345,9 +350,8 @@ class Store:
 
     async def _hand_over(self) -> None:
         if self._view.is_leader and len(self._view.membership.voters) > 1:
-            with contextlib.suppress(Error, builtins.TimeoutError):
-                async with asyncio.timeout(HAND_OVER_S):
-                    await self.transfer_leadership()
+            with contextlib.suppress(Error):
+                await self.transfer_leadership(timeout_s=HAND_OVER_S)
 
     async def _close_files(self) -> None:
         await asyncio.to_thread(self._replica.close)
@@ -512,22 +516,30 @@ class Store:
             text = f"no majority agreed to the members within {timeout_s} s"
             raise TimeoutError(text, certain=False) from None
 
-    async def transfer_leadership(self, member: str = "") -> None:
-        """Make another voter the leader; returns when this host leads no more.
+    async def transfer_leadership(self, member: str = "", *, timeout_s: float = TRANSFER_S) -> None:
+        """Make this voter the leader, or any other one, and return when it has been elected.
 
         Raises:
-            ConflictError: this host does not lead, or the member is no other voter.
-            TimeoutError: it did not take over; this host leads on.
+            ConflictError: this host does not lead, there is no such voter, or a third one won.
+            TimeoutError: no successor was elected in time. The message says why.
         """
-        term = self._view.term
-        await self._ask(self._replica.call(lambda: self._replica.core.transfer(member)))
+        transfer = LeadershipTransfer(self._replica, self._clock, member)
         try:
-            async with asyncio.timeout(HAND_OVER_S):
-                async for view in self.watch():
-                    if view.term > term:
-                        return
+            async with asyncio.timeout(timeout_s):
+                await self._ask(self._replica.call(transfer.begin))
+                while self._view.is_leader or not self._view.leader:
+                    try:
+                        async with asyncio.timeout(TRANSFER_STEP_S):
+                            await self._view_changed.wait()
+                    except builtins.TimeoutError:
+                        await self._ask(self._replica.call(transfer.advance))
         except builtins.TimeoutError:
-            raise TimeoutError(f"{member or 'nobody'} did not take the leadership") from None
+            raise transfer.timeout_error(timeout_s) from None
+        if member and self._view.leader != member:
+            raise ConflictError(
+                f"the voters elected member {self._view.leader} instead of {member}",
+                hint="run the command again",
+            )
 
     async def _ask(self, answer: Future[T]) -> T:
         try:

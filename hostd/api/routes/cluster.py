@@ -34,8 +34,6 @@ from hostd.peer import Cluster
 from hostd.store import StateCopy, Store, recovery, snapshot
 
 CHUNK_BYTES = 2**20
-ELECTION_S = 5.0
-"""For the new leader to be known."""
 RESTART_AFTER_S = 0.2
 """For the answer to reach the client."""
 STATE = "state.db"
@@ -73,11 +71,6 @@ async def move_leader(
     if request.transport is not None:
         lifecycle.led.discard(request.transport)  # The answer comes when this host leads no more.
     await store.transfer_leadership(change.member)
-    with contextlib.suppress(TimeoutError):
-        async with asyncio.timeout(ELECTION_S):
-            async for view in store.watch():
-                if view.leader:
-                    break
     return await show_leader(store)
 
 

@@ -129,7 +129,8 @@ class Member(Raft):
         self._elapsed += 1
         self._heartbeat_due = self._heartbeat_due or self._elapsed % HEARTBEAT_TICKS == 0
         if self._elapsed >= ELECTION_TICKS:
-            self._elapsed, self._transfer_to = 0, ""
+            self._elapsed = 0
+            self._age_transfer()
 
     def step(self, sender: str, message: Message) -> None:
         """Take a message of another member."""

@@ -30,7 +30,7 @@ from hostd.store.raft.progress import Flow, Progress
 
 HEARTBEAT_TICKS = 2
 ELECTION_TICKS = 10
-"""A follower waits 10 to 19 ticks for its leader; a transfer may take 10."""
+"""A follower waits 10 to 19 ticks for its leader."""
 SILENCES_MAX = 3
 """A leader gives up when it heard no majority for so many times ELECTION_TICKS. That is longer than
 followers wait: with one of three voters away, a pause of another must not end its term, which costs
@@ -130,6 +130,7 @@ class Raft:
         self._reads: list[tuple[int, int, int]] = []  # (token, index, round)
         self._reads_new: list[int] = []
         self._transfer_to = ""
+        self._transfer_periods = 0
         self._silences = 0
 
     # --- facts ------------------------------------------------------------------------------------
@@ -232,20 +233,21 @@ class Raft:
             raise RefusedError("this member does not lead")
         self._reads_new.append(token)
 
-    def transfer(self, to: str) -> None:
+    def transfer(self, to: str, *, periods: int = 1) -> None:
         """Hand the leadership to a voter as soon as it has the whole log; given up after a while.
 
         Args:
-            to: another voter; empty: whoever has most of the log.
+            to: another voter.
+            periods: the offer lasts this many times ``ELECTION_TICKS``.
 
         Raises:
             RefusedError: this member does not lead, or the other is no other voter.
         """
         self._expect_leader()
-        to = to or self._best_successor()
         if to == self.member or to not in self.membership.voters:
             raise RefusedError(f"{to} is no other voter")
         self._transfer_to, self._elapsed = to, 0
+        self._transfer_periods = periods
         self._offer_leadership()
 
     def campaign(self, *, is_transfer: bool = False) -> None:
@@ -283,7 +285,7 @@ class Raft:
                 each.is_waiting = False
         if self._elapsed >= ELECTION_TICKS:
             self._elapsed = 0
-            self._transfer_to = ""
+            self._age_transfer()
             heard = {member for member, each in self.progress.items() if each.is_heard}
             is_heard = self.membership.is_majority(heard | {self.member})
             self._silences = 0 if is_heard else self._silences + 1
@@ -292,6 +294,13 @@ class Raft:
                 return
             for each in self.progress.values():
                 each.is_heard = False
+
+    def _age_transfer(self) -> None:
+        """Count one period of an offer of the leadership, and withdraw it after the last."""
+        if self._transfer_periods > 1:
+            self._transfer_periods -= 1
+        else:
+            self._transfer_to = ""
 
     # --- roles ------------------------------------------------------------------------------------
 
