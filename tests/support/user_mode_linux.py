@@ -1,50 +1,89 @@
-"""Runs Python under Debian's User-Mode Linux, a kernel with NFS that is an ordinary process.
+"""Runs programs under Debian's User-Mode Linux, a lab's kernel that is an ordinary process.
 
-The guest has this machine's files read-only, an empty ext4 disk at /mnt, and no network device.
+The guest has this machine's files read-only, an ext4 disk at /mnt, cgroup v2, NFS, and no network
+device.
 """
 
+import platform
 import shlex
 import subprocess
 import sys
+from functools import partial
 
+import pytest
+
+from tests import debian
 from tests.daemon_process import ROOT
 from tests.kept import kept
 
-PACKAGES = ("user-mode-linux", "kmod")
+RELEASES = {"6.1": 12, "6.12": 13}
+"""The release of Debian that has each kernel."""
+PACKAGES = ("user-mode-linux", "libc6")
 TIMEOUT_S = 800
 
+needs_x86 = pytest.mark.skipif(
+    platform.machine() != "x86_64", reason="not here: User-Mode Linux needs x86-64"
+)
 
-def _unpack(directory):
-    subprocess.run(
-        ["apt-get", "-qq", "download", *PACKAGES], cwd=directory, check=True, timeout=600
-    )
-    for package in directory.glob("*.deb"):
-        subprocess.run(["dpkg", "-x", package, directory], check=True, timeout=600)
-        package.unlink()
-    (directory / "modprobe").symlink_to(next(directory.glob("**/bin/kmod")).relative_to(directory))
+
+def _unpack(linux, directory):
+    debian.unpack(directory, RELEASES[linux], PACKAGES)
+    # The kernel needs the C library of its own release. It executes itself again at its start, so
+    # the loader's path is replaced in the file, by a relative one of the same length.
+    libraries = next(directory.glob("**/libc.so.6")).parent
+    (directory / "loader").symlink_to(libraries.relative_to(directory))
+    kernel = directory / "usr/bin/linux.uml"
+    kernel.write_bytes(kernel.read_bytes().replace(b"/lib64/ld-linux", b"loader/ld-linux", 1))
     (directory / "uml").mkdir()
     (directory / "uml/lib").symlink_to("../usr/lib/uml")
 
 
-def run_python(directory, *arguments):
-    """Boot a guest that runs Python in the checkout, and return all that its console has shown."""
-    system, init, disk = kept("uml", PACKAGES, _unpack), directory / "init", directory / "disk"
-    subprocess.run(["mke2fs", "-q", "-t", "ext4", disk, "1G"], check=True, timeout=120)
-    init.write_text(f"""#!/bin/sh
-export PATH=/usr/sbin:/usr/bin:/sbin:/bin TMPDIR=/run
-mount -t proc proc /proc; mount -t sysfs sys /sys; mount -t tmpfs run /run; mount /dev/ubda /mnt
-{system}/modprobe -d {system}/uml -a nfsd nfsv4
-cd {shlex.quote(str(ROOT))} && {shlex.join([sys.executable, "-u", *arguments])}
+def run_script(directory, script, *, linux="6.1", files=None, timeout_s=TIMEOUT_S):
+    """Boot a guest that runs a shell script, and return all that its console has shown.
+
+    Args:
+        files: a directory with which the guest's disk begins.
+    """
+    system = kept(f"linux-{RELEASES[linux]}", PACKAGES, partial(_unpack, linux))
+    kmod = kept("kmod", 12, lambda into: debian.unpack(into, 12, ["kmod"]))
+    disk = directory / "disk"
+    content = ["-d", files] if files else []
+    subprocess.run(["mke2fs", "-q", "-t", "ext4", *content, disk, "12G"], check=True, timeout=600)
+    (directory / "modprobe").symlink_to(kmod / "bin/kmod")
+    programs = {
+        "script": script,
+        "load": f'exec {directory}/modprobe -d {system}/uml "$@"',
+        "init": f"""
+export PATH=/usr/sbin:/usr/bin:/sbin:/bin TMPDIR=/run LANG=C.UTF-8
+mount -t proc proc /proc; mount -t sysfs sys /sys; mount -t tmpfs run /run
+mount -t cgroup2 none /sys/fs/cgroup; mount -o noinit_itable,nobarrier /dev/ubda /mnt
+mkdir -p /dev/shm /dev/pts; mount -t tmpfs shm /dev/shm; mount -t devpts pts /dev/pts
+ln -s /proc/self/fd /dev/fd
+echo {directory}/load >/proc/sys/kernel/modprobe
+{directory}/load -a nfsd nfsv4 fuse loop overlay
+mount -t fusectl none /sys/fs/fuse/connections
+# The script must not see a terminal, and processes that it leaves would keep a pipe open.
+{directory}/script </dev/null >/run/output 2>&1 &
+tail -n +1 -F --pid=$! /run/output 2>/dev/null
 echo o >/proc/sysrq-trigger; sleep 60
-""")
-    init.chmod(0o755)
+""",
+    }
+    for name, text in programs.items():
+        (directory / name).write_text(f"#!/bin/sh\n{text}\n")
+        (directory / name).chmod(0o755)
     command = [
-        "unshare", "--net", "--pid", "--fork", "--kill-child", "timeout", "-k1", str(TIMEOUT_S),
-        "setsid", "-w", system / "usr/bin/linux.uml", "mem=768M", f"uml_dir={directory}",
-        f"ubd0={disk}", "root=/dev/root", "rootfstype=hostfs", "ro", f"init={init}", "con=null",
-        "con0=null,fd:1", "quiet",
+        "unshare", "--net", "--pid", "--fork", "--kill-child", "timeout", "-k1", timeout_s,
+        "setsid", "-w", "env", f"--chdir={system}", "LD_LIBRARY_PATH=loader", "TMPDIR=/dev/shm",
+        "usr/bin/linux.uml", "mem=2G", f"uml_dir={directory}", f"ubd0={disk}", "root=/dev/root",
+        "rootfstype=hostfs", "ro", f"init={directory}/init", "con=null", "con0=null,fd:1", "quiet",
     ]  # fmt: skip
-    script = f"TMPDIR=/dev/shm {shlex.join(map(str, command))} 2>&1 </dev/null | cat >console"
-    subprocess.run(["sh", "-c", script], cwd=directory, check=True, timeout=TIMEOUT_S + 30)
+    line = f"{shlex.join(map(str, command))} 2>&1 </dev/null | cat >console"
+    subprocess.run(["sh", "-c", line], cwd=directory, check=True, timeout=timeout_s + 30)
     disk.unlink()
     return (directory / "console").read_text(errors="replace")
+
+
+def run_python(directory, *arguments, linux="6.1"):
+    """Run Python in the checkout, as ``run_script`` does."""
+    script = f"cd {shlex.quote(str(ROOT))} && {shlex.join([sys.executable, '-u', *arguments])}"
+    return run_script(directory, script, linux=linux)
