@@ -12,6 +12,7 @@ import json
 import multiprocessing
 import shutil
 import socket
+import struct
 import subprocess
 import tempfile
 from contextlib import ExitStack
@@ -100,13 +101,19 @@ def one_host(top: Path, rounds: int) -> dict[str, object]:
 
 
 def answer(listener: socket.socket) -> None:
-    """Read messages whose first byte tells their size, and give each a short reply."""
+    """Read messages of either size, and give each a short reply."""
     link, room = listener.accept()[0], bytearray(WRITE_BYTES)
     link.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     while head := link.recv(REQUEST_BYTES, socket.MSG_WAITALL):
-        if head[0]:
+        if head[1]:  # Only the length of a write reaches this byte.
             link.recv_into(room, WRITE_BYTES - REQUEST_BYTES, socket.MSG_WAITALL)
         link.sendall(head)
+
+
+def request(size: int) -> bytes:
+    """Return an NFS request of this size with the operations SEQUENCE, PUTFH and WRITE."""
+    call = struct.pack(">7I", 1 << 31 | size - 4, 1, 0, 2, 100_003, 4, 1)
+    return (call + struct.pack(">20x3I32x3I", 2, 3, 53, 22, 0, 38)).ljust(size, b"w")
 
 
 def exchange(link: socket.socket, message: bytes) -> None:
@@ -163,7 +170,7 @@ class Routes:
             client.in_namespace(lambda: made.append(dial()))
             with port.accept()[0] as link:
                 server.hand_over(link.recv(relay_program.GREETING_BYTES), link)
-        exchange(made[0], bytes(REQUEST_BYTES))
+        exchange(made[0], request(REQUEST_BYTES))
         return made[0], pids_of(server) + pids_of(client)
 
 
@@ -175,7 +182,7 @@ def measure(link: socket.socket, pids: list[int]) -> tuple[float, float]:
 
     link.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     trip_s = median(timed(partial(exchange, link, bytes(REQUEST_BYTES))) for _ in range(2_000))
-    before_s, write, count = cpu_s(), b"w" * WRITE_BYTES, 400
+    before_s, write, count = cpu_s(), request(WRITE_BYTES), 400
     for _ in range(count):
         exchange(link, write)
     return trip_s, (cpu_s() - before_s) * 1e9 / (count * WRITE_BYTES)

@@ -42,6 +42,14 @@ _WOULD_BLOCK = (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError)
 _LAST_FRAGMENT = 1 << 31
 _SYSTEM_ERROR = struct.pack(">5I", 1, 0, 0, 0, 5)
 """An accepted RPC reply with an empty verifier and the status SYSTEM_ERR (RFC 5531)."""
+_COMPOUND_CALL = struct.pack(">5I", 0, 2, 100_003, 4, 1)
+"""What follows the id of an RPC call to the procedure COMPOUND of NFS 4."""
+_OPEN, _PUTFH, _SEQUENCE = 18, 22, 53
+_SEQUENCE_BYTES = 32
+_ACCESS_MODES, _WANT_NO_DELEGATION = 0x3, 0x400
+_HEAD_BYTES = 1_024
+"""An OPEN's access mode lies within so many bytes, also with the longest credentials and handle."""
+_WORD = struct.Struct(">I")
 _libc = ctypes.CDLL(None, use_errno=True)
 
 Orders = dict[str, Any]
@@ -53,7 +61,7 @@ class _Direction:
     def __init__(self, source: socket.socket, target: socket.socket) -> None:
         # The wrappers of the ssl module cost more than encrypting a small request does.
         self._session = getattr(source, "_sslobj", None)
-        self._receive = source.recv_into
+        self._receive: Callable[[memoryview], int] = source.recv_into
         self._send = session.write if (session := getattr(target, "_sslobj", None)) else target.send
         self._buffer = memoryview(bytearray(BUFFER_BYTES))
         self.unsent = self._buffer[:0]
@@ -86,13 +94,79 @@ class _Direction:
         return size
 
 
-def carry(near: socket.socket, far: socket.socket) -> None:
+class Requests(_Direction):
+    """Moves the requests of the kernel's client, and makes each OPEN decline a delegation.
+
+    nfsd recalls a delegation only once. If the holder's link is down at that moment, all others
+    wait for the file until nfsd revokes the delegation minutes later, and with it the holder's
+    locks. Neither a mount nor an export has an option against delegations.
+    """
+
+    def __init__(self, source: socket.socket, target: socket.socket) -> None:
+        super().__init__(source, target)
+        self._source = source
+        self._receive = self._receive_requests
+        self._incomplete_head = b""
+        self._rest_bytes = 0
+        """How much is still to come of a request whose head has been passed on."""
+
+    def _receive_requests(self, buffer: memoryview) -> int:
+        held = len(self._incomplete_head)
+        buffer[:held] = self._incomplete_head
+        size = held + self._source.recv_into(buffer[held:])
+        if size == held:
+            raise EOFError
+        start = self._rest_bytes
+        while start + 4 <= size:  # Linux sends each request as one fragment, after its length.
+            length = _WORD.unpack_from(buffer, start)[0] & ~_LAST_FRAGMENT
+            head_end = start + 4 + min(length, _HEAD_BYTES)
+            if head_end > size:
+                break
+            _decline_delegation(buffer[start + 4 : head_end])
+            start += 4 + length
+        self._incomplete_head = bytes(buffer[start:size])
+        self._rest_bytes = max(start - size, 0)
+        if not start:
+            raise BlockingIOError
+        return min(start, size)
+
+
+def _decline_delegation(request: memoryview) -> None:
+    """Set OPEN4_SHARE_ACCESS_WANT_NO_DELEG (RFC 8881, 18.16.3) if the request opens a file.
+
+    Linux begins every such request with the operations SEQUENCE, PUTFH and OPEN.
+    """
+    if request[4:24] != _COMPOUND_CALL:
+        return
+    word = _WORD.unpack_from
+    try:
+        at = _after_opaque(request, 28)  # The credentials, after their flavor.
+        at = _after_opaque(request, at + 4)  # The verifier, likewise.
+        at = _after_opaque(request, at) + 8  # The tag, the minor version and a count.
+        second = at + 4 + _SEQUENCE_BYTES
+        if word(request, at)[0] != _SEQUENCE or word(request, second)[0] != _PUTFH:
+            return
+        third = _after_opaque(request, second + 4)
+        if word(request, third)[0] == _OPEN:
+            access = word(request, third + 8)[0] & _ACCESS_MODES
+            _WORD.pack_into(request, third + 8, access | _WANT_NO_DELEGATION)
+    except struct.error:
+        pass  # The request has fewer operations.
+
+
+def _after_opaque(request: memoryview, at: int) -> int:
+    """Return the offset after a length and as many bytes, which are padded to whole words."""
+    length: int = _WORD.unpack_from(request, at)[0]
+    return at + 4 + (length + 3) // 4 * 4
+
+
+def carry(near: socket.socket, far: socket.socket, outward: type[_Direction] = _Direction) -> None:
     """Pass bytes in both directions until either connection ends."""
     poller, near_fd, far_fd = select.poll(), near.fileno(), far.fileno()
     for each in (near, far):
         each.setblocking(False)
         poller.register(each, select.POLLIN)
-    out, back = _Direction(near, far), _Direction(far, near)
+    out, back = outward(near, far), _Direction(far, near)
     readers, poll = {near_fd: out.move, far_fd: back.move}, poller.poll
     with contextlib.suppress(OSError, EOFError):
         while True:
@@ -233,7 +307,7 @@ class Client:
                             refuse_requests(kernel)
                     else:
                         with server, _cut_when(self._refuses, kernel):
-                            carry(kernel, server)
+                            carry(kernel, server, Requests)
         except OSError as error:
             print(f"the relay of a live volume has failed: {error}", file=sys.stderr)  # noqa: T201
         finally:
