@@ -11,8 +11,8 @@ from hostd.model.base import Record, Reply
 NFS: Final = "nfs"
 """A host lists this among its offers if it can share live volumes with other hosts."""
 NFS_LIMITS: Final = (
-    "it is shared through NFS, which has two limits: appends to one file from several jobs need a"
-    " lock, and SQLite's WAL mode needs a volume with --one-host"
+    "it is shared through NFS, which has limits: appends to one file from several jobs need a"
+    " lock on a file, and SQLite's WAL mode needs a volume with --one-host"
 )
 
 HostName = Annotated[str, Meta(max_length=253)]

@@ -333,7 +333,7 @@ class Allocation:
                 spec = with_access(spec, setup.needs, host.runtime.config)
             self.spec = await self._equip(setup, spec, workload)
             if setup.mounts and host.attachments is not None:
-                await host.attachments.give_to_user(self.id, spec)
+                self.spec = await host.attachments.give_to_user(self.id, self.spec)
             prepared = () if meeting is None else (meeting.namespace,)
             container = await host.runtime.create(self.spec, workload.output, *prepared)
             self._own(container, workload)

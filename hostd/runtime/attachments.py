@@ -487,10 +487,11 @@ class Attachments:
         held.live.append(volume := self._live.new(held.user, len(held.live), mount))
         return volume
 
-    async def give_to_user(self, container_id: str, spec: ContainerSpec) -> None:
+    async def give_to_user(self, container_id: str, spec: ContainerSpec) -> ContainerSpec:
         """Let the user of a container that is about to be created change its live volumes."""
         for volume in self._held.get(container_id, _Held()).live:
-            await volume.give_to_user(spec)
+            spec = await volume.give_to_user(spec)
+        return spec
 
     async def _mount_bucket(self, held: _Held, mount: BucketMount, environment: str) -> BindMount:
         assert self._buckets is not None

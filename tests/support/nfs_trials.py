@@ -10,6 +10,7 @@ import os
 import signal
 import socket
 import struct
+import subprocess
 import sys
 import threading
 import time
@@ -20,7 +21,8 @@ from pathlib import Path
 
 from hostd.peer import trust
 from hostd.runtime.network import rtnetlink
-from hostd.runtime.volumes.live import relay_program
+from hostd.runtime.spec import ContainerSpec
+from hostd.runtime.volumes.live import owners, relay_program
 from hostd.runtime.volumes.live.attached import dismantle
 from hostd.runtime.volumes.live.nfs_client import NFSClient, ServerAddress
 from hostd.runtime.volumes.live.nfs_server import NFSServer
@@ -142,6 +144,31 @@ def any_uid_changes_private_files(site):
 
 
 @trial
+def git_accepts_a_repository_of_work_that_is_not_root(site):
+    repository = site.far.path / "project"
+    own = {
+        "GIT_CONFIG_NOSYSTEM": "1",
+        "GIT_CONFIG_COUNT": "1",
+        "GIT_CONFIG_KEY_0": "alias.look",
+        "GIT_CONFIG_VALUE_0": "status",
+    }
+
+    def complaint(env):
+        command = ["git", "-C", repository, "look"]
+        return subprocess.run(command, env=env, user=1000, capture_output=True, text=True).stderr
+
+    def trusting(path, **fields):
+        spec = ContainerSpec(id="ct-far", rootfs=Path("/"), args=["git"], env=own, **fields)
+        return owners.trusted_by_git(spec, str(path)).env
+
+    subprocess.run(["git", "init", "-q", "--template=", repository], env=own, user=1000, check=True)
+    assert "dubious ownership" in complaint(own)
+    assert not complaint(trusting(site.far.path))
+    assert not complaint(trusting(repository, account="ada"))
+    assert "dubious ownership" in complaint(trusting("/another/volume", account="ada"))
+
+
+@trial
 def the_hosts_network_sees_only_tls_on_the_hosts_port(site):
     sockets = [line.split() for line in Path("/proc/net/tcp").read_text().splitlines()[1:]]
     assert [int(each[1][-4:], 16) for each in sockets if each[3] == "0A"] == [7000]
@@ -223,6 +250,39 @@ def a_lock_outlives_killed_relays(site):
         time.sleep(0.5)
 
     site.outage("relays", kill, lambda: (site.serve(), site.far.keep_relay()))
+
+
+def break_the_holders_link(mode, site):
+    """A rival that opens a locked file needs no answer of the holder, whose link is down."""
+    name = f"break-{mode}"
+    (FILES / name).write_text("one")
+    site.a("os.chdir(TOP)")
+    site.b(f"os.chdir(TOP); held = open('{name}', '{mode}')", "fcntl.flock(held, fcntl.LOCK_SH)")
+    assert "DELEG" not in Path("/proc/locks").read_text()
+    site.is_port_open = False
+    try:
+        for pid in sorted(pids_of(site.server))[2:]:  # Each connection has a later process.
+            os.kill(pid, signal.SIGKILL)
+        site.b.begin("os.listdir('.')")
+        until(lambda: site.far.why_waiting)
+        assert not site.a(f"is_free('{name}', fcntl.flock)")
+    finally:
+        site.is_port_open = True
+    assert name in site.b.result()
+    assert site.b("held.read()") == "one"
+    assert not site.a(f"is_free('{name}', fcntl.flock)")
+    site.b("held.close()")
+    assert site.a(f"is_free('{name}', fcntl.flock)")
+
+
+@trial
+def a_readers_broken_link_freezes_no_file(site):
+    break_the_holders_link("r", site)
+
+
+@trial
+def a_writers_broken_link_freezes_no_file(site):
+    break_the_holders_link("r+", site)
 
 
 @trial

@@ -42,7 +42,7 @@ from hostd.runtime.oci.account_spec import why_not_confined
 from hostd.runtime.oci.oci import find_program, find_programs, is_fixed_runc, version_numbers
 from hostd.runtime.volumes.host_directories import allowed_directories
 from hostd.runtime.volumes.late_mounts import missing_mounts
-from hostd.runtime.volumes.live.nfs_support import why_no_nfs
+from hostd.runtime.volumes.live.nfs_support import is_on_zfs, why_no_nfs
 from hostd.runtime.volumes.unsaved import check_unsaved
 from hostd.store.sqlite_version import require_sqlite
 
@@ -115,6 +115,10 @@ def check_nfs(config: Config) -> DoctorCheck:
     """Check that this host can share live volumes with others."""
     data_dir = config.data_dir.absolute()
     if not (lack := why_no_nfs(next(e for e in (data_dir, *data_dir.parents) if e.exists()))):
+        if is_on_zfs(data_dir):
+            why = "with OpenZFS from before 2026, a shared live volume can give 'Stale file handle'"
+            fix = "update OpenZFS, or create live volumes with --one-host or on another --host"
+            return _say("nfs", "info", f"{data_dir} is on ZFS", why=why, fix=fix)
         return _say("nfs", "ok", "live volumes can be shared with other hosts")
     why = "work that mounts a live volume of this host runs here, and it mounts no other host's"
     fix = "for several hosts, install the kernel's extra modules, and restart hostd"

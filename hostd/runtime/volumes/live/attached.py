@@ -159,19 +159,22 @@ class AttachedLiveVolume:
             os.close(source)
         syscalls.mount("none", self._shown, flags=syscalls.MS_PRIVATE)
 
-    async def give_to_user(self, spec: ContainerSpec) -> None:
-        """Let the container's user change all files. It is called before the container is made."""
+    async def give_to_user(self, spec: ContainerSpec) -> ContainerSpec:
+        """Let the container's user change all files, and return the spec to create it with."""
         assert self.row is not None, self.container_id
         user = await asyncio.to_thread(owners.user_of, spec)
         owners.admit_runtime(self.client.directory, spec, user)
-        if user.uid == 0 or self.row.is_shared:
-            return
+        if user.uid == 0:
+            return spec
+        if self.row.is_shared:
+            return owners.trusted_by_git(spec, self.mount.path)
         directory = self._parts.directory(self.row.directory_name)
         if not await finish_in_thread(partial(owners.show_as, user, self._shown, directory)):
             self.user.notify(
                 f"{self.row.title}: its host has no idmapped mounts (Linux 5.12), so this work"
                 " cannot change files that work under another uid creates or takes meanwhile"
             )
+        return spec
 
     async def show_at(self, place: LiveMount, *, is_propagated: bool) -> None:
         """Mount it below a sandbox's root too, where the file API sees it."""

@@ -10,6 +10,7 @@ import struct
 from pathlib import Path
 
 from hostd import libc
+from hostd.fs import mounting
 
 _AT_FDCWD, _AT_SYMLINK_FOLLOW, _HANDLE_BYTES = -100, 0x400, 128
 
@@ -31,3 +32,13 @@ def why_no_nfs(data_dir: Path) -> str:
     if libc.c.name_to_handle_at(_AT_FDCWD, bytes(data_dir), handle, mount_id, _AT_SYMLINK_FOLLOW):
         return f"NFS cannot export the file system of {data_dir}"
     return ""
+
+
+def is_on_zfs(data_dir: Path) -> bool:
+    """Return whether a directory is on ZFS, which may fail the server's subtree check.
+
+    Before 2026, OpenZFS cannot find the parent of a file that has left the kernel's cache.
+    """
+    kinds = {each.path: each.fstype for each in mounting.mount_entries()}
+    path = data_dir.resolve()
+    return next((kinds[each] for each in (path, *path.parents) if each in kinds), "") == "zfs"

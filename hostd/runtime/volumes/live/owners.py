@@ -10,6 +10,7 @@ from __future__ import annotations
 import contextlib
 import os
 import struct
+from dataclasses import replace
 from pathlib import Path
 
 from hostd.fs.ownership import Owner
@@ -50,6 +51,24 @@ def show_as(user: Owner, place: Path, directory: LiveDirectory) -> bool:
         directory.give(ROOT, lambda uid: uid != 0)
         directory.owners_mark.unlink(missing_ok=True)
     return True
+
+
+def trusted_by_git(spec: ContainerSpec, path: str) -> ContainerSpec:
+    """Let git use the repositories below a path, which NFS shows as root's (git-config(1)).
+
+    Before 2.46, git can trust only single repositories or all. Work under a Unix account must not
+    trust all, since a colleague's repository in a host directory could then run code as it.
+    """
+    env = dict(spec.env)
+    count = env.get("GIT_CONFIG_COUNT") or "0"
+    if not count.isdecimal():
+        return spec  # git reports that itself.
+    patterns = [path, f"{path}/*"] if spec.account else ["*"]
+    for number, pattern in enumerate(patterns, int(count)):
+        env[f"GIT_CONFIG_KEY_{number}"] = "safe.directory"
+        env[f"GIT_CONFIG_VALUE_{number}"] = pattern
+        env["GIT_CONFIG_COUNT"] = str(number + 1)
+    return replace(spec, env=env)
 
 
 def admit_runtime(directory: Path, spec: ContainerSpec, user: Owner) -> None:
