@@ -893,7 +893,8 @@ uninstall() {
     require awk find getent sha256sum
     if [ "$keep_data" = 0 ] && [ -n "$(ls -A "$data_dir" 2>/dev/null)" ]; then
         if [ -e "$data_dir/lock" ] || [ -e "$data_dir/state.db" ]; then
-            ask "Delete all data in $data_dir: images, volumes, secrets, results? [y/N]" n "delete the data" ||
+            places=$data_dir$(added_stores | sed 's/^/ and /' | tr -d '\n')
+            ask "Delete all data in $places: images, volumes, secrets, results? [y/N]" n "delete the data" ||
                 die 3 "nothing was removed" "--keep-data removes the program and keeps $data_dir"
         else
             keep_data=1 # No daemon has ever run there: what it holds is somebody else's.
@@ -904,7 +905,8 @@ uninstall() {
         run systemctl disable --now --quiet hostd.service || warn "the service could not be stopped"
     fi
     sweep "$RUN_DIR"
-    mounts_below "$data_dir"
+    [ "$keep_data" = 1 ] || name_data_that_stays
+    unmount_all "$data_dir" inside
     for link in "$LINK_DIR/hostd" "$LINK_DIR/hostctl" "$SUDO_LINK_DIR/hostd" "$SUDO_LINK_DIR/hostctl"; do
         case $(readlink "$link" 2>/dev/null || true) in
         "$prefix"/*) run rm -f "$link" ;;
@@ -918,6 +920,7 @@ uninstall() {
     if [ "$keep_data" = 1 ]; then
         say "kept: $data_dir"
     else
+        delete_added_stores # Before the data directory, which has the only list of them.
         # Emptied first: it may be a disk of its own.
         [ ! -d "$data_dir" ] || run find "$data_dir/" -xdev -mindepth 1 -delete
         [ ! -d "$data_dir" ] || run rmdir "$data_dir" 2>/dev/null || say "kept: $data_dir (empty)"
@@ -925,6 +928,34 @@ uninstall() {
     if getent group "$GROUP" >/dev/null; then run groupdel "$GROUP" || warn "the group $GROUP stays"; fi
     [ "$has_systemd" = 0 ] || run systemctl daemon-reload
     say "hostd is removed; system packages stay"
+}
+
+# Prints the stores on added disks (fs.directories). hostd/fs/disks/roster.py writes their list.
+added_stores() {
+    grep -so '"/[^"]*": *{' "$data_dir/cas/directories.json" | sed 's|^"\(.*\)": *{$|\1/hostd-store|'
+}
+
+delete_added_stores() {
+    added_stores | while IFS= read -r store; do
+        store_id=$(sed -n 's/.*"store_id": *"\([^"]*\)".*/\1/p' "$data_dir/cas/directories.json")
+        if [ ! -f "$store/owner" ]; then
+            warn "$store was not found; if its disk is not mounted, mount it and delete that directory"
+        elif [ "$(cat "$store/owner")" = "$store_id" ]; then
+            run rm -rf --one-file-system "$store"
+        else
+            say "kept: $store (it belongs to another host)"
+        fi
+    done
+}
+
+name_data_that_stays() {
+    if [ -f "$CONFIG_DIR/data-mount.json" ] && [ -z "$(ls -A "$data_dir" 2>/dev/null)" ]; then
+        warn "$data_dir is empty; if its disk is not mounted, that disk still has hostd's keys and data"
+    fi
+    # hostd mounts nothing at this depth. Such a disk may hold other files too, such as backups.
+    mount_points "$data_dir" inside | while IFS= read -r point; do
+        [ "${point%/*}" != "$data_dir" ] || warn "the disk at $point is unmounted and keeps its files; erase it yourself"
+    done
 }
 
 # Ends what a daemon of a run directory left: processes by their control groups, mounts from the
@@ -937,7 +968,7 @@ sweep() {
     find /sys/fs/cgroup -type d -name "hostd-$tag" 2>/dev/null | while read -r top; do
         end_group "$top"
     done
-    mounts_below "$1"
+    unmount_all "$1"
     sweep_network "$1"
     run rm -rf --one-file-system "$1"
 }
@@ -974,12 +1005,18 @@ end_group() {
 }
 group_processes() { find "$1" -name cgroup.procs -exec cat {} + 2>/dev/null; }
 
-mounts_below() {
+# mount_points DIRECTORY [inside]: prints the mounts at and below it, or only those below it.
+mount_points() {
+    awk -v top="$1" -v inside="${2:-}" '{gsub(/\\040/, " ", $5)}
+        index($5, top "/") == 1 || ($5 == top && inside == "") {print $5}' /proc/self/mountinfo
+}
+
+unmount_all() {
     # First all become private: an unmount below a host directory must not reach the host's own mount.
-    awk -v top="$1/" 'index($5 "/", top) == 1 {print $5}' /proc/self/mountinfo | while read -r point; do
+    mount_points "$@" | while read -r point; do
         [ "$dry_run" = 1 ] || mount --make-rprivate "$point" 2>/dev/null || true
     done
-    awk -v top="$1/" 'index($5 "/", top) == 1 {print $5}' /proc/self/mountinfo | sort -r | while read -r point; do
+    mount_points "$@" | sort -r | while read -r point; do
         run umount -l "$point" || warn "$point could not be unmounted"
     done
 }
