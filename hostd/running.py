@@ -60,9 +60,12 @@ Loop = Callable[[], Awaitable[None]]
 THREADS = 64
 SETTLE_S = 0.1
 """For results and lines that were read to reach their clients before a restart."""
-SYSTEMCTL_TIMEOUT_S = 5.0
 HAND_OVER_S = 5.0
 """A leader that stops waits this long for a successor: enough to ask each of four voters."""
+SYSTEMCTL_TIMEOUT_S = 15.0
+"""systemd allows a stop 60 s, of which jobs may need 40."""
+SHUTDOWN_MARK = Path("/run/nologin")
+"""systemd-user-sessions(8) creates this file when the machine begins to shut down."""
 
 
 class Orders:
@@ -85,7 +88,14 @@ class Orders:
     def terminate(self) -> None:
         """SIGTERM."""
         self.is_told_to_end = True
-        (self.leave if is_restarted() else self.stop).set()
+        if not (unit := own_unit()):
+            self.stop.set()
+            return
+        # The daemon keeps answering meanwhile. The shared threads may all be busy.
+        thread = ThreadPoolExecutor(1, "hostd-systemctl")
+        answer = asyncio.get_running_loop().run_in_executor(thread, is_restarted, unit)
+        answer.add_done_callback(lambda done: (self.leave if done.result() else self.stop).set())
+        thread.shutdown(wait=False)
 
     def restart(self) -> None:
         """SIGHUP; from a terminal that was closed it means the end."""
@@ -100,18 +110,26 @@ class Orders:
         self.leave.set()
 
 
-def is_restarted() -> bool:
-    """Whether systemd stops this service only to start it again; blocking, some milliseconds."""
+def own_unit() -> str:
+    """Return the systemd service that this process runs in, or an empty string."""
     # With cgroup v1, only some of the hierarchies name the unit.
     names = [line.rpartition("/")[2] for line in Path("/proc/self/cgroup").read_text().splitlines()]
     units = [name for name in names if name.endswith(".service")]
-    if "INVOCATION_ID" not in os.environ or not units:
-        return False
-    command = ["systemctl", "list-jobs", "--no-legend", "--no-pager", units[-1]]
+    return units[-1] if units and "INVOCATION_ID" in os.environ else ""
+
+
+def is_restarted(unit: str) -> bool:
+    """Return whether systemd stops a service only to start it again. Blocks."""
+    command = ["systemctl", "list-jobs", "--no-legend", "--no-pager", unit]
     try:
         done = subprocess.run(
             command, capture_output=True, text=True, timeout=SYSTEMCTL_TIMEOUT_S, check=True
         )
+    except subprocess.TimeoutExpired:
+        # Work that is left running can still be ended later, but ended work cannot be brought back.
+        keeps_work = not SHUTDOWN_MARK.exists()
+        log.warning("systemd has not said in time whether hostd restarts", keeps_work=keeps_work)
+        return keeps_work
     except (OSError, subprocess.SubprocessError) as error:
         log.warning("systemd does not tell why hostd has to stop", why=str(error))
         return False
