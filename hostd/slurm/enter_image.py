@@ -18,6 +18,7 @@ LOCKED_FLAGS = os.ST_NOSUID | os.ST_NODEV | os.ST_NOEXEC
 PIVOT_ROOT = {"x86_64": 155, "aarch64": 41, "riscv64": 41, "ppc64le": 203, "s390x": 217}
 OUTSIDE = "/.hostd-outside"
 """Where the job's own root lies until all is bound."""
+APPARMOR_SETTING = "/proc/sys/kernel/apparmor_restrict_unprivileged_userns"
 _libc = ctypes.CDLL(None, use_errno=True)
 
 
@@ -35,7 +36,15 @@ def _make_read_only(path: str) -> None:
     _mount("none", path, MS_REMOUNT | MS_BIND | MS_RDONLY | os.statvfs(path).f_flag & LOCKED_FLAGS)
 
 
-def _enter(root: str, binds: list[tuple[str, str, bool]], *, is_root: bool) -> None:
+def _is_restricted_by_apparmor() -> bool:
+    try:
+        with open(APPARMOR_SETTING) as file:
+            return file.read().strip() == "1"
+    except OSError:
+        return False
+
+
+def _make_namespaces(root: str, *, is_root: bool) -> None:
     uid, gid = os.getuid(), os.getgid()
     _check(_libc.unshare(NEW_USER_AND_MOUNTS), "a user namespace")
     maps = {"uid_map": uid, "gid_map": gid}
@@ -43,8 +52,22 @@ def _enter(root: str, binds: list[tuple[str, str, bool]], *, is_root: bool) -> N
     for name, text in {"setgroups": "deny", **texts}.items():
         with open(f"/proc/self/{name}", "w") as file:
             file.write(text)
-    binds = [(os.path.realpath(source), target, is_ro) for source, target, is_ro in binds]
     _mount(root, root, MS_BIND | MS_REC)
+
+
+def _enter(root: str, binds: list[tuple[str, str, bool]], *, is_root: bool) -> None:
+    try:
+        _make_namespaces(root, is_root=is_root)
+    except PermissionError as error:
+        # AppArmor denies either the namespace itself, or the first use of a capability in it.
+        if not _is_restricted_by_apparmor():
+            raise
+        why = (
+            "AppArmor denies it on this host. Use `hostctl submit --image`, or ask an admin to set"
+            " kernel.apparmor_restrict_unprivileged_userns=0"
+        )
+        raise PermissionError(error.errno, why, "a user namespace") from None
+    binds = [(os.path.realpath(source), target, is_ro) for source, target, is_ro in binds]
     os.makedirs(root + OUTSIDE, exist_ok=True)
     number = ctypes.c_long(PIVOT_ROOT[os.uname().machine])
     _check(_libc.syscall(number, os.fsencode(root), os.fsencode(root + OUTSIDE)), root)
