@@ -83,19 +83,23 @@ async def test_voter_with_a_slow_disk_takes_over_under_steady_writes(voters, mon
     store = slow.store._disk.store
 
     def store_slowly(ready):
-        if ready.entries and leader.store.cluster.is_leader:
+        if ready.entries and ready.vote != slow.store.identity:
             time.sleep(0.6)  # This is longer than the first offer lasts.
         return store(ready)
 
+    async def write_steadily():
+        while True:
+            await leader.write("more")
+            await asyncio.sleep(0.05)
+
     monkeypatch.setattr(slow.store._disk, "store", store_slowly)
-    slow.store.stand()
     await leader.write("first")
-    transfer = asyncio.create_task(leader.store.transfer_leadership(slow.store.identity))
-    while not transfer.done():
-        await leader.write("more")
-        await asyncio.sleep(0.05)
-    await transfer
-    assert leader.store.cluster.leader == slow.store.identity
+    slow.store.stand()
+    async with asyncio.TaskGroup() as tasks:
+        writer = tasks.create_task(write_steadily())
+        await leader.store.transfer_leadership(slow.store.identity)
+        assert leader.store.cluster.leader == slow.store.identity
+        writer.cancel()
 
 
 async def test_two_requests_at_once_both_succeed(voters):
