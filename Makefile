@@ -79,7 +79,7 @@ test-cluster: $(TEST_READY) ## Tests with daemons in network namespaces
 test-slow: $(SLOW_READY) ## Long tests: the nemesis, repeated passes of the UI, comparisons with other tools
 	$(STRICT) $(RESUMABLE) -m "long and not vm"
 
-test-vm: $(SLOW_READY) ## From the piped install.sh to a job, and live volumes between two hosts, in virtual machines
+test-vm: $(SLOW_READY) ## The piped install.sh, an upgrade, the tutorial, and live volumes between two hosts, in virtual machines
 	$(STRICT) $(RESUMABLE) -m vm --timeout=0 -s
 
 test-release: ## Every long suite of a release. It goes on where it stopped; ARGS=--pending lists what is left

@@ -101,12 +101,15 @@ def booted(
             qemu.kill()
 
 
-def run(release: int, directory: Path) -> tuple[int, str]:
+def run(release: int, directory: Path, *options: str) -> tuple[int, str]:
     """Run ``directory/share/scenario.sh`` as root, printing as it goes; its status and output."""
     share = directory / "share"
     (share / "output").touch()
     deadline = time.monotonic() + TIMEOUT_S
-    with booted(release, directory) as qemu, (share / "output").open(errors="replace") as output:
+    with (
+        booted(release, directory, *options) as qemu,
+        (share / "output").open(errors="replace") as output,
+    ):
         while qemu.poll() is None and time.monotonic() < deadline:
             time.sleep(1)
             print(output.read(), end="", flush=True)

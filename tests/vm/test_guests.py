@@ -1,13 +1,13 @@
-"""From ``curl install.sh | sh`` to a job on stock Debian 12 and 11, each with its own kernel."""
+"""From ``curl install.sh | sh`` to a job on stock Debian 11, 12 and 13, each with its own kernel."""
 
-import re
 import shutil
 from pathlib import Path
 
 import pytest
 
-from tests.bundle import write_bundle
+from tests.bundle import URL, write_bundle
 from tests.daemon_process import ROOT
+from tests.support import main_job
 from tests.vm import guest
 
 pytestmark = [pytest.mark.root, pytest.mark.vm]
@@ -33,6 +33,11 @@ SITE_STEPS = [
     *("installed", "nfs", "memory limits", "process limit", "freezing", "device rules"),
     *("forked containers", "late mounts"),
 ]
+WRITE_INSTALLER = """
+import pathlib, sys
+from scripts.bundle.archive import write_install_script
+write_install_script(pathlib.Path(sys.argv[1]), url=sys.argv[2])
+"""
 
 
 def run_script(script, release, directory):
@@ -46,7 +51,7 @@ def run_script(script, release, directory):
         shutil.copy(source, share / place)
     status, output = guest.run(release, directory)
     shutil.rmtree(share / "dist")
-    return status, re.findall(r"^ok: (.*) \(", output, re.MULTILINE), output
+    return status, main_job.steps_in(output), output
 
 
 @pytest.mark.parametrize(
@@ -61,3 +66,23 @@ def test_piped_installer_gives_a_host_that_runs_jobs_through_restarts(release, s
 @pytest.mark.parametrize("release", [11, 12], ids=["debian11", "debian12"])
 def test_a_site_with_nfs_cgroup_v2_and_late_mounts(release, tmp_path):
     assert run_script("site.sh", release, tmp_path)[:2] == (0, SITE_STEPS)
+
+
+@pytest.mark.parametrize(
+    ("release", "linux"), [(11, "5.10"), (13, "6.12")], ids=["debian11", "debian13"]
+)
+def test_an_upgrade_under_a_job_the_tutorial_and_a_workspace(release, linux, tmp_path):
+    share = tmp_path / "share"
+    main_job.write_files(share)
+    shutil.copy(HERE / "upgrade.sh", share / "scenario.sh")
+    write_bundle(share / "dist", wheel=main_job.wheel_of_release())
+    main_job.in_release(WRITE_INSTALLER, share / "dist", URL)
+    write_bundle(share / "next")
+
+    # On a busy machine, two emulated processors spend much of their time waiting for each other.
+    status, output = guest.run(release, tmp_path, "-smp", "1")
+
+    for name in ("dist", "next"):
+        shutil.rmtree(share / name)
+    main_job.check(output, linux)
+    assert status == 0
