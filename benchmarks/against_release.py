@@ -1,7 +1,8 @@
 """The latencies of this checkout beside those of a release, or of another commit.
 
 Each side runs its own ``warm_call`` and ``cold_start``, and this checkout's ``work_starts``. The
-sides take turns, so that both meet the same load.
+sides take turns, so that both meet the same load. Both use all that this machine's kernel offers,
+because the releases up to 0.4.0 cannot imitate an older one.
 """
 
 from __future__ import annotations
@@ -18,6 +19,7 @@ from pathlib import Path
 from typing import Any
 
 from benchmarks.measure import ratio, report
+from hostd.kernel import OWN_KERNEL, SWITCH_VARIABLE
 
 ROOT = Path(__file__).resolve().parent.parent
 RELEASE = "0b5babb"
@@ -30,7 +32,7 @@ def run(tree: Path, name: str) -> Any:
     done = subprocess.run(
         [sys.executable, "-m", f"benchmarks.{name}"],
         cwd=tree,
-        env={**os.environ, "PYTHONPATH": str(tree)},
+        env={**os.environ, "PYTHONPATH": str(tree), SWITCH_VARIABLE: OWN_KERNEL},
         stdout=subprocess.PIPE,
         timeout=TIMEOUT_S,
         check=True,

@@ -101,14 +101,26 @@ class Round:
     def many_files(self) -> Pairs:
         return {"many_files": self.writing(MANY_FILES, self.files, self.files * FILE_BYTES)}
 
-    def epochs(self) -> Pairs:
-        data, name = make_files(self.top / "data", self.files), new_id("vo")
+    def epochs_in_volume(self, data: Path, option: str) -> list[float]:
+        name = new_id("vo")
         self.hostctl("volume", "create", name)
         self.hostctl("volume", "put", name, data)
         self.settle(self.files * FILE_BYTES)
-        job = ("submit", "--wait", "--no-files", "--volume", f"{name}:/data:ro")
+        job = ("submit", "--wait", "--no-files", "--volume", f"{name}:/data{option}")
         ours = json.loads(self.hostctl(*job, "python", "-c", EPOCHS, "/data").splitlines()[-1])
         self.hostctl("--yes", "volume", "delete", name)
+        return list(ours)
+
+    def writable(self) -> Pairs:
+        """Compare a writable mount with a read-only one, in place of a plain directory."""
+        writable = self.epochs_in_volume(make_files(self.top / "rw", self.files), "")
+        read_only = self.epochs_in_volume(make_files(self.top / "ro", self.files), ":ro")
+        assert writable[0] == read_only[0] == self.files
+        return {"second_epoch_writable_against_read_only": (writable[2], read_only[2])}
+
+    def epochs(self) -> Pairs:
+        data = make_files(self.top / "data", self.files)
+        ours = self.epochs_in_volume(data, ":ro")
         plain = self.epochs_in_copy(data, "plain", "true")
         bare = self.epochs_in_copy(data, "bare", BARE_OVERLAY)
         assert ours[0] == plain[0] == bare[0] == self.files
@@ -130,6 +142,7 @@ class Round:
 
 ROWS: dict[str, Callable[[Round], Pairs]] = {
     "epochs": Round.epochs,
+    "writable": Round.writable,
     "checkpoint": Round.checkpoint,
     "many_files": Round.many_files,
 }

@@ -18,6 +18,7 @@ import psutil
 
 sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
+from hostd.kernel import SWITCH_VARIABLE
 from hostd.log import configure
 from tests.daemon_process import CACHE, DaemonProcess, shared_data_dir
 
@@ -82,6 +83,7 @@ def report(name: str, figures: dict[str, Any]) -> None:
     machine = {
         "cpus": os.cpu_count(),
         "kernel": platform.release(),
+        "kernel_used_as": os.environ[SWITCH_VARIABLE],
         "python": platform.python_version(),
     }
     print(json.dumps({"benchmark": name, **figures, "machine": machine}, indent=2))

@@ -24,7 +24,7 @@ class Feature:
 
     since: tuple[int, int]
     cost: str = ""
-    """What users notice without it. It is empty if hostd has a way that is just as good."""
+    """What users notice without it. It is empty if that is not worth a line of ``doctor``."""
 
     def is_hidden(self) -> bool:
         """Return whether the switch imitates a kernel without this feature."""
@@ -45,6 +45,9 @@ class Feature:
 IDMAPPED_MOUNTS: Final = Feature(
     (5, 12), "only one user other than root can write to a live volume at a time"
 )
+EROFS_CHUNKS: Final = Feature(
+    (5, 15), "each mounted image takes about 2 KiB of memory for each file"
+)
 MEMORY_PEAK: Final = Feature((5, 19), "a short peak of memory may be missing from a job's figures")
 DATA_ONLY_LAYERS: Final = Feature(
     (6, 5),
@@ -61,6 +64,7 @@ DATA_LAYERS_WITHOUT_METACOPY: Final = Feature((6, 16))
 
 WITH_COSTS: Final = (
     IDMAPPED_MOUNTS,
+    EROFS_CHUNKS,
     MEMORY_PEAK,
     DATA_ONLY_LAYERS,
     UPPER_EVENTS,

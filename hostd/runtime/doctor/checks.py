@@ -25,6 +25,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Literal
 
+from hostd import kernel
 from hostd.config import Config
 from hostd.errors import ContainerStartError, Error
 from hostd.fs.probe import WRITABLE_LAYERS_FIX, probe
@@ -51,8 +52,6 @@ log = get_logger(__name__)
 PYTHON_MIN = (3, 11)
 KERNEL_MIN = (5, 10)
 """Overlays with ``volatile`` and descriptors of processes; openat2 came with 5.6."""
-KERNEL_GOOD = (6, 12)
-"""EROFS from plain files."""
 
 
 CONTROLLERS = frozenset({"cpu", "memory", "pids"})
@@ -132,9 +131,11 @@ def check_kernel(_: Config) -> DoctorCheck:
     if version < KERNEL_MIN:
         why = f"needs Linux {_dotted(KERNEL_MIN)}: volatile overlays, pidfds"
         return _say("kernel", "fail", found, why=why, fix="use a newer kernel")
-    if version < KERNEL_GOOD:
-        why = f"images are served through FUSE before Linux {_dotted(KERNEL_GOOD)}: slower reads"
-        return _say("kernel", "info", found, why=why)
+    if (imitated := kernel.imitated_version()) is not None:
+        found += f", used as {_dotted(imitated)} ({kernel.SWITCH_VARIABLE})"
+    if lacking := [each for each in kernel.WITH_COSTS if not each.is_expected()]:
+        why = "; ".join(f"before Linux {_dotted(each.since)}, {each.cost}" for each in lacking)
+        return _say("kernel", "info", found, why=f"{why} (docs/reference/kernels.md)")
     return _say("kernel", "ok", found)
 
 
@@ -255,7 +256,7 @@ def check_images(config: Config) -> DoctorCheck:
             why="each image takes 2 KiB of memory a file, and its first start some 30 µs a file",
             fix=extra,
         )
-    slow = "of volumes, builds and images that are not all here " if found.hidden else ""
+    slow = "of volumes and images that are not all here " if found.hidden else ""
     until = " until all of an image is here, then the kernel" if found.hidden else ""
     reason = re.sub(r" \(\S*lowerdir=\S*\)", "", found.why)  # The trial's own paths tell nothing.
     return _say(

@@ -18,6 +18,7 @@ from hostd.fs.probe import probe
 from hostd.fs.shifted import FIRST_ID
 from hostd.ids import new_id
 from hostd.model import ImageConfig
+from hostd.runtime.volumes.unsaved import keep_unsaved
 from tests.integration.fs.fs_host import Host, until
 
 pytestmark = pytest.mark.root
@@ -234,6 +235,16 @@ async def test_a_root_is_shifted_on_a_kernel_that_needs_metacopy(host, source, m
     async with host.running("auto") as fs:
         root = await fs.mount_rootfs("root", [host.save(source)], is_shifted=True)
         assert (root.path / "big").stat().st_uid == FIRST_ID
+
+
+async def test_an_unsaved_layer_shows_which_files_hold_no_data(host, source):
+    async with host.running("erofs") as fs:
+        root = await fs.mount_rootfs("root", [host.save(source)])
+        (root.path / "big").chmod(0o600)
+        (root.path / "new").write_text("written")
+        await fs.unmount_rootfs(root, keep_upper=True)
+        place = keep_unsaved(root, host.data_dir)
+    assert sorted(os.listdir(place)) == ["big.content-unchanged", "new"]
 
 
 async def test_read_ahead_of_the_server_is_raised(host: Host) -> None:
