@@ -61,7 +61,7 @@ def _leaves_nothing():
     """Each test starts and ends its own daemons."""
 
 
-@pytest.fixture(scope="module", params=["0.3.0", "0.2.0"])
+@pytest.fixture(scope="module", params=["0.4.0", "0.3.0", "0.2.0"])
 def release(request):
     version = request.param
     with tempfile.TemporaryDirectory(dir=CACHE) as name:
@@ -86,9 +86,21 @@ def release(request):
             since_0_3 = (
                 fill_since_0_3(daemon, python, top, image) if SCHEMAS[version] >= 4 else None
             )
+            has_live_volume = SCHEMAS[version] >= 5
+            if has_live_volume:
+                fill_live_volume(daemon, python)
             back_up(daemon, top, "old-backup")
         assert read(top / "data", "PRAGMA user_version") == SCHEMAS[version]
-        yield SimpleNamespace(top=top, job=job, image=image, since_0_3=since_0_3)
+        yield SimpleNamespace(
+            top=top, job=job, image=image, since_0_3=since_0_3, has_live_volume=has_live_volume
+        )
+
+
+def fill_live_volume(daemon, python):
+    write = ("submit", "--no-files", "--wait", "--volume", "runs:/runs", "seq 900 > /runs/steps")
+    for words in (("volume", "create", "runs", "--live"), write):
+        command = [*python, "-m", "hostd.cli", "-q", *words]
+        subprocess.run(command, env=daemon.environ, check=True, timeout=300)
 
 
 def fill_since_0_3(daemon, python, top, image):
@@ -148,6 +160,9 @@ def assert_whole(daemon, release):
     script = "cat /built; echo $KEY; head -c 6 /data/second"
     done = daemon.hostctl("-q", "submit", "--no-files", "--wait", *options, "sh", "-c", script)
     assert done.stdout.split() == ["built", "sesame", "second"], done.stderr
+    if release.has_live_volume:
+        job = ("submit", "--no-files", "--wait", "--volume", "runs:/runs", "wc -l < /runs/steps")
+        assert output(daemon, *job) == "900\n"
 
 
 def output(daemon, *words):
@@ -216,7 +231,7 @@ def test_a_backup_after_the_upgrade_has_its_jobs_logs(release):
         assert last_line(daemon, release) == "done"
 
 
-@pytest.mark.parametrize("release", ["0.3.0"], indirect=True)
+@pytest.mark.parametrize("release", ["0.4.0", "0.3.0"], indirect=True)
 @pytest.mark.parametrize("source", [pytest.param("home", marks=pytest.mark.long), "saved-copy"])
 def test_its_workspace_starts_and_is_saved_again(release, source):
     data = copy_of_data(release, source)
