@@ -47,6 +47,7 @@ from hostd.peer.joining import (
     own_address,
     parse_address,
     require_engine,
+    require_release,
 )
 from hostd.peer.pace import FailedSignIns
 from hostd.peer.peers import Peers
@@ -299,7 +300,8 @@ class Cluster:
             not is_guest(each) for each in self.hosts.keys() - self.versions().keys()
         ):
             return self._store.schema
-        return connected
+        # A host that is older than the state cannot follow it, and must not turn any rule off.
+        return max(connected, self._store.schema)
 
     async def _raise_schema(self) -> None:
         """Record in the state that all hosts know a newer schema version. Leader only."""
@@ -537,6 +539,7 @@ class Cluster:
         Raises:
             AuthError: the token does not admit it.
             ConflictError: it has the other engine.
+            VersionMismatchError: its release is too old.
         """
         trust, peers = self.trust, self.peers
         assert trust is not None, "a host without a certificate was asked to admit another"
@@ -551,6 +554,7 @@ class Cluster:
                 hint="make a new one: hostctl host token",
             )
         require_engine(request.engine, self._store.engine)
+        require_release(request.version, self.versions().values())
         host_id = HostId(new_id("ho"))
         # Signed first: a request that cannot be signed must not cost a use of the token.
         certificate = trust.sign(request.signing_request, host_id, self._now())

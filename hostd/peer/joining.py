@@ -18,14 +18,24 @@ from __future__ import annotations
 import http.client
 import json
 import os
+import re
 import shutil
 import socket
 import ssl
+from collections.abc import Iterable
 from pathlib import Path
 
 import msgspec
 
-from hostd.errors import ConflictError, ConnectionError, Error, InternalError, from_problem
+from hostd import __version__
+from hostd.errors import (
+    ConflictError,
+    ConnectionError,
+    Error,
+    InternalError,
+    VersionMismatchError,
+    from_problem,
+)
 from hostd.ids import HostId
 from hostd.peer.token import JoinToken
 from hostd.peer.trust import (
@@ -66,6 +76,8 @@ class JoinRequest(msgspec.Struct, frozen=True, kw_only=True):
     """Where the other hosts can dial it."""
     engine: str = "embedded"
     """Its ``store.engine``."""
+    version: str = ""
+    """Of its hostd. Releases up to 0.4.0 do not send this, or pass it on to their leader."""
 
 
 class JoinReply(msgspec.Struct, frozen=True, kw_only=True):
@@ -137,6 +149,25 @@ def require_engine(own: str, clusters: str) -> None:
         )
 
 
+def require_release(own: str, clusters: Iterable[str]) -> None:
+    """Refuse a machine whose release is older than that of every host.
+
+    It may be unable to read the state, and as a leader it would bring back the faults of its
+    release. During an upgrade, a machine may still join with the release that is being replaced.
+    """
+    oldest = min(clusters, key=_release_of)
+    if _release_of(own or "0.4.0") < _release_of(oldest):
+        raise VersionMismatchError(
+            f"the cluster runs hostd {oldest}, and the machine that joins has"
+            f" {own or '0.4.0 or earlier':.40}",
+            hint="the command that hostctl host token prints installs the cluster's release",
+        )
+
+
+def _release_of(version: str) -> list[int]:
+    return [int(number) for number in re.findall(r"[0-9]{1,9}", version)[:2]]
+
+
 def request_join(
     address: str, token: JoinToken, *, listen: str, advertise: str = "", engine: str = "embedded"
 ) -> Pending:
@@ -178,6 +209,7 @@ def request_join(
             name=socket.gethostname(),
             address=advertised_address(listen, advertise or sock.getsockname()[0]),
             engine=engine,
+            version=__version__,
         )
         connection.request("POST", "/join", msgspec.json.encode(request))
         reply = msgspec.json.decode(_content(connection), type=JoinReply)

@@ -10,6 +10,7 @@ from hostd.errors import VersionMismatchError
 from hostd.peer import Cluster, apply_pending, request_join, save_pending
 from hostd.store import SCHEMA_VERSION, SetHostState
 from hostd.store.memory_snapshots import DropExpiredMemorySnapshots
+from hostd.store.versions import RaiseSchema
 from tests.daemon_process import free_port
 from tests.unit.peer.one_host import one_host
 
@@ -45,14 +46,36 @@ async def test_a_member_renews_the_certificate_of_a_worker(host, tmp_path, monke
             await asyncio.sleep(0.01)
 
 
-async def test_commands_that_an_older_host_does_not_know_are_refused(host, tmp_path, monkeypatch):
+async def test_commands_that_an_older_host_does_not_know_are_refused(tmp_path, monkeypatch):
+    monkeypatch.setattr(Cluster, "_raise_schema", lambda _: asyncio.sleep(0))
+    async with one_host(tmp_path / "leader") as host:  # Upgraded: its state has schema 2.
+        await host.token()
+        monkeypatch.setattr("hostd.peer.peers.SCHEMA_VERSION", 2)
+        async with worker_of(host, tmp_path / "older") as older:
+            with pytest.raises(VersionMismatchError, match="RaiseSchema"):
+                await host.store.propose(RaiseSchema(at_us=2, version=3))
+            cordon = SetHostState(at_us=3, id=older.cluster.host_id, state="cordoned")
+            await host.store.propose(cordon)
+
+
+async def test_a_host_that_is_older_than_the_state_turns_no_rule_off(host, tmp_path, monkeypatch):
     await host.token()
-    await host.store.propose(DropExpiredMemorySnapshots(at_us=1))
-    monkeypatch.setattr("hostd.peer.peers.SCHEMA_VERSION", 1)
-    async with worker_of(host, tmp_path / "older") as older:
-        with pytest.raises(VersionMismatchError, match="DropExpiredMemorySnapshots"):
-            await host.store.propose(DropExpiredMemorySnapshots(at_us=2))
-        await host.store.propose(SetHostState(at_us=3, id=older.cluster.host_id, state="cordoned"))
+    await host.store.propose(RaiseSchema(at_us=1, version=SCHEMA_VERSION))
+    monkeypatch.setattr("hostd.peer.peers.SCHEMA_VERSION", 4)
+    async with worker_of(host, tmp_path / "older"):
+        assert host.cluster.peers.common_schema() == 4
+        assert host.store.all_hosts_know(SCHEMA_VERSION)
+
+
+@pytest.mark.parametrize("older", ["", "0.9.3"])
+async def test_an_older_release_cannot_join_and_leaves_the_token_unused(host, monkeypatch, older):
+    token = await host.token()
+    monkeypatch.setattr("hostd.peer.cluster.__version__", "0.10.1")
+    monkeypatch.setattr("hostd.peer.joining.__version__", older)
+    with pytest.raises(VersionMismatchError, match=r"the cluster runs hostd 0\.10\.1"):
+        await host.join(token)
+    monkeypatch.setattr("hostd.peer.joining.__version__", "0.10.0")
+    assert (await host.join(token)).reply.role == "member"
 
 
 async def test_schema_is_raised_when_every_host_has_been_seen_with_it(tmp_path, monkeypatch):
