@@ -4,6 +4,9 @@ Every text of every table is searched for digests and image ids. A domain that i
 kept from losing content without having to say what it refers to; a name that stands there by chance
 costs some disk space. Two tables are only caches and are told apart: build steps (``layers``), and
 uploads, which count for some days.
+
+An image id in a user's own text, as in the job name ``sim-<hash>``, is only a guess. It keeps the
+image if there is one, but nothing may wait for that image.
 """
 
 from __future__ import annotations
@@ -11,7 +14,7 @@ from __future__ import annotations
 import asyncio
 import json
 import re
-from collections.abc import Sequence
+from collections.abc import AsyncIterator, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -35,6 +38,18 @@ WHEEL_KEYS: Final = "wheel-"
 """Begins the keys of ``layers`` that are entries of the wheel store; they count for some days."""
 _PREFIXES: Final = ("blake3:", "sha256:", "im-")
 _NAME = re.compile(r"(?:blake3|sha256):[0-9a-f]{64}|im-[0-9a-z]{26}")
+_ID_COLUMNS: Final = ("id", "image_id", "layers", "files", "saved")
+"""In columns of these names, hostd itself refers to images. A new such column must be listed."""
+_RECORD_COLUMNS: Final = (
+    "attempt_orders.needs",
+    "deleted_volumes.versions",
+    "guest_grants.content",
+    "memory_snapshots.snapshot",
+    "read_leases.content",
+    "workspaces.request",
+)
+"""These columns have such references in records that also hold users' texts."""
+_USERS_FIELDS: Final = ("name", "owner", "environment", "env", "args", "command", "tags", "labels")
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,6 +60,8 @@ class Mentioned:
     blobs: frozenset[Digest]
     cached_images: frozenset[ImageId]
     """Results of build steps: worth keeping where they are, not worth fetching."""
+    guessed_images: frozenset[ImageId] = frozenset()
+    """Those of ``images`` that stand only in users' texts, and may never have existed."""
 
 
 class Mentions:
@@ -76,14 +93,22 @@ class Mentions:
         self, uploads_since_us: int | None, wheels_since_us: int | None, with_retained: bool
     ) -> Mentioned:
         names: set[str] = set()
-        for table in await self._tables():
-            if table not in _APART:
-                names.update(await self._names_in(table))
+        referenced: set[str] = set()
+        for table in set(await self._tables()).difference(_APART):
+            async for column, rows in self._values_in(table):
+                # Megabytes, during which a leader on the loop would lose its place.
+                found = await asyncio.to_thread(_names_of, rows)
+                names |= found
+                if column in _ID_COLUMNS:
+                    referenced |= found
+                elif f"{table}.{column}" in _RECORD_COLUMNS:
+                    referenced |= await asyncio.to_thread(_references_of, rows)
         kept = "SELECT DISTINCT image_id FROM job_volumes WHERE is_kept AND NOT is_empty"
-        names.update(row[0] for row in await self._reader.rows(kept))
+        referenced.update(row[0] for row in await self._reader.rows(kept))
         if with_retained:
             retained = await self._reader.rows(f"SELECT DISTINCT image_id FROM {RETAINED}")  # noqa: S608
-            names.update(row[0] for row in retained)
+            referenced.update(row[0] for row in retained)
+        names |= referenced
         uploads = await self._reader.rows(
             "SELECT digest FROM uploads WHERE sha256 IN (SELECT value FROM json_each(?))",
             (json.dumps([name for name in names if name.startswith("sha256:")]),),
@@ -92,8 +117,10 @@ class Mentions:
             recent = "SELECT digest FROM uploads WHERE at_us >= ?"
             uploads += await self._reader.rows(recent, (uploads_since_us,))
         await asyncio.to_thread(names.update, (row[0] for row in uploads))
+        images = frozenset(ImageId(name) for name in names if name.startswith("im-"))
         return Mentioned(
-            images=frozenset(ImageId(name) for name in names if name.startswith("im-")),
+            images=images,
+            guessed_images=images - referenced,
             blobs=frozenset(Digest(name) for name in names if name.startswith("blake3:")),
             cached_images=await self.build_steps(wheels_since_us),
         )
@@ -119,7 +146,8 @@ class Mentions:
         """The images that anything names, apart from the list of images and the caches."""
         names: set[str] = set()
         for table in set(await self._tables()).difference(_APART, ["images"]):
-            names |= await self._names_in(table)
+            async for _, rows in self._values_in(table):
+                names |= await asyncio.to_thread(_names_of, rows)
         return {ImageId(name) for name in names if name.startswith("im-")}
 
     async def _tables(self) -> list[str]:
@@ -128,11 +156,11 @@ class Mentions:
         )
         return [row[0] for row in rows]
 
-    async def _names_in(self, table: str) -> set[str]:
+    async def _values_in(self, table: str) -> AsyncIterator[tuple[str, Sequence[Sequence[Any]]]]:
+        """Yield each column of a table with those of its values that may have a name."""
         columns = await self._reader.rows(
             "SELECT name FROM pragma_table_info(?) WHERE type NOT IN ('INTEGER', 'REAL')", (table,)
         )
-        found: set[str] = set()
         for (column,) in columns:
             # Names of tables and columns are the schema's own.
             value = f'CAST("{column}" AS BLOB)'
@@ -141,11 +169,33 @@ class Mentions:
             rows = await self._reader.rows(
                 f'SELECT DISTINCT {value} FROM "{table}" WHERE {has_name}'  # noqa: S608
             )
-            if rows:  # Megabytes, during which a leader on the loop would lose its place.
-                found |= await asyncio.to_thread(_names_of, rows)
-        return found
+            if rows:
+                yield column, rows
 
 
 def _names_of(rows: Sequence[Sequence[Any]]) -> set[str]:
     # Pickles are no UTF-8.
     return {name for (value,) in rows for name in _NAME.findall(value.decode("latin-1"))}
+
+
+def _references_of(rows: Sequence[Sequence[Any]]) -> set[str]:
+    """Return the names that records have as whole values, outside the fields that users fill."""
+    found: set[str] = set()
+    for row in rows:
+        try:
+            found.update(_references_in(json.loads(row[0])))
+        except (ValueError, RecursionError):  # What is not understood counts, which loses nothing.
+            found |= _names_of([row])
+    return found
+
+
+def _references_in(value: object) -> Iterator[str]:
+    if isinstance(value, dict):
+        for key, item in value.items():
+            if key not in _USERS_FIELDS:
+                yield from _references_in([key, item])
+    elif isinstance(value, list):
+        for item in value:
+            yield from _references_in(item)
+    elif isinstance(value, str) and _NAME.fullmatch(value):
+        yield value

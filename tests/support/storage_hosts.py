@@ -10,8 +10,8 @@ from hostd.clock import SystemClock
 from hostd.config import Config
 from hostd.fs import CAS, Fetcher, ImageStore
 from hostd.fs.cas import Space
-from hostd.fs.garbage import Needed
 from hostd.peer.exchange import BlobServer, sources_of
+from hostd.peer.storage.lab_inventory import NeededWithGuesses
 from hostd.peer.storage.layout_updates import update_layout
 from hostd.store import Store
 from tests.unit.peer.hosts_on_loopback import hosts, meet
@@ -40,11 +40,16 @@ class Named:
 
     def __init__(self, images=(), blobs=()):
         self.images, self.blobs, self.error = set(images), set(blobs), None
+        self.guessed = set()
 
     async def needed(self):
         if self.error is not None:
             raise self.error
-        return Needed(frozenset(self.images), frozenset(self.blobs))
+        return NeededWithGuesses(
+            frozenset(self.images | self.guessed),
+            frozenset(self.blobs),
+            guessed_images=frozenset(self.guessed),
+        )
 
 
 def storage_of(

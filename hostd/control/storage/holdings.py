@@ -9,6 +9,7 @@ from hostd.clock import Clock
 from hostd.fs.garbage import UPLOADS_KEPT_S, Needed
 from hostd.functions.service import Scheduler
 from hostd.ids import ImageId
+from hostd.peer.storage.lab_inventory import NeededWithGuesses
 from hostd.store import RecordTrace, Store
 
 UPLOADS_KEPT_US: Final = int(UPLOADS_KEPT_S * 1e6)
@@ -52,7 +53,9 @@ class StateRoots:
         found = await self._store.mentions.all(
             uploads_since_us=None, wheels_since_us=now_us - WHEELS_KEPT_US
         )
-        return Needed(found.images, found.blobs, found.cached_images)
+        return NeededWithGuesses(
+            found.images, found.blobs, found.cached_images, guessed_images=found.guessed_images
+        )
 
 
 class BuildRoots:

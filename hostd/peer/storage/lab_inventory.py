@@ -8,10 +8,11 @@ from __future__ import annotations
 import asyncio
 from collections import OrderedDict
 from collections.abc import Collection, Iterator, Sequence
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
 from hostd.errors import BlobError, ConflictError, Error, NotFoundError
-from hostd.fs.garbage import UPLOADS_KEPT_S, GarbageRoots
+from hostd.fs.garbage import UPLOADS_KEPT_S, GarbageRoots, Needed
 from hostd.fs.reclaim.inventory import Inventory
 from hostd.fs.reclaim.lab import Need
 from hostd.fs.reclaim.partitions import PARTITIONS, paced, partition_of
@@ -31,6 +32,14 @@ log = get_logger(__name__)
 FETCHES_PARALLEL: Final = 8
 DELETIONS_MAX: Final = 4
 """Lists of deleted images that are kept: this host deletes their indexes before others ask."""
+
+
+@dataclass(frozen=True, slots=True)
+class NeededWithGuesses(Needed):
+    """What a root needs that has found some of its images by searching texts."""
+
+    guessed_images: frozenset[ImageId] = frozenset()
+    """These of ``images`` are kept if they are found, and otherwise hold up nothing."""
 
 
 class LabInventory:
@@ -83,13 +92,16 @@ class LabInventory:
             rest = iter(unreadable)
             await asyncio.gather(*(self._fetch_indexes(rest) for _ in range(FETCHES_PARALLEL)))
             unreadable = await in_thread(self.blobs.update, images, blobs)
-        self.unreadable, self.images = unreadable, images | self.blobs.images
+        self.images = images | self.blobs.images
         self.named = images - unreadable
-        self._lost &= unreadable
+        # A guess that some holder has is an image after all, even if it has not arrived.
+        wrong_guesses = unreadable.difference(self.unfetched, *map(_referenced_images, needed))
+        self.unreadable = unreadable - wrong_guesses
+        self._lost &= self.unreadable
         self._misses_an_index = bool(self._lost) and not self._lost.isdisjoint(
             await self._store.holders.all()
         )
-        self.manifests = await in_thread(_by_partition, images)
+        self.manifests = await in_thread(_by_partition, images - wrong_guesses)
 
     async def _fetch_indexes(self, images: Iterator[ImageId]) -> None:
         for image in images:
@@ -161,6 +173,12 @@ class LabInventory:
         """Free the list's memory, unless it is being used."""
         if not self._lock.locked():
             self.blobs, self._finished = Inventory(self._local.images), 0
+
+
+def _referenced_images(needed: Needed) -> frozenset[ImageId]:
+    if isinstance(needed, NeededWithGuesses):
+        return needed.images - needed.guessed_images
+    return needed.images
 
 
 def _by_partition(images: Collection[ImageId]) -> list[list[ImageId]]:

@@ -129,6 +129,18 @@ async def test_an_owner_without_the_index_keeps_what_is_needed_and_collects_the_
         assert {len(lab.holders(blob)) for blob in garbage} == {0}
 
 
+async def test_a_guessed_image_is_kept_if_it_exists_and_otherwise_stops_nothing(tmp_path):
+    async with storage_lab(tmp_path, 3) as lab:
+        writer = lab.hosts[0]
+        kept = writer.write(5)
+        lab.named.guessed = {writer.image(kept), "im-" + "a" * 26}
+        garbage = writer.write(5)
+        await lab.connect(lab.hosts[:2])
+        await writer.keeper.collect(grace_s=0)
+        assert all(map(writer.cas.has, kept))
+        assert not any(map(writer.cas.has, garbage))
+
+
 async def test_nothing_is_collected_while_an_index_may_be_on_a_host_that_is_away(tmp_path):
     async with storage_lab(tmp_path, 3) as lab:
         writer = lab.hosts[2]

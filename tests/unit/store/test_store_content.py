@@ -12,6 +12,7 @@ import pytest
 from hostd.clock import SystemClock
 from hostd.ids import Digest, ImageId
 from hostd.model import ImageConfig
+from hostd.model.jobs import JobProgram, JobTerms
 from hostd.store import (
     RecordImage,
     RecordLayer,
@@ -22,6 +23,7 @@ from hostd.store import (
     mentions,
 )
 from hostd.store.calls import ChangeCalls, NewCall, NewInputs, Payload
+from hostd.store.jobs import AddJob, JobStatus
 from hostd.store.traces import TRACES_PER_IMAGE_MAX
 
 A, B, C = (ImageId("im-" + letter * 26) for letter in "abc")
@@ -108,3 +110,19 @@ async def test_names_are_found_in_payloads_that_are_not_text(store: Store, paylo
     call = NewCall("fc-1", "ap-1", "fu-1", "f")
     await store.propose(ChangeCalls(at_us=1, calls=(call,), inputs=(inputs,)))
     assert (await store.mentions.all(uploads_since_us=0)).images == {A}
+
+
+@pytest.mark.parametrize(("name", "env"), [(f"s{B}012345", {}), (B, {}), ("j", {"image_id": B})])
+async def test_an_id_in_a_users_text_is_only_a_guess(store, name, env):
+    fixed = {"at_us": 1, "id": "fc-1", "owner": "ada", "environment": "main", "terms": JobTerms()}
+    await store.propose(
+        AddJob(name=name, program=JobProgram(env=env), layers=(A,), status=JobStatus(), **fixed)
+    )
+    found = await store.mentions.all(uploads_since_us=0)
+    assert found.images == {A, B}
+    assert found.guessed_images == {B}
+
+
+def test_a_record_refers_to_its_images_and_not_to_those_in_its_variables():
+    record = f'{{"layers": ["{A}"], "env": {{"IMAGE": "{B}"}}, "workdir": "/s{C}"}}'
+    assert mentions._references_of([(record.encode(),)]) == {A}
