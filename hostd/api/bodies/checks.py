@@ -7,6 +7,7 @@ import asyncio
 from aiohttp import web
 
 from hostd.api.auth.content_access import ContentAccess
+from hostd.api.bodies.lengths import PATH_MAX, check_lengths
 from hostd.api.bodies.patterns import (
     check_line_breaks,
     digests_in,
@@ -22,11 +23,15 @@ async def check_body(
     store: Store, content: ContentAccess, request: web.Request, wanted: Record, body: bytes
 ) -> None:
     """Refuse a record before any rule or handler sees it. ``body`` is its JSON."""
+    is_large = len(body) > UNCHECKED_BYTES
+    if is_large:
+        await asyncio.to_thread(check_lengths, wanted)
+    elif len(body) > PATH_MAX:
+        check_lengths(wanted)
     if may_have_final_line_break(body):
         check_line_breaks(wanted, await store.objects.names_with_line_break())
     if isinstance(wanted, MissingRequest) or not may_have_digests(body):
         return
-    is_large = len(body) > UNCHECKED_BYTES
     if names := await asyncio.to_thread(digests_in, wanted) if is_large else digests_in(wanted):
         resumes_app = isinstance(wanted, ClientAppRequest) and bool(wanted.id)
         await content.check(request, names, resumes_app=resumes_app)

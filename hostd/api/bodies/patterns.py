@@ -1,4 +1,4 @@
-"""Finds the texts of a decoded request whose types have a pattern.
+"""Finds the texts of a decoded request, and checks those whose types have a pattern.
 
 The ``$`` of a pattern also matches before a final line break. The patterns themselves must stay as
 they are, because stored rows and the replicated log are decoded with the same types, and earlier
@@ -33,7 +33,9 @@ def check_line_breaks(record: msgspec.Struct, stored_names: Collection[str] = ()
     Args:
         stored_names: names that exist with a line break, and must be found to be deleted.
     """
-    for field, pattern, texts in _patterned([record], type_info(type(record)), ""):
+    for field, kind, texts in texts_in(record):
+        if (pattern := kind.pattern) is None:
+            continue
         strict = re.compile(re.sub(r"\$(?=$|[|)])", r"\\Z", pattern))
         for text in texts:
             is_stored = pattern == _NAME and text in stored_names
@@ -51,35 +53,40 @@ def may_have_digests(body: bytes) -> bool:
 
 def digests_in(record: msgspec.Struct) -> set[str]:
     """Return the checksums by which a request names content, wherever they are in it."""
-    found = _patterned([record], type_info(type(record)), "")
-    return {text for _, pattern, texts in found if pattern == _DIGEST for text in texts}
+    found = texts_in(record)
+    return {text for _, kind, texts in found if kind.pattern == _DIGEST for text in texts}
 
 
-def _patterned(
+def texts_in(record: msgspec.Struct) -> Iterator[tuple[str, inspect.StrType, list[str]]]:
+    """Yield each field of a request that has texts, at any depth, with its type and its texts."""
+    return _texts([record], type_info(type(record)), "")
+
+
+def _texts(
     values: list[Any], kind: inspect.Type, field: str
-) -> Iterator[tuple[str, str, list[str]]]:
-    """Yield a field, its pattern and its texts, for all values of one type at a time."""
+) -> Iterator[tuple[str, inspect.StrType, list[str]]]:
+    """Yield a field, its type and its texts, for all values of one type at a time."""
     if not values:
         return
     match kind:
-        case inspect.StrType(pattern=str(pattern)):
-            yield field, pattern, [each for each in values if isinstance(each, str)]
+        case inspect.StrType():
+            yield field, kind, [each for each in values if isinstance(each, str)]
         case inspect.UnionType():
             for member in kind.types:
-                yield from _patterned(values, member, field)
+                yield from _texts(values, member, field)
         case inspect.StructType():
             records = [each for each in values if isinstance(each, kind.cls)]
             for one in kind.fields:
-                yield from _patterned([getattr(e, one.name) for e in records], one.type, one.name)
+                yield from _texts([getattr(e, one.name) for e in records], one.type, one.name)
         case inspect.CollectionType():
             lists = (each for each in values if isinstance(each, list | tuple | set | frozenset))
-            yield from _patterned([item for each in lists for item in each], kind.item_type, field)
+            yield from _texts([item for each in lists for item in each], kind.item_type, field)
         case inspect.TupleType():
             for at, item in enumerate(kind.item_types):
-                yield from _patterned([e[at] for e in values if isinstance(e, tuple)], item, field)
+                yield from _texts([e[at] for e in values if isinstance(e, tuple)], item, field)
         case inspect.DictType():
             maps = [each for each in values if isinstance(each, dict)]
-            yield from _patterned([key for each in maps for key in each], kind.key_type, field)
-            yield from _patterned([v for e in maps for v in e.values()], kind.value_type, field)
+            yield from _texts([key for each in maps for key in each], kind.key_type, field)
+            yield from _texts([v for e in maps for v in e.values()], kind.value_type, field)
         case _:
             pass
