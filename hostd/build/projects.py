@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 from functools import cache
 from pathlib import Path
 
@@ -12,7 +13,7 @@ from blake3 import blake3
 from hostd.build.copying import AnySource
 from hostd.build.mounts import Mount
 from hostd.build.steps import RunWork
-from hostd.errors import ImageBuildError
+from hostd.errors import Error, ImageBuildError
 from hostd.fs import FileSystem, ImageStore, Tree
 from hostd.ids import Digest, ImageId
 from hostd.model import ImageConfig
@@ -35,6 +36,30 @@ echo "this step needs Python 3.8 or later in the image; --apt python3-pip adds i
 exit 1
 """
 """The project's own Python may be too old for the program, or lack the pip that fetches tools."""
+HIDDEN = "(hidden)"
+_VALUE = r"""(?:"(?:\\.|[^"\\])*"?|'[^']*'?|\\.|[^\s;&|"'\\])+"""
+_ASSIGNMENT = re.compile(rf"""(?<![^\s;&|("'])(?P<name>[A-Za-z_]\w*)\+?=(?!=){_VALUE}""")
+_EXPORTS = re.compile(r"\b(export|declare|typeset|set -\w*a|allexport)")
+
+
+def without_values(command: str) -> str:
+    """Return a shell command that anybody may see, without the values of its variables."""
+    exports = _EXPORTS.search(command) is not None
+
+    def hide(found: re.Match[str]) -> str:
+        # Without an export, a name in small letters is a package, as in conda install numpy=2.
+        is_variable = exports or found["name"].isupper()
+        return f"{found['name']}={HIDDEN}" if is_variable else found[0]
+
+    return _ASSIGNMENT.sub(hide, command)
+
+
+def may_have_exports(images: ImageStore, image: ImageId) -> bool:
+    """Return whether a project's step may have made an image, or one below it. It blocks."""
+    try:
+        return images.open_index(image).resolve(REPORT) is not None
+    except Error:
+        return True
 
 
 @cache

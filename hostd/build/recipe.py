@@ -214,7 +214,8 @@ def _plan_step(step: Step, planner: Planner) -> None:
             _plan_call(step, planner)
         case SetUpProject():
             files = _copy_work(Copy(files=step.files or [])).sources[0]
-            planner.add(f"RUN {step.title}", work=projects.work_of(step, files))
+            title = projects.without_values(step.title)
+            planner.add(f"RUN {title}", work=projects.work_of(step, files))
         case Copy():
             planner.add(_copy_text(step), work=_copy_work(step))
         case _:

@@ -8,6 +8,7 @@ import re
 from aiohttp import web
 
 from hostd.api.auth.admission import RequestId, owner_of
+from hostd.api.auth.image_access import as_visible, check_may_export
 from hostd.api.file_stream import send_stream
 from hostd.api.route import LINES, body_of, reply_list, route
 from hostd.api.routes.builds import follow
@@ -36,25 +37,38 @@ def _is_files(request: web.Request) -> bool:
 
 
 @route("GET /images")
-async def list_images(store: Store, image_store: ImageStore) -> list[ImageInfo]:
+async def list_images(
+    store: Store, image_store: ImageStore, request: web.Request
+) -> list[ImageInfo]:
     """List images."""
     rows = await store.images.all()
-    return await asyncio.to_thread(lambda: [image_info(row, image_store) for row in rows])
+    infos = await asyncio.to_thread(lambda: [image_info(row, image_store) for row in rows])
+    return await as_visible(request, image_store, infos)
 
 
 @route("GET /images/{ref}")
-async def show_image(store: Store, image_store: ImageStore, ref: str) -> ImageInfo:
+async def show_image(
+    store: Store, image_store: ImageStore, request: web.Request, ref: str
+) -> ImageInfo:
     """Show an image by id or name."""
-    return await asyncio.to_thread(image_info, await image_row(store, ref), image_store)
+    info = await asyncio.to_thread(image_info, await image_row(store, ref), image_store)
+    return (await as_visible(request, image_store, [info]))[0]
 
 
 @route("DELETE /images/{ref}", event="deleted image {}")
-async def delete_image(image_catalog: ImageCatalog, request_id: RequestId, ref: str) -> ImageInfo:
+async def delete_image(
+    image_catalog: ImageCatalog,
+    image_store: ImageStore,
+    request: web.Request,
+    request_id: RequestId,
+    ref: str,
+) -> ImageInfo:
     """Delete an image.
 
     This is refused while a running app uses the image.
     """
-    return await image_catalog.delete(request_id, ref)
+    info = await image_catalog.delete(request_id, ref)
+    return (await as_visible(request, image_store, [info]))[0]
 
 
 @route(
@@ -88,13 +102,14 @@ async def import_image(
 
 @route("GET /images/{ref}/archive", grows=True, media="application/x-tar")
 async def export_image(
-    store: Store, builder: Builder, request: web.Request, ref: str
+    store: Store, image_store: ImageStore, builder: Builder, request: web.Request, ref: str
 ) -> web.StreamResponse:
     """Export an image as an archive.
 
     The archive is one for docker, podman and skopeo, or holds only the image's files.
     """
     row = await image_row(store, ref)
+    await check_may_export(request, image_store, row.id)
     exchange = builder.exchange
     response = web.StreamResponse(headers={"Content-Type": "application/x-tar"})
     source = exchange.files(row) if _is_files(request) else exchange.archive(row)

@@ -5,6 +5,7 @@ Each such step ends a build of its own, because its report decides whether the r
 
 from __future__ import annotations
 
+import re
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, cast
 
@@ -30,6 +31,8 @@ LOOKUPS_MAX = 50
 ASSUMED_CUDA = "12.0"
 _ALL_FILES, _INPUTS = -2, -3
 """The parts of a directory's cache of digests, beside those of ``job_source.py``."""
+_CREDENTIAL = re.compile(r"(?i)(TOKEN|KEY|SECRET|PASSWORD|PASSWD|_PASS|_PAT|CREDENTIALS?)(_|$)")
+_URL_WITH_PASSWORD = re.compile(r"://[^/\s:]*:[^/\s]+@")
 
 
 def for_older_cluster(image: Image) -> Image:
@@ -135,9 +138,22 @@ class _Builder:
             if present == report["inputs"] or ("files" in sent and self._watcher.has_worked):
                 for text in report["warnings"]:
                     self._warn(text)
+                self._warn_of_credentials(report["variables"])
                 return image_id
             sent["identity"] = digest_of(sent["identity"], present)
         raise InvalidError(f"the files that {step.title} reads keep changing")
+
+    def _warn_of_credentials(self, variables: dict[str, str]) -> None:
+        names = sorted(
+            name
+            for name, value in variables.items()
+            if value and (_CREDENTIAL.search(name) or _URL_WITH_PASSWORD.search(value))
+        )
+        if names:
+            self._warn(
+                f"the build has exported {', '.join(names)} into the image, which every user can"
+                " run; keep credentials in a secret (hostctl secret create, and --secret)"
+            )
 
     def _by_shortcut(self, image: Image, step: ProjectStep) -> Steps[str | None]:
         """Return the result of a step's shortcut, or None if the step itself must run."""
