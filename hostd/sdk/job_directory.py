@@ -23,6 +23,7 @@ from hostd.sdk.job_script import (
 from hostd.sdk.local_files import LocalCopy
 from hostd.sdk.platform.files import upload_mode
 from hostd.sdk.source import FILES_MAX, Entry
+from hostd.sdk.transfer.outer_links import announce_found, announce_path
 from hostd.sdk.transfer.walk import Found, lies_in, walk
 from hostd.sdk.units import is_utf8, plain, size
 
@@ -133,6 +134,7 @@ class JobFiles(LocalCopy):
         known = self._entries.get(remote)
         if script.converted is not None and (known is None or known.data is None):
             self._warn(f"saved for Windows, sent as UTF-8 with LF: {script.path}")
+        announce_path(script.path)
         status = os.stat(path)
         mode = upload_mode(path, status) & 0o777 | (0o100 if is_program else 0)
         self._put(Entry(remote, path, mode=mode, data=script.converted), status)
@@ -263,6 +265,7 @@ class JobFiles(LocalCopy):
             self._put_link(path, target)
             self._warn(f"{plain(path)} is a link to a directory above it: it goes as a link")
         else:
+            announce_found(link)
             self._add(link)
 
     def _add_inner_link(self, link: Found, target: str) -> None:

@@ -172,7 +172,10 @@ class LocalDockerfile:
 
     def _content(self) -> str:
         from hostd.sdk.text_files import read_text
+        from hostd.sdk.transfer.outer_links import announce_path
 
+        if self._path is not None:
+            announce_path(self._path)
         try:
             return self._text if self._path is None else read_text(self._path)
         except InvalidError as error:

@@ -22,6 +22,7 @@ from hostd.sdk.entry_module import container_name, file_of
 from hostd.sdk.image import SOURCE_ROOT
 from hostd.sdk.platform.files import upload_mode
 from hostd.sdk.text_files import read_text
+from hostd.sdk.transfer.outer_links import announce_found, announce_path
 from hostd.sdk.transfer.walk import Found, walk
 
 if TYPE_CHECKING:
@@ -61,6 +62,7 @@ def one_file(local: str, remote: str) -> Entry:
         raise InvalidError(f"file {local}: {error.strerror}") from error
     if not stat.S_ISREG(found.st_mode):
         raise InvalidError(f"{local} is not a file", hint="add_local_dir adds directories")
+    announce_path(local)
     return Entry(remote, local, mode=upload_mode(local, found) & 0o777)
 
 
@@ -222,6 +224,7 @@ def _walk(
     """What is below a folder; ``names`` are patterns for what lies directly in it."""
     if not os.path.isdir(folder):
         raise InvalidError(f"directory {folder} is not there")
+    announce_path(folder)
     found = []
     for entry in _entries(folder, prefix, ignored, follow=follow, names=names):
         found.append(entry)
@@ -265,7 +268,9 @@ def _entries(
         elif found.is_directory():
             # A link to the top is followed once; the keys of cached images depend on that.
             if not (is_ignored and prunes) and found.real_path() not in found.ancestors()[1:]:
+                announce_found(found)
                 found.enter()
         elif found.is_file() and not is_ignored:
+            announce_found(found)
             mode = upload_mode(local, os.stat(local))
             yield Entry(remote, local, mode=mode & 0o777 if follow else mode)

@@ -16,6 +16,7 @@ from hostd.sdk.output import default_observer
 from hostd.sdk.platform.files import upload_mode
 from hostd.sdk.source import Entry
 from hostd.sdk.transfer.limits import UploadSize
+from hostd.sdk.transfer.outer_links import announce_path
 from hostd.sdk.transfer.quota_check import check_quotas
 from hostd.sdk.transfer.volume_put import VolumePut, size_of
 from hostd.sdk.transfer.volume_tree import VolumeTree
@@ -86,6 +87,7 @@ class BatchUpload:
                 raise FileNotFoundError(f"{local}: {error.strerror}") from None
             if not stat.S_ISREG(status.st_mode):
                 raise InvalidError(f"{local} is no file", hint="put_directory takes directories")
+            announce_path(local)
             self._size.add(local, status.st_size)
             entry = Entry(_clean(remote), local, mode=upload_mode(local, status))
             record = self._contents.describe([entry])[0]

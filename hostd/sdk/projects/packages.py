@@ -12,6 +12,7 @@ from typing import Any
 from hostd.errors import InvalidError
 from hostd.runner.project.locks import normalized
 from hostd.sdk.text_files import read_text
+from hostd.sdk.transfer.outer_links import announce_path
 
 PACKAGE_FILES = ("pyproject.toml", "setup.py", "setup.cfg")
 _SAMPLES = re.compile(r"(^|/)(tests?|testing|examples?|docs?|fixtures|templates?|build|\..*)/")
@@ -30,6 +31,7 @@ def text_of(*parts: str) -> str:
 @lru_cache(maxsize=64)
 def _read_once(path: str, _status: object) -> str:
     """Read a file once, so that a warning about its encoding appears once."""
+    announce_path(path)  # A build step gets such a text even if the job leaves the file out.
     return read_text(path)
 
 

@@ -14,6 +14,7 @@ from hostd.sdk.api import older
 from hostd.sdk.platform.files import upload_mode
 from hostd.sdk.source import Entry
 from hostd.sdk.transfer.limits import UploadSize
+from hostd.sdk.transfer.outer_links import announce_path
 from hostd.sdk.transfer.quota_check import check_quotas
 from hostd.sdk.transfer.volume_tree import VolumeTree
 from hostd.sdk.units import plain
@@ -58,6 +59,7 @@ class VolumePut:
             raise InvalidError(
                 f"{plain(self._local)} is no file: it is a socket, a pipe or a device"
             )
+        announce_path(self._local)
         directory, name = posixpath.split(path)
         entry = Entry(name, self._local, mode=upload_mode(self._local, status), status=status)
 

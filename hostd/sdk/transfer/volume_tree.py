@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 from hostd.errors import InvalidError
 from hostd.sdk.platform.files import upload_mode
 from hostd.sdk.source import Entry
+from hostd.sdk.transfer.outer_links import announce_found, announce_path
 from hostd.sdk.transfer.walk import Found, lies_in, walk
 from hostd.sdk.units import is_utf8, plain
 
@@ -34,6 +35,7 @@ class VolumeTree:
 
     def entries(self, *, recursive: bool = True) -> Iterator[Entry]:
         """Yield the entries, each directory before its content."""
+        announce_path(self._top)
         for found in walk(Found(self._top), self._unreadable):
             if not recursive and found.is_directory():
                 continue
@@ -77,6 +79,7 @@ class VolumeTree:
         elif found.is_link and not self.files_only and (target := _inner_target(found)):
             return Entry(found.path, local, "symlink", 0o777, target, None, os.lstat(local))
         elif is_file:
+            announce_found(found)
             return Entry(found.path, local, "file", mode, None, None, status)
         elif found.is_link:
             where = "" if self.files_only else " outside this one"
