@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sqlite3
+from collections.abc import Iterable
 
 from hostd.errors import NotFoundError, ResourceExhaustedError
 from hostd.ids import Digest
@@ -12,6 +13,7 @@ from hostd.store.reading import Reader
 
 OF_CALL_MAX = 10_000
 """They are listed in one reply, and every voter keeps their rows."""
+_OWNERS_OF = "owners of "
 
 TABLES = """
 CREATE TABLE artifacts (
@@ -31,6 +33,16 @@ class AddArtifacts(Change, frozen=True, kw_only=True):
     call_id: str
     files: tuple[tuple[str, Digest, int], ...]
     """Path, blob and size."""
+
+
+def record_owners(call_id: str, owners: Iterable[str], at_us: int) -> AddArtifacts:
+    """Return the command that records who may read a call's files after its history is gone.
+
+    Each owner is a row without a blob, under a key that is no call's id. So the record needs no
+    newer schema, and expires together with the files of the same time.
+    """
+    rows = tuple((name, Digest(""), 0) for name in owners)
+    return AddArtifacts(at_us=at_us, call_id=_OWNERS_OF + call_id, files=rows)
 
 
 def _add(db: sqlite3.Connection, _index: int, command: AddArtifacts) -> object:
@@ -61,6 +73,11 @@ class Artifacts:
             ArtifactInfo(path=row[0], size_bytes=row[1], created_at_us=row[2])
             for row in await self._reader.rows(sql, (call_id,))
         ]
+
+    async def owners(self, call_id: str) -> dict[str, int]:
+        """Return the recorded owners of a call's files, each with the time of the record."""
+        rows = await self.of_call(_OWNERS_OF + call_id)
+        return {each.path: each.created_at_us for each in rows}
 
     async def has_call(self, call_id: str) -> bool:
         """Whether a call has any."""

@@ -148,8 +148,9 @@ const Tasks = ({ job }) => job.task_states.map((/** @type {string[]} */ [state, 
 
 /** @param {{job: any}} props */
 function Files({ job }) {
-  const refused = refusal("user") || notShared(job);
-  const shown = useResource(`/jobs/${job.id}/files?limit=${FILES_MAX}`, job.ended_at_us ? "state" : "metrics");
+  const refused = refusal("user");
+  const shown = useResource(notShared(job) ? null : `/jobs/${job.id}/files?limit=${FILES_MAX}`, job.ended_at_us ? "state" : "metrics");
+  if (notShared(job)) return html`<p class="muted">Reading files: ${notShared(job)}.</p>`;
   const content = (/** @type {string} */ path) => `/jobs/${job.id}/files/content?path=${encodeURIComponent(path)}`;
   const columns = [
     { name: "File", grow: true, by: (/** @type {any} */ file) => file.path, of: (/** @type {any} */ file) => (file.type !== "file" ? `${file.path} → ${file.target}` : refused ? file.path : html`<button class="link-like" title=${file.path} onClick=${() => setQuery({ file: file.path })}>${file.path}</button>`) },

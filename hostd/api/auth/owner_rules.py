@@ -172,11 +172,22 @@ async def call_owner(store: Store, calls: Calls, request: web.Request) -> None:
         call = await calls.find_call(ref)
     except NotFoundError:  # The files of a call outlast its history.
         if await store.artifacts.has_call(ref):
+            await _check_recorded_owner(store, request, ref)
             return
         raise
     owners = await calls.owners_of(call)
     if not any(acts_for(request, each) for each in owners):
         check_owner(request, owners[-1], f"call {call.id} of {call.function}")
+
+
+async def _check_recorded_owner(store: Store, request: web.Request, call_id: str) -> None:
+    """Releases before 0.5.0 have recorded no owners, so only operators get the files of those."""
+    for name, at_us in (await store.artifacts.owners(call_id)).items():
+        if acts_for(request, name) and at_us >= await store.user_names.since_us(name):
+            return
+    raise PermissionDeniedError(
+        f"the files of call {call_id} are not on record as yours", hint="an operator can fetch them"
+    )
 
 
 async def call_reader(store: Store, calls: Calls, request: web.Request) -> None:

@@ -99,7 +99,7 @@ class CallFiles:
             return None
 
 
-@route("GET /calls/{id}/artifacts", grows=True, containers=own_call)
+@route("GET /calls/{id}/artifacts", grows=True, containers=own_call, rule=owner_rules.call_reader)
 async def list_artifacts(files: CallFiles, ref: str) -> list[ArtifactInfo]:
     """List the files of a call."""
     return await files.entries(await files.whole_id(ref))

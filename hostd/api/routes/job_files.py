@@ -33,6 +33,7 @@ LIMIT_MAX = 10**9
         ("lease", "1: keep these files for an hour, so that a download can name them"),
     ),
     containers=own_job,
+    rule=job_reader,
 )
 async def list_job_files(
     store: Store, job_files: JobFiles, leases: Leases, request: web.Request, ref: str

@@ -18,6 +18,7 @@ from hostd.model.policy import Policy
 from hostd.model.users import Mounter
 from hostd.runtime.volumes.host_directories import allowed_directories, entry_for
 from hostd.sdk.client import Client
+from hostd.store.artifacts import AddArtifacts, record_owners
 from hostd.store.policy import SetPolicy
 from tests.state_host import TOKEN, StateHost
 
@@ -235,3 +236,22 @@ def test_every_route_below_an_owned_thing_has_a_rule():
         "POST /volumes/{id}/commit",
         "POST /volumes/{id}/reload",
     }
+
+
+@pytest.mark.parametrize(("owners", "readers"), [(["ada"], {"ada", "olga"}), ([], {"olga"})])
+def test_the_files_of_a_call_without_history_stay_its_owners(host, ask, owners, readers):
+    call, now_us = new_id("fc"), host.clock.wall_us()
+    files = AddArtifacts(at_us=now_us, call_id=call, files=(("f", "blake3:" + "0" * 64, 1),))
+    for command in (files, record_owners(call, owners, now_us)):
+        host.do(host.parts.store.propose(command))
+    route = f"/calls/{call}/artifacts"
+    for who in readers:
+        assert [each["path"] for each in ask(who, "GET", route)["items"]] == ["f"]
+    for who in ROLES.keys() - readers:
+        for request in [
+            ("GET", route),
+            ("GET", f"{route}/file?path=f"),
+            ("POST", f"{route}/links", {"path": "f"}),
+        ]:
+            with pytest.raises(PermissionDeniedError):
+                ask(who, *request)
