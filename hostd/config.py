@@ -544,9 +544,8 @@ def parse_boolean(text: str) -> bool | None:
 
 
 def _convert(key: str, value: Any, wanted: Any, source: str) -> Any:
-    problem = ConfigError(
-        f"{source}: {key} is {value!r}, expected {getattr(wanted, '__name__', 'a table')}"
-    )
+    expected = "a table" if wanted == Mapping[str, str] else wanted.__name__
+    problem = ConfigError(f"{source}: {key} is {value!r:.200}, expected {expected}")
     if wanted is Path and isinstance(value, str | Path):
         return Path(value)
     if wanted is bool:
@@ -562,6 +561,11 @@ def _convert(key: str, value: Any, wanted: Any, source: str) -> Any:
         amount = unit.parse(value, unit.length)
         if amount is None:
             raise ConfigError(f"{source}: {key} is {value!r}, expected {unit.expected}")
+        if unit.length == units.DAY and amount % 1 and re.search(r"(?i)[\d.\s]m(?![a-z])", value):
+            raise ConfigError(
+                f"{source}: {key} is {value!r}, in which m could mean minutes or months",
+                hint="write months as in 6mo, or give the number of days",
+            )
         return units.round_up(amount) if wanted is int else amount
     if key == "fs.directories" and isinstance(value, list):
         value = ",".join(map(str, value))
@@ -576,7 +580,7 @@ def _convert_table(value: Any, problem: ConfigError) -> dict[str, str]:
     if isinstance(value, str):
         try:
             value = tomllib.loads(f"x = {value}")["x"]
-        except tomllib.TOMLDecodeError:
+        except (ValueError, RecursionError):  # A huge number, or thousands of nested brackets.
             raise problem from None
     if not isinstance(value, dict) or not all(isinstance(item, str) for item in value.values()):
         raise problem

@@ -20,6 +20,8 @@ MOMENT_EXAMPLES = "now+2h, 18:00, midnight, tomorrow or 2027-01-31T08:00"
 SIZE_EXAMPLES = "512M or 16G"
 
 _SECONDS = {
+    **dict.fromkeys(("y", "yr", "yrs", "year", "years"), 365 * DAY),
+    **dict.fromkeys(("mo", "month", "months"), 30 * DAY),
     **dict.fromkeys(("w", "week", "weeks"), 7 * DAY),
     **dict.fromkeys(("d", "day", "days"), DAY),
     **dict.fromkeys(("h", "hr", "hrs", "hour", "hours"), HOUR),

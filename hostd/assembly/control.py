@@ -59,6 +59,7 @@ from hostd.control.pipelines.inputs import JobInputs
 from hostd.control.pipelines.scheduled_jobs import ScheduledJobs
 from hostd.control.pipelines.sharing import SharedJobs
 from hostd.control.settings.lab_settings import LabSettings
+from hostd.control.settings.retention import Retention
 from hostd.control.storage.accounts.accounts import StorageAccounts
 from hostd.control.storage.accounts.attribution import Attribution
 from hostd.control.storage.accounts.upload_quotas import UploadQuotas
@@ -140,6 +141,7 @@ class Control:
         self._wire_objects(state, content, host, scheduling, work)
         self._wire_hosts(state, content, host, scheduling, work)
         self._wire_images(state, content, work)
+        self._wire_settings(state)
         self._wire_jobs(state, content, host, scheduling, work)
         self._wire_containers(state, content, host, scheduling, work)
         self._wire_job_changes(state, content, work)
@@ -233,7 +235,7 @@ class Control:
             self._metrics,
         )
         self.shares = Shares(store, clock, scheduling.allocator, self.gpu_names)
-        self.lab_settings = LabSettings(store, clock, state.sealer, state.settings, self.shares)
+
         self.usage_curves = UsageCurves(store, clock, state.host_id, cluster, host.meter)
 
     def _wire_images(self, state: State, content: Content, work: Work) -> None:
@@ -256,6 +258,12 @@ class Control:
         )
         self.registration = Registration(
             store, state.lab, content.cas, content.images, content.fs, work.builder, self.uploads
+        )
+
+    def _wire_settings(self, state: State) -> None:
+        retention = Retention(state.store, state.clock, self.image_expiry)
+        self.lab_settings = LabSettings(
+            state.store, state.clock, state.sealer, state.settings, self.shares, retention
         )
 
     def _wire_jobs(

@@ -12,8 +12,8 @@ import click
 from hostd.cli.doctor import print_check
 from hostd.cli.group import CommandGroup
 from hostd.cli.output import Columns, ColumnsOf, print_list, print_notes, print_record
-from hostd.cli.settings import Settings
-from hostd.sdk.api import routes
+from hostd.cli.settings import Settings, is_terminal
+from hostd.sdk.api import older, routes
 
 if TYPE_CHECKING:
     from hostd.sdk.api.replies import LabSetting
@@ -92,7 +92,18 @@ def set_setting(settings: Settings, key: str, value: str) -> None:
         return
     if value == "-":
         value = _read_value(key)
+    _confirm_deletion(settings, key, value)
     _print_setting(settings, settings.api.call(routes.change_setting(key, body={"value": value})))
+
+
+def _confirm_deletion(settings: Settings, key: str, value: str | None) -> None:
+    """Ask on a terminal before a shorter retention deletes anything."""
+    if not key.endswith("_days") or settings.yes or not is_terminal(sys.stdin):
+        return
+    with older.unless_unknown_route():
+        effect = settings.api.call(routes.show_setting_effect(key, value=value))
+        if effect["deletes"]:
+            click.confirm(f"{effect['text'].capitalize()}. Go on?", abort=True, err=True)
 
 
 def _read_value(key: str) -> str:
@@ -108,6 +119,7 @@ def _read_value(key: str) -> str:
 @click.pass_obj
 def unset_setting(settings: Settings, key: str) -> None:
     """Return a setting of the lab to its default."""
+    _confirm_deletion(settings, key, None)
     _print_setting(settings, settings.api.call(routes.unset_setting(key)))
 
 

@@ -278,7 +278,7 @@ class JobController:
         while True:
             days, now_us = await self._kept_days(), self._clock.wall_us()
             before_us = 0 if days is None else now_us - days * DAY_US
-            if before_us and await self._store.jobs.has_ended_before(before_us):
+            if before_us and await self._store.jobs.count_ended_before(before_us):
                 kept = (*jobs.dependencies.target_ids,)
                 command = ExpireJobs(at_us=now_us, before_us=before_us, kept=kept)
                 with contextlib.suppress(Error):  # The next round tries again.

@@ -45,3 +45,12 @@ class SettingChange(Record, frozen=True, kw_only=True):
     """A new value, written as in an environment variable."""
 
     value: Annotated[str, Meta(max_length=16_384)]
+
+
+class SettingEffect(Reply, frozen=True, kw_only=True):
+    """What a new value would delete."""
+
+    deletes: int = 0
+    """How many jobs, results of calls or images are older than a shorter retention."""
+    text: str = ""
+    """The same as a sentence. It is empty unless a retention gets shorter."""

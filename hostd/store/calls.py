@@ -375,6 +375,16 @@ class Calls:
         rows = await self._reader.rows(_CALLS + where, (function, min(after, last) + 1, last))
         return [_call_row(row) for row in rows], last
 
+    async def count_results_before(self, at_us: int) -> int:
+        """Return how many calls have results or files that are older than a time."""
+        rows = await self._reader.rows(
+            "SELECT count(*) FROM ("
+            " SELECT id FROM calls WHERE ended_at_us > 0 AND ended_at_us < ?1 AND NOT is_expired"
+            " UNION SELECT call_id FROM artifacts WHERE at_us < ?1 AND blob != '')",
+            (at_us,),
+        )
+        return int(rows[0][0])
+
     async def open_of_app(self, app_id: str) -> int:
         """How many calls of an app have not ended."""
         rows = await self._reader.rows(

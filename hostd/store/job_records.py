@@ -279,10 +279,10 @@ class JobRecords:
         found = [await self._jobs(where, each, text.lower(), before_us, limit) for each in states]
         return sorted(itertools.chain(*found), key=lambda row: -row.number)[:limit]
 
-    async def has_ended_before(self, at_us: int) -> bool:
-        """Whether any job has that is not kept."""
-        sql = "SELECT 1 FROM jobs WHERE ended_at_us BETWEEN 1 AND ? AND id NOT IN kept_jobs LIMIT 1"
-        return bool(await self._reader.rows(sql, (at_us,)))
+    async def count_ended_before(self, at_us: int) -> int:
+        """Return how many jobs have ended before a time, and are not kept."""
+        sql = "SELECT count(*) FROM jobs WHERE ended_at_us BETWEEN 1 AND ? AND id NOT IN kept_jobs"
+        return int((await self._reader.rows(sql, (at_us,)))[0][0])
 
     async def tasks(self, job_ids: Collection[str]) -> list[TaskRow]:
         """The rows of these jobs' tasks, by position."""

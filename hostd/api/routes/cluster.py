@@ -14,11 +14,13 @@ from hostd.api.auth.admission import owner_of
 from hostd.api.auth.ownership import is_exempt
 from hostd.api.forwarding import Forwarder
 from hostd.api.route import reply_list, route
+from hostd.api.routes.events import add_to_event
 from hostd.clock import Clock
 from hostd.cloud.controller.cloud_pools import CloudPools
 from hostd.config import Config
 from hostd.control.hosts import cluster_check
 from hostd.control.lifecycle import Lifecycle
+from hostd.control.settings.catalog import SWITCHES, shown_in_events
 from hostd.control.settings.follower import SettingsFollower
 from hostd.control.settings.lab_settings import LabSettings
 from hostd.control.storage.backups import Backups, finding
@@ -28,7 +30,7 @@ from hostd.control.storage.external.monitor import ExternalMonitor
 from hostd.errors import ConflictError, InternalError, InvalidError
 from hostd.model import BackupInfo, DoctorCheck, LeaderChange, LeaderInfo, MemberInfo
 from hostd.model.copies import CopyReport
-from hostd.model.lab_settings import LabSetting, SettingChange
+from hostd.model.lab_settings import LabSetting, SettingChange, SettingEffect
 from hostd.model.policy import Policy, PolicyChange
 from hostd.peer import Cluster
 from hostd.store import StateCopy, Store, recovery, snapshot
@@ -134,7 +136,14 @@ async def change_policy(
     store: Store, settings: LabSettings, request: web.Request, wanted: PolicyChange
 ) -> Policy:
     """Turn ownership, preemption or Slurm's commands on or off."""
+    words = {True: "on", False: "off"}
+    changes = [
+        f"{key} from {words[getattr(store.policy, key)]} to {words[getattr(wanted, key)]}"
+        for key in SWITCHES
+        if getattr(wanted, key) is not None
+    ]
     await settings.change_policy(wanted, owner_of(request))
+    add_to_event(request, f": {', '.join(changes) or 'nothing'}")
     return await show_policy(store)
 
 
@@ -149,13 +158,35 @@ async def change_setting(
     settings: LabSettings, request: web.Request, key: str, wanted: SettingChange
 ) -> LabSetting:
     """Change a setting for all hosts."""
-    return await settings.change(key, wanted.value, owner_of(request))
+    return await _change(settings, request, key, wanted.value)
 
 
 @route("DELETE /cluster/settings/{id}", role="admin", state_only=True, event="unset the setting {}")
 async def unset_setting(settings: LabSettings, request: web.Request, key: str) -> LabSetting:
     """Return a setting to its default."""
-    return await settings.change(key, None, owner_of(request))
+    return await _change(settings, request, key, None)
+
+
+async def _change(
+    settings: LabSettings, request: web.Request, key: str, text: str | None
+) -> LabSetting:
+    old = shown_in_events(key, (await settings.show(key)).value)
+    setting = await settings.change(key, text, owner_of(request))
+    add_to_event(request, f" from {old} to {shown_in_events(key, setting.value)}")
+    return setting
+
+
+@route(
+    "GET /cluster/settings/{id}/effect",
+    role="admin",
+    state_only=True,
+    query=(("value", "the new value; none: the default"),),
+)
+async def show_setting_effect(
+    settings: LabSettings, request: web.Request, key: str
+) -> SettingEffect:
+    """Count what a shorter retention would delete."""
+    return await settings.effect_of(key, request.query.get("value"))
 
 
 # --- backups --------------------------------------------------------------------------------------

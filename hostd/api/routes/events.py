@@ -30,6 +30,7 @@ from hostd.store import History, Store
 LIMIT_DEFAULT = 100
 LIMIT_MAX = 10_000
 _OPENED = web.RequestKey("opened", str)
+_DETAIL = web.RequestKey("detail", str)
 SANDBOX_EXEC = V1 + "/sandboxes/{id}/processes"
 COMMAND_CHARS_MAX = 80
 OBJECT_PREFIXES = tuple(f"{each}-" for each in PREFIXES.values())
@@ -72,6 +73,11 @@ async def note_changes(
             _record(clock, history, request, route, name, target or made.target, outcome)
 
 
+def add_to_event(request: web.Request, text: str) -> None:
+    """Append to the text of a request's event, which every user can read."""
+    request[_DETAIL] = text
+
+
 def _is_exec_of_code(request: web.Request, route: Route) -> bool:
     return route.path == SANDBOX_EXEC and HERE not in request.headers
 
@@ -89,12 +95,13 @@ def _record(
         actor = f"{owner_of(request) or 'code'} ({caller})"
     else:
         actor = f"{identity_of(request).name} ({identity_of(request).via})"
+    text = route.event.format(name).strip() + request.get(_DETAIL, "")
     event = EventInfo(
         id=new_id("ev"),
         at_us=clock.wall_us(),
         actor=actor,
         action=route.summary,
-        text=route.event.format(name).strip() if outcome == "done" else "",
+        text=text if outcome == "done" else "",
         target=target,
         outcome=outcome,
         request=f"{request.method} {request.path}",

@@ -63,17 +63,25 @@ class ImageExpiry:
     async def expire_once(self) -> None:
         """Delete what has not been used for the set time, as far as uses have been recorded."""
         now_us, days = self.clock.wall_us(), await self.kept_days() or 0
-        cache, before_us = await self._read_cache(), now_us - (days + 1) * DAY_US
+        cache = await self._read_cache()
         if cache.begins_us is None:
             if self.store.all_hosts_know(4):  # An older leader records no uses.
                 await self.store.propose(
                     RecordLayer(at_us=now_us, key=BEGINS_KEY, image_id=NO_IMAGE)
                 )
-        elif days and cache.begins_us < before_us:
-            unused = await self._unused(cache, before_us)
+        elif unused := await self._expired(cache, days):
             await self._delete(cache, unused)
-            if unused:
-                log.info("unused images and build steps deleted", count=len(unused), days=days)
+            log.info("unused images and build steps deleted", count=len(unused), days=days)
+
+    async def count_expired(self, days: int) -> int:
+        """Return how many images and build steps a retention of so many days would delete."""
+        return len(await self._expired(await self._read_cache(), days))
+
+    async def _expired(self, cache: BuildCache, days: int) -> set[ImageId]:
+        before_us = self.clock.wall_us() - (days + 1) * DAY_US
+        if not days or cache.begins_us is None or cache.begins_us >= before_us:
+            return set()
+        return await self._unused(cache, before_us)
 
     async def prune(self, wanted: PruneRequest) -> PruneReply:
         """Delete the images and steps that nothing needs, and free their content on all hosts."""

@@ -12,8 +12,10 @@ from dataclasses import dataclass
 from hostd.config import Config, known_keys, with_values
 from hostd.control.work.slurm_site import site_of
 from hostd.errors import ConfigError, InvalidError
+from hostd.units import DAY, parse_duration
 
 HIDDEN = "(hidden)"
+EVENT_VALUE_MAX = 500
 _LABEL = r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?"
 _NAME = rf"{_LABEL}(\.{_LABEL})*"
 _HOST = rf"(?i:{_NAME}|\[[0-9a-f:]+\])"
@@ -141,6 +143,13 @@ def shown(key: str, text: str) -> str:
     return re.sub(r"://\S*@", f"://{HIDDEN}@", text) if SETTINGS[key].form == _URL else text
 
 
+def shown_in_events(key: str, text: str) -> str:
+    """Return a value as every user may see it. A login is half of a credential."""
+    if text and key in ("mail.user", "mail.password"):
+        return HIDDEN
+    return re.sub(r"://\S*@", f"://{HIDDEN}@", text)[:EVENT_VALUE_MAX] or '""'
+
+
 DEFAULTS = {key: text_of(Config(), key) for key in SETTINGS}
 
 
@@ -188,4 +197,9 @@ def checked(key: str, text: str, lab: Mapping[str, str]) -> str:
     except ConfigError as error:
         hint = error.hint or f"{key}: {SETTINGS[key].meaning}"
         raise InvalidError(str(error).removeprefix("the new value: "), hint=hint) from None
+    if SETTINGS[key].is_retention and 0 < (parse_duration(text, DAY) or 0) < 1:
+        raise InvalidError(
+            f"{key} is {text!r}, which is less than a day",
+            hint="a retention counts whole days, as in 1d, 12w, 6mo or 1y",
+        )
     return text and text_of(config, key)

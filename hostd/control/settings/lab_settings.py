@@ -13,9 +13,10 @@ from hostd.control.settings import catalog
 from hostd.control.settings.catalog import DEFAULTS, SETTINGS, SWITCHES, shown, text_of
 from hostd.control.settings.follower import SettingsFollower
 from hostd.control.settings.lab_view import LabView
+from hostd.control.settings.retention import Retention
 from hostd.control.usage.shares import Shares
 from hostd.errors import ConflictError, InvalidError, VersionMismatchError
-from hostd.model.lab_settings import LabSetting
+from hostd.model.lab_settings import LabSetting, SettingEffect
 from hostd.model.policy import PolicyChange
 from hostd.store import Sealer, Store
 from hostd.store.lab.settings import SCHEMA, SetLabSetting
@@ -33,6 +34,7 @@ class LabSettings:
     sealer: Sealer
     follower: SettingsFollower
     shares: Shares
+    retention: Retention
     _changing: asyncio.Lock = field(default_factory=asyncio.Lock)
     """A value is checked against the others, so changes take turns."""
 
@@ -77,6 +79,26 @@ class LabSettings:
             notes=tuple(f"{each.found}. To do: {each.fix}" for each in view.problems(key)),
         )
 
+    async def show(self, key: str) -> LabSetting:
+        """Return one switch or setting. Raises InvalidError for a key that is not the lab's."""
+        if key not in SWITCHES:
+            catalog.require_lab_key(key)
+        return next(each for each in await self.list_all() if each.id == key)
+
+    async def effect_of(self, key: str, text: str | None) -> SettingEffect:
+        """Return what a value would delete, or with None the default. Raises InvalidError."""
+        if key in SWITCHES:
+            return SettingEffect()
+        catalog.require_lab_key(key)
+        if not SETTINGS[key].is_retention:
+            return SettingEffect()
+        view = await self.follower.refresh()
+        lab = {name: value for name, value in view.lab.items() if name != key}
+        if text is not None:
+            lab[key] = catalog.checked(key, text, view.lab)
+        new_days = LabView(lab, view.hosts).longest_retention(key)
+        return await self.retention.effect(key, int(view.longest_retention(key)), int(new_days))
+
     async def change_policy(self, wanted: PolicyChange, admin: str) -> None:
         """Turn switches on or off. The queue follows at once."""
         await self.store.propose(SetPolicy(at_us=self.clock.wall_us(), **asdict(wanted)))
@@ -93,6 +115,7 @@ class LabSettings:
             ConflictError: the change would cut the lab off from its content.
             VersionMismatchError: a host runs a release that would ignore the setting.
         """
+        effect = await self.effect_of(key, text)
         if key in SWITCHES and text is not None:
             if (is_on := parse_boolean(text)) is None:
                 raise InvalidError(f"{key} is {text!r}, expected on or off")
@@ -100,7 +123,8 @@ class LabSettings:
         else:
             async with self._changing:
                 await self._change_setting(key, text, admin)
-        return next(each for each in await self.list_all() if each.id == key)
+        setting = await self.show(key)
+        return replace(setting, notes=(*setting.notes, effect.text)) if effect.text else setting
 
     async def _change_setting(self, key: str, text: str | None, admin: str) -> None:
         catalog.require_lab_key(key)

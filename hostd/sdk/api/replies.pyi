@@ -1376,6 +1376,10 @@ class ServedModelInfo(TypedDict):
     requests_running: int
     created_at_us: int
 
+class SettingEffect(TypedDict):
+    deletes: int
+    text: str
+
 class ShareInfo(TypedDict):
     kind: Literal["group", "user"]
     name: str

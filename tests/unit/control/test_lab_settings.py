@@ -11,7 +11,12 @@ from hostd.cli.group import run_command_line
 from hostd.config import load
 from hostd.control.settings.catalog import DEFAULTS, SETTINGS, checked
 from hostd.control.settings.lab_view import LabView, ReportedHost
+from hostd.errors import ConfigError
+from hostd.model.jobs import JobProgram, JobTerms
+from hostd.store.artifacts import AddArtifacts, record_owners
 from hostd.store.hosts import RecordHost
+from hostd.store.job_volumes import KeepJob
+from hostd.store.jobs import AddJob, JobStatus
 from hostd.store.lab.settings import HostReport, Override, ReportHostSettings, SetLabSetting
 from hostd.store.raft import Membership
 from tests.daemon_process import ROOT
@@ -69,6 +74,12 @@ def test_wrong_keys_and_values_are_refused_with_the_reason(host, cluster):
     for key, value, reason in [
         ("limits.job_day", "3", "did you mean limits.job_days?"),
         ("limits.job_days", "0", "expected 1 to 3650"),
+        ("limits.job_days", "6m", "minutes or months"),
+        ("limits.results_days", "1y 6M", "minutes or months"),
+        ("limits.image_days", "6:00", "less than a day"),
+        ("slurm.qos", "[" * 5_000, "expected a table"),
+        ("build.registries", "{a=" * 3_000, "expected a table"),
+        ("slurm.partitions", "9" * 5_000, "expected a table"),
         ("limits.job_days", "", "expected a number"),
         ("limits.job_hours_max", "nan", "expected 0 to"),
         ("slurm", "maybe", "expected on or off"),
@@ -196,3 +207,64 @@ def test_guide_lists_every_setting_and_whether_it_needs_a_restart():
     rows = re.findall(r"^\|(.*)\|(.*)\|$", (ROOT / "docs/guides/lab-settings.md").read_text(), re.M)
     found = {k: "restart" in when for keys, when in rows for k in re.findall(r"\w+\.\w+", keys)}
     assert found == {key: each.needs_restart for key, each in SETTINGS.items()}
+
+
+@pytest.mark.parametrize(("text", "days"), [("6 months", "180"), ("1y", "365"), ("2880m", "2")])
+def test_a_retention_takes_every_clear_unit(text, days):
+    assert checked("limits.job_days", text, {}) == days
+
+
+def test_an_ambiguous_retention_in_a_hosts_file_is_refused(tmp_path):
+    (file := tmp_path / "hostd.toml").write_text('limits.job_days = "6m"')
+    with pytest.raises(ConfigError, match="minutes or months"):
+        load(environ={}, path=file)
+
+
+@pytest.fixture
+def old_results(host):
+    """Three jobs and a call are five days old, and one of those jobs is kept."""
+    propose = host.parts.store.propose
+    at_us = host.clock.wall_us() - 5 * 86_400 * 10**6
+    status = JobStatus(state="succeeded", ended_at_us=at_us)
+    fixed = {"name": "j", "owner": "ada", "environment": "main", "layers": (), "status": status}
+    for job in ("fc-1", "fc-2", "fc-3"):
+        host.do(propose(AddJob(at_us=1, id=job, terms=JobTerms(), program=JobProgram(), **fixed)))
+    host.do(propose(KeepJob(at_us=1, id="fc-3", is_kept=True)))
+    host.do(propose(AddArtifacts(at_us=at_us, call_id="fc-4", files=(("f", "blake3:0", 1),))))
+    host.do(propose(record_owners("fc-4", ["ada"], at_us)))
+
+
+def test_a_shorter_retention_says_what_it_deletes(cluster, old_results):
+    assert "deletes" not in cluster("set", "limits.job_days", "90")
+    assert "of 0 finished jobs" in cluster("unset", "limits.job_days")
+    assert "of 2 finished jobs" in cluster("set", "limits.job_days", "4")
+    assert "results of 1 call " in cluster("set", "limits.results_days", "4")
+    assert "deletes" not in cluster("set", "limits.image_days", "0")
+    assert "deletes 0 of the unused images" in cluster("set", "limits.image_days", "90")
+
+
+@pytest.mark.parametrize(("answer", "days"), [("n", 30), ("y", 4)])
+def test_a_terminal_is_asked_before_results_go(
+    host, cluster, old_results, monkeypatch, answer, days
+):
+    monkeypatch.setattr("hostd.cli.cluster.is_terminal", lambda _: True)
+    monkeypatch.setattr("sys.stdin", io.StringIO(f"{answer}\n"))
+    said = cluster("set", "limits.job_days", "4", fails=answer == "n")
+    assert "2 finished jobs within an hour. Go on?" in said
+    assert host.parts.config.limits.job_days == days
+
+
+def test_events_have_the_old_and_the_new_value_but_no_login(cluster, capsys):
+    cluster("set", "limits.job_days", "12w")
+    cluster("unset", "limits.job_days")
+    cluster("set", "mail.user", "postmaster")
+    cluster("set", "mail.password", "sesame")
+    cluster("set", "slurm", "on")
+    run_command_line(["events", "-o", "json"])
+    assert {each["text"] for each in json.loads(capsys.readouterr().out)["items"]} == {
+        "changed the setting limits.job_days from 30 to 84",
+        "unset the setting limits.job_days from 84 to 30",
+        'changed the setting mail.user from "" to (hidden)',
+        'changed the setting mail.password from "" to (hidden)',
+        "changed the cluster's policy: slurm from off to on",
+    }

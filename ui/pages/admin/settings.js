@@ -26,6 +26,17 @@ function effectOf(setting) {
   return `It takes effect ${setting.needs_restart ? "when a host restarts" : "at once"}.`;
 }
 
+/**
+ * Says what a shorter retention would delete. Without a value, it is about the default.
+ * @param {{setting: api.LabSetting, value?: string}} props
+ */
+function Deletions({ setting, value }) {
+  const query = value === undefined ? "" : `?value=${encodeURIComponent(value)}`;
+  const path = `/cluster/settings/${setting.id}/effect${query}`;
+  const { data } = useResource(titleOf(setting) === "Retention" ? path : null, "state");
+  return data?.deletes ? html`<p class="banner warn">Take care: ${data.text}.</p>` : null;
+}
+
 /** @param {{setting: api.LabSetting}} props */
 function Actions({ setting }) {
   const { id, choices, is_secret: isSecret } = setting;
@@ -37,7 +48,9 @@ function Actions({ setting }) {
     ${setting.source === "lab" && titleOf(setting) !== "Switches" && html`
       <${Action} key="reset" text="Reset" what=${`Reset ${id}?`} method="DELETE" ...${common}
         consequence=${`Its default is ${setting.default || "empty"}. ${effectOf(setting)}`}
-        done=${`${id} is reset`} command=${`hostctl cluster unset ${id}`} />`}
+        done=${`${id} is reset`} command=${`hostctl cluster unset ${id}`}>
+        <${Deletions} setting=${setting} />
+      <//>`}
     <${Action} key="change" text="Change" what=${`Change ${id}`} method="PUT" ...${common}
       body=${() => values} consequence=${`${setting.meaning} ${effectOf(setting)}`}
       command=${`hostctl cluster set ${commandLine([id, isSecret ? "-" : values.value])}`}
@@ -45,6 +58,7 @@ function Actions({ setting }) {
       <label>Value ${choices.length
         ? html`<select ...${field("value")}>${options}</select>`
         : html`<input ...${kind} ...${field("value")} />`}</label>
+      <${Deletions} setting=${setting} value=${values.value} />
     <//>`;
 }
 

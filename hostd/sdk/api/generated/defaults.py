@@ -89,6 +89,7 @@ DEFAULTS: dict[str, dict[str, object]] = {
     'ScheduleInfo': {'is_failing': False},
     'SecretInfo': {'owner': '', 'is_private': False},
     'ServedModelInfo': {'hint': '', 'volume_version': None},
+    'SettingEffect': {'deletes': 0, 'text': ''},
     'ShareInfo': {'notes': []},
     'ShareRule': {'group': '', 'weight': 1.0, 'gpus_guaranteed': 0, 'gpus_max': None, 'gpu_hours_max': None, 'queued_max': None},
     'SignInOptions': {'provider': '', 'web_urls': []},

@@ -276,6 +276,7 @@ OPERATIONS = {
     "show_sandbox": "GET /api/v1/sandboxes/{} SandboxInfo",
     "show_secret": "GET /api/v1/secrets/{} SecretInfo",
     "show_session": "GET /api/v1/session Identity",
+    "show_setting_effect": "GET /api/v1/cluster/settings/{}/effect SettingEffect",
     "show_sign_in_options": "GET /api/v1/sign-in SignInOptions",
     "show_slurm_cluster": "GET /api/v1/slurm/cluster SlurmCluster",
     "show_slurm_image": "POST /api/v1/slurm/jobs/{}/image SlurmImage",
