@@ -115,6 +115,7 @@ def api_parts(daemon: Assembly) -> Parts:
             work.dispatcher,
             host.attachments,
             control.host_directories,
+            control.job_rights,
             state.lab,
         ),
     )

@@ -17,6 +17,7 @@ from hostd.cloud.controller.cloud_setup import PoolEditor
 from hostd.cloud.controller.cloud_trials import PoolTrials
 from hostd.compat.v0_1 import calls_as_jobs
 from hostd.control.access.guest_requests import GuestRequests
+from hostd.control.access.job_rights import JobRights
 from hostd.control.access.users import Users
 from hostd.control.apps.apps import Apps
 from hostd.control.apps.artifacts import Artifacts
@@ -389,7 +390,8 @@ class Control:
         self.provenance = Provenance(state.config, store, clock, images, fs, work.jobs, self.jobs)
         self.job_inputs = JobInputs(store, clock, images, content.copies, work.jobs, self.job_files)
         self.shared_jobs = SharedJobs(store, clock)
-        runs = ScheduledJobs(store, self.jobs)
+        self.job_rights = JobRights(store, self.host_directories)
+        runs = ScheduledJobs(store, self.jobs, self.job_rights)
         self.schedules = Schedules(store=store, durable=work.durable, jobs=runs, clock=clock)
         self.job_diffs = JobDiffs(store, images, fs)
         index = OriginIndex(state.config.data_dir / "origins.db")

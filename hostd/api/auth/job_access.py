@@ -1,24 +1,24 @@
-"""Decides who may read a job, and which jobs the code in a container may submit."""
+"""Decides who may read or queue a job, and which jobs the code in a container may submit."""
 
 from __future__ import annotations
 
 from aiohttp import web
-from msgspec.structs import asdict
+from msgspec.structs import asdict, replace
 
 from hostd.api.auth.admission import caller_of, identity_of, owner_of
 from hostd.api.auth.border import check_environment
-from hostd.api.auth.ownership import acts_for, is_exempt
+from hostd.api.auth.ownership import acts_for, check_objects, is_exempt
 from hostd.api.auth.parts import auth_parts
 from hostd.api.auth.sandbox_border import check_given
 from hostd.api.auth.unix_identity import author_of
 from hostd.api.route import body_of
-from hostd.control.pipelines.submission import AdmittedJob, check_still_user
+from hostd.control.pipelines.submission import AdmittedJob
 from hostd.control.work.job_views import Found, resolve_job
 from hostd.errors import PermissionDeniedError
 from hostd.functions import Scheduler
 from hostd.ids import ContainerId
-from hostd.model import FunctionSpec, VolumeMount
-from hostd.model.jobs import NewJob
+from hostd.model.jobs import JobProgram, JobTerms, NewJob
+from hostd.scheduler.bound_to_lab import wish_of
 from hostd.store import Store
 from hostd.store.job_records import JobRow
 
@@ -45,19 +45,55 @@ async def job_reader(store: Store, request: web.Request) -> None:
     await readable_job(store, request, request.match_info["id"])
 
 
+async def check_rights(
+    request: web.Request, owner: str, terms: JobTerms, program: JobProgram
+) -> None:
+    """Refuse to queue a job with anything that its owner may not have now."""
+    rights = auth_parts(request).job_rights
+    if caller_of(request) is None and identity_of(request).name == owner:
+        role = identity_of(request).role
+    else:
+        role = await rights.role_of(owner, terms, program)
+    await rights.check(owner, role, terms, program)
+
+
+async def check_may_queue(request: web.Request, found: Found) -> None:
+    """Apply ``check_rights`` to a stored job that is rerun or released."""
+    await check_rights(request, found.row.owner, found.row.terms, found.row.program)
+
+
 async def admitted(request: web.Request, wanted: NewJob) -> AdmittedJob:
-    """Return a new job with the facts about who has sent it."""
+    """Check a new job's rights, and return it with the facts about who has sent it."""
     parts, submitted_by = auth_parts(request), ""
     if (caller := caller_of(request)) is None:
         user_id = identity_of(request).user_id
     elif (parent := await _job_of(parts.store, caller)) is not None:
         user_id, submitted_by = parent.program.user_id, f"job {parent.id}"
+        wanted = _with_cloud_of_parent(wanted, parent.terms.cloud, submitted_by)
     else:
         function = parts.dispatcher.function_of(caller)
         user_id, submitted_by = "", f"function {function.spec.name} of app {function.app_id}"
+        wanted = _with_cloud_of_parent(wanted, wish_of(function.spec).cloud, submitted_by)
+    # The inputs are still names here. They are checked when they are resolved.
+    program = JobProgram(
+        secrets=tuple(wanted.secrets), mounts=tuple(wanted.mounts), user_id=user_id
+    )
+    await check_rights(request, author_of(request), JobTerms(work_class=wanted.work_class), program)
     return AdmittedJob(
         **asdict(wanted), user_id=user_id, submitted_by=submitted_by, reads_all=is_exempt(request)
     )
+
+
+def _with_cloud_of_parent(wanted: NewJob, cloud: str, parent: str) -> NewJob:
+    """Keep a job in the lab if the code that submits it, and gives it files, must stay there."""
+    if cloud != "never":
+        return wanted
+    if wanted.cloud == "only":
+        raise PermissionDeniedError(
+            f"{parent} must stay in the lab, so it cannot give a job --cloud only",
+            hint="a person can submit such a job",
+        )
+    return replace(wanted, cloud="never")
 
 
 async def _job_of(store: Store, caller: ContainerId) -> JobRow | None:
@@ -83,11 +119,10 @@ async def new_job(
             hint="its owner allows that with "
             + ("hostctl submit --allow-submit" if parent else "@app.function(allow_submit=True)"),
         )
-    await check_still_user(store, author_of(request), parent.program.user_id if parent else "")
     check_environment(request, wanted.environment)
     image_id = None if request.query.get("dry_run") == "1" else wanted.image_id
     await check_given(store, function, image_id, wanted.secrets, wanted.mounts)
-    await _check_volumes(store, author_of(request), function.spec, wanted)
+    await check_objects(request, wanted.secrets, wanted.mounts)
     terms, notify = (parent.terms, parent.program.notify) if parent else (None, ())
     beyond = {
         "a schedule, which would go on after it": wanted.schedule is not None,
@@ -102,19 +137,3 @@ async def new_job(
         raise PermissionDeniedError(
             f"{title} cannot give a job {refused[0]}", hint="a person can submit such a job"
         )
-
-
-async def _check_volumes(store: Store, author: str, own: FunctionSpec, wanted: NewJob) -> None:
-    """A function has its callers' rights only during their calls, and a job would outlast those."""
-    mounted = {(e.volume_id, e.read_only) for e in own.mounts if isinstance(e, VolumeMount)}
-    for mount in wanted.mounts if store.policy.ownership else ():
-        if not isinstance(mount, VolumeMount):
-            continue
-        row = await store.objects.find(mount.volume_id)
-        if row is None or row.owner_name in ("", author):
-            continue
-        is_closed = row.is_private or (row.is_protected and not mount.read_only)
-        if is_closed and mounted.isdisjoint({(row.id, False), (row.id, mount.read_only)}):
-            raise PermissionDeniedError(
-                f"volume {row.name} belongs to {row.owner_name}, and the job would be {author}'s"
-            )

@@ -14,15 +14,20 @@ from aiohttp import web
 from hostd.api.auth.admission import caller_of, identity_of, is_from_host, owner_of
 from hostd.api.auth.parts import auth_parts
 from hostd.api.auth.unix_identity import check_account_owner, has_host_directories, is_admin
+from hostd.control.access.object_rights import (
+    objects_in,
+    private_error,
+    read_only_error,
+    written_volumes,
+)
 from hostd.control.apps.deployments import Deployments
 from hostd.control.hosts.host_client import HERE
 from hostd.errors import PermissionDeniedError
 from hostd.functions import Scheduler
 from hostd.functions.variants import Reference, variant_of
-from hostd.model import BucketMount, HostMount, Mount, VolumeMount, may
+from hostd.model import HostMount, Mount, may
 from hostd.model.apps import JOB_MODULE
 from hostd.store import ObjectRow
-from hostd.store.sealing import PREFIX as SEALED
 
 
 def is_exempt(request: web.Request) -> bool:
@@ -67,11 +72,7 @@ def may_use(request: web.Request, row: ObjectRow) -> bool:
 def check_use(request: web.Request, row: ObjectRow) -> None:
     """Refuse another user's private secret or volume; PermissionDeniedError."""
     if not may_use(request, row):
-        raise PermissionDeniedError(
-            f"{row.kind} {row.name} belongs to {row.owner_name} and is private",
-            hint=f"{row.owner_name} can share it: hostctl {row.kind} share {row.name};"
-            " one of your own needs another name",
-        )
+        raise private_error(row)
 
 
 def check_write(request: web.Request, row: ObjectRow) -> None:
@@ -80,27 +81,9 @@ def check_write(request: web.Request, row: ObjectRow) -> None:
         return
     if (caller := caller_of(request)) is not None:  # Code may write what it has mounted so.
         mounts = auth_parts(request).dispatcher.function_of(caller).spec.mounts
-        if row.id in _written_volumes(mounts):
+        if row.id in written_volumes(mounts):
             return
-    raise PermissionDeniedError(
-        f"volume {row.name} belongs to {row.owner_name}, and others may only read it",
-        hint=f"mount it read-only: --volume {row.name}:PATH:ro, or volume.read_only() in the SDK",
-    )
-
-
-def _written_volumes(mounts: Iterable[Mount]) -> set[str]:
-    return {m.volume_id for m in mounts if isinstance(m, VolumeMount) and not m.read_only}
-
-
-def objects_in(secrets: Iterable[str], mounts: Iterable[Mount]) -> set[str]:
-    """The ids of the secrets and volumes that a container would get."""
-    ids = set(secrets)
-    for mount in mounts:
-        if isinstance(mount, VolumeMount):
-            ids.add(mount.volume_id)
-        elif isinstance(mount, BucketMount) and mount.secret is not None:
-            ids.add(mount.secret)
-    return {each for each in ids if not each.startswith(SEALED)}
+    raise read_only_error(row)
 
 
 async def check_objects(
@@ -109,7 +92,7 @@ async def check_objects(
     """Apply ``check_use`` and ``check_write`` to what a container would get, where it exists."""
     if is_exempt(request):
         return
-    written = _written_volumes(mounts)
+    written = written_volumes(mounts)
     for object_id in sorted(objects_in(secrets, mounts)):
         if (row := await auth_parts(request).store.objects.find(object_id)) is not None:
             check_use(request, row)

@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from aiohttp import web
 
 from hostd.config import Config
+from hostd.control.access.job_rights import JobRights
 from hostd.control.hosts.host_directories import HostDirectories
 from hostd.functions import Scheduler
 from hostd.peer.guest_store import Lab
@@ -28,6 +29,7 @@ class AuthParts:
     dispatcher: Scheduler
     attachments: Attachments
     host_directories: HostDirectories
+    job_rights: JobRights
     lab: Lab | None
 
 

@@ -12,11 +12,10 @@ from blake3 import blake3
 from msgspec.structs import replace
 
 from hostd.api.auth import owner_rules
-from hostd.api.auth.admission import Who, check_may, owner_of
-from hostd.api.auth.job_access import job_reader, may_read, readable_job
+from hostd.api.auth.admission import Who, owner_of
+from hostd.api.auth.job_access import check_rights, job_reader, may_read, readable_job
 from hostd.api.auth.ownership import (
     acts_for,
-    check_attachments,
     check_owner,
     check_use,
     is_exempt,
@@ -147,8 +146,6 @@ async def replay_job(
     program = replace(
         program, env=program.env | wanted.env, secrets=(*program.secrets, *wanted.secrets)
     )
-    if found.row.terms.work_class == "urgent":
-        check_may(request, "operator")
     # The replay writes to copies, so it need only be allowed to read the volumes.
     directories = [program.directory] if await store.live_volumes.of_job(found.row.id) else []
     mounts = [
@@ -156,7 +153,7 @@ async def replay_job(
         for e in program.mounts
         if e.path not in (*program.input_volumes(), *directories)
     ]
-    await check_attachments(request, program.secrets, mounts)
+    await check_rights(request, who.name, found.row.terms, replace(program, mounts=tuple(mounts)))
     row, notes = await provenance.replay(found, program, wanted.id, who)
     return replace(await job_views.details_of(Found(row), forecasts=False), notes=notes)
 

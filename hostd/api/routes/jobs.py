@@ -8,10 +8,10 @@ from typing import get_args
 from aiohttp import web
 from msgspec.structs import replace
 
-from hostd.api.auth.admission import Who, check_may, owner_of
+from hostd.api.auth.admission import Who, owner_of
 from hostd.api.auth.border import own_job
-from hostd.api.auth.job_access import admitted, new_job
-from hostd.api.auth.ownership import check_attachments, check_objects, check_owner
+from hostd.api.auth.job_access import admitted, check_may_queue, new_job
+from hostd.api.auth.ownership import check_objects, check_owner
 from hostd.api.auth.unix_identity import (
     author_of,
     check_account_owner,
@@ -29,7 +29,7 @@ from hostd.control.work.job_views import Found, JobFilter, JobViews, resolve_job
 from hostd.control.work.job_workspaces import JobWorkspaces
 from hostd.control.work.jobs import Jobs
 from hostd.control.work.slurm_jobs import SlurmJobs
-from hostd.errors import InvalidError, PermissionDeniedError
+from hostd.errors import InvalidError
 from hostd.functions.schedules import Schedules
 from hostd.jobs.controller import JobController
 from hostd.model.jobs import (
@@ -69,16 +69,8 @@ async def submit_job(
     wanted: NewJob,
 ) -> web.Response:
     """Submit a job."""
-    if wanted.work_class == "urgent":
-        try:
-            check_may(request, "operator")
-        except PermissionDeniedError as error:
-            raise PermissionDeniedError(
-                f"--class urgent: {error.text}", hint="--priority moves it among your own jobs"
-            ) from None
     if wanted.slurm is None:  # Else mail that cannot be sent is a note.
         check_notify(config, wanted.notify)
-    await check_attachments(request, wanted.secrets, wanted.mounts)
     wanted = await admitted(request, wanted)
     is_dry = request.query.get("dry_run") == "1"
     if wanted.slurm is None:
@@ -189,7 +181,9 @@ async def release_job(
     store: Store, job_views: JobViews, jobs: Jobs, request: web.Request
 ) -> JobDetails:
     """Let a held job start."""
-    await jobs.release(found := await _own(store, request))
+    found = await _own(store, request)
+    await check_may_queue(request, found)
+    await jobs.release(found)
     return await job_views.details_of(found, forecasts=False)
 
 
@@ -199,6 +193,7 @@ async def rerun_job(
 ) -> JobDetails:
     """Run a job again, with what was changed in its workspace if it has one."""
     found = await _own(store, request)
+    await check_may_queue(request, found)
     notes = await job_updates.update(found, JobUpdate(rerun=True), owner_of(request))
     return replace(await job_views.details_of(found, forecasts=False), notes=notes)
 
@@ -220,6 +215,8 @@ async def update_job(
     found, wanted = await _own(store, request), await body_of(request, JobUpdate)
     if changes_program(wanted):
         await check_may_change_program(request, found)
+    if wanted.rerun:
+        await check_may_queue(request, found)
     notes = await job_updates.update(found, wanted, owner_of(request))
     return replace(await job_views.details_of(found, forecasts=False), notes=notes)
 

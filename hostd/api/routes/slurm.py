@@ -5,6 +5,7 @@ from __future__ import annotations
 from aiohttp import web
 
 from hostd.api.auth.admission import Owner, Who, caller_of, identity_of
+from hostd.api.auth.job_access import check_may_queue
 from hostd.api.route import body_of, reply, route, whole_number
 from hostd.clock import Clock
 from hostd.config import Config
@@ -171,7 +172,9 @@ async def requeue_slurm_job(
     store: Store, slurm_jobs: SlurmJobs, request: web.Request, who: Owner, ref: str
 ) -> SlurmSubmitted:
     """Start a job again, for scontrol."""
-    await slurm_jobs.requeue(await _own(store, request, ref), who)
+    found = await _own(store, request, ref)
+    await check_may_queue(request, found)
+    await slurm_jobs.requeue(found, who)
     return SlurmSubmitted(id=ref)
 
 
@@ -189,7 +192,9 @@ async def release_slurm_job(
     store: Store, jobs: Jobs, request: web.Request, ref: str
 ) -> SlurmSubmitted:
     """Let a held job start, for scontrol."""
-    await jobs.release(await _own(store, request, ref))
+    found = await _own(store, request, ref)
+    await check_may_queue(request, found)
+    await jobs.release(found)
     return SlurmSubmitted(id=ref)
 
 

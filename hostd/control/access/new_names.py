@@ -36,7 +36,7 @@ async def giving_names(
         owned = await store.user_names.owned_by(name, with_slurm_jobs=name in links)
         if not owned:
             fresh.append(name)
-        elif name in links or not await asyncio.to_thread(_is_host_admin, name):
+        elif name in links or not await asyncio.to_thread(is_host_admin, name):
             things = ", ".join(f"{kind}: {count:,}" for kind, count in owned.items())
             raise ConflictError(
                 f"the name {name} still owns what its earlier holder has made ({things})",
@@ -57,7 +57,7 @@ async def note_departure(store: Store, clock: Clock, name: str, account: str) ->
         await store.propose(LinkUnixAccount(at_us=clock.wall_us(), user_name=name, account=account))
 
 
-def _is_host_admin(name: str) -> bool:
+def is_host_admin(name: str) -> bool:
     """Return whether a Unix account works under its own name on this host's socket. Blocks."""
     account = find_account(name)
     return account is not None and gid_of_group("hostd") in (account.gid, *account.groups)

@@ -9,7 +9,8 @@ from zoneinfo import ZoneInfo
 
 from msgspec.structs import replace
 
-from hostd.control.pipelines.submission import check_still_user, with_inputs
+from hostd.control.access.job_rights import JobRights
+from hostd.control.pipelines.submission import with_inputs
 from hostd.control.work.job_views import resolve_job
 from hostd.control.work.jobs import Jobs
 from hostd.errors import (
@@ -35,6 +36,7 @@ class ScheduledJobs:
 
     store: Store
     jobs: Jobs
+    rights: JobRights
 
     async def start(self, fire: RecordFire, request_id: str = "") -> None:
         """Add the run with its record. One that is refused is added as a job that has failed."""
@@ -43,10 +45,9 @@ class ScheduledJobs:
         try:
             self.jobs.check_count(open_jobs, run.owner)
             self.jobs.time_limit_s(run.terms.time_s)
-            is_operator = await check_still_user(self.store, run.owner, run.program.user_id)
-            if run.terms.work_class == "urgent" and not is_operator:
-                raise PermissionDeniedError("--class urgent needs the role operator")
-            reads_all = is_operator or not self.store.policy.ownership
+            role = await self.rights.role_of(run.owner, run.terms, run.program)
+            await self.rights.check(run.owner, role, run.terms, run.program)
+            reads_all = self.rights.is_exempt(role)
             run = await with_inputs(self.store, run, template.program.inputs, reads_all=reads_all)
             run = await self.jobs.shared_directories.renew(run, template.id)
         except _REFUSALS as error:

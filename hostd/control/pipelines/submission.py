@@ -14,7 +14,7 @@ from hostd.functions import calendar
 from hostd.ids import new_id
 from hostd.jobs.job import Job
 from hostd.jobs.options import Condition, Dependency, parse_array, parse_dependency
-from hostd.model import Schedule, VolumeMount, may
+from hostd.model import Schedule, VolumeMount
 from hostd.model.jobs import JobInput, NewJob
 from hostd.store import Store
 from hostd.store.jobs import AddJob
@@ -80,20 +80,25 @@ def _is_within(path: str, top: str) -> bool:
     return f"{path}/".startswith(f"{top}/")
 
 
+async def check_input_shared(store: Store, source: Found, reader: str) -> None:
+    """Refuse as an input a colleague's job that is not shared with the reader."""
+    row = source.row
+    if row.owner not in ("", reader) and not await store.job_readers.has(row, reader):
+        raise PermissionDeniedError(
+            f"--input: {source.title} belongs to {row.owner}",
+            hint=f"{row.owner} can share it: hostctl job share {row.id}",
+            option="input",
+        )
+
+
 async def _readable(store: Store, job: AddJob, ref: str, *, reads_all: bool) -> Found:
     try:
         source = await resolve_job(store, ref)
     except (NotFoundError, ConflictError) as error:
         raise type(error)(f"--input: {error.text}", hint=error.hint, option="input") from None
     row = source.row
-    if not (
-        reads_all or row.owner in ("", job.owner) or await store.job_readers.has(row, job.owner)
-    ):
-        raise PermissionDeniedError(
-            f"--input: {source.title} belongs to {row.owner}",
-            hint=f"{row.owner} can share it: hostctl job share {row.id}",
-            option="input",
-        )
+    if not reads_all:
+        await check_input_shared(store, source, job.owner)
     if job.program.submitted_by and row.environment != job.environment:
         raise PermissionDeniedError(
             f"--input: {source.title} is in environment {row.environment}, and this code runs in"
@@ -216,21 +221,3 @@ def refuse_template(found: Found, what: str) -> None:
             f"{found.title} {state}, so {what} does not apply to it",
             hint="submit it again" if found.row.status.ended_at_us and not template else run,
         )
-
-
-async def check_still_user(store: Store, name: str, user_id: str) -> bool:
-    """Refuse a job on behalf of somebody who could not submit it; return if they are an operator.
-
-    Args:
-        user_id: the id that the owner had, if they were a user and that is on record.
-    """
-    try:
-        user = await store.users.find(user_id or name)
-    except NotFoundError:
-        if user_id or await store.user_names.since_us(name):
-            raise PermissionDeniedError(f"its owner {name} has been deleted") from None
-        return True  # It is an admin of the hosts, who needs no user.
-    if user.is_disabled or not may(user.role, "user"):
-        why = "is disabled" if user.is_disabled else "is a viewer"
-        raise PermissionDeniedError(f"its owner {name} {why}, and may not submit jobs")
-    return may(user.role, "operator")

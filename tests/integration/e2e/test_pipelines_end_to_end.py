@@ -1,7 +1,11 @@
 """Jobs read each other's files, repeat, submit jobs and are shared, on a real daemon."""
 
 import json
+import os
+import sqlite3
 import uuid
+from contextlib import closing
+from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
@@ -45,6 +49,11 @@ def output(job):
 
 def run_now(user, template):
     return user.job(user.api.call(routes.run_now(template.object_id))["id"])
+
+
+def stored(daemon, sql, *values):
+    with closing(sqlite3.connect(f"file:{daemon.data_dir}/state.db?mode=ro", uri=True)) as db:
+        return [row[0] for row in db.execute(sql, values)]
 
 
 def secret_of(user, value):
@@ -306,3 +315,121 @@ def test_a_colleagues_replay_names_what_it_lacks_and_takes_their_own_values(lab)
     assert output(bo.job(replay.stdout.strip())) == ["bo 2 input rows"]
     job.share(variables=True)
     assert output(bo.job(job.object_id).replay(secrets=[own])) == ["bo 1 input rows"]
+
+
+@pytest.mark.parametrize("what", ["volume", "writing", "secret", "input", "class"])
+def test_every_way_into_the_queue_has_the_rights_of_that_moment(lab, what):
+    ada, bo = lab.ada, lab.bo
+    if what == "input":
+        source = submit(ada, "true")
+        source.share()
+        options = {"inputs": {"/in": source}}
+        revoke = routes.share_job(source.object_id, body={"is_shared": False})
+    elif what == "class":
+        lab.admin.call(routes.change_user(bo.name, body={"role": "operator"}))
+        options = {"work_class": "urgent"}
+        revoke = routes.change_user(bo.name, body={"role": "user"})
+    else:
+        if what == "secret":
+            thing = secret_of(ada, "old")
+            ada.run("secret", "share", thing.name)
+            options = {"secrets": [thing]}
+        else:
+            thing = hostd.Volume.from_name(ada.volume(), client=ada.client)
+            options = {"volumes": {"/v": thing}}
+        sharing = {"is_private": what != "writing", "is_protected": what == "writing" or None}
+        revoke = routes.share_object(thing.hydrate().object_id, body=sharing)
+    ended = submit(bo, "true", **options)
+    held = submit(bo, "true", hold=True, **options)
+    template = submit(bo, "true", schedule=RARELY, **options)
+    output(ended)
+    (number,) = stored(bo.daemon, "SELECT number FROM jobs WHERE id = ?", ended.object_id)
+
+    lab.admin.call(revoke)
+
+    reason = "needs the role operator" if what == "class" else f"belongs to {ada.name}"
+    ways = [
+        lambda: submit(bo, "true", **options),
+        ended.rerun,
+        lambda: ended.rerun(retries=1),
+        lambda: lab.admin.call(routes.rerun_job(ended.object_id)),
+        lambda: bo.api.call(routes.requeue_slurm_job(str(number))),
+        held.release,
+    ]
+    if what != "writing":  # A replay writes to a copy.
+        ways.append(ended.replay)
+    for way in ways:
+        with pytest.raises(PermissionDeniedError, match=reason):
+            way()
+    assert reason in run_now(bo, template).info()["reason"]
+
+
+LATE_DRIVER = """
+import sys, time, hostd
+volume = hostd.Volume.from_name(sys.argv[1])
+def tried(**options):
+    try:
+        return hostd.Job.submit("true", cpu=0.1, hold=True, **options).info()["cloud"]
+    except hostd.exception.Error as error:
+        return error.code
+print(tried(volumes={"/v": volume}), tried(cloud="only"), flush=True)
+while not volume.listdir("/"):
+    time.sleep(0.1)
+print(tried(volumes={"/v": volume}))
+"""
+
+
+def test_a_child_stays_in_the_lab_and_gets_no_volume_that_has_become_private(lab):
+    name = lab.bo.volume()
+    (lab.ada.directory / "driver.py").write_text(LATE_DRIVER)
+    volumes = {"/v": hostd.Volume.from_name(name, client=lab.ada.client)}
+    parent = submit(
+        lab.ada, f"python driver.py {name}", volumes=volumes, cloud="never", allow_submit=True
+    )
+    wait_for("the first children", lambda: any(e.stream == "stdout" for e in parent.logs.fetch()))
+    lab.bo.run("volume", "unshare", name)
+    lab.bo.put(name, new="confidential")
+    assert output(parent) == ["never permission_denied", "permission_denied"]
+
+
+def test_a_viewer_sees_neither_what_a_setup_exports_nor_the_names_of_files(lab):
+    ada, viewer = lab.ada, lab.cy
+    lab.admin.call(routes.change_user(viewer.name, body={"role": "viewer"}))
+    (ada.directory / ".env").write_text("export WANDB_API_KEY=sesame-1\n")
+    setups = ["source .env", "export OTHER=sesame-2"]
+    with pytest.warns(UserWarning, match="has exported WANDB_API_KEY"):
+        job = submit(ada, "echo $WANDB_API_KEY$OTHER | wc -c", setup=setups)
+    assert output(job) == ["17"]
+    image = job.info()["image_id"]
+
+    assert ada.api.call(routes.show_image(image))["config"]["env"]["OTHER"] == "sesame-2"
+    builds = [
+        f"/logs/{e['id']}"
+        for e in viewer.api.call(routes.list_builds())["items"]
+        if e["owner"] == ada.name
+    ]
+    for user in (viewer, lab.bo):
+        for path in ("/images", f"/images/{image}", "/builds", "/events", *builds):
+            assert b"sesame" not in user.client.read(f"/api/v1{path}"), path
+        for request in (routes.list_job_files(job.object_id), routes.list_artifacts(job.object_id)):
+            with pytest.raises(PermissionDeniedError):
+                user.api.call(request)
+    with pytest.raises(PermissionDeniedError):
+        viewer.client.read(f"/api/v1/images/{image}/archive")
+
+
+def test_the_files_of_a_call_are_recorded_with_its_caller_and_its_author(lab, daemon):
+    app = hostd.App(lab.ada.name)
+
+    @app.function(name="write", serialized=True, cpu=0.1)
+    def write():
+        Path(os.environ["HOSTD_OUTPUT"], "f").write_text("result")
+        return hostd.current_function_call_id()
+
+    app.deploy(client=lab.ada.client)
+    try:
+        call = lab.bo.json("call", f"{app.name}.write")
+    finally:
+        lab.ada.run("-y", "app", "stop", app.name)
+    owners = stored(daemon, "SELECT path FROM artifacts WHERE call_id = ?", f"owners of {call}")
+    assert sorted(owners) == [lab.ada.name, lab.bo.name]
