@@ -130,7 +130,7 @@ def test_an_array_has_tasks_with_logs_and_files(tab, jobs):
     expect(page.locator(".preview td").first).to_have_text("2")
     other = tab(user="ada").open(f"/jobs/{jobs['seeds']}?tab=files")
     expect(other.locator("main")).to_contain_text("only cleo and operators")
-    expect(other.get_by_role("cell", name="2/loss.csv")).to_be_visible()
+    expect(other.get_by_role("cell", name="2/loss.csv")).to_have_count(0)
     expect(other.get_by_role("link", name="Download")).to_have_count(0)
 
 

@@ -168,6 +168,16 @@ def test_an_admin_changes_and_resets_a_setting_whose_value_stays_text(tab, host)
     one.wrong.clear()  # The browser notes the refusal.
 
 
+def test_a_shorter_retention_shows_what_it_deletes_before_it_is_set(tab):
+    page = tab().open("/admin?tab=settings")
+    effect = {"deletes": 2, "text": "it deletes 2 finished jobs"}  # This lab has no old jobs.
+    page.route(re.compile(r"job_days/effect\?value=1w$"), lambda route: route.fulfill(json=effect))
+    entry = page.locator("li", has=page.get_by_text("limits.job_days", exact=True))
+    entry.get_by_role("button", name="Change").click()
+    page.get_by_label("Value").fill("1w")
+    expect(page.locator("dialog")).to_contain_text(effect["text"])
+
+
 def test_an_admin_invites_people_and_sees_who_has_not_accepted(tab, host, api):
     page = tab().open("/admin?tab=invitations")
     act(page, "Invite people", **{"User names": "bob, cleo"})

@@ -17,6 +17,9 @@ const TITLES = [
   [/^(cache|build)\./, "Mirrors"],
 ];
 
+/** A retention that is typed to its end, so that the daemon need not refuse it. */
+const DURATION = /^\s*([1-9][\d.]*)\s*([hdwy]|mo|(hour|day|week|month|year)s?)?\s*$/i;
+
 /** @param {api.LabSetting} setting */
 const titleOf = ({ id }) => TITLES.find(([pattern]) => pattern.test(id))?.[1] ?? "Web and network";
 
@@ -33,7 +36,9 @@ function effectOf(setting) {
 function Deletions({ setting, value }) {
   const query = value === undefined ? "" : `?value=${encodeURIComponent(value)}`;
   const path = `/cluster/settings/${setting.id}/effect${query}`;
-  const { data } = useResource(titleOf(setting) === "Retention" ? path : null, "state");
+  const isComplete = value === undefined || DURATION.test(value);
+  const isAsked = titleOf(setting) === "Retention" && isComplete;
+  const { data } = useResource(isAsked ? path : null, "state");
   return data?.deletes ? html`<p class="banner warn">Take care: ${data.text}.</p>` : null;
 }
 
