@@ -59,9 +59,11 @@ async def _withheld(
 def _without_variables(info: ImageInfo) -> ImageInfo:
     # Release 0.4.0 has stored the commands with their values.
     history = [without_values(step) for step in info.history]
+    # A switch is no credential, and clients read the one that makes an ENTRYPOINT run.
+    env = {name: text if text in ("0", "1") else HIDDEN for name, text in info.config.env.items()}
     return replace(
         info,
-        config=replace(info.config, env=dict.fromkeys(info.config.env, HIDDEN)),
+        config=replace(info.config, env=env),
         history=history,
         title=info.title if history == info.history else title_of(history),
     )

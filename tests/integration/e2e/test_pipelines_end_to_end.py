@@ -396,13 +396,14 @@ def test_a_viewer_sees_neither_what_a_setup_exports_nor_the_names_of_files(lab):
     ada, viewer = lab.ada, lab.cy
     lab.admin.call(routes.change_user(viewer.name, body={"role": "viewer"}))
     (ada.directory / ".env").write_text("export WANDB_API_KEY=sesame-1\n")
-    setups = ["source .env", "export OTHER=sesame-2"]
+    setups = ["source .env", "export OTHER=sesame-2 SWITCH=1"]
     with pytest.warns(UserWarning, match="has exported WANDB_API_KEY"):
         job = submit(ada, "echo $WANDB_API_KEY$OTHER | wc -c", setup=setups)
     assert output(job) == ["17"]
     image = job.info()["image_id"]
 
     assert ada.api.call(routes.show_image(image))["config"]["env"]["OTHER"] == "sesame-2"
+    assert lab.bo.api.call(routes.show_image(image))["config"]["env"]["SWITCH"] == "1"
     builds = [
         f"/logs/{e['id']}"
         for e in viewer.api.call(routes.list_builds())["items"]
