@@ -19,7 +19,7 @@ from tests import debian
 from tests.kept import kept
 
 REBOOT = 75
-TIMEOUT_S = 3_600
+TIMEOUT_S = 7_200
 PACKAGES = (
     *("linux-image-amd64", "systemd-sysv", "dbus", "udev", "python3", "sudo", "curl"),
     "nfs-kernel-server",
