@@ -25,7 +25,7 @@ MYPY_CLIENT := $(VENV)/bin/mypy hostd/cli hostd/sdk --follow-imports silent --ex
 # What CI leaves to `make test-slow` and `make test-vm`.
 QUICK := not long and not vm
 
-.PHONY: help setup demo demo-cloud bundle lock client-types lint-ui test test-extended test-fast fuzz test-root test-cluster test-slow test-vm test-release soak soak-files sim sim-storage sim-cloud mutants bench screenshots fmt lint type type-clients house check clean
+.PHONY: help setup demo demo-cloud bundle lock client-types lint-ui test test-extended test-slice test-fast fuzz test-root test-cluster test-slow test-vm test-release soak soak-files sim sim-storage sim-cloud mutants bench screenshots fmt lint type type-clients house check clean
 
 help: ## This list
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/\1\t\2/p' Makefile | expand -t 16
@@ -63,6 +63,10 @@ test: $(TEST_READY) ## The unit tests, and the main paths with real containers, 
 
 test-extended: $(TEST_READY) ## The other tests of CI: faults, lost hosts, earlier releases, NFS, other Pythons
 	$(STRICT) $(PYTEST) $(SIDE_BY_SIDE) -m "extended and $(QUICK)"
+
+test-slice: $(TEST_READY) ## The few long tests whose turn it is on this commit; CI runs them
+	modules=$$($(PYTHON) -m tests.support.slices) && echo "$$modules" && \
+	$(STRICT) $(PYTEST) $(SIDE_BY_SIDE) -m "long and not vm" $$modules
 
 test-fast: $(TEST_READY) ## Tests that need neither root nor network
 	$(STRICT) $(PYTEST) $(SIDE_BY_SIDE) -m "not root and not cluster and $(QUICK)"

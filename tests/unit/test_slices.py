@@ -1,0 +1,26 @@
+"""The slice of the long tests that CI runs."""
+
+import pytest
+
+from tests.daemon_process import ROOT
+from tests.support.slices import BUDGET_S, POOL, slice_of
+
+COMMITS = [f"{number:040x}" for number in range(200)]
+
+
+def test_commit_always_gets_the_same_slice():
+    assert [slice_of(each) for each in COMMITS] == [slice_of(each) for each in COMMITS]
+
+
+def test_every_slice_fits_into_the_budget():
+    for commit in COMMITS:
+        assert 0 < sum(POOL[module] for module in slice_of(commit)) <= BUDGET_S
+
+
+def test_every_module_gets_its_turn():
+    assert {module for commit in COMMITS for module in slice_of(commit)} == set(POOL)
+
+
+@pytest.mark.parametrize("module", POOL)
+def test_module_of_the_pool_has_long_tests(module):
+    assert "mark.long" in (ROOT / module).read_text()
