@@ -561,11 +561,6 @@ def _convert(key: str, value: Any, wanted: Any, source: str) -> Any:
         amount = unit.parse(value, unit.length)
         if amount is None:
             raise ConfigError(f"{source}: {key} is {value!r}, expected {unit.expected}")
-        if unit.length == units.DAY and amount % 1 and re.search(r"(?i)[\d.\s]m(?![a-z])", value):
-            raise ConfigError(
-                f"{source}: {key} is {value!r}, in which m could mean minutes or months",
-                hint="write months as in 6mo, or give the number of days",
-            )
         return units.round_up(amount) if wanted is int else amount
     if key == "fs.directories" and isinstance(value, list):
         value = ",".join(map(str, value))

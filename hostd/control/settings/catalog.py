@@ -197,9 +197,19 @@ def checked(key: str, text: str, lab: Mapping[str, str]) -> str:
     except ConfigError as error:
         hint = error.hint or f"{key}: {SETTINGS[key].meaning}"
         raise InvalidError(str(error).removeprefix("the new value: "), hint=hint) from None
-    if SETTINGS[key].is_retention and 0 < (parse_duration(text, DAY) or 0) < 1:
-        raise InvalidError(
-            f"{key} is {text!r}, which is less than a day",
-            hint="a retention counts whole days, as in 1d, 12w, 6mo or 1y",
-        )
+    if SETTINGS[key].is_retention:
+        _refuse_ambiguous_retention(key, text)
     return text and text_of(config, key)
+
+
+def _refuse_ambiguous_retention(key: str, text: str) -> None:
+    """Refuse a spelling by which an admin may mean much more than it says.
+
+    A host's own file is not checked, because a daemon must start with what its release accepted.
+    """
+    days = parse_duration(text, DAY) or 0
+    hint = "a retention counts whole days, as in 1d, 12w, 6mo or 1y"
+    if days % 1 and re.search(r"(?i)[\d.\s]m(?![a-z])", text):
+        raise InvalidError(f"{key} is {text!r}, in which m could mean minutes or months", hint=hint)
+    if 0 < days < 1 and ":" in text:
+        raise InvalidError(f"{key} is {text!r}, which is less than a day", hint=hint)

@@ -11,7 +11,6 @@ from hostd.cli.group import run_command_line
 from hostd.config import load
 from hostd.control.settings.catalog import DEFAULTS, SETTINGS, checked
 from hostd.control.settings.lab_view import LabView, ReportedHost
-from hostd.errors import ConfigError
 from hostd.model.jobs import JobProgram, JobTerms
 from hostd.store.artifacts import AddArtifacts, record_owners
 from hostd.store.hosts import RecordHost
@@ -209,15 +208,16 @@ def test_guide_lists_every_setting_and_whether_it_needs_a_restart():
     assert found == {key: each.needs_restart for key, each in SETTINGS.items()}
 
 
-@pytest.mark.parametrize(("text", "days"), [("6 months", "180"), ("1y", "365"), ("2880m", "2")])
+@pytest.mark.parametrize(
+    ("text", "days"), [("6 months", "180"), ("1y", "365"), ("2880m", "2"), ("12h", "1")]
+)
 def test_a_retention_takes_every_clear_unit(text, days):
     assert checked("limits.job_days", text, {}) == days
 
 
-def test_an_ambiguous_retention_in_a_hosts_file_is_refused(tmp_path):
+def test_a_daemon_starts_with_a_retention_that_its_release_accepted(tmp_path):
     (file := tmp_path / "hostd.toml").write_text('limits.job_days = "6m"')
-    with pytest.raises(ConfigError, match="minutes or months"):
-        load(environ={}, path=file)
+    assert load(environ={}, path=file).limits.job_days == 1
 
 
 @pytest.fixture
