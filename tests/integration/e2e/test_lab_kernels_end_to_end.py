@@ -103,9 +103,13 @@ def kill_daemon_and_server(daemon):
     daemon.start()
 
 
-def test_the_kernel_serves_a_writable_volume(daemon, volume):
-    mount = submit(daemon, volume, "--wait", "grep ' /data ' /proc/mounts")
+@pytest.mark.parametrize("suffix", [":ro", ""])
+def test_the_kernel_serves_a_volume(daemon, volume, suffix):
+    job = ("submit", "--wait", "--no-files", "--volume", f"{volume.name}:/data{suffix}")
+    script = "grep ' /data ' /proc/mounts; ls -A /data; tail -c 10 /data/other"
+    mount, *seen = output(daemon, *job, script).splitlines()
     assert f"{daemon.run_dir}/images/im-" in mount
+    assert seen == ["other", "set", "0123456789"]
 
 
 def test_renamed_and_touched_files_are_committed_with_their_content(daemon, volume):

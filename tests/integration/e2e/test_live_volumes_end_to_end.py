@@ -194,7 +194,8 @@ def test_a_volume_changes_its_kind_with_all_its_files(lab):
     volume.job("mkdir step; echo 1 > step/w", "--wait")
     with pytest.raises(ConflictError, match="is versioned"):
         hostd.Volume.from_name(volume.name, live=True, client=lab.ada.client).hydrate()
-    failing = ("submit", "--no-files", "--wait", *volume.mount, f"cd /runs; {rename}")
+    across_mounts = rename.replace("'best'", "'/best'")  # This one gets EXDEV on every kernel.
+    failing = ("submit", "--no-files", "--wait", *volume.mount, f"cd /runs; {across_mounts}")
     assert "convert NAME --live" in refusal(lab.ada, *failing)
     volume("convert", "--live")
     with volume.running(rename):
