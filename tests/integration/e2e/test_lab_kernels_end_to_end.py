@@ -33,6 +33,8 @@ def daemon(request):
     process.kernel = request.param
     with process:
         yield process
+    # Later modules get this store, and must not find that its added disk is missing.
+    (process.data_dir / "cas" / "directories.json").unlink(missing_ok=True)
 
 
 @pytest.fixture

@@ -20,7 +20,7 @@ from hostd import kernel
 from hostd.errors import ConflictError, InvalidError, NotFoundError, PermissionDeniedError
 from hostd.model.work import WORK_KINDS
 from tests.cluster.lab import wait_for
-from tests.daemon_process import free_port
+from tests.daemon_process import free_port, shared_data_dir
 from tests.support.patient_hostctl import completions
 from tests.support.work_kinds import Order, started
 from tests.support.workspaces import workspace_lab
@@ -36,6 +36,7 @@ each_enterable_kind = pytest.mark.parametrize("kind", [e for e in WORK_KINDS if 
 @pytest.fixture(scope="module", params=["6.8", "5.15"])
 def lab(request, tmp_path_factory):
     os.environ[kernel.SWITCH_VARIABLE] = request.param
+    shared_data_dir.cache_clear()  # Each kernel begins with an empty state.
     with workspace_lab(tmp_path_factory, **{"web.listen": f"127.0.0.1:{free_port()}"}) as made:
         made.root = Person(made.host, made.host.client(), {})
         made.order = Order(made.ada, made.image, tmp_path_factory.mktemp("work"))
