@@ -213,8 +213,7 @@ class Template(Workload):
         try:
             layer = template_files.written_layer(root, placed, shop.cas, shop.images)
         except InvalidError as error:
-            text = "it renamed a file of the image, or changed its mode or owner"
-            raise ContainerStartError(text) from error
+            raise ContainerStartError(error.text) from error
         self.layer = layer
         self.held_bytes = self.container.cgroup.held_bytes()
 

@@ -272,7 +272,6 @@ REFUSED = {
     "import fcntl; fcntl.flock(k := open('/tmp/k', 'w'), fcntl.LOCK_EX)": "a lock on /tmp/k",
     "import mmap; m = mmap.mmap(-1, 64 << 20)": "mapped as shared memory",
     "open('/dev/shm/x', 'w').close()": "/dev/shm/x",
-    "os.chmod('/usr/bin/ls', 0o700)": "changed its mode",
     "sys.argv[0] == 'f' and os.getppid() == 1 and 'seeds' in str(sys.modules) and os._exit(3)": "exited with status 3",
     "from hostd.runner import namespaces as n; n.TEMPLATE_CAPABILITIES = ()": "differs from a container in CapPrm",
     "from hostd.runner import namespaces as n; n.Kernel.fork_as_init = n.Kernel.fork; os.close = id": "no new child",
@@ -295,6 +294,13 @@ async def test_without_a_template_it_starts_the_ordinary_way_and_says_why(
         assert REFUSED[text] in box.notes
     assert host.runtime.statistics().created == created + 1, "the refusal is remembered"
     await host.until(lambda: not template_ids(host))
+
+
+async def test_a_copy_has_the_files_of_the_image_that_its_template_has_renamed(host: Any) -> None:
+    text = "LS = open('/usr/bin/ls', 'rb').read(); os.rename('/usr/bin/ls', '/usr/bin/list')"
+    box = Box(host, defined(host, text))
+    assert await box.is_copy()
+    assert await box.ask("open('/usr/bin/list', 'rb').read() == LS")
 
 
 @pytest.mark.parametrize("change", ["/site/libgone.so", None])
