@@ -23,6 +23,8 @@ T = TypeVar("T")
 
 UPGRADE = "/api/v1/upgrade"
 DOWNLOAD_TIMEOUT_S = 60.0
+BEGIN_TIMEOUT_S = 600.0
+"""The leader fetches and hashes the whole archive before it answers that the hosts install it."""
 INSTALL_TIMEOUT_S = 2_000.0
 """Somewhat more than the hosts give their installers."""
 CHANGE_TIMEOUT_S = 180.0
@@ -163,7 +165,8 @@ def _download(bundle: str, path: Path) -> Path:
 
 def _install(settings: Settings, plan: Item) -> None:
     wanted = {"version": plan["version"], "digest": plan["digest"]}
-    settings.request("POST", f"{UPGRADE}/install", wanted)
+    timeout_s = max(settings.timeout_s, BEGIN_TIMEOUT_S)
+    settings.client().request("POST", f"{UPGRADE}/install", wanted, timeout=timeout_s)
 
     def done() -> list[Item] | None:
         hosts = settings.request("GET", UPGRADE)["items"]

@@ -166,6 +166,7 @@ class Upgrades:
         self._cas = cas
         self._begin_anew = begin_anew
         self._progress = Progress()
+        self._last_digest: Digest | None = None
         self._wanted = asyncio.Queue[Bundle](1)
 
     def offer(self, peers: Peers) -> None:
@@ -224,9 +225,12 @@ class Upgrades:
             ConflictError: another one is being installed, or hostd came here by other means.
         """
         if self._progress.state == "installing":
+            if bundle.digest == self._last_digest:
+                return self._progress  # An interrupted `upgrade apply` is being repeated.
             raise ConflictError(f"hostd {self._progress.version} is being installed here already")
         _prefix()
         self._wanted.put_nowait(bundle)
+        self._last_digest = bundle.digest
         self._progress = Progress("installing", bundle.version)
         return self._progress
 

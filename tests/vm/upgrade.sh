@@ -7,7 +7,8 @@ SHARE=/share
 # shellcheck source=tests/vm/main_job.sh
 . /share/main_job.sh
 
-upgrade() { hostctl upgrade apply /share/next/hostd-*.tar; }
+# The hostctl of 0.4.0 gives the leader only this long to hash the archive.
+upgrade() { hostctl --timeout 10m upgrade apply /share/next/hostd-*.tar; }
 
 trap finish EXIT
 cd /root

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from hostd.errors import InvalidError, VersionMismatchError
+from hostd.errors import ConflictError, InvalidError, VersionMismatchError
 from hostd.model import PROTOCOL_VERSION
-from hostd.peer.upgrade import check_bundle
+from hostd.peer.upgrade import Bundle, Progress, Upgrades, check_bundle
 from hostd.store import SCHEMA_VERSION
 from tests.bundle import bundle_of
 
@@ -29,3 +29,13 @@ def test_versions_that_do_not_fit_are_refused() -> None:
 def test_other_files_are_refused(content: bytes) -> None:
     with pytest.raises(InvalidError, match="no bundle of hostd"):
         check_bundle(content)
+
+
+async def test_an_installation_under_way_accepts_only_its_own_bundle_again(monkeypatch, tmp_path):
+    monkeypatch.setattr("hostd.peer.upgrade.installed_in", lambda: tmp_path)
+    upgrades = Upgrades(data_dir=tmp_path, fs=None, cas=None, begin_anew=None)
+    await upgrades.install(Bundle("9.9.9", "first"))
+
+    assert await upgrades.install(Bundle("9.9.9", "first")) == Progress("installing", "9.9.9")
+    with pytest.raises(ConflictError, match="being installed here already"):
+        await upgrades.install(Bundle("9.9.9", "second"))
