@@ -194,6 +194,8 @@ class JobTerms(Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The job is the template of this schedule."""
     requeues: bool = True
     """False: a task that was preempted or lost fails."""
+    is_resumable: bool = False
+    """Its owner has said that a later attempt continues from the last checkpoint."""
     is_as_user: bool = False
     """It runs as its Unix user, by the leave of ``Policy.slurm``."""
     function_id: str = ""
@@ -225,6 +227,8 @@ class JobProgram(Struct, frozen=True, kw_only=True, omit_defaults=True):
     """What only the host that runs a job must know of it."""
 
     command: tuple[str, ...] = ()
+    resume_args: tuple[str, ...] = ()
+    """An attempt that may find a checkpoint gets these arguments too (``jobs/resuming.py``)."""
     directory: str = "/root"
     env: dict[str, str] = {}
     secrets: tuple[str, ...] = ()
