@@ -78,9 +78,12 @@ def _split(line: str, *, has_arguments: bool) -> list[str]:
 
 def _refuse_activation(words: Sequence[str]) -> None:
     if words[:2] in (["conda", "activate"], ["module", "load"], ["mamba", "activate"]):
+        hint = f"{_PACKAGES}; --requirements also takes environment.yml"
+        if workspace := os.environ.get("HOSTD_WORKSPACE"):
+            hint = f"run that here first, and then submit with --workspace {workspace}"
         raise InvalidError(
             f"{' '.join(words[:2])} needs the shell of your own machine, which a job does not have",
-            hint=f"{_PACKAGES}; --requirements also takes environment.yml",
+            hint=hint,
         )
 
 
@@ -113,10 +116,12 @@ def _refuse_other_files(words: Sequence[str]) -> None:
     path = "" if position is None else words[position]
     suffix = os.path.splitext(path)[1].lower()
     if suffix == ".ipynb":
+        submit = "hostctl submit --pip nbconvert --pip ipykernel"
+        if workspace := os.environ.get("HOSTD_WORKSPACE"):
+            submit = f"pip install nbconvert ipykernel; hostctl submit --workspace {workspace}"
         raise InvalidError(
             f"{path} is a notebook, which cannot be run as a script",
-            hint="hostctl submit --pip nbconvert --pip ipykernel"
-            f" jupyter nbconvert --to notebook --execute {shlex.quote(path)}",
+            hint=f"{submit} jupyter nbconvert --to notebook --execute {shlex.quote(path)}",
         )
     if not path or os.path.isabs(path) or suffix in SUFFIXES:
         return

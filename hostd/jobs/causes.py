@@ -27,6 +27,8 @@ _PROGRAMS = ("ffmpeg", "ffprobe", "git", "gcc", "g++", "nvcc", "ninja", "java", 
 _MISSING_PROGRAM = (
     "the image does not have this program: add it with --project, --apt, --pip or --image"
 )
+_IMAGE_OPTION = re.compile(r"--(?:project|pip|apt|requirements|image|setup|python|extra)\b")
+"""A job from a workspace takes none of these."""
 
 
 def _missing_module(found: re.Match[str], job: JobRow) -> str:
@@ -60,6 +62,11 @@ def _missing_file(found: re.Match[str], job: JobRow) -> str:
     if path in _PROGRAMS:
         return _MISSING_PROGRAM
     is_outside = path.startswith(("/", "..", "~")) and not path.startswith(job.program.directory)
+    if is_outside and job.program.workspace:
+        return (
+            f"the job has the files of workspace {job.program.workspace} as they were at its"
+            " submission, without /tmp and ~/.cache; bring other data with --volume or --host-dir"
+        )
     if is_outside:
         return (
             "a job has only its image and the directory from which it was submitted;"
@@ -218,11 +225,22 @@ def cause_of(reason: str, job: JobRow) -> FailureCause:
     for rule in _RULES:
         if found := re.search(rule.pattern, reason):
             hint = rule.hint if isinstance(rule.hint, str) else rule.hint(found, job)
+            if job.program.workspace and _IMAGE_OPTION.search(hint):
+                hint = _workspace_hint(rule.code, job)
             return FailureCause(code=rule.code, reason=reason, hint=hint)
     if tells_of_lost_peer(reason) and job.terms.nodes > 1:
         hint = f"it lost contact with another rank; hostctl logs {job.id} has the output of all"
         return FailureCause(code="lost_peer", reason=reason, hint=hint)
     return FailureCause(code="other", reason=reason, hint=_output_hint(job))
+
+
+def _workspace_hint(code: str, job: JobRow) -> str:
+    """Say how a job from a workspace gets what an option would add to another job's image."""
+    workspace = f"workspace {job.program.workspace}"
+    if code == "missing_environment":
+        return f"leave that line out, activate the environment in {workspace}, and submit there"
+    what = "the right versions of its packages" if code == "wrong_version" else "what is missing"
+    return f"install {what} in {workspace}; hostctl job rerun --code {job.id} then takes that over"
 
 
 def _output_hint(job: JobRow) -> str:

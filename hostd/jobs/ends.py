@@ -17,6 +17,8 @@ from hostd.store.job_records import JobRow
 from hostd.units import memory_text, spell_limit, spell_memory
 
 _NOT_EXECUTED = re.compile(rb"ERROR \(catatonit:\d+\): failed to exec pid1: (.+)")
+_STOP_SIGNALS = ("SIGTERM", "SIGINT")
+"""A trainer that gets one of these saves its work and exits, often with the status 0."""
 
 
 def tells_of_full_disk(why: str) -> bool:
@@ -89,7 +91,19 @@ def name_end(
         status = 127 if not_executed.startswith("No such file") else 126
         text = f"ended with exit status {status}: {job.program.command[0][:200]}: {not_executed}"
         return End("failed", text, status=status)
+    return _name_exit(job, kept, status, output)
+
+
+def _name_exit(job: JobRow, kept: KeptAttempt, status: int, output: Sequence[LogLine]) -> End:
+    """Name the end of a command that has run, and has exited without an order to stop."""
+    error = error_line(output)
     text = f"ended with exit status {status}"
+    warning = _warning_signal(job, kept)
+    if warning in _STOP_SIGNALS:
+        text = f"{time_limit_reason(job)}: it {text} after the warning {warning}"
+        return End("timed_out", text)
+    if warning:
+        text += f" after {warning} had warned it of its time limit"
     if status - 128 in set(signal.Signals):
         number = signal.Signals(status - 128)
         text += f": killed by {number.name} ({signal.strsignal(number)})"
@@ -98,4 +112,16 @@ def name_end(
         text += f": {error}"
     elif status and (message := last_message(output)):
         text += f"; its last message was: {message}"
-    return End("failed" if status else "succeeded", text, is_plain=True)
+    return End("failed" if status else "succeeded", text, is_plain=not warning)
+
+
+def _warning_signal(job: JobRow, kept: KeptAttempt) -> str:
+    """Return the name of the ``--signal`` that an attempt got before its time limit, if any.
+
+    A limit that was raised afterwards does not take the signal back. A Slurm job is judged by its
+    exit status alone, as in Slurm.
+    """
+    warning = job.program.signal
+    if warning is None or job.program.slurm is not None:
+        return ""
+    return warning.name if kept.is_warned or kept.was_warned else ""

@@ -88,10 +88,11 @@ class CUDAFit:
             return [f"{text}, so it takes only the other GPUs"]
         elif build.name == cuda.TORCH:
             text += ", so it will fail or compute on the processor"
-        return [f"warning: {text}; {remedy(build, cards)}"]
+        has_workspace = request.overlay is not None and bool(request.overlay.layers)
+        return [f"warning: {text}; {remedy(build, cards, has_workspace=has_workspace)}"]
 
 
-def remedy(build: Build, cards: Collection[Card]) -> str:
+def remedy(build: Build, cards: Collection[Card], *, has_workspace: bool = False) -> str:
     """Return what makes an image run on these GPUs."""
     ways = []
     if build.name != cuda.TORCH:
@@ -104,7 +105,10 @@ def remedy(build: Build, cards: Collection[Card]) -> str:
         other = other._replace(
             companions=build.companions if other.version == build.version else names
         )
-        ways.append(f'add --setup "pip install {" ".join(cuda.torch_arguments(other))}"')
+        install = f'"pip install {" ".join(cuda.torch_arguments(other))}"'
+        ways.append(
+            f"run {install} in its workspace" if has_workspace else f"add --setup {install}"
+        )
     upgraded = (each._replace(driver_version="", cuda_version="") for each in cards)
     if build.cuda and not any(cuda.obstacle(build, each) for each in upgraded):
         ways.append(f"ask an admin for {cuda.newer_driver(build.cuda[0])}")

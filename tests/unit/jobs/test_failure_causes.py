@@ -9,8 +9,9 @@ from hostd.jobs.error_line import QUOTE_CHARS_MAX, error_line, last_message
 from hostd.jobs.gang_ends import end_of_gang
 from hostd.jobs.saved_state import KeptAttempt, Stop
 from hostd.model import LogLine
-from hostd.model.jobs import JobProgram, JobTerms
+from hostd.model.jobs import JobProgram, JobSignal, JobTerms
 from hostd.model.objects import HostMount
+from hostd.model.slurm import SlurmJob, SlurmWishes
 from hostd.runtime.activity import Activity
 from hostd.runtime.spec import ContainerExit
 from hostd.store.job_records import JobAttemptRow, JobRow
@@ -211,3 +212,58 @@ def test_heartbeats_are_no_work_but_light_work_and_a_gpu_are(cpu_s_by_sample, is
         cpu_s += cpu_s_by_sample[number % len(cpu_s_by_sample)]
         activity.add(2 * number, cpu_s=cpu_s, is_gpu_busy=is_gpu_busy)
     assert activity.idle_s == 300 if is_idle else activity.idle_s < 10
+
+
+def end_after(name, status, slurm=None, **state):
+    program = JobProgram(signal=JobSignal(name=name, before_s=60), slurm=slurm)
+    kept = KeptAttempt(
+        boot_id="", container=None, held=None, lib="", paths=None, earlier=None,
+        memory_limit_mib=0, deadline_s=0, **state,
+    )  # fmt: skip
+    exited = ContainerExit(exit_code=status, signal=None, oom=False, peak_bytes=0)
+    return name_end(job()._replace(program=program), kept, exited, "")
+
+
+@pytest.mark.parametrize("state", ["is_warned", "was_warned"])
+@pytest.mark.parametrize(
+    ("name", "status", "outcome"),
+    [
+        ("SIGTERM", 0, "timed_out"),
+        ("SIGTERM", 143, "timed_out"),
+        ("SIGINT", 1, "timed_out"),
+        ("SIGUSR1", 0, "succeeded"),
+        ("SIGUSR1", 3, "failed"),
+    ],
+)
+def test_an_exit_after_the_warning_names_the_signal(name, status, outcome, state):
+    end = end_after(name, status, **{state: True})
+    assert end.outcome == outcome
+    assert name in end.reason
+    assert not end.is_plain
+
+
+def test_an_exit_before_the_warning_is_a_success():
+    assert end_after("SIGTERM", 0).outcome == "succeeded"
+
+
+def test_a_slurm_job_is_judged_by_its_exit_status():
+    slurm = SlurmJob(wishes=SlurmWishes(), key="")
+    assert end_after("SIGTERM", 0, slurm, is_warned=True).outcome == "succeeded"
+
+
+@pytest.mark.parametrize(
+    "reason",
+    [
+        "No module named 'yaml'",
+        "No module named 'ours'",
+        "libGL.so.1: cannot open shared object file",
+        "conda: command not found",
+        "ended with exit status 127",
+        "No such file or directory: 'ffmpeg'",
+        "cannot import name 'x'",
+    ],
+)
+def test_a_job_from_a_workspace_is_sent_there_for_its_packages(reason):
+    hint = cause_of(reason, job()._replace(program=JobProgram(workspace="dev"))).hint
+    assert "in workspace dev" in hint
+    assert "--" not in hint.replace("--code", "")
