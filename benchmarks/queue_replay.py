@@ -6,6 +6,10 @@ on from its last checkpoint and loses another minute. A job's wait is all its ti
 work; a *first* job is one of up to 8 GPUs whose user had nothing running or queued.
 Of every 25th job that has to wait, the forecast at its submission is judged: ``learned_%`` of them
 are within a factor of 2, or 10 minutes, of the true wait.
+
+With --resuming-every N, only every Nth sweep is resumable, and the other jobs start over. With
+--samples, the file is a raw trace with the columns submission_time, duration and num_gpu, from
+which so many labs are drawn; the last line has their means.
 """
 
 from __future__ import annotations
@@ -14,6 +18,7 @@ import argparse
 import csv
 import itertools
 import json
+import random
 import statistics
 from collections import Counter
 from dataclasses import dataclass, replace
@@ -27,6 +32,7 @@ from hostd.scheduler.loop import Allocator
 from hostd.scheduler.plan import Start
 from hostd.scheduler.request import AllocationRequest, Demand
 from hostd.scheduler.resources import Resources
+from hostd.scheduler.rules import Rules
 from tests.fakes.virtual_clock import VirtualClock, VirtualTimers
 
 HOUR_S = 3_600
@@ -35,6 +41,10 @@ PROTECTED_S = 600
 """``limits.preempt_after_s``."""
 RESTART_S = 60
 SLOWDOWN_FLOOR_S = 600
+LOAD = 0.75
+USERS = 20
+SWEEP_GAP_S = 300
+LIMITS_H = (1, 2, 4, 8, 12, 24, 48, 72, 168, 336, 720, 1_440)
 JUDGED_EVERY = 25
 FORECAST_PASSES_MAX = 200
 """In place of the daemon's bound on processor time, so that each run gives the same."""
@@ -61,10 +71,14 @@ class Job:
 class Replay:
     """One run; also the allocator's clock."""
 
-    def __init__(self, jobs: list[Job], hosts: int, checkpoint_s: float) -> None:
+    def __init__(
+        self, jobs: list[Job], hosts: int, checkpoint_s: float, resuming_every: int = 1
+    ) -> None:
         self.jobs = {str(job.id): job for job in jobs}
         self.total = hosts * GPUS_PER_HOST
         self.checkpoint_s = checkpoint_s
+        self.resuming_every = resuming_every
+        self.judges_forecasts = True
         self.now_s = 0
         self.allocator = Allocator(self, VirtualTimers(VirtualClock()))
         rules = replace(
@@ -92,6 +106,10 @@ class Replay:
 
     monotonic_us = wall_us
 
+    def resumes(self, key: str) -> bool:
+        """Return whether a job continues from its checkpoints, and is submitted as resumable."""
+        return self.jobs[key].sweep % self.resuming_every == 0
+
     def submit(self, job: Job) -> None:
         """Queue a job, again after a preemption."""
         request = AllocationRequest(
@@ -104,6 +122,7 @@ class Replay:
             count=job.hosts,
             time_limit_s=job.limit_s,
             is_preemptible=True,
+            is_resumable=self.resumes(str(job.id)),
         )
         self.allocator.submit(request, self.start)
 
@@ -143,6 +162,8 @@ class Replay:
             for key in dict.fromkeys(self.preempted):
                 ran_s = self.stop(key)
                 saved_s = max(0, int(ran_s - ran_s % self.checkpoint_s) - RESTART_S)
+                if not self.resumes(key):
+                    saved_s = 0
                 self.left[key] -= saved_s
                 self.lost += (ran_s - saved_s) * self.jobs[key].gpus
                 self.preemptions += 1
@@ -175,7 +196,8 @@ class Replay:
                 self.submit(job)
             self.settle()
             for job in arrived:
-                if job.id % JUDGED_EVERY == 0 and str(job.id) not in self.first_begun:
+                is_judged = self.judges_forecasts and job.id % JUDGED_EVERY == 0
+                if is_judged and str(job.id) not in self.first_begun:
                     self.foretell(job)
         return self.figures(last_submit_s)
 
@@ -223,23 +245,85 @@ def p95(values: list[int]) -> int:
     return sorted(values)[int(0.95 * (len(values) - 1))]
 
 
+def sampled(trace: list[dict[str, str]], hosts: int, seed: int) -> list[Job]:
+    """Draw whole sweeps from a trace up to ``LOAD``, and make up their users and time limits.
+
+    A sweep is a series of jobs of one size. Jobs for more than half of the lab are left out.
+    """
+    columns = ("submission_time", "duration", "num_gpu")
+    rows = sorted(tuple(int(float(row[name])) for name in columns) for row in trace)
+    sweeps: list[list[tuple[int, ...]]] = []
+    latest: dict[int, list[tuple[int, ...]]] = {}
+    for at_s, duration_s, gpus in rows:
+        if gpus > hosts * GPUS_PER_HOST // 2:
+            continue
+        if gpus not in latest or at_s - latest[gpus][-1][0] > SWEEP_GAP_S:
+            latest[gpus] = []
+            sweeps.append(latest[gpus])
+        latest[gpus].append((at_s, duration_s, gpus))
+    chance = random.Random(seed)
+    chance.shuffle(sweeps)
+    first_s = rows[0][0]
+    room = LOAD * hosts * GPUS_PER_HOST * (rows[-1][0] - first_s)
+    drawn = []
+    for number, sweep in enumerate(sweeps):
+        room -= sum(duration_s * gpus for _, duration_s, gpus in sweep)
+        if room < 0:
+            break  # Filling the rest would favour small sweeps.
+        (user,) = chance.choices(range(USERS), [1 / rank for rank in range(1, USERS + 1)])
+        guess_s = max(duration_s for _, duration_s, _ in sweep) * chance.uniform(1, 3)
+        limit_s = min(hours * HOUR_S for hours in LIMITS_H if hours * HOUR_S >= guess_s)
+        for at_s, duration_s, gpus in sweep:
+            drawn.append((at_s - first_s, duration_s, gpus, user, number, limit_s))
+    return [Job(number, *row) for number, row in enumerate(sorted(drawn))]
+
+
+def read_labs(options: argparse.Namespace) -> list[list[Job]]:
+    """Return the jobs of each replay."""
+    with options.lab.open(newline="", encoding="utf-8-sig") as file:
+        rows = list(csv.DictReader(file))
+    if options.samples < 1:
+        return [[Job(**{name: int(value) for name, value in row.items()}) for row in rows]]
+    seeds = range(options.first_seed, options.first_seed + options.samples)
+    return [sampled(rows, options.hosts, seed) for seed in seeds]
+
+
+def print_figures(figures: dict[str, float]) -> None:
+    """Print one line of JSON."""
+    print(json.dumps({name: round(value, 3) for name, value in figures.items()}), flush=True)
+
+
 def main() -> None:
     """Replay a file and print its figures."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("lab", type=Path, metavar="LAB.csv")
     parser.add_argument("--hosts", type=int, default=8)
     parser.add_argument("--checkpoint-s", type=float, default=1_800, help="0: no preemption")
+    parser.add_argument("--resuming-every", type=int, default=1, metavar="N")
+    parser.add_argument("--spare-after-s", type=float, default=Rules().spare_after_s)
+    parser.add_argument("--samples", type=int, default=0)
+    parser.add_argument("--first-seed", type=int, default=0)
+    parser.add_argument("--no-forecasts", action="store_true")
     options = parser.parse_args()
+    if options.resuming_every < 1:
+        parser.error("--resuming-every must be at least 1")
     try:
-        with options.lab.open(newline="", encoding="utf-8-sig") as file:
-            rows = list(csv.DictReader(file))
-        jobs = [Job(**{name: int(value) for name, value in row.items()}) for row in rows]
-    except (OSError, TypeError, ValueError) as error:
+        labs = read_labs(options)
+    except (OSError, TypeError, ValueError, LookupError) as error:
         parser.error(f"{options.lab} cannot be read as a list of jobs: {error}")
-    if not jobs or not all(1 <= job.hosts <= options.hosts for job in jobs):
-        parser.error(f"{options.lab} needs jobs, each of 1 to {options.hosts * GPUS_PER_HOST} GPUs")
-    figures = Replay(jobs, options.hosts, options.checkpoint_s).run()
-    print(json.dumps({name: round(value, 3) for name, value in figures.items()}))
+    results = []
+    for jobs in labs:
+        if not jobs or not all(1 <= job.hosts <= options.hosts for job in jobs):
+            most = options.hosts * GPUS_PER_HOST
+            parser.error(f"{options.lab} needs jobs, each of 1 to {most} GPUs")
+        replay = Replay(jobs, options.hosts, options.checkpoint_s, options.resuming_every)
+        replay.judges_forecasts = not options.no_forecasts
+        rules = replace(replay.allocator.rules, spare_after_s=options.spare_after_s)
+        replay.allocator.set_rules(rules)
+        results.append(replay.run())
+        print_figures(results[-1])
+    if len(results) > 1:
+        print_figures({key: statistics.fmean(each[key] for each in results) for key in results[0]})
 
 
 if __name__ == "__main__":

@@ -88,6 +88,7 @@ dotted name in upper case with ``_``; the flag is ``--`` and the dotted name wit
     build_steps_max = 8             of this host
     shells_max = 64                 of this host
     preempt_after_s = 600           a job runs so long before it may be preempted
+    spare_after_s = 7200            a job that is not resumable is spared after so long; 0: never
     data_wait_s = 600               a job with GPUs waits at most so long for its volumes
     gpu_idle_s = 1800               a GPU that is held and unused so long is shown and told of
     gpu_reclaim_s = 0               one unused so long goes to who waits for it; 0: never
@@ -273,6 +274,7 @@ class LimitsConfig:
     build_steps_max: int = 8
     shells_max: int = 64
     preempt_after_s: int = 600
+    spare_after_s: int = 7_200
     data_wait_s: int = 600
     gpu_idle_s: int = 1_800
     gpu_reclaim_s: int = 0
@@ -607,6 +609,7 @@ _RANGES: Mapping[str, tuple[float, float]] = {
     "limits.build_steps_max": (0, 1_000),
     "limits.shells_max": (0, 10_000),
     "limits.preempt_after_s": (0, 365 * 86_400),
+    "limits.spare_after_s": (0, 365 * 86_400),
     "limits.data_wait_s": (0, 86_400),
     "limits.gpu_idle_s": (1, 365 * 86_400),
     "limits.gpu_reclaim_s": (0, 365 * 86_400),

@@ -20,6 +20,7 @@ class Scheduling:
         self.allocator = Allocator(
             clock,
             preempt_after_s=config.limits.preempt_after_s,
+            spare_after_s=config.limits.spare_after_s,
             data_wait_s=config.limits.data_wait_s,
         )
 
@@ -27,6 +28,7 @@ class Scheduling:
             rules = replace(
                 self.allocator.rules,
                 preempt_after_s=config.limits.preempt_after_s,
+                spare_after_s=config.limits.spare_after_s,
                 data_wait_s=config.limits.data_wait_s,
             )
             self.allocator.set_rules(rules)

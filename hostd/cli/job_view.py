@@ -175,6 +175,8 @@ def facts(job: JobDetails) -> list[tuple[str, object]]:
         ("dependency", job["dependency"]),
         ("signal", job["signal"]),
         ("retries", job["retries"]),
+        ("resumable", job["is_resumable"] and "yes"),
+        ("resume args", shlex.join(job["resume_args"])),
         ("priority", job["priority"]),
         *job["task_states"],
         ("may submit", job["allow_submit"] and "yes"),

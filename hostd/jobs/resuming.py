@@ -35,6 +35,16 @@ def resumed_command(program: JobProgram) -> tuple[str, ...]:
     return _with_arguments(program.command, program.resume_args)
 
 
+def check_resume_args(program: JobProgram) -> None:
+    """Raise InvalidError if the arguments would not reach the job's program."""
+    if program.resume_args and program.slurm is not None and program.slurm.user is not None:
+        raise InvalidError(
+            "a job from sbatch takes no --resume-args",
+            hint="give --requeue, and let the script look at $SLURM_RESTART_COUNT",
+        )
+    resumed_command(program)
+
+
 def _with_arguments(command: Sequence[str], arguments: Sequence[str]) -> tuple[str, ...]:
     position = _line_position(command)
     if position is None:

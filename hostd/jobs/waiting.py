@@ -49,6 +49,7 @@ def request_of(
         priority=priority,
         work_class=terms.work_class,
         is_preemptible=True,
+        is_resumable=terms.is_resumable,
         count=terms.nodes or 1,
         copies=copies,
         image=terms.image_id,

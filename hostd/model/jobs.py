@@ -29,6 +29,7 @@ Priority = Annotated[int, Meta(ge=-1_000_000, le=1_000_000)]
 Moment = Annotated[int, Meta(ge=0, le=250_000_000_000 * 1_000_000)]
 """Microseconds since the Unix epoch, before the year 10000."""
 _Short = Annotated[str, Meta(max_length=4_096)]
+_Arguments = Annotated[list[_Short], Meta(max_length=100)]
 
 JobState = Literal["queued", "held", "running", "succeeded", "failed", "cancelled"]
 """Of a job or a task. An array runs while one of its tasks does, and fails if one has failed."""
@@ -138,6 +139,10 @@ class NewJob(Record, frozen=True, kw_only=True):
     signal: _Short = ""
     """``USR1@120``: so many seconds before the time limit, and at a preemption."""
     retries: Annotated[int, Meta(ge=0, le=100)] = 0
+    is_resumable: bool = False
+    """The command continues from its last checkpoint when it is started again."""
+    resume_args: _Arguments = []
+    """Later attempts get these arguments too. They imply ``is_resumable``."""
     array: _Short = ""
     """``0-99%8``, ``0,6,16-32``, ``0-15:4``."""
     dependency: _Short = ""
@@ -350,6 +355,8 @@ class JobDetails(JobInfo, frozen=True, kw_only=True):
     grace_s: float
     signal: str
     retries: int
+    is_resumable: bool = False
+    resume_args: list[str] = []
     cloud: CloudMode = "auto"
     spread: bool = False
     ends_with: GangEnd = "all"
@@ -417,6 +424,9 @@ class JobUpdate(Record, frozen=True, kw_only=True):
     more_time_s: Annotated[float, Meta(ge=-TIME_S_MAX, le=TIME_S_MAX)] | None = None
     """Is added to the present limit."""
     retries: Annotated[int, Meta(ge=0, le=100)] | None = None
+    is_resumable: bool | None = None
+    resume_args: _Arguments | None = None
+    """An empty list removes them, and the job is then resumable only with ``is_resumable``."""
     begin_at_us: Moment | None = None
     cpu: Annotated[float, Meta(gt=0, le=1024)] | None = None
     memory_mib: Annotated[int, Meta(ge=16, le=1 << 24)] | None = None

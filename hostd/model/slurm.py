@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from bisect import bisect_left
 from collections.abc import Sequence
 from typing import Annotated, Literal
@@ -53,7 +54,14 @@ class SlurmWishes(Record, frozen=True, kw_only=True, omit_defaults=True):
     stdout: _Text = ""
     stderr: _Text = ""
     launch: Annotated[str, Meta(max_length=8 * 2**20)] = "{}"
-    """JSON for the job's supervisor alone: script, arguments, variables."""
+    """JSON for the job's supervisor: script, arguments, variables."""
+
+    def asks_for_requeue(self) -> bool:
+        """Return whether ``--requeue`` was written out, and is not merely Slurm's default."""
+        try:
+            return json.loads(self.launch).get("asks_for_requeue") is True
+        except (ValueError, AttributeError, RecursionError):
+            return False  # The supervisor reports that it cannot read this.
 
 
 class SlurmJob(Struct, frozen=True, kw_only=True):

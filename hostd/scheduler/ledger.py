@@ -100,7 +100,7 @@ class Allocation:
     lease: Lease | None = None
     gang_id: str = ""
     saved_at_us: int = 0
-    """When it last saved its files."""
+    """When its last checkpoint was saved."""
     is_stopping: bool = False
     is_unused: bool = False
     """Its GPUs have been unused for so long that it ends for whoever needs them."""

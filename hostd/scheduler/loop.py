@@ -44,7 +44,7 @@ from hostd.scheduler.fair_share import Standings, Usage
 from hostd.scheduler.forecast import Snapshot
 from hostd.scheduler.forecaster import Forecaster
 from hostd.scheduler.ledger import Allocation, Host, Ledger
-from hostd.scheduler.notes import notes_for
+from hostd.scheduler.notes import notes_for, preemption_notes
 from hostd.scheduler.plan import History, Placement, Plan, Reclaim, Start, plan
 from hostd.scheduler.pools import Cloud
 from hostd.scheduler.queue import Queue
@@ -95,9 +95,12 @@ class Allocator:
         timers: Timers | None = None,
         *,
         preempt_after_s: float = 600,
+        spare_after_s: float = 7_200,
         data_wait_s: float = 600,
     ) -> None:
-        self.rules = Rules(preempt_after_s=preempt_after_s, data_wait_s=data_wait_s)
+        self.rules = Rules(
+            preempt_after_s=preempt_after_s, spare_after_s=spare_after_s, data_wait_s=data_wait_s
+        )
         """Changed through ``set_rules``."""
         self.reading_rules = asyncio.Lock()
         """Held by whoever reads the rules in order to set them."""
@@ -282,11 +285,20 @@ class Allocator:
                     hint="ask for less or for another host, or move it: hostctl volume move",
                 ) from error
 
-    def submission_notes(self, request: AllocationRequest) -> list[str]:
+    def submission_notes(
+        self, request: AllocationRequest, *, has_colleagues: bool = True
+    ) -> list[str]:
         """What the owner of a new request should know."""
         meanings = gpu_names.notes(request.demand.gpu, self.rules.gpu_names)
         request = gpu_names.renamed(request, self.rules.gpu_names)
-        return meanings + notes_for(request, self.queue, self.ledger, self.rules)
+        return meanings + notes_for(
+            request, self.queue, self.ledger, self.rules, has_colleagues=has_colleagues
+        )
+
+    def preemption_notes(self, job_id: str) -> list[str]:
+        """Return whether a job is spared from preemption, or waits for jobs that are."""
+        now_us = self._clock.wall_us()
+        return preemption_notes(job_id, self.queue, self.ledger, self.rules, now_us=now_us)
 
     async def forecast(self, request_ids: Collection[str]) -> dict[str, StartRange]:
         """When those of the requests that wait are expected to start."""

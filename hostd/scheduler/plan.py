@@ -494,7 +494,7 @@ class _Pass:
         for each in (one for one in others if one.gang == first.gang and not one.is_stopping):
             self.plan.reclaims.append(Reclaim(each.id, request, is_preemption=True))
             if not each.is_scavenger:
-                self._shares.add(each.held.owner, self._ledger.amounts(each), -1)
+                self._borrowed.note_preempted(each)
 
 
 def _without(candidates: list[Candidate], hosts: set[HostId]) -> list[Candidate]:

@@ -1,7 +1,7 @@
 """Which running jobs are ended for a request, because their owners have borrowed. Pure.
 
 A job is preempted only while its owner holds more than a share of what the request lacks. So it
-cannot take its room back, and nothing swings.
+cannot take its room back, and nothing swings. ``sparing.py`` protects jobs that would lose much.
 """
 
 from __future__ import annotations
@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import cached_property
 
+from hostd.scheduler import sparing
 from hostd.scheduler.feasible import lacks_gpus
 from hostd.scheduler.ledger import Allocation, Ledger
 from hostd.scheduler.reclaim import Offer, Reclaimable, Stage
@@ -27,7 +28,7 @@ def jobs_that_give_way(ledger: Ledger, rules: Rules, *, now_us: int) -> list[Rec
     found = [Reclaimable(Stage.STOPPING, 0, key) for key in sorted(ledger.stopping)]
     if rules.preempts and ledger.scavengers:
         found += [
-            Reclaimable(Stage.SCAVENGER, 0, key, loss=_loss(each, ledger, now_us))
+            Reclaimable(Stage.SCAVENGER, 0, key, loss=_loss(each, ledger, rules, now_us))
             for key, each in ledger.allocations.items()
             if each.is_scavenger and each.may_be_preempted
         ]
@@ -36,9 +37,10 @@ def jobs_that_give_way(ledger: Ledger, rules: Rules, *, now_us: int) -> list[Rec
     return found
 
 
-def _loss(job: Allocation, ledger: Ledger, now_us: int) -> float:
+def _loss(job: Allocation, ledger: Ledger, rules: Rules, now_us: int) -> float:
     """The work that a preemption would waste."""
-    unsaved_us = max(now_us - max(job.started_at_us, job.saved_at_us), 0)
+    saved_at_us = 0 if sparing.starts_over(job.request, rules) else job.saved_at_us
+    unsaved_us = max(now_us - max(job.started_at_us, saved_at_us), 0)
     return (unsaved_us + RESTART_US) * ledger.costs[job.id] * job.members
 
 
@@ -81,6 +83,28 @@ class Borrowed:
             for is_last in ((False, True) if firsts else (False,))
         ]
 
+    def has_much_to_lose(self, job: Allocation) -> bool:
+        """Return whether a job is spared while its owner is within the bound."""
+        return sparing.has_much_to_lose(job, self._rules, self.now_us)
+
+    def exceeds_bound(self, owner: str, kind: Kind, ending: Sequence[Allocation]) -> bool:
+        """Return whether an owner has more such jobs than are spared, without those that end."""
+        held = amount(self._at_stake.get(owner, {}), kind)
+        for job in filter(self.has_much_to_lose, ending):
+            held -= amount(self.ledger.amounts(job), kind) * job.members
+        return sparing.exceeds_bound(held, kind, self.shares)
+
+    def note_preempted(self, job: Allocation) -> None:
+        """Stop counting a container that this pass ends as its owner's."""
+        amounts = self.ledger.amounts(job)
+        self.shares.add(job.held.owner, amounts, -1)
+        if self.has_much_to_lose(job):
+            add_to(self._at_stake[job.held.owner], amounts, -1)
+
+    @cached_property
+    def _at_stake(self) -> dict[str, dict[Kind, float]]:
+        return sparing.held_at_stake(self.ledger, self._rules, self.now_us)
+
     @cached_property
     def _late(self) -> dict[str, frozenset[str]]:
         """For each request, the jobs that were let into its reservation and have overstayed."""
@@ -120,7 +144,7 @@ class Borrowed:
         found = []
         for job in jobs:
             order = levels[job.priority] + (job.members > 1) + 2 * (job.gang == foremost.gang)
-            loss = _loss(job, self.ledger, self.now_us)
+            loss = _loss(job, self.ledger, self._rules, self.now_us)
             found.append(Reclaimable(Stage.BORROWED, order, job.id, loss=loss))
         return found
 
@@ -157,17 +181,23 @@ class Taker:
         self, each: Reclaimable, kinds: Sequence[Kind], chosen: Sequence[Reclaimable]
     ) -> bool:
         """Whether a job makes way for what is lacking, besides those that are chosen."""
-        is_late = each.id in self.late
-        if not is_late and any(kind in self.beyond and kind not in self.firsts for kind in kinds):
-            return False
         ledger, shares = self.borrowed.ledger, self.borrowed.shares
         job = ledger.allocations[each.id]
+        may_be_spared = self.request.work_class != "urgent" and self.borrowed.has_much_to_lose(job)
+        # That a job has outlived its estimate is no reason to waste a long run.
+        is_late = each.id in self.late and not may_be_spared
+        if not is_late and any(kind in self.beyond and kind not in self.firsts for kind in kinds):
+            return False
         owner, lost = job.held.owner, dict[Kind, float]()
+        ending: list[Allocation] = []
         others = (ledger.allocations[one.id] for one in chosen if one.stage is Stage.BORROWED)
         for other in {one.gang: one for one in others if one.held.owner == owner}.values():
             if other.gang == job.gang:
                 return True  # It ends anyway.
             add_to(lost, ledger.amounts(other), other.members)
+            ending.append(other)
+        if may_be_spared:
+            kinds = [kind for kind in kinds if self.borrowed.exceeds_bound(owner, kind, ending)]
         for kind in kinds:
             share, before = shares.of(owner, kind), shares.held(owner, kind) - amount(lost, kind)
             left = round(before - amount(ledger.amounts(job), kind) * job.members, DIGITS)

@@ -183,6 +183,8 @@ class AllocationRequest:
     """Its containers count against their host's bound on simultaneous starts until ready."""
     is_preemptible: bool = False
     """Its requester ends a container when ``Allocator.on_preempt`` asks; its class says when."""
+    is_resumable: bool = False
+    """After a preemption, it continues from its last checkpoint."""
     heirs: int = 0
     """Of a HEIR: for how many of its copies jobs were preempted."""
 

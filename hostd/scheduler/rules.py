@@ -40,6 +40,8 @@ class Rules:
     preempts: bool = True
     preempt_after_s: float = 600
     """A job that is no scavenger runs so long before it may be preempted."""
+    spare_after_s: float = 7_200
+    """A job that is not resumable is spared once it has run so long. 0: all count as resumable."""
     data_wait_s: float = 600
     """A job with GPUs waits for its volumes until it has been queued for so long."""
 

@@ -57,6 +57,8 @@ class JobDraft:
         self.values = {each.key: _value(each, options[each.key], places) for each in OPTIONS}
         if self.values["gpu_memory"] and options["gpus"] is not None and not self.values["gpus"]:
             raise InvalidError("--gpu-memory cannot be given with --gpus 0")
+        if options["resume_args"] is not None:
+            _check_resume_args(self.values["resume_args"], script)
         self.name: str = self.values["name"] or _default_name(words)
         self.image = job_image(options["image"], (), ())
         environment = _environment(options, script, warn)
@@ -144,6 +146,22 @@ def _check_words(words: Sequence[str]) -> None:
     for word in words:
         if "\0" in word or not is_utf8(word):
             raise InvalidError(f"the command has {word!r:.80}, which is not UTF-8 text")
+
+
+def _check_resume_args(arguments: Sequence[str], script: Script | None) -> None:
+    """Refuse what would let a job count as resumable, although it starts over."""
+    if not arguments:
+        raise InvalidError("--resume-args is empty", hint="--resumable needs no arguments")
+    if script is None or not script.text:
+        return
+    has_shell_line = re.match(r"#!.*\b(?:ba|da|k|z)?sh\b", script.text)
+    is_shell = has_shell_line or script.path.lower().endswith(SHELL_SUFFIXES)
+    code = re.sub(r"(?m)^\s*#.*", "", script.text)
+    if is_shell and not re.search(r"\$\{?[@*#1-9]|\bgetopts\b|\bfor \w+\s*;?\s*do\b", code):
+        raise InvalidError(
+            f"{script.path} does not use its arguments, so --resume-args would have no effect",
+            hint='pass them on in the script, as in: python train.py "$@"',
+        )
 
 
 def _flags_of_table(options: Mapping[str, Any]) -> tuple[str, ...]:

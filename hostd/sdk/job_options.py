@@ -9,6 +9,7 @@ from __future__ import annotations
 import os
 import posixpath
 import re
+import shlex
 import time
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
@@ -200,6 +201,20 @@ def retries(count: int | None) -> int:
     from hostd.sdk.options import whole_number
 
     return whole_number("--retries", count or 0, 0, RETRIES_MAX)
+
+
+def resume_args(text: str | None) -> list[str]:
+    """``--resume-args``, split into words as a shell would."""
+    if not is_utf8(text or ""):
+        raise InvalidError("--resume-args is not UTF-8 text")
+    try:
+        return shlex.split(text or "")
+    except ValueError:
+        raise InvalidError("--resume-args has a quotation mark that is not closed") from None
+
+
+def _quoted(words: Sequence[str] | str) -> str:
+    return words if isinstance(words, str) else shlex.join(map(str, words))
 
 
 def priority(value: int | None) -> int:
@@ -583,6 +598,19 @@ OPTIONS = (
         kind=int,
         read=retries,
         is_in_0_1=True,
+    ),
+    Option(
+        "resumable",
+        help="The command continues from its last checkpoint when it is started again.",
+        kind=bool,
+        field="is_resumable",
+    ),
+    Option(
+        "resume-args",
+        "TEXT",
+        help='Add these arguments when the job restarts: "--resume last.pt". Implies --resumable.',
+        read=resume_args,
+        from_keyword=_quoted,
     ),
     Option(
         "array",

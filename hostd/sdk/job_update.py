@@ -30,6 +30,8 @@ class JobChange(TypedDict, total=False):
     time: float | str
     begin: str
     retries: int
+    resumable: bool
+    resume_args: Sequence[str] | str
     grace: float | str
     cpu: float
     memory: int | str
@@ -56,6 +58,7 @@ CHANGEABLE = tuple(each for each in OPTIONS if each.keyword in JobChange.__annot
 HELP = {
     "time": "The new total time limit, such as 5d or 1-12:00:00, or an extension such as +12h.",
     "image": "Name or id of an image, or a Dockerfile.",
+    "resume_args": 'Add these arguments when the job restarts; "" makes it not resumable.',
     "pip": "Add this package to the job's image; repeatable.",
     "gitignore": "With --code: leave out the files that git ignores.",
 }
@@ -79,7 +82,7 @@ def typed_options(keywords: Mapping[str, Any]) -> dict[str, Any]:
             options[name].from_keyword(value) if name in options else value
         )
         for name, value in keywords.items()
-        if value is not None and value is not False
+        if value is not None and (value is not False or name == "resumable")
     }
 
 

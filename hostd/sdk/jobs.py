@@ -94,6 +94,8 @@ class Job:
         grace: float | str | None = None,
         signal: str | None = None,
         retries: int | None = None,
+        resumable: bool | None = None,
+        resume_args: Sequence[str] | str | None = None,
         array: str | None = None,
         dependency: str | None = None,
         inputs: Sequence[Job | str] | Mapping[str, Job | str] = (),

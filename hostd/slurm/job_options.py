@@ -235,6 +235,9 @@ def job_of(options: Options, name: str, launch: Record) -> tuple[Record, list[st
     warnings += _partly_ignored(options)
     given = (*_VARIABLES, *_FOR_STEPS, "ntasks-per-node", "ntasks-per-gpu")
     variables = {_variable(each): options[each] for each in given if each in options}
+    requeue = [key for key, _ in options.pairs if "requeue" in key][-1:]
+    if requeue == ["requeue"]:  # Here, a leader of an earlier release accepts it too.
+        launch = {**launch, "asks_for_requeue": True}
     wishes = {
         **{key: options.get(key, "") for key in ("partition", "account", "constraint", "comment")},
         **chosen_hosts(options),
@@ -244,7 +247,7 @@ def job_of(options: Options, name: str, launch: Record) -> tuple[Record, list[st
         "cpus_per_task": options.number("cpus-per-task"),
         "gpus_per_task": gpus_of(options, "gpus-per-task")[1],
         "is_exclusive": "exclusive" in options,
-        "requeues": [key for key, _ in options.pairs if "requeue" in key][-1:] != ["no-requeue"],
+        "requeues": requeue != ["no-requeue"],
         "launch": dumps({**launch, "variables": {**variables, **size.variables}}),
     }
     nice = 100 if options.get("nice") == "" else options.number("nice", -1_000_000)

@@ -66,6 +66,7 @@ function About({ job }) {
   ["Id", html`<code>${job.id}</code>`], ["Submitted", html`<${Ago} at=${job.submitted_at_us} />`], ["Started", job.started_at_us && html`<${Ago} at=${job.started_at_us} />`], ["Exit status", job.exit_status],
   ["Image", job.image_id && html`<a href=${`/images/${job.image_id}`}>${image?.names[0] || image?.title || job.image_id.slice(0, 16)}</a>`], ["Environment", job.environment], ["Working directory", job.directory], ["Variables", job.env.join(", ")],
   ["Time limit", span(job.time_s)], ["Grace", span(job.grace_s)], ["Signal", job.signal], ["Retries", job.retries], ["Priority", job.priority], ["Class", job.work_class], ["Array", job.array], ["Depends on", job.dependency],
+  ["Resumable", job.is_resumable ? "yes" : ""], ["Resume arguments", job.resume_args?.join(" ")],
   ["Git commit", record?.git && `${record.git.commit.slice(0, 12)}${record.git.changed_count ? `, with ${count(record.git.changed_count, "changed file")}` : ""}`],
   ["Inputs", record?.inputs?.map((/** @type {any} */ each) => `${each.name} at ${each.path}`).join(", ")], ["Submitted by", record?.submitted_by], ["Shared with", record?.shared_with?.join(", ").replace("*", "everybody")],
   ["Volumes", record?.volumes.map((/** @type {any} */ each) => `${each.name} in version ${each.version}`).join(", ")],

@@ -62,6 +62,9 @@ SETTINGS = {
     "limits.job_hours_max": Setting("The longest time limit of a job or shell. 0 means any."),
     "limits.jobs_per_user_max": Setting("How many queued or running jobs a user may have."),
     "limits.preempt_after_s": Setting("How long a job runs before it may be preempted."),
+    "limits.spare_after_s": Setting(
+        "When a job that is not resumable is spared from preemption. 0 means never."
+    ),
     "limits.data_wait_s": Setting("How long a job with GPUs waits for its volumes."),
     "limits.gpu_idle_s": Setting("When an unused GPU is reported to its holder."),
     "limits.gpu_reclaim_s": Setting("When an unused GPU goes to waiting work. 0 means never."),

@@ -58,6 +58,8 @@ def options_of(row: JobRow) -> dict[str, str]:
         "--signal": signal_text(program.signal),
         "--warm": program.is_warm and "yes",
         "--retries": terms.retries,
+        "--resumable": terms.is_resumable and "yes",
+        "--resume-args": shlex.join(program.resume_args),
         "--array": terms.array,
         "--allow-submit": program.allow_submit and "yes",
         "--class": terms.work_class,

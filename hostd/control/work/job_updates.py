@@ -13,7 +13,7 @@ from hostd.clock import Clock
 from hostd.control.pipelines.inputs import outdated_inputs
 from hostd.control.work.job_views import Found
 from hostd.control.work.job_workspaces import JobWorkspaces, check_volumes_exist
-from hostd.control.work.jobs import Jobs, check_program, refuse_call, require_0_3
+from hostd.control.work.jobs import Jobs, check_program, refuse_call, require_0_3, require_0_5
 from hostd.control.work.slurm_site import site_of
 from hostd.errors import ConflictError, InvalidError, NotFoundError
 from hostd.fs.compare import changed_between
@@ -23,6 +23,7 @@ from hostd.jobs.controller import JobController
 from hostd.jobs.job import Job
 from hostd.jobs.mending import with_new_code
 from hostd.jobs.open_jobs import OpenJobs
+from hostd.jobs.resuming import check_resume_args
 from hostd.jobs.waiting import request_of
 from hostd.model.jobs import TIME_S_MAX, JobProgram, JobTerms, JobUpdate, NewJob
 from hostd.scheduler.bound_to_lab import cloud_mode
@@ -34,7 +35,7 @@ from hostd.units import spell_duration, spell_limit
 NAMED_MAX = 5
 WHILE_RUNNING = frozenset(("time_s", "more_time_s", "retries"))
 """The fields of ``JobUpdate`` that do not need a new container."""
-_OF_PROGRAM = frozenset(("command", "env", "image_id", "source", "takes_workspace"))
+_OF_PROGRAM = frozenset(("command", "resume_args", "env", "image_id", "source", "takes_workspace"))
 _OF_SIZE = frozenset(("cpu", "memory_mib", "gpu", "nodes", "hosts", "labels", "cloud"))
 
 
@@ -101,7 +102,7 @@ class JobUpdates:
                 raise NotFoundError(f"job {found.row.id} has just been deleted")
             found, revision = found._replace(row=row), self._revision(row, wanted, who)
             opened = await self.job_workspaces.of(found, who) if wanted.rerun else []
-            if opened and wanted.source is not None:
+            if opened and (wanted.source is not None or wanted.takes_workspace):
                 raise ConflictError(
                     f"{found.title} has other code in workspace {opened[0][1].name}",
                     hint="leave out --code, or delete that workspace",
@@ -271,6 +272,9 @@ class JobUpdates:
                 f" comes {spell_limit(signal.before_s)} before the limit",
                 option="time",
             )
+        if wanted.is_resumable is not None or wanted.resume_args is not None:
+            require_0_5(self.store, "changing how a job resumes")
+            terms = replace(terms, is_resumable=bool(wanted.is_resumable or wanted.resume_args))
         if wanted.gpu is not None:
             terms = replace(terms, gpu=tuple(wanted.gpu))
         if wanted.hosts is not None:
@@ -311,14 +315,22 @@ class JobUpdates:
             )
 
 
+def _resume_args(old: JobProgram, wanted: JobUpdate) -> tuple[str, ...]:
+    if wanted.resume_args is not None:
+        return tuple(wanted.resume_args)
+    return () if wanted.is_resumable is False else old.resume_args
+
+
 def _program(row: JobRow, wanted: JobUpdate, terms: JobTerms) -> JobProgram:
     old = row.program
     program = replace(
         old,
         command=tuple(wanted.command or old.command),
+        resume_args=_resume_args(old, wanted),
         env={**old.env, **(wanted.env or {})},
         grace_s=old.grace_s if wanted.grace_s is None else wanted.grace_s,
         time_text=old.time_text if terms.time_s == row.terms.time_s else "",
     )
-    check_program(program.command, program.env)
+    check_program([*program.command, *program.resume_args], program.env)
+    check_resume_args(program)
     return program

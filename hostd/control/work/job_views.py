@@ -380,6 +380,8 @@ class JobViews:
             network=row.terms.network,
             rdma=row.terms.rdma,
             is_warm=row.program.is_warm,
+            is_resumable=row.terms.is_resumable,
+            resume_args=list(row.program.resume_args),
             schedule=row.terms.schedule,
             allow_submit=row.program.allow_submit,
             attempts=shown,

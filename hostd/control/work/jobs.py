@@ -36,6 +36,7 @@ from hostd.jobs.controller import JobController
 from hostd.jobs.job import ENDED, Job, overlay_of
 from hostd.jobs.open_jobs import OpenJobs
 from hostd.jobs.options import Condition, parse_array, parse_dependency, parse_signal
+from hostd.jobs.resuming import check_resume_args
 from hostd.jobs.waiting import request_of
 from hostd.model.jobs import TIME_S, JobDetails, JobProgram, JobTerms, NewJob
 from hostd.model.slurm import SlurmJob
@@ -49,6 +50,7 @@ from hostd.store.job_records import JobRow
 from hostd.store.jobs import AddJob, JobStatus
 from hostd.units import memory_text, spell_limit
 
+SCHEMA_0_5 = 6
 CANCEL_WAIT_S = 1.0
 """For a running job to end, so that the answer mostly tells its last state."""
 CANCELLED_AT_ONCE = 500
@@ -103,6 +105,7 @@ class Jobs:
             workspace = await self.workspaces.find(owner, wanted.workspace)
             wanted, notes = await self.workspaces.completed(workspace, wanted)
         command = await self._checked(wanted, owner, slurm)
+        check_resume_args(command.program)
         command = await with_pipeline(store, command, wanted)
         self.check_count(jobs, owner)
         request = _request(command)
@@ -111,11 +114,12 @@ class Jobs:
             shared.check(command)
         self.check_possible(request)
         place = shared.place_for(request) if wanted.has_shared_directory else None
-        notes += self.allocator.submission_notes(request) + pipeline_notes(command, wanted)
+        notes += await self._queue_notes(request, wanted) + pipeline_notes(command, wanted)
         if not is_dry:
             layers = await self._layers(wanted, owner, is_as_user=command.terms.is_as_user)
             before, said = job_entrypoint(wanted, self.images.manifest(layers[-1]).config)
             program = replace(command.program, command=(*before, *wanted.command))
+            check_resume_args(program)
             command, notes = replace(command, program=program), notes + said
             if workspace is not None:
                 snapshot = await self.workspaces.snapshot(workspace)
@@ -136,6 +140,14 @@ class Jobs:
         )
         details = await self.job_views.details_of(Found(row), forecasts=False)
         return replace(details, notes=notes, code_id="" if is_dry else command.layers[0])
+
+    async def _queue_notes(self, request: AllocationRequest, wanted: NewJob) -> list[str]:
+        """Return the scheduler's notes on all tasks of a new job that may run at once."""
+        array = parse_array(wanted.array)
+        tasks = len(array.indexes)
+        request = dataclasses.replace(request, copies=min(tasks, array.at_once or tasks))
+        has_colleagues = bool(await self.store.users.all())
+        return self.allocator.submission_notes(request, has_colleagues=has_colleagues)
 
     async def cuda_notes(
         self, terms: JobTerms, program: JobProgram, layers: Sequence[str]
@@ -166,7 +178,8 @@ class Jobs:
         """The command that adds a job, without its image."""
         await self.store.apps.check_environment(wanted.environment)
         tasks = len(parse_array(wanted.array).indexes)
-        check_program(wanted.command, wanted.env)
+        check_program([*wanted.command, *wanted.resume_args], wanted.env)
+        is_resumable = self._is_resumable(wanted, slurm)
         if wanted.begin_at_us:
             require_0_3(self.store, "--begin")
         if wanted.is_warm:
@@ -210,6 +223,7 @@ class Jobs:
                 time_s=time_s,
                 begin_at_us=wanted.begin_at_us,
                 retries=wanted.retries,
+                is_resumable=is_resumable,
                 array=wanted.array.replace(" ", ""),
                 work_class=wanted.work_class,
                 requeues=slurm is None or slurm.wishes.requeues,
@@ -217,6 +231,7 @@ class Jobs:
             ),
             program=JobProgram(
                 command=tuple(wanted.command),
+                resume_args=tuple(wanted.resume_args),
                 directory=wanted.directory,
                 env=wanted.env,
                 secrets=tuple(wanted.secrets),
@@ -242,6 +257,19 @@ class Jobs:
                 counts={"held" if wanted.is_held else "queued": tasks},
             ),
         )
+
+    def _is_resumable(self, wanted: NewJob, slurm: SlurmJob | None) -> bool:
+        if not (wanted.is_resumable or wanted.resume_args):
+            # During an upgrade, a script with --requeue is accepted as an ordinary job.
+            is_asked = slurm is not None and slurm.wishes.asks_for_requeue()
+            return is_asked and self.store.all_hosts_know(SCHEMA_0_5)
+        if slurm is not None and not slurm.wishes.requeues:
+            raise InvalidError(
+                "a job with --no-requeue is not started again, so it cannot be resumable",
+                hint="leave out --no-requeue",
+            )
+        require_0_5(self.store, "--resume-args" if wanted.resume_args else "--resumable")
+        return True
 
     def time_limit_s(self, time_s: float | None, text: str = "") -> float:
         """Return the limit that was asked for, or the default; InvalidError above the ceiling."""
@@ -483,6 +511,15 @@ def require_0_3(store: Store, what: str) -> None:
     if not store.all_hosts_know(job_actions.SCHEMA):
         raise VersionMismatchError(
             f"{what} needs hostd 0.3.0 on all hosts",
+            hint="the administrator finishes the upgrade: hostctl upgrade status",
+        )
+
+
+def require_0_5(store: Store, what: str) -> None:
+    """Raise VersionMismatchError while a host has an earlier release."""
+    if not store.all_hosts_know(SCHEMA_0_5):
+        raise VersionMismatchError(
+            f"{what} needs hostd 0.5.0 on all hosts",
             hint="the administrator finishes the upgrade: hostctl upgrade status",
         )
 

@@ -216,6 +216,8 @@ class JobsAsCalls:
         attempts = [_attempt(each) for each in job.attempts]
         notable = [each for each in job.attempts if not job.array or each.outcome != "succeeded"]
         lines += [attempt_line(_attempt(e), is_map=False, part=_part(e)) for e in notable[:20]]
+        if job.state not in ENDED:
+            lines += self.job_views.allocator.preemption_notes(found.row.id)
         phases_us = await self._phases_us(job)
         return Explanation(
             id=job.id,

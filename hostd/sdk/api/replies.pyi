@@ -844,6 +844,8 @@ class JobDetails(TypedDict):
     grace_s: float
     signal: str
     retries: int
+    is_resumable: bool
+    resume_args: list[str]
     cloud: Literal["auto", "never", "only"]
     spread: bool
     ends_with: Literal["all", "rank0"]
@@ -1803,3 +1805,4 @@ class WorkspaceRequest(TypedDict):
     idle_s: float
     directory: str | None
     use_for_jobs: NotRequired[bool]
+    has_home_of_job: NotRequired[bool]

@@ -97,3 +97,22 @@ def test_a_job_that_had_its_signal_gets_it_again_before_a_later_limit(jobs):
     job.update(time="+1s")
 
     assert job.wait(55)["state"] == "succeeded"
+
+
+def test_resume_arguments_are_shown_changed_and_removed(jobs):
+    job = handle(jobs, jobs.submit("true", is_held=True, resume_args=["--from", "a b"]))
+    assert job.info()["is_resumable"]
+    assert "--from 'a b'" in jobs.daemon.hostctl("job", "show", job.object_id).stdout
+    with pytest.raises(InvalidError, match="no clear place"):
+        job.update(command=["sh", "-c", "true | cat"])
+    job.update(resume_args="--resume")
+    assert job.info()["resume_args"] == ["--resume"]
+    job.update(resumable=False)
+    assert (job.info()["is_resumable"], job.info()["resume_args"]) == (False, [])
+
+
+@pytest.mark.parametrize(("line", "is_resumable"), [("--requeue", True), ("--time=5", False)])
+def test_only_an_explicit_requeue_makes_a_slurm_job_resumable(jobs, tmp_path, line, is_resumable):
+    (tmp_path / "job.sh").write_text(f"#!/bin/sh\n#SBATCH {line}\ntrue\n")
+    done = jobs.daemon.hostctl("-q", "submit", "--slurm", "--hold", "job.sh", cwd=tmp_path)
+    assert handle(jobs, done.stdout.strip()).info()["is_resumable"] is is_resumable

@@ -42,6 +42,7 @@ EXAMPLES: dict[str, tuple[str | None, object]] = {
     "begin": ("2040-01-31T08:00", "2040-01-31 08:00"),
     "grace": ("0", 0),
     "retries": ("3", 3),
+    "resume-args": ("--resume", ["--resume"]),
     "array": ("0-9", "0-9"),
     "dependency": ("singleton", "singleton"),
     "input": ("prepare:/data", {"/data": Job("prepare")}),
@@ -74,7 +75,7 @@ def drafts(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> list[JobDraft]:
     monkeypatch.setenv("HOSTD_ENVIRONMENT", "main")
     monkeypatch.setattr(job_submit, "submit", submit)
     (tmp_path / "requirements.txt").write_text("numpy\n")
-    (tmp_path / "plain.sh").write_text("true\n")
+    (tmp_path / "plain.sh").write_text("true $@\n")
     return found
 
 
@@ -94,8 +95,8 @@ def test_an_option_means_the_same_wherever_it_is_given(option, drafts) -> None:
     if option.flag == "extra":
         Path("pyproject.toml").write_text("[dependency-groups]\ntrain = []\n[tool.hostd-job]\n")
     words = [f"--{option.flag}", *([] if text is None else [text])]
-    Path("spaced.sh").write_text(f"#HOSTD {' '.join(words)}\ntrue\n")
-    Path("joined.sh").write_text(f"#HOSTD {'='.join(words)}\ntrue\n")
+    Path("spaced.sh").write_text(f"#HOSTD {' '.join(words)}\ntrue $@\n")
+    Path("joined.sh").write_text(f"#HOSTD {'='.join(words)}\ntrue $@\n")
     assert run_command_line(["submit", "plain.sh"]) == 0
     assert run_command_line(["submit", *words, "plain.sh"]) == 0
     for script in ("spaced.sh", "joined.sh"):
@@ -142,3 +143,13 @@ def test_a_refusal_of_the_cluster_gets_the_line_of_its_option(drafts) -> None:
     of_0_2_0 = job_submit._with_place(InvalidError("--class x"), drafts[0])
     assert of_0_2_0.text == "job.sh, line 1: --class x"
     assert job_submit._with_place(InvalidError("class x"), drafts[0]).text == "class x"
+
+
+def test_resume_arguments_need_a_script_that_passes_them_on(drafts: list[JobDraft]) -> None:
+    head = '#HOSTD --resume-args "--from last.pt"\n'
+    Path("job.sh").write_text(head + "python train.py\n")
+    with pytest.raises(InvalidError, match="does not use its arguments"):
+        Job.submit("job.sh")
+    Path("job.sh").write_text(head + 'python train.py "$@"\n')
+    Job.submit("job.sh")
+    assert drafts[0].values["resume_args"] == ["--from", "last.pt"]

@@ -155,13 +155,78 @@ def test_an_owner_s_only_job_is_left_alone():
 def test_the_victim_has_the_lowest_priority_and_then_the_least_unsaved_work():
     lab = Lab(8)
     for name, priority in (("ada-first", 1), ("ada-saved", 1), ("ada-low", 0), ("ada-new", 1)):
-        lab.submit(name, priority=priority, gpus=2)
+        lab.submit(name, priority=priority, gpus=2, is_resumable=True)
         lab.wait()
     lab.allocator.note_saved(lab.containers("ada-saved")[0], lab.clock.wall_us())
     lab.submit("bo-1", gpus=2)
     assert lab.give_way() == ["ada-low"]
     lab.submit("bo-2", gpus=2)
     assert lab.give_way() == ["ada-saved"]
+
+
+@pytest.mark.parametrize(
+    ("age_s", "job", "taker", "rules", "kept"),
+    [
+        (HOUR, {}, {}, {}, 6),
+        (DAY, {}, {}, {}, 8),
+        (DAY, {"is_resumable": True}, {}, {}, 6),
+        (DAY, {}, {}, {"spare_after_s": 0}, 6),
+        (DAY, {}, {"work_class": "urgent"}, {}, 6),
+        (DAY, {"work_class": "scavenger"}, {}, {}, 0),
+    ],
+)
+def test_long_jobs_that_would_start_over_keep_two_thirds_of_the_lab(age_s, job, taker, rules, kept):
+    lab = Lab(12, **rules)
+    lab.submit("ada", copies=12, **job)
+    lab.wait(age_s)
+    lab.submit("bo", copies=12, **taker)
+    lab.wait(1)  # Another pass must not take more while the victims end.
+    assert len(lab.give_way()) == 12 - kept
+    lab.wait()
+    assert lab.reclaimed == []
+
+
+def test_one_large_request_does_not_take_spared_jobs_either():
+    lab = Lab(12)
+    lab.submit("ada", copies=12)
+    lab.wait(DAY)
+    lab.submit("bo", gpus=5)
+    assert lab.reclaimed == []
+
+
+def test_resumable_jobs_go_in_the_place_of_spared_ones_and_explain_says_so():
+    lab = Lab(6)
+    lab.submit("ada-plain", copies=4, priority=-1)
+    lab.submit("ada-resumes", copies=2, is_resumable=True)
+    lab.wait(DAY)
+    lab.submit("bo", copies=3)
+    assert lab.give_way() == ["ada-resumes"] * 2
+    assert "only urgent work preempts it" in lab.allocator.preemption_notes("ada-plain")[0]
+    assert "ada holds more than a share" in lab.allocator.preemption_notes("bo")[0]
+
+
+def test_a_checkpoint_does_not_count_for_a_job_that_would_start_over():
+    lab = Lab(3)
+    for name in ("ada-first", "ada-saved", "ada-new"):
+        lab.submit(name)
+        lab.wait()
+    lab.allocator.note_saved(lab.containers("ada-saved")[0], lab.clock.wall_us())
+    lab.submit("bo")
+    assert lab.give_way() == ["ada-new"]
+
+
+def test_an_owner_is_told_of_the_bound_before_anybody_else_comes():
+    lab = Lab(6)
+    notes = lab.allocator.submission_notes
+    assert notes(lab.request("ada-1", copies=4)) == []
+    lab.submit("ada-1", copies=4)
+    assert notes(lab.request("ada-2", is_resumable=True)) == []
+    assert notes(lab.request("ada-2", time_limit_s=HOUR)) == []
+    (note,) = notes(lab.request("ada-2"))
+    assert "6 GPUs, so it may be preempted however long it has run" in note
+    assert "--resumable" in note
+    lab.submit("ada-2")
+    assert lab.allocator.preemption_notes("ada-2") == [note]
 
 
 def test_nobody_is_preempted_for_room_that_is_being_freed():
@@ -184,9 +249,11 @@ def test_an_array_gets_all_the_room_that_was_made_for_it():
     assert (lab.gpus, len(lab.reclaimed)) == ({"ada": 2, "bo": 2}, 2)
 
 
-@pytest.mark.parametrize(("gpus", "preempted"), [(3, ["ada"]), (1, [])])
-def test_backfilled_work_beyond_a_share_gives_way_when_it_overstays(gpus, preempted):
-    lab, fields = Lab(4), {"gpus": gpus, "time_limit_s": DAY}
+@pytest.mark.parametrize(
+    ("gpus", "resumes", "preempted"), [(3, True, ["ada"]), (1, True, []), (3, False, [])]
+)
+def test_backfilled_work_beyond_a_share_gives_way_when_it_overstays(gpus, resumes, preempted):
+    lab, fields = Lab(4), {"gpus": gpus, "time_limit_s": DAY, "is_resumable": resumes}
     lab.allocator.history.durations.learn(lab.request("ada", **fields).likeness, 10**6)
     lab.submit("cy", cpu=1, time_limit_s=HOUR)
     lab.submit("bo", gpus=4)
