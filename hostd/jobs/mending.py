@@ -4,12 +4,15 @@ A mended path belongs to the task's files if the task has written it, or it lies
 directory that the task has made, or in ``$HOSTD_OUTPUT``. So does a new file in the working
 directory that is no source file, since a trial run may have left it. All else is code, installed
 packages included: every task of an array gets it, and a replay begins with it.
+
+In the rest of the home, the task's files are those that it has written, and new data directly in
+the home or in ``~/.cache``, such as a renamed checkpoint.
 """
 
 from __future__ import annotations
 
 import stat
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import NamedTuple
 
 from hostd.fs import ImageStore
@@ -41,6 +44,12 @@ _PACKAGE_MARKS = frozenset(
     )
 )
 """A new directory with one of these is code as a whole."""
+OF_SESSIONS = (
+    *(".bash_history", ".python_history", ".lesshst", ".viminfo", ".cache/hostd-nano"),
+    *(".vscode-server", ".cursor-server", ".local/share/code-server", ".config/code-server"),
+    *(".ipython", ".jupyter", ".local/share/jupyter/runtime", ".local/share/nano"),
+)
+"""Shells and editors write these to the home."""
 NAMED_MAX = 8
 
 
@@ -60,6 +69,9 @@ class Places(NamedTuple):
     gid: int
     as_code: frozenset[bytes] = frozenset()
     """The person has said that these new files and directories are code."""
+    home: bytes = b""
+    """The task's home, if what it writes there is saved."""
+    image: Tree | None = None
 
 
 def sort_changes(changes: Node, code: Node, files: Node, places: Places) -> Mend:
@@ -68,6 +80,45 @@ def sort_changes(changes: Node, code: Node, files: Node, places: Places) -> Mend
     if (output := changes.children.get(_OUTPUT_NAME)) is not None and output.is_dir:
         rest = with_node(rest, split(places.output), output, code)
     return _sorted(rest, code, files, b"", places, is_beside_code=True)
+
+
+def only_below(root: Node, paths: Iterable[bytes]) -> Node:
+    """Return a layer that has nothing but these directories."""
+    kept = root.replace(children={})
+    for path in paths:
+        if not split(path):
+            return root
+        if (node := Tree(root).lookup(path)) is not None:
+            kept = with_node(kept, split(path), node, root)
+    return kept
+
+
+def without_paths(root: Node, paths: Iterable[bytes]) -> Node:
+    """Return changes without these paths, and without directories that held nothing else."""
+    for path in paths:
+        names = list(split(path))
+        is_dropped = Tree(root).lookup(path) is not None
+        while names and is_dropped:
+            root = _without(root, names)
+            names.pop()
+            parent = Tree(root).lookup(b"/" + b"/".join(names))
+            is_dropped = parent is not None and not parent.children
+    return root
+
+
+def split_by_layer(changes: Node, layer: Node) -> tuple[Node, Node]:
+    """Divide changes into those of the paths that a layer has, and all others."""
+    own: dict[bytes, Node] = {}
+    others: dict[bytes, Node] = {}
+    for name, node in changes.children.items():
+        there = layer.children.get(name)
+        if there is None:
+            others[name] = node
+        elif node.is_dir and there.is_dir:
+            own[name], others[name] = split_by_layer(node, there)
+        else:
+            own[name] = node
+    return changes.replace(children=own), changes.replace(children=others)
 
 
 def for_workspace(root: Node, output: bytes) -> Node:
@@ -86,10 +137,17 @@ def _sorted(
     is_beside_code: bool,
 ) -> Mend:
     is_inside = _is_below(path, places.directory)
-    if path in _OF_WORKSPACE and not (is_inside or _is_below(places.directory, path)):
+    is_on_the_way = _is_below(places.directory + b"/x", path) or _is_below(
+        places.home + b"/x", path
+    )
+    is_in_home = bool(places.home) and _is_below(path, places.home)
+    if path in _OF_WORKSPACE and not (is_inside or is_in_home or is_on_the_way):
         return Mend(None, None)
-    if is_inside and path.endswith(b"/__pycache__"):
+    if (is_inside or is_in_home) and path.endswith(b"/__pycache__"):
         return Mend(None, None)  # Python checks these against their sources.
+    is_beside_directory = is_in_home and not (is_inside or is_on_the_way)
+    if is_beside_directory and _is_data_in_home(node, code, files, path, places):
+        return Mend(None, _owned(node, places))
     is_written = files is not None and not (node.is_dir and code is not None)
     if _is_below(path, places.output) or (is_inside and is_written):
         return Mend(None, _owned(node, places))
@@ -117,6 +175,22 @@ def _sorted(
     to_code = {name: each.code for name, each in parts.items() if each.code is not None}
     to_files = {name: each.files for name, each in parts.items() if each.files is not None}
     return Mend(*(top.replace(children=each) if each else None for each in (to_code, to_files)))
+
+
+def _is_data_in_home(
+    node: Node, code: Node | None, files: Node | None, path: bytes, places: Places
+) -> bool:
+    """Return whether a change in the home, outside the working directory, is the task's own."""
+    is_in_image = places.image is not None and places.image.lookup(path) is not None
+    was_submitted = code is not None or is_in_image
+    if node.is_dir and (was_submitted or path == places.home + b"/.local"):
+        return False  # Its entries are sorted one by one, since packages may be among them.
+    if files is not None:
+        return True
+    if was_submitted or path in places.as_code or (node.is_dir and not node.children):
+        return False
+    is_at_top = path.rpartition(b"/")[0] in (places.home, places.home + b"/.cache")
+    return is_at_top and not _is_source(node, path, is_beside_code=False)
 
 
 def _is_source(node: Node, path: bytes, *, is_beside_code: bool) -> bool:

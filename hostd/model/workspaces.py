@@ -50,6 +50,8 @@ class WorkspaceRequest(Record, frozen=True, kw_only=True):
     """Where sessions begin, in a workspace with the files of a job. None means in the home."""
     use_for_jobs: bool | UnsetType = UNSET
     """A plain ``hostctl submit`` inside it means ``--workspace``. It needs schema 5."""
+    has_home_of_job: bool | UnsetType = UNSET
+    """Only ``job open`` sets this: the home lies among the job's files. It needs schema 6."""
 
 
 class WorkspaceUpdate(Record, frozen=True, kw_only=True):

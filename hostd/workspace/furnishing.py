@@ -31,7 +31,7 @@ KEPT_BY_SUDO = (
 def home_of(owner: str, request: WorkspaceRequest) -> str:
     """Return the path of a person's home in a workspace. A job has its own files in /root."""
     if owner in ROOT_NAMES:
-        return "/root" if request.directory is None else "/home/root"
+        return "/root" if request.directory is None or request.has_home_of_job else "/home/root"
     return "/home/" + re.sub(r"[^\w.@-]", "_", owner)
 
 
@@ -39,6 +39,11 @@ def has_home_of_host(request: WorkspaceRequest, home: str) -> bool:
     """Return whether a host directory covers the home, as in a lab that has homes on NFS."""
     mounts = (each for each in request.mounts if isinstance(each, HostMount))
     return any(PurePosixPath(home).is_relative_to(each.path) for each in mounts)
+
+
+def has_separate_home(request: WorkspaceRequest, home: str) -> bool:
+    """Return whether the workspace's own directory on its host is mounted as the home."""
+    return not (request.has_home_of_job or has_home_of_host(request, home))
 
 
 def variables(given: dict[str, str], request: WorkspaceRequest, token: str) -> dict[str, str]:

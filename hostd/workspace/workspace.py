@@ -196,7 +196,7 @@ class Workspace(InteractiveAttempt, Workload):
             BindMount(source=self._lib, target=LIB_TARGET),
             BindMount(source=parts.config.container_socket.parent, target=API_TARGET),
         ]
-        if not furnishing.has_home_of_host(request, home):
+        if furnishing.has_separate_home(request, home):
             await finish_in_thread(partial(self._home.give_to, owner))
             await finish_in_thread(
                 partial(furnishing.furnish_home, root.path, self._home.path, owner)

@@ -1,7 +1,8 @@
 """``hostctl job open``: a workspace with a task's files, whose changes go back to the job.
 
 The workspace begins with one layer that has the job's code and the task's files. At a rerun it is
-stopped, and what differs from that layer is put into the job's own layers.
+stopped, and what differs from that layer is put into the job's own layers. The code of a
+job from a workspace includes that workspace's packages and home.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from msgspec.structs import replace
 from hostd.agent.functions.function_spec import OUTPUT_TARGET
 from hostd.clock import Clock
 from hostd.control.work.job_views import Found
-from hostd.control.work.jobs import refuse_call, require_0_3
+from hostd.control.work.jobs import refuse_call, require_0_3, require_0_5
 from hostd.control.work.placer import Placer
 from hostd.control.work.workspaces import WorkspaceControl
 from hostd.errors import ConflictError, InvalidError, NotFoundError
@@ -30,13 +31,18 @@ from hostd.fs.volumes import changes_between
 from hostd.ids import ImageId, new_id
 from hostd.jobs.job import ENDED, Job
 from hostd.jobs.mending import (
+    OF_SESSIONS,
     OUTPUT_IN_WORKSPACE,
     Mend,
     Places,
     for_workspace,
     named_changes,
+    only_below,
     sort_changes,
+    split_by_layer,
+    without_paths,
 )
+from hostd.jobs.not_results import not_results
 from hostd.jobs.rescue_editor import with_editor
 from hostd.model import HostMount, Identity, ImageConfig, VolumeMount
 from hostd.model.jobs import GIT_PATHS_MAX, GitState
@@ -84,11 +90,19 @@ class JobWorkspaces:
             return await self.workspaces.info_of(workspace.id)
         await check_volumes_exist(self.store, found)
         request = self._request(found, position, attempts)
+        is_owner = who.name == row.owner
+        if row.program.workspace and is_owner:
+            request = replace(request, has_home_of_job=True)
         self.placer.check_workspace(who.name, request)
-        layer = await self._tree(row.layers[0])
+        layer = await self._code(row.layers)
         ranks = await self.store.jobs.files_by_rank(row.id, position)
         for files in reversed(ranks.values()):  # Those of rank 0 lie on top.
-            layer = await self._stacked(await self._tree(files), layer, row.layers[-1:])
+            written = await self._tree(files)
+            if not is_owner:  # What the task wrote elsewhere in its home is private.
+                config = self.images.manifest(files).config
+                results = config.workdir, config.env["HOSTD_OUTPUT"]
+                written = only_below(written, map(os.fsencode, results))
+            layer = await self._stacked(written, layer, row.layers[-1:])
         layer = for_workspace(layer, os.fsencode(self._config(row, ranks).env["HOSTD_OUTPUT"]))
         await self.fs.have_index(row.layers[-1])
         image = await asyncio.to_thread(view_of, self.images, row.layers[-1])
@@ -112,10 +126,7 @@ class JobWorkspaces:
         refuse_call(found, "open")
         row = found.row
         if row.program.workspace:
-            raise ConflictError(
-                f"{found.title} has the files of workspace {row.program.workspace}",
-                hint=f"mend them there; hostctl job rerun --code {found.id} then takes them over",
-            )
+            require_0_5(self.store, "opening a job from a workspace")
         if row.terms.is_as_user:
             raise ConflictError(
                 f"{found.title} came from sbatch, so its files are in {row.program.directory}",
@@ -201,7 +212,7 @@ class JobWorkspaces:
         changes = await asyncio.to_thread(changes_between, before, after) or directory()
         ranks = await self.store.jobs.files_by_rank(row.id, link.position)
         trees = {rank: await self._tree(layer) for rank, layer in ranks.items()}
-        code, written = await self._tree(revision.layers[0]), directory()
+        code, written = await self._code(revision.layers), directory()
         for tree in reversed(trees.values()):
             written = await self._stacked(tree, written, revision.layers)
         config = self._config(row, ranks)
@@ -210,7 +221,22 @@ class JobWorkspaces:
         chosen = frozenset(
             os.fsencode(os.path.normpath(os.path.join(config.workdir, each))) for each in as_code
         )
-        places = Places(os.fsencode(config.workdir), output, top.uid, top.gid, chosen)
+        home = config.env.get("HOME", "")
+        if home:
+            unsaved = not_results(row.program.env, home, config.workdir)
+            unsaved += [os.path.join(home, each) for each in OF_SESSIONS]
+            changes = without_paths(changes, map(os.fsencode, unsaved))
+        await self.fs.have_index(row.layers[-1])
+        image = await asyncio.to_thread(view_of, self.images, row.layers[-1])
+        places = Places(
+            os.fsencode(config.workdir),
+            output,
+            top.uid,
+            top.gid,
+            chosen,
+            home=os.fsencode(home),
+            image=image.tree,
+        )
         mend = await asyncio.to_thread(sort_changes, changes, code, written, places)
         _check_taken(mend, chosen)
         if mend.code is not None:
@@ -218,7 +244,7 @@ class JobWorkspaces:
             git = _with_changes(revision.program.git, code, new, places.directory)
             revision = replace(
                 revision,
-                layers=(await self._saved(new, ImageConfig()), *revision.layers[1:]),
+                layers=await self._with_mended_code(revision.layers, mend.code),
                 program=replace(revision.program, git=git),
             )
         for rank, tree in (trees or {0: directory()}).items() if mend.files is not None else ():
@@ -241,10 +267,37 @@ class JobWorkspaces:
         await self.workspaces.mark(opened[1], is_deleted=True)
 
     def _config(self, row: JobRow, ranks: Mapping[int, ImageId]) -> ImageConfig:
-        """Return the configuration of a task's files, which names their two directories."""
+        """Return the configuration of a task's files, which names their directories."""
+        config = ImageConfig(workdir=row.program.directory, env={"HOSTD_OUTPUT": OUTPUT_TARGET})
         if ranks:
-            return self.images.manifest(next(iter(ranks.values()))).config
-        return ImageConfig(workdir=row.program.directory, env={"HOSTD_OUTPUT": OUTPUT_TARGET})
+            config = self.images.manifest(next(iter(ranks.values()))).config
+        if row.program.workspace:
+            config = replace(config, env={"HOME": row.program.env["HOME"], **config.env})
+        return config
+
+    async def _code(self, layers: tuple[ImageId, ...]) -> Node:
+        """Return all of a job's layers above its image as one."""
+        *upper, lowest, image = layers
+        code = await self._tree(lowest)
+        for layer in reversed(upper):
+            code = await self._stacked(await self._tree(layer), code, (image,))
+        return code
+
+    async def _with_mended_code(
+        self, layers: tuple[ImageId, ...], changes: Node
+    ) -> tuple[ImageId, ...]:
+        """Return a job's layers with changes to its code.
+
+        Changes to the files of a job's workspace go into a layer of that workspace. In the top
+        layer, they would hide the newer files that a later ``job rerun --code`` brings.
+        """
+        top = await self._tree(layers[0])
+        below = layers[1:]
+        if len(below) > 1:
+            changes, of_workspace = split_by_layer(changes, top)
+            mended = await self._stacked(of_workspace, await self._tree(below[0]), below[1:])
+            below = (await self._saved(mended, ImageConfig()), *below[1:])
+        return await self._saved(await self._stacked(changes, top, below), ImageConfig()), *below
 
     async def _tree(self, layer: ImageId) -> Node:
         """Return the root of a layer, with every file as one blob."""

@@ -23,6 +23,7 @@ from hostd.errors import (
     ConnectionError,
     ContainerStartError,
     Error,
+    InvalidError,
     NoCapacityError,
     NotFoundError,
     PermissionDeniedError,
@@ -151,6 +152,8 @@ class WorkspaceControl:
                 "workspaces need hostd 0.3.0 on all hosts",
                 hint="the administrator finishes the upgrade: hostctl upgrade status",
             )
+        if wanted.has_home_of_job is not UNSET:
+            raise InvalidError("has_home_of_job cannot be given", hint="hostctl job open sets it")
         if wanted.use_for_jobs:
             require_0_4(self.store, "using a workspace for jobs")
         else:  # Older hosts refuse the field.

@@ -171,3 +171,22 @@ def test_the_workspace_has_an_editor_that_the_job_does_not_get(project):
     job = project.failed("exit 1\n")
     assert "GNU nano" in project.inside(project.open(job.object_id), "nano --version")
     assert "had no changes" in project.run("job", "rerun", job.object_id).stderr
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    "options",
+    [("--shared-dir",), ("--slurm",), ("--nodes", "2"), ("--input", "earlier"), ("--no-files",)],
+    ids=lambda options: options[0],
+)
+def test_half_a_checkpoint_is_removed_from_any_sort_of_job(project, options):
+    if "--input" in options:
+        project.submit("--name", "earlier", "--cpu", "0.1", "touch", "data")
+    script = (
+        "#!/bin/bash\n[ $HOSTD_ATTEMPT = 1 ] && { mkdir -p out; touch out/10 out/20; exit 1; }\n"
+        "[ -e out/10 ] && [ ! -e out/20 ]\n"
+    )
+    job = project.failed(script, *options)
+    project.inside(project.open(job.object_id), "rm out/20")
+    job.rerun()
+    assert job.wait(120)["state"] == "succeeded"

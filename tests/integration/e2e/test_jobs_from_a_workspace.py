@@ -4,7 +4,7 @@ import pytest
 
 from hostd.errors import InvalidError, NotFoundError, PermissionDeniedError
 from tests.cluster.lab import wait_for
-from tests.support.workspaces import created, workspace_lab
+from tests.support.workspaces import Workspace, created, workspace_lab
 
 INSTALL = """set -e
 site=$(python -c 'import site; print(site.getsitepackages()[0])'); mkdir -p $site p/src old
@@ -61,6 +61,28 @@ def test_a_job_and_its_replay_have_the_workspace_as_it_was_until_its_code_is_ren
     dev.sh(f"test ! -e p/result && hostctl job rerun --code {job}")
     assert output(lab.ada, job)[-1].startswith("second")
     assert dev.sh(f"hostctl job get {job} --to /tmp/got >&2; cat /tmp/got/result") == "firstsecond"
+
+
+def test_job_open_mends_checkpoints_and_code_until_the_code_is_renewed(lab, dev):
+    dev.sh("mkdir m; echo old > m/code.py; echo old > ~/beside")
+    script = (
+        "[ -e out ] || { mkdir out; touch out/10 out/20; exit 1; }; echo out/* $(cat *.py ~/beside)"
+    )
+    job = submitted(lab.ada, script, directory="/home/ada/m")
+    output(lab.ada, job)
+    with pytest.raises(PermissionDeniedError):
+        lab.olga.ask("POST", f"/jobs/{job}/open")
+    opened = Workspace(lab.ada, lab.ada.ask("POST", f"/jobs/{job}/open")["name"])
+    look = "~/venv/bin/python -Bc 'import own, tiny'; echo $PWD out/* $(which yes)"
+    assert opened.sh(f"set -e; {look}") == "/home/ada/m out/10 out/20"
+    opened.sh("rm out/20; echo mended | tee code.py ~/beside ~/.bash_history")
+
+    notes = lab.ada.ask("POST", f"/jobs/{job}/rerun")["notes"]
+
+    assert notes[1].endswith("as code: code.py, /home/ada/beside")
+    assert output(lab.ada, job)[-1] == "out/10 mended mended"
+    dev.sh(f"echo newer > m/code.py; hostctl job rerun --code {job}")
+    assert output(lab.ada, job)[-1] == "out/10 newer old"
 
 
 def test_deleted_replaced_and_shortened_files_are_as_in_the_workspace(lab, dev):

@@ -65,7 +65,7 @@ class WorkspaceFiles:
                     hint="hostctl volume get fetches from a volume; host directories stay on hosts",
                 )
         row, warnings = await self.fresh(row)
-        is_in_home = f"{whole}/".startswith(f"{home}/")
+        is_in_home = f"{whole}/".startswith(f"{home}/") and not row.request.has_home_of_job
         image = row.saved.home if is_in_home else row.saved.root
         inner = whole.removeprefix(home) if is_in_home else whole
         found = await self.entries(image, inner) if image else []

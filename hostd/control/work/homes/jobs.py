@@ -16,7 +16,7 @@ from hostd.model.jobs import NewJob
 from hostd.runtime.oci.bundle import DEFAULT_PATH
 from hostd.store import Store
 from hostd.store.workspaces import WorkspaceRow
-from hostd.workspace.furnishing import has_home_of_host, home_of
+from hostd.workspace.furnishing import has_home_of_host, has_separate_home, home_of
 
 
 @dataclass(frozen=True)
@@ -75,7 +75,7 @@ class WorkspaceJobs:
         home = home_of(row.owner, row.request)
         try:
             return await self.home_copies.snapshot(
-                row, "" if has_home_of_host(row.request, home) else home
+                row, home if has_separate_home(row.request, home) else ""
             )
         except ConnectionError as error:  # A client would repeat the request for minutes.
             raise ConflictError(
