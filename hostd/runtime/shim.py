@@ -118,6 +118,9 @@ class Shim:
             self._order(["spawn", name, list(args), dict(env), *more], stdio, theirs)
             await wait_readable([ours], timeout_s=TIMEOUT_S)
             pid = int(os.read(ours, 32) or -errno.EPIPE)
+        except TimeoutError as error:
+            why = f"hostd's shim did not start it in {TIMEOUT_S:g} s; the host may be overloaded"
+            raise TimeoutError(errno.ETIMEDOUT, why) from error
         finally:
             os.close(ours)
         if pid < 0:

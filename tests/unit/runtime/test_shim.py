@@ -35,6 +35,17 @@ async def test_a_command_tells_how_it_ended_or_why_it_did_not_start(tmp_path) ->
     await shim.close()
 
 
+async def test_a_shim_that_does_not_answer_is_named_as_the_reason(tmp_path, monkeypatch):
+    shim = Shim(tmp_path, outlive_s=0)
+    shim.hold("one", [])
+    shim._process.signal(signal.SIGSTOP)
+    with monkeypatch.context() as patch, pytest.raises(TimeoutError) as caught:
+        patch.setattr("hostd.runtime.shim.TIMEOUT_S", 0.01)
+        await shim.spawn("two", ["true"], {}, Stdio())
+    await shim.close()
+    assert "shim did not start it in 0.01 s" in caught.value.strerror
+
+
 def test_a_journal_has_the_end_of_long_output() -> None:
     journal = Journal.new(Command(id="pr-1", args=["yes"], deadline_s=None))
     kept, data = os.dup(journal.fd), os.urandom(BYTES_MAX - 5)
