@@ -22,7 +22,7 @@ runs_version() {
 TRAINER='set -e
 echo before | tee checkpoint /tmp/unsaved /versioned/log /live/log >/dev/null
 exec 3>>checkpoint
-echo waiting
+echo waiting in attempt $HOSTD_ATTEMPT
 until [ -e /live/go ]; do sleep 3; done
 echo after >&3
 echo after | tee -a /versioned/log /live/log >/dev/null
@@ -36,7 +36,9 @@ upgrade_under_a_job() {
     hostctl volume put versioned input
     hostctl volume create live --live
     job=$(hostctl submit --no-files --volume versioned:/versioned --volume live:/live -- sh -c "$TRAINER")
-    within $LIMIT_S says '^waiting$'
+    within $LIMIT_S says '^waiting'
+    # A starved guest may need a second attempt to start the job. The upgrade must not add one.
+    attempt=$(hostctl logs "$job" | sed -n 's/^waiting in attempt //p')
     ok the release runs a job
     upgrade
     within $LIMIT_S runs_version "$(cat "$SHARE/new-version")"
@@ -45,7 +47,7 @@ upgrade_under_a_job() {
     hostctl volume put live go
     hostctl attach "$job"
     hostctl job get "$job" --to kept
-    expect "attempt 1 before pixels before after" cat kept/report kept/checkpoint
+    expect "attempt $attempt before pixels before after" cat kept/report kept/checkpoint
     expect "before after" hostctl volume get versioned log -
     expect "before after" hostctl volume get live log -
     ok the job kept its attempt and files
