@@ -55,6 +55,7 @@ class Storage:
             self.local, fetcher, LabView(self.holders, self.inventory), deleted
         )
         here.room, self.copies.count_soon = self.keeper.room, self.repair.count_soon
+        self.keeper.room.replicate = self.copies.place_elsewhere
         self.copies.is_counted = self.counter.has_enough_copies
 
     def offer(self, peers: Peers) -> None:

@@ -77,6 +77,8 @@ class Batch:
         self._disk: ThreadPoolExecutor | None = None
         self._writes: list[Future[None]] = []
         self.bytes_seen = 0
+        self.copied_bytes = 0
+        """About so much disk space was taken for copies since the last ``commit``."""
 
     def __enter__(self) -> Self:
         return self
@@ -152,6 +154,10 @@ class Batch:
                 self._pending[name] = _Pending(path, _facts(status), is_copy=True)
         return name, status.st_size
 
+    def sizes(self) -> dict[Digest, int]:
+        """Return the blobs that the next ``commit`` adds to the store, with their sizes."""
+        return {name: pending.facts[1] for name, pending in self._pending.items()}
+
     def savepoint(self) -> int:
         """Return a mark for ``roll_back``."""
         return len(self._pending)
@@ -225,6 +231,7 @@ class Batch:
             StorageFullError: no space is left, or linked files would keep the disk's reserve.
             ConflictError: a file changed after it was hashed.
         """
+        self.copied_bytes = 0
         if not self._pending:
             return
         with storage_errors():
@@ -354,6 +361,7 @@ class Batch:
         fd = os.open(path, _O_TMP, BLOB_MODE)
         try:
             yield path, fd
+            self.copied_bytes += size
         except BaseException:
             os.unlink(path)
             raise

@@ -82,6 +82,12 @@ class Reclaimer(Protocol):
         """Block while ``make_room`` runs. On the event loop, only start it."""
         ...
 
+    def offload_from_thread(
+        self, sizes: Mapping[Digest, int], store: Callable[[], None], earlier: Mapping[Digest, int]
+    ) -> bool:
+        """Store new blobs, move them to other holders, and return whether any has left."""
+        ...
+
     def note_fetched(self, digests: Collection[Digest]) -> None:
         """Learn that these blobs are about to be stored as copies of others. Thread-safe."""
         ...

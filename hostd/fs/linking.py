@@ -10,8 +10,10 @@ still has mapped for writing is copied. All files are copied if the overlay cann
 read-only, or if the layer lies on another mount than the store.
 
 A blob has the store's owner, mode and time, and no extended attributes. The file's own are noted
-before they are taken away, and a later reading gets them from the note. The note is not synced,
-because no writable layer is read after a reboot.
+before they are taken away, and a later reading gets them from the note.
+
+Making a durable overlay read-only syncs its whole file system, and so waits for the writes of all
+other programs. A few small files are therefore copied instead.
 """
 
 from __future__ import annotations
@@ -31,10 +33,10 @@ from blake3 import blake3
 
 from hostd.errors import StorageFullError
 from hostd.fs import mounting
-from hostd.fs.batch import SMALL_MAX, Batch, copy_sparse
-from hostd.fs.cas import CAS, hash_fd
+from hostd.fs.batch import FILES_MAX, SMALL_MAX, Batch, copy_sparse
+from hostd.fs.cas import CAS, SMALL_BYTES, hash_fd
 from hostd.fs.chunks import BIG_BLOB_MIN, CHUNK_BYTES, ChunkList, ChunkStore
-from hostd.fs.durable import storage_errors
+from hostd.fs.durable import storage_errors, sync_directory
 from hostd.fs.pieces import grown_file, stored_file
 from hostd.fs.stamps import stamp_of
 from hostd.fs.tree import Node
@@ -50,6 +52,8 @@ NOTED_AT_ONCE: Final = 1_000
 """So many files are noted together, and then linked while the reading goes on."""
 STAMPS_AT_ONCE: Final = 64
 """While a layer is deleted, at most so many of its blobs lack a valid stamp."""
+COPIED_BYTES_MAX: Final = 64 << 20
+"""Up to this size in all, copying the files of a durable overlay costs less than sealing it."""
 _LENGTH: Final = struct.Struct("<Q")
 
 
@@ -67,8 +71,8 @@ class _Original(msgspec.Struct, frozen=True, array_like=True, gc=False):
 class Linker:
     """Stores the files of one overlay's writable layer. Blocking; not for several threads."""
 
-    def __init__(self, root: Path, upper: Path, cas: CAS) -> None:
-        """``root`` is the mount point of the overlay."""
+    def __init__(self, root: Path | None, upper: Path, cas: CAS) -> None:
+        """``root`` is the mount point of the overlay, or None if no overlay exists any more."""
         self._root, self._upper, self._cas = root, upper, cas
         self._top = os.fsencode(upper)
         self._originals: dict[int, _Original] | None = None
@@ -79,10 +83,14 @@ class Linker:
         self._can_link: bool | None = None
         self._hard_links: dict[int, Node] = {}
         """The nodes of this reading's files that have several names."""
+        self._is_durable = False
+        self._copied_sizes: list[int] = []
+        self._checked_bytes = 0
 
     def finish(self) -> None:
         """Link files from now on, because the container has ended."""
         self._has_ended = True
+        self._is_durable = not mounting.is_volatile(self._upper.with_name("work"))
 
     @contextlib.contextmanager
     def reading(self) -> Iterator[Batch]:
@@ -92,6 +100,8 @@ class Linker:
             StorageFullError: no space is left, or the disk is filled into its reserve.
         """
         self._hard_links, self._can_link = {}, None
+        self._copied_sizes = []
+        self._checked_bytes = 0
         with Batch(self._cas, move=False) as batch:
             yield batch
             self._write_note()
@@ -119,6 +129,7 @@ class Linker:
             self._originals = _read_note(self._upper)
         place = self._top + path
         may_link = self._has_ended and len(place) < mounting.PATH_BYTES_MAX
+        may_link = may_link and not self._is_cheaper_to_copy(fd)
         is_quiet = may_link and self._is_sealed(place) and not has_writer(fd)
         status = os.fstat(fd)
         if (same := self._hard_links.get(status.st_ino)) is not None:
@@ -132,6 +143,9 @@ class Linker:
         elif (grown := self._grown(node, fd, before)) is not None:
             node = grown
         else:
+            if self._checked_bytes <= SMALL_BYTES:  # Beyond that, all files get the same answer.
+                self._cas.check_data_disk(0, so_far=self._checked_bytes + status.st_size)
+                self._checked_bytes += status.st_size
             batch.write_back(fd, status)
             name = self._hashed(fd, status)
             batch.add_link(name, status, place, has_xattrs=has_xattrs)
@@ -154,13 +168,22 @@ class Linker:
         except StorageFullError:
             return None
 
+    def _is_cheaper_to_copy(self, fd: int) -> bool:
+        if not self._is_durable or self._root is None or self._can_link is not None:
+            return False
+        sizes = self._copied_sizes
+        sizes.append(os.fstat(fd).st_size)
+        is_little = len(sizes) <= FILES_MAX and sum(sizes) <= COPIED_BYTES_MAX
+        return is_little and self._cas.room(self._cas.disks.home) > 2 * sum(sizes)
+
     def _is_sealed(self, place: bytes) -> bool:
         """Return whether files can be linked. The first call makes the overlay read-only."""
         if self._can_link is None:
             try:
                 os.link(place, trial := self._cas.scratch_name(), follow_symlinks=False)
                 os.unlink(trial)
-                mounting.seal_overlay(self._root)
+                if self._root is not None:
+                    mounting.seal_overlay(self._root)
                 self._can_link = True
             except OSError as error:
                 log.info("a layer is saved by copying", layer=str(self._upper), why=error.strerror)
@@ -193,8 +216,13 @@ class Linker:
         with storage_errors():
             with note.open("ab") if can_append else fresh.open("wb") as file:
                 file.write(_LENGTH.pack(len(part)) + part)
+                if self._is_durable:  # After a power cut, only the note has the files' attributes.
+                    file.flush()
+                    os.fdatasync(file.fileno())
             if not can_append:
                 fresh.replace(note)
+                if self._is_durable:
+                    sync_directory(str(note.parent))
         self._unnoted, self._can_append = {}, True
 
 

@@ -95,6 +95,8 @@ class OverlayLayers:
     data: Sequence[Path] = ()
     upper: Path | None = None
     work: Path | None = None
+    is_durable: bool = False
+    """The overlay honours fsync. Unmounting or sealing it syncs the upper's whole file system."""
 
 
 def mount(source: str, target: Path, fstype: str, *, flags: int, options: str) -> None:
@@ -336,10 +338,10 @@ def _attach_loop(backing: int) -> tuple[int, str]:
 
 
 def mount_overlay(target: Path, layers: OverlayLayers, *, metacopy: bool = False) -> None:
-    """Mount an overlay; with an upper directory it is writable, and `volatile`.
+    """Mount an overlay; with an upper directory it is writable.
 
-    Volatile: nothing is synced for the overlay's sake. Every upper directory of hostd is either
-    thrown away or read completely and stored by a CAS that syncs by itself.
+    Unless it is durable, it is `volatile`: nothing is synced for the overlay's sake. That suits an
+    upper directory that nobody reads after a reboot.
 
     Without ``metacopy`` what programs do leaves plain files in the upper, and a rename of an
     image's directory gets EXDEV. With it the kernel follows redirects into data layers from each
@@ -357,8 +359,15 @@ def mount_overlay(target: Path, layers: OverlayLayers, *, metacopy: bool = False
     flags = MS_RDONLY
     if layers.upper is not None and layers.work is not None:
         flags = 0
-        options.append(f"upperdir={_escape(layers.upper)},workdir={_escape(layers.work)},volatile")
+        options.append(f"upperdir={_escape(layers.upper)},workdir={_escape(layers.work)}")
+        if not layers.is_durable:
+            options.append("volatile")
     mount("overlay", target, "overlay", flags=flags, options=",".join(options))
+
+
+def is_volatile(work: Path) -> bool:
+    """Return whether the overlay of a work directory has ignored fsync, also before a reboot."""
+    return (work / "work/incompat/volatile").exists()
 
 
 def seal_overlay(target: Path) -> None:

@@ -58,6 +58,8 @@ from hostd.fs.mount_faults import MountFaults
 from hostd.fs.mounting import OverlayLayers
 from hostd.fs.ownership import Owner
 from hostd.fs.probe import WRITABLE_LAYERS_FIX, Findings, FSMode, probe, problem_with_shift
+from hostd.fs.retired_overlays import RetiredOverlays
+from hostd.fs.saving.layer_record import LayerRecord
 from hostd.fs.saving.overlay import STUBS, stubs_of
 from hostd.fs.shifted import FIRST_ID, Shift
 from hostd.fs.stat_ahead import StatAhead
@@ -108,6 +110,10 @@ class RootFS:
     """With an ``owner``, these are mounted in place of ``images``."""
     is_served_by_kernel: bool = False
     """Its look-ups do not go through hostd-fs. Not known of an adopted root."""
+    is_durable: bool = False
+    """It honours fsync, so its writable layer is worth reading after a power cut."""
+    is_mounted: bool = True
+    """False: only the writable layer is left, as after a reboot."""
 
     @property
     def owner_id(self) -> int:
@@ -143,7 +149,13 @@ def _as_root(survivor: Survivor, scratch: Path, images: ImageStore) -> RootFS:
         mounted_at_s=asyncio.get_running_loop().time(),
         phases_us={},
         first_id=FIRST_ID if survivor.is_shifted else 0,
+        is_durable=not mounting.is_volatile(own / survivor.work.name),
     )
+
+
+def scratch_directories(data_dir: Path, run_dir: Path) -> tuple[Path, Path]:
+    """Return the directories in which writable layers may lie, the preferred one first."""
+    return data_dir.resolve() / "rootfs", run_dir.resolve() / "scratch"
 
 
 class _Way(NamedTuple):
@@ -192,7 +204,7 @@ class FileSystem:
         self._fetcher = fetcher
         self._run_dir = run_dir.resolve()
         self._whiteouts = self._run_dir / "images" / whiteouts.NAME
-        self._scratch_candidates = (data_dir.resolve() / "rootfs", self._run_dir / "scratch")
+        self._scratch_candidates = scratch_directories(data_dir, run_dir)
         options = ServerOptions(
             run_dir=self._run_dir,
             cas=cas.root,
@@ -222,6 +234,9 @@ class FileSystem:
         self._threads = ThreadPoolExecutor(MOUNT_THREADS, "hostd-mount")
         self._janitor = ThreadPoolExecutor(1, "hostd-janitor")
         self._stat_ahead = StatAhead()
+        self.retired = RetiredOverlays()
+        self.on_unsaved: Callable[[Path], None] = lambda _: None
+        """Is given the writable layer of a root that cannot go, because it has a record."""
 
     # --- life ------------------------------------------------------------------------------------
 
@@ -271,11 +286,27 @@ class FileSystem:
         """
         return self._roots.get(name)
 
+    def root_of_layer(self, upper: Path) -> RootFS:
+        """Return the root of a writable layer. One that is not mounted names no images."""
+        name, work = upper.parent.name, upper.with_name("work")
+        return self._roots.get(name) or RootFS(
+            name=name,
+            path=self._run_dir / "rootfs" / name,
+            upper=upper,
+            work=work,
+            images=(),
+            mounted_at_s=0.0,
+            phases_us={},
+            is_durable=not mounting.is_volatile(work),
+            is_mounted=False,
+        )
+
     async def run(self) -> None:
         """Supervise hostd-fs and fetch ahead, for ever."""
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._supervisor.run())
             tasks.create_task(self._fetcher.run())
+            tasks.create_task(self.retired.run())
 
     async def close(self) -> None:
         """Unmount everything and end hostd-fs; containers must be gone. May be repeated."""
@@ -286,6 +317,7 @@ class FileSystem:
             if self._shift:
                 last_to_first.callback(self._shift.close)
                 self._shift = None
+            last_to_first.push_async_callback(asyncio.to_thread, self.retired.release)
             last_to_first.push_async_callback(asyncio.to_thread, self._janitor.shutdown)
             last_to_first.push_async_callback(asyncio.to_thread, self._sweep)
             # With hostd-fs gone nothing can hang in a mount any more, so the threads end.
@@ -348,7 +380,7 @@ class FileSystem:
         """Empty the scratch directory; what lay there is deleted in the background."""
         scratch.mkdir(0o700, exist_ok=True)
         for path in scratch.iterdir():
-            if path.name not in spare:
+            if path.name not in spare and not LayerRecord(path / "upper").exists():
                 path.rename(trash / new_id("tr"))
         for path in trash.iterdir():
             self._janitor.submit(_remove_layer, path, self._cas)
@@ -427,6 +459,7 @@ class FileSystem:
         function: str | None = None,
         owner: Owner | None = None,
         follows: bool = False,
+        is_durable: bool = False,
     ) -> RootFS:
         """Make a root from images, top first, with a fresh writable layer of its own.
 
@@ -439,6 +472,7 @@ class FileSystem:
                 start read is fetched before it is asked for.
             owner: all files appear to belong to this account; it replaces ``is_shifted``.
             follows: newer files will be put into it while it is mounted (``following/``).
+            is_durable: see ``RootFS``.
 
         Raises:
             NotFoundError: there is no such image. BlobCorruptError, BlobMissingError: an image's
@@ -448,7 +482,7 @@ class FileSystem:
             ContainerStartError: the mount failed or took too long.
             AlreadyExistsError, InvalidError: the name is taken, or is none.
         """
-        root = self._claim(name, layers)
+        root = replace(self._claim(name, layers), is_durable=is_durable)
         try:
             started = time.perf_counter_ns()
             if owner is not None:
@@ -515,9 +549,13 @@ class FileSystem:
     async def unmount_rootfs(self, rootfs: RootFS, *, keep_upper: bool = False) -> None:
         """Take a root away; its writable layer is deleted in the background, unless it is kept.
 
-        May be repeated; a layer that was kept goes with a second call.
+        May be repeated; a layer that was kept goes with a second call. A root whose layer has a
+        record (``saving/layer_record.py``) stays, and is given to ``on_unsaved``.
         """
         self._stat_ahead.end(rootfs.name)
+        if not keep_upper and LayerRecord(rootfs.upper).exists():
+            self.on_unsaved(rootfs.upper)
+            return
         await self._in_thread(lambda: self._remove(rootfs, keep_upper=keep_upper))
         self._roots.pop(rootfs.name, None)
         self._faults.forget(rootfs.name)
@@ -744,7 +782,9 @@ class FileSystem:
         """In a thread: directories and overlay; nothing is left when it fails."""
         if way.has_stubs:
             lower = [stubs_of(root.upper).parent, *lower]
-        layers = OverlayLayers(lower=lower, data=way.data, upper=root.upper, work=root.work)
+        layers = OverlayLayers(
+            lower=lower, data=way.data, upper=root.upper, work=root.work, is_durable=root.is_durable
+        )
         if way.is_hidden:
             layers = replace(layers, lower=[self._whiteouts, *lower, *way.data], data=())
         try:
@@ -770,7 +810,10 @@ class FileSystem:
 
     def _remove(self, root: RootFS, *, keep_upper: bool) -> None:
         """In a thread: the mount goes now, the writable layer when the janitor comes to it."""
-        mounting.unmount_or_detach(root.path)
+        if root.is_durable:
+            self.retired.retire(root.path)
+        else:
+            mounting.unmount_or_detach(root.path)
         with contextlib.suppress(FileNotFoundError):
             root.path.rmdir()
         if keep_upper:

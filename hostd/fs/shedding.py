@@ -22,8 +22,8 @@ _dropped: dict[Path, set[bytes]] = {}
 """By layer, until it is on the disk: that may have no room for a note before files have gone."""
 
 
-def _files(upper: Path) -> Iterator[tuple[int, bytes]]:
-    """The space and absolute path of each regular file that is no blob; no link is followed."""
+def _files(upper: Path) -> Iterator[tuple[int, bytes, int]]:
+    """Yield the space, absolute path and change time of each regular file that is no blob."""
     top, linked = os.fsencode(upper), linked_inodes(upper)
     for directory, _, names, fd in os.fwalk(top):
         for name in names:
@@ -32,11 +32,19 @@ def _files(upper: Path) -> Iterator[tuple[int, bytes]]:
                 is_blob = status.st_nlink > 1 and status.st_ino in linked
                 if stat.S_ISREG(status.st_mode) and not is_blob:
                     path = directory.removeprefix(top) + b"/" + name
-                    yield max(status.st_blocks * 512, status.st_size and BLOCK_BYTES), path
+                    yield (
+                        max(status.st_blocks * 512, status.st_size and BLOCK_BYTES),
+                        path,
+                        status.st_ctime_ns,
+                    )
 
 
 def shed(
-    layers: Sequence[tuple[Path, Sequence[str]]], lacking_bytes: int, *, for_inodes: bool = False
+    layers: Sequence[tuple[Path, Sequence[str]]],
+    lacking_bytes: int,
+    *,
+    for_inodes: bool = False,
+    since_ns: int = 0,
 ) -> list[str]:
     """Drop files to free so much plus the size of the rest; return those that would be saved.
 
@@ -46,12 +54,18 @@ def shed(
     Args:
         layers: each with the directories of it that are saved. Nothing may run in them.
         for_inodes: the smallest go first, and each counts as one block.
+        since_ns: when the disk last had enough room. Files that would be saved stay if they are
+            older, as they would on a plain disk. All of them stay if others have filled the disk.
     """
     found = []
     for upper, saved in layers:
         tops = tuple(os.fsencode(each).rstrip(b"/") + b"/" for each in saved)
         with contextlib.suppress(OSError):  # It has gone.
-            found += [(p.startswith(tops), n, p, upper) for n, p in _files(upper)]
+            for size, path, changed_ns in _files(upper):
+                if changed_ns >= since_ns or not path.startswith(tops):
+                    found.append((path.startswith(tops), size, path, upper))
+    if since_ns and 2 * sum(size for is_saved, size, _, _ in found if is_saved) < lacking_bytes:
+        found = [each for each in found if not each[0]]
     found.sort(key=lambda each: (each[0], each[1] if for_inodes else -each[1]))
     if for_inodes:
         found = [(is_saved, BLOCK_BYTES, path, upper) for is_saved, _, path, upper in found]

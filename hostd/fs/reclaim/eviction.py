@@ -116,11 +116,14 @@ class Evictor:
                 break
         return attempt.done
 
-    async def drop_spare(self, names: Collection[Digest]) -> Evicted:
+    async def drop_spare(
+        self, names: Collection[Digest], pressure: Pressure = Pressure.HIGH
+    ) -> Evicted:
         """Drop those of these copies that their owners have, however new they are."""
         duty = await self._lab.duty()
-        attempt = _Attempt(duty, Pressure.HIGH, Evicted())
-        spare = [name for name in names if partition_of(name) not in duty.owned]
+        attempt = _Attempt(duty, pressure, Evicted())
+        owned = duty.owned if pressure < Pressure.FULL else ()
+        spare = [name for name in names if partition_of(name) not in owned]
         if duty.has_other_holders and not duty.is_upgrading and spare:
             found = await self._local.in_thread(lambda: list(self._as_candidates(spare)))
             for start in range(0, len(found), ASKED_MAX):

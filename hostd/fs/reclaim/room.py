@@ -11,7 +11,7 @@ import concurrent.futures
 import contextlib
 import threading
 import time
-from collections.abc import Callable, Collection
+from collections.abc import Awaitable, Callable, Collection, Mapping
 from typing import Final
 
 from hostd.errors import BlobMissingError, Error
@@ -63,6 +63,8 @@ class RoomMaker:
         self._full_collection_due_s = 0.0
         self._exhausted_s: dict[Pressure, float] = {}
         """Until when nothing is expected of a level at which too little could go."""
+        self.replicate: Callable[[Mapping[Digest, int]], Awaitable[None]] | None = None
+        """Gives blobs their copies on other holders than this host."""
 
     async def run(self) -> None:
         """Serve writers and keep some room free, until cancelled."""
@@ -89,6 +91,37 @@ class RoomMaker:
         made = asyncio.run_coroutine_threadsafe(self.make_room(lacking), loop)
         while threading.get_ident() != self._thread and self._loop is not None and not made.done():
             concurrent.futures.wait([made], timeout=1.0)
+
+    def offload_from_thread(
+        self, sizes: Mapping[Digest, int], store: Callable[[], None], earlier: Mapping[Digest, int]
+    ) -> bool:
+        """Store new blobs, move them to other holders, and return whether any has left.
+
+        One other copy is enough, because the files from which they were read are still here.
+
+        Args:
+            store: puts the blobs into this host's store.
+            earlier: blobs that have left before, and whose grace period is renewed.
+        """
+        if (loop := self._loop) is None or threading.get_ident() == self._thread:
+            return False
+        new = [name for name in sizes if not self._cas.has(name)]
+        self._local.rules.borrow(new)  # This comes first, so that nobody relies on these copies.
+        try:
+            store()
+            moved = asyncio.run_coroutine_threadsafe(self._offload({**earlier, **sizes}, new), loop)
+            while self._loop is not None and not moved.done():
+                concurrent.futures.wait([moved], timeout=1.0)
+            return moved.done() and not moved.cancelled() and moved.result()
+        finally:
+            for name in new:
+                self._local.rules.keep(name)
+
+    async def _offload(self, sizes: Mapping[Digest, int], new: Collection[Digest]) -> bool:
+        if self.replicate is None:
+            return False
+        await self.replicate(sizes)
+        return (await self._evictor.drop_spare(new, Pressure.BLOCKED)).blobs > 0
 
     async def make_room(
         self, lacking: Callable[[], int], pressure: Pressure = Pressure.BLOCKED

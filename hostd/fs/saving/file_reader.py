@@ -18,6 +18,7 @@ from typing import Any, Final, NamedTuple
 
 from blake3 import blake3
 
+from hostd.errors import StorageFullError
 from hostd.fs.batch import SMALL_MAX, Batch
 from hostd.fs.cas import CAS, PIECE_BYTES
 from hostd.fs.compare import content_digest
@@ -25,7 +26,9 @@ from hostd.fs.erofs_format import INLINE_MAX
 from hostd.fs.ingest import kept_xattrs
 from hostd.fs.linking import Linker, has_writer
 from hostd.fs.pieces import pieces_of
+from hostd.fs.saving.batch_room import BatchRoom
 from hostd.fs.saving.overlay import METACOPY, LowerLayers, Origin
+from hostd.fs.saving.source_sync import SourceSync
 from hostd.fs.saving.stat_cache import SETTLED_NS, UNKNOWN, stamp_of
 from hostd.fs.saving.updates import GONE
 from hostd.fs.tree import Node, Tree, whiteout
@@ -79,12 +82,18 @@ class _IsDatabase(Exception):
     """The file must be read together with its journal."""
 
 
+class _LeftOut(Exception):
+    """The file is known not to fit."""
+
+
 @dataclass(kw_only=True)
 class FileReader:
     """Reads the files of one reading into its batch."""
 
     cas: CAS
     batch: Batch
+    room: BatchRoom
+    source_sync: SourceSync
     linker: Linker
     lower: LowerLayers
     now_ns: int
@@ -99,6 +108,8 @@ class FileReader:
     unconfirmed: Mapping[int, Found]
     """What the reading before has stored, by stamp, if that reading was not saved."""
     on_opened: Callable[[bytes], None]
+    allows_partial: bool = False
+    """A file that does not fit is left out, and fails no reading."""
     waits_for_leases: bool = False
     is_cancelled: Callable[[], bool] = lambda: False
 
@@ -108,11 +119,34 @@ class FileReader:
         self.hard_links: set[int] = set()
         """The stamps of the files with several names that were read. All names get one node."""
         self._retrying_s = 0.0
+        self._storing = b"", 0
+        """The path and size of the file that is being stored."""
 
     def read(self, directory: OpenDirectory, name: bytes) -> dict[bytes, Found]:
         """Read a regular file, and return it together with any that belong to it."""
         if self.is_cancelled():
             raise InterruptedError(errno.EINTR, "the save was cancelled")
+        self.room.before_file()
+        savepoint, stored = self.batch.savepoint(), len(self.stored)
+        try:
+            return self._with_its_unit(directory, name)
+        except _LeftOut:
+            self._roll_back(savepoint, stored)
+        except StorageFullError:
+            self._roll_back(savepoint, stored)
+            if self.room.offload():
+                return self.read(directory, name)
+            if not self.allows_partial:
+                raise
+            self.room.note_refused(*self._storing)
+        return {name: Found(None, UNKNOWN, is_open=True)}
+
+    def _roll_back(self, savepoint: int, stored: int) -> None:
+        self.batch.roll_back(savepoint)
+        while len(self.stored) > stored:
+            self.stored.popitem()
+
+    def _with_its_unit(self, directory: OpenDirectory, name: bytes) -> dict[bytes, Found]:
         if self.is_last or self.is_dry:
             return {name: self._file(directory, name, is_in_unit=True)}
         try:
@@ -166,9 +200,7 @@ class FileReader:
             gives_up = not tries_left or self._retrying_s > RETRYING_S
             if gives_up and not is_unit and self._earlier(directory, names[0]) is None:
                 return found  # A torn copy, marked as such, is worth more than none.
-            self.batch.roll_back(savepoint)
-            while len(self.stored) > stored:
-                self.stored.popitem()
+            self._roll_back(savepoint, stored)
             if gives_up:
                 break
         return {name: Found(None, UNKNOWN, True, is_quiet=name != names[0]) for name in names}
@@ -270,6 +302,17 @@ class FileReader:
         elif is_open:
             stamp = UNKNOWN
         node = self._with_content(node, directory, name, fd, status, has_xattrs=bool(xattrs))
+        found = self._checked(directory, name, fd, status, Found(node, stamp, is_open))
+        if found.is_quiet:
+            self.source_sync.add(fd)
+        return found
+
+    def _checked(
+        self, directory: OpenDirectory, name: bytes, fd: int, status: os.stat_result, copy: Found
+    ) -> Found:
+        """Return a copy with whether it is quiet. ``status`` is from before it was made."""
+        node, stamp, is_open, _ = copy
+        assert node is not None, name
         if self.is_last:
             return Found(node, stamp)
         if stamp_of(os.fstat(fd)) == stamp_of(status):
@@ -292,6 +335,9 @@ class FileReader:
             # A file in pieces can lie only in a patch, and hard links only in an index.
             before = self._earlier(directory, name) if status.st_nlink == 1 else None
             path = directory.path + b"/" + name
+            self._storing = path, status.st_size
+            if not self.room.admits(path, status.st_size):
+                raise _LeftOut
             stored = self.linker.stored(
                 node, fd, path, self.batch, before=before, has_xattrs=has_xattrs
             )

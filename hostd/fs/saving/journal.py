@@ -3,16 +3,19 @@
     NAME        the whole record
     NAME.more   the changes since, each behind its length; about as long as the record at most
 
-Nothing is synced, and a kill may leave outdated or torn changes. So each change must say which
-state it follows, and the reader must stop at one that it cannot decode.
+Nothing is synced unless the caller asks, and a kill may leave outdated or torn changes. So each
+change must say which state it follows, and the reader must stop at one that it cannot decode.
 """
 
 from __future__ import annotations
 
 import contextlib
+import os
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
+
+from hostd.fs.durable import sync_directory
 
 _LENGTH_BYTES: Final = 8
 
@@ -48,18 +51,27 @@ class Journal:
             rest = rest[end:]
         self._room_bytes = room_bytes
 
-    def write(self, whole: bytes) -> None:
+    def write(self, whole: bytes, *, sync: bool = False) -> None:
         """Replace the record, as a whole or not at all."""
         self._room_bytes = 0
         temporary = self._path.with_name(f".{self._path.name}")
-        temporary.write_bytes(whole)
+        with temporary.open("wb") as file:
+            file.write(whole)
+            if sync:
+                file.flush()
+                os.fdatasync(file.fileno())
         temporary.replace(self._path)
         self._more.unlink(missing_ok=True)
+        if sync:
+            sync_directory(str(self._path.parent))
         self._room_bytes = len(whole)
 
-    def append(self, change: bytes) -> None:
+    def append(self, change: bytes, *, sync: bool = False) -> None:
         """Add a change. After a failure, the next call must be ``write``."""
         room_bytes, self._room_bytes = self._room_bytes, 0
         with self._more.open("ab") as file:
             room_bytes -= file.write(len(change).to_bytes(_LENGTH_BYTES) + change)
+            if sync:
+                file.flush()
+                os.fsync(file.fileno())
         self._room_bytes = room_bytes

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from hostd.clock import scaled
-from hostd.errors import BlobCorruptError, BlobMissingError
+from hostd.errors import BlobCorruptError, BlobMissingError, StorageFullError
 from hostd.fs.image import ImageStore
 from hostd.fs.patching import change_of, save_patched, save_with_pieces, view_of
 from hostd.fs.rootfs import RootFS
@@ -55,6 +55,7 @@ class LayerSaver:
             lower=lambda: LowerLayers(lambda: [view_of(images, each).tree for each in mounted]),
             scope=scope,
             mounted_at=root.path,
+            is_mounted=root.is_mounted,
         )
         self._images = images
         self._layers = layers
@@ -67,6 +68,8 @@ class LayerSaver:
         self._has_unsaved_changes = False
         self._saved: tuple[ImageId, Node] | None = None
         self.pause_s = SAVE_EVERY_S
+        self.last_update: Node | None = None
+        """What the last reading has found."""
 
     @property
     def latest(self) -> ImageId | None:
@@ -93,18 +96,33 @@ class LayerSaver:
             self.reader.finish()
         elif self._has_unsaved_changes:  # No image has protected their blobs meanwhile.
             self.reader.forget_lost_content(self._changes)
-        if (update := self.reader.read(self._changes, is_background=not is_awaited)) is not None:
+        update = self.last_update = self.reader.read(self._changes, is_background=not is_awaited)
+        if update is not None:
             self._changes, self._has_unsaved_changes = updated(self._changes, update), True
         self.reader.confirm()
-        changes = _without_empty_ways(self._changes, b"", self._scope)
-        if not self._has_unsaved_changes or (self._is_unused and not changes.children):
+        if not self._has_unsaved_changes:
             return None
         earlier = images.tree(self._earlier).root if self._earlier is not None else None
+        changes = _without_empty_ways(self._changes, earlier, b"", self._scope)
+        if self._is_unused and not changes.children:
+            return None
         layer = stacked(changes, earlier, [images.open_index(each) for each in self._layers])
-        image = self._patched(layer) or save_with_pieces(images, Tree(layer), self._config)
+        try:
+            image = self._patched(layer) or save_with_pieces(images, Tree(layer), self._config)
+        except StorageFullError as error:
+            before = (earlier or directory()) if self._saved is None else self._saved[1]
+            if self._lacks_only_optional(before, layer):
+                error.fields["is_optional"] = True
+            raise
         is_new = self._saved is None or image != self._saved[0]
         self._is_unused, self._has_unsaved_changes, self._saved = False, False, (image, layer)
         return image if is_new else None
+
+    def _lacks_only_optional(self, before: Node, layer: Node) -> bool:
+        """Return whether the last stored layer has all changes outside the optional directories."""
+        changed = Tree(changes_between(before, layer) or directory()).walk()
+        paths = [*self.reader.unfit, *(path for path, node in changed if not node.is_dir)]
+        return bool(paths) and all(map(self._scope.is_optional, paths))
 
     def _patched(self, layer: Node) -> ImageId | None:
         """Store a large layer as a patch of the last one. Return None if it needs a new index."""
@@ -134,9 +152,18 @@ def _unpatchable(layer: Node) -> set[tuple[bytes, bytes]]:
     }
 
 
-def _without_empty_ways(node: Node, path: bytes, scope: Scope) -> Node:
-    """Leave out the kept directories in which nothing has changed, and those that lead there."""
-    if scope.contains(path):
+def _without_empty_ways(node: Node, earlier: Node | None, path: bytes, scope: Scope) -> Node:
+    """Leave out the kept directories in which nothing has changed, and those that lead there.
+
+    Empty optional directories are left out too, since most of them only lead to caches.
+    """
+    if not node.is_dir or (scope.contains(path) and not scope.is_optional(path)):
         return node
-    inner = {n: _without_empty_ways(c, path + b"/" + n, scope) for n, c in node.children.items()}
-    return node.replace(children={name: each for name, each in inner.items() if each.children})
+    children = {}
+    for name, child in node.children.items():
+        before = None if earlier is None else earlier.children.get(name)
+        inner = _without_empty_ways(child, before, path + b"/" + name, scope)
+        was_emptied = inner.opaque and before is not None
+        if inner.children or was_emptied or not inner.is_dir:
+            children[name] = inner
+    return node.replace(children=children)

@@ -15,13 +15,17 @@ from collections.abc import Callable, Collection, Container, Iterable
 from pathlib import Path
 from typing import Final
 
+from hostd.errors import StorageFullError
 from hostd.fs import mounting
 from hostd.fs.cas import CAS
 from hostd.fs.linking import Linker
+from hostd.fs.saving.batch_room import BatchRoom
 from hostd.fs.saving.file_reader import FileReader, Found, has_content
 from hostd.fs.saving.layer_watch import LayerWatch, Named, name_in
 from hostd.fs.saving.overlay import LowerLayers
+from hostd.fs.saving.source_sync import SourceSync
 from hostd.fs.saving.stat_cache import Listing, with_changes
+from hostd.fs.saving.updates import postpone_deletions
 from hostd.fs.saving.walk import Changes, Scope, Walk
 from hostd.fs.shedding import spare_dropped
 from hostd.fs.tree import Node, Tree
@@ -46,6 +50,7 @@ class ChangeReader:
         lower: Callable[[], LowerLayers] | None = None,
         scope: Scope | None = None,
         mounted_at: Path | None = None,
+        is_mounted: bool = True,
         may_watch: bool = False,
     ) -> None:
         """Prepare to read.
@@ -55,6 +60,7 @@ class ChangeReader:
             lower: returns the layers below an upper directory.
             mounted_at: the overlay's mount point. With it, the last reading makes the overlay
                 read-only, and links its files into the store instead of copying them.
+            is_mounted: False if the overlay has gone with all its users, as after a reboot.
         """
         self.cache: Listing | None = None
         """The stat cache as of the last confirmed reading."""
@@ -62,12 +68,17 @@ class ChangeReader:
         """The last reading has checked so many names."""
         self.changing: Collection[bytes] = ()
         """The last reading has got no quiet copy of the files at these paths."""
+        self.allows_partial = False
+        """A reading leaves out the files that do not fit. ``check_complete`` must then follow."""
+        self.unfit: Collection[bytes] = ()
+        """The last reading has left out the files at these paths."""
+        self._shortfall: StorageFullError | None = None
         self.waits_for_leases = False
         """NFS clients hold leases on files that they have closed, and give them up when asked."""
         self.is_cancelled = False
         """Another thread sets this to make a reading fail before its next file."""
         self._top, self._cas, self._lower, self._scope = top, cas, lower, scope or Scope()
-        self._linker = Linker(mounted_at or top, top, cas)
+        self._linker = Linker(mounted_at if is_mounted else None, top, cas)
         self._may_link, self._may_watch, self._is_last = mounted_at is not None, may_watch, False
         self._watch: LayerWatch | None = None
         self._named: Named | None = None
@@ -97,7 +108,8 @@ class ChangeReader:
             StorageFullError, OSError: the files cannot be read or stored.
             InvalidError: directories nest too deep.
         """
-        if self._is_last and self._lower is not None:  # The layer is about to be deleted.
+        is_last_of_layer = self._is_last and self._lower is not None
+        if is_last_of_layer:  # The layer is about to be deleted.
             self.forget_lost_content(saved)
         self._named = None if self._watch is None else self._watch.take(self._named)
         for path in self._open_paths:
@@ -106,6 +118,11 @@ class ChangeReader:
             files = FileReader(
                 cas=self._cas,
                 batch=batch,
+                room=BatchRoom(
+                    self._cas, batch, self._scope.is_optional, is_last_of_layer=is_last_of_layer
+                ),
+                source_sync=SourceSync(is_deferred=is_dry or is_last_of_layer),
+                allows_partial=self.allows_partial,
                 linker=self._linker,
                 lower=self._lower() if self._lower else LowerLayers(tuple),
                 now_ns=time.time_ns() if now_ns is None else now_ns,
@@ -123,8 +140,40 @@ class ChangeReader:
             except _Watched:
                 changes = self._walk(files, saved, None)
         update, self._cache_changes = changes or (None, None)
-        self._unconfirmed = self._unconfirmed if is_dry else files.stored
+        if not is_dry:
+            self._unconfirmed = files.stored
+            self.unfit = files.room.unfit
+            self._shortfall = files.room.shortfall()
+            if files.room.unfit or not is_last_of_layer:
+                files.source_sync.finish(self._top)
+        if changes is not None and files.room.unfit:
+            self._postpone_deletions(changes, saved, files.room.unfit)
         return update and spare_dropped(self._top, update, saved)
+
+    @property
+    def is_last(self) -> bool:
+        """Whether ``finish`` has been called."""
+        return self._is_last
+
+    @property
+    def is_complete(self) -> bool:
+        """Whether the last reading has left no file out."""
+        return self._shortfall is None
+
+    def check_complete(self) -> None:
+        """Raise StorageFullError if the last reading has left files out (``batch_room.py``)."""
+        if self._shortfall is not None:
+            raise self._shortfall
+
+    def _postpone_deletions(self, changes: Changes, saved: Node, unfit: Iterable[bytes]) -> None:
+        """Leave deletions to a later reading, in those parts of the scope that lack a file."""
+        update, listing = changes
+        is_optional = self._scope.is_optional
+        parts = set(map(is_optional, unfit))
+        paths = postpone_deletions(update, saved, lambda path: is_optional(path) in parts)
+        for path in paths:
+            listing.forget(path)
+        self._open_paths = {*self._open_paths, *paths}
 
     def confirm(self) -> Listing | None:
         """Note that the last reading has been saved, and return its changes to the stat cache."""

@@ -7,7 +7,7 @@ stands for a name that is not there. It may repeat files that have not changed.
 from __future__ import annotations
 
 import stat
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Final
 
 from hostd.fs.index import IndexReader
@@ -44,6 +44,30 @@ def updated(told: Node, update: Node) -> Node:
                 updated(children.get(name) or directory(), node) if node.implicit else node
             )
     return update.replace(children=children, implicit=False)
+
+
+def postpone_deletions(
+    update: Node, saved: Node | None, applies: Callable[[bytes], bool], path: bytes = b""
+) -> list[bytes]:
+    """Take the deletions out of an update, in place, and return their paths.
+
+    A reading that has left a file out must delete nothing: that file may succeed a deleted one.
+    """
+    before = {} if saved is None else saved.children
+    deleted = [] if update.implicit else [name for name in before if name not in update.children]
+    postponed = []
+    for name, node in update.children.items():
+        if node.is_dir:
+            postponed += postpone_deletions(node, before.get(name), applies, path + b"/" + name)
+        elif node.mode == GONE.mode or node.is_whiteout:
+            deleted.append(name)
+    for name in deleted:
+        if applies(path + b"/" + name):
+            postponed.append(path + b"/" + name)
+            update.children.pop(name, None)
+            if not update.implicit and name in before:
+                update.children[name] = before[name]
+    return postponed
 
 
 def stacked(changes: Node, earlier: Node | None, images: Sequence[IndexReader]) -> Node:

@@ -41,9 +41,18 @@ class Scope:
         dropped: Collection[str] = (),
         *,
         is_plain: bool = False,
+        optional: Collection[str] = (),
     ) -> None:
-        """With ``is_plain``, extended attributes, devices, pipes and sockets are left out."""
-        self._kept = tuple(os.fsencode(path).rstrip(b"/") + b"/" for path in kept)
+        """Describe the part.
+
+        Args:
+            is_plain: extended attributes, devices, pipes and sockets are left out.
+            optional: further directories, which are saved without their bytecode and as far as
+                there is room. Kept directories within them have the usual rules.
+        """
+        self._required = _prefixes(kept)
+        self._optional = _prefixes(optional)
+        self._kept = self._required + self._optional
         self.dropped = frozenset(map(os.fsencode, dropped))
         self.is_plain = is_plain
 
@@ -51,12 +60,23 @@ class Scope:
         """Return whether the files of a directory are saved."""
         return (directory + b"/").startswith(self._kept)
 
+    def is_optional(self, path: bytes) -> bool:
+        """Return whether a path lies in an optional directory, and in no kept one."""
+        path += b"/"
+        return path.startswith(self._optional) and not path.startswith(self._required)
+
     def select(self, directory: bytes, names: Iterable[bytes]) -> list[bytes]:
         """Return those names of a directory that are saved, or lead to a kept directory."""
         prefix = directory + b"/"
         if not self.contains(directory):
             names = (n for n in names if any(k.startswith(prefix + n + b"/") for k in self._kept))
+        elif self.is_optional(directory):
+            names = (name for name in names if name != b"__pycache__")
         return [name for name in names if prefix + name not in self.dropped]
+
+
+def _prefixes(directories: Collection[str]) -> tuple[bytes, ...]:
+    return tuple(os.fsencode(path).rstrip(b"/") + b"/" for path in directories)
 
 
 @dataclass(kw_only=True)
@@ -119,6 +139,8 @@ class Walk:
         listing.removed = _removed(children, known)
         if is_same and not (children or listing.files):
             return None
+        if children and not is_same and self.scope.contains(path):
+            self.files.source_sync.add(fd)
         return self._node(directory, status, children, is_whole=known is None), listing
 
     def _origin(self, fd: int, path: bytes, above: Origin) -> Origin:

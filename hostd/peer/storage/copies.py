@@ -23,7 +23,7 @@ from hostd.fs.reclaim.collector import NAMING_S
 from hostd.fs.reclaim.image_parts import Difference, difference
 from hostd.fs.reclaim.partitions import partition_of
 from hostd.fs.reclaim.rules import REPLACED_BYTES_MIN
-from hostd.ids import Digest, HostId, ImageId
+from hostd.ids import Digest, HostId, ImageId, is_guest
 from hostd.log import get_logger
 from hostd.peer.exchange import from_guest
 from hostd.peer.storage import messages
@@ -100,6 +100,17 @@ class Copies:
             self._secured_at_s |= dict.fromkeys(images, began_s)
         return errors
 
+    async def place_elsewhere(self, sizes: Mapping[Digest, int]) -> None:
+        """Give blobs their copies on other holders, as far as those have room."""
+        placements = self._placements
+        is_alone = len(placements.members()) == 1 and placements.external is None
+        if is_alone or placements.has_older_hosts or is_guest(self._holders.host_id):
+            return
+        for batch in batches(dict(sizes.items()), BATCH_BYTES_MAX):
+            await self._place(
+                await placements.current(), batch, "", avoided=[self._holders.host_id]
+            )
+
     def _is_secured(self, image: ImageId) -> bool:
         since_s = time.monotonic() - NAMING_S
         self._secured_at_s = {e: at_s for e, at_s in self._secured_at_s.items() if at_s > since_s}
@@ -138,13 +149,20 @@ class Copies:
             self.count_soon()
         return [ConflictError(each) for each in sorted(reasons)]
 
-    async def _place(self, placement: Placement, sizes: Mapping[str, int], writer: str) -> set[str]:
+    async def _place(
+        self,
+        placement: Placement,
+        sizes: Mapping[str, int],
+        writer: str,
+        *,
+        avoided: Collection[HostId] = (),
+    ) -> set[str]:
         """Order copies until each name has enough or no host is left; return why some lack any."""
         exported, failures = await self._export(sizes)
         wanted = {e: placement.copies - placement.external_copies * (e in exported) for e in sizes}
         absent = placement.capacities.keys() - self._placements.present()
         holders = {name: set[HostId]() for name in sizes}
-        unable = {name: set(absent) for name in sizes}
+        unable = {name: {*absent, *avoided} for name in sizes}
         reasons = {f"host {self._placements.name_of(host)} is away" for host in absent}
         orders: dict[HostId, dict[str, int]] = defaultdict(dict)
 

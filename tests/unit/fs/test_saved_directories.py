@@ -12,6 +12,7 @@ import time
 
 import pytest
 
+from hostd.errors import StorageFullError
 from hostd.fs import CAS, ImageStore, directory
 from hostd.fs.ingest import ingest_directory
 from hostd.fs.patching import whole_tree
@@ -259,3 +260,29 @@ def test_a_cancelled_save_ends_before_its_next_file_and_the_next_daemon_saves_al
     home.restart()
     home.save()
     assert home.differences() == []
+
+
+@pytest.mark.parametrize("restart", ["none", "with the stat cache", "without it"])
+def test_a_file_that_does_not_fit_holds_up_no_other_and_its_predecessor_stays(home, restart):
+    def refuse_large(size, **_):
+        if size > 50_000:
+            raise StorageFullError("no space")
+
+    home.sh("mkdir step-1; seq 2000 >step-1/model")
+    home.save()
+    if restart == "without it":
+        home.saver.reader.cache = None
+    home.saver.reader.allows_partial = True
+    home.cas.check_room = refuse_large
+    home.sh("rm -r step-1; seq 20000 >model-2; seq 1000 >table")
+    home.save()
+    with pytest.raises(StorageFullError, match="1 file"):
+        home.saver.reader.check_complete()
+    assert sorted(each.name for each in home.restored().rglob("*")) == ["model", "step-1", "table"]
+
+    del home.cas.check_room
+    if restart != "none":
+        home.restart()
+    home.save()
+    home.saver.reader.check_complete()
+    assert not home.differences()

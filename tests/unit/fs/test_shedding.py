@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import shutil
+import time
 
 import pytest
 
@@ -56,3 +57,14 @@ def test_no_way_into_the_store_reaches_into_the_reserve(tmp_path):
         with pytest.raises(StorageFullError, match="keeps the last"):
             store()
     assert list(cas) == []
+
+
+@pytest.mark.parametrize(("lacking_kib", "dropped"), [(30, ["/half.pt"]), (1_000, [])])
+def test_only_a_file_that_has_filled_the_disk_is_dropped(tmp_path, lacking_kib, dropped):
+    (upper := tmp_path / "upper").mkdir()
+    (upper / "whole.pt").write_bytes(bytes(100 << 10))
+    since_ns = (upper / "whole.pt").stat().st_ctime_ns + 1
+    time.sleep(0.05)
+    (upper / "half.pt").write_bytes(bytes(40 << 10))
+    assert shed([(upper, "/")], lacking_kib << 10, since_ns=since_ns) == dropped
+    assert (upper / "whole.pt").exists()
