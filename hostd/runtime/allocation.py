@@ -90,6 +90,8 @@ class Setup:
     """Its mounts must not depend on the host, because a snapshot of its memory records them."""
     lends_root: bool = False
     """Containers with GPUs will run on its root, so it needs the driver's files in any case."""
+    is_durable: bool = False
+    """Its root has files that are saved, so it honours fsync."""
 
 
 class Workload(ABC):
@@ -263,6 +265,10 @@ class Allocation:
         """What it has asked for."""
         self.saved_directories: Sequence[str] = ()
         """Of its root: they are saved after its end."""
+        self.is_optional: Callable[[bytes], bool] = lambda _: False
+        """Returns whether a saved path is one whose loss does not fail the work."""
+        self.dropped_optional = 0
+        """So many of those files were dropped. They are private, so ``dropped`` leaves them out."""
         self.home: Path | None = None
         """The host's directory that a workspace has mounted as a home of its own."""
         self.shortage: Error | None = None
@@ -387,6 +393,7 @@ class Allocation:
             is_shifted=setup.is_shifted,
             function=setup.function,
             owner=access.owner,
+            is_durable=setup.is_durable,
         )
         self.stack.push_async_callback(self._host.fs.unmount_rootfs, root)
         return root

@@ -44,6 +44,8 @@ WORTH_SHARE: Final = 8
 LEAVING_S: Final = 60.0
 """For so long the layer of a container that has ended counts as space that comes back."""
 NAMED_MAX: Final = 5
+FILLING_NS: Final = 500_000_000
+"""A file that was written so shortly before the reserve was last whole has helped to fill it."""
 
 
 def reserve_of(data_dir: Path, setting_mib: int) -> int:
@@ -87,6 +89,9 @@ class DiskGuard:
         self._home_guard = HomeGuard(self.homes, reserve_bytes, self._make_room)
         self._excused: dict[str, int] | None = None
         """What each container had when homes filled the disk. None means that they have not."""
+        self._looking = asyncio.Lock()
+        self._whole_at_ns = 0
+        """The wall time at which the reserve was last seen whole; 0 if this daemon never did."""
 
     async def run(self) -> None:
         """Watch the disk for ever."""
@@ -117,6 +122,10 @@ class DiskGuard:
 
     async def look(self) -> None:
         """End one container, if the disk is short and no space is about to come back."""
+        async with self._looking:
+            await self._look()
+
+    async def _look(self) -> None:
         await self._check_homes()
         lacking, lacks_inodes = self._lacking()
         if lacking > 0:
@@ -124,6 +133,7 @@ class DiskGuard:
             lacking, lacks_inodes = self._lacking()
         if lacking <= 0 and not lacks_inodes:
             self._leaving = {}
+            self._whole_at_ns = time.time_ns()
             return
         if self.homes.saving and not lacks_inodes and lacking < self._reserve_bytes // 2:
             return  # The copy of a home that does not fit gives its space back.
@@ -206,7 +216,13 @@ class DiskGuard:
         async with allocation.evicting(error):
             lacking = 2 * INODES_MIN * BLOCK_BYTES if lacks_inodes else self._lacking()[0]
             lacking -= 0 if allocation.saved_directories else use.root_bytes
-            if lost := await asyncio.to_thread(shed, layers, lacking, for_inodes=lacks_inodes):
+            since_ns = 0 if lacks_inodes else max(self._whole_at_ns - FILLING_NS, 0)
+            dropped = await asyncio.to_thread(
+                shed, layers, lacking, for_inodes=lacks_inodes, since_ns=since_ns
+            )
+            lost = [each for each in dropped if not allocation.is_optional(os.fsencode(each))]
+            allocation.dropped_optional = len(dropped) - len(lost)
+            if lost:
                 more = f" and {len(lost) - NAMED_MAX:,} more" if len(lost) > NAMED_MAX else ""
                 names = ", ".join(repr(each[-200:]) for each in lost[:NAMED_MAX])
                 allocation.dropped = f"what was not saved yet of {names}{more} was dropped"
