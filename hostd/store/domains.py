@@ -63,6 +63,7 @@ from hostd.store import (
 from hostd.store.access import id_blocks, uploaders, user_names, workspace_ties
 from hostd.store.change import Apply, Change, Domain
 from hostd.store.files import (
+    attempt_files,
     conflicts,
     external_store,
     left_homes,
@@ -70,6 +71,7 @@ from hostd.store.files import (
     purging,
     read_leases,
     retired_versions,
+    saves,
     served_weights,
     storage_layout,
     storage_quotas,
@@ -146,6 +148,8 @@ DOMAINS: tuple[Domain, ...] = (
     read_leases.DOMAIN,
     retired_versions.DOMAIN,
     served_weights.DOMAIN,
+    saves.DOMAIN,
+    attempt_files.DOMAIN,
     once.domain(lambda db, index, data: apply(db, index, decode(data))),
 )
 

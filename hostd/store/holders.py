@@ -41,6 +41,8 @@ _QUERIES = (
     " OR t.key < json_array_length(layers) - 1 OR t.atom IN (SELECT id FROM images)",
     "SELECT files, 'job ' || job_id FROM job_tasks WHERE files != ''",
     "SELECT files, 'job ' || job_id FROM job_rank_files",
+    "SELECT t.value, 'job ' || job_id FROM attempt_files JOIN job_attempts USING (container_id),"
+    " json_each(json_array(files, saved, image_id)) t WHERE t.value != ''",
     "SELECT DISTINCT image_id, 'job ' || job_id FROM job_volumes WHERE is_kept AND NOT is_empty",
     "SELECT blob, 'job ' || job_id FROM job_logs JOIN job_attempts USING (container_id)"
     " WHERE blob NOT NULL",

@@ -18,6 +18,7 @@ from hostd.ids import ContainerId, HostId, ImageId
 from hostd.model.gangs import Gang
 from hostd.model.jobs import JobEvent, JobOutcome, JobProgram, JobState, JobTerms, StopCause
 from hostd.store.change import Change, Domain, Reject
+from hostd.store.files.attempt_files import record_ends, record_files
 from hostd.store.job_import_times import ImportTime, record_import_times
 from hostd.store.job_volumes import MountedVersion, record_versions
 
@@ -207,7 +208,10 @@ class ChangeJobs(Change, frozen=True, kw_only=True):
 
 
 class ReportJobAttempts(Change, frozen=True, kw_only=True):
-    """What a host tells of its attempts, in this order. Of one that has ended nothing counts."""
+    """What a host tells of its attempts, in this order.
+
+    Of one that has ended nothing counts, except the files of a lost one (``attempt_files.py``).
+    """
 
     begun: tuple[tuple[ContainerId, int], ...] = ()
     """With the time at which the command started."""
@@ -218,6 +222,8 @@ class ReportJobAttempts(Change, frozen=True, kw_only=True):
     """Needs schema 4."""
     import_times: tuple[ImportTime, ...] = ()
     """Needs schema 4."""
+    checkpoints: tuple[ContainerId, ...] = ()
+    """Their new files include a checkpoint. A state below schema 6 ignores this."""
 
 
 class ExpireJobs(Change, frozen=True, kw_only=True):
@@ -296,6 +302,7 @@ def _change(db: sqlite3.Connection, _index: int, command: ChangeJobs) -> None:
 
 
 def _end(db: sqlite3.Connection, ends: tuple[AttemptEnd, ...]) -> None:
+    record_ends(db, [each.container_id for each in ends if each.outcome != "succeeded"])
     db.executemany(
         "UPDATE job_attempts SET ended_at_us = ?2, outcome = ?3, reason = ?4, exit_status = ?5,"  # noqa: S608
         f" peak_bytes = ?6, cpu_s = ?7 WHERE {_OPEN}",
@@ -307,6 +314,7 @@ def _report(db: sqlite3.Connection, _index: int, command: ReportJobAttempts) -> 
     db.executemany(f"UPDATE job_attempts SET began_at_us = ?2 WHERE {_OPEN}", command.begun)  # noqa: S608
     record_versions(db, command.volumes)
     record_import_times(db, command.import_times)
+    record_files(db, command.files, command.checkpoints, command.at_us)
     db.executemany(
         "UPDATE job_tasks SET files = ?2 WHERE (job_id, position) IN"  # noqa: S608
         f" (SELECT job_id, position FROM job_attempts WHERE {_OPEN} AND rank = 0)",

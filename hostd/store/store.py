@@ -56,6 +56,7 @@ from hostd.store.cloud_records import CloudRecords
 from hostd.store.deleted_volumes import DeletedVolumes
 from hostd.store.dicts import Dicts
 from hostd.store.disk import BALLAST_BYTES, Disk, Outcome
+from hostd.store.files.attempt_files import AttemptFiles
 from hostd.store.files.conflicts import Conflicts
 from hostd.store.files.external_store import ExternalStoreState
 from hostd.store.files.left_homes import LeftHomes
@@ -63,6 +64,7 @@ from hostd.store.files.live_volumes import LiveVolumes
 from hostd.store.files.owned_content import OwnedContent
 from hostd.store.files.read_leases import ReadLeases
 from hostd.store.files.retired_versions import RetiredVersions
+from hostd.store.files.saves import Saves
 from hostd.store.files.served_weights import ServedWeights
 from hostd.store.files.storage_layout import StorageLayout
 from hostd.store.files.storage_quotas import StorageQuotas
@@ -203,6 +205,8 @@ class Store:
         self.owned_content = OwnedContent(reader)
         self.storage_quotas = StorageQuotas(reader)
         self.left_homes = LeftHomes(reader)
+        self.saves = Saves(reader)
+        self.attempt_files = AttemptFiles(reader)
         self.job_outputs = JobOutputs(reader)
         self.job_workspaces = JobWorkspaces(reader)
         self.certificates = Certificates(reader)

@@ -30,6 +30,8 @@ _QUERIES: Final = {
         " WHERE t.key < json_array_length(layers) - 1",
         f"'', owner, files, 0 FROM job_tasks {_OF_JOB}",
         f"'', owner, files, 0 FROM job_rank_files {_OF_JOB}",
+        "'', owner, t.value, 0 FROM attempt_files JOIN job_attempts USING (container_id)"
+        f" {_OF_JOB}, json_each(json_array(files, saved, image_id)) t",
         "'', owner, blob, size_bytes FROM job_logs JOIN job_attempts USING (container_id)"
         f" {_OF_JOB}",
     ],
