@@ -29,6 +29,7 @@ from typing import NoReturn
 import uvloop
 
 from hostd import ids
+from hostd.agent.agent import DRAIN_TIMEOUT_S
 from hostd.assembly import Assembly
 from hostd.assembly.api import servers
 from hostd.clock import SystemClock
@@ -49,7 +50,7 @@ from hostd.peer import program
 from hostd.peer.agreed_clock import AgreedClock
 from hostd.peer.storage.layout_updates import keep_layout
 from hostd.runtime.mount_guard import guard_mounts
-from hostd.runtime.volumes.unsaved import keep_expiring_unsaved
+from hostd.runtime.saving.set_aside import keep_expiring_unsaved
 from hostd.sandbox.snapshots import expire_snapshots
 from hostd.store import Housekeeper
 
@@ -63,7 +64,9 @@ SETTLE_S = 0.1
 HAND_OVER_S = 5.0
 """A leader that stops waits this long for a successor: enough to ask each of four voters."""
 SYSTEMCTL_TIMEOUT_S = 15.0
-"""systemd allows a stop 60 s, of which jobs may need 40."""
+"""systemd allows a stop 60 s, unless the daemon asks for more within that time."""
+AFTER_DRAIN_S = 120.0
+"""A stop needs this time besides the drain, mostly to unmount on a busy disk."""
 SHUTDOWN_MARK = Path("/run/nologin")
 """systemd-user-sessions(8) creates this file when the machine begins to shut down."""
 
@@ -141,6 +144,9 @@ async def leave(daemon: Assembly, orders: Orders) -> None:
     state, host, work = daemon.state, daemon.host, daemon.work
     await orders.leave.wait()
     log.info("restarting; functions and sandboxes go on")
+    # The process's exit would release them one by one, while no daemon answers.
+    with suppress(TimeoutError):
+        await asyncio.wait_for(asyncio.to_thread(daemon.content.fs.retired.release), HAND_OVER_S)
     host.runtime.pause_output()
     work.container_service.close()
     await asyncio.sleep(SETTLE_S)
@@ -356,7 +362,7 @@ def _host_loops(daemon: Assembly) -> list[Loop]:
         host.attachments.run,
         host.live_keeper.run,
         host.live_mounts.run,
-        host.deferred.run,
+        host.pending.run,
         host.disk_guard.run,
         host.disk_guard.homes.run,
         host.caches.run,
@@ -414,14 +420,14 @@ async def run_daemon(config: Config, orders: Orders, ready: Callable[[], None]) 
                 await stop.wait()
                 log.info("stopping")
                 state.lifecycle.stopping.set()
-                host.deferred.stop_waiting()
+                is_extended = ask_for_time(DRAIN_TIMEOUT_S + AFTER_DRAIN_S)
                 host.reporter.is_stopping = True
                 daemon.scheduling.monitor.refresh_here()
                 await hand_over(daemon)
                 async with asyncio.TaskGroup() as ends:
                     ends.create_task(work.dispatcher.drain())
                     ends.create_task(work.launcher.drain())
-                    ends.create_task(work.agent.drain())
+                    ends.create_task(work.agent.drain(is_extended=is_extended))
                 await work.attempts.note_stopped()
                 await host.meter.record()
                 await daemon.control.model_usage.record()
@@ -459,12 +465,26 @@ async def _run_or_crash(daemon: Assembly, part: Loop) -> None:
 
 def notify_ready() -> None:
     """Tell systemd that the service is ready (sd_notify(3)); nothing without systemd."""
+    _notify_systemd(b"READY=1")
+
+
+def ask_for_time(seconds: float) -> bool:
+    """Ask systemd to wait so long for this stop, and return whether it was asked."""
+    try:
+        return _notify_systemd(b"EXTEND_TIMEOUT_USEC=%d" % (seconds * 1e6))
+    except OSError as error:
+        log.warning("systemd may end hostd before all files are saved", why=str(error))
+        return False
+
+
+def _notify_systemd(message: bytes) -> bool:
     address = os.environ.get("NOTIFY_SOCKET")
     if not address:
-        return
+        return False
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_CLOEXEC) as sender:
         sender.connect("\0" + address[1:] if address.startswith("@") else address)
-        sender.sendall(b"READY=1")
+        sender.sendall(message)
+    return True
 
 
 def agent(config: Config) -> int:

@@ -33,6 +33,8 @@ A = TypeVar("A", bound=Attempt)
 
 DRAIN_GRACE_S = 40.0
 """The longest grace when the daemon stops: systemd waits 60 s, and files must be saved."""
+EXTENDED_DRAIN_GRACE_S = 300.0
+"""The same when systemd has been asked to wait for the whole drain."""
 SAVE_S = 20.0
 """A grace period ends so long before the machine goes away, for the last files to reach the lab."""
 GUEST_DRAIN_GRACE_S = 10.0
@@ -150,16 +152,20 @@ class Agent:
                     log.warning("the attempts of this host cannot be read", why=str(error))
                 await self._wakeups.wait("agent")
 
-    async def drain(self) -> None:
+    async def drain(self, *, is_extended: bool = False) -> None:
         """Interrupt all attempts, and wait until their files are saved: this host stops."""
         self._is_draining = True
-        grace_s = GUEST_DRAIN_GRACE_S if is_guest(self._host_id) else DRAIN_GRACE_S
+        grace_s = EXTENDED_DRAIN_GRACE_S if is_extended else DRAIN_GRACE_S
+        if is_guest(self._host_id):
+            grace_s = GUEST_DRAIN_GRACE_S
         for attempt in self._attempts.values():
             attempt.interrupt(STOPPED, within_s=min(grace_s, self._longest_grace_s()))
         with contextlib.suppress(builtins.TimeoutError):
             async with asyncio.timeout(DRAIN_TIMEOUT_S):
                 while self._attempts:
                     await next(iter(self._attempts.values())).gone.wait()
+        if is_guest(self._host_id):  # Its disk goes with it, so no later daemon can save them.
+            await self._parts.pending.wait(lambda _: True, SAVE_S)
 
     def begin(self, attempt: Attempt) -> None:
         """Run an attempt. Only the agent calls this for one that has a row in the state."""

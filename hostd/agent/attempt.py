@@ -29,6 +29,7 @@ from hostd.runtime.allocation import Allocations
 from hostd.runtime.logs.backlog import Backlogs
 from hostd.runtime.logs.lines import SYSTEM
 from hostd.runtime.logs.logstore import LogStore
+from hostd.runtime.saving.pending import PendingSaves
 from hostd.store.attempt_orders import Order
 from hostd.store.job_logs import SavedLog
 from hostd.store.job_records import JobAttemptRow
@@ -48,6 +49,7 @@ class HostParts:
     backlogs: Backlogs
     saved: SavedStates
     reports: Reports
+    pending: PendingSaves
     host_name: Callable[[], str]
     wait_lib: Callable[[], Awaitable[Path]]
     """Returns the directory with the SDK, for containers."""
@@ -134,6 +136,9 @@ class Attempt(ABC):
         """Add a line of hostd's own to the log."""
         self.log.line(SYSTEM, text.encode(errors="replace"), self._parts.clock.wall_us())
 
+    def _on_reported(self) -> None:  # noqa: B027 - only jobs report their files with their end
+        """Let go of what was needed until the end was safe."""
+
     def _ended(self, outcome: JobOutcome, reason: str) -> AttemptEnd:
         return AttemptEnd(self.id, self._parts.clock.wall_us(), outcome, reason)
 
@@ -151,6 +156,7 @@ class Attempt(ABC):
                 end = self._ended("interrupted", f"was ended by a fault of its host: {error}")
             self.log.close()
             await self._record.end(end, await saver.pack(self.id) if saver is not None else None)
+            self._on_reported()
             parts.saved.remove(self.id)
         finally:
             try:

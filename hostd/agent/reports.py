@@ -1,13 +1,14 @@
 """Brings a host's reports on its attempts into the state: many in one command, until it is stored.
 
-Ends that cannot be stored, because there is no leader, wait in a file of the data directory: they
-survive a restart of the machine.
+Ends that lack a leader, or wait for their last files, are kept in a file of the data directory:
+they survive a restart of the machine.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+import contextlib
+from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
 
 import msgspec
@@ -55,14 +56,15 @@ class Reports:
         clock: Clock,
         path: Path,
         stored: Callable[[], None],
-        is_committing: Callable[[str], bool] = lambda _: False,
+        released: Callable[[Sequence[AttemptEnd]], Awaitable[list[AttemptEnd]]] | None = None,
         versions_of: Callable[[ContainerId], list[MountedVersion]] = lambda _: [],
     ) -> None:
         """``stored`` is called after each command.
 
-        The end of an attempt that ``is_committing`` waits: the next one must find its checkpoint.
+        ``released`` returns those of some ends that need not wait for their files any longer.
         """
-        self._is_committing = is_committing
+        self._released = released
+        self._checkpoints: set[ContainerId] = set()
         self._versions_of = versions_of
         self._store = store
         self._clock = clock
@@ -101,10 +103,23 @@ class Reports:
             self._pending.volumes[container_id] = versions
         asyncio.get_running_loop().call_later(BEGUN_WAIT_S, self._due.set)
 
-    def files(self, container_id: ContainerId, layer: ImageId) -> None:
+    def files(
+        self, container_id: ContainerId, layer: ImageId, *, has_checkpoint: bool = False
+    ) -> None:
         """An attempt has new files."""
         self._pending.files[container_id] = layer
+        if has_checkpoint:
+            self._checkpoints.add(container_id)
         self._due.set()
+
+    def has_files(self, container_id: ContainerId) -> bool:
+        """Return whether files of an attempt wait here."""
+        return container_id in self._pending.files or container_id in self._written.files
+
+    def outcome_of(self, container_id: ContainerId) -> str | None:
+        """Return the outcome of an attempt whose end waits here."""
+        end = self._pending.ends.get(container_id)
+        return None if end is None else end.outcome
 
     def imported(self, measured: ImportTime) -> None:
         """An attempt, whose end follows, has spent most of its time on imports."""
@@ -123,11 +138,14 @@ class Reports:
     async def run(self) -> None:
         """Report for ever."""
         while True:
-            await self._due.wait()
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(RETRY_S if self._pending.ends else None):
+                    await self._due.wait()
             self._due.clear()
             is_burst = len(self._pending.begun.keys() | self._pending.ends.keys()) > 1
+            ended = self.ended
             is_stored = await self._propose()
-            if not is_stored or self._written.ends:
+            if ended & self.ended or self._written.ends:
                 await self._write()
             self._told.set()
             if not is_stored:
@@ -138,15 +156,21 @@ class Reports:
 
     async def _propose(self) -> bool:
         pending, sent = self._pending, _copy(self._pending)
-        sent.ends = {key: end for key, end in sent.ends.items() if not self._is_committing(key)}
-        is_all = len(sent.ends) == len(pending.ends)
+        if sent.ends and self._released is not None:
+            try:
+                async with asyncio.timeout(PROPOSE_TIMEOUT_S):
+                    ends = await self._released(list(sent.ends.values()))
+            except (Error, TimeoutError):  # There is no leader.
+                return False
+            sent.ends = {each.container_id: each for each in ends}
         if not (sent.begun or sent.files or sent.ends):
-            return is_all
+            return True
         command = ReportJobAttempts(
             at_us=self._clock.wall_us(),
             begun=tuple(sent.begun.items()),
             files=tuple(sent.files.items()),
             ends=tuple(sent.ends.values()),
+            checkpoints=tuple(self._checkpoints.intersection(sent.files)),
         )
         if sent.volumes and self._store.all_hosts_know(SCHEMA):
             volumes = tuple(each for own in sent.volumes.values() for each in own)
@@ -169,12 +193,15 @@ class Reports:
             {key: own for key, own in pending.volumes.items() if key not in sent.volumes},
             {key: each for key, each in pending.import_times.items() if key not in sent.ends},
         )
+        self._checkpoints.intersection_update(self._pending.files)
         self._stored()
-        return is_all
+        return True
 
     async def _write(self) -> None:
         pending = _copy(self._pending)
-        if pending.ends == self._written.ends:
+        # Files that are reported again after a restart would replace newer ones.
+        pending.files = {key: each for key, each in pending.files.items() if key in pending.ends}
+        if (pending.ends, pending.files) == (self._written.ends, self._written.files):
             return
         try:
             await asyncio.to_thread(write_secret, self._path, msgspec.json.encode(pending).decode())

@@ -53,7 +53,8 @@ class Assembly:
         # Containers that cannot go on are removed first, because they hold the old mounts.
         survivors = Survivors()
         await survivors.find(state, runtime)
-        await content.start(keep=survivors.mounted_images(), spare=survivors.mounted_directories())
+        keep = survivors.mounted_images().union(each.parent.name for each in survivors.layers)
+        await content.start(keep=keep, spare=survivors.mounted_directories())
         host = self.host = Host(state, content, runtime)
         await host.start(survivors.mounts, survivors.live, survivors.gpus())
         scheduling = self.scheduling = Scheduling(state, host)
@@ -64,7 +65,7 @@ class Assembly:
         storage.local.roots = [
             BuildRoots(state.store, state.clock),
             content.fs,
-            host.deferred,
+            host.pending,
             host.attachments,
             host.live_keeper,
             host.caches.models,

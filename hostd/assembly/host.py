@@ -33,8 +33,9 @@ from hostd.runtime.gpu.nvml import FIRST_ANSWER_S, GPUMeter
 from hostd.runtime.host_access import offered
 from hostd.runtime.meter import Meter
 from hostd.runtime.network.site_network import proxy_environment
+from hostd.runtime.saving.pending import PendingSaves
+from hostd.runtime.saving.sources.deferred_commit import deferred_commits
 from hostd.runtime.volumes.attached_volume import VolumeParts
-from hostd.runtime.volumes.deferred_commits import DeferredCommits
 from hostd.runtime.volumes.live.keeper import LiveKeeper
 from hostd.runtime.volumes.live.mounts import LiveMounts
 from hostd.runtime.volumes.live.nfs_support import why_no_nfs
@@ -98,7 +99,11 @@ class Host:
             secure=content.secure,
             live=self.live_requests if is_in_lab else None,
         )
+        self.pending = PendingSaves(state.store, state.host_id, state.host_name, state.data)
+        for commit in deferred_commits(state.data / "deferred-commits", self.volumes):
+            self.pending.add(commit)
         live_parts = LiveParts(
+            pending=self.pending,
             store=state.store,
             cluster=state.cluster,
             fs=content.fs,
@@ -111,7 +116,6 @@ class Host:
             run_dir=state.run,
         )
         self.live_mounts = LiveMounts(live_parts)
-        self.deferred = DeferredCommits(state.data / "deferred-commits", self.volumes)
         buckets = BucketMounts(state.run)
         kept = [Path(path) for each in mounts.values() for path in each.buckets]
         await asyncio.to_thread(buckets.start, kept)
@@ -124,8 +128,7 @@ class Host:
                 images=content.images,
                 writer=self.volumes,
                 clock=clock,
-                deferred=self.deferred,
-                data_dir=state.data,
+                pending=self.pending,
             ),
             live=self.live_mounts if is_in_lab else None,
             runtime=runtime,
@@ -172,6 +175,7 @@ class Host:
         self.disk_guard = DiskGuard(
             self.allocations, state.data, content.cas.reserve_bytes, state.logs.size_of
         )
+        self.pending.check_disk = self.disk_guard.look
         self.live_keeper = LiveKeeper(live_parts, self.disk_guard.homes)
         state.stack.push_async_callback(self.live_keeper.close)
         state.stack.push_async_callback(self.live_mounts.close)
@@ -190,7 +194,7 @@ class Host:
         self.reporter.idle_jobs = self.meter.idle_jobs
         self.reporter.disk_reserve_bytes = content.cas.reserve_bytes
         self.reporter.homes = self.disk_guard.homes.sizes
-        self.reporter.saving = self.allocations.saving
+        self.reporter.saving = lambda: len(self.allocations.saving) + self.pending.count()
 
     def offer(self) -> None:
         """Let the leader ask this host about its resources."""

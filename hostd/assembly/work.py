@@ -8,6 +8,8 @@ from collections.abc import Awaitable, Mapping
 from functools import partial
 from pathlib import Path
 
+import msgspec
+
 from hostd.agent.agent import Agent
 from hostd.agent.attempt import HostParts
 from hostd.agent.functions.credentials import ContainerCredentials
@@ -16,6 +18,7 @@ from hostd.agent.functions.launcher import Launcher
 from hostd.agent.functions.remote_service import ContainerService
 from hostd.agent.functions.remote_web import RemoteWeb
 from hostd.agent.functions.survivors import Survivor, with_inputs
+from hostd.agent.held_ends import HeldEnds
 from hostd.agent.reports import Reports
 from hostd.agent.saved_logs import LogSaver
 from hostd.agent.saved_state import SavedContainer, SavedStates, take_run_dir
@@ -32,10 +35,13 @@ from hostd.assembly.scheduling import Scheduling
 from hostd.assembly.state import State
 from hostd.build import Builder
 from hostd.compat.v0_2 import function_notes, rowless_work
+from hostd.compat.v0_4 import unrecorded_layers
 from hostd.control.access.guest_grants import GuestGrants
 from hostd.control.storage.holdings import AppRoots
 from hostd.control.work.placer import Placer
+from hostd.fs import RootFS, mounting
 from hostd.fs.garbage import GarbageRoots
+from hostd.fs.rootfs import scratch_directories
 from hostd.functions import Scheduler
 from hostd.functions.attempt_log import AttemptLog
 from hostd.functions.claims import Claims
@@ -45,17 +51,21 @@ from hostd.ids import Digest
 from hostd.jobs.attempt import Jobs
 from hostd.jobs.controller import JobController
 from hostd.jobs.saved_state import KeptAttempt
+from hostd.jobs.saving import JobLayer, JobOrigin, SavingParts
 from hostd.model.allocations import AllocationKind, HeldAllocation
 from hostd.runtime import Runtime
 from hostd.runtime.attachments import read_mounts
 from hostd.runtime.logs.backlog import Backlogs
 from hostd.runtime.network.tunnels import Tunnels
 from hostd.runtime.patience import Patience
+from hostd.runtime.saving.recovery import Recovery, find_layers
+from hostd.runtime.saving.sources.volume_layer import VolumeLayer, VolumeOrigin
 from hostd.sandbox.snapshots import Snapshots
 from hostd.sandbox.start import SandboxParts
 from hostd.sandbox.survivors import find_sandboxes
 from hostd.workspace.borrower import make_shell
 from hostd.workspace.homes import Homes
+from hostd.workspace.last_save import WorkspaceFiles, WorkspaceOrigin
 from hostd.workspace.workspace import SavedWorkspace, Workspace, Workspaces
 
 SAVED_FORMATS: Mapping[AllocationKind, type[SavedContainer]] = {
@@ -96,6 +106,14 @@ class Survivors:
             if each.id not in live:
                 self.saved.remove(each.id)
         state.stack.push_async_callback(runtime.close)
+        mounted = {each.path.name for each in mounting.mounts_below(state.run.resolve() / "rootfs")}
+        self.roots_in_use = self.mounted_images() & mounted
+        self.layers = await find_layers(
+            scratch_directories(state.data, state.run),
+            state.data,
+            self.roots_in_use,
+            partial(unrecorded_layers.inspect_layer, state.store, state.host_id),
+        )
 
     def mounted_images(self) -> set[str]:
         """Return the keys of the image mounts that must stay."""
@@ -242,13 +260,20 @@ class Work:
         """Create this host's agent, with one ``Kind`` for each kind of lasting work."""
         state, content, host, found = self._state, self._content, self._host, self._survivors
         parts = self.host_parts = self._host_parts()
+        saving = SavingParts(
+            store=state.store,
+            fs=content.fs,
+            images=content.images,
+            secure=content.secure,
+            reports=parts.reports,
+        )
         jobs = Jobs(
             parts=parts,
             store=state.store,
             images=content.images,
             credentials=self.credentials,
             templates=self.launcher.templates,
-            secure=content.secure,
+            saving=saving,
             on_ended=self._scheduling.allocator.release,
         )
         self.sandboxes = rowless_work.AllSandboxes(
@@ -287,6 +312,32 @@ class Work:
             machine_left_s=host.machine_end.left_s,
         )
         self.sandboxes.inherit(self.agent, found.rowless)
+        self._recover_layers(saving)
+
+    def _recover_layers(self, saving: SavingParts) -> None:
+        """Have the layers saved that no container of this daemon will look after."""
+        store, fs, images = saving.store, saving.fs, saving.images
+        decode = msgspec.msgpack.decode
+
+        def of_job(root: RootFS, record: bytes) -> JobLayer:
+            return JobLayer(saving, root, decode(record, type=JobOrigin))
+
+        def of_volume(root: RootFS, record: bytes) -> VolumeLayer:
+            origin = decode(record, type=VolumeOrigin)
+            return VolumeLayer(fs, images, self._host.volumes, root, origin)
+
+        def of_workspace(root: RootFS, record: bytes) -> WorkspaceFiles:
+            origin = decode(record, type=WorkspaceOrigin)
+            return WorkspaceFiles(store, fs, images, self.homes, root, origin)
+
+        recovery = Recovery(
+            fs, self._host.pending, {"job": of_job, "volume": of_volume, "workspace": of_workspace}
+        )
+        fs.on_unsaved = recovery.recover
+        adopted = self._survivors.roots_in_use - saving.reports.ended
+        for upper in self._survivors.layers:
+            if upper.parent.name not in adopted:
+                recovery.recover(upper)
 
     def _host_parts(self) -> HostParts:
         """Create what all attempts on this host share."""
@@ -303,9 +354,10 @@ class Work:
                 state.clock,
                 state.data / "job-ends",
                 self.job_wakeups.wake_leader,
-                host.deferred.awaits_leader,
+                HeldEnds(state.store, state.clock, host.pending).released,
                 host.attachments.versions_of,
             ),
+            pending=host.pending,
             host_name=state.host_name,
             wait_lib=self.launcher.wait_lib,
             read_order=partial(read_order, state.store, state.sealer)

@@ -41,11 +41,24 @@ COLUMNS: ColumnsOf[JobFile] = (
 @click.option(
     "--wait", is_flag=True, help="Wait until the job has ended, so that you get its final files."
 )
+@click.option(
+    "--attempt",
+    type=click.IntRange(min=1),
+    metavar="N",
+    help="Get the files as attempt N has left them.",
+)
 @click.pass_obj
 def get(
-    settings: Settings, job: str, path: str, to: str, force: bool, only_list: bool, wait: bool
+    settings: Settings,
+    job: str,
+    path: str,
+    to: str,
+    force: bool,
+    only_list: bool,
+    wait: bool,
+    attempt: int | None,
 ) -> None:
-    """Download what a job wrote to its working directory and $HOSTD_OUTPUT.
+    """Download what a job wrote to its working directory, $HOSTD_OUTPUT and home.
 
     With PATH, only that file or directory is downloaded. Only what is missing or different is
     fetched; times, modes and links are kept. If the job has not ended, you get its most recently
@@ -57,8 +70,8 @@ def get(
 
     if wait:
         job = Job(job, client=settings.client()).wait()["id"]
-    found = listing(settings.client(), job, path, lease=not only_list)
-    if warning := _staleness(job, found):
+    found = listing(settings.client(), job, path, lease=not only_list, attempt=attempt)
+    if warning := found.unsaved or ("" if attempt else _staleness(job, found)):
         print(f"warning: {units.plain(warning)}", file=sys.stderr)
     if only_list:
         items = [cast("JobFile", each._asdict()) for each in found.files]
@@ -70,6 +83,7 @@ def get(
         )
     text = "the job has no saved files; while it runs, they are saved about once a minute"
     print_downloaded(settings, done, to, if_empty=text)
+    found.check_complete()
 
 
 def print_downloaded(settings: Settings, done: Downloaded, to: str, *, if_empty: str) -> None:

@@ -27,8 +27,8 @@ from hostd.agent.attempt import Attempt, HostParts
 from hostd.agent.functions.credentials import ContainerCredentials
 from hostd.agent.functions.function_spec import MIB
 from hostd.agent.functions.templates import Templates
+from hostd.agent.held_ends import without_files
 from hostd.agent.saved_state import SavedContainer
-from hostd.clock import scaled
 from hostd.errors import (
     ConnectionError,
     ContainerStartError,
@@ -36,17 +36,18 @@ from hostd.errors import (
     InvalidError,
     NotFoundError,
     PermissionDeniedError,
-    StorageFullError,
-    is_disk_full,
 )
-from hostd.fs.garbage import Secure
 from hostd.ids import ImageId, is_guest
 from hostd.jobs import ends, slurm_spec
+from hostd.jobs.attempt_saves import AttemptSaves
 from hostd.jobs.container_spec import container_spec, prepare_root
+from hostd.jobs.earlier_attempts import may_have_checkpoint, wait_for_late_files
 from hostd.jobs.error_line import LINES_READ
-from hostd.jobs.not_results import not_results
+from hostd.jobs.not_results import not_kept_of_home, not_results
+from hostd.jobs.resuming import resumed_command
 from hostd.jobs.saved_state import KeptAttempt, SavedPaths, Stop
-from hostd.jobs.saving import Saver
+from hostd.jobs.saving import JobLayer, JobOrigin, SavingParts, scope_of, subject_of
+from hostd.jobs.unkept_files import describe_unkept
 from hostd.jobs.warm import import_time
 from hostd.jobs.warm.python_command import is_python
 from hostd.jobs.warm.start import WarmStart, objection
@@ -62,10 +63,10 @@ from hostd.runtime.logs.logread import Lines
 from hostd.runtime.oci.account_spec import as_account
 from hostd.runtime.patience import boot_id
 from hostd.runtime.rules.ending import signal_all
+from hostd.runtime.saving.source import record_layer
 from hostd.runtime.spec import ContainerSpec
 from hostd.runtime.volumes.host_directories import DirectoryRefusedError
 from hostd.runtime.volumes.late_mounts import wait_mounted
-from hostd.runtime.volumes.unsaved import keep_unsaved
 from hostd.store import Store
 from hostd.store.job_import_times import ImportTime
 from hostd.store.job_records import JobAttemptRow, JobRow
@@ -80,10 +81,6 @@ POLL_S, WARNED_POLL_S = 0.05, 0.25
 """Between looks at the processes of a job that is being stopped, and of one that had its signal."""
 READ_LOG_TIMEOUT_S = 5.0
 """A slow disk may cost an end its quotation, but must not keep the allocation."""
-SAVE_TRIES = 3
-SAVE_PAUSE_S = scaled(2.0)
-SPACE_WAIT_S = scaled(150.0)
-"""For the last files of a job that has succeeded, on a disk that others have filled."""
 _JOBS_FAULTS = (ContainerStartError, InvalidError, NotFoundError, PermissionDeniedError)
 
 
@@ -96,8 +93,7 @@ class Jobs:
     images: ImageStore
     credentials: ContainerCredentials
     templates: Templates
-    secure: Secure
-    """Waits until enough hosts have an image."""
+    saving: SavingParts
     on_ended: Callable[[str], None]
     """The processes of this container have ended."""
 
@@ -145,6 +141,10 @@ class JobAttempt(Attempt, Workload):
         self._paths: SavedPaths | None = None
         self._earlier: ImageId | None = None
         self._of_other_ranks: tuple[ImageId, ...] = ()
+        self._saved_images: tuple[ImageId, ...] = ()
+        """Both of those as the state names them, before they were made fit for mounting."""
+        self._saved_layer: JobLayer | None = None
+        """Is set when all its files are saved."""
         self._lib = Path()
         self._warm: WarmStart | None = None
         self._has_written = False
@@ -190,14 +190,26 @@ class JobAttempt(Attempt, Workload):
             assert end is not None, self.id
             await self.allocation.stop()
             self._release()
-            if end.outcome == "succeeded":
-                return self._ended("interrupted", "lost its last files while hostd was away")
+            # Only the layer of a lost attempt is recovered (``JobLayer.save``).
+            if self._is_adopted and end.outcome != "lost":
+                return self._ended("lost", "was lost: its mounts went while hostd was away")
             return end
-        self.allocation.saved_directories = kept.paths.directory, kept.paths.output
-        saver = Saver(self._jobs.images, root, kept, self._job.layers, is_adopted=self._is_adopted)
+        paths, parts = kept.paths, self._parts
+        self.allocation.saved_directories = [
+            e for e in (paths.directory, paths.output, paths.home) if e
+        ]
+        self.allocation.is_optional = scope_of(paths).is_optional
+        origin = self._origin(kept, root)
+        if self._is_adopted:  # An earlier release has written no record.
+            with contextlib.suppress(Error, OSError):
+                record_layer(root, origin)
+        layer = JobLayer(self._jobs.saving, root, origin, is_adopted=self._is_adopted)
+        saves = AttemptSaves(
+            self._jobs.saving, parts.pending, layer, self._job, self._row, self.say
+        )
         async with asyncio.TaskGroup() as tasks:
             has_ended = asyncio.Event()
-            tasks.create_task(self._save_while_running(saver, has_ended))
+            tasks.create_task(saves.run_until(has_ended))
             kept.end = end = end or await self._watch(kept)
             has_ended.set()
             self._keep()
@@ -205,23 +217,50 @@ class JobAttempt(Attempt, Workload):
             self._release()
         await self._report_import_time(kept, end)
         await self.allocation.wait_evicted()
-        unsaved = await self._save_at_last(saver, root, has_succeeded=end.outcome == "succeeded")
-        attachments = self._parts.allocations.attachments
+        unkept = await finish_in_thread(partial(describe_unkept, root.upper, paths))
+        attachments = parts.allocations.attachments
         uncommitted = await attachments.detach(self.id) if attachments is not None else []
-        problems = [unsaved]
+        if await saves.finish() is None:
+            self._saved_layer = layer
         await self.allocation.wait_evicted()
+        return self._with_losses(kept, end, unkept, uncommitted)
+
+    def _with_losses(
+        self, kept: KeptAttempt, end: AttemptEnd, unkept: str, uncommitted: Sequence[str]
+    ) -> AttemptEnd:
+        """Tell what has become of files that will never be saved, and add it to the end."""
+        problems = []
         shortage, dropped = self.allocation.shortage, self.allocation.dropped
         if shortage and not kept.is_ended_by_shortage and (dropped or end.outcome == "failed"):
             problems.append(shortage.text)  # It has ended by itself on the full disk.
-        problems.append(dropped)
-        for text in filter(None, (saver.unkept, "; ".join(filter(None, problems)))):
+        if dropped:
+            problems.append(dropped)
+        notes = [unkept] if unkept else []
+        if count := self.allocation.dropped_optional:
+            notes.append(f"its host had no space to keep {files_text((), count)} of its home")
+        for text in filter(None, (*notes, "; ".join(problems))):
             self.say(text)
-        if problem := "; ".join(filter(None, (*problems, *uncommitted))):
+        if problem := "; ".join((*problems, *uncommitted)):
             outcome = "failed" if end.outcome == "succeeded" else end.outcome
-            return replace(end, outcome=outcome, reason=f"{end.reason}; {problem}")
-        if saver.unkept and end.outcome == "succeeded":
-            return replace(end, reason=f"{end.reason}; {saver.unkept}")
-        return end
+            end = replace(end, outcome=outcome, reason=f"{end.reason}; {problem}")
+        elif end.outcome == "succeeded":
+            end = replace(end, reason="; ".join((end.reason, *notes)))
+        lasting = [each for each in self._parts.pending.of_container(self.id) if each.is_lasting]
+        return without_files(end, lasting) if lasting else end
+
+    def _origin(self, kept: KeptAttempt, root: RootFS) -> JobOrigin:
+        return JobOrigin(
+            subject=subject_of(self._job, self._row),
+            images=tuple(root.images),
+            patched=self._saved_images,
+            paths=kept.paths,
+            earlier=kept.earlier,
+            below=(*kept.of_other_ranks, *self._job.layers),
+        )
+
+    def _on_reported(self) -> None:
+        if self._saved_layer is not None:
+            self._saved_layer.record.remove()
 
     def _release(self) -> None:
         self.allocation.release()
@@ -250,13 +289,14 @@ class JobAttempt(Attempt, Workload):
     async def _start(self) -> AttemptEnd | None:
         """Its end, if it does not come to run."""
         parts, job, row = self._parts, self._job, self._row
-        if row.began_at_us:
+        if row.began_at_us or self.id in parts.pending.recovered:
             return self._ended("lost", "was lost: its host was rebooted")
         if row.number > 1:
             self.say(f"attempt {row.number} starts on host {parts.host_name()}")
         try:
             async with asyncio.timeout(0 if self._stop else None) as self._starting:
                 earlier = await self._earlier_files()
+                await self._add_resume_args()
                 if job.terms.is_as_user:
                     await wait_mounted([job.program.directory], self.notify)
                 self._lib = Path(os.path.realpath(await parts.wait_lib()))
@@ -270,6 +310,7 @@ class JobAttempt(Attempt, Workload):
                     gpu_wait_s=None,
                     gang=row.gang,
                     needs=job.terms.needs,
+                    is_durable=True,
                 )
                 if not (job.program.is_warm and await self._start_warm(setup)):
                     await self.allocation.start(setup, self)
@@ -301,14 +342,30 @@ class JobAttempt(Attempt, Workload):
         """Of earlier attempts, top first: a rank has its own over those of the others."""
         records, row = self._jobs.store.jobs, self._row
         plain = self._parts.allocations.fs.plain_image
+        if row.number > 1:
+            for text in await wait_for_late_files(self._jobs.store, self._parts.pending, row):
+                self.say(text)
         if self._job.terms.nodes > 1:
             layers = await records.files_by_rank(row.job_id, row.position)
+            self._saved_images = tuple(layers.values())
             layers = {rank: await plain(layer) for rank, layer in layers.items()}
             self._earlier = layers.pop(row.rank, None)
             self._of_other_ranks = tuple(layers.values())
         elif (task := await records.task(row.job_id, row.position)) is not None:
+            self._saved_images = (task.files,) if task.files else ()
             self._earlier = task.files and await plain(task.files)
         return list(dict.fromkeys(filter(None, (self._earlier, *self._of_other_ranks))))
+
+    async def _add_resume_args(self) -> None:
+        program = self._job.program
+        if self._row.number == 1 or not program.resume_args:
+            return
+        if await may_have_checkpoint(self._jobs.saving, self._job, self._row, self._saved_images):
+            self._job = self._job._replace(
+                program=replace(program, command=resumed_command(program))
+            )
+        else:
+            self.say("this attempt starts without --resume-args: no checkpoint has been saved yet")
 
     @property
     def _memory_limit_mib(self) -> int:
@@ -382,10 +439,9 @@ class JobAttempt(Attempt, Workload):
         runtime = parts.allocations.runtime
         paths = self._paths
         unsaved = not_results(container.spec.env, container.user.home, paths.directory)
-        paths = replace(paths, dropped=(*paths.dropped, *unsaved))
-        if paths.directory == "/":  # All that the runtime has made lies in it.
-            made = set(runtime.mount_targets(allocation.spec)) - {os.path.dirname(paths.output)}
-            paths = replace(paths, dropped=(*paths.dropped, *made))
+        unsaved += not_kept_of_home(paths.home, paths.directory)
+        made = set(runtime.mount_targets(allocation.spec)) - {os.path.dirname(paths.output)}
+        paths = replace(paths, dropped=tuple({*paths.dropped, *unsaved, *made}))
         self._kept = kept = KeptAttempt(
             boot_id=boot_id(),
             container=runtime.keepsake(container),
@@ -399,6 +455,8 @@ class JobAttempt(Attempt, Workload):
             deadline_s=time.monotonic() + self._job.terms.time_s,
             time_s=self._job.terms.time_s,
         )
+        assert allocation.root is not None, self.id
+        record_layer(allocation.root, self._origin(kept, allocation.root))
         self._keep()
         await container.start()
         kept.began_at_us = parts.clock.wall_us()
@@ -499,66 +557,6 @@ class JobAttempt(Attempt, Workload):
             if stop is None or (is_heard and not is_for_all):
                 return
         _signal(container, name, is_for_script=is_for_script)
-
-    # --- its files -------------------------------------------------------------------------------
-
-    async def _save(self, saver: Saver, *, is_last: bool) -> None:
-        await finish_in_thread(lambda: saver.save(is_last=is_last))
-        # Although nothing has changed, an earlier save may have failed to reach the lab.
-        if (layer := saver.latest) is not None and layer != saver.reported:
-            is_named = saver.reported not in self._parts.reports.layers
-            after = saver.reported if is_named else None
-            await self._jobs.secure(layer, after=after, writer=self.id)
-            saver.reported = layer
-            self._parts.reports.files(self.id, layer)
-
-    async def _save_while_running(self, saver: Saver, has_ended: asyncio.Event) -> None:
-        said, named = "", set[bytes]()
-        while True:
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(saver.pause_s):
-                    await has_ended.wait()
-                return
-            try:
-                await self._save(saver, is_last=False)
-            except (Error, OSError) as error:
-                if said != str(error):
-                    self.say(f"the job's files cannot be saved at present: {error}")
-                said = str(error)
-            if changing := sorted(set(saver.reader.changing) - named):
-                named.update(changing)
-                self.say(
-                    f"{files_text(changing)} changed while being saved, so the job's saved files"
-                    " may have an earlier or incomplete copy until the writing pauses"
-                )
-
-    async def _save_at_last(self, saver: Saver, root: RootFS, *, has_succeeded: bool) -> str:
-        """What went wrong, if anything did."""
-        if self._is_given_up:
-            return ""  # Its task goes on from the files that the state has.
-        tries, until_s = 0, time.monotonic() + SPACE_WAIT_S
-        while True:
-            try:
-                await self._save(saver, is_last=True)
-            except (Error, OSError) as error:
-                why = error.text if isinstance(error, Error) else str(error)
-                is_full = isinstance(error, StorageFullError) or is_disk_full(error)
-            else:
-                return ""
-            tries += 1
-            is_own = self.allocation.shortage is not None or self._stop is not None
-            waits = is_full and has_succeeded and not is_own and time.monotonic() < until_s
-            if tries >= SAVE_TRIES and not waits:
-                break
-            if tries == SAVE_TRIES:
-                self.say(f"the job has ended, and its last files wait for space: {why}")
-            await asyncio.sleep(SAVE_PAUSE_S)
-        await self._parts.allocations.fs.unmount_rootfs(root, keep_upper=True)
-        try:
-            place = await asyncio.to_thread(keep_unsaved, root, self._parts.config.data_dir)
-        except OSError as error:
-            return f"its last files could not be saved ({why}), nor kept: {error.strerror}"
-        return f"its last files could not be saved ({why}); its host keeps them in {place}"
 
     # --- its log ---------------------------------------------------------------------------------
 

@@ -114,7 +114,24 @@ def prepare_root(spec: ContainerSpec) -> SavedPaths:
         top = os.readlink(f"/proc/self/fd/{root_fd}")
         paths = (spec.cwd, OUTPUT_TARGET, *(mount.target for mount in spec.mounts))
         directory, output, *dropped = (_resolved(root_fd, top, path) for path in paths)
-        return SavedPaths(directory, output, tuple(dropped))
+        home = "" if spec.has_host_system else spec.env.get("HOME", user.home)
+        home = _home_outside(directory, _resolved_home(root_fd, top, home))
+        return SavedPaths(directory, output, tuple(dropped), home)
+
+
+def _resolved_home(root_fd: int, top: str, home: str) -> str:
+    if not home.startswith("/"):
+        return ""
+    try:
+        return _resolved(root_fd, top, home)
+    except OSError:  # The job may create it.
+        return "/" + os.path.normpath(home).lstrip("/")
+
+
+def _home_outside(directory: str, home: str) -> str:
+    """Return a home that is worth saving. Images give ``/`` or ``/tmp`` to users without one."""
+    is_within = f"{home}/".startswith(f"{directory.rstrip('/')}/")
+    return "" if is_within or home in ("/", "/tmp", "/var/tmp") else home
 
 
 def _resolved(root_fd: int, top: str, path: str) -> str:

@@ -23,6 +23,7 @@ from hostd.jobs.open_jobs import OpenJobs
 from hostd.log import get_logger
 from hostd.scheduler.loop import Allocator
 from hostd.store import Store, job_actions
+from hostd.store.files import attempt_files
 from hostd.store.job_records import JobAttemptRow, JobRow, TaskRow
 from hostd.store.jobs import ExpireJobs, LeadJobs
 
@@ -34,6 +35,7 @@ READ_AT_ONCE = 500
 READY_TIMEOUT_S = 30.0
 TICK_S = 0.25
 SAVES_EVERY_TICKS = 120
+UNSAVED_EVERY_TICKS = 8
 EXPIRE_EVERY_S = 3_600.0
 AGAIN_S = 1.0
 DAY_US = 86_400 * 1_000_000
@@ -270,9 +272,14 @@ class JobController:
         for tick in count(1):
             await asyncio.sleep(TICK_S)
             jobs.tick()
+            if tick % UNSAVED_EVERY_TICKS == 0 and jobs.running:
+                # Their ends wait for their files, which must not keep their GPUs from others.
+                for ended in await self._store.saves.ended_writers():
+                    if ended in jobs.running:
+                        self._allocator.release(ended)
             if tick % SAVES_EVERY_TICKS == 0 and jobs.running:
-                for row in await self._store.jobs.unsettled():
-                    jobs.note_saved(row)
+                for key, at_us in (await self._store.attempt_files.checkpoint_times()).items():
+                    jobs.note_checkpoint(key, at_us)
 
     async def _expire(self, jobs: OpenJobs) -> None:
         while True:
@@ -284,6 +291,12 @@ class JobController:
                 with contextlib.suppress(Error):  # The next round tries again.
                     if await self._store.propose(command) == command.limit:
                         continue
+            before_us = now_us - attempt_files.KEPT_DAYS * DAY_US
+            if await self._store.attempt_files.has_expired(before_us):
+                with contextlib.suppress(Error):
+                    await self._store.propose(
+                        attempt_files.ExpireAttemptFiles(at_us=now_us, before_us=before_us)
+                    )
             await asyncio.sleep(EXPIRE_EVERY_S)
 
 

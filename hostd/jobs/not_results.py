@@ -1,7 +1,7 @@
 """Names the caches and logins that libraries write below a job's home, which are not saved. Pure.
 
-The home is usually the working directory. All of ``~/.cache`` cannot be left out, because some
-projects keep their checkpoints or recordings there.
+All of ``~/.cache`` cannot be left out, because some projects keep their checkpoints or recordings
+there. Within the working directory, only the two short lists apply.
 """
 
 from __future__ import annotations
@@ -23,6 +23,36 @@ LOGINS: Final = (
     *(".cache/huggingface/token", ".cache/huggingface/stored_tokens", ".huggingface/token"),
     *(".netrc", ".git-credentials"),
 )
+_HOME_CACHES: Final = """
+    .cache/bazel .cache/ccache .cache/clip .cache/conda .cache/cpp_extension .cache/fontconfig
+    .cache/go-build .cache/jax .cache/jedi .cache/kagglehub .cache/matplotlib
+    .cache/modelscope .cache/ms-playwright .cache/node-gyp .cache/numba .cache/pdm .cache/pipenv
+    .cache/pre-commit .cache/pypoetry .cache/rattler .cache/torch_extensions .cache/virtualenv
+    .cache/wandb .cache/whisper .cache/yarn .cache/huggingface/transformers
+    .cache/huggingface/metrics .cache/huggingface/evaluate .cache/torch/sentence_transformers
+    .cargo/git .cargo/registry .ccache .conda/pkgs .cupy .gradle .keras/datasets .keras/models
+    .local/share/uv .local/share/virtualenv .local/share/wandb .m2 .mamba/pkgs .npm .nv .rustup
+    .triton .vscode-server .cursor-server .wget-hsts .cache/mesa_shader_cache
+"""
+_HOME_LOGINS: Final = """
+    .ssh .gnupg .aws .azure .config/gcloud .gsutil .boto .oci .kube .docker .config/containers
+    .s3cfg .passwd-s3fs .mc .config/rclone .rclone.conf .config/openstack .config/doctl
+    .config/hcloud .lambda_cloud .runpod .config/vastai .vast_api_key .ngc .modal.toml
+    .config/hostd .config/gh .config/glab-cli .config/git/credentials .cache/git/credential
+    .config/wandb .comet.config clearml.conf .databrickscfg .mlflow/credentials .kaggle
+    .config/kaggle .pypirc .npmrc .config/pip .pip .config/pypoetry/auth.toml
+    .cargo/credentials .cargo/credentials.toml .rattler/credentials.json .mamba/auth
+    .local/share/keyrings .local/share/python_keyring .local/share/jupyter/runtime
+    .vault-token .terraform.d .pgpass .my.cnf .Xauthority .bash_history .python_history
+"""
+
+
+def not_kept_of_home(home: str, directory: str) -> list[str]:
+    """Return the absolute paths that are not saved of a home outside the working directory."""
+    names = (*CACHES, *LOGINS, *_HOME_CACHES.split(), *_HOME_LOGINS.split())
+    inside = f"{directory}/"
+    paths = (f"{home}/{name}" for name in names) if home else ()
+    return [e for e in paths if not (inside.startswith(f"{e}/") or e.startswith(inside))]
 
 
 def not_results(env: Mapping[str, str], home: str, directory: str) -> list[str]:

@@ -47,6 +47,7 @@ class Running:
     """Its host is away: from then on it runs elsewhere as soon as there is room."""
     ranks: list[Running] = field(default_factory=list)
     """Of a gang all, in their order. They are settled together, when the last has ended."""
+    checkpoint_at_us: int = 0
 
 
 class OpenJobs:
@@ -177,12 +178,12 @@ class OpenJobs:
             self.decisions.notices.append((job.id, "preempted", task + row.reason))
         return row
 
-    def note_saved(self, row: JobAttemptRow) -> None:
-        """Take what the host of a running attempt has reported."""
-        running = self.running.get(row.container_id)
-        if running is not None and row.saved_at_us > running.row.saved_at_us:
-            running.row = replace(running.row, saved_at_us=row.saved_at_us)
-            self._allocator.note_saved(row.container_id, row.saved_at_us)
+    def note_checkpoint(self, container_id: ContainerId, at_us: int) -> None:
+        """Take the time at which a running attempt has last saved a checkpoint."""
+        running = self.running.get(container_id)
+        if running is not None and at_us > running.checkpoint_at_us:
+            running.checkpoint_at_us = at_us
+            self._allocator.note_saved(container_id, at_us)
 
     def stored(self, decisions: Decisions) -> None:
         """Forget the jobs whose end the store has."""

@@ -28,6 +28,8 @@ class SavedPaths(msgspec.Struct, frozen=True):
     directory: str
     output: str
     dropped: tuple[str, ...]
+    home: str = ""
+    """It is empty if the job has no home outside its working directory."""
 
 
 class KeptAttempt(SavedContainer, kw_only=True):

@@ -1,53 +1,170 @@
-"""Saves what a job writes: its working directory's changes and ``$HOSTD_OUTPUT``, as one layer.
+"""Saves what a job writes to its working directory, ``$HOSTD_OUTPUT`` and home, as one layer.
 
 The layer holds the changes of all attempts of a task, deletions included. Its configuration names
-the two directories: ``workdir``, and the variable ``HOSTD_OUTPUT``.
+the directories: ``workdir``, and the variables ``HOSTD_OUTPUT`` and ``HOME``. What lies in the home
+and outside the other two is the owner's alone.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from dataclasses import dataclass
 
-from hostd.fs import ImageStore, RootFS
+from hostd.agent.reports import Reports
+from hostd.errors import StorageFullError, TimeoutError
+from hostd.fs import FileSystem, ImageStore, RootFS
+from hostd.fs.garbage import Secure
 from hostd.fs.saving.layer_saver import LayerSaver
 from hostd.fs.saving.walk import Scope
-from hostd.ids import ImageId
-from hostd.jobs.saved_state import KeptAttempt
-from hostd.jobs.unkept_files import describe_unkept
+from hostd.ids import ContainerId, ImageId, is_guest, now_us
+from hostd.jobs.checkpoints import has_checkpoint
+from hostd.jobs.saved_state import SavedPaths
 from hostd.model import ImageConfig
+from hostd.model.saves import SaveSubject
+from hostd.runtime.allocation import finish_in_thread
+from hostd.runtime.saving.source import LayerOrigin, LayerSource
+from hostd.store import Store
+from hostd.store.change import Change
+from hostd.store.files.attempt_files import SCHEMA, SaveLateFiles
+from hostd.store.job_records import JobAttemptRow, JobRow
+from hostd.store.jobs import ReportJobAttempts
 
 
-class Saver(LayerSaver):
-    """Saves the files of one attempt."""
+class JobOrigin(LayerOrigin, frozen=True, kw_only=True):
+    """The record of an attempt's layer."""
+
+    paths: SavedPaths
+    earlier: ImageId | None
+    """The files with which it began."""
+    below: tuple[ImageId, ...]
+    """What lies below those: the files of other ranks, the code and the image."""
+
+
+def subject_of(job: JobRow, row: JobAttemptRow) -> SaveSubject:
+    """Return whose files an attempt's layer holds."""
+    task = f"task {row.position} of " if job.terms.array else ""
+    return SaveSubject(
+        key=row.container_id,
+        kind="job",
+        id=job.id,
+        container_id=row.container_id,
+        owner=job.owner,
+        title=f"{task}job {job.name}",
+    )
+
+
+def scope_of(paths: SavedPaths) -> Scope:
+    """Return the part of a job's root that is saved."""
+    home = [paths.home] if paths.home else []
+    return Scope((paths.directory, paths.output), paths.dropped, is_plain=True, optional=home)
+
+
+def shared_scope(config: ImageConfig) -> Scope:
+    """Return the part of a saved layer that is shown to those with whom its job is shared."""
+    return Scope((config.workdir, config.env.get("HOSTD_OUTPUT", config.workdir)))
+
+
+@dataclass(frozen=True, kw_only=True)
+class SavingParts:
+    """What the saves of all jobs need of the daemon."""
+
+    store: Store
+    fs: FileSystem
+    images: ImageStore
+    secure: Secure
+    reports: Reports
+
+
+class JobLayer(LayerSource):
+    """The files of one attempt, while it runs and after its end."""
 
     def __init__(
-        self,
-        images: ImageStore,
-        root: RootFS,
-        kept: KeptAttempt,
-        layers: Sequence[ImageId],
-        *,
-        is_adopted: bool,
+        self, parts: SavingParts, root: RootFS, origin: JobOrigin, *, is_adopted: bool = False
     ) -> None:
-        """``layers`` are the job's own, below the files of earlier attempts."""
-        paths = self._paths = kept.paths
-        self._upper = root.upper
-        self.reported: ImageId | None = None
-        """The last save that was secured and reported to the state."""
-        self.unkept = ""
-        """After the last save: a sentence about large files that lie outside the saved ones."""
-        super().__init__(
-            images,
-            root,
-            Scope((paths.directory, paths.output), paths.dropped, is_plain=True),
-            ImageConfig(workdir=paths.directory, env={"HOSTD_OUTPUT": paths.output}),
-            layers=[*kept.of_other_ranks, *layers],
-            earlier=kept.earlier,
-            is_unused=not is_adopted,
+        super().__init__(parts.fs, root, origin)
+        self.origin = origin
+        self.saver: LayerSaver | None = None
+        self._parts = parts
+        self._id = ContainerId(origin.subject.container_id)
+        self._is_adopted = is_adopted
+        self._reported: ImageId | None = None
+        """The last save that was replicated and reported to the state."""
+        self._has_new_checkpoint = False
+
+    async def report(self, *, is_last: bool) -> None:
+        """Save the files of an open attempt. The host's next report names them in the state."""
+        saver, reports = await self._read(is_last=is_last), self._parts.reports
+        # Although nothing has changed, an earlier save may have failed to reach the lab.
+        if (layer := saver.latest) is not None and layer != self._reported:
+            after = None if self._reported in reports.layers else self._reported
+            await self._parts.secure(layer, after=after, writer=self._id)
+            reports.files(self._id, layer, has_checkpoint=self._has_new_checkpoint)
+            self._reported = layer
+            self._has_new_checkpoint = False
+        saver.reader.check_complete()
+
+    async def save(self) -> None:
+        """Save the files of an attempt whose own last save has failed, or has never been made."""
+        store = self._parts.store
+        if self._parts.reports.has_files(self._id):  # That older layer must not come last.
+            raise TimeoutError("its earlier files wait for the leader")
+        row = await store.jobs.attempt(self._id)
+        if row is None or (row.ended_at_us and is_guest(row.host_id)) or self._was_saved(row):
+            return
+        saver = await self._read(is_last=True)
+        if (layer := saver.latest) is not None and layer != self._reported:
+            await self._parts.secure(layer)
+            await store.propose(self._command(row, layer))
+            self._reported = layer
+        saver.reader.check_complete()
+
+    def _was_saved(self, row: JobAttemptRow) -> bool:
+        """Return whether only the layer's deletion was interrupted. Its files may be torn then."""
+        outcome = self._parts.reports.outcome_of(self._id) or row.outcome
+        return self.is_recovered and outcome not in ("running", "lost")
+
+    def _command(self, row: JobAttemptRow, layer: ImageId) -> Change:
+        is_apart = self.is_recovered and not self.root.is_durable
+        is_limited = is_guest(row.host_id) or not self._parts.store.all_hosts_know(SCHEMA)
+        if is_limited and not (row.ended_at_us or is_apart):
+            return ReportJobAttempts(at_us=now_us(), files=((self._id, layer),))
+        return SaveLateFiles(
+            at_us=now_us(),
+            container_id=self._id,
+            layer=layer,
+            is_recovered=self.is_recovered,
+            is_apart=is_apart,
         )
 
-    def save(self, *, is_last: bool, is_awaited: bool = False) -> ImageId | None:
-        """Store the layer as ``LayerSaver`` does, and at the end look for what it leaves out."""
-        if is_last:
-            self.unkept = describe_unkept(self._upper, self._paths)
-        return super().save(is_last=is_last, is_awaited=is_awaited)
+    async def _read(self, *, is_last: bool) -> LayerSaver:
+        saver = self.saver = self.saver or self._new_saver(await self.readable_root())
+
+        def read() -> None:
+            # The first reading after an adoption takes old checkpoints for new ones.
+            is_news = not is_last and not (self._is_adopted and saver.latest is None)
+            if saver.save(is_last=is_last) and is_news and saver.last_update is not None:
+                self._has_new_checkpoint |= has_checkpoint(saver.last_update)
+
+        try:
+            await finish_in_thread(read)
+        except StorageFullError as error:
+            if saver.latest != self._reported:  # The state lacks an earlier layer too.
+                error.fields.pop("is_optional", None)
+            raise
+        return saver
+
+    def _new_saver(self, root: RootFS) -> LayerSaver:
+        paths = self.origin.paths
+        env = {"HOSTD_OUTPUT": paths.output}
+        if paths.home:
+            env["HOME"] = paths.home
+        saver = LayerSaver(
+            self._parts.images,
+            root,
+            scope_of(paths),
+            ImageConfig(workdir=paths.directory, env=env),
+            layers=self.origin.below,
+            earlier=self.origin.earlier,
+            is_unused=not self._is_adopted,
+        )
+        saver.reader.allows_partial = True
+        return saver

@@ -39,6 +39,12 @@ class JobFileList(Reply, frozen=True, kw_only=True):
     """It was told to end, and may be saving its last checkpoint."""
     leased_save: str | None = None
     """Names these very files in a download, if a lease was asked for and given."""
+    attempt: int | None = None
+    """The attempt that was asked for."""
+    unsaved: str = ""
+    """Says which of the job's files are only on its host, and why."""
+    lacks_last_files: bool = False
+    """An attempt has ended, and not all of its files are among these."""
     next_cursor: str | None = None
 
 

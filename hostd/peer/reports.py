@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import shutil
 import time
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -92,7 +92,7 @@ class Reporter:
         self.disk_reserve_bytes = 0
         self.spare_bytes: Callable[[], int] = int
         self.homes: Mapping[str, int] = {}
-        self.saving: Collection[str] = ()
+        self.saving: Callable[[], int] = int
         self.offers: Callable[[], Sequence[str]] = tuple
         self.gpu_outages: Callable[[], Mapping[str, GPUOutage]] = dict
         self.gpu_holds: Callable[[], Sequence[GPUHold]] = tuple
@@ -139,7 +139,7 @@ class Reporter:
             limits=self._limits,
             allocations=held if with_allocations else None,
             is_stopping=self.is_stopping,
-            saving=len(self.saving),
+            saving=self.saving(),
             offers=tuple(self.offers()),
             gpu_outages=self.gpu_outages(),
             gpu_holds=self.gpu_holds() if with_allocations else (),

@@ -363,7 +363,7 @@ class Attachments:
         """After the container's end: commit its volumes, let go of everything. May be repeated.
 
         Returns:
-            A sentence for each volume whose changes could not be committed. The owner is told.
+            A sentence for each volume whose changes a quota has refused. The owner is told.
         """
         held = self._held.pop(container_id, None)
         if held is None:

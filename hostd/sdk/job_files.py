@@ -7,6 +7,7 @@ import warnings
 from collections.abc import Callable
 from typing import TYPE_CHECKING, NamedTuple
 
+from hostd.errors import ConflictError, VersionMismatchError
 from hostd.sdk.api import API, replies, routes
 from hostd.sdk.download import fetch_files
 from hostd.sdk.download_target import Downloaded, RemoteFile, Target, local_errors
@@ -41,6 +42,8 @@ class _SavedFiles(list[JobFile]):
     """The files of a listing, with the name under which the cluster keeps them for a download."""
 
     save = ""
+    unsaved = ""
+    lacks_last_files = False
 
 
 class Listing(NamedTuple):
@@ -51,6 +54,18 @@ class Listing(NamedTuple):
     state: str | None
     """None: a daemon of 0.2.0 does not say."""
     is_stopping: bool
+
+    @property
+    def unsaved(self) -> str:
+        """Which of the job's files are only on its host, and why. It is empty if none are."""
+        return self.files.unsaved if isinstance(self.files, _SavedFiles) else ""
+
+    def check_complete(self) -> None:
+        """Raise ConflictError if the job's command has ended, and its last files are missing."""
+        if isinstance(self.files, _SavedFiles) and self.files.lacks_last_files:
+            raise ConflictError(
+                self.unsaved, hint="these are the files saved so far; get them again later"
+            )
 
 
 def job_file(each: replies.JobFile) -> JobFile:
@@ -68,15 +83,24 @@ def list_files(client: Client, job_id: str, path: str = "") -> list[JobFile]:
     return list(listing(client, job_id, path).files)
 
 
-def listing(client: Client, job_id: str, path: str = "", *, lease: bool = False) -> Listing:
+def listing(
+    client: Client, job_id: str, path: str = "", *, lease: bool = False, attempt: int | None = None
+) -> Listing:
     """Return the same files with the state in which the job was before they were read.
 
     With ``lease``, ``download`` gets exactly these files, even after the job has saved others.
+    With ``attempt``, they are the files that this attempt has left.
     """
-    request = routes.list_job_files(job_id, path=path, lease=lease)
+    request = routes.list_job_files(job_id, path=path, lease=lease, attempt=attempt)
     found = API(client, LIST_TIMEOUT_S).call(request, retry=True)
+    if attempt and found["attempt"] is None:
+        raise VersionMismatchError("the files of earlier attempts need hostd 0.5.0 in the cluster")
+    if attempt and lease and not found["leased_save"]:  # The download would get the newest files.
+        raise ConflictError("the cluster cannot reserve these files now", hint="try again")
     files = _SavedFiles(map(job_file, found["items"]))
     files.save = found["leased_save"] or ""
+    files.unsaved = found["unsaved"]
+    files.lacks_last_files = found["lacks_last_files"]
     return Listing(files, found["saved_at_us"], found["state"], found["is_stopping"])
 
 

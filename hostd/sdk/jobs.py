@@ -248,18 +248,31 @@ class Job:
 
     @both
     def download(
-        self, to: PathLike[str] | str = ".", path: str | None = None, *, force: bool = False
+        self,
+        to: PathLike[str] | str = ".",
+        path: str | None = None,
+        *,
+        force: bool = False,
+        attempt: int | None = None,
     ) -> Downloaded:
         """Bring those files into a directory, as ``hostctl job get`` does: only what is missing.
 
-        Warns if the job is being stopped, and may still save its last checkpoint.
+        Warns if the job is being stopped, and may still save its last checkpoint. With
+        ``attempt``, it brings the files that this attempt has left.
+
+        Raises:
+            ConflictError: the job's host has not saved its last files yet. The others are brought.
         """
         from hostd.sdk.job_files import download, listing
 
-        found = listing(self.client, self.object_id, path or "", lease=True)
-        if found.is_stopping:
+        found = listing(self.client, self.object_id, path or "", lease=True, attempt=attempt)
+        if found.unsaved:
+            _warn(found.unsaved)
+        elif found.is_stopping and not attempt:
             _warn(f"job {self.object_id} is still ending, so these are not its last files")
-        return download(self.client, self.object_id, os.fspath(to), found.files, force=force)
+        done = download(self.client, self.object_id, os.fspath(to), found.files, force=force)
+        found.check_complete()
+        return done
 
     @both
     def provenance(self) -> dict[str, Any]:

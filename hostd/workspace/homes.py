@@ -173,7 +173,7 @@ class Homes:
         elif not home.saved().after_run:
             raise ConflictError(
                 "the workspace's last run ended without being saved, so its newest files are only"
-                f" in {home.path} on host {self._host_name()} until its next start"
+                f" in {home.path} on host {self._host_name()} so far"
             )
 
     async def publish(self, home: Home) -> None:

@@ -61,6 +61,7 @@ class WorkspaceSaver:
             dropped=NOT_SAVED_OF_HOME,
             locate=check.locate,
         )
+        self._home_saver.reader.allows_partial = True
         self._problems: dict[str, str] = {}
 
     @property
@@ -96,6 +97,18 @@ class WorkspaceSaver:
             self._note(now_us, "" if self._problems else after_run)
         return self._problem
 
+    def save_last_root(self, now_us: int) -> None:
+        """Store the changes to the image after the run's end, but leave the home to the next run.
+
+        Raises:
+            Error, OSError: they cannot be stored.
+        """
+        root = self._root_saver.save(is_last=True) or self._saved.root
+        self._saved = replace(self._saved, root=root)
+        self._root_as_of_us = now_us
+        self._problems.pop("root", None)
+        self._note(now_us, self._saved.after_run)
+
     @property
     def _problem(self) -> str:
         return "; ".join(dict.fromkeys(self._problems.values()))
@@ -120,6 +133,7 @@ class WorkspaceSaver:
                 self._home_saver, blob_losses, is_last=is_last, is_awaited=is_awaited
             )
             self._saved = replace(self._saved, home=home)
+            self._home_saver.reader.check_complete()
         finally:
             pause_s = max(HOME_EVERY_S, SAVE_SHARE * (time.monotonic() - started_s))
             self._home_due_s = time.monotonic() + pause_s

@@ -18,6 +18,7 @@ from typing import Any
 
 import msgspec
 
+from hostd import errors
 from hostd.agent.attempt import Attempt, HostParts
 from hostd.agent.entry.interactive import (
     TERMINATED,
@@ -38,6 +39,7 @@ from hostd.fs.saving.layer_saver import SAVE_EVERY_S
 from hostd.ids import ImageId
 from hostd.model import ProcessRequest
 from hostd.model.allocations import HeldAllocation
+from hostd.model.saves import SaveSubject
 from hostd.model.workspaces import WorkspaceRequest
 from hostd.runtime import BindMount, Container, ContainerSpec, syscalls
 from hostd.runtime.allocation import Setup, Workload, finish_in_thread
@@ -46,6 +48,7 @@ from hostd.runtime.network.refusals import Listener, Refusals
 from hostd.runtime.oci.account_spec import why_not_confined
 from hostd.runtime.oci.bundle import INIT_TARGET, LOGIN_SCRIPT, mount_targets
 from hostd.runtime.patience import boot_id
+from hostd.runtime.saving.source import record_layer
 from hostd.runtime.spec import LIB_TARGET
 from hostd.runtime.volumes.directory_mounts import unbind_directory
 from hostd.runtime.volumes.followed_volume import FollowedVolume
@@ -58,15 +61,16 @@ from hostd.workspace import furnishing
 from hostd.workspace.file_warnings import TerminalNotices, restart_warning
 from hostd.workspace.homes import Homes
 from hostd.workspace.idleness import Activity
+from hostd.workspace.last_save import WorkspaceFiles, WorkspaceOrigin
 from hostd.workspace.lost_mounts import lost_mounts
 from hostd.workspace.quota_watch import wait_for_excess
-from hostd.workspace.saving import WorkspaceSaver
 from hostd.workspace.subordinate_ids import first_id_of, move_into_block
 
 LOOK_EVERY_S, WARNING_S = scaled(30.0), 600.0
 """How often idleness is checked, and how long before the stop the warning comes, at most."""
 PUBLISH_TIMEOUT_S = 10.0
-"""How long a stop waits for the copy to reach other hosts; ``Homes`` goes on with it later."""
+"""How long a stop waits for the copy to reach other hosts; the host goes on with it later."""
+NOT_SAVED = "its latest files are not saved in the cluster"
 
 
 class WorkspaceOrder(msgspec.Struct, frozen=True, kw_only=True):
@@ -135,7 +139,7 @@ class Workspace(InteractiveAttempt, Workload):
         self._lib = Path(saved.lib if saved else "")
         self._placed = saved.placed if saved else None
         """None until the container has run, and so may have changed files."""
-        self._saver: WorkspaceSaver | None = None
+        self._files: WorkspaceFiles | None = None
         self._saving = asyncio.Lock()
         self._mounting = asyncio.Lock()
         """Is held while a volume gets a new overlay, and while a borrower looks its mounts up."""
@@ -266,7 +270,9 @@ class Workspace(InteractiveAttempt, Workload):
     async def _open_container(self) -> Container:
         await self._take_home()
         if self._saved is not None:
-            return await self._adopt(self._saved)
+            container = await self._adopt(self._saved)
+            self._record_files(())
+            return container
         try:
             with storage_errors():
                 container = await self._start()
@@ -274,7 +280,61 @@ class Workspace(InteractiveAttempt, Workload):
             self.end(TERMINATED, "; ".join(filter(None, (error.text, error.hint))))
             raise
         self._placed = (*mount_targets(container.spec), *container.spec.placed)
+        changes = self._home.saved().root
+        self._record_files((changes,) if changes else ())
         return container
+
+    def _record_files(self, patched: tuple[ImageId, ...]) -> WorkspaceFiles:
+        """Protect the root's layer until it is saved, also across a reboot."""
+        kind, root, order = self._kind, self.allocation.root, self._order
+        assert root is not None, self.id
+        subject = SaveSubject(
+            key=root.name,
+            kind="workspace",
+            id=order.id,
+            container_id=self.id,
+            owner=self.allocation.held.owner,
+            title=self.title,
+        )
+        origin = WorkspaceOrigin(
+            subject=subject,
+            images=tuple(root.images),
+            patched=patched,
+            moves=order.moves,
+            placed=self._placed or (),
+        )
+        try:
+            record_layer(root, origin)
+        except (Error, OSError) as error:  # Its owner may have started it to make room.
+            self.notify(f"a reboot would lose unsaved changes outside the home: {error}")
+        fs = self._parts.allocations.fs
+        self._files = WorkspaceFiles(kind.store, fs, kind.images, kind.homes, root, origin)
+        return self._files
+
+    async def _take_over_last_run(self) -> bool:
+        """Store the last run's unsaved changes to the image, and return whether that was done.
+
+        If that fails, the workspace starts all the same: its owner may need it to make room.
+        """
+        has_taken = False
+        for files in await self._parts.pending.withdraw(self._order.id):
+            assert isinstance(files, WorkspaceFiles), files
+            try:
+                with self._kind.homes.copying(self._home):
+                    await files.save_root()
+            except (Error, OSError) as error:
+                place = await files.set_aside(self._parts.config.data_dir)
+                self.notify(
+                    f"the last run's changes outside the home could not be saved ({error});"
+                    f" an admin finds them in {place}"
+                )
+            except BaseException:
+                self._parts.pending.add(files)
+                raise
+            else:
+                await files.release()
+                has_taken = True
+        return has_taken
 
     async def _leave_out_lost_mounts(self) -> None:
         """A first start fails instead: it has no files to protect, and a path may be mistyped."""
@@ -302,8 +362,9 @@ class Workspace(InteractiveAttempt, Workload):
         self._lib = Path(os.path.realpath(await self._parts.wait_lib()))
         await asyncio.to_thread(stage_for_hostctl, self._lib)
         has_kept_home = self._home.path.is_dir()
+        is_complete = await self._take_over_last_run()
         saved = await self._kind.homes.prepare(self._home, self._order.saved)
-        if warning := restart_warning(saved, has_kept_home=has_kept_home):
+        if not is_complete and (warning := restart_warning(saved, has_kept_home=has_kept_home)):
             self.notify(warning)
         self._home.note(saved)
         changes = [await fs.plain_image(saved.root)] if saved.root else []
@@ -313,6 +374,7 @@ class Workspace(InteractiveAttempt, Workload):
             secrets=request.secrets,
             mounts=request.mounts,
             lends_root=True,
+            is_durable=True,
         )
         now_us = self._parts.clock.wall_us()
         container = await self.allocation.start(setup, self)
@@ -401,7 +463,8 @@ class Workspace(InteractiveAttempt, Workload):
     async def _keep_saving(self) -> None:
         told = ""
         while True:
-            await asyncio.sleep(self._saver.pause_s if self._saver else SAVE_EVERY_S)
+            saver = self._files.saver if self._files else None
+            await asyncio.sleep(saver.pause_s if saver else SAVE_EVERY_S)
             problem = await self._save_files()
             if problem and problem != told:
                 self.notify(problem)
@@ -420,34 +483,21 @@ class Workspace(InteractiveAttempt, Workload):
         await self.gone.wait()
         return status.problem if (status := self._home.saved().status) else ""
 
-    async def _save_files(self, *, after_run: str = "", is_awaited: bool = False) -> str:
+    async def _save_files(self, *, is_awaited: bool = False) -> str:
         """Save the home and the root's changes, and return what went wrong, if anything."""
-        root, placed = self.allocation.root, self._placed
-        if root is None or placed is None:
+        if (files := self._files) is None:
             return ""
-
-        check, losses = (
-            self._kind.homes.checks[self._home],
-            self._parts.allocations.fs.blob_losses(),
-        )
-
-        def save() -> str:
-            with storage_errors():
-                self._saver = self._saver or WorkspaceSaver(
-                    self._kind.images, root, self._home, placed, check
-                )
-                now_us = self._parts.clock.wall_us()
-                return self._saver.save(
-                    now_us, blob_losses=losses, after_run=after_run, is_awaited=is_awaited
-                )
-
         try:
             async with self._saving:
-                with self._kind.homes.sizes.while_saving(self._home.directory.name):
-                    text = await finish_in_thread(save)
+                with storage_errors():
+                    text = await files.store_files(is_last=False, is_awaited=is_awaited)
         except (Error, OSError) as error:
             text = error.text if isinstance(error, Error) else str(error)
-        return text and f"its latest files are not saved in the cluster: {text}"
+        if text:
+            self._parts.pending.note_failed(files.subject, ConflictError(text))
+        else:
+            self._parts.pending.note_saved(files.subject.key)
+        return text and f"{NOT_SAVED}: {text}"
 
     async def _end_programs(self) -> None:
         """Give the borrowers the same grace period, while the network and the volumes work."""
@@ -466,11 +516,24 @@ class Workspace(InteractiveAttempt, Workload):
             await self.allocation.stop()
         self.allocation.release()
         await self.allocation.wait_evicted()
+        files = self._files or self._record_files(())
         with self._kind.homes.copying(self._home):
-            problem = await self._save_files(after_run=self.id)
             attachments = self._parts.allocations.attachments
-            uncommitted = [] if attachments is None else await attachments.detach(self.id)
-        with contextlib.suppress(Error, OSError):  # That includes the time limit.
+            refused = [] if attachments is None else await attachments.detach(self.id)
+            if await self._parts.pending.finish(files, partial(self._save_at_last, files)) is None:
+                files.record.remove()
+        pending = self._parts.pending
+        failed = [e for e in pending.of_container(self.id) if e.subject not in pending.under_way()]
+        return "; ".join((*{f"{NOT_SAVED}: {each.problem}" for each in failed}, *refused))
+
+    async def _save_at_last(self, files: WorkspaceFiles) -> None:
+        async with self._saving:
+            problem = await files.store_files(is_last=True)
+        try:
             async with asyncio.timeout(PUBLISH_TIMEOUT_S):
                 await self._kind.homes.publish(self._home)
-        return "; ".join(filter(None, (problem, *uncommitted)))
+        except TimeoutError:
+            if not problem:
+                raise errors.TimeoutError("they are on their way to other hosts") from None
+        if problem:
+            raise ConflictError(problem)

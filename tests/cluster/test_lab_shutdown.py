@@ -44,4 +44,4 @@ def test_the_last_host_stops_by_itself_and_its_job_goes_on_from_its_checkpoint(l
         followed = lab.leader().hostctl("attach", job)
         assert followed.returncode == 0, followed.stderr
         assert "goes on from the last step with 99999 bytes" in followed.stdout
-        assert not list((last.data_dir / "deferred-commits").iterdir())
+        assert not list(last.data_dir.glob("rootfs/*/unsaved"))

@@ -10,10 +10,12 @@ from aiohttp import web
 
 from hostd.api.auth.border import own_job
 from hostd.api.auth.job_access import job_reader
+from hostd.api.auth.ownership import acts_for
 from hostd.api.file_stream import OFFSET_QUERY, StoredFile, send_content, send_files
 from hostd.api.route import route
 from hostd.api.routes.calls import number_of
 from hostd.control.storage.leases import Leases
+from hostd.control.storage.saves import lacks_last_files, unsaved_of_job, unsaved_text
 from hostd.control.work.job_files import JobFiles, lease_of, no_such_file
 from hostd.control.work.job_views import resolve_job
 from hostd.fs import Node
@@ -30,6 +32,7 @@ LIMIT_MAX = 10**9
     query=(
         ("path", "only this file or directory"),
         ("limit", "at most so many"),
+        ("attempt", "the files as this attempt has left them; none: the newest files"),
         ("lease", "1: keep these files for an hour, so that a download can name them"),
     ),
     containers=own_job,
@@ -44,12 +47,25 @@ async def list_job_files(
     job, index = await resolve_job(store, ref)
     task = None if index is None else await store.jobs.task(job.id, index)
     state = job.status.state if task is None or task.status.state == "held" else task.status.state
-    saved = await job_files.saved_layers(job, index, path)
+    # This is read before the files, so that an older copy is never called complete.
+    unsaved = await unsaved_of_job(store, job.id, index)
+    if attempt := number_of(request, "attempt", 0, LIMIT_MAX):
+        saved = await job_files.layers_of_attempt(job, index, attempt)
+        rows = await store.saves.all(job.id)
+        unsaved = [each for each in rows if each.is_of(job.id, index) and each.attempt == attempt]
+    else:
+        saved = await job_files.saved_layers(job, index, path)
+    lag = unsaved_text(unsaved) or await job_files.lag(job)
+    is_lacking = lacks_last_files(unsaved) if unsaved else bool(lag and job.status.ended_at_us)
     lease = lease_of(job, saved)
     is_leased = "lease" in request.query and await leases.renew(lease)
-    found = await job_files.entries(job, index, path, saved=saved)
+    found = await job_files.entries(
+        job, index, path, saved=saved, with_home=acts_for(request, job.owner)
+    )
     if not found and path.strip("./"):
-        raise no_such_file(job, path)
+        error = no_such_file(job, path)
+        error.hint = lag or error.hint
+        raise error
     items = await asyncio.to_thread(lambda: [each.shown() for each in found[:limit]])
     attempts = await store.jobs.attempts(job.id, index)
     saved_at_us = max((each.saved_at_us for each in attempts), default=0) or None
@@ -59,7 +75,10 @@ async def list_job_files(
         total=len(found),
         saved_at_us=saved_at_us,
         state=state,
-        is_stopping=is_stopping,
+        is_stopping=is_stopping or is_lacking,
+        attempt=attempt or None,
+        unsaved=lag,
+        lacks_last_files=is_lacking,
         leased_save=lease.name if is_leased else None,
     )
 
@@ -79,7 +98,8 @@ async def read_job_file(
     """Download a file of a job."""
     path = request.query.get("path", "")
     job, index = await resolve_job(store, ref)
-    return await send_file(reader, request, path, await job_files.one_file(job, index, path))
+    node = await job_files.one_file(job, index, path, with_home=acts_for(request, job.owner))
+    return await send_file(reader, request, path, node)
 
 
 async def send_file(
@@ -122,7 +142,7 @@ async def read_job_files(
         saved = await job_files.leased_layers(job, name)
     else:
         saved = await job_files.saved_layers(job, index)
-    found = await job_files.entries(job, index, saved=saved)
+    found = await job_files.entries(job, index, saved=saved, with_home=acts_for(request, job.owner))
     files = [StoredFile(e.shown(), e.node) for e in found if e.is_file and e.path in wanted]
     send = partial(send_files, reader, request, files)
     return await (leases.during(lease_of(job, saved), send) if name else send())

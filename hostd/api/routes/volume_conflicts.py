@@ -17,6 +17,7 @@ from hostd.api.route import INTEGER_MAX, reply_list, route, whole_number
 from hostd.control.objects.objects import required
 from hostd.control.objects.volume_reads import VolumeReads, no_such_conflict
 from hostd.control.objects.volumes import Volumes
+from hostd.control.storage.saves import unsaved_text
 from hostd.fs.volumes import files_at
 from hostd.model import Done, VolumeFile
 from hostd.model.conflicts import VolumeConflict, conflicts_text
@@ -87,10 +88,13 @@ async def _conflict(store: Store, volume: ObjectRow, number: str) -> VolumeConfl
 
 
 async def with_conflicts(store: Store, request: web.Request, jobs: Sequence[J]) -> list[J]:
-    """Return jobs with a warning for each volume in which they have conflicts."""
+    """Return jobs with a warning for each volume with conflicts, and for unsaved files."""
     warnings: dict[str, list[str]] = {job.id.partition("_")[0]: [] for job in jobs}
     for work_id, latest, files in await store.conflicts.of_work(warnings):
         volume = await store.objects.find(latest[0].volume_id)
         names_files = volume is not None and may_use(request, volume)
         warnings[work_id].append(conflicts_text(latest, files, names_files=names_files))
+    unsaved = await store.saves.all()
+    for job_id in warnings.keys() & {each.job_id for each in unsaved}:
+        warnings[job_id].append(unsaved_text([each for each in unsaved if each.job_id == job_id]))
     return [replace(job, warnings=warnings[job.id.partition("_")[0]]) for job in jobs]

@@ -172,6 +172,7 @@ class _Guest:
             command,
             begun=tuple((key, within(key, at_us)) for key, at_us in command.begun if key in rows),
             files=files,
+            checkpoints=tuple(key for key, _ in files if key in command.checkpoints),
             volumes=await self._own_versions(command.volumes),
             import_times=tuple(
                 each

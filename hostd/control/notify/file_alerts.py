@@ -1,4 +1,4 @@
-"""Notifies people of conflicts in volumes and of stale copies of workspaces: the leader's work."""
+"""Notifies people of conflicts in volumes and of files that are not saved: the leader's work."""
 
 from __future__ import annotations
 
@@ -7,9 +7,12 @@ from collections import defaultdict
 from collections.abc import Sequence
 from typing import Final
 
+from msgspec.structs import replace
+
 from hostd.clock import Clock, scaled
 from hostd.control.gpus.gpu_alerts import admins_of
 from hostd.control.notify.notify_targets import targets_for
+from hostd.control.storage.saves import FIX
 from hostd.errors import Error
 from hostd.ids import new_id
 from hostd.log import get_logger
@@ -27,6 +30,8 @@ CONFLICTS_AT_ONCE: Final = 5_000
 CONFLICTS_QUIET_US: Final = 3_600 * 1_000_000
 """The conflicts of one job or workspace in one volume cause one message in so long."""
 STALE_QUIET_US: Final = 24 * CONFLICTS_QUIET_US
+UNSAVED_AFTER_S: Final = scaled(30.0)
+"""A save that succeeds within this time, as after an election, causes no message."""
 
 
 class FileAlerts:
@@ -52,6 +57,7 @@ class FileAlerts:
         await self._check_conflicts()
         now_us = self._clock.wall_us()
         self._quiet_until_us = {k: us for k, us in self._quiet_until_us.items() if us > now_us}
+        await self._check_unsaved(now_us)
         for row in await self._store.workspaces.all():
             alerts = {} if row.deleted_at_us else await copy_alerts(self._store, row, now_us)
             for kind, text in alerts.items():
@@ -67,6 +73,32 @@ class FileAlerts:
                     )
                 self._record_event(row.id, f"{row.owner}'s workspace {row.name}")
                 self._quiet_until_us[key] = now_us + quiet_us
+
+    async def _check_unsaved(self, now_us: int) -> None:
+        """Notify owners and admins of failed saves. Workspaces have their own, fuller alert."""
+        for each in await self._store.saves.all():
+            state, subject = each.state, each.state.subject
+            key = f"unsaved {each.job_id or subject.id} {each.host_id}"
+            is_young = now_us < state.since_us + UNSAVED_AFTER_S * 1e6
+            if subject.kind == "workspace" or is_young or key in self._quiet_until_us:
+                continue
+            text = f"{state.text}; {FIX}"
+            if (job := await self._store.jobs.get(each.job_id)) is not None:
+                event = Event("unsaved", job.id, job.name, job.owner, text, None, now_us)
+            elif (volume := await self._store.objects.find(subject.id)) is not None:
+                owner = subject.owner or volume.owner_name
+                event = Event(
+                    "unsaved", volume.id, volume.name, owner, text, None, now_us, "volume"
+                )
+            else:
+                continue
+            for person in dict.fromkeys((event.owner, *await admins_of(self._store))):
+                own = job.program.notify if job is not None and person == job.owner else ()
+                sent = replace(event, owner=person)
+                await raise_alert(
+                    self._store, self._clock, f"{key} {person}", sent, own, STALE_QUIET_US
+                )
+            self._quiet_until_us[key] = now_us + STALE_QUIET_US
 
     async def _check_conflicts(self) -> None:
         found = await self._store.conflicts.after(self._last_conflict, limit=CONFLICTS_AT_ONCE)

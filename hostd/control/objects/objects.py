@@ -185,8 +185,8 @@ class Objects:
         if row.kind in ("volume", "secret") and not row.expires_at_us:
             resource = Resource(row.kind, row.id, row.name)
             info = replace(info, notes=await self.guards.deletion_notes(resource, objectors))
-        if is_kept and row.is_live:
-            await self.live.refresh(row.id)
+        if is_kept and row.is_live and (outdated := await self.live.refresh(row.id)):
+            info = replace(info, notes=[*info.notes, outdated])
         now_us = self.clock.wall_us()
         command: Change = DeleteObject(at_us=now_us, id=info.id)
         if is_kept and self.store.all_hosts_know(3):

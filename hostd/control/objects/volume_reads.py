@@ -8,6 +8,7 @@ from typing import NamedTuple
 from hostd.control.objects.objects import required
 from hostd.control.objects.volumes import Volumes
 from hostd.control.storage.leases import Lease
+from hostd.control.storage.saves import unsaved_text
 from hostd.errors import NotFoundError
 from hostd.fs import Tree
 from hostd.ids import ImageId
@@ -44,6 +45,7 @@ class VolumeReads:
         if number is None:
             if saves and volume.is_live and self.volume_writer.live is not None:
                 warning = await self.volume_writer.live.refresh(volume.id)
+            warning = warning or unsaved_text(await self.store.saves.all(volume.id))
             number, image = await self.volume_writer.newest(volume.id)
         elif lease := await self.store.read_leases.find(volume.id, str(number)):
             image = ImageId(lease.content)

@@ -13,9 +13,10 @@ from dataclasses import dataclass
 
 from hostd.backoff import backoff_s
 from hostd.clock import Clock, scaled
+from hostd.control.storage.saves import lacks_last_files, unsaved_of_job, unsaved_text
 from hostd.control.work.job_files import Entry, JobFiles
 from hostd.control.work.job_views import resolve_job
-from hostd.errors import Error, NotFoundError
+from hostd.errors import ConflictError, Error, NotFoundError
 from hostd.fs import ImageStore, Tree
 from hostd.fs.patching import save_with_pieces
 from hostd.fs.tree import directory
@@ -30,7 +31,7 @@ from hostd.store.pipelines.pipeline_jobs import FillInput
 
 AT_ONCE = 4
 TRIES, PAUSE_S, PAUSE_S_MAX = 15, scaled(1.0), scaled(60.0)
-"""A host with the files has about ten minutes to come back."""
+"""A host with the files has about ten minutes to come back, or to save them."""
 
 
 @dataclass(frozen=True)
@@ -77,7 +78,10 @@ class JobInputs:
         for each in program.inputs:
             if await self.store.volumes.latest(volumes[each.path]) is not None:
                 continue
-            entries = await self.job_files.entries(*await resolve_job(self.store, each.job))
+            source, index = await resolve_job(self.store, each.job)
+            if lacks_last_files(unsaved := await unsaved_of_job(self.store, source.id, index)):
+                raise ConflictError(unsaved_text(unsaved))
+            entries = await self.job_files.entries(source, index)
             tree = await asyncio.to_thread(_tree_of, entries)
             image = await asyncio.to_thread(save_with_pieces, self.images, tree, ImageConfig())
             await self.copies.secure(images=[image])

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 import msgspec
 
 from hostd.backup.restoring import named
+from hostd.control.storage import saves
 from hostd.control.storage.copy_reports import CopyReports
 from hostd.errors import Error, InvalidError
 from hostd.model import DoctorCheck
@@ -35,7 +36,11 @@ class ContentCheck:
     async def findings(self, *, is_fresh: bool, with_paths: bool) -> list[DoctorCheck]:
         """Return the findings. Unless they must be fresh, they are those of the last count."""
         report = await self.reports.report(is_fresh=is_fresh, with_paths=with_paths)
-        return [*self.reports.findings(report), *await self._keys()]
+        return [
+            *self.reports.findings(report),
+            *await saves.findings(self.store),
+            *await self._keys(),
+        ]
 
     def offer(self, peers: Peers) -> None:
         """Let other hosts ask the leader for its findings."""
@@ -56,7 +61,9 @@ class ContentCheck:
             text = f"not checked: {str(error) or 'the leader did not answer in time'}"
             fix = "hostctl cluster check waits for the count"
             found = _Findings([DoctorCheck(id="content", status="warn", found=text, fix=fix)])
-        return [*found.checks, *await self._keys()]
+        unsaved = await saves.findings(self.store)
+        warnings = [msgspec.structs.replace(each, status="warn") for each in unsaved]
+        return [*found.checks, *warnings, *await self._keys()]
 
     async def _count(self) -> _Findings:
         content, copies = self.reports.findings(await self.reports.report(is_fresh=True))

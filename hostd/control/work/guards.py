@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from typing import Literal
 
 from hostd.backup.restoring import RESTORED_REASON
+from hostd.control.storage.saves import check_host_saved
 from hostd.control.work.index import WorkIndex
 from hostd.control.work.kinds.kind import HostFiles, Kind, Resource, Use, WorkQuery
 from hostd.errors import ConflictError, Error
@@ -119,6 +120,7 @@ class WorkGuards:
                 f"host {host.name} has unsaved files of {name_work([e.work for e in unsaved])}",
                 hint=f"{unsaved[0].move_command} saves and moves them; {otherwise}",
             )
+        await check_host_saved(self.store, host.id, otherwise)
 
     async def release_host(self, host_id: str, *, accepts_loss: bool = False) -> None:
         """Let the work that has kept files on a host go on elsewhere, from its saved copies.

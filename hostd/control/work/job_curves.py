@@ -15,6 +15,7 @@ from hostd.control.work.jobs import require_0_3
 from hostd.errors import NotFoundError
 from hostd.fs import FileSystem, ImageStore, Node
 from hostd.fs.patching import view_of
+from hostd.jobs.saving import shared_scope
 from hostd.model import VolumeMount
 from hostd.model.job_provenance import EventFile, EventFileList
 from hostd.store import ObjectRow, Store
@@ -92,7 +93,9 @@ class JobCurves:
         if image and MARK in os.path.basename(path):
             await self.fs.have_index(image)
             tree = (await asyncio.to_thread(view_of, self.images, image)).tree
-            node = await asyncio.to_thread(tree.lookup, path.encode(errors="replace"))
+            wanted = os.path.normpath("/" + path.lstrip("/")).encode(errors="replace")
+            if volume_id or shared_scope(self.images.manifest(image).config).contains(wanted):
+                node = await asyncio.to_thread(tree.lookup, wanted)
         if node is None or not stat.S_ISREG(node.mode):
             raise NotFoundError(f"{found.title} has no event file {path!r:.200}")
         return node

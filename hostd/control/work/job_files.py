@@ -3,7 +3,9 @@
 The changes of the working directory and ``$HOSTD_OUTPUT`` both lie at the top. An output whose name
 the working directory has too lies in ``hostd-output``. The files of a gang's ranks lie together:
 one that differs from a lower rank's lies in ``hostd-rank-N``. A job that is a call has artifacts.
-What has changed in a shared directory lies at the top, also for an array.
+What has changed in a shared directory lies at the top, also for an array. The owner also sees the
+rest of the home, in ``hostd-home``. Among the files of an attempt that were recovered after a
+reboot, ``hostd-before-reboot`` has those in which the save before differs.
 """
 
 from __future__ import annotations
@@ -23,16 +25,21 @@ from hostd.control.storage.leases import Lease
 from hostd.errors import NotFoundError
 from hostd.fs import FileSystem, ImageStore, Node
 from hostd.fs.compare import layer_between
+from hostd.fs.saving.walk import Scope
 from hostd.fs.tree import directory
 from hostd.ids import Digest, ImageId
+from hostd.jobs.saving import shared_scope
 from hostd.model.job_files import JobFile
 from hostd.runtime.volumes.live.requests import LiveRequests
 from hostd.store import Store
+from hostd.store.files.attempt_files import ATTEMPTS_KEPT, KEPT_DAYS
 from hostd.store.job_records import JobRow
 
 CLASHING = b"hostd-output"
+HOME = b"hostd-home"
 SavedLayers = dict[int, dict[int, ImageId]]
-"""A job's files at one moment: a layer for each task and rank."""
+"""A job's files at one moment: a layer for each task and rank. The save before a rank's
+recovered layer has the key ``~rank``, which is negative."""
 SHARED = -1
 """In place of a task: the first and the newest version of the job's shared directory."""
 
@@ -81,9 +88,40 @@ class JobFiles:
         """Return the newest layers of the tasks that can have files at a path."""
         saved = await self._layers_of_tasks(job, index, path)
         if (shared := await self.store.live_volumes.of_job(job.id)) is not None:
-            await self.live.refresh(shared.id)
+            await self.live.refresh(shared.id)  # ``lag`` tells readers of a failure.
             if versions := await self.store.volumes.versions(shared.id):
                 saved[SHARED] = {0: versions[-1].image_id, 1: versions[0].image_id}
+        return saved
+
+    async def lag(self, job: JobRow) -> str:
+        """Return why a job's shared directory cannot be saved, if its host cannot say so itself."""
+        shared = await self.store.live_volumes.of_job(job.id)
+        if shared is None or shared.is_saved or not self.live.is_away(shared):
+            return ""
+        return f"its shared directory has unsaved files on host {shared.host_name}, which is away"
+
+    async def layers_of_attempt(self, job: JobRow, index: int | None, number: int) -> SavedLayers:
+        """Return the layers that an attempt has left. Raises NotFoundError if none are kept."""
+        kept = await self.store.attempt_files.of(job.id, index)
+        saved: SavedLayers = {}
+        for each in (each for each in kept if each.number == number):
+            for key, layer in ((each.rank, each.layer), (~each.rank, each.before_reboot)):
+                if layer:
+                    saved.setdefault(each.position, {})[key] = layer
+            shared = await self.store.live_volumes.of_job(job.id) if each.shared else None
+            if shared is not None and (versions := await self.store.volumes.versions(shared.id)):
+                saved[SHARED] = {0: versions[-1].image_id, 1: each.shared}
+        task = await self.store.jobs.task(job.id, index or 0)
+        is_one_task = index is not None or not job.terms.array
+        if is_one_task and task is not None and task.status.attempts == number:
+            return await self.saved_layers(job, index) | saved
+        if not saved:
+            numbers = ", ".join(map(str, sorted({each.number for each in kept})))
+            raise NotFoundError(
+                f"no files of attempt {number} of job {job.id} are kept",
+                hint=f"these attempts have files: {numbers or 'none'}; hostd keeps those of the"
+                f" last {ATTEMPTS_KEPT} earlier attempts and of the longest, for {KEPT_DAYS} days",
+            )
         return saved
 
     async def _layers_of_tasks(self, job: JobRow, index: int | None, path: str) -> SavedLayers:
@@ -117,6 +155,7 @@ class JobFiles:
         *,
         outputs: bool = False,
         saved: SavedLayers | None = None,
+        with_home: bool = False,
     ) -> list[Entry]:
         """What lies at and below a path; with ``outputs`` of ``$HOSTD_OUTPUT`` alone."""
         names, is_whole = _names(path), index is None and bool(job.terms.array)
@@ -124,12 +163,14 @@ class JobFiles:
             saved = await self.saved_layers(job, index, path)
         if SHARED in saved:
             own = {position: ranks for position, ranks in saved.items() if position != SHARED}
-            of_tasks = await self.entries(job, index, outputs=outputs, saved=own)
+            of_tasks = await self.entries(
+                job, index, outputs=outputs, saved=own, with_home=with_home
+            )
             found = of_tasks if outputs else await self._with_shared(saved[SHARED], of_tasks)
             return [each for each in found if each.path.split("/")[: len(names)] == names]
         saved = {position: ranks for position, ranks in saved.items() if index in (None, position)}
-        if job.terms.nodes > 1:
-            return await self._of_gangs(saved, is_whole, names, outputs)
+        if any(set(ranks) != {0} for ranks in saved.values()):
+            return await self._of_gangs(saved, is_whole, names, outputs, with_home)
         layers = {position: ranks[0] for position, ranks in saved.items()}
         if not layers and job.terms.function_id:
             return await self._artifacts(job, "/".join(names))
@@ -137,7 +178,9 @@ class JobFiles:
         for position, layer in layers.items():
             plain = await self.fs.plain_image(layer)
             folder = str(position) if is_whole else ""
-            found += await asyncio.to_thread(self._of_layer, plain, folder, names, outputs)
+            found += await asyncio.to_thread(
+                self._of_layer, plain, folder, names, outputs, with_home
+            )
         return found
 
     async def _with_shared(self, versions: dict[int, ImageId], outputs: list[Entry]) -> list[Entry]:
@@ -158,14 +201,15 @@ class JobFiles:
         is_whole: bool,
         names: Sequence[str],
         outputs: bool,
+        with_home: bool,
     ) -> list[Entry]:
         found: list[Entry] = []
         for position, layers in saved.items():
             ranks = {}
             for rank, layer in layers.items():
                 plain = await self.fs.plain_image(layer)
-                ranks[f"hostd-rank-{rank}"] = await asyncio.to_thread(
-                    self._of_layer, plain, "", (), outputs
+                ranks[_folder_of(rank)] = await asyncio.to_thread(
+                    self._of_layer, plain, "", (), outputs, with_home
                 )
             folder = f"{position}/" if is_whole else ""
             merged = await asyncio.to_thread(_merged, ranks)
@@ -173,7 +217,7 @@ class JobFiles:
         return [each for each in found if each.path.split("/")[: len(names)] == list(names)]
 
     def _of_layer(
-        self, layer: ImageId, folder: str, names: Sequence[str], outputs: bool
+        self, layer: ImageId, folder: str, names: Sequence[str], outputs: bool, with_home: bool
     ) -> list[Entry]:
         tree, config = self.images.tree(layer), self.images.manifest(layer).config
         work, output = (
@@ -189,6 +233,14 @@ class JobFiles:
             while name in top:
                 name += b"_"
             top[name] = output.replace(children=clashing)
+        if with_home and not outputs:
+            path = os.fsencode(config.env.get("HOME", ""))
+            home = tree.lookup(path) if path else None
+            if home is not None and (rest := _outside(shared_scope(config), home, path)):
+                name = HOME
+                while name in top:
+                    name += b"_"
+                top[name] = own[name] = rest
         found: list[Entry] = []
         if folder:
             if names and names[0] != folder:
@@ -209,14 +261,24 @@ class JobFiles:
         return found
 
     async def one_file(
-        self, job: JobRow, index: int | None, path: str, *, outputs: bool = False
+        self,
+        job: JobRow,
+        index: int | None,
+        path: str,
+        *,
+        outputs: bool = False,
+        with_home: bool = False,
     ) -> Node:
         """The regular file at a path.
 
         Raises:
             NotFoundError: there is none.
         """
-        found = await self.entries(job, index, path, outputs=outputs) if path else []
+        found = (
+            await self.entries(job, index, path, outputs=outputs, with_home=with_home)
+            if path
+            else []
+        )
         if not found or not found[0].is_file or found[0].path != path:
             raise no_such_file(job, path)
         return found[0].node
@@ -233,6 +295,23 @@ def entries_below(root: Node, path: str) -> Iterator[Entry]:
     names = _names(path)
     for name, node in _chosen(root.children, names):
         yield from _walk(_text(name), node, names[1:], False)
+
+
+def _folder_of(rank: int) -> str:
+    if rank >= 0:
+        return f"hostd-rank-{rank}"
+    return f"hostd-before-reboot-rank-{~rank}" if ~rank else "hostd-before-reboot"
+
+
+def _outside(scope: Scope, node: Node, path: bytes) -> Node | None:
+    """Return the files at and below a path that lie outside a scope, or None if there are none."""
+    if scope.contains(path) or node.is_whiteout:
+        return None
+    if not node.is_dir:
+        return node
+    found = {n: _outside(scope, child, path + b"/" + n) for n, child in node.children.items()}
+    children = {name: child for name, child in found.items() if child is not None}
+    return node.replace(children=children) if children else None
 
 
 def _names(path: str) -> list[str]:

@@ -23,7 +23,9 @@ from hostd.errors import Error, StorageFullError
 from hostd.fs import FileSystem, ImageStore
 from hostd.fs.compare import changed_between, content_digest
 from hostd.fs.patching import view_of
+from hostd.fs.saving.walk import Scope
 from hostd.ids import Digest, ImageId, hex_of
+from hostd.jobs.saving import shared_scope
 from hostd.log import get_logger
 from hostd.model.job_provenance import Origin, OriginList
 from hostd.runtime.volumes.live.requests import LiveRequests
@@ -249,12 +251,14 @@ class JobOrigins:
             return any(running) or not running
 
         def read() -> Files:
+            shown = Scope() if source.volume_id else shared_scope(self.images.manifest(new).config)
             return [
                 (_text(path), bytes.fromhex(hex_of(content_digest(node))), node.size)
                 for path, _, node in changed_between(self.images, old, new)
                 if node is not None
                 and stat.S_ISREG(node.mode)
                 and node.size
+                and shown.contains(path)
                 and may_be_own(node.mtime_ns // 1_000)
             ]
 

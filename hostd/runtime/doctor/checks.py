@@ -41,10 +41,10 @@ from hostd.runtime.network.site_network import check_site_network
 from hostd.runtime.oci import gvisor_release
 from hostd.runtime.oci.account_spec import why_not_confined
 from hostd.runtime.oci.oci import find_program, find_programs, is_fixed_runc, version_numbers
+from hostd.runtime.saving.set_aside import check_unsaved
 from hostd.runtime.volumes.host_directories import allowed_directories
 from hostd.runtime.volumes.late_mounts import missing_mounts
 from hostd.runtime.volumes.live.nfs_support import is_on_zfs, why_no_nfs
-from hostd.runtime.volumes.unsaved import check_unsaved
 from hostd.store.sqlite_version import require_sqlite
 
 log = get_logger(__name__)

@@ -15,7 +15,6 @@ from __future__ import annotations
 
 import asyncio
 import errno
-import math
 import os
 import time
 from collections.abc import Awaitable, Callable, Sequence
@@ -25,7 +24,6 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, TypeVar
 
-from hostd.backoff import backoff_s
 from hostd.clock import Clock, scaled
 from hostd.errors import (
     ConflictError,
@@ -36,17 +34,20 @@ from hostd.errors import (
     QuotaExceededError,
 )
 from hostd.fs.ownership import Owner
+from hostd.fs.saving.layer_record import LayerRecord
 from hostd.fs.saving.merging import Merge, files_in
 from hostd.ids import ImageId
 from hostd.log import get_logger
 from hostd.model import VolumeMount
+from hostd.model.saves import SaveSubject
 from hostd.runtime.oci import rootfs as roots
+from hostd.runtime.saving.pending import NO_LEADER, PendingSaves
+from hostd.runtime.saving.source import record_layer
+from hostd.runtime.saving.sources.volume_layer import VolumeLayer, VolumeOrigin
 from hostd.runtime.spec import BindMount
 from hostd.runtime.volumes.committed import Committed
-from hostd.runtime.volumes.deferred_commits import NO_LEADER, DeferredCommits
 from hostd.runtime.volumes.live_mount import LiveMount, change_inside
 from hostd.runtime.volumes.notices import VolumeNotices, VolumeUser
-from hostd.runtime.volumes.unsaved import keep_unsaved
 from hostd.runtime.volumes.volume_overlay import VolumeOverlay
 from hostd.runtime.volumes.volumes import VolumeWriter
 
@@ -60,9 +61,6 @@ T = TypeVar("T")
 COMMIT_EVERY_S: Final = scaled(5.0)
 READ_SHARE: Final = 20
 """Reading the writable layer takes at most one part in so many of the time."""
-LAST_TRIES: Final = 6
-LAST_PAUSE_S: Final = 1.0
-"""Doubles: the last commit is tried for a minute."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -73,8 +71,7 @@ class VolumeParts:
     images: ImageStore
     writer: VolumeWriter
     clock: Clock
-    deferred: DeferredCommits
-    data_dir: Path
+    pending: PendingSaves
 
 
 class AttachedVolume:
@@ -99,6 +96,8 @@ class AttachedVolume:
         """The changes of the last commit, if it has failed."""
         self._may_repeat = False
         """The last commit may have been made although it is not noted."""
+        self._is_in_doubt = False
+        """A commit has got no answer, and none has succeeded since."""
         self._is_closing = False
         self._reading_due_at = 0.0
         self._name = name
@@ -119,6 +118,10 @@ class AttachedVolume:
     async def open(self) -> BindMount:
         """Mount the newest version; what the container gets bound."""
         self._overlays = [overlay := await self._mounted()]
+        self._record(overlay)
+        if unsaved := await self._parts.writer.unsaved(self.mount.volume_id):
+            await self._look_up_volume()
+            self._notices.tell(unsaved[0].text)
         self.first_version = overlay.committed.seen, overlay.image
         source = await asyncio.to_thread(self._source, overlay)
         self._parts.fs.stat_ahead(overlay.root, source, volume=self.mount.volume_id)
@@ -146,6 +149,8 @@ class AttachedVolume:
                 self._owner = root.owner
                 committed = await asyncio.to_thread(Committed.read, root.upper)
                 self._overlays.append(await self._overlay(root, root.images[0], committed))
+                with suppress(Error, OSError):  # An earlier release has written no record.
+                    self._record(self._overlays[-1])
         self._may_repeat = True
         return bool(self._overlays)
 
@@ -165,6 +170,7 @@ class AttachedVolume:
             follows=self.follows,
             is_shifted=self._is_shifted,
             owner=self._owner,
+            is_durable=self.follows or not self.mount.read_only,
         )
         return await self._overlay(root, image, Committed(root.upper, version))
 
@@ -172,6 +178,27 @@ class AttachedVolume:
         overlay = VolumeOverlay(self._parts.images, root, image, committed)
         await self._on_mounted(overlay)
         return overlay
+
+    def _origin(self, overlay: VolumeOverlay) -> VolumeOrigin:
+        author = self._user.author
+        subject = SaveSubject(
+            key=overlay.root.name,
+            kind="volume",
+            id=self.mount.volume_id,
+            container_id=author.container_id,
+            owner=author.owner,
+            title=author.title or author.container_id,
+        )
+        return VolumeOrigin(
+            subject=subject,
+            images=(overlay.image,),
+            account=self._owner,
+            trusts_times=not self.follows,
+        )
+
+    def _record(self, overlay: VolumeOverlay) -> None:
+        if not self.mount.read_only:
+            record_layer(overlay.root, self._origin(overlay))
 
     async def _on_mounted(self, overlay: VolumeOverlay) -> None:
         """Let a subclass prepare a new or adopted overlay."""
@@ -234,7 +261,11 @@ class AttachedVolume:
             await self._alone(self._draft)
         except (Error, OSError) as error:  # the next one, or the last, tries again
             log.warning("volume not committed", volume=self.mount.volume_id, error=str(error))
-            if not isinstance(error, NO_LEADER):
+            if self._overlays and not isinstance(error, QuotaExceededError):
+                self._parts.pending.note_failed(self._origin(self._overlays[0]).subject, error)
+            if isinstance(error, NO_LEADER):
+                self._is_in_doubt = True
+            else:
                 self._notices.failed(error, await self._uncommitted_paths())
 
     async def _draft(self) -> None:
@@ -264,7 +295,9 @@ class AttachedVolume:
     async def _commit_overlay(self, overlay: VolumeOverlay, *, is_draft: bool) -> int:
         writer, started = self._parts.writer, time.monotonic()
         try:
-            reading = await asyncio.to_thread(overlay.read, is_background=is_draft)
+            reading = await asyncio.to_thread(
+                overlay.read, is_background=is_draft, allows_partial=is_draft or self._is_closing
+            )
         except (Error, OSError):
             with suppress(Error):  # Without a leader, the notice gives the volume's id.
                 await self._look_up_volume()
@@ -287,13 +320,19 @@ class AttachedVolume:
                 may_repeat=may_repeat,
             )
             self._uncommitted, self._may_repeat = [], False
+            self._is_in_doubt = False
             version, seen = done.version, done.version if done.base == seen else -1
             self._on_committed(overlay, reading.own)
             if not (
                 may_repeat and writer.records_conflicts
             ):  # Only the state can tell whose they are.
                 self._notices.merged(merge, base=done.base, is_recorded=writer.records_conflicts)
-        await asyncio.to_thread(overlay.confirm, reading, seen)
+        # The last reading has not synced the layer. After a power cut, a note of this commit would
+        # make torn files look like newer changes.
+        if not (overlay.reader.is_last and overlay.reader.is_complete):
+            await asyncio.to_thread(overlay.confirm, reading, seen)
+        overlay.reader.check_complete()
+        self._parts.pending.note_saved(overlay.root.name)
         self._notices.committed(overlay.reader.changing, is_draft=is_draft)
         return version
 
@@ -307,78 +346,58 @@ class AttachedVolume:
         return await asyncio.to_thread(lambda: [p for each in layers for p, _ in files_in(each)])
 
     async def close(self) -> list[str]:
-        """After the container's end: the last commit, then all goes but what it failed to save.
+        """Make the last commit after the container's end. If it fails, the host keeps trying.
 
         Returns:
-            A sentence for each layer that could not be committed.
+            A sentence for each layer that a quota has refused.
         """
         self._is_closing = True
+        refusals: list[str] = []
         async with self._lock:
             for overlay in self._overlays:
                 await self._on_unused(overlay)
                 overlay.reader.finish()
-            error = await self._commit_at_last()
-            is_saved = error is None or await self._kept_as_conflict(error)
-            problems = []
             while self._overlays:
-                root = self._overlays.pop().root
-                await self._parts.fs.unmount_rootfs(root, keep_upper=not is_saved)
-                if error is not None:
-                    place = "" if is_saved else await self._keep(root)
-                    paths = await self._uncommitted_paths()
-                    problems.append(self._notices.not_committed(error, paths, place))
-            await self._parts.deferred.wait(self._user.author.container_id)
-            return problems
+                overlay = self._overlays[0]
+                is_saved = self.mount.read_only or await self._finish(overlay, refusals)
+                del self._overlays[0]
+                if is_saved:
+                    await self._discard(overlay)
+        return refusals
 
-    async def _kept_as_conflict(self, error: Error | OSError) -> bool:
-        """Keep files that are over a quota where their owner can fetch them."""
-        if isinstance(error, QuotaExceededError) and len(self._overlays) == 1:
-            with suppress(Error, OSError):  # They stay on this host then.
-                (own,) = self._uncommitted
-                await self._parts.writer.keep_refused(self.mount.volume_id, own, self._user.author)
-                return True
-        return False
+    async def _finish(self, overlay: VolumeOverlay, refusals: list[str]) -> bool:
+        """Return whether a layer is dealt with. Otherwise ``PendingSaves`` has taken it over."""
+        parts = self._parts
+        source = VolumeLayer(
+            parts.fs, parts.images, parts.writer, overlay.root, self._origin(overlay)
+        )
+        source.overlay = overlay
+        if self._is_in_doubt:  # Its own earlier commit must not count as another writer's.
+            source.written_at_ns = parts.clock.wall_us() * 1000
+        state = await parts.pending.finish(source, partial(self._commit_at_last, overlay, refusals))
+        if state is not None:
+            self._notices.delayed(state)
+        return state is None
 
-    async def _keep(self, root: RootFS) -> str:
-        """Where a writable layer that could not be committed lies from now on."""
+    async def _commit_at_last(self, overlay: VolumeOverlay, refusals: list[str]) -> None:
+        self._uncommitted = []
         try:
-            place = await asyncio.to_thread(keep_unsaved, root, self._parts.data_dir)
-            kept = str(place)
-        except OSError:
-            kept = f"{root.upper} until hostd restarts"
-        log.error("changes of a volume were not committed", kept=kept)
-        return kept
+            await self._commit_overlay(overlay, is_draft=False)
+        except QuotaExceededError as error:  # Waiting does not help.
+            (own,) = self._uncommitted
+            await self._parts.writer.keep_refused(self.mount.volume_id, own, self._user.author)
+            overlay.reader.check_complete()
+            refusals.append(self._notices.refused(error, await self._uncommitted_paths()))
+        except NotFoundError as error:
+            if not await self._is_deleted():
+                raise
+            self._notices.failed(error, await self._uncommitted_paths())
 
-    async def _commit_or_defer(self) -> None:
-        try:
-            await self._commit()
-        except NO_LEADER:
-            for overlay in self._overlays:
-                reading = await asyncio.to_thread(overlay.read)
-                if reading is not None and reading.own is not None:
-                    merge = Merge(
-                        reading.own, reading.seen.root, self._parts.clock.wall_us() * 1000
-                    )
-                    await self._parts.deferred.add(self.mount.volume_id, self._user.author, merge)
-
-    async def _commit_at_last(self) -> Error | OSError | None:
-        """Return the error of the last try, if all have failed."""
-        failure: Error | OSError | None = None
-        for attempt in range(LAST_TRIES):
-            try:
-                await self._commit_or_defer()
-            except (Error, OSError) as error:
-                if isinstance(error, NotFoundError) and await self._is_deleted():
-                    self._notices.failed(error, await self._uncommitted_paths())
-                    return None  # Its files are wanted no more.
-                log.warning("volume not committed", volume=self.mount.volume_id, error=str(error))
-                failure = error
-                if isinstance(error, QuotaExceededError):
-                    break  # Waiting does not help.
-                await asyncio.sleep(backoff_s(attempt + 1, LAST_PAUSE_S, math.inf))
-            else:
-                return None
-        return failure
+    async def _discard(self, overlay: VolumeOverlay) -> None:
+        """Delete an overlay of which everything is committed."""
+        self._parts.pending.note_saved(overlay.root.name)
+        LayerRecord(overlay.root.upper).remove()
+        await self._parts.fs.unmount_rootfs(overlay.root)
 
     async def _is_deleted(self) -> bool:
         with suppress(Error):
@@ -408,12 +427,13 @@ class AttachedVolume:
     async def _swap(self, pid: int, meanwhile: AbstractAsyncContextManager[object]) -> None:
         new = await self._mounted()
         try:
+            self._record(new)
             source = await asyncio.to_thread(self._source, new)
             async with meanwhile:
                 await asyncio.to_thread(self._replace_mount, pid, new.root, source)
         except BaseException:
             await self._on_unused(new)
-            await self._parts.fs.unmount_rootfs(new.root)
+            await self._discard(new)
             raise
         self._overlays.append(new)
         while len(self._overlays) > 1:
@@ -422,7 +442,7 @@ class AttachedVolume:
                 # Written between the commit and the swap: committed now, seen at the next reload.
                 await self._commit_overlay(self._overlays[0], is_draft=False)
             self._overlays[0].reader.finish()
-            await self._parts.fs.unmount_rootfs(self._overlays.pop(0).root)
+            await self._discard(self._overlays.pop(0))
 
     def _replace_mount(self, pid: int, new: RootFS, source: Path) -> None:
         read_only = self.mount.read_only

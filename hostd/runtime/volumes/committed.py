@@ -59,20 +59,20 @@ class Committed:
         self.told, self.seen, self.is_noted = updated(self.told, update), seen, False
         self._number += 1
 
-    def note(self) -> None:
+    def note(self, *, sync: bool = False) -> None:
         """Write all of it down; blocking. OSError."""
         whole = _Note(self.seen, flattened(self.told), self._number)
-        self._journal.write(msgspec.msgpack.encode(whole))
+        self._journal.write(msgspec.msgpack.encode(whole), sync=sync)
 
     def renew_note(self) -> None:
         """After a commit, which stands also when this fails: the next one then tries again."""
         update, self._update = self._update, None
         try:
             if update is None or not self._journal.can_append:
-                self.note()
+                self.note(sync=True)
             else:
                 data = msgspec.msgpack.encode(_Note(self.seen, flattened(update), self._number))
-                self._journal.append(data)
+                self._journal.append(data, sync=True)
         except OSError as error:
             log.warning("commit not noted for the next daemon", error=str(error))
         else:

@@ -9,6 +9,7 @@ from typing import Final
 from hostd.errors import Error, QuotaExceededError
 from hostd.fs.saving.merging import Merge
 from hostd.model.conflicts import VolumeAuthor, files_text, kept_text, live_text, path_text
+from hostd.model.saves import SaveState
 from hostd.store import ObjectRow
 
 TEXTS_MAX: Final = 100
@@ -73,12 +74,15 @@ class VolumeNotices:
             self._failure = type(error)
             self._say(f"{self._changes(paths)} cannot be committed: {_why(error)}")
 
-    def not_committed(self, error: Error | OSError, paths: Sequence[bytes], place: str) -> str:
-        """Return what an ended container has lost. Without a ``place``, conflicts keep it."""
-        why = error.text if isinstance(error, Error) else error
-        way_back = f"they are in {place}" if place else kept_text(self._name)
+    def refused(self, error: QuotaExceededError, paths: Sequence[bytes]) -> str:
+        """Return what a quota has kept out of an ended container's last commit."""
         what = f"{self._changes(paths)} in volume {self._name}"
-        return f"{what} could not be committed ({why}); {way_back}"
+        return f"{what} could not be committed ({error.text}); {kept_text(self._name)}"
+
+    def delayed(self, state: SaveState) -> None:
+        """Tell that the last commit has failed."""
+        retry = "" if state.is_lasting else "; hostd keeps trying"
+        self._say(f"the last changes are not saved yet: {state.problem}{retry}")
 
     def not_followed(self, obstacles: Mapping[bytes, str]) -> None:
         """Tell which files keep an earlier content than the volume has."""

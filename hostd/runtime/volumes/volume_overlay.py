@@ -36,7 +36,12 @@ class VolumeOverlay:
         """``image`` is the version below the writable layer."""
         self.root, self.image, self.committed = root, image, committed
         self.reader = ChangeReader(
-            root.upper, images.cas, lower=self.lower, mounted_at=root.path, may_watch=True
+            root.upper,
+            images.cas,
+            lower=self.lower,
+            mounted_at=root.path,
+            is_mounted=root.is_mounted,
+            may_watch=True,
         )
         self._images = images
 
@@ -50,9 +55,12 @@ class VolumeOverlay:
         told = self.committed.told
         return view_of(self._images, self.image, *([] if told.implicit else [told])).tree
 
-    def read(self, *, is_background: bool = False, is_dry: bool = False) -> Reading | None:
+    def read(
+        self, *, is_background: bool = False, is_dry: bool = False, allows_partial: bool = False
+    ) -> Reading | None:
         """Read the writable layer. ``confirm`` must follow once its changes are committed."""
         told = self.committed.told
+        self.reader.allows_partial = allows_partial
         update = self.reader.read(told, is_background=is_background, is_dry=is_dry)
         if update is None or (told.implicit and not update.children):
             return None

@@ -28,6 +28,7 @@ from hostd.fs.volumes import empty_volume
 from hostd.ids import ImageId
 from hostd.model import ImageConfig
 from hostd.model.conflicts import VolumeAuthor
+from hostd.model.saves import SaveState
 from hostd.runtime.volumes.commit_record import lost_files, save_lost, written_paths
 from hostd.runtime.volumes.live.requests import LiveRequests, Request
 from hostd.store import CommitVolume, ObjectRow, Store, VersionRow
@@ -97,6 +98,10 @@ class VolumeWriter:
         """Return a volume, or None if there is none."""
         known = await self._store.objects.find(volume_id)
         return known if known is not None and known.kind == "volume" else None
+
+    async def unsaved(self, volume_id: str) -> list[SaveState]:
+        """Return which changes of ended work the newest version lacks."""
+        return [each.state for each in await self._store.saves.all(volume_id) if each.state.is_last]
 
     async def wait_current(self) -> None:
         """Wait until this host knows every commit that has been acknowledged anywhere."""

@@ -887,6 +887,9 @@ class JobFileList(TypedDict):
     state: Literal["cancelled", "failed", "held", "queued", "running", "succeeded"] | None
     is_stopping: bool
     leased_save: str | None
+    attempt: int | None
+    unsaved: str
+    lacks_last_files: bool
     next_cursor: str | None
 
 class JobInfo(TypedDict):

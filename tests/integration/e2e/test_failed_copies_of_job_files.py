@@ -1,6 +1,6 @@
 """A job's files reach the state although a copy to the lab fails, as over a cloud host's link."""
 
-import shutil
+import socket
 import sys
 from contextlib import contextmanager
 from functools import partial
@@ -16,7 +16,7 @@ from hostd.errors import TimeoutError
 secure, tries = Content.secure, itertools.count()
 
 async def fail_at_first(self, image, *, after=None, writer=""):
-    if writer and next(tries) < {failures}:
+    if "HOSTD_OUTPUT" in self.images.manifest(image).config.env and next(tries) < {failures}:
         raise TimeoutError("the lab's leader did not answer")
     await secure(self, image, after=after, writer=writer)
 
@@ -67,16 +67,29 @@ def test_a_running_job_s_files_are_copied_again_although_they_do_not_change(tmp_
             end_of(host, job)
 
 
-def test_a_job_whose_files_never_reach_the_lab_fails_and_its_host_keeps_them():
+def test_a_job_ends_only_when_its_files_reach_the_lab_and_the_next_daemon_brings_them(tmp_path):
     with host_whose_copies_fail(1_000) as host:
         job = submit(host, "echo 1 > result")
-        assert end_of(host, job) == "failed"
-        log = _log_of(host, job)
-        [kept] = (each for each in host.data_dir.glob("unsaved/*") if str(each) in log)
-        assert (kept / "root/result").read_text() == "1\n"
-        shutil.rmtree(kept)
+        wait_for("the warning", lambda: "not saved yet" in host.hostctl("job", "show", job).stdout)
+        assert host.client().request("GET", f"/api/v1/jobs/{job}")["state"] == "running"
+        assert host.stop() == 0
+        host.program = [sys.executable, "-m", "hostd.daemon"]
+        host.start()
+        assert end_of(host, job) == "succeeded"
+        assert result_of(host, job, tmp_path) == ["1\n"]
 
 
 def _log_of(host, job):
     done = host.hostctl("logs", job)
     return done.stdout + done.stderr
+
+
+def test_a_stop_asks_systemd_for_the_time_to_save(tmp_path):
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd:
+        systemd.bind(str(tmp_path / "notify"))
+        systemd.settimeout(60)
+        host = DaemonProcess(shared_data_dir())
+        host.prefix = ["env", f"NOTIFY_SOCKET={tmp_path}/notify"]
+        with host:
+            assert systemd.recv(99) == b"READY=1"
+        assert systemd.recv(99) == b"EXTEND_TIMEOUT_USEC=720000000"

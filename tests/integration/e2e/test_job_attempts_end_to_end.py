@@ -151,6 +151,7 @@ def test_the_next_attempt_begins_with_the_files_and_the_deletions(submit, daemon
     lines = [line for line in job.log(follow=True) if not line.startswith("attempt")]
     assert job.end()[0] == "succeeded"
     assert lines[0] == "1"
+    lines = [each for each in lines if "has replaced or deleted" not in each]
     assert lines[1] != lines[2] == lines[3]
     assert {"default/new", "passwd", "link", "big", "hostd-output/passwd"} == {
         path for path in job.files() if not path.startswith("moved/")
@@ -293,7 +294,8 @@ def test_files_that_cannot_be_saved_stay_on_the_host_and_the_job_fails(submit, d
     [kept] = daemon.data_dir.glob("unsaved/*")
     assert reason.endswith(str(kept))
     assert (kept / "root/result").read_text() == "1\n"
-    assert job.log()[-1] in reason
+    assert job.log()[-1].endswith(str(kept))
+    shutil.rmtree(kept)
 
 
 @pytest.mark.long

@@ -149,7 +149,7 @@ def test_a_job_that_ends_on_a_disk_that_others_filled_waits_for_space_and_runs_o
     try:
         [pid] = pids_of(marker)
         os.kill(pid, signal.SIGUSR1)
-        until(lambda: "wait for space" in small.hostctl("logs", job).stdout)
+        until(lambda: "not saved yet" in small.hostctl("logs", job).stdout)
     finally:
         filler.unlink()
     assert [each["outcome"] for each in ended(small, job)["attempts"]] == ["succeeded"]

@@ -18,7 +18,7 @@ from hostd.fs.probe import probe
 from hostd.fs.shifted import FIRST_ID
 from hostd.ids import new_id
 from hostd.model import ImageConfig
-from hostd.runtime.volumes.unsaved import keep_unsaved
+from hostd.runtime.saving.set_aside import keep_unsaved
 from tests.integration.fs.fs_host import Host, until
 
 pytestmark = pytest.mark.root
@@ -243,7 +243,7 @@ async def test_an_unsaved_layer_shows_which_files_hold_no_data(host, source):
         (root.path / "big").chmod(0o600)
         (root.path / "new").write_text("written")
         await fs.unmount_rootfs(root, keep_upper=True)
-        place = keep_unsaved(root, host.data_dir)
+        place = keep_unsaved(root.upper, host.data_dir)
     assert sorted(os.listdir(place)) == ["big.content-unchanged", "new"]
 
 

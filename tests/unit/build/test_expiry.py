@@ -12,7 +12,7 @@ from hostd.build.expiry import BEGINS_KEY, NO_IMAGE, BuildCache, kept_key, paren
 from hostd.clock import SystemClock
 from hostd.config import Config
 from hostd.control.images import image_expiry
-from hostd.runtime.volumes.unsaved import check_unsaved, expire_unsaved
+from hostd.runtime.saving.set_aside import check_unsaved, expire_unsaved
 from tests.state_host import with_parts
 
 DAY_US = 86_400 * 10**6

@@ -45,7 +45,11 @@ async def test_an_end_that_no_leader_took_is_reported_by_the_next_daemon(tmp_pat
 
 async def test_an_end_waits_for_the_last_commit_of_its_volumes_and_others_do_not(tmp_path):
     store, committing, stored = Store(has_leader=True), {"ct-1"}, asyncio.Event()
-    reports = Reports(store, VirtualClock(), tmp_path / "ends", stored.set, committing.__contains__)
+
+    async def released(ends):
+        return [each for each in ends if each.container_id not in committing]
+
+    reports = Reports(store, VirtualClock(), tmp_path / "ends", stored.set, released)
     running = asyncio.ensure_future(reports.run())
     for name in ("ct-1", "ct-2"):
         await reports.end(AttemptEnd(name, 9, "interrupted"))

@@ -1,6 +1,5 @@
-"""Last commits of volumes that wait for a leader, and are made by the next daemon."""
+"""Last commits of volumes that an earlier release has deferred are made after the upgrade."""
 
-import asyncio
 import pickle
 import subprocess
 import sys
@@ -8,12 +7,11 @@ import sys
 import pytest
 
 import hostd
-from hostd.errors import NotFoundError, TimeoutError
 from hostd.fs import whiteout
 from hostd.fs.saving.merging import Merge, own_changes
 from hostd.fs.tree import Piece, blob_file
 from hostd.model.conflicts import VolumeAuthor
-from hostd.runtime.volumes.deferred_commits import DeferredCommits
+from hostd.runtime.saving.sources.deferred_commit import deferred_commits
 from tests.releases import unpack_release
 from tests.support.layers import file, folder, names
 
@@ -30,25 +28,23 @@ DEFER_WITH_RELEASE = """
 import asyncio, pathlib, pickle, sys
 from hostd.runtime.volumes.deferred_commits import DeferredCommits
 commits = DeferredCommits(pathlib.Path(sys.argv[1]), None)
-asyncio.run(commits.add(sys.argv[2], "ct-1", pickle.load(sys.stdin.buffer), at_ns=10))
+arguments, keywords = pickle.load(sys.stdin.buffer)
+asyncio.run(commits.add(*arguments, **keywords))
 """
 
 
-class RefusingWriter:
-    def __init__(self, error, *, is_there=True):
-        self.error, self.is_there = error, is_there
-
-    async def change(self, *_, **__):
-        raise self.error
-
-    async def exists(self, volume_id):
-        return self.is_there
+def deferred_by(release, directory, *arguments, **keywords):
+    code = unpack_release(release, directory / "release", "hostd")
+    command = [sys.executable, "-c", DEFER_WITH_RELEASE, directory / "deferred"]
+    data = pickle.dumps((arguments, keywords))
+    subprocess.run(command, cwd=code, input=data, check=True, timeout=60)
+    return directory / "deferred"
 
 
-async def run_until_settled(commits):
-    running = asyncio.ensure_future(commits.run())
-    await commits.wait("ct-1")
-    running.cancel()
+def make_all(host, place):
+    for commit in deferred_commits(place, host.parts.volumes):
+        host.do(commit.save())
+        host.do(commit.release())
 
 
 def tree_with(newer):
@@ -67,19 +63,17 @@ def lost(host, volume):
     return [(each.kind, each.path, each.written_by.container_id) for each in found]
 
 
-@pytest.mark.parametrize("release", ["", "0.3.0"])
+@pytest.mark.parametrize("release", ["0.3.0", "0.4.0"])
 def test_the_next_daemon_commits_all_but_what_is_newer_and_keeps_that(own, tmp_path, release):
-    writer, place = own.parts.volumes, tmp_path / "deferred"
+    writer = own.parts.volumes
     volume = hostd.Volume.from_name("v", create_if_missing=True).object_id
-    if release:
-        code = unpack_release(release, tmp_path / "release", "hostd")
-        command = [sys.executable, "-c", DEFER_WITH_RELEASE, place, volume]
-        subprocess.run(command, cwd=code, input=pickle.dumps(CHANGES), check=True, timeout=60)
+    if release == "0.3.0":
+        place = deferred_by(release, tmp_path, volume, "ct-1", CHANGES, at_ns=10)
     else:
         merge = Merge(own_changes(seen := tree_with(OLD), CHANGES), seen, 10)
-        own.do(DeferredCommits(place, writer).add(volume, AUTHOR, merge))
+        place = deferred_by(release, tmp_path, volume, AUTHOR, merge)
     own.do(writer.change(volume, lambda _: tree_with(NEW)))
-    own.do(run_until_settled(DeferredCommits(place, writer)))
+    make_all(own, place)
     assert names(own.do(writer.tree(own.do(writer.newest(volume))[1]))) == {
         "/added": b"mine",
         "/older": b"mine",
@@ -95,37 +89,17 @@ def test_the_next_daemon_commits_all_but_what_is_newer_and_keeps_that(own, tmp_p
 def test_one_that_is_over_the_quota_becomes_a_conflict(own, tmp_path):
     volume = hostd.Volume.from_name("v", create_if_missing=True).object_id
     own.do(own.control.volumes.set_quota(volume, 1))
-    commits = DeferredCommits(tmp_path, own.parts.volumes)
-    own.do(commits.add(volume, AUTHOR, Merge(folder(a=MINE), folder(), 10)))
-    own.do(run_until_settled(commits))
+    make_all(
+        own, deferred_by("0.4.0", tmp_path, volume, AUTHOR, Merge(folder(a=MINE), folder(), 10))
+    )
     assert lost(own, volume) == [("over_quota", "a", "ct-1")]
 
 
-async def test_one_without_a_leader_waits_until_the_daemon_stops(tmp_path):
-    commits = DeferredCommits(tmp_path, RefusingWriter(TimeoutError("no leader")))
-    await commits.add("vo-1", AUTHOR, Merge(folder(a=MINE), folder(), 10))
-    asyncio.get_running_loop().call_soon(commits.stop_waiting)
-    await run_until_settled(commits)
-    assert commits.awaits_leader("ct-1")
-    assert not commits.awaits_leader("ct-2")
-
-
-@pytest.mark.parametrize(
-    ("writer", "is_kept"),
-    [
-        (RefusingWriter(NotFoundError("no such image")), True),
-        (RefusingWriter(NotFoundError("no such volume"), is_there=False), False),
-    ],
-)
-async def test_a_refused_one_keeps_nobody_waiting_and_goes_only_with_its_volume(
-    tmp_path, writer, is_kept
-):
+def test_one_keeps_its_blobs_and_goes_with_its_volume(own, tmp_path):
     grown = blob_file("blake3:" + "c" * 64, 9_000).replace(pieces=(Piece(9_000, PIECE),))
-    commits = DeferredCommits(tmp_path, writer)
-    await commits.add(
-        "vo-1", AUTHOR, Merge(folder(a=blob_file(BLOB, 2_000), b=grown), folder(), 10)
-    )
-    await run_until_settled(commits)
-    assert not commits.awaits_leader("ct-1")
-    needed = await DeferredCommits(tmp_path, writer).needed()
-    assert needed.blobs == ({BLOB, PIECE} if is_kept else set())
+    merge = Merge(folder(a=blob_file(BLOB, 2_000), b=grown), folder(), 10)
+    place = deferred_by("0.4.0", tmp_path, "vo-1", AUTHOR, merge)
+    [commit] = deferred_commits(place, own.parts.volumes)
+    assert commit.needed().blobs == {BLOB, PIECE}
+    make_all(own, place)
+    assert not list(place.iterdir())

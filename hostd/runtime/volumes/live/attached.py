@@ -208,8 +208,11 @@ class AttachedLiveVolume:
         if row is not None and row.job_id and not row.is_saved:
             try:
                 await parts.requests.ask(row, "save")
+                await parts.store.barrier()  # The job's end waits until this host sees the save.
             except Error as error:
-                self.user.notify(f"its last files are saved later: {error.text}")
+                self.user.notify(
+                    f"its last files are not saved yet: {error.text}; hostd keeps trying"
+                )
         return []
 
 

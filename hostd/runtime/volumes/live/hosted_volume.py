@@ -26,6 +26,7 @@ from hostd.peer.trust import server_name_of
 from hostd.runtime.allocation import finish_in_thread
 from hostd.runtime.homes.home_sizes import HomeSizes
 from hostd.runtime.homes.saved_directory import ContentCheck
+from hostd.runtime.saving.sources.live_directory import LiveSource
 from hostd.runtime.volumes.live.directory import SQLITE_PAGE_BYTES_MIN
 from hostd.runtime.volumes.live.nfs_server import NFSServer
 from hostd.runtime.volumes.live.parts import LiveParts
@@ -37,6 +38,8 @@ QUOTA_EVERY_S: Final = scaled(10.0)
 """A volume with a quota is saved so often, because a save is what measures it."""
 TOLERANCE_SHARE: Final = 50
 """After the warning, the volume may grow by one part in so many of the quota."""
+UNSETTLED_EVERY_S: Final = scaled(5.0)
+"""A save that has met a problem is repeated so soon once all writers have ended."""
 SERVER_IDLE_S: Final = scaled(60.0)
 
 
@@ -162,9 +165,11 @@ class HostedVolume:
         if row.is_saved:
             self._saved_s, self._rest_s = now_s, 0.0
             return
+        if self._parts.pending.is_retried(self.name):
+            return
         pause_s = QUOTA_EVERY_S if await self._parts.writer.has_quota(self.id) else SAVE_EVERY_S
-        if any(each.has_ended for each in row.claims) and not row.status.problem:
-            pause_s = 0
+        if any(each.has_ended for each in row.claims) and not (row.status.problem and row.users):
+            pause_s = UNSETTLED_EVERY_S if row.status.problem else 0
         if now_s >= self._saved_s + max(pause_s, self._rest_s if row.users else 0):
             await self.save("save")
 
@@ -182,6 +187,11 @@ class HostedVolume:
                         await self.prepare()
                     version = await self._save(row, action, request_id)
             except (Error, OSError) as error:
+                source = LiveSource(self._parts.store, row, partial(self.save, "save"))
+                if row.users:
+                    self._parts.pending.note_failed(source.subject, error)
+                elif not isinstance(error, DaemonStoppedError):
+                    self._parts.pending.add(source, error)
                 why = error.text if isinstance(error, Error) else error.strerror
                 await self._report(problem=f"its latest files are not saved in the cluster: {why}")
                 raise
@@ -189,6 +199,8 @@ class HostedVolume:
                 self._saved_s = time.monotonic()
                 self._rest_s = SAVE_SHARE * (self._saved_s - began_s)
             self._began_s = began_s
+            if self._parts.pending.note_saved(self.name):
+                await self._parts.pending.report()
             return version
 
     async def _save(self, row: LiveRow, action: Action, request_id: str) -> int:
@@ -205,10 +217,14 @@ class HostedVolume:
             after = newest if number and action != "hand_over" else None
             await parts.secure(image, after=after, writer=self.id)
         settled = tuple(each.container_id for each in row.claims if each.has_ended)
-        if status.problem and not row.users:
+        assert self._saver is not None, self.name
+        reader = self._saver.reader
+        if not reader.is_complete or (status.problem and not row.users):
             settled = ()  # Some claim must remain until a save has read every file.
         manifest = parts.images.manifest(image)
         is_needless = action == "save" and image == newest and not settled
+        if not reader.is_complete:
+            at_us = row.saved_at_us  # The copy is as old as the file that it lacks.
         command = SaveLiveVolume(
             at_us=at_us,
             volume_id=self.id,
@@ -223,6 +239,7 @@ class HostedVolume:
         if not is_needless or at_us - row.saved_at_us > QUOTA_EVERY_S * 1e6:
             version = await parts.store.propose_once(command, request_id)
         assert isinstance(version, int), version
+        reader.check_complete()
         excess = await self._check_quotas(row, manifest.size_bytes)
         await self._report(problem=status.problem, wal_file=status.wal_file, excess=excess)
         await self.keep_serving()
@@ -241,6 +258,7 @@ class HostedVolume:
             locate=self._check.locate,
             volume=self.id,
         )
+        saver.reader.allows_partial = True
         try:
             image = self._check.save(saver, blob_losses, is_last=is_last)
         except InterruptedError:

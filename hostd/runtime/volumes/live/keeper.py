@@ -108,6 +108,7 @@ class LiveKeeper:
     async def _let_go(self, volume: HostedVolume, row: LiveRow | None) -> None:
         """Delete a directory that is not needed. One with unsaved files is kept for a while."""
         directory = volume.directory
+        self._parts.pending.note_saved(volume.name)
         if not self._is_here(volume, row) and directory.unsaved_mark.exists():
             if not directory.orphan_mark.exists():
                 await self._parts.store.barrier()

@@ -11,6 +11,7 @@ from hostd.ids import now_us
 from hostd.peer import Cluster, trust
 from hostd.runtime.homes.home_sizes import LIVE_VOLUMES
 from hostd.runtime.homes.saved_directory import Locate
+from hostd.runtime.saving.pending import PendingSaves
 from hostd.runtime.volumes.live.directory import LiveDirectory
 from hostd.runtime.volumes.live.requests import LiveRequests
 from hostd.runtime.volumes.volumes import VolumeWriter
@@ -28,6 +29,7 @@ class LiveParts:
     images: ImageStore
     writer: VolumeWriter
     requests: LiveRequests
+    pending: PendingSaves
     secure: Secure
     locate: Locate
     data_dir: Path

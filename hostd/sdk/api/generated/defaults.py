@@ -58,7 +58,7 @@ DEFAULTS: dict[str, dict[str, object]] = {
     'JobAttemptInfo': {'rank': None, 'waits_until_us': None},
     'JobDetails': {'remark': None, 'nodes': None, 'run_s': None, 'left_s': None, 'hosts': [], 'place': None, 'start': None, 'outcome': None, 'exit_status': None, 'array': '', 'tasks': {}, 'dependency': '', 'begin_at_us': None, 'stalled_s': None, 'warnings': [], 'workspace': '', 'is_resumable': False, 'resume_args': [], 'cloud': 'auto', 'spread': False, 'ends_with': 'all', 'network': 'own', 'rdma': False, 'is_warm': False, 'schedule': None, 'allow_submit': False, 'is_shared_with_you': False, 'task_states': [], 'causes': [], 'notes': [], 'code_id': ''},
     'JobFile': {'target': '', 'is_output': False},
-    'JobFileList': {'state': None, 'is_stopping': False, 'leased_save': None, 'next_cursor': None},
+    'JobFileList': {'state': None, 'is_stopping': False, 'leased_save': None, 'attempt': None, 'unsaved': '', 'lacks_last_files': False, 'next_cursor': None},
     'JobInfo': {'remark': None, 'nodes': None, 'run_s': None, 'left_s': None, 'hosts': [], 'place': None, 'start': None, 'outcome': None, 'exit_status': None, 'array': '', 'tasks': {}, 'dependency': '', 'begin_at_us': None, 'stalled_s': None, 'warnings': []},
     'JobInput': {'path': '', 'name': ''},
     'JobList': {'next_cursor': None},

@@ -1,4 +1,4 @@
-"""Writable layers that could not be saved: they stay in ``data_dir/unsaved`` for an admin.
+"""Writable layers that can never be saved: they stay in ``data_dir/unsaved`` for an admin.
 
 Each is deleted ``limits.job_days`` after a daemon first saw it, and ``doctor`` names it until then.
 That time is in a file beside the layer, so layers of release 0.2.0 get the whole period too.
@@ -11,7 +11,6 @@ import os
 import shutil
 from collections.abc import Awaitable, Callable
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from hostd.clock import Clock, scaled
 from hostd.config import Config
@@ -20,9 +19,6 @@ from hostd.fs.saving.overlay import METACOPY
 from hostd.log import get_logger
 from hostd.model import DoctorCheck
 from hostd.runtime.disk_use import used_bytes
-
-if TYPE_CHECKING:
-    from hostd.fs import RootFS
 
 log = get_logger(__name__)
 
@@ -33,11 +29,11 @@ EVERY_S = scaled(3_600.0)
 DAY_US = 86_400 * 1_000_000
 
 
-def keep_unsaved(root: RootFS, data_dir: Path) -> Path:
+def keep_unsaved(upper: Path, data_dir: Path) -> Path:
     """Move the layer of an unmounted root where no daemon sweeps; blocking. OSError."""
-    place = data_dir / DIRECTORY / root.name
+    place = data_dir / DIRECTORY / upper.parent.name
     place.parent.mkdir(mode=0o700, exist_ok=True)
-    shutil.move(root.upper, place)
+    shutil.move(upper, place)
     try:
         _mark_unwritten(place)
     except OSError as error:

@@ -1,0 +1,131 @@
+"""Saves an attempt's files from time to time and at its end, and tells its log about them."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Callable
+from functools import partial
+from typing import Final
+
+from hostd.errors import Error
+from hostd.fs.patching import view_of
+from hostd.fs.saving.layer_saver import SAVE_EVERY_S
+from hostd.ids import ImageId
+from hostd.jobs.checkpoints import may_be_checkpoint, replaced_files
+from hostd.jobs.saving import JobLayer, SavingParts, scope_of
+from hostd.model.conflicts import files_text
+from hostd.model.saves import SaveState
+from hostd.runtime.saving.pending import PendingSaves
+from hostd.store.files.attempt_files import KEPT_DAYS, SCHEMA
+from hostd.store.job_records import JobAttemptRow, JobRow
+
+REPLACED_NOTICES_MAX: Final = 10
+
+
+class AttemptSaves:
+    """Used on the event loop."""
+
+    def __init__(
+        self,
+        parts: SavingParts,
+        pending: PendingSaves,
+        layer: JobLayer,
+        job: JobRow,
+        row: JobAttemptRow,
+        say: Callable[[str], None],
+    ) -> None:
+        self._parts = parts
+        self._pending = pending
+        self._layer = layer
+        self._job = job
+        self._row = row
+        self._say = say
+        self._changing: set[bytes] = set()
+        self._replaced: set[bytes] = set()
+        self._replaced_notices = 0
+
+    async def run_until(self, has_ended: asyncio.Event) -> None:
+        """Save in the background, and finish a save that is under way when the job ends."""
+        layer, said = self._layer, ""
+        while True:
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(layer.saver.pause_s if layer.saver else SAVE_EVERY_S):
+                    await has_ended.wait()
+                return
+            try:
+                await layer.report(is_last=False)
+            except (Error, OSError) as error:
+                self._pending.note_failed(layer.subject, error)
+                if said != str(error):
+                    is_home = isinstance(error, Error) and error.fields.get("is_optional")
+                    files = "files in the job's home" if is_home else "the job's files"
+                    self._say(f"{files} cannot be saved at present: {error}")
+                said = str(error)
+            else:
+                self._pending.note_saved(layer.subject.key)
+            self._tell_changing()
+            await self._tell_replaced()
+
+    async def finish(self) -> SaveState | None:
+        """Make the last save, and return why it has failed. The host then keeps trying."""
+        state = await self._pending.finish(self._layer, partial(self._layer.report, is_last=True))
+        if state is not None:
+            self._say(state.text if state.is_lasting else f"{state.text}; hostd keeps trying")
+        await self._tell_replaced()
+        return state
+
+    def _tell_changing(self) -> None:
+        saver = self._layer.saver
+        if saver is not None and (paths := sorted(set(saver.reader.changing) - self._changing)):
+            self._changing.update(paths)
+            self._say(
+                f"{self._named(paths)} changed while being saved, so the job's saved files"
+                " may have an earlier or incomplete copy until the writing pauses"
+            )
+
+    async def _tell_replaced(self) -> None:
+        """Say where the files of an earlier attempt are that this one has replaced."""
+        saver, row, job, store = self._layer.saver, self._row, self._job, self._parts.store
+        if row.number == 1 or self._replaced_notices >= REPLACED_NOTICES_MAX:
+            return
+        with contextlib.suppress(Error, OSError):  # The next save tries again.
+            left = await store.attempt_files.of(job.id, row.position)
+            left = [each for each in left if each.number < row.number and each.rank == row.rank]
+            paths = await self._replaced_in(
+                self._layer.origin.earlier, saver.latest if saver else None
+            )
+            shared = await store.live_volumes.of_job(job.id)
+            # The tasks of an array replace each other's files in their shared directory.
+            if left and shared is not None and not (row.rank or job.terms.array):
+                newest = await store.volumes.latest(shared.id)
+                inside = await self._replaced_in(
+                    left[-1].shared, newest.image_id if newest else None
+                )
+                paths += [job.program.directory.encode() + each for each in inside]
+            paths = [each for each in paths if each not in self._replaced]
+            if paths and store.all_hosts_know(SCHEMA):
+                self._replaced.update(paths)
+                self._replaced_notices += 1
+                number = left[-1].number if left else row.number - 1
+                paths.sort(key=lambda each: (not may_be_checkpoint(each), each))
+                self._say(
+                    f"this attempt has replaced or deleted {self._named(paths)}; hostctl job get"
+                    f" {job.task_id(row.position)} --attempt {number} fetches the earlier files"
+                    f" for up to {KEPT_DAYS} days"
+                )
+
+    async def _replaced_in(self, earlier: ImageId | None, present: ImageId | None) -> list[bytes]:
+        if not (earlier and present):
+            return []
+        for image in (earlier, present):
+            await self._parts.fs.have_index(image)
+        view = partial(view_of, self._parts.images)
+        return await asyncio.to_thread(
+            lambda: list(replaced_files(view(earlier).tree, view(present).tree))
+        )
+
+    def _named(self, paths: list[bytes]) -> str:
+        """Name files for the log. Colleagues read that, so those of the home are only counted."""
+        scope = scope_of(self._layer.origin.paths)
+        return files_text([each for each in paths if not scope.is_optional(each)], len(paths))

@@ -1,0 +1,94 @@
+"""The changes that an ended container has made to a versioned volume.
+
+They may be committed days later, so they replace nothing that others have committed meanwhile. The
+files that are left out for that reason are kept as conflicts.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import replace
+from typing import Final
+
+from hostd.errors import InvalidError, NotFoundError, QuotaExceededError
+from hostd.fs import FileSystem, ImageStore, RootFS
+from hostd.fs.ownership import Owner
+from hostd.fs.saving.merging import Merge
+from hostd.model.conflicts import VolumeAuthor
+from hostd.runtime.saving.source import LayerOrigin, LayerSource
+from hostd.runtime.volumes.committed import Committed
+from hostd.runtime.volumes.volume_overlay import VolumeOverlay
+from hostd.runtime.volumes.volumes import VolumeWriter
+
+BEFORE_ALL_NS: Final = -1
+"""As the time of a merge, this yields to every file that its writer has not seen."""
+NOT_SYNCED: Final = "they were written without fsync before a reboot, and may be torn"
+
+
+class VolumeOrigin(LayerOrigin, frozen=True, kw_only=True):
+    """The record of a volume's layer. Its one image is the version below it."""
+
+    account: Owner | None = None
+    """The account to which the container's files appeared to belong."""
+    trusts_times: bool = True
+    """See ``Merge``."""
+
+
+class VolumeLayer(LayerSource):
+    """Commits one writable layer."""
+
+    def __init__(
+        self,
+        fs: FileSystem,
+        images: ImageStore,
+        writer: VolumeWriter,
+        root: RootFS,
+        origin: VolumeOrigin,
+    ) -> None:
+        super().__init__(fs, root, origin)
+        self.overlay: VolumeOverlay | None = None
+        self.written_at_ns = BEFORE_ALL_NS
+        self._image_store = images
+        self._writer = writer
+        self._origin = origin
+
+    async def save(self) -> None:
+        """Commit what the container's earlier commits lack."""
+        subject = self.subject
+        if not await self._writer.exists(subject.id):
+            return
+        overlay = self.overlay = self.overlay or await self._open()
+        reading = await asyncio.to_thread(overlay.read, allows_partial=True)
+        if reading is not None and reading.own is not None:
+            if self.is_recovered and not self.root.is_durable:
+                raise InvalidError(NOT_SYNCED)
+            author = VolumeAuthor(
+                container_id=subject.container_id, title=subject.title, owner=subject.owner
+            )
+            trusts_times = self._origin.trusts_times
+            merge = Merge(reading.own, reading.seen.root, self.written_at_ns, trusts_times)
+            await commit_late(self._writer, subject.id, merge, author)
+        await asyncio.to_thread(overlay.confirm, reading, -1)
+        overlay.reader.check_complete()
+
+    async def _open(self) -> VolumeOverlay:
+        (image,) = self._origin.images
+        await self._fs.have_index(image)
+        committed = await asyncio.to_thread(Committed.read, self.root.upper)
+        root = replace(self.root, owner=self._origin.account)
+        overlay = VolumeOverlay(self._image_store, root, image, committed)
+        overlay.reader.finish()
+        return overlay
+
+
+async def commit_late(
+    writer: VolumeWriter, volume_id: str, merge: Merge, author: VolumeAuthor
+) -> None:
+    """Make a delayed commit. One that is over a quota is kept among the conflicts."""
+    try:
+        await writer.change(volume_id, merge, author=author, may_repeat=True)
+    except QuotaExceededError:
+        await writer.keep_refused(volume_id, merge.own, author)
+    except NotFoundError:
+        if await writer.exists(volume_id):
+            raise
