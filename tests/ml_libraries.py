@@ -38,3 +38,14 @@ def _libraries(name: str, packages: tuple[str, ...], model: str) -> Path:
         subprocess.run(download, env=env, check=True, timeout=600)
 
     return kept(name, (packages, model, sys.version_info[:2]), make)
+
+
+def further_trainers() -> Path:
+    """A directory for the PYTHONPATH that adds Lightning and Trainer's needs to ``ml_libraries``."""
+    packages = ("pytorch-lightning", "lightning-utilities", "torchmetrics", "accelerate", "psutil")
+
+    def make(top: Path) -> None:
+        pip = [sys.executable, "-m", "pip", "install", "--quiet", "--no-deps", "--target", str(top)]
+        subprocess.run([*pip, *packages], check=True, timeout=1_800)
+
+    return kept("further-trainers", (packages, sys.version_info[:2]), make)

@@ -9,9 +9,10 @@ from functools import partial
 
 import pytest
 
-from tests.cluster.lab import Lab, installed
+from tests.cluster.lab import installed
 from tests.releases import unpack_release
 from tests.support.file_story import STEPS, LiveStory, Story
+from tests.support.small_lab import SmallLab
 
 pytestmark = [pytest.mark.cluster, pytest.mark.root]
 FIRST = int(os.environ.get("HOSTD_STORY_FIRST", "0"))
@@ -26,8 +27,7 @@ def _leaves_nothing():
 
 @contextmanager
 def stories_on(install):
-    with Lab(2, install=install) as lab:
-        lab.join_all()
+    with SmallLab(2, disks={2: 4_000}, has_base_image=True, install=install) as lab:
         recipe = {"steps": [{"op": "from", "image": "debian_slim"}]}
         *_, last = lab.hosts[0].client().lines("POST", "/api/v1/builds", {"recipe": recipe})
         yield lambda seed: (LiveStory if seed % 3 == 2 else Story)(lab, last["image_id"], seed)

@@ -39,6 +39,8 @@ STEPS = {
 }
 STORE_STEPS = {"collect_garbage": 1, "lose_copies": 1}
 """Release 0.3.0 counts no copies."""
+FAULTS = {"fill_disk": 1, "lose_leader": 1, "cut_power": 1}
+"""These need a ``SmallLab`` whose second host has a disk of its own."""
 
 
 class Story:
@@ -84,7 +86,7 @@ class Story:
         for workspace in self.workspaces:
             self.ask("DELETE", f"/workspaces/{workspace}")
 
-    def tell(self, length, steps=STEPS | STORE_STEPS):
+    def tell(self, length, steps=STEPS | STORE_STEPS | FAULTS):
         for step in self.dice.choices(list(steps), list(steps.values()), k=length):
             self.log.append(step)
             getattr(self, step)()
@@ -171,10 +173,58 @@ class Story:
         self.lab.wait_for_copies()
 
     def kill_daemon(self):
-        shown = (self.ask("GET", f"/workspaces/{each}") for each in self.workspaces)
-        running = [*self.tasks, *(e["container_id"] for e in shown if e["state"] == "running")]
+        running = self.running()
         (host := self.dice.choice(self.lab.hosts)).kill9()
         host.start()
+        self.wait_for_work(running)
+
+    def fill_disk(self):
+        """A job writes and ends just as the disk fills."""
+        self.change_in_job()
+        with self.lab.full_disk(2):
+            task = self.tasks.pop()
+            self.host.hostctl("exec", task, "--", "touch", "/tmp/end", stdin=subprocess.DEVNULL)
+            self.let_commits_happen()
+        wait_for("the job's end", lambda: self.ask("GET", f"/jobs/{task}")["ended_at_us"])
+        self.lab.wait_for_copies()
+        wait_for("the room", self.has_room)
+
+    def has_room(self):
+        hosts = self.ask("GET", "/hosts")["items"]
+        return all(each["usage"]["disk_free_bytes"] > 2**28 for each in hosts)
+
+    def lose_leader(self):
+        """A job writes, and ends while the leader is gone."""
+        self.change_in_job()
+        task = self.tasks.pop()
+        running = self.running()
+        last = self.ask("GET", f"/jobs/{task}")["attempts"][-1]
+        run_dir = self.lab.hosts[self.host_ids.index(last["host_id"])].run_dir
+        (leader := self.lab.leader()).kill9()
+        (run_dir / "rootfs" / last["container_id"] / "tmp/end").touch()
+        self.let_commits_happen()
+        leader.start()
+        self.wait_for_work(running)
+        wait_for("the job's end", lambda: self.ask("GET", f"/jobs/{task}")["ended_at_us"])
+
+    def cut_power(self):
+        """The model knows nothing of unsynced files, so the disk is synced first."""
+        self.change_in_workspace()
+        subprocess.run(["sync", "-f", self.lab.host(2).data_dir], check=True, timeout=120)
+        with self.lab.switched_off(2):
+            pass
+        self.wait_for_work(self.tasks)
+        for workspace in self.workspaces:
+            path = f"/workspaces/{workspace}"
+            if self.ask("GET", path)["host_id"] == self.host_ids[1]:
+                wait_for("its end", lambda at=path: self.ask("GET", at)["state"] == "stopped")
+        self.lab.wait_for_copies()
+
+    def running(self):
+        shown = (self.ask("GET", f"/workspaces/{each}") for each in self.workspaces)
+        return [*self.tasks, *(e["container_id"] for e in shown if e["state"] == "running")]
+
+    def wait_for_work(self, running):
         wait_for("both hosts", lambda: all(map(self.lab.is_whole, self.lab.hosts)))
         for each in running:
             wait_for(

@@ -1,25 +1,32 @@
 """Real clusters with small disks and a tiny image. Their copies are counted on the disks."""
 
+import asyncio
+import contextlib
+import fcntl
 import os
 import shutil
+import struct
 import subprocess
 import tempfile
 from pathlib import Path
 
+import psutil
 from blake3 import blake3
 
-from tests.cluster.lab import Lab, wait_for
+from tests.cluster.lab import Lab, give_base_image, wait_for
 from tests.daemon_process import CACHE, ROOT
 
 MIB = 2**20
+EXT4_IOC_SHUTDOWN, WITHOUT_FLUSH = 0x8004587D, 2
 
 
 class SmallLab(Lab):
     """Hosts are numbered from 1. ``disks`` gives some of them a file system of so many MiB."""
 
-    def __init__(self, count, *, disks=(), settings=(), **options):
+    def __init__(self, count, *, disks=(), settings=(), has_base_image=False, **options):
         super().__init__(count, **options)
         self.disks = dict(disks)
+        self._has_base_image = has_base_image
         self.work = Path(tempfile.mkdtemp(prefix="small-lab-", dir=CACHE))
         for host in self.hosts:
             host.settings.update(settings)
@@ -31,6 +38,8 @@ class SmallLab(Lab):
                 self.etcd.start()
             for number, mib in self.disks.items():
                 self._make_disk(number, mib)
+            if self._has_base_image:  # Its files are hard links, so host 1 can have no own disk.
+                asyncio.run(give_base_image(self.hosts[0].data_dir))
             self.hosts[0].start()
             if len(self.hosts) > 1:
                 self.join_all()
@@ -106,6 +115,52 @@ class SmallLab(Lab):
 
     def stored_bytes(self, number):
         return sum(e.stat().st_size for e in self.host(number).data_dir.glob("cas/objects/*/*"))
+
+    @contextlib.contextmanager
+    def full_disk(self, number):
+        """Let another program take all but the last 4 MiB of a host's disk."""
+        filler = self.host(number).data_dir / "filler"
+        size = shutil.disk_usage(filler.parent).free - 4 * MIB
+        subprocess.run(["fallocate", "-l", str(size), filler], check=True, timeout=60)
+        try:
+            yield
+        finally:
+            filler.unlink()
+
+    @contextlib.contextmanager
+    def switched_off(self, number, *, is_power_cut=True):
+        """Kill all that a host runs. At a power cut, its disk forgets what was not synced."""
+        host = self.host(number)
+        daemon = psutil.Process(host.process.pid)
+        daemon.suspend()  # It must not see the errors of its disk, nor the ends of its containers.
+        if is_power_cut:
+            fd = os.open(host.data_dir, os.O_RDONLY)
+            fcntl.ioctl(fd, EXT4_IOC_SHUTDOWN, struct.pack("I", WITHOUT_FLUSH))
+            os.close(fd)
+        try:
+            for each in daemon.children(recursive=True):
+                with contextlib.suppress(psutil.Error):
+                    each.kill()
+            host.kill9()
+            sweep = ["sh", ROOT / "install.sh", "--quiet", "--sweep", host.run_dir]
+            subprocess.run([*host.prefix, *sweep], check=True, timeout=120)
+            shutil.rmtree(host.run_dir, ignore_errors=True)
+            host.run_dir.mkdir()
+            if is_power_cut:
+                self._mount_again(number)
+            yield
+        finally:
+            host.start()
+
+    def _mount_again(self, number):
+        """Use a new loop device, since other tests' mount namespaces may still hold the old one."""
+        place, image = self.host(number).data_dir, self.work / f"disk-{number}"
+        subprocess.run(["umount", "-l", place], check=True, timeout=60)
+        device = subprocess.check_output(["losetup", "--find", "--show", image], text=True).strip()
+        try:
+            subprocess.run(["mount", device, place], check=True, timeout=60)
+        finally:
+            subprocess.run(["losetup", "--detach", device], check=True, timeout=60)  # At umount.
 
     def replace(self, number):
         """Let a host die with its disk, remove it, and let an empty one join in its place."""

@@ -1,0 +1,108 @@
+"""Files that arrive late replace nothing newer, and nobody takes an older copy for them."""
+
+import os
+import signal
+import sys
+from functools import partial
+
+import pytest
+
+from tests.cluster.lab import installed, wait_for
+from tests.releases import unpack_release
+from tests.support.small_lab import SmallLab
+
+pytestmark = [pytest.mark.cluster, pytest.mark.root]
+
+WRITES_TWICE = """
+[ $HOSTD_ATTEMPT = 1 ] || { cp model began-with; exit 0; }
+echo saved >model
+until [ -e /s/go ]; do sleep 0.1; done
+echo last | tee model /v/contested /v/own; sync model /v/* /v; touch /s/written; sleep 600
+"""
+
+
+@pytest.fixture(autouse=True)
+def _leaves_nothing():
+    """Daemons restart within a test; the lab ends them all, and what they started."""
+
+
+def start_writer(lab, number):
+    """Return a job whose last writes its host's daemon, which stands still, has not seen."""
+    lab.ctl("volume", "create", "v")
+    job = lab.job(
+        number, WRITES_TWICE, "--volume", "v:/v", "--host-dir", f"{lab.shared}:/s"
+    ).strip()
+    wait_for("the first save", lambda: lab.api("GET", f"/jobs/{job}/files")["items"])
+    lab.host(number).process.send_signal(signal.SIGSTOP)
+    (lab.shared / "go").touch()
+    wait_for("the last writes", (lab.shared / "written").exists)
+    return job
+
+
+def files_of(lab, job, *options):
+    target = lab.work / "-".join((job, *options))
+    lab.ctl("job", "get", job, "--wait", "--to", target, *options)
+    return {
+        str(e.relative_to(target)): e.read_text().strip() for e in target.rglob("*") if e.is_file()
+    }
+
+
+def test_a_volatile_layer_of_release_0_4_0_is_kept_apart(tmp_path):
+    install = partial(
+        installed, version="0.4.0", source=unpack_release("0.4.0", tmp_path, "hostd", "ui")
+    )
+    lab = SmallLab(1, install=install)
+    lab.host(1).time_scale = 0.05
+    with lab:
+        job = start_writer(lab, 1)
+        with lab.switched_off(1, is_power_cut=False):
+            lab.host(1).program = [sys.executable, "-m", "hostd.daemon"]
+        assert files_of(lab, job)["began-with"] == "saved"
+        assert files_of(lab, job, "--attempt", "1")["model"] == "last"
+        assert [e.read_text() for e in lab.host(1).data_dir.glob("unsaved/*/own")] == ["last\n"]
+
+
+def test_a_file_that_can_never_fit_holds_up_no_other_and_its_job_is_no_success():
+    lab = SmallLab(1, disks={1: 200})
+    lab.host(1).time_scale = 0.1
+    with lab:
+        script = "head -c 100000000 /dev/zero >model.pt; seq 1000 >table.csv"
+        job = lab.job(1, script, "--shared-dir").strip()
+        got = lab.try_ctl("job", "get", job, "--wait", "--to", "back")
+        assert got.returncode != 0
+        assert "are not saved yet" in got.stderr
+        assert [each.name for each in (lab.work / "back").iterdir()] == ["table.csv"]
+        assert lab.api("GET", f"/jobs/{job}")["state"] == "failed"
+        assert lab.try_ctl("cluster", "check").returncode != 0
+
+
+@pytest.fixture(scope="module")
+def lab():
+    made = SmallLab(2, disks={2: 200})
+    for host in made.hosts:
+        host.time_scale = 0.1
+    with made:
+        yield made
+
+
+@pytest.fixture(scope="module")
+def rebooted(lab):
+    """A job whose host lost its power, while somebody else wrote to its volume."""
+    job = start_writer(lab, 2)
+    with lab.switched_off(2):
+        (lab.work / "contested").write_text("newer\n")
+        os.utime(lab.work / "contested", (1, 1))
+        lab.ctl("volume", "put", "v", "contested")
+    assert files_of(lab, job) == {"model": "last", "began-with": "last"}
+    return job
+
+
+def test_the_save_before_a_reboot_can_still_be_fetched(lab, rebooted):
+    wanted = {"model": "last", "hostd-before-reboot/model": "saved"}
+    assert files_of(lab, rebooted, "--attempt", "1") == wanted
+
+
+def test_a_recovered_change_yields_to_a_newer_commit_and_becomes_a_conflict(lab, rebooted):
+    assert lab.ctl("volume", "get", "v", "own", "-") == "last\n"
+    assert lab.ctl("volume", "get", "v", "contested", "-") == "newer\n"
+    assert "contested" in lab.ctl("volume", "conflicts", "v")

@@ -1,0 +1,206 @@
+"""Each kind of directory keeps what a plain directory keeps, whatever fault meets its last save.
+
+One script runs in all of them, on the second host's disk. Then comes the fault, during which the
+work ends. Afterwards no command asks for a save: the files are only read, from the first host.
+"""
+
+import contextlib
+import json
+import subprocess
+
+import pytest
+
+from tests.cluster.lab import wait_for
+from tests.support.small_lab import SmallLab
+
+pytestmark = [pytest.mark.cluster, pytest.mark.root]
+
+SCRIPT = """
+mkdir -p run && cd run
+seq $SEED 20000 >old.pt && seq $SEED 30000 >new.tmp && sync new.tmp
+mv new.tmp last.pt && rm old.pt && echo step $SEED >>log && sync log . ..
+"""
+SUMS = "cd run && md5sum *"
+JOBS = {
+    "directory": (".", ()),
+    "home of a job": ("/home/ada", ("--env", "HOME=/home/ada")),
+    "versioned volume": ("/v", ("--volume", "versioned-{}:/v")),
+    "live volume": ("/v", ("--volume", "live-{}:/v")),
+    "shared directory": (".", ("--shared-dir",)),
+}
+IN_WORKSPACE = {"home of a workspace": "$HOME", "packages": "/opt"}
+
+
+@pytest.fixture(autouse=True)
+def _leaves_nothing():
+    """Daemons restart within a test; the lab ends them all, and what they started."""
+
+
+@pytest.fixture(scope="module")
+def lab():
+    with SmallLab(2, disks={2: 320}) as made:
+        yield made
+
+
+class Trial:
+    """The work of one fault. Files in the lab's shared directory tell it when to go on."""
+
+    def __init__(self, lab, seed):
+        self.lab, self.seed, self.workspace = lab, seed, f"dev-{seed}"
+        self.signals = lab.shared / str(seed)
+        self.plain = lab.host(2).data_dir / f"plain-{seed}"
+        self.signals.mkdir()
+        self.plain.mkdir()
+        self.mount = "--host-dir", f"{self.signals}:/s"
+
+    def script_in(self, place):
+        return f"(SEED={self.seed}; mkdir -p {place}; cd {place}; {SCRIPT})"
+
+    def start(self):
+        lab, host = self.lab, self.lab.id(2)
+        lab.ctl("volume", "create", f"versioned-{self.seed}")
+        lab.ctl("volume", "create", f"live-{self.seed}", "--live", "--one-host", "--host", host)
+        self.jobs = {kind: self._submit(number, kind) for number, kind in enumerate(JOBS)}
+        small = "--image", "box", "--cpu", "0.1", "--memory", "64M", "--host", host
+        lab.ctl("workspace", "create", self.workspace, *small, *self.mount)
+        self._wait_for("ready")
+        ends = "setsid sh -c 'until [ -e /s/end ]; do sleep 0.2; done; kill 1' >/dev/null 2>&1 &"
+        self.inside("; ".join([*map(self.script_in, IN_WORKSPACE.values()), ends]))
+        subprocess.run(["sh", "-ec", self.script_in(self.plain)], check=True, timeout=60)
+        (self.signals / "write").touch()
+        self._wait_for("written")
+
+    def _submit(self, number, kind):
+        place, options = JOBS[kind]
+        script = f"""
+            if [ $HOSTD_ATTEMPT != 1 ]; then cd {place} && {SUMS} >/s/found-{number}; exit; fi
+            touch /s/ready-{number}; until [ -e /s/write ]; do sleep 0.2; done
+            {self.script_in(place)}
+            touch /s/written-{number}; until [ -e /s/end ]; do sleep 0.2; done
+            touch /s/ended-{number}
+        """
+        options = (each.format(self.seed) for each in options)
+        return self.lab.job(2, script, *self.mount, *options).strip()
+
+    def _wait_for(self, word):
+        wait_for(
+            f"all jobs are {word}", lambda: len([*self.signals.glob(f"{word}-*")]) == len(JOBS)
+        )
+
+    def end(self):
+        (self.signals / "end").touch()
+        self._wait_for("ended")
+
+    def job(self, kind):
+        return self.lab.api("GET", f"/jobs/{self.jobs[kind]}")
+
+    def inside(self, script):
+        shown = json.loads(self.lab.ctl("workspace", "start", self.workspace, "-o", "json"))
+        return self.lab.ctl("exec", shown["container_id"], "--", "sh", "-ec", script)
+
+    def held_cores(self):
+        return sum(each["cpu"] for each in self.lab.api("GET", "/shares")["items"])
+
+    def unsaved(self):
+        found = self.lab.api("GET", "/cluster/check")["items"]
+        return [each for each in found if each["id"] == "saves"]
+
+    def wait_until_saved(self):
+        for kind in JOBS:
+            wait_for(f"the end of the job in a {kind}", lambda k=kind: self.job(k)["ended_at_us"])
+        wait_for("all files are saved", lambda: not self.unsaved())
+        # The move is refused unless the cluster has everything.
+        self.lab.ctl("workspace", "move", self.workspace, self.lab.id(1))
+
+    def saved(self, kind):
+        if kind in IN_WORKSPACE:
+            return self.inside(f"cd {IN_WORKSPACE[kind]}; {SUMS}")
+        target = self.lab.work / f"{kind} {self.seed}"
+        target.mkdir()
+        if kind.endswith("volume"):
+            self.lab.ctl("volume", "get", f"{kind.split()[0]}-{self.seed}", "run", target)
+        else:
+            self.lab.ctl("job", "get", self.jobs[kind], "--to", target)
+        return sums_in(target / "hostd-home" if kind == "home of a job" else target)
+
+
+def sums_in(directory):
+    return subprocess.check_output(["sh", "-c", SUMS], cwd=directory, text=True)
+
+
+def full_disk(trial):
+    with trial.lab.full_disk(2):
+        trial.end()
+        for kind in ("directory", "shared directory"):
+            wait_for(f"the warning about a {kind}", lambda k=kind: trial.job(k)["warnings"])
+            assert trial.job(kind)["state"] == "running"
+            got = trial.lab.try_ctl("job", "get", trial.jobs[kind], "--to", "early")
+            assert got.returncode != 0
+            assert "are not saved yet" in got.stderr
+        wait_for("a home fails no job", lambda: trial.job("home of a job")["state"] == "succeeded")
+        assert [each["status"] for each in trial.unsaved()] == ["fail"]
+        wait_for("their cores are free", lambda: not trial.held_cores())
+
+
+def absent_leader(trial):
+    trial.lab.cut(2)
+    try:
+        trial.end()
+        layers = trial.lab.host(2).data_dir / "rootfs"
+        wait_for("a save fails", lambda: [*layers.glob("*/unsaved")])
+    finally:
+        trial.lab.heal()
+
+
+def killed_daemon(trial):
+    trial.lab.host(2).kill9()
+    try:
+        trial.end()
+    finally:
+        trial.lab.host(2).start()
+
+
+def power_cut(trial):
+    with trial.lab.switched_off(2):
+        pass
+
+
+FAULTS = [power_cut, killed_daemon, absent_leader, full_disk]
+
+
+@pytest.fixture(scope="module", params=FAULTS)
+def trial(lab, request):
+    made = Trial(lab, FAULTS.index(request.param) + 1)
+    made.fault = request.param
+    with contextlib.ExitStack() as stack:
+        stack.callback(lab.try_ctl, "-y", "workspace", "delete", made.workspace)
+        made.start()
+        made.fault(made)
+        made.wait_until_saved()
+        yield made
+
+
+@pytest.mark.parametrize("kind", [*JOBS, *IN_WORKSPACE])
+def test_it_keeps_what_a_plain_directory_keeps(trial, kind):
+    plain = sums_in(trial.plain)
+    assert "last.pt" in plain
+    assert trial.saved(kind) == plain
+
+
+@pytest.mark.parametrize("kind", JOBS)
+def test_a_job_runs_again_only_after_a_power_cut_and_then_finds_its_files(trial, kind):
+    outcomes = [each["outcome"] for each in trial.job(kind)["attempts"]]
+    if trial.fault is power_cut:
+        assert outcomes == ["lost", "succeeded"]
+        assert (trial.signals / f"found-{[*JOBS].index(kind)}").read_text() == sums_in(trial.plain)
+    else:
+        assert outcomes == ["succeeded"]
+
+
+def test_a_live_volume_without_room_for_a_second_copy_is_saved_and_moves(lab):
+    lab.ctl("volume", "create", "runs", "--live", "--one-host", "--host", lab.id(2))
+    mount = "--volume", "runs:/v", "--wait"
+    writes = "for n in $(seq 36); do (echo $n; dd if=/dev/zero bs=1M count=5) >$n 2>/dev/null; done"
+    written = lab.job(2, f"cd /v; {writes}; md5sum *", *mount)
+    lab.ctl("-y", "volume", "move", "runs", lab.id(1))
+    assert lab.job(1, "cd /v; md5sum *", *mount) == written
