@@ -31,7 +31,7 @@ from hostd.agent.functions.function_spec import API_TARGET
 from hostd.agent.functions.staging import stage_for_hostctl
 from hostd.agent.saved_state import SavedContainer
 from hostd.clock import scaled
-from hostd.errors import ConflictError, Error
+from hostd.errors import ConflictError, Error, InvalidError, StorageFullError
 from hostd.fs import ImageStore, RootFS
 from hostd.fs.durable import storage_errors
 from hostd.fs.ownership import Owner
@@ -314,15 +314,15 @@ class Workspace(InteractiveAttempt, Workload):
     async def _take_over_last_run(self) -> bool:
         """Store the last run's unsaved changes to the image, and return whether that was done.
 
-        If that fails, the workspace starts all the same: its owner may need it to make room.
+        Without room for that, the workspace starts all the same, so that its owner can make some.
         """
         has_taken = False
         for files in await self._parts.pending.withdraw(self._order.id):
             assert isinstance(files, WorkspaceFiles), files
             try:
-                with self._kind.homes.copying(self._home):
+                with self._kind.homes.copying(self._home), storage_errors():
                     await files.save_root()
-            except (Error, OSError) as error:
+            except (StorageFullError, InvalidError) as error:
                 place = await files.set_aside(self._parts.config.data_dir)
                 self.notify(
                     f"the last run's changes outside the home could not be saved ({error});"

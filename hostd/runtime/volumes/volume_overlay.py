@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+import stat
 from collections.abc import Sequence
 from dataclasses import dataclass
 
@@ -9,11 +11,16 @@ from hostd.fs import ImageStore, Node, RootFS, Tree
 from hostd.fs.following.steps import Step, update_of
 from hostd.fs.ownership import restore_owners
 from hostd.fs.patching import view_of
+from hostd.fs.saving.file_reader import O_FILE
+from hostd.fs.saving.layer_record import LayerRecord
 from hostd.fs.saving.merging import own_changes
-from hostd.fs.saving.overlay import LowerLayers, stubs_of
+from hostd.fs.saving.overlay import METACOPY, LowerLayers, stubs_of
 from hostd.fs.saving.reader import ChangeReader
+from hostd.fs.saving.source_sync import SourceSync
 from hostd.fs.saving.updates import changes_of
 from hostd.ids import ImageId
+from hostd.runtime import syscalls
+from hostd.runtime.oci import rootfs
 from hostd.runtime.volumes.committed import Committed
 
 
@@ -82,4 +89,25 @@ class VolumeOverlay:
         if steps:
             self.committed.advance(update_of(steps, self.seen(), Tree(self.committed.told)), -1)
             self.reader.forget(e.path for e in steps if not (e.old and e.new and e.new.is_dir))
+            # After a power cut, a torn copy that the note names would pass for a new change.
+            if LayerRecord(self.root.upper).exists():
+                self._sync_copies(steps)
             self.committed.renew_note()
+
+    def _sync_copies(self, steps: Sequence[Step]) -> None:
+        sync = SourceSync()
+        with rootfs.opened(self.root.upper) as top:
+            for step in steps:
+                node = step.new
+                if node is None or not stat.S_ISREG(node.mode):
+                    continue
+                try:
+                    fd = syscalls.open_in_root(top, os.fsdecode(step.path), O_FILE)
+                except OSError:  # The container has moved or deleted it meanwhile.
+                    continue
+                try:
+                    if stat.S_ISREG(os.fstat(fd).st_mode) and METACOPY not in os.listxattr(fd):
+                        sync.add(fd)
+                finally:
+                    os.close(fd)
+        sync.finish(self.root.upper)
