@@ -17,6 +17,7 @@ from msgspec.structs import replace
 
 from hostd.agent.functions.function_spec import OUTPUT_TARGET
 from hostd.clock import Clock
+from hostd.control.storage.saves import FIX, lacks_last_files, unsaved_of_job, unsaved_text
 from hostd.control.work.job_views import Found
 from hostd.control.work.jobs import refuse_call, require_0_3, require_0_5
 from hostd.control.work.placer import Placer
@@ -42,7 +43,7 @@ from hostd.jobs.mending import (
     split_by_layer,
     without_paths,
 )
-from hostd.jobs.not_results import not_results
+from hostd.jobs.not_results import not_kept_of_home, not_results
 from hostd.jobs.rescue_editor import with_editor
 from hostd.model import HostMount, Identity, ImageConfig, VolumeMount
 from hostd.model.jobs import GIT_PATHS_MAX, GitState
@@ -88,6 +89,8 @@ class JobWorkspaces:
         row = found.row
         for _, workspace in await self.of(found, who.name):
             return await self.workspaces.info_of(workspace.id)
+        if lacks_last_files(unsaved := await unsaved_of_job(self.store, row.id, position)):
+            raise ConflictError(unsaved_text(unsaved), hint=FIX)
         await check_volumes_exist(self.store, found)
         request = self._request(found, position, attempts)
         is_owner = who.name == row.owner
@@ -224,6 +227,7 @@ class JobWorkspaces:
         home = config.env.get("HOME", "")
         if home:
             unsaved = not_results(row.program.env, home, config.workdir)
+            unsaved += not_kept_of_home(home, config.workdir)
             unsaved += [os.path.join(home, each) for each in OF_SESSIONS]
             changes = without_paths(changes, map(os.fsencode, unsaved))
         await self.fs.have_index(row.layers[-1])
