@@ -262,14 +262,14 @@ def test_its_signal_comes_before_the_time_limit(submit, option, told):
 
 @pytest.mark.long
 def test_a_log_beyond_the_limit_has_its_end_also_after_a_kill(submit, daemon):
-    job = submit(f"seq 50000; printf '10%%\\r20%%'; sleep 3; echo; {IDLES}").ready()
+    job = submit("seq 50000; echo ready; printf '10%%\\r20%%'; exec sleep 3600").ready()
     wait_for("the end on disk", lambda: any(
-        b"ready" in path.read_bytes() for path in daemon.data_dir.glob("logs/*/*.end")
+        b"20%" in path.read_bytes() for path in daemon.data_dir.glob("logs/*/*.end")
     ))  # fmt: skip
     daemon.kill9()
     daemon.start()
     lines = job.log()
-    assert (lines[0], lines[-3:]) == ("1", ["50000", "20%", "ready"])
+    assert (lines[0], lines[-3:]) == ("1", ["50000", "ready", "20%"])
     assert sum(line.startswith("truncated") for line in lines) == 1
     job.post("cancel")
     assert job.log(follow=True)[-1].startswith("the job was cancelled")
