@@ -80,6 +80,9 @@ def test_a_volume_that_fills_its_disk_ends_its_writer_alone_and_can_be_emptied(l
     lab.ctl("job", "cancel", other)
     lab.ctl("volume", "rm", "-r", "filling", "d")
     assert [list(each.iterdir()) for each in directories(lab, 3, volume_id)] == [[]]
+    # Its saved versions would not fit on the small disk when a later test lets a host leave.
+    lab.ctl("-y", "volume", "delete", "filling")
+    lab.ctl("-y", "volume", "purge", "filling")
 
 
 def test_users_wait_for_a_lost_host_until_a_forced_move(lab):
