@@ -47,7 +47,12 @@ class WorkspaceFiles(LayerSource):
         """Store the files, and publish as much of them as could be stored."""
         if not await self._is_wanted():
             return
-        problem = await self.store_files(is_last=True)
+        row = await self._store.workspaces.get(self.subject.id)
+        if row is not None and row.deleted_at_us:
+            await self.save_root()  # Its home stays on this host for as long as it can be restored.
+            problem = ""
+        else:
+            problem = await self.store_files(is_last=True)
         await self._homes.publish(self._home)
         if problem:
             raise ConflictError(problem)
