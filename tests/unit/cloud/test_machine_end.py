@@ -36,7 +36,9 @@ def clock(tmp_path, monkeypatch):
 
 
 def agent_with_attempt(prefix, end):
-    parts = SimpleNamespace(allocations=None, reports=SimpleNamespace(ended=()))
+    parts = SimpleNamespace(
+        allocations=None, reports=SimpleNamespace(ended=()), pending=AsyncMock()
+    )
     made = agent.Agent(
         parts, {}, store=None, host_id=new_id(prefix), wakeups=None, found=(),
         machine_left_s=end.left_s,
