@@ -14,7 +14,7 @@ async def test_a_guest_is_settled_after_its_last_commit_and_its_logs(tmp_path):
     async with hosts(tmp_path, 1, 1) as (leader, guest):
         allocations, caught_up = Allocations(fs=None, runtime=None), []
         reporter = Reporter(tmp_path, allocations=allocations.held)
-        reporter.saving = allocations.saving
+        reporter.saving = lambda: len(allocations.saving)
         reporter.offer(guest)
 
         async def catch_up_host(host_id):
