@@ -33,6 +33,7 @@ from hostd.errors import (
 )
 from hostd.ids import HostId, is_guest, new_id
 from hostd.log import get_logger
+from hostd.model.health import Condition
 from hostd.peer import installer
 from hostd.peer.agreed_clock import AgreedClock
 from hostd.peer.connection import Hello
@@ -114,6 +115,8 @@ class Cluster:
         """As the state has them, without removed ones."""
         self.hosts_changed: Callable[[], None] = lambda: None
         """Called when ``hosts`` is different."""
+        self.conditions: dict[HostId, tuple[Condition, ...]] = {}
+        """What each host, this one included, has last reported about its disks and mounts."""
         self.leads = False
         """Whether this host answers as the leader; the daemon sets it when it is ready to."""
         self._config = config
@@ -144,6 +147,14 @@ class Cluster:
         self._offers.append(register)
         if self.peers is not None:
             register(self.peers)
+
+    def unwell_hosts(self) -> frozenset[HostId]:
+        """Return the hosts whose data disk or state does not answer, or fails."""
+        return frozenset(
+            host_id
+            for host_id, conditions in self.conditions.items()
+            if any(each.affects_host for each in conditions)
+        )
 
     # --- life -----------------------------------------------------------------------------------
 
