@@ -11,6 +11,7 @@ from typing import Any, TypeVar
 import click
 
 from hostd.cli import job_open, job_provenance, job_view
+from hostd.cli.colleagues import confirm_change, confirmed_job, own_name
 from hostd.cli.failures import report
 from hostd.cli.group import CommandGroup
 from hostd.cli.job_get import get
@@ -19,6 +20,7 @@ from hostd.cli.output import print_list, print_record
 from hostd.cli.settings import Settings, is_terminal
 from hostd.cli.units import plain
 from hostd.errors import ConflictError, ConnectionError, Error, NotFoundError, VersionMismatchError
+from hostd.names import is_colleagues, meanings, owner_note
 from hostd.sdk import job_update
 from hostd.sdk.api import routes
 from hostd.sdk.api.jobs import call_queue
@@ -41,7 +43,8 @@ _JOBS = click.argument("jobs", nargs=-1, required=True, metavar="JOB...")
 def command() -> None:
     """Look at the queue of batch jobs; cancel them, fetch their files.
 
-    JOB is an id, its beginning, ID_INDEX for one task of an array, or a name.
+    JOB is an id, its beginning, ID_INDEX for one task of an array, or a name. A name means your
+    own job first, and OWNER/NAME means a colleague's.
     """
 
 
@@ -149,7 +152,14 @@ def _none_named(name: str) -> NotFoundError:
 
 
 def _only_one(settings: Settings, name: str) -> str:
-    found = call_queue(settings.api, routes.show_queue(name=name, limit=NAMED_MAX))
+    """Return the id of the one unfinished job that ``--name`` means."""
+    who = own_name(settings)
+    for bare, owner in meanings(name, who):
+        # A job that has just ended counts, so that its name does not pass to a colleague's.
+        known = routes.show_queue(name=bare, owner=owner, all=True, limit=1)
+        if call_queue(settings.api, known)["items"]:
+            break
+    found = call_queue(settings.api, routes.show_queue(name=bare, owner=owner, limit=NAMED_MAX))
     if not found["items"]:
         raise _none_named(name)
     if found["total"] > 1:
@@ -162,7 +172,11 @@ def _only_one(settings: Settings, name: str) -> str:
             f"{found['total']:,} jobs have the name {name}:{rows}",
             hint="name one by its id; with --mine all of yours are cancelled, with --all all",
         )
-    return found["items"][0]["id"]
+    job = found["items"][0]
+    if is_colleagues(name, who, name=job["name"], owner=job["owner"]):
+        print(plain(f"warning: {owner_note('job', name, job['owner'])}"), file=sys.stderr)
+        confirm_change(settings, "job", name, name=name, owner=job["owner"])
+    return job["id"]
 
 
 def _change(
@@ -204,7 +218,7 @@ def _for_each(
     status = 0
     for job in jobs:
         try:
-            record = change(job)
+            record = change(confirmed_job(settings, job))
         except (ConnectionError, VersionMismatchError):
             raise
         except Error as error:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import click
 
+from hostd.cli.colleagues import confirmed_job
 from hostd.cli.group import Command
 from hostd.cli.job_provenance import tell
 from hostd.cli.output import print_record
@@ -24,8 +25,9 @@ def command(settings: Settings, job: str) -> None:
     from hostd.cli.workspace import change
     from hostd.sdk.job_update import wait_while_stopping
 
-    finish(wait_while_stopping(settings.client(), job, lambda note: tell(settings, [note])))
-    made = change(settings, routes.open_job(job))
+    ref = confirmed_job(settings, job)
+    finish(wait_while_stopping(settings.client(), ref, lambda note: tell(settings, [note])))
+    made = change(settings, routes.open_job(ref))
     record = change(settings, routes.start_workspace(made["id"]))
     name = record["name"]
     lines = [

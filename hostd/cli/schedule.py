@@ -2,17 +2,21 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Mapping
 from typing import Any
 from urllib.parse import quote
 
 import click
 
+from hostd.cli.colleagues import confirm_change, own_name
 from hostd.cli.group import CommandGroup
 from hostd.cli.output import Columns, print_list, print_record
 from hostd.cli.settings import Settings, environment_option
-from hostd.cli.units import age, duration, moment
+from hostd.cli.units import age, duration, moment, plain
 from hostd.errors import NotFoundError
+from hostd.names import is_colleagues, meant_among, owner_note
+from hostd.sdk.api import routes
 
 
 def _when(item: Mapping[str, Any]) -> str:
@@ -30,6 +34,7 @@ COLUMNS: Columns = (
     ("NEXT", lambda item: moment(item["next_at_us"]) if item["next_at_us"] else "paused"),
     ("LAST CALL", lambda item: item["last_call_id"] or "-"),
     ("STATE", lambda item: "failing" if item.get("is_failing") else "ok"),
+    ("OWNER", lambda item: item.get("owner") or "-"),
 )
 FIRES: Columns = (
     ("DUE", lambda item: moment(item["due_at_us"])),
@@ -42,19 +47,25 @@ FIRES: Columns = (
 
 
 def _path(settings: Settings, ref: str, environment: str | None, rest: str) -> str:
-    """Of the schedule of ``app.function``, or of a function's id."""
-    found = [
-        item["id"]
-        for item in settings.request("GET", "/api/v1/schedules")["items"]
-        if ref in (item["id"], item["function"])
-        and (environment or item["environment"]) == item["environment"]
-    ]
+    """Return a route of the schedule that an id, ``app.function`` or a job's name means."""
+    listed = settings.api.call(routes.list_schedules())["items"]
+    listed = [each for each in listed if environment in (None, each["environment"])]
+    who = own_name(settings)
+    found = [each for each in listed if each["id"] == ref]
+    found = found or meant_among(listed, ref, who, lambda each: (each["function"], each["owner"]))
     if len(found) != 1:
+        several = ", ".join(f"{each['id']} of {each['owner'] or 'nobody'}" for each in found)
         raise NotFoundError(
-            f"{ref} has no schedule" if not found else f"{ref} has several: {', '.join(found)}",
-            hint="hostctl schedule list shows all; -e names the environment",
+            f"{ref} has several: {several}" if found else f"{ref} has no schedule",
+            hint="hostctl schedule list shows all; -e names the environment, OWNER/NAME the owner",
         )
-    return f"/api/v1/schedules/{quote(found[0], safe='')}/{rest}"
+    name = found[0]["function"]
+    owner = found[0]["owner"]
+    if is_colleagues(ref, who, name=name, owner=owner):
+        print(plain(f"warning: {owner_note('schedule', name, owner)}"), file=sys.stderr)
+        if rest != "fires":
+            confirm_change(settings, "schedule", ref, name=name, owner=owner)
+    return f"/api/v1/schedules/{quote(found[0]['id'], safe='')}/{rest}"
 
 
 @click.group(cls=CommandGroup)

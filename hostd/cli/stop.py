@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import click
 
+from hostd.cli.colleagues import confirm_change
 from hostd.cli.group import Command
 from hostd.cli.output import print_record
 from hostd.cli.settings import Settings
@@ -22,6 +23,8 @@ def command(settings: Settings, ids: tuple[str, ...]) -> None:
     """
     for given in ids:
         found = find_work(settings, given)
+        if found["kind"] == "job":
+            confirm_change(settings, "job", given, name=found["name"], owner=found["owner"])
         record, is_stopping = work.stop(settings.api, found)
         if found["kind"] == "job" and given.startswith("ap-") and given != found["name"]:
             record = settings.api.call(routes.show_app(given))  # The job was named as an app.

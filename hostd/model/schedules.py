@@ -40,6 +40,8 @@ class ScheduleInfo(Reply, frozen=True, kw_only=True):
     last_call_id: str | None
     is_failing: bool = False
     """The last of its calls that ran to an end has failed."""
+    owner: str = ""
+    """The owner of its job or app."""
 
 
 class FireInfo(Reply, frozen=True, kw_only=True):

@@ -16,6 +16,7 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from hostd.errors import InvalidError
+from hostd.sdk.options import is_name
 from hostd.sdk.projects.options import apt_packages, extra_names, python_version, setup_commands
 from hostd.sdk.units import is_utf8
 from hostd.units import (
@@ -322,7 +323,8 @@ def inputs(texts: Sequence[str]) -> list[dict[str, str]]:
     for text in dict.fromkeys(texts):
         if text.endswith(":rw"):
             raise InvalidError(f"--input {text}: the files of another job are always read-only")
-        if "/" in text.partition(":")[0]:
+        owner, slash, name = text.partition(":")[0].partition("/")
+        if slash and not (owner[:1].isalnum() and is_name(name)):
             raise InvalidError(
                 f"--input {text} names no job",
                 hint="the options of your own program go after its name",

@@ -246,11 +246,14 @@ class JobRecords:
         order = "ORDER BY state != 'running', number DESC LIMIT ?"
         return await self._jobs(f"ended_at_us = 0 AND {where} {order}", *parameters, limit)
 
-    async def named(self, name: str, *, limit: int) -> list[JobRow]:
-        """The open jobs of a name; without any the ended ones. The latest first."""
-        sql = "name = ? AND ended_at_us {} 0 ORDER BY ended_at_us DESC, number DESC LIMIT ?"
-        found = await self._jobs(sql.format("="), name, limit)
-        return found or await self._jobs(sql.format(">"), name, limit)
+    async def named(self, name: str, owner: str | None = None, *, limit: int) -> list[JobRow]:
+        """Return the open jobs of a name, or else the ended ones, with the latest first."""
+        sql = (
+            "name = ? AND owner = coalesce(?, owner) AND ended_at_us {} 0"
+            " ORDER BY ended_at_us DESC, number DESC LIMIT ?"
+        )
+        found = await self._jobs(sql.format("="), name, owner, limit)
+        return found or await self._jobs(sql.format(">"), name, owner, limit)
 
     async def ended(
         self, *, owner: str | None, name: str | None, text: str, state: str, limit: int

@@ -179,6 +179,8 @@ class ScheduleRow:
     considered_us: int
     is_paused: bool
     last_call_id: CallId | None
+    owner: str = ""
+    """The owner of its job or app."""
 
     @property
     def is_of_job(self) -> bool:
@@ -229,9 +231,12 @@ class Schedules:
                 considered_us=row[6],
                 is_paused=bool(row[7]),
                 last_call_id=row[8],
+                owner=row[9],
             )
             for row in await self._reader.rows(
-                "SELECT * FROM schedules ORDER BY environment, function"
+                "SELECT *, coalesce((SELECT owner FROM jobs WHERE id = s.function_id),"
+                " (SELECT owner FROM owners WHERE subject = s.app_id), '')"
+                " FROM schedules s ORDER BY environment, function"
             )
         ]
 

@@ -41,6 +41,7 @@ MODULES = (
     "units.py",
     "cuda.py",
     "gpu_kinds.py",
+    "names.py",
 )
 PACKAGES = ("sdk", "runner", "slurm")
 LIBRARIES = ("cloudpickle",)

@@ -167,7 +167,8 @@ async def _with_token(identities: Identities, request: web.Request, token: str) 
 def warn(request: web.Request, text: str) -> None:
     """Add a sentence to the warning that the client prints."""
     printable = "".join(each if " " <= each <= "~" else "?" for each in text[:1_000])
-    request[_WARNING] = "; ".join(filter(None, (request.get(_WARNING), printable)))
+    if printable not in request.get(_WARNING, ""):  # A rule and its handler may find the same.
+        request[_WARNING] = "; ".join(filter(None, (request.get(_WARNING), printable)))
 
 
 async def add_warning(request: web.Request, response: web.StreamResponse) -> None:

@@ -18,13 +18,13 @@ from typing import Final
 from aiohttp import web
 
 from hostd.api.auth.admission import caller_of, is_from_host
+from hostd.api.auth.names import requested_job
 from hostd.api.auth.parts import auth_parts
 from hostd.api.problems import Handler
 from hostd.api.route import endpoint_of
 from hostd.control.apps.calls import Calls
 from hostd.control.hosts.host_client import HERE
 from hostd.control.lifecycle import Lifecycle
-from hostd.control.work.job_views import resolve_job
 from hostd.control.work.jobs_as_calls import JobsAsCalls, find
 from hostd.errors import NotFoundError, PermissionDeniedError
 from hostd.functions import Scheduler
@@ -134,7 +134,7 @@ async def own_job(
     store: Store, dispatcher: Scheduler, request: web.Request, caller: ContainerId
 ) -> None:
     """The job of the path is of the container's environment."""
-    job = await resolve_job(store, request.match_info["id"])
+    job = await requested_job(store, request, request.match_info["id"])
     own = dispatcher.function_of(caller).environment
     if job.row.environment != own:
         raise _beyond(job.title, job.row.environment, own)

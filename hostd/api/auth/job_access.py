@@ -2,21 +2,25 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+
 from aiohttp import web
 from msgspec.structs import asdict, replace
 
 from hostd.api.auth.admission import caller_of, identity_of, owner_of
 from hostd.api.auth.border import check_environment
+from hostd.api.auth.names import requested_job
 from hostd.api.auth.ownership import acts_for, check_objects, is_exempt
 from hostd.api.auth.parts import auth_parts
 from hostd.api.auth.sandbox_border import check_given
 from hostd.api.auth.unix_identity import author_of
 from hostd.api.route import body_of
 from hostd.control.pipelines.submission import AdmittedJob
-from hostd.control.work.job_views import Found, resolve_job
-from hostd.errors import PermissionDeniedError
+from hostd.control.work.job_views import Found
+from hostd.errors import ConflictError, InvalidError, NotFoundError, PermissionDeniedError
 from hostd.functions import Scheduler
 from hostd.ids import ContainerId
+from hostd.jobs.options import parse_dependency
 from hostd.model.jobs import JobProgram, JobTerms, NewJob
 from hostd.scheduler.bound_to_lab import wish_of
 from hostd.store import Store
@@ -31,7 +35,7 @@ async def may_read(request: web.Request, row: JobRow) -> bool:
 
 async def readable_job(store: Store, request: web.Request, ref: str) -> Found:
     """Return a job that is the caller's own or is shared with them; PermissionDeniedError."""
-    found = await resolve_job(store, ref)
+    found = await requested_job(store, request, ref)
     if not await may_read(request, row := found.row):
         raise PermissionDeniedError(
             f"{found.title} belongs to {row.owner}",
@@ -79,9 +83,21 @@ async def admitted(request: web.Request, wanted: NewJob) -> AdmittedJob:
         secrets=tuple(wanted.secrets), mounts=tuple(wanted.mounts), user_id=user_id
     )
     await check_rights(request, author_of(request), JobTerms(work_class=wanted.work_class), program)
+    await _note_colleagues_jobs(parts.store, request, wanted)
     return AdmittedJob(
         **asdict(wanted), user_id=user_id, submitted_by=submitted_by, reads_all=is_exempt(request)
     )
+
+
+async def _note_colleagues_jobs(store: Store, request: web.Request, wanted: NewJob) -> None:
+    """Say so if an input or a dependency means a colleague's job by its bare name."""
+    refs = [each.job for each in wanted.inputs]
+    # The submission reports these errors later, together with the option that has caused them.
+    with suppress(InvalidError, NotFoundError, ConflictError):
+        refs += [each.target for each in parse_dependency(wanted.dependency).conditions]
+        for ref in refs:
+            if ref and not ref.startswith("fc-"):
+                await requested_job(store, request, ref)
 
 
 def _with_cloud_of_parent(wanted: NewJob, cloud: str, parent: str) -> NewJob:

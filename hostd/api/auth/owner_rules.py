@@ -13,6 +13,7 @@ from aiohttp import web
 
 from hostd.api.auth.admission import caller_of, is_from_host
 from hostd.api.auth.job_access import may_read
+from hostd.api.auth.names import requested_job
 from hostd.api.auth.ownership import (
     acts_for,
     check_objects,
@@ -31,7 +32,6 @@ from hostd.control.apps.calls import Calls
 from hostd.control.apps.registration import with_address
 from hostd.control.hosts.host_client import HERE
 from hostd.control.work.containers import Containers
-from hostd.control.work.job_views import resolve_job
 from hostd.control.work.sandboxes import row_of
 from hostd.errors import AlreadyExistsError, NotFoundError, PermissionDeniedError
 from hostd.functions import Scheduler
@@ -76,7 +76,7 @@ async def keep_owners(request: web.Request, handler: Handler) -> web.StreamRespo
 
 async def job_owner(store: Store, request: web.Request) -> None:
     """Allow only the owner of the job."""
-    found = await resolve_job(store, request.match_info["id"])
+    found = await requested_job(store, request, request.match_info["id"])
     check_owner(request, found.row.owner, found.title)
 
 

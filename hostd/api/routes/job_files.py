@@ -10,6 +10,7 @@ from aiohttp import web
 
 from hostd.api.auth.border import own_job
 from hostd.api.auth.job_access import job_reader
+from hostd.api.auth.names import requested_job
 from hostd.api.auth.ownership import acts_for
 from hostd.api.file_stream import OFFSET_QUERY, StoredFile, send_content, send_files
 from hostd.api.route import route
@@ -17,7 +18,6 @@ from hostd.api.routes.calls import number_of
 from hostd.control.storage.leases import Leases
 from hostd.control.storage.saves import lacks_last_files, unsaved_of_job, unsaved_text
 from hostd.control.work.job_files import JobFiles, lease_of, no_such_file
-from hostd.control.work.job_views import resolve_job
 from hostd.fs import Node
 from hostd.fs.streaming.reader import ContentReader
 from hostd.model.job_files import JobFileList, JobFileSelection
@@ -44,7 +44,7 @@ async def list_job_files(
     """List what a job has written."""
     path = request.query.get("path", "")
     limit = number_of(request, "limit", LIMIT_MAX, LIMIT_MAX)
-    job, index = await resolve_job(store, ref)
+    job, index = await requested_job(store, request, ref)
     task = None if index is None else await store.jobs.task(job.id, index)
     state = job.status.state if task is None or task.status.state == "held" else task.status.state
     # This is read before the files, so that an older copy is never called complete.
@@ -97,7 +97,7 @@ async def read_job_file(
 ) -> web.StreamResponse:
     """Download a file of a job."""
     path = request.query.get("path", "")
-    job, index = await resolve_job(store, ref)
+    job, index = await requested_job(store, request, ref)
     node = await job_files.one_file(job, index, path, with_home=acts_for(request, job.owner))
     return await send_file(reader, request, path, node)
 
@@ -137,7 +137,7 @@ async def read_job_files(
     Files that do not exist are left out.
     """
     wanted = set(body.paths)
-    job, index = await resolve_job(store, ref)
+    job, index = await requested_job(store, request, ref)
     if name := request.query.get("save"):
         saved = await job_files.leased_layers(job, name)
     else:

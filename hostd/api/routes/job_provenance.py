@@ -14,6 +14,7 @@ from msgspec.structs import replace
 from hostd.api.auth import owner_rules
 from hostd.api.auth.admission import Who, owner_of
 from hostd.api.auth.job_access import check_rights, job_reader, may_read, readable_job
+from hostd.api.auth.names import requested_job
 from hostd.api.auth.ownership import (
     acts_for,
     check_owner,
@@ -31,7 +32,7 @@ from hostd.control.work.job_curves import JobCurves
 from hostd.control.work.job_diff import JobDiffs
 from hostd.control.work.job_origins import JobOrigins
 from hostd.control.work.job_provenance import Provenance
-from hostd.control.work.job_views import Found, JobViews, resolve_job
+from hostd.control.work.job_views import Found, JobViews
 from hostd.errors import InvalidError, NotFoundError
 from hostd.fs.streaming.reader import ContentReader
 from hostd.ids import Digest, digest
@@ -53,7 +54,7 @@ from hostd.store import Store
 
 
 async def _owned(store: Store, request: web.Request, ref: str) -> Found:
-    found = await resolve_job(store, ref)
+    found = await requested_job(store, request, ref)
     check_owner(request, found.row.owner, found.title)
     return found
 
@@ -73,9 +74,11 @@ async def show_provenance(
 ) -> JobProvenance:
     """Show the commit, the image and the versions of volumes that a job ran on."""
     attempt = whole_number("attempt", request.query.get("attempt", "0"))
-    found = await resolve_job(store, ref)
+    found = await requested_job(store, request, ref)
     if reader := request.query.get("read_by"):
-        attempt = await provenance.attempt_read_by(found, await resolve_job(store, reader))
+        attempt = await provenance.attempt_read_by(
+            found, await requested_job(store, request, reader)
+        )
     return await provenance.of(found, attempt)
 
 
@@ -88,7 +91,7 @@ async def show_provenance(
 )
 async def diff_jobs(store: Store, diffs: JobDiffs, request: web.Request, ref: str) -> JobDiff:
     """Compare two jobs in code, packages, options and data."""
-    first = await resolve_job(store, ref)
+    first = await requested_job(store, request, ref)
     if not (other := request.query.get("to")):
         raise InvalidError("the request names only one job", hint="give the other as ?to=ID")
     second = await readable_job(store, request, other)
@@ -112,10 +115,10 @@ async def keep_job(
 
 @route("POST /jobs/{id}/share", rule=owner_rules.job_owner, event="changed who may read job {}")
 async def share_job(
-    store: Store, shared: SharedJobs, ref: str, wanted: JobSharing
+    store: Store, shared: SharedJobs, request: web.Request, ref: str, wanted: JobSharing
 ) -> JobReaderList:
     """Let colleagues read, plot and replay a job, or end that."""
-    return await shared.share(await resolve_job(store, ref), wanted)
+    return await shared.share(await requested_job(store, request, ref), wanted)
 
 
 @route("GET /kept-jobs", grows=True)
@@ -201,7 +204,7 @@ async def list_curves(store: Store, curves: JobCurves, request: web.Request) -> 
     jobs = []
     for ref in await store.job_workspaces.curves_of(owner_of(request)):
         with suppress(NotFoundError):  # It has expired.
-            jobs.append(await resolve_job(store, ref))
+            jobs.append(await requested_job(store, request, ref))
     readable = [each for each in jobs if await may_read(request, each.row)]
     return await curves.files_of(readable, partial(may_use, request))
 
@@ -223,7 +226,7 @@ async def read_event_file(
     store: Store, reader: ContentReader, curves: JobCurves, request: web.Request, ref: str
 ) -> web.StreamResponse:
     """Download what is new in a job's file of TensorBoard's events."""
-    query, found = request.query, await resolve_job(store, ref)
+    query, found = request.query, await requested_job(store, request, ref)
     rank, offset = (whole_number(name, query.get(name, "0")) for name in ("rank", "offset"))
     # A job's readers may read its shared directory, unless that began as a part of a home.
     shared = None if found.row.program.workspace else await store.live_volumes.of_job(found.row.id)

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from hostd.api.auth.admission import Who, owner_of
 from hostd.api.auth.border import own_job
 from hostd.api.auth.job_access import admitted, check_may_queue, new_job
+from hostd.api.auth.names import requested_job
 from hostd.api.auth.ownership import check_objects, check_owner
 from hostd.api.auth.unix_identity import (
     author_of,
@@ -25,7 +26,7 @@ from hostd.config import Config
 from hostd.control.notify.notifier import notes_on
 from hostd.control.notify.notify_targets import check_notify
 from hostd.control.work.job_updates import JobUpdates, changes_program
-from hostd.control.work.job_views import Found, JobFilter, JobViews, resolve_job
+from hostd.control.work.job_views import Found, JobFilter, JobViews
 from hostd.control.work.job_workspaces import JobWorkspaces
 from hostd.control.work.jobs import Jobs
 from hostd.control.work.slurm_jobs import SlurmJobs
@@ -129,7 +130,7 @@ async def show_job(
     text = request.query.get("wait_s", "0")
     if not re.fullmatch(r"[0-9]{1,2}(\.[0-9]*)?", text) or (wait_s := float(text)) > WAIT_S_MAX:
         raise InvalidError(f"wait_s is {text[:40]!r}, expected 0 to {WAIT_S_MAX}")
-    found = await resolve_job(store, ref)
+    found = await requested_job(store, request, ref)
     if not found.row.status.ended_at_us:
         await job_controller.ready()
         if wait_s:
@@ -143,7 +144,7 @@ async def show_job(
 
 
 async def _own(store: Store, request: web.Request) -> Found:
-    found = await resolve_job(store, request.match_info["id"])
+    found = await requested_job(store, request, request.match_info["id"])
     check_owner(request, found.row.owner, found.title)
     return found
 

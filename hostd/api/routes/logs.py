@@ -7,7 +7,8 @@ from contextlib import aclosing
 
 from aiohttp import web
 
-from hostd.api.auth.admission import identity_of, is_from_host
+from hostd.api.auth.admission import is_from_host
+from hostd.api.auth.names import requested_work
 from hostd.api.auth.work_access import check_may_read_log
 from hostd.api.route import LINES, V1, line_of, route, start_lines
 from hostd.api.routes.calls import number_of
@@ -32,7 +33,7 @@ async def _log_id(index: WorkIndex, request: web.Request, ref: str) -> str | Non
     if HERE in request.headers and is_from_host(request):  # The leader asks for this host's part.
         return ref
     try:
-        work = await index.resolve(ref, identity_of(request))
+        work = await requested_work(index, request, ref)
     except NotFoundError:
         if _OPEN_WITHOUT_RECORD.match(ref):
             return ref

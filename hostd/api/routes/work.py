@@ -6,6 +6,7 @@ from aiohttp import web
 from msgspec.structs import replace
 
 from hostd.api.auth.admission import Who
+from hostd.api.auth.names import requested_work
 from hostd.api.auth.work_access import check_may_see, check_may_stop
 from hostd.api.route import route
 from hostd.api.routes.calls import LIMIT_DEFAULT, LIMIT_MAX, number_of
@@ -59,35 +60,33 @@ async def list_work(
         ("environment", "look for the name in this environment only"),
     ),
 )
-async def show_work(index: WorkIndex, request: web.Request, who: Who, ref: str) -> WorkInfo:
+async def show_work(index: WorkIndex, request: web.Request, ref: str) -> WorkInfo:
     """Find work of any kind by its name or id."""
     prefer, environment = _kinds_of(request, "prefer"), request.query.get("environment", "")
-    work = await index.resolve(ref, who, prefer=prefer, environment=environment)
+    work = await requested_work(index, request, ref, prefer=prefer, environment=environment)
     check_may_see(index, request, work)
     return work
 
 
 @route("GET /work/{id}/container")
-async def show_work_container(
-    index: WorkIndex, request: web.Request, who: Who, ref: str
-) -> WorkContainer:
+async def show_work_container(index: WorkIndex, request: web.Request, ref: str) -> WorkContainer:
     """Find the one container in which work runs."""
-    work = await show_work(index, request, who, ref)
+    work = await show_work(index, request, ref)
     return work.named_container or await index.kind_of(work).container(work)
 
 
 @route("POST /work/{id}/stop", grows=True, event="stopped {}")
 async def stop_work(index: WorkIndex, request: web.Request, who: Who, ref: str) -> WorkInfo:
     """Stop work of any kind, or one of its containers."""
-    work = await index.resolve(ref, who)
+    work = await requested_work(index, request, ref)
     await check_may_stop(index, request, work)
     return await index.stop(work, who.name)
 
 
 @route("GET /explain/{id}")
-async def explain(index: WorkIndex, request: web.Request, who: Who, ref: str) -> Explanation:
+async def explain(index: WorkIndex, request: web.Request, ref: str) -> Explanation:
     """Why something waits, is slow or failed."""
-    work = await index.resolve(ref, who)
+    work = await requested_work(index, request, ref)
     # The queue and the list of GPUs show everybody which containers wait and run, and why.
     if work.named_container is None and work.state != "queued":
         check_may_see(index, request, work)

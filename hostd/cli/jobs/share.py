@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import click
 
+from hostd.cli.colleagues import confirmed_job
 from hostd.cli.group import Command
 from hostd.cli.job_provenance import readers_text, tell
 from hostd.cli.output import print_record
@@ -31,7 +32,8 @@ def command(
         raise click.UsageError("to withhold the variables, share the job again without --variables")
     body = {"users": users, "is_shared": not undo, "with_variables": variables}
     for job in jobs:
-        record = settings.api.call(routes.share_job(job, body=body), retry=True)
+        request = routes.share_job(confirmed_job(settings, job), body=body)
+        record = settings.api.call(request, retry=True)
         text = f"is shared with {readers_text(record['shared_with'])}"
         print_record(settings, record, [(record["id"], text)])
         tell(settings, record["notes"])

@@ -42,6 +42,7 @@ class ScheduledFunctions:
             is_paused=row.is_paused,
             next_at_us=None if row.is_paused else self.schedules.next_us(row),
             last_call_id=row.last_call_id,
+            owner=row.owner,
         )
 
     async def list_all(self) -> list[ScheduleInfo]:

@@ -93,9 +93,12 @@ async def check_input_shared(store: Store, source: Found, reader: str) -> None:
 
 async def _readable(store: Store, job: AddJob, ref: str, *, reads_all: bool) -> Found:
     try:
-        source = await resolve_job(store, ref)
+        source = await resolve_job(store, ref, job.owner)
     except (NotFoundError, ConflictError) as error:
-        raise type(error)(f"--input: {error.text}", hint=error.hint, option="input") from None
+        hint = error.hint
+        if "/" in ref and isinstance(error, NotFoundError):  # It may be a path, and no OWNER/NAME.
+            hint = f"{hint}; the options of your own program go after its name"
+        raise type(error)(f"--input: {error.text}", hint=hint, option="input") from None
     row = source.row
     if not reads_all:
         await check_input_shared(store, source, job.owner)

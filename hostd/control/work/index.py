@@ -42,7 +42,8 @@ class WorkIndex:
         """Return the work that an id or a name means. Its notes say what else has the name.
 
         Args:
-            prefer: the kinds that a command tries first, before ``Precedence`` decides.
+            prefer: the kinds that a command tries first, after which the person's own work comes
+                before that of others, and then ``Precedence`` decides.
 
         Raises:
             NotFoundError: no work has this id or name.
@@ -50,11 +51,13 @@ class WorkIndex:
         """
         if (work := await self.find_id(ref)) is not None:
             return work
-        matches: list[tuple[int, NameMatch]] = []
+        matches: list[tuple[tuple[int, bool], NameMatch]] = []
         for name, kind in self.kinds.items():
             if (match := await kind.find_name(ref, who, environment)) is not None:
-                is_preferred = name in prefer and match.precedence != Precedence.ENDED_OTHER
-                matches.append((prefer.index(name) if is_preferred else len(prefer), match))
+                may_advance = match.precedence < Precedence.ENDED_OTHER
+                place = prefer.index(name) if may_advance and name in prefer else len(prefer)
+                is_own = may_advance and match.belongs_to(who.name)
+                matches.append(((place, not is_own), match))
         if not matches:
             raise NotFoundError(
                 f"no job, app, workspace or other work has the name or id {ref:.80}",

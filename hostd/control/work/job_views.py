@@ -24,6 +24,7 @@ from hostd.model.allocations import StartRange
 from hostd.model.hosts import GPUHold
 from hostd.model.job_causes import FailureCause
 from hostd.model.jobs import JobAttemptInfo, JobDetails, JobInfo, JobList, JobState
+from hostd.names import meanings
 from hostd.scheduler.loop import Allocator
 from hostd.scheduler.monitor import HostMonitor
 from hostd.store import Store
@@ -52,8 +53,20 @@ class Found(NamedTuple):
         return f"job {self.row.name} ({self.id})"
 
 
-async def resolve_job(store: Store, ref: str) -> Found:
+async def jobs_named(store: Store, ref: str, who: str) -> list[JobRow]:
+    """Return the jobs that ``NAME`` or ``OWNER/NAME`` means to a person, with the latest first."""
+    for name, owner in meanings(ref, who):
+        rows = await store.jobs.named(name, owner, limit=NAMESAKES_SHOWN + 1)
+        if rows:
+            return rows
+    return []
+
+
+async def resolve_job(store: Store, ref: str, who: str = "") -> Found:
     """A job or task by its id or the beginning of that, or a job by its name or number.
+
+    Args:
+        who: the person whose own jobs a name means first. A stored id needs none.
 
     Raises:
         NotFoundError: there is none.
@@ -63,7 +76,7 @@ async def resolve_job(store: Store, ref: str) -> Found:
     try:
         row, position = await records.find(ref)
     except NotFoundError:
-        named = await records.named(ref, limit=NAMESAKES_SHOWN + 1)
+        named = await jobs_named(store, ref, who)
         if not named:
             is_number = ref.isascii() and ref.isdigit() and len(ref) < 16
             last = await records.at_or_before(int(ref)) if is_number else None
@@ -84,9 +97,10 @@ async def resolve_job(store: Store, ref: str) -> Found:
 def _ambiguous(name: str, rows: Sequence[JobRow]) -> ConflictError:
     count = f"more than {NAMESAKES_SHOWN}" if len(rows) > NAMESAKES_SHOWN else len(rows)
     lines = (f"\n  {r.id}  {r.owner or '-'}  {r.status.state}" for r in rows[:NAMESAKES_SHOWN])
-    return ConflictError(
-        f"{count} jobs have the name {name}:{''.join(lines)}", hint="name one by its id"
-    )
+    hint = "name one by its id"
+    if len({row.owner for row in rows}) > 1:
+        hint += f", or as OWNER/{name}"
+    return ConflictError(f"{count} jobs have the name {name}:{''.join(lines)}", hint=hint)
 
 
 class _Present:

@@ -201,7 +201,7 @@ class Jobs:
                 hint="name fewer seconds after the @, or a longer --time",
                 option="signal",
             )
-        dependency = await self._resolved(wanted)
+        dependency = await self._resolved(wanted, owner)
         return AddJob(
             at_us=self.clock.wall_us(),
             id=wanted.id or new_id("fc"),
@@ -285,14 +285,14 @@ class Jobs:
             )
         return time_s
 
-    async def _resolved(self, wanted: NewJob) -> str:
+    async def _resolved(self, wanted: NewJob, owner: str) -> str:
         """The dependency with whole ids."""
 
         async def whole(condition: Condition) -> Condition:
             if not condition.job_id:
                 return condition
             try:
-                row, index = await resolve_job(self.store, condition.target)
+                row, index = await resolve_job(self.store, condition.target, owner)
             except (NotFoundError, ConflictError) as error:
                 raise type(error)(
                     f"--dependency: {error.text}", hint=error.hint, option="dependency"

@@ -1338,6 +1338,7 @@ class ScheduleInfo(TypedDict):
     next_at_us: int | None
     last_call_id: str | None
     is_failing: bool
+    owner: str
 
 class Schema(TypedDict):
     type: NotRequired[Literal["array", "boolean", "integer", "null", "number", "object", "string"] | None]

@@ -68,6 +68,7 @@ def test_nothing_of_the_daemon_is_there(lib: Path) -> None:
         "units.py",
         "cuda.py",
         "gpu_kinds.py",
+        "names.py",
         "runner",
         "sdk",
         "slurm",

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from hostd.control.apps.calls import Calls
 from hostd.control.work import jobs_as_calls
-from hostd.control.work.job_views import Found, JobViews, resolve_job
+from hostd.control.work.job_views import Found, JobViews, jobs_named, resolve_job
 from hostd.control.work.jobs import Jobs
 from hostd.control.work.jobs_as_calls import JobsAsCalls
 from hostd.control.work.kinds.kind import (
@@ -63,15 +63,20 @@ class JobKind(KeepsNoFiles):
         return await self._info(await resolve_job(self.store, ref))
 
     async def find_name(self, name: str, who: Identity, environment: str) -> NameMatch | None:
+        is_qualified = "/" in name
         try:
-            found = await resolve_job(self.store, name)
+            found = await resolve_job(self.store, name, who.name)
         except NotFoundError:
             return None
         except ConflictError as error:
-            return NameMatch(Precedence.OPEN_JOB, error)
+            rows = await jobs_named(self.store, name, who.name)
+            rank = Precedence.QUALIFIED_JOB if is_qualified else Precedence.OPEN_JOB
+            return NameMatch(rank, error, is_own=any(row.owner == who.name for row in rows))
         if environment not in ("", found.row.environment):
             return None
         work = await self._info(found)
+        if is_qualified:
+            return NameMatch(Precedence.QUALIFIED_JOB, work)
         return NameMatch(Precedence.ENDED_JOB if work.has_ended else Precedence.OPEN_JOB, work)
 
     async def candidates(self, query: WorkQuery) -> list[WorkInfo]:

@@ -35,6 +35,8 @@ class Precedence(IntEnum):
     STOPPED_APP = auto()
     OTHER = auto()
     ENDED_OTHER = auto()
+    QUALIFIED_JOB = auto()
+    """``OWNER/NAME`` means a job only if it means no workspace."""
 
 
 class NameMatch(NamedTuple):
@@ -43,6 +45,12 @@ class NameMatch(NamedTuple):
     precedence: Precedence
     found: WorkInfo | Error
     """An error, such as for an ambiguous name, is raised only if this match wins."""
+    is_own: bool = False
+    """The error is about work of the person who asks."""
+
+    def belongs_to(self, name: str) -> bool:
+        """Return whether the match is this person's own work."""
+        return self.found.owner == name if isinstance(self.found, WorkInfo) else self.is_own
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

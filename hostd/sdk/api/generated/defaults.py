@@ -86,7 +86,7 @@ DEFAULTS: dict[str, dict[str, object]] = {
     'QueueItems': {'last': 0, 'more': False},
     'SandboxInfo': {'environment': 'main', 'host_id': '', 'ended_at_us': None, 'returncode': None, 'reason': '', 'end': None, 'tunnels': [], 'owner': '', 'notes': []},
     'Schedule': {'cron': None, 'timezone': 'UTC', 'months': 0, 'seconds': 0, 'overlap': 'skip'},
-    'ScheduleInfo': {'is_failing': False},
+    'ScheduleInfo': {'is_failing': False, 'owner': ''},
     'SecretInfo': {'owner': '', 'is_private': False},
     'ServedModelInfo': {'hint': '', 'volume_version': None},
     'SettingEffect': {'deletes': 0, 'text': ''},
