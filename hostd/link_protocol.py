@@ -27,6 +27,9 @@ UPGRADE = "hostd-link/1"
 ID_HEADER = "Hostd-Link"
 GRACE_HEADER = "Hostd-Link-Grace"
 RECEIVED_HEADER = "Hostd-Link-Received"
+DATA_HEADER = "Hostd-Link-Data"
+FIRST_BYTES_MAX = 4_096
+"""The handshake of a new link may carry so many of the stream's first bytes, in base64."""
 EXPIRED_STATUS = 409
 """The answer to a client that comes back after its grace period."""
 

@@ -27,6 +27,8 @@ class MissingRequest(Record, frozen=True, kw_only=True):
     """Which of these does the store lack?"""
 
     digests: Annotated[list[DigestText], Meta(max_length=100_000)]
+    enclosed: Annotated[list[Annotated[bytes, Meta(max_length=64 << 10)]], Meta(max_length=8)] = []
+    """The contents of some of them. If nothing else is missing, they count as uploaded."""
 
 
 class MissingReply(Reply, frozen=True, kw_only=True):

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+from contextlib import closing, suppress
 from typing import TYPE_CHECKING
 
 from hostd.errors import ConnectionError, DockerfileError, Error, ImageBuildError, from_problem
 from hostd.sdk.asking import repeat_steps
-from hostd.sdk.waiting import Wait, finish
+from hostd.sdk.waiting import Wait, consume, finish
 
 if TYPE_CHECKING:
     from hostd.sdk.agents import Agents
@@ -113,22 +114,26 @@ def _follow(
     agents: Agents | None,
 ) -> Steps[str]:
     tail: list[str] = []
-    for event in client.line_steps("POST", path, request):
-        if isinstance(event, Wait):
-            yield event
-            continue
-        observer.building(event, *place)
-        kind = event["kind"]
-        if kind == "agent" and agents is not None:
-            agents.answer(client, event)
-        elif kind == "step":
-            tail = []
-        elif kind == "line":
-            tail = [*tail[1 - TAIL_LINES :], event.get("text", "")]
-        elif kind == "done":
-            return str(event["image_id"])
-        elif kind == "failed":
-            raise _with_output(from_problem(event["problem"]), tail, event.get("build_id"))
+    with closing(client.line_steps("POST", path, request)) as events:
+        for event in events:
+            if isinstance(event, Wait):
+                yield event
+                continue
+            observer.building(event, *place)
+            kind = event["kind"]
+            if kind == "agent" and agents is not None:
+                agents.answer(client, event)
+            elif kind == "step":
+                tail = []
+            elif kind == "line":
+                tail = [*tail[1 - TAIL_LINES :], event.get("text", "")]
+            elif kind == "done":
+                # The connection can serve the next request only if its answer was read to the end.
+                with suppress(Error):
+                    yield from consume(events, lambda _: None)
+                return str(event["image_id"])
+            elif kind == "failed":
+                raise _with_output(from_problem(event["problem"]), tail, event.get("build_id"))
     raise ConnectionError("the log of a build ended without its result")
 
 

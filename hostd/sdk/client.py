@@ -66,6 +66,8 @@ WAIT_S_MAX = 30 * 86_400.0
 """Sockets take no infinite timeout."""
 HEARTBEATS_PER_TIMEOUT = 4
 """A timeout limits silence: during long work a host sends ``100 Continue`` as often as asked."""
+_REPEATABLE_POSTS = ("/api/v1/blobs/missing", "/api/v1/builds", "/api/v1/jobs?dry_run=1")
+"""Like a GET, these do no harm if two hosts get them."""
 
 
 def _final_status_line(sock: socket.socket, reader: BufferedReader) -> Steps[bytes]:
@@ -107,6 +109,32 @@ class _Connection(http.client.HTTPConnection):
             return link.reuse()
         # Readable while nothing was asked: the server has closed it.
         return self.sock is not None and not is_readable(self.sock)
+
+    def render(self, method: str, path: str, body: bytes | None, headers: dict[str, str]) -> bytes:
+        """Begin a request before there is a socket, and return the bytes that must be sent."""
+        pieces: list[bytes] = []
+        self.sock = SimpleNamespace(sendall=pieces.append)
+        try:
+            self.request(method, path, body, headers)
+        finally:
+            self.sock = None
+        return b"".join(pieces)
+
+    def write(
+        self,
+        method: str,
+        path: str,
+        body: Union[bytes, Iterator[bytes], None],
+        headers: dict[str, str],
+    ) -> Steps[None]:
+        """Send a request."""
+        if isinstance(body, bytes) and len(body) > BUFFERED_BYTES_MAX:
+            self.request(method, path, None, {**headers, "Content-Length": str(len(body))})
+            yield from send_all(self.sock, body)
+        elif body is None or isinstance(body, bytes):
+            self.request(method, path, body, headers)
+        else:
+            self.stream(method, path, body, headers)
 
     def stream(
         self, method: str, path: str, body: Iterator[bytes], headers: dict[str, str]
@@ -484,22 +512,19 @@ class Client:
         headers = {**headers, "Hostd-Heartbeat": f"{interval_s:g}"}
         connection = self._take()
         try:
+            first = b""
             if connection.sock is None:
-                connection.sock = self._open(path, min(timeout, REQUEST_TIMEOUT_S))
+                if isinstance(body, (bytes, type(None))) and self._goes_first(method, path, body):
+                    first = connection.render(method, path, body, self._headers(headers))
+                connection.sock = self._open(path, min(timeout, REQUEST_TIMEOUT_S), first)
                 # Not over plain TCP: a tunnel accepts connections also when no host is behind it.
                 self.was_answered |= self._tls is not None or not self._addresses
             connection.sock.settimeout(min(timeout, WAIT_S_MAX))
             if (linked := as_link(connection.sock)) is not None:
                 linked.link.path, linked.link.deadline_s = path, current_deadline_s()
             interrupting.watch(connection.sock)
-            if isinstance(body, bytes) and len(body) > BUFFERED_BYTES_MAX:
-                headers = {**headers, "Content-Length": str(len(body))}
-                connection.request(method, path, None, self._headers(headers))
-                yield from send_all(connection.sock, body)
-            elif body is None or isinstance(body, bytes):
-                connection.request(method, path, body, self._headers(headers))
-            else:
-                connection.stream(method, path, body, self._headers(headers))
+            if not first:
+                yield from connection.write(method, path, body, self._headers(headers))
             response = yield from connection.answer()
             self.was_answered = True
             if warning := response.getheader("Hostd-Warning"):
@@ -529,7 +554,15 @@ class Client:
             return {**headers, "Authorization": f"Bearer {self._token}"}
         return headers
 
-    def _open(self, path: str, timeout_s: float) -> socket.socket:
+    def _goes_first(self, method: str, path: str, body: bytes | None) -> bool:
+        """Return whether a request may travel in the handshake of a new link."""
+        # A proxy could log the header that holds the request, with the token in it.
+        if not (self._token and self._tls is not None and self._tls.is_pinned):
+            return False
+        is_repeatable = method == "GET" or (method == "POST" and path in _REPEATABLE_POSTS)
+        return is_repeatable and len(body or b"") <= BUFFERED_BYTES_MAX
+
+    def _open(self, path: str, timeout_s: float, first: bytes = b"") -> socket.socket:
         """Return a new connection for a request. Over TCP it is a link, if the host has them."""
         if not (self._addresses and self._token):
             return self._connect()
@@ -538,7 +571,7 @@ class Client:
         with self._lock:
             if self._dialer is None or self._dialer.pid != os.getpid():
                 self._dialer = Dialer(self)
-        return self._dialer.connect(path, timeout_s)
+        return self._dialer.connect(path, timeout_s, first)
 
     def _connect(self) -> socket.socket:
         if not self._addresses:

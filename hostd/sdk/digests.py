@@ -47,6 +47,7 @@ class Hashed(NamedTuple):
     """A small file that was read just now comes along, so that an upload need not read it again."""
     was_read: bool
     """False if the digest was remembered. The host then probably has the content."""
+    modified_ns: int
 
 
 class Digests:
@@ -85,10 +86,12 @@ class Digests:
             status = status or os.stat(path)
             if (known := self.known.get(key := _key(path, status))) is not None:
                 self.used[key] = known
-                return Hashed(known, status.st_size, None, was_read=False)
+                return Hashed(
+                    known, status.st_size, None, was_read=False, modified_ns=status.st_mtime_ns
+                )
             started_ns = time.time_ns()
             is_shown = reading is not None and status.st_size >= SHOWN_FROM_BYTES
-            found = _hashed(path, status.st_size, reading if is_shown else None)
+            found = _hashed(path, status, reading if is_shown else None)
         except OSError as error:
             raise InvalidError(
                 f"file {path}: {error.strerror}", file=path, why=error.strerror
@@ -113,20 +116,33 @@ def _is_settled(status: os.stat_result, now_ns: int) -> bool:
     )
 
 
-def _hashed(path: str, expected_bytes: int, reading: Reading | None) -> Hashed:
+def _hashed(path: str, status: os.stat_result, reading: Reading | None) -> Hashed:
+    expected_bytes = status.st_size
     fd = os.open(path, os.O_RDONLY | getattr(os, "O_BINARY", 0))
     try:
         first = os.read(fd, min(expected_bytes, READ_BYTES) + 1)
         sha256, size = hashlib.sha256(first), len(first)
         if size == expected_bytes <= READ_BYTES:
-            return Hashed(f"sha256:{sha256.hexdigest()}", size, first, was_read=True)
+            return Hashed(
+                f"sha256:{sha256.hexdigest()}",
+                size,
+                first,
+                was_read=True,
+                modified_ns=status.st_mtime_ns,
+            )
         transfer = Transfer("read", 1, expected_bytes)
         with nullcontext() if reading is None else reading(transfer):
             transfer.add(size)
             while chunk := os.read(fd, READ_BYTES):
                 sha256.update(chunk)
                 transfer.add(len(chunk))
-        return Hashed(f"sha256:{sha256.hexdigest()}", transfer.done_bytes, None, was_read=True)
+        return Hashed(
+            f"sha256:{sha256.hexdigest()}",
+            transfer.done_bytes,
+            None,
+            was_read=True,
+            modified_ns=status.st_mtime_ns,
+        )
     finally:
         os.close(fd)
 

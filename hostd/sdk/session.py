@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+from contextlib import closing
 from typing import TYPE_CHECKING
 
 from hostd.errors import AlreadyExistsError, ConflictError, Error, InvalidError
@@ -13,6 +14,7 @@ from hostd.sdk.building import build_steps
 from hostd.sdk.calling import Target
 from hostd.sdk.client import Client
 from hostd.sdk.context import environment_of
+from hostd.sdk.early_stream import EarlyStream
 from hostd.sdk.entry_module import bring_script, container_name
 from hostd.sdk.image import DEBIAN_PYTHON
 from hostd.sdk.image_entrypoint import warn_if_unused
@@ -146,11 +148,12 @@ class Session:
             Error: an image cannot be built, a file cannot be read, the host refuses.
         """
         print_notes_of_uncaught_errors()
-        specs = yield from self.prepare()
-        # First the stream, then the app: from its first moment on the app has an owner.
-        self._stream = SteadyStream(
-            self.client, on_logs=self._observer.logs, on_container=self._observer.container
-        )
+        with closing(EarlyStream(self._connect)) as early:
+            if self.client.url:
+                early.begin()
+            specs = yield from self.prepare()
+            # First the stream, then the app: from its first moment on the app has an owner.
+            self._stream = early.take()
         try:
             self._create(specs)
         except BaseException:
@@ -194,9 +197,16 @@ class Session:
             path = f"/api/v1/apps/{self.app_id}/stop"
             self.client.request("POST", path, {"reason": reason}, timeout=STOP_TIMEOUT_S)
         except Error:
-            pass  # The end of the stream stops the app as well.
+            return  # The end of the stream stops the app as well.
+        assert self._stream is not None
+        self._stream.rest()
 
     # --- the steps of start -------------------------------------------------------------------
+
+    def _connect(self) -> SteadyStream:
+        return SteadyStream(
+            self.client, on_logs=self._observer.logs, on_container=self._observer.container
+        )
 
     def _build_images(self) -> Steps[dict[int, str]]:
         """The id of every image in use, by the identity of its Image object."""

@@ -222,6 +222,11 @@ class SteadyStream:
         """Wait until the writer thread has done everything so far, at most this long."""
         self._stream.flush(timeout_s)
 
+    def rest(self) -> None:
+        """Note that the app has stopped, so that nothing depends on the connection any more."""
+        self.revive = None
+        self._stream.rest()
+
     def close(self) -> None:
         """Say good-bye and end all threads; open calls fail."""
         self._fail(ConnectionError("the stream was closed: the app is not running any more"))

@@ -171,6 +171,10 @@ class Stream:
         self.later(reached.set)
         reached.wait(timeout_s)
 
+    def rest(self) -> None:
+        """Note that no work depends on the connection any more."""
+        self._socket.rest()
+
     def close(self) -> None:
         """Say good-bye and end both threads; open calls fail."""
         self._lose(ConnectionError("the stream was closed: the app is not running any more"))

@@ -54,6 +54,11 @@ class TLS:
                     hint="hostctl host access on a host prints what it must be",
                 ) from error
 
+    @property
+    def is_pinned(self) -> bool:
+        """Whether only the cluster's own hosts are trusted, so that no proxy reads the requests."""
+        return bool(self._pin)
+
     def connect(self, address: tuple[str, int], timeout_s: float) -> TLSSocket:
         """A connection to a host that has proved who it is.
 

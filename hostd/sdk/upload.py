@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import hashlib
+import time
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Union
 
+from hostd.errors import Error
 from hostd.sdk.asking import ask
 from hostd.sdk.digests import IN_MEMORY, saved_digests
 from hostd.sdk.transfer import Transfer
+from hostd.sdk.transfer.recent_edits import RecentEdits
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence
@@ -35,6 +38,7 @@ class Contents:
         self._sources: dict[str, Union[str, bytes]] = {}
         self._sizes: dict[str, int] = {}
         self._digests = IN_MEMORY
+        self._edits = RecentEdits()
         self.files: list[str] = []
         """All local files that were described."""
 
@@ -61,11 +65,13 @@ class Contents:
         """Note a piece of content made here; its digest."""
         digest = f"sha256:{hashlib.sha256(data).hexdigest()}"
         self._sources[digest], self._sizes[digest] = data, len(data)
+        self._edits.note(digest, len(data), time.time_ns())
         return digest
 
     def add_file(self, path: str) -> str:
         """Note a local file; its digest."""
-        digest, size, _, _ = self._digests.of(path)
+        digest, size, _, _, modified_ns = self._digests.of(path)
+        self._edits.note(digest, size, modified_ns)
         self._sources[digest], self._sizes[digest] = path, size
         return digest
 
@@ -87,7 +93,7 @@ class Contents:
         Args:
             expected_bytes: the size of the files that the block will describe, for the progress.
         """
-        upload = Upload(client, observer, expected_bytes)
+        upload = Upload(client, observer, expected_bytes, self._edits)
         try:
             yield upload
             for digest, content in self._sources.items():
@@ -112,6 +118,7 @@ class Contents:
             else:
                 found = self._digests.of(entry.local, upload.showing, entry.status)
                 upload.add_file(entry.local, found)
+            self._edits.note(found.digest, found.size_bytes, found.modified_ns)
             record["digest"], record["size_bytes"] = found.digest, found.size_bytes
         elif entry.kind == "symlink":
             record["target"] = entry.target
@@ -125,7 +132,10 @@ class Upload:
     for all of it at once.
     """
 
-    def __init__(self, client: Client, observer: Observer, expected_bytes: int) -> None:
+    def __init__(
+        self, client: Client, observer: Observer, expected_bytes: int, edits: RecentEdits
+    ) -> None:
+        self._edits = edits
         self._client = client
         self._observer = observer
         self._transfer = Transfer("upload", 0, expected_bytes)
@@ -137,7 +147,7 @@ class Upload:
 
     def add_file(self, path: str, found: Hashed) -> None:
         """Take a file that has just been hashed. Waits while too much is on its way."""
-        digest, size, content, was_read = found
+        digest, size, content, was_read, _ = found
         if digest in self._seen:
             self.leave_out(size)
             return
@@ -175,7 +185,10 @@ class Upload:
         rest = [*self._group, *self._later]
         self._group, self._group_bytes, self._later, self._seen = [], 0, [], set()
         for begin in range(0, len(rest), ASK_MAX):
-            if missing := self._missing(rest[begin : begin + ASK_MAX]):
+            sources = rest[begin : begin + ASK_MAX]
+            # On a Unix socket, a round trip costs less than reading the files again.
+            enclosed = self._edits.among(sources) if self._client.url else []
+            if missing := self._missing(sources, enclosed):
                 self._started().send(missing)
         if self._sender is not None:
             self._sender.wait()
@@ -192,10 +205,19 @@ class Upload:
         if self._sender is not None:
             self._sender.close()
 
-    def _missing(self, sources: Sequence[Source]) -> list[Source]:
+    def _missing(self, sources: Sequence[Source], enclosed: Sequence[str] = ()) -> list[Source]:
         """Return those that the host lacks, and take the others out of the progress."""
         asked = {"digests": [each[0] for each in sources]}
-        names = set(ask(self._client, "POST", "/api/v1/blobs/missing", asked)["missing"])
+        if enclosed:
+            asked["enclosed"] = list(enclosed)
+        try:
+            names = set(ask(self._client, "POST", "/api/v1/blobs/missing", asked)["missing"])
+        except Error as error:
+            from hostd.sdk.api import older
+
+            if not enclosed or older.unknown_field(error) != "enclosed":
+                raise
+            return self._missing(sources)
         there_bytes = sum(size for digest, _, size in sources if digest not in names)
         self._transfer.expect(files=len(names), size_bytes=-there_bytes)
         return [each for each in sources if each[0] in names]

@@ -130,6 +130,11 @@ class WebSocket:
         """Answer a ping."""
         self.send([payload], kind=PONG)
 
+    def rest(self) -> None:
+        """Let this process exit before the host has confirmed the end of the link."""
+        if self._link is not None:
+            self._link.rest()
+
     def close(self, code: int = 1000, reason: str = "") -> None:
         """Say good-bye and close; the other side's answer is not waited for."""
         if self._link is not None:

@@ -9,7 +9,7 @@ from aiohttp import web
 
 from hostd.api.links.transport import LinkTransport
 from hostd.errors import ConflictError, InvalidError, NotFoundError
-from hostd.link_protocol import RECEIVED_HEADER, UPGRADE, ProtocolError
+from hostd.link_protocol import DATA, RECEIVED_HEADER, UPGRADE, ProtocolError, frame_head
 from hostd.peer.listener import serve_through
 
 SWEEP_S = 1.0
@@ -30,8 +30,17 @@ class Links:
         self._expired: deque[Key] = deque(maxlen=EXPIRED_MAX)
         self._timer: asyncio.TimerHandle | None = None
 
-    def connect(self, request: web.Request, key: Key, grace_s: float, received: int | None) -> None:
+    def connect(
+        self,
+        request: web.Request,
+        key: Key,
+        grace_s: float,
+        received: int | None,
+        first: bytes = b"",
+    ) -> None:
         """Make the request's connection the carrier of a link. Without a position, the link is new.
+
+        ``first`` begins the stream of a new link. A repeated handshake does not deliver it again.
 
         Raises:
             ConflictError: the link's grace period is over.
@@ -48,6 +57,9 @@ class Links:
             frames = link.state.resume(received or 0)
         except ProtocolError as error:
             raise InvalidError(f"the link cannot be resumed: {error}") from error
+        has_first = known is None and bool(first)
+        if has_first:
+            link.state.feed(frame_head(DATA, len(first)) + first)
         head = (
             f"HTTP/1.1 101 Switching Protocols\r\nUpgrade: {UPGRADE}\r\nConnection: Upgrade\r\n"
             f"{RECEIVED_HEADER}: {link.state.received}\r\n\r\n"
@@ -55,6 +67,8 @@ class Links:
         self._open[key] = link
         with serve_through(request, link if known is None else None) as transport:
             link.attach(transport, head.encode() + frames)
+        if has_first:
+            link.receive(b"")  # Only now does an HTTP server read from the link.
         self._sweep_later()
 
     async def close(self, _app: web.Application) -> None:

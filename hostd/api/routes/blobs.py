@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import hashlib
 from collections.abc import AsyncIterator
+from contextlib import suppress
 from functools import partial
 from typing import Annotated
 
@@ -19,7 +21,14 @@ from hostd.api.route import reply, route, whole_number
 from hostd.api.upload_relay import UploadRelay
 from hostd.control.objects.upload_hosts import UploadHosts
 from hostd.control.objects.values import Sender, Uploads
-from hostd.errors import BlobMissingError, ConnectionError, InvalidError, PermissionDeniedError
+from hostd.control.storage.accounts.upload_quotas import UploadQuotas
+from hostd.errors import (
+    BlobMissingError,
+    ConnectionError,
+    Error,
+    InvalidError,
+    PermissionDeniedError,
+)
 from hostd.fs.streaming.reader import ContentReader
 from hostd.fs.tree import blob_file
 from hostd.ids import Digest, is_digest
@@ -48,12 +57,38 @@ async def show_upload_limits(hosts: UploadHosts) -> UploadLimits:
 
 @route("POST /blobs/missing", grows=True, containers=unguarded)
 async def list_missing(
-    uploads: Uploads, content: ContentAccess, request: web.Request, wanted: MissingRequest
+    uploads: Uploads,
+    content: ContentAccess,
+    quotas: UploadQuotas,
+    request: web.Request,
+    wanted: MissingRequest,
 ) -> MissingReply:
     """Which content must be uploaded."""
+    enclosed = {f"sha256:{hashlib.sha256(each).hexdigest()}": each for each in wanted.enclosed}
+    if enclosed and not enclosed.keys() <= set(wanted.digests):
+        raise InvalidError(
+            "an enclosed file is not among the digests", hint="list the SHA-256 of each one"
+        )
     usable = await content.usable(request, wanted.digests)
     have = await uploads.digests_of(usable.values())
-    return MissingReply(missing=[name for name in wanted.digests if usable.get(name) not in have])
+    missing = [name for name in wanted.digests if usable.get(name) not in have]
+    sender = Sender(author_of(request), partial(warn, request), is_restore=False)
+    stored: set[str] = set()
+
+    async def store(name: str) -> None:
+        # A file that is refused stays missing. Its own upload finds room, or gets the error.
+        with suppress(Error):
+            async with quotas.admitting(sender.owner, len(enclosed[name])):
+                await uploads.store_upload(sender, name, _one_piece(enclosed[name]), None)
+            stored.add(name)
+
+    if enclosed.keys() >= set(missing):  # Otherwise an upload follows, which takes them in a group.
+        await asyncio.gather(*map(store, set(missing)))
+    return MissingReply(missing=[name for name in missing if name not in stored])
+
+
+async def _one_piece(content: bytes) -> AsyncIterator[bytes]:
+    yield content
 
 
 @route("POST /blobs", grows=True, query=(RESTORE,), reply=GroupReply, containers=unguarded)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 import re
 
 from aiohttp import web
@@ -13,7 +14,7 @@ from hostd.api.links.table import LINKS
 from hostd.api.links.transport import LinkTransport
 from hostd.api.route import route, whole_number
 from hostd.errors import InvalidError
-from hostd.link_protocol import ID_HEADER, RECEIVED_HEADER, UPGRADE
+from hostd.link_protocol import DATA_HEADER, ID_HEADER, RECEIVED_HEADER, UPGRADE
 from hostd.peer.listener import is_on_port
 
 
@@ -34,6 +35,10 @@ async def connect_link(request: web.Request) -> web.StreamResponse:
         raise InvalidError(f"the header {ID_HEADER} is not 32 hexadecimal digits", hint=hint)
     position = headers.get(RECEIVED_HEADER)
     received = None if position is None else whole_number(RECEIVED_HEADER, position)
+    try:
+        first = base64.b64decode(headers.get(DATA_HEADER, ""), validate=True)
+    except ValueError:
+        raise InvalidError(f"the header {DATA_HEADER} is not in base64", hint=hint) from None
     key = (identity_of(request).name, link_id)
-    request.app[LINKS].connect(request, key, stated_grace(request), received)
+    request.app[LINKS].connect(request, key, stated_grace(request), received, first)
     return web.Response()  # It is never sent: the connection belongs to the link.

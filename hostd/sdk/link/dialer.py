@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 import errno
 import os
 import threading
@@ -12,7 +13,9 @@ from typing import TYPE_CHECKING, cast
 from hostd.backoff import backoff_s
 from hostd.errors import InvalidError, LinkLostError
 from hostd.link_protocol import (
+    DATA_HEADER,
     EXPIRED_STATUS,
+    FIRST_BYTES_MAX,
     GRACE_HEADER,
     GRACE_S_MAX,
     ID_HEADER,
@@ -80,21 +83,28 @@ class Dialer:
         self._lock = threading.RLock()
         self._is_running = False
 
-    def connect(self, path: str, timeout_s: float) -> socket.socket:
+    def connect(self, path: str, timeout_s: float, request: bytes = b"") -> socket.socket:
         """Return a link, which may still be down, or a plain connection if the host has no links.
+
+        Args:
+            request: is sent with the handshake. It must be safe to repeat, because another host
+                may get it too if the answer to the handshake is lost.
 
         Raises:
             OSError: no host has ever been reached, or all of them refuse connections.
         """
         if time.monotonic() < self._plain_until_s:
-            return self.client._connect()
+            return self._connect_plainly(request)
         link = Link(self)
         link.path = path
+        if request:
+            link.first_request = request
+            link.state.send(memoryview(request))  # What the host does not confirm is sent again.
         try:
             self._open(link, timeout_s)
         except HandshakeRefused:
             self._use_plain_connections()
-            return self.client._connect()
+            return self._connect_plainly(request)
         except OSError as error:
             if self._has_given_up:
                 raise self.failure(link) from error
@@ -162,6 +172,15 @@ class Dialer:
                 raise
             self.reconnect(link)
 
+    def _connect_plainly(self, request: bytes) -> socket.socket:
+        sock = self.client._connect()
+        try:
+            sock.sendall(request)
+        except BaseException:
+            sock.close()
+            raise
+        return sock
+
     def _has_outage(self) -> bool:
         """Return whether any client of this process is waiting for a link to these hosts."""
         lost = (each for each in keeper.open_links() if each.is_down and not each.is_closed)
@@ -180,6 +199,8 @@ class Dialer:
         carriers = link.carriers
         if link.address is not None:
             headers[RECEIVED_HEADER] = str(link.state.received)
+        elif 0 < len(link.first_request) <= FIRST_BYTES_MAX:
+            headers[DATA_HEADER] = base64.b64encode(link.first_request).decode()
         carrier = Carrier(sock, address[0], self.client._headers(headers))
         self._is_reached, self._has_given_up = True, False
         if carriers or link in self._down:

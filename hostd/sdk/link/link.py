@@ -35,6 +35,8 @@ class Link:
         self.address: tuple[str, int] | None = None
         """Where its daemon is. None until the first carrier is attached."""
         self.carrier: Carrier | None = None
+        self.first_request = b""
+        """The beginning of the stream, which the first handshake carries."""
         self.path = ""
         """The path of the latest request, which tells what work depends on the link."""
         self.deadline_s = math.inf
