@@ -9,17 +9,35 @@ from hostd.functions.calls import Input
 from hostd.functions.container import Container
 from hostd.functions.dispatch import Pool
 from hostd.functions.gangs import Ranks
-from hostd.model import FunctionDefinition, FunctionSpec
+from hostd.model import FunctionDefinition, FunctionSpec, VolumeMount
 from hostd.model.allocations import AllocationKind
 from hostd.model.apps import JOB_MODULE
 from hostd.scheduler.bound_to_lab import wish_of
 from hostd.scheduler.reclaim import Holder, Reclaimable, Stage
-from hostd.scheduler.request import AllocationRequest, Constraints, Demand, Tier, volume_ids_of
+from hostd.scheduler.request import (
+    AllocationRequest,
+    Constraints,
+    Demand,
+    Tier,
+    VolumeUse,
+    volume_ids_of,
+)
 
 
 def kind_of(spec: FunctionSpec) -> AllocationKind:
     """``job`` for the function that ``hostctl submit`` makes, else ``function``."""
     return "job" if spec.module == JOB_MODULE else "function"
+
+
+def _weights_of(spec: FunctionSpec) -> tuple[VolumeUse, ...]:
+    """Return the volumes of a served model, so that it wakes on a host that has them.
+
+    Other functions start too quickly to wait until the hosts have said what they have.
+    """
+    if "HOSTD_MODEL_NAME" not in spec.env:
+        return ()
+    mounts = (each for each in spec.mounts if isinstance(each, VolumeMount))
+    return tuple(VolumeUse(each.volume_id, each.sub_path) for each in mounts)
 
 
 def request_of(
@@ -49,6 +67,7 @@ def request_of(
         ),
         cloud=wish_of(spec),
         volume_ids=volume_ids_of(spec.mounts),
+        volumes=_weights_of(spec),
         tier=tier,
         count=spec.size,
         copies=copies,

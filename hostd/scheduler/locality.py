@@ -103,6 +103,8 @@ def wait_of(
     new = [each for each in volumes if now_us < known[each].asked_at_us + KEEP_ROOM_US]
     if any(e.state == "checking" for host_id in possible for e in presences(new, host_id, known)):
         return Wait.KEEPS_ROOM
+    if request.kind == "function":  # A model has a caller waiting, and loads while data arrives.
+        return Wait.NONE
     age_us = now_us - request.submitted_at_us
     may_wait = request.demand.gpu and request.work_class != "urgent" and age_us < wait_s * 1e6
     asked = [each for each in volumes if now_us < known[each].asked_at_us + CHECK_US]

@@ -190,7 +190,9 @@ class Stager:
             return (each for each in unique if each in answers and answers[each].state in states)
 
         held = (key for key, hosts in allocator.awaiting_data.items() if host_id in hosts)
-        urgent = (one for each in self._requests(held) for one in self._sets_of(each.volumes))
+        # A model's volume may hold much more than its weights, so it is not fetched whole.
+        jobs = (each for each in self._requests(held) if each.kind != "function")
+        urgent = (one for each in jobs for one in self._sets_of(each.volumes))
         expected = [
             one
             for each in self._requests(self._expected.get(host_id, ()))

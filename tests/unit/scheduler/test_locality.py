@@ -1,9 +1,12 @@
 """Jobs go where their volumes are, and take no GPU while those travel."""
 
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 
+from hostd.functions.requests import request_of
+from hostd.model import FunctionSpec, VolumeMount
 from hostd.model.staging import Presence
 from hostd.scheduler.forecast import Future
 from hostd.scheduler.locality import Whereabouts
@@ -167,3 +170,28 @@ def test_the_setting_turns_waiting_off():
     lab.allocator.set_rules(replace(lab.allocator.rules, data_wait_s=0))
     lab.train()
     assert lab.waiting == []
+
+
+def wake_model(lab, **fields):
+    spec = FunctionSpec(
+        name="serve",
+        image_id="im-0",
+        env={"HOSTD_MODEL_NAME": "chat"},
+        mounts=[VolumeMount(path="/model", volume_id=DATA.volume_id)],
+    )
+    function = SimpleNamespace(id="fu-0", app_id="ap-0", spec=spec, layers=["im-0"])
+    request = request_of(function, name="chat")
+    lab.train("chat", kind=request.kind, volumes=request.volumes, **fields)
+
+
+def test_a_model_wakes_where_its_weights_are():
+    lab = Lab()
+    wake_model(lab)
+    lab.say(one=ABSENT, two=PRESENT)
+    assert lab.hosts_of("chat") == ["two"]
+
+
+def test_a_model_does_not_wait_for_a_transfer():
+    lab = Lab(one=ABSENT, two=PRESENT)
+    wake_model(lab, constraints=on("one"))
+    assert lab.hosts_of("chat") == ["one"]
