@@ -43,6 +43,7 @@ import psutil
 from benchmarks.measure import daemon, ratio, report, summary, timed
 from hostd.fs import CAS, Fetcher, FileSystem, ImageStore
 from hostd.fs.mounting import mount, unmount
+from hostd.fs.tracing import NoTraces
 from hostd.ids import ImageId
 from hostd.sdk.client import Client
 from tests.daemon_process import shared_data_dir
@@ -149,7 +150,7 @@ class Served:
         return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
 
 
-class Book:
+class Book(NoTraces):
     """Keeps one trace."""
 
     def __init__(self, reads: Sequence[int] = ()) -> None:

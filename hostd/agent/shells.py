@@ -152,6 +152,8 @@ class Shell(InteractiveAttempt, Workload):
         self._lib = Path(os.path.realpath(await self._parts.wait_lib()))
         setup = Setup(
             layers=self._source.layers,
+            function="all shells",
+            records="never",
             environment=request.environment,
             secrets=request.secrets,
             mounts=request.mounts,

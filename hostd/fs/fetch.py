@@ -113,6 +113,8 @@ class Fetcher:
         """They are about to be replaced by more: until then, readers wait for what nobody has."""
         self.on_miss: Callable[[Digest], None] = lambda _d: None
         """Is told of each small blob that a reader waits for."""
+        self.on_read: Callable[[Digest, int | None], None] = lambda _d, _chunk: None
+        """Is told of those too, and of each chunk that is read of an incomplete blob."""
         self._listeners: dict[Digest, list[Callable[[int], None]]] = {}
         """They are told how many bytes of a big blob are here."""
         self._running: dict[_Key, asyncio.Future[Outcome]] = {}
@@ -203,6 +205,7 @@ class Fetcher:
     async def fetch_late(self, d: Digest) -> None:
         """The same, for a reader who waits: the blob is in the layer that the kernel tries next."""
         self.on_miss(d)
+        self.on_read(d, None)
         await self._for_reader(lambda: self.fetch(d))
         await self._in_thread(lambda: self._cas.link_late(d))
 
@@ -452,11 +455,22 @@ class Fetcher:
         if not 0 <= number < len(partial.chunks):
             raise BlobMissingError(f"blob {d} has no chunk {number}", blob=d)
         self.partials.note_read(partial, number)
+        self.on_read(d, number)
         self._ahead.note(d, number, len(partial.chunks))
         if not partial.holds(number):
             await self._for_reader(lambda: self._bring_chunk(d, number))
             if self.arriving(d) is partial:
                 self.partials.note_read(partial, number)
+
+    async def fetch_chunks(self, chunks: Sequence[tuple[Digest, int]]) -> None:
+        """Get chunks before they are read, in this order, as far as the disk has spare room."""
+
+        async def bring(chunk: tuple[Digest, int]) -> None:
+            d, number = chunk
+            if not self._cas.has(d) and number < len(self._partial(d).chunks):
+                await self._bring_ahead(d, number)
+
+        await _in_parallel(bring, chunks, BATCHES_PARALLEL)
 
     def arriving(self, d: Digest) -> PartialBlob | None:
         """What there is of a big blob that this host is fetching: others may have it already."""

@@ -66,7 +66,7 @@ from hostd.fs.stat_ahead import StatAhead
 from hostd.fs.streaming.reader import ContentReader
 from hostd.fs.supervisor import ServerOptions, Supervisor, SupervisorStatistics
 from hostd.fs.survivors import Survivor
-from hostd.fs.tracing import NoTraces, TraceBook, Tracer
+from hostd.fs.tracing import NoTraces, Records, TraceBook, Tracer
 from hostd.fs.tree import Node
 from hostd.ids import Digest, ImageId, new_id
 from hostd.log import get_logger
@@ -457,6 +457,7 @@ class FileSystem:
         *,
         is_shifted: bool = False,
         function: str | None = None,
+        records: Records = "always",
         owner: Owner | None = None,
         follows: bool = False,
         is_durable: bool = False,
@@ -470,6 +471,7 @@ class FileSystem:
                 this host can; ``first_id`` tells.
             function: what will start there. Its first start is traced; for later ones, what that
                 start read is fetched before it is asked for.
+            records: whether that first start gets a recording root (``tracing.py``).
             owner: all files appear to belong to this account; it replaces ``is_shifted``.
             follows: newer files will be put into it while it is mounted (``following/``).
             is_durable: see ``RootFS``.
@@ -491,7 +493,14 @@ class FileSystem:
             way = await self._way(layers)
             if is_shifted and not way.is_hidden and await self._can_shift(way.mode):
                 root = replace(root, first_id=FIRST_ID)
-            mount = partial(self._mount_in_way, root, started, function=function, follows=follows)
+            mount = partial(
+                self._mount_in_way,
+                root,
+                started,
+                function=function,
+                records=records,
+                follows=follows,
+            )
             try:
                 root = await mount(way)
             except _RefusedError as error:
@@ -509,7 +518,14 @@ class FileSystem:
         return root
 
     async def _mount_in_way(
-        self, root: RootFS, started_ns: int, way: _Way, *, function: str | None, follows: bool
+        self,
+        root: RootFS,
+        started_ns: int,
+        way: _Way,
+        *,
+        function: str | None,
+        records: Records,
+        follows: bool,
     ) -> RootFS:
         """Mount a claimed root in one way, and return it with the times of its phases."""
         layers = root.owned_copies or root.images
@@ -523,7 +539,7 @@ class FileSystem:
             if way.mode != "fuse" and any(layer.unhashed for layer in pinned):
                 way = way._replace(data=(self._supervisor.mountpoint / "check", *way.data))
             if function is not None:
-                way, pinned = await self._traced(root, function, way, pinned)
+                way, pinned = await self._traced(root, function, records, way, pinned)
             await self._mount(root, pinned, way)
         phases = {
             "image_index": (ensured - started_ns - mount_ns) // 1000,
@@ -720,15 +736,19 @@ class FileSystem:
         return root
 
     async def _traced(
-        self, root: RootFS, function: str, way: _Way, layers: Sequence[Layer]
+        self, root: RootFS, function: str, records: Records, way: _Way, layers: Sequence[Layer]
     ) -> tuple[_Way, Sequence[Layer]]:
         """Replay what the function's start reads; if that is unknown, have this one noted."""
         if way.mode == "fuse" and layers[-1].path.parents[1] != self._supervisor.mountpoint:
-            return way, layers  # Of the other hostd-fs; its images are few.
+            records = "never"  # Of the other hostd-fs; its images are few.
         if way.mode == "fuse" and root.owner is not None:
-            return way, layers  # A recording would be served from the original's index.
+            records = "never"  # A recording would be served from the original's index.
+        if records == "large" and (way.mode == "fuse" or way.is_hidden):
+            records = "never"  # In these ways, a recording root is slower for all of its life.
         image = root.images[-1]
-        recording = await self._tracer.begin(root.name, image, function, way.mode)
+        recording = await self._tracer.begin(
+            root.name, image, function, way.mode, records=records, is_cold=bool(layers[-1].absent)
+        )
         if recording is None:
             return way, layers
         if way.mode == "fuse":

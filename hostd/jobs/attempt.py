@@ -302,8 +302,8 @@ class JobAttempt(Attempt, Workload):
                 self._lib = Path(os.path.realpath(await parts.wait_lib()))
                 setup = Setup(
                     layers=[*earlier, *job.layers],
-                    # In the lab a trace saves less than it costs a short job.
-                    function=f"job {job.name}" if is_guest(row.host_id) else None,
+                    function=f"job {job.name}",
+                    records="always" if is_guest(row.host_id) else "large",
                     environment=job.environment,
                     secrets=job.program.secrets,
                     mounts=job.program.mounts,

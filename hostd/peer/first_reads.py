@@ -12,13 +12,14 @@ from typing import TYPE_CHECKING, Annotated
 import msgspec
 
 from hostd.errors import ConnectionError, Error, InvalidError
+from hostd.fs.fetching.trace_reads import Reads, without_chunks
 from hostd.fs.recording import READS_MAX
 from hostd.ids import HostId, ImageId
 from hostd.log import get_logger
 
 if TYPE_CHECKING:
     from hostd.fs import FileSystem, ImageStore
-    from hostd.fs.tracing import Reads, TraceBook
+    from hostd.fs.tracing import Related, TraceBook
     from hostd.peer.peers import Peers
 
 log = get_logger(__name__)
@@ -43,7 +44,7 @@ def offer_traces(book: TraceBook, fs: FileSystem, images: ImageStore, peers: Pee
 
     async def find(_guest: HostId, asked: Trace) -> Trace:
         reads, is_own = await book.find(asked.image, asked.function)
-        return Trace(asked.image, asked.function, list(reads), is_own)
+        return Trace(asked.image, asked.function, without_chunks(reads), is_own)
 
     def files_of(image: ImageId) -> set[int]:
         return {nid for _, nid in images.open_index(image).walk()}
@@ -81,7 +82,11 @@ class LabTraces:
 
     async def record(self, image: ImageId, function: str, reads: Reads) -> None:
         """Have the lab keep a trace."""
-        await self._ask(RECORD, Trace(image, function, list(reads)))
+        await self._ask(RECORD, Trace(image, function, without_chunks(reads)))
+
+    async def related(self, image: ImageId, function: str, *, any_name: bool) -> Related:
+        """Return nothing, because a guest may read only the images of its own work."""
+        return ()
 
     async def _ask(self, service: str, trace: Trace) -> Trace:
         if self._peers is None or not (lab := self._peers.lab):

@@ -31,6 +31,7 @@ from hostd.errors import (
     Error,
     ResourceExhaustedError,
 )
+from hostd.fs.tracing import Records
 from hostd.ids import Digest, ImageId
 from hostd.log import get_logger
 from hostd.model import Mount
@@ -72,6 +73,8 @@ class Setup:
     layers: Sequence[ImageId]
     is_shifted: bool = False
     function: str | None = None
+    """The name of its trace, by which a cold host fetches ahead."""
+    records: Records = "always"
     environment: str = "main"
     secrets: Sequence[str] = ()
     mounts: Sequence[Mount] = ()
@@ -392,6 +395,7 @@ class Allocation:
             setup.layers,
             is_shifted=setup.is_shifted,
             function=setup.function,
+            records=setup.records,
             owner=access.owner,
             is_durable=setup.is_durable,
         )

@@ -66,6 +66,8 @@ class SandboxStart(Workload):
         has_allowlist = request.cidr_allowlist is not None or request.domain_allowlist is not None
         setup = Setup(
             layers=[sandbox.image],
+            function="all sandboxes",
+            records="never",
             is_shifted=sandbox.may_shift and self._runtime.program.joins_user_namespaces,
             environment=request.environment,
             secrets=request.secrets,

@@ -17,6 +17,10 @@ from hostd.store.reading import Reader
 
 TRACES_PER_IMAGE_MAX = 64
 """The oldest ones of an image go first."""
+RELATED_MAX = 3
+"""A host fetches the index of another image for each related trace."""
+CHUNKS_SCHEMA = 6
+"""From this schema on, a trace may also name chunks (``fs/fetching/trace_reads.py``)."""
 
 TABLES = """
 CREATE TABLE traces (
@@ -91,3 +95,14 @@ class Traces:
             )
             for row in rows
         ]
+
+    async def related(
+        self, image_id: ImageId, function: str, *, any_name: bool
+    ) -> list[tuple[ImageId, tuple[int, ...]]]:
+        """Return the newest other traces with their images. Those of the same name come first."""
+        rows = await self._reader.rows(
+            "SELECT image_id, reads FROM traces WHERE (image_id, function) != (?, ?)"
+            " AND (? OR function = ?) ORDER BY function = ? DESC, at_us DESC LIMIT ?",
+            (image_id, function, any_name, function, function, RELATED_MAX),
+        )
+        return [(row[0], msgspec.json.decode(row[1], type=tuple[int, ...])) for row in rows]

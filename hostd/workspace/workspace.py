@@ -370,6 +370,8 @@ class Workspace(InteractiveAttempt, Workload):
         changes = [await fs.plain_image(saved.root)] if saved.root else []
         setup = Setup(
             layers=[*changes, ImageId(request.image_id)],
+            function="all workspaces",
+            records="never",
             environment=request.environment,
             secrets=request.secrets,
             mounts=request.mounts,

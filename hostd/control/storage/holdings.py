@@ -6,11 +6,14 @@ from collections.abc import Sequence
 from typing import Final
 
 from hostd.clock import Clock
+from hostd.fs.fetching.trace_reads import without_chunks
 from hostd.fs.garbage import UPLOADS_KEPT_S, Needed
+from hostd.fs.tracing import Related
 from hostd.functions.service import Scheduler
 from hostd.ids import ImageId
 from hostd.peer.storage.lab_inventory import NeededWithGuesses
 from hostd.store import RecordTrace, Store
+from hostd.store.traces import CHUNKS_SCHEMA
 
 UPLOADS_KEPT_US: Final = int(UPLOADS_KEPT_S * 1e6)
 WHEELS_KEPT_US: Final = 30 * 24 * 3600 * 1_000_000
@@ -33,11 +36,17 @@ class StoredTraces:
 
     async def record(self, image: ImageId, function: str, reads: Sequence[int]) -> None:
         """Keep a trace."""
+        if not self._store.all_hosts_know(CHUNKS_SCHEMA):
+            reads = without_chunks(reads)
         command = RecordTrace(
             image_id=image, function=function, reads=tuple(reads), at_us=self._clock.wall_us()
         )
         # Only speed depends on it: a host that stops with all others must not wait for them.
         await self._store.propose(command, timeout_s=2)
+
+    async def related(self, image: ImageId, function: str, *, any_name: bool) -> Related:
+        """Return a few other traces that may name the same blobs."""
+        return await self._store.traces.related(image, function, any_name=any_name)
 
 
 class StateRoots:

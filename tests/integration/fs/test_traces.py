@@ -6,10 +6,12 @@ import asyncio
 import os
 from collections.abc import Sequence
 from pathlib import Path
+from unittest import mock
 
 import pytest
 
 from hostd.fs import CAS, DirectorySource, ImageStore
+from hostd.fs.chunks import CHUNK_BYTES
 from hostd.ids import ImageId
 from tests.integration.fs.fs_host import Host, until
 
@@ -24,10 +26,14 @@ class Book:
 
     async def find(self, image: ImageId, function: str) -> tuple[Sequence[int], bool]:
         own = self.kept.get((image, function))
-        return own or next(iter(self.kept.values()), ()), own is not None
+        others = (reads for key, reads in self.kept.items() if key[0] == image)
+        return own or next(others, ()), own is not None
 
     async def record(self, image: ImageId, function: str, reads: Sequence[int]) -> None:
         self.kept[image, function] = reads
+
+    async def related(self, image, function, *, any_name):
+        return [(key[0], reads) for key, reads in self.kept.items() if key != (image, function)]
 
 
 @pytest.fixture
@@ -98,3 +104,69 @@ async def test_function_without_a_trace_gets_the_images_and_is_recorded(
         await read(root.path, "01")
         await fs.unmount_rootfs(root)
     assert names_of(here, image, book.kept[image, "f"]) == [b"/01"]
+
+
+async def test_a_cold_hosts_misses_are_fetched_ahead_for_the_next_image(
+    tmp_path, many, mode, monkeypatch
+):
+    for module in ("tracing", "fetching.trace_reads"):
+        monkeypatch.setattr(f"hostd.fs.{module}.LIBRARY_BYTES_MAX", 16 << 20)
+    builder, first, second = (new_host(tmp_path / name) for name in "abc")
+    image = builder.save(many)
+    (many / "0-one-more-package").write_bytes(os.urandom(2_000))
+    later = builder.save(many)
+    book = Book()
+    options = {"traces": book, "sources": [DirectorySource(builder.cas.objects)]}
+    used = [f"{number:02}" for number in range(40)]
+
+    def start(root):
+        for name in used:
+            assert (root / name).read_bytes() == (many / name).read_bytes()
+        with (root / "library").open("rb", buffering=0) as file:
+            return os.pread(file.fileno(), 100, 2 * CHUNK_BYTES + 8_192)
+
+    async with first.running(mode, **options) as fs:
+        root = await fs.mount_rootfs("root", [image], function="work", records="never")
+        await asyncio.to_thread(start, root.path)
+        await fs.unmount_rootfs(root)
+        await until(lambda: len(book.kept.get((image, "work"), ())) == len(used) + 2)
+        assert fs.statistics().fetch.batches == 0
+
+    async with second.running(mode, **options) as fs:
+        root = await fs.mount_rootfs("root", [later], function="work", records="never")
+        wanted = [second.blob_of(later, f"/{name}".encode()) for name in used]
+        await until(lambda: all(map(second.cas.has, wanted)) and fs.statistics().fetch.chunks)
+        await until(lambda: not fs.statistics().fetch.running)
+        before = fs.statistics().fetch
+        assert (before.batches, before.chunks) == (1, 1)
+        assert await asyncio.to_thread(start, root.path) == start(many)
+        assert fs.statistics().fetch == before
+        await fs.unmount_rootfs(root)
+
+
+@pytest.mark.parametrize("records", ["large", "never"])
+async def test_a_host_that_has_a_small_image_looks_for_no_trace(tmp_path, many, records):
+    here, book = new_host(tmp_path / "here"), mock.AsyncMock()
+    image = here.save(many)
+    async with here.running("auto", traces=book, sources=[DirectorySource(here.cas.objects)]) as fs:
+        root = await fs.mount_rootfs("root", [image], function="work", records=records)
+        await read(root.path, "01")
+        await fs.unmount_rootfs(root)
+    assert not book.find.called
+    assert not book.record.called
+
+
+async def test_only_the_first_jobs_of_a_large_image_are_recorded(tmp_path, many, monkeypatch):
+    monkeypatch.setattr("hostd.fs.tracing.LARGE_IMAGE_BYTES", 1 << 20)
+    here, book = new_host(tmp_path / "here"), Book()
+    image = here.save(many)
+    async with here.running(
+        "erofs", traces=book, sources=[DirectorySource(here.cas.objects)]
+    ) as fs:
+        for name in "aabcdef":
+            root = await fs.mount_rootfs(
+                os.urandom(4).hex(), [image], function=name, records="large"
+            )
+            await read(root.path, "01")
+            await fs.unmount_rootfs(root)
+    assert [name for _, name in book.kept] == list("abcd")

@@ -126,3 +126,11 @@ async def test_an_id_in_a_users_text_is_only_a_guess(store, name, env):
 def test_a_record_refers_to_its_images_and_not_to_those_in_its_variables():
     record = f'{{"layers": ["{A}"], "env": {{"IMAGE": "{B}"}}, "workdir": "/s{C}"}}'
     assert mentions._references_of([(record.encode(),)]) == {A}
+
+
+async def test_related_traces_have_the_same_name_unless_any_will_do(store: Store) -> None:
+    for at_us, name in enumerate("fg", 1):
+        await store.propose(RecordTrace(image_id=A, function=name, reads=(at_us,), at_us=at_us))
+    assert await store.traces.related(B, "f", any_name=False) == [(A, (1,))]
+    assert await store.traces.related(B, "f", any_name=True) == [(A, (1,)), (A, (2,))]
+    assert await store.traces.related(A, "f", any_name=True) == [(A, (2,))]
