@@ -27,6 +27,7 @@ from hostd.store.images import Images
 from hostd.store.job_records import JobAttemptRow, JobRecords, JobRow, TaskRow
 from hostd.store.objects import ObjectRow, Objects
 from hostd.store.sandboxes import SandboxRecords
+from hostd.store.stalls import WAIT_S
 from hostd.store.volumes import Volumes
 
 if TYPE_CHECKING:
@@ -226,10 +227,10 @@ class GuestStore(Store):
         self.sandboxes = _Sandboxes(self._reader, lab)
         self.images = _Images(self._reader, lab)
 
-    async def propose(self, command: Change, *, timeout_s: float = 10) -> object:
+    async def propose(self, command: Change, *, timeout_s: float | None = None) -> object:
         """Have the leader check and propose it; PermissionDeniedError, else as ``Store``."""
         request = Request("propose", domains.encode(command).decode())
-        return await self._lab.ask(request, Any, timeout_s)
+        return await self._lab.ask(request, Any, timeout_s or WAIT_S)
 
-    async def barrier(self, *, timeout_s: float = 10) -> None:
+    async def barrier(self, *, timeout_s: float | None = None) -> None:
         """Nothing here can be behind: the leader answers each query after its own barrier."""

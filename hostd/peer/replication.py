@@ -31,6 +31,7 @@ class LogTransport:
         self._peers = peers
         self._receiver: Receiver | None = None
         self._channels: dict[str, Channel] = {}
+        self._senders: list[str] = []
         peers.serve(FRAMES, self._take_frames, at_once=True)
         peers.serve(SNAPSHOT, self._take_snapshot, at_once=True)
 
@@ -75,9 +76,16 @@ class LogTransport:
 
     async def _take_frames(self, channel: Channel) -> None:
         member = self._peers.member_of(channel.host_id)
-        async for frame in channel:
-            if self._receiver is not None:
+        if self._receiver is None:
+            return
+        self._senders.append(member)
+        self._receiver.note_connected(frozenset(self._senders))
+        try:
+            async for frame in channel:
                 self._receiver.receive(member, frame)
+        finally:
+            self._senders.remove(member)
+            self._receiver.note_connected(frozenset(self._senders))
 
     async def _take_snapshot(self, channel: Channel) -> None:
         async def pieces() -> AsyncIterator[bytes]:

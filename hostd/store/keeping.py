@@ -13,6 +13,8 @@ from hostd.store.store import Store
 log = get_logger(__name__)
 
 CHECK_S = 1.0
+UNWELL_LEADER_S = 45.0
+"""A leader that still writes, but has been unwell for so long, hands over to a healthy voter."""
 
 
 async def keep_members(
@@ -48,11 +50,16 @@ async def tend_members(store: Store, hosts: Sequence[str], workers: Collection[s
         await store.transfer_leadership()  # A removed host, or a worker, must not lead.
         return True
     states = await store.member_states()
+    healthy = [e.member for e in states if e.is_well and e.member not in store.unwell_s]
+    successors = staying.intersection(view.membership.voters, healthy)
+    if successors and store.unwell_s.get(view.member, 0) >= UNWELL_LEADER_S:
+        await store.transfer_leadership(min(successors))
+        return True
     new = next_membership(
         view.membership,
         hosts=hosts,
         silent_s={each.member: each.silent_s for each in states},
-        caught_up={each.member for each in states if each.is_well},
+        caught_up=healthy,
         leader=view.member,
         workers=workers,
         on_etcd=store.engine == "etcd",

@@ -9,6 +9,7 @@ that has missed one, and is followed by a pause in which the waiting commands ar
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Collection
 
 from hostd.clock import Clock
 from hostd.errors import ConflictError, TimeoutError
@@ -25,11 +26,14 @@ HINT = "`hostctl cluster members` shows which members vote, and how well they ke
 class LeadershipTransfer:
     """One request to move the leadership. ``begin`` and ``advance`` run in the replica's thread."""
 
-    def __init__(self, replica: Replica, clock: Clock, member: str) -> None:
+    def __init__(
+        self, replica: Replica, clock: Clock, member: str, unwell: Collection[str]
+    ) -> None:
         """Prepare a transfer to this member, or to any other voter if it is empty."""
         self._replica = replica
         self._clock = clock
         self._member = member
+        self._unwell = unwell
         self._offers: Counter[str] = Counter()
         self._next_offer_us = 0
         self._obstacle = "the leader is still writing to its own disk"
@@ -69,8 +73,9 @@ class LeadershipTransfer:
             f"the leadership did not move within {timeout_s:g} s: {self._obstacle}", hint=HINT
         )
 
-    def _rank(self, state: MemberState) -> tuple[int, int, float]:
-        return self._offers[state.member], state.behind, state.silent_s
+    def _rank(self, state: MemberState) -> tuple[int, bool, int, float]:
+        is_unwell = state.member in self._unwell
+        return self._offers[state.member], is_unwell, state.behind, state.silent_s
 
     def _candidates(self) -> list[MemberState]:
         core = self._replica.core

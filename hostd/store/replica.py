@@ -31,7 +31,18 @@ from hostd.log import get_logger
 from hostd.store import snapshot
 from hostd.store.change import Change
 from hostd.store.disk import LOG_ROWS_KEPT, LOG_ROWS_MAX, Disk, Outcome
-from hostd.store.raft import Entry, Log, Membership, Message, Raft, Ready, RefusedError, Role
+from hostd.store.raft import (
+    Append,
+    Busy,
+    Entry,
+    Log,
+    Membership,
+    Message,
+    Raft,
+    Ready,
+    RefusedError,
+    Role,
+)
 from hostd.store.raft.requests import Request, Requests
 
 log = get_logger(__name__)
@@ -47,6 +58,8 @@ SILENT_S = 2.0
 """A member that is less behind, and was heard since, is well."""
 RETRY_S = 0.25
 """A member whose disk is full says nothing and tries its write again after so long."""
+DELAY_KEPT_S = 60.0
+"""A slow write counts as this disk's speed for so long, plus twice its own duration."""
 
 T = TypeVar("T")
 
@@ -180,9 +193,14 @@ class Replica:
         self._changes: list[tuple[int, int, Future[None]]] = []  # of members: (index, term, …)
         self._view: ClusterView | None = None
         self._strangers: set[str] = set()
-        self._is_alone = False
+        self.is_alone = False
         """The core's ``is_alone`` after the last work; the short way does not change it."""
         self._tick_at_us = 0
+        self._busy_since_us: int | None = None
+        self._voter_stalled_until_us = 0
+        self._delay_until_us = 0
+        self.is_stall_announced = False
+        """The event loop is telling the others that this thread waits for the disk."""
         self._heard: dict[str, tuple[int, int]] = {}  # as leader: (heartbeat, when) of each member
         # Guards the four below; the thread waits on it. Held for list operations only.
         self._wake = threading.Condition()
@@ -249,6 +267,38 @@ class Replica:
         job.abandon(ConnectionError("the store is closed"))
         return job.future
 
+    def stalled_s(self) -> float:
+        """Return how long the thread has been at its present write, or 0 if it is idle."""
+        since_us = self._busy_since_us
+        return 0 if since_us is None else (self._clock.monotonic_us() - since_us) / 1e6
+
+    def is_voter_stalled(self) -> bool:
+        """Return whether another voter has just said that it waits for its disk."""
+        return self._clock.monotonic_us() < self._voter_stalled_until_us
+
+    def busy_frames(self) -> list[tuple[str, bytes]]:
+        """Return the frames that announce a stall. Nobody waits for a learner's disk."""
+        view = self._view
+        if view is None or not (view.is_leader or view.member in view.membership.voters):
+            return []
+        frame = _encoder.encode((self.disk.epoch, self.core.busy(self.stalled_s())))
+        return [(member, frame) for member in view.membership.everyone if member != view.member]
+
+    def term_led_by_sender(self, frame: bytes) -> int:
+        """Return the term of a leader's frame, or 0 for any other frame."""
+        try:
+            epoch, message = _decoder.decode(frame)
+        except msgspec.DecodeError:
+            return 0
+        return message.term if isinstance(message, Append) and epoch == self.disk.epoch else 0
+
+    def note_delay(self, delay_s: float) -> None:
+        """Note that a write to this disk has taken so long, and remember the slowest recent one."""
+        now_us = self._clock.monotonic_us()
+        if delay_s >= self.core.own_delay_s or now_us > self._delay_until_us:
+            self.core.own_delay_s = delay_s
+            self._delay_until_us = now_us + round((DELAY_KEPT_S + 2 * delay_s) * 1e6)
+
     def close(self) -> None:
         """Write what is queued, if nobody else is needed for it, and end the thread."""
         with self._wake:
@@ -275,6 +325,8 @@ class Replica:
         except Exception as error:  # the thread's root: callers must hear of it
             log.exception("the store stopped")
             self._fail(InternalError(f"the store stopped: {error!r}"))
+        finally:
+            self._busy_since_us = None
 
     def _fail(self, error: Error) -> None:
         with contextlib.suppress(InvalidStateError):
@@ -294,10 +346,12 @@ class Replica:
 
     def _round(self) -> bool:
         """Wait for something and do it; False at the end."""
+        self._busy_since_us = None
         batch, frames, jobs = self._take()
+        self._busy_since_us = self._clock.monotonic_us()
         if not (batch or frames or jobs) and self._closing:
             return False
-        if batch and self._is_alone and not (frames or jobs):
+        if batch and self.is_alone and not (frames or jobs):
             self._commit_alone(batch)
             return True
         for sender, frame in frames:
@@ -325,7 +379,7 @@ class Replica:
 
     def _idle_s(self) -> float | None:
         """How long nothing can happen by itself; None: for ever, a lone member needs no clock."""
-        if self._is_alone:
+        if self.is_alone:
             return None
         return max(0, self._tick_at_us - self._clock.monotonic_us()) / 1e6
 
@@ -369,6 +423,8 @@ class Replica:
             return
         if epoch != self.disk.epoch and not self._adopt_epoch(sender, epoch):
             return
+        if isinstance(message, Busy):
+            self._voter_stalled_until_us = self._clock.monotonic_us() + round(SILENT_S * 1e6)
         if isinstance(message, Request):
             self.requests.step(sender, message)
         else:
@@ -401,6 +457,8 @@ class Replica:
             applied = self._store(ready, retries=retries)
             if applied is None:
                 return
+            self.note_delay(self.stalled_s())
+            self._busy_since_us = self._clock.monotonic_us()
             self.core.stored()
             self._answer(applied, self._clock.monotonic_us() - started_us)
             self._send(ready.late)
@@ -411,7 +469,7 @@ class Replica:
                 self.core.snapshot_begun(member, self.disk.applied)
                 self._listener.snapshot_wanted(member)
             self._forget_log()
-        self._is_alone = self.core.is_alone
+        self.is_alone = self.core.is_alone
         self._show()  # First: who waits for a change of the members must find it in the view.
         self._release_barriers()
 

@@ -14,9 +14,9 @@ import os
 import random
 import threading
 import time
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from concurrent.futures import Future
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Self, TypeVar
 
@@ -100,6 +100,7 @@ from hostd.store.schedules import Schedules
 from hostd.store.schema import SCHEMA_VERSION
 from hostd.store.secrets import Secrets
 from hostd.store.shares import Shares
+from hostd.store.stalls import BEAT_S, WAIT_S, StallWatch
 from hostd.store.traces import Traces
 from hostd.store.transport import Transport
 from hostd.store.unix_accounts import UnixAccounts
@@ -229,6 +230,9 @@ class Store:
         chance = random.Random(os.urandom(16))
         self._clock = clock
         self._replica = self._make_replica(clock, chance.randrange)
+        self._stalls = StallWatch(self._replica, self._send, lambda: self.all_hosts_know(6))
+        self.unwell_s: Mapping[str, float] = {}
+        """For how long these members have had a disk that stalls or fails."""
         if transport is not None:
             self.connect(transport)
         self._replica.start()
@@ -347,6 +351,15 @@ class Store:
         """Take the lead, too, when there is none."""
         self._replica.call(lambda: self._replica.set_standing(stands=True))
 
+    def note_unwell(self, unwell_s: Mapping[str, float]) -> None:
+        """Let elections and transfers of the leadership prefer other members than these."""
+        self.unwell_s = unwell_s
+        self._replica.core.is_unwell = self.identity in unwell_s
+
+    def note_disk_delay(self, delay_s: float) -> None:
+        """Note how long a probe of the state's disk has taken, or has been waiting."""
+        self._replica.note_delay(delay_s)
+
     async def close(self) -> None:
         """Hand the leadership over, write what is queued, close the file. Idempotent."""
         await self._hand_over()
@@ -358,14 +371,17 @@ class Store:
                 await self.transfer_leadership(timeout_s=HAND_OVER_S)
 
     async def _close_files(self) -> None:
+        self._stalls.close()
         await asyncio.to_thread(self._replica.close)
         await self._reader.close()
         await asyncio.to_thread(self._disk.close)
 
     # --- proposing ------------------------------------------------------------------------------
 
-    async def propose(self, command: Change, *, timeout_s: float = 10) -> object:
+    async def propose(self, command: Change, *, timeout_s: float | None = None) -> object:
         """Make a command durable and apply it; what its domain answered.
+
+        Without ``timeout_s`` it waits for stalled disks, within the limits of ``stalls.py``.
 
         Raises:
             Error: the state machine rejected it (NotFoundError, …); nothing changed.
@@ -376,18 +392,27 @@ class Store:
             InternalError: the store stopped; see ``failure``.
         """
         proposal = self._enqueue(command)
+        began_s = self._loop.time()
         try:
-            async with asyncio.timeout(timeout_s):
-                return await proposal.future
+            return await self._wait(proposal.future, timeout_s)
         except BaseException as error:
             is_late = isinstance(error, builtins.TimeoutError) and not isinstance(error, Error)
+            waited_s = timeout_s or round(self._loop.time() - began_s)
             withdrawn = self._withdraw(proposal)
             if not withdrawn and (is_late or isinstance(error, asyncio.CancelledError)):
                 given_up = self._replica.call(lambda: self._replica.give_up(proposal))
                 withdrawn = is_late and await self._is_given_up(given_up)
             if is_late:
-                raise self._late(command, timeout_s, withdrawn=withdrawn) from None
+                raise self._late(command, waited_s, withdrawn=withdrawn) from None
             raise
+
+    async def _wait(self, answer: Awaitable[T], timeout_s: float | None) -> T:
+        if timeout_s is not None:
+            async with asyncio.timeout(timeout_s):
+                return await answer
+        async with asyncio.timeout(WAIT_S) as deadline:
+            with self._stalls.extending(deadline):
+                return await answer
 
     async def propose_once(self, command: Change, request_id: str, answer: object = None) -> object:
         """``propose``, and keep the answer to a request that may be repeated (``once.py``).
@@ -482,7 +507,7 @@ class Store:
             else:
                 await changed.wait()
 
-    async def barrier(self, *, timeout_s: float = 10) -> None:
+    async def barrier(self, *, timeout_s: float | None = None) -> None:
         """Wait until everything that was acknowledged anywhere can be read here.
 
         Raises:
@@ -491,10 +516,17 @@ class Store:
         done: Future[None] = Future()
         self._replica.call(lambda: self._replica.barrier(done))
         try:
-            async with asyncio.timeout(timeout_s):
-                await asyncio.wrap_future(done)
+            await self._wait(asyncio.wrap_future(done), timeout_s)
         except builtins.TimeoutError:
-            raise TimeoutError(f"no majority of the voters answered within {timeout_s} s") from None
+            raise self._late_read("no majority of the voters answered", timeout_s) from None
+
+    def _late_read(self, what: str, timeout_s: float | None) -> TimeoutError:
+        if (stalled_s := self._replica.stalled_s()) >= WITHDRAW_S:
+            return TimeoutError(
+                f"the disk of {self._disk.path} has not answered for {stalled_s:.0f} s",
+                hint="hostctl status names the disks that stall",
+            )
+        return TimeoutError(f"{what} within {timeout_s or WAIT_S:g} s")
 
     async def change_members(
         self, previous_index: int, new: Membership, *, timeout_s: float = 10
@@ -527,7 +559,7 @@ class Store:
             ConflictError: this host does not lead, there is no such voter, or a third one won.
             TimeoutError: no successor was elected in time. The message says why.
         """
-        transfer = LeadershipTransfer(self._replica, self._clock, member)
+        transfer = LeadershipTransfer(self._replica, self._clock, member, self.unwell_s)
         try:
             async with asyncio.timeout(timeout_s):
                 await self._ask(self._replica.call(transfer.begin))
@@ -556,6 +588,16 @@ class Store:
     def receive(self, sender: str, frame: bytes) -> None:
         """Take a frame of another member."""
         self._replica.receive(sender, frame)
+        if self._failure is None and self._replica.stalled_s() < BEAT_S:
+            return
+        # The thread reads nothing, and this host must neither act as a deposed leader nor ask one.
+        term = self._replica.term_led_by_sender(frame)
+        if term > self._view.term:
+            self._show(replace(self._view, leader=sender, term=term))
+
+    def note_connected(self, members: frozenset[str]) -> None:
+        """Note whose frames can arrive."""
+        self._replica.core.connected = members
 
     async def receive_snapshot(self, sender: str, chunks: AsyncIterator[bytes]) -> None:
         """Take a copy of the leader's state.
@@ -624,6 +666,8 @@ class Store:
                 self._transport.send(member, frame)
 
     def _show(self, view: ClusterView) -> None:
+        if view.term < self._view.term:  # ``receive`` has seen a later leader than the thread.
+            view = replace(view, leader=self._view.leader, term=self._view.term)
         if view.leader != self._view.leader and len(view.membership.everyone) > 1:
             log.info("leader changed", leader=view.leader or None, term=view.term)
         self._view = view

@@ -26,6 +26,10 @@ class Receiver(Protocol):
         """Take a frame from a member whose identity the transport has verified. Never waits."""
         ...
 
+    def note_connected(self, members: frozenset[str]) -> None:
+        """Note whose frames can arrive. The store waits longer for these before an election."""
+        ...
+
     async def receive_snapshot(self, sender: str, chunks: AsyncIterator[bytes]) -> None:
         """Take a copy of the leader's state; returns when it is in place (or was not wanted).
 

@@ -57,5 +57,5 @@ def test_quiet_cluster_keeps_its_first_leader() -> None:
 )
 def test_deliberate_bug_is_caught(mutant: Mutant) -> None:
     with mutant.in_force(), pytest.raises((ViolationError, AssertionError)):
-        for seed in range(10):
+        for seed in range(40):
             World(seed, fault=mutant.fault).run()

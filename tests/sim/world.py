@@ -2,7 +2,7 @@
 
 Members are the real cores and request carriers of ``hostd.store.raft`` on simulated disks. The world
 loses, delays, reorders and repeats messages, cuts links (also one way), pauses and kills members,
-cuts the power of all, changes members, moves the leadership, drops logs and sends snapshots. Each
+stalls their disks, cuts the power of all, changes members, moves the leadership, drops logs and sends snapshots. Each
 seed draws its own mix (swarm testing). After every step the invariants are checked:
 
 - one leader per term, and it has every committed entry;
@@ -44,6 +44,8 @@ class Mix:
     slow: float = 0.02
     """Probability of a delay fifty times as long: these messages arrive out of order."""
     disk_ms: float = 1.0
+    stalls: float = 0.0
+    """Probability that a sync takes up to five seconds."""
     cuts: float = 0.3
     pauses: float = 0.1
     crashes: float = 0.2
@@ -78,6 +80,7 @@ class Mix:
             commands=rate(5, 30, 80),
             reads=rate(0, 10),
             kept=chance.choice((2, 20, 1000)),
+            stalls=rate(0, 0, 0.005, 0.03),
         )
 
 
@@ -129,6 +132,9 @@ class Member:
         self.is_up = False
         self.is_paused = False
         self.epoch = 0
+        self.sync_ms = 0.0
+        """What each sync of this member takes in addition."""
+        self.writing_since = 0.0
         self.inbox: list[tuple[str, Any]] = []
         self.writing: Ready | None = None
         self.start()
@@ -161,6 +167,10 @@ class Member:
         if not self.is_up or epoch != self.epoch:
             return
         self.world.after(TICK_MS, self._tick, epoch)
+        stalled_ms = self.world.now - self.writing_since
+        if self.writing is not None and not self.is_paused and stalled_ms > 2 * TICK_MS:
+            others = [each for each in self.core.membership.everyone if each != self.name]
+            self._send([(each, self.core.busy(stalled_ms / 1000)) for each in others])
         if self.writing is None and not self.is_paused:
             self.core.tick()
             self.requests.tick()
@@ -193,7 +203,8 @@ class Member:
         if self.world.fault == "answers first":
             self._send(ready.late)
         must_sync = bool(ready.entries) or ready.is_vote_new
-        took = self.world.chance.expovariate(1 / self.world.mix.disk_ms) if must_sync else 0.01
+        took = self.sync_ms + self.world.draw_sync_ms() if must_sync else 0.01
+        self.writing_since = self.world.now
         self.world.after(took, self._written, (self.epoch, ready, must_sync))
 
     def _written(self, write: tuple[int, Ready, bool]) -> None:
@@ -210,6 +221,7 @@ class Member:
         self._apply(ready.committed)
         if must_sync:
             disk.synced = disk.applied
+            self.core.own_delay_s = (self.world.now - self.writing_since) / 1000
         self.writing = None
         self.core.stored()
         self.world.check_leader(self)
@@ -320,6 +332,11 @@ class World:
     def after(self, delay_ms: float, action: Callable[[Any], None], argument: Any) -> None:
         self.count += 1
         heapq.heappush(self.events, (self.now + delay_ms, self.count, action, argument))
+
+    def draw_sync_ms(self) -> float:
+        if self.mix.stalls and not self.is_calm and self.chance.random() < self.mix.stalls:
+            return self.chance.uniform(200, 5_000)
+        return self.chance.expovariate(1 / self.mix.disk_ms)
 
     def send(self, sender: str, receiver: str, message: Any) -> None:
         mix, chance = self.mix, self.chance

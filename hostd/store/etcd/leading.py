@@ -16,6 +16,7 @@ from hostd.store.etcd.keys import PART_BYTES, Batch, Head, Keys, Leader
 from hostd.store.etcd.replica import EtcdReplica
 from hostd.store.raft import Entry
 from hostd.store.replica import BATCH_MAX
+from hostd.store.stalls import STALL_WAIT_S
 
 log = get_logger(__name__)
 
@@ -143,8 +144,9 @@ class Term:
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(LEASE_S + GRACE_S) as end:
                 while True:
-                    # A host whose disk is full or hangs must not keep the lead.
-                    await asyncio.wrap_future(self._replica.feed(lambda: None))
+                    if not self._may_keep_lead():
+                        await asyncio.sleep(RETRY_S)
+                        continue
                     try:
                         ttl_s = await self._keys.renew(self._lease)
                     except Error:
@@ -155,6 +157,12 @@ class Term:
                     end.reschedule(loop.time() + ttl_s + GRACE_S)
                     await asyncio.sleep(RENEW_S)
         log.warning("the leader's lease in etcd has ended", term=self.leader.term)
+
+    def _may_keep_lead(self) -> bool:
+        """A voter that hears of a long stall takes the lead by itself, if its disk is better."""
+        replica = self._replica
+        limit_s = STALL_WAIT_S if replica.is_stall_announced else RENEW_S
+        return not replica.is_full and replica.stalled_s() < limit_s
 
     async def _trim(self) -> None:
         trimmed = None

@@ -16,6 +16,7 @@ from hostd.store.etcd.keys import Batch, Head, Leader
 from hostd.store.raft import (
     Append,
     AppendAnswer,
+    Busy,
     Entry,
     Kind,
     Membership,
@@ -141,6 +142,8 @@ class Member(Raft):
             case AppendAnswer() if message.term == self.term and sender in self.progress:
                 self._note(sender, message)
             case TakeOver():
+                self._wishes.succeed(message.term)
+            case Busy(is_leader=True) if not self._waits_for(message):
                 self._wishes.succeed(message.term)
             case _:
                 pass  # Late, or of the embedded engine.

@@ -133,14 +133,13 @@ class EtcdStore(Store):
             await self._gateway.close()
         await self._close_files()
 
-    async def barrier(self, *, timeout_s: float = 10) -> None:
+    async def barrier(self, *, timeout_s: float | None = None) -> None:
         """As ``Store.barrier``; it asks etcd, and needs no leader."""
         try:
-            async with asyncio.timeout(timeout_s):
-                await self._follower.barrier()
+            await self._wait(self._follower.barrier(), timeout_s)
         except builtins.TimeoutError:
-            text = f"the log in etcd was not read to its end within {timeout_s} s"
-            raise self._explained(TimeoutError(text)) from None
+            late = self._late_read("the log in etcd was not read to its end", timeout_s)
+            raise self._explained(late) from None
 
     def _enqueue(self, command: Change) -> Proposal:
         if isinstance(full := self._follower.write_problem, StorageFullError):

@@ -14,6 +14,7 @@ from hostd.store.raft.membership import Membership
 from hostd.store.raft.messages import (
     Append,
     AppendAnswer,
+    Busy,
     Entry,
     Kind,
     Message,
@@ -25,6 +26,7 @@ from hostd.store.raft.messages import (
 __all__ = [
     "Append",
     "AppendAnswer",
+    "Busy",
     "Entry",
     "Kind",
     "Log",

@@ -19,6 +19,7 @@ from hostd.store.raft.membership import Membership
 from hostd.store.raft.messages import (
     Append,
     AppendAnswer,
+    Busy,
     Entry,
     Kind,
     Message,
@@ -35,6 +36,15 @@ SILENCES_MAX = 3
 """A leader gives up when it heard no majority for so many times ELECTION_TICKS. That is longer than
 followers wait: with one of three voters away, a pause of another must not end its term, which costs
 more than the pause. Safety does not depend on it, only how soon one that is cut off steps down."""
+CONNECTED_TICKS = 60
+"""Both wait this much longer for members whose connections are open. A crash closes them, so such a
+member is more likely short of processor time than dead."""
+UNWELL_TICKS = 2 * ELECTION_TICKS
+"""An unwell member stands for election this much later, so that any other one comes first."""
+LEADER_STALL_S = 15.0
+"""Followers with quick disks replace a leader whose write has taken this long."""
+VOTE_STALL_S = 2.0
+"""They wait this long for a member that is writing its vote."""
 APPEND_BYTES = 2**20
 
 
@@ -109,6 +119,11 @@ class Raft:
         self.leader = ""
         self.stands = True
         """Whether this member may lead while others can; without it, it votes and follows."""
+        # The caller may set these three at any time. Only the timing of elections depends on them.
+        self.connected: frozenset[str] = frozenset()
+        self.is_unwell = False
+        self.own_delay_s = 0.0
+        """How long this member's own disk has lately taken for a write."""
         self._memberships = list(memberships)
         self._draw = draw
         self._elapsed = 0
@@ -269,7 +284,7 @@ class Raft:
         self._elapsed += 1
         if self.role is Role.LEADER:
             self._tick_leader()
-        elif self._elapsed >= self._timeout and self.may_campaign:
+        elif self._elapsed >= self._election_ticks() and self.may_campaign:
             if self.membership.voters == (self.member,):
                 self.campaign()
                 return
@@ -277,6 +292,19 @@ class Raft:
             self.role = Role.PRE_CANDIDATE
             self._votes = {self.member}
             self._ask_for_votes(is_trial=True, is_transfer=False)
+
+    def _election_ticks(self) -> int:
+        ticks = self._timeout
+        if self.leader in self.connected:
+            ticks += CONNECTED_TICKS
+        if self.is_unwell:
+            ticks += UNWELL_TICKS
+        return ticks
+
+    def _silences_max(self) -> int:
+        if self.membership.is_majority(self.connected | {self.member}):
+            return SILENCES_MAX + CONNECTED_TICKS // ELECTION_TICKS
+        return SILENCES_MAX
 
     def _tick_leader(self) -> None:
         if self._elapsed % HEARTBEAT_TICKS == 0:
@@ -289,7 +317,7 @@ class Raft:
             heard = {member for member, each in self.progress.items() if each.is_heard}
             is_heard = self.membership.is_majority(heard | {self.member})
             self._silences = 0 if is_heard else self._silences + 1
-            if self._silences >= SILENCES_MAX:
+            if self._silences >= self._silences_max():
                 self._follow("")
                 return
             for each in self.progress.values():
@@ -357,8 +385,30 @@ class Raft:
             case TakeOver():
                 if message.term == self.term and self.may_campaign:
                     self.campaign(is_transfer=True)
+            case Busy():
+                self._on_busy(sender, message)
             case _:
                 assert_never(message)
+
+    def busy(self, stalled_s: float) -> Busy:
+        """Return what the caller sends to the others, as often as heartbeats, while it stores."""
+        is_voting = bool(self.vote) and not self.leader
+        return Busy(self.term, stalled_s, self.role is Role.LEADER, is_voting)
+
+    def _waits_for(self, message: Busy) -> bool:
+        """A member whose own disk is as slow would do no better, so it waits longer."""
+        limit_s = LEADER_STALL_S if message.is_leader else VOTE_STALL_S
+        return message.stalled_s < limit_s + 2 * self.own_delay_s
+
+    def _on_busy(self, sender: str, message: Busy) -> None:
+        if message.term < self.term:
+            return
+        if self.role is Role.LEADER:
+            if message.term == self.term and sender in self.progress:
+                self.progress[sender].is_heard = True
+            return
+        if (message.is_leader or message.is_voting) and self._waits_for(message):
+            self._elapsed = 0
 
     def _ask_for_votes(self, *, is_trial: bool, is_transfer: bool) -> None:
         request = VoteRequest(

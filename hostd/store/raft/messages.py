@@ -78,4 +78,15 @@ class TakeOver(msgspec.Struct, frozen=True, array_like=True, tag=5):
     term: int
 
 
-Message = VoteRequest | VoteAnswer | Append | AppendAnswer | TakeOver
+class Busy(msgspec.Struct, frozen=True, array_like=True, tag=6):
+    """The sender waits for its disk. This only delays elections, and promises nothing."""
+
+    term: int
+    """It may not be saved yet, so nobody adopts it."""
+    stalled_s: float
+    is_leader: bool
+    is_voting: bool
+    """It has voted in an election that is still open, perhaps for itself."""
+
+
+Message = VoteRequest | VoteAnswer | Append | AppendAnswer | TakeOver | Busy
