@@ -56,7 +56,8 @@ class MountWaiter:
             entries = config.runtime.host_directories.split(",")
             paths = (entry.partition(":")[0].strip() for entry in entries)
             shared = [Path(path) for path in paths if path]
-            self._wait_for_host_directories([*shared, *config.fs.directory_list()])
+            state = [Path(config.store.directory)] if config.store.directory else []
+            self._wait_for_host_directories([*shared, *state, *config.fs.directory_list()])
 
     def record_mount_of(self, data_dir: Path) -> None:
         """Record the mount point below which the data directory lies at present."""

@@ -28,6 +28,7 @@ dotted name in upper case with ``_``; the flag is ``--`` and the dotted name wit
 
     [store]
     engine = "embedded"             embedded | etcd: what orders the cluster's commands
+    directory = ""                  for the state, on a disk of its own; "": in data_dir
     endpoints = ""                  client URLs of etcd: "https://a:2379,https://b:2379"
     ca_bundle = ""                  CA file to check etcd with; "": the system's CAs
     certificate = ""                PEM file of this host's client certificate; "": none
@@ -181,6 +182,7 @@ class StoreConfig:
     """Section ``store``."""
 
     engine: str = "embedded"
+    directory: str = ""
     endpoints: str = ""
     ca_bundle: str = ""
     certificate: str = ""
@@ -696,6 +698,8 @@ def _check_bucket(peer: PeerConfig) -> None:
 
 
 def _check_store(store: StoreConfig) -> None:
+    if store.directory and not (store.directory.startswith("/") and store.directory.isprintable()):
+        raise ConfigError(f"store.directory is {store.directory!r}, expected an absolute path")
     if bool(store.urls) != (store.engine == "etcd"):
         raise ConfigError(
             'store.engine = "etcd" and store.endpoints are set together, or neither is'

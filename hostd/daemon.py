@@ -34,6 +34,7 @@ from hostd.peer import JoinToken, request_join, save_pending
 from hostd.peer.upgrade import use_bundled_programs
 from hostd.running import agent
 from hostd.store import recovery
+from hostd.store.location import state_path
 from hostd.store.sqlite_version import require_sqlite
 from hostd.units import DURATION_EXAMPLES, parse_duration
 
@@ -118,7 +119,7 @@ def join(config: Config, address: str, token: str, *, discard_state: bool) -> in
         if "socket" not in error.fields:  # The daemon runs, and cannot reach the other host.
             raise
         os.close(lock_directory(config.data_dir))
-        if (config.data_dir / "state.db").exists() and not discard_state:
+        if state_path(config.data_dir).exists() and not discard_state:
             raise ConflictError(
                 f"{config.data_dir} has the state of a cluster of one, which would be put aside",
                 hint="start hostd and join then, or add --discard-state",
@@ -207,7 +208,7 @@ def leave(config: Config, *, deadline_s: float) -> int:
 def recover(config: Config, *, is_sure: bool) -> int:
     """Go on without the other voters; first say what that means."""
     os.close(lock_directory(config.data_dir))
-    state = config.data_dir / "state.db"
+    state = state_path(config.data_dir)
     found = recovery.survey(state)
     others = [voter for voter in found.membership.voters if voter != found.member]
     print(
@@ -222,6 +223,12 @@ def recover(config: Config, *, is_sure: bool) -> int:
     elif not others and found.member in found.membership.voters:
         print("this host decides alone already: there is nothing to recover")
         return 0
+    elif len(others) == 1 and found.member not in found.membership.voters:
+        print(
+            f"warning: the only vote is with member {others[0]}. A host gives its vote away when it"
+            " is stopped or drained,\nand lacks every change that the other host makes while it is"
+            " off. Start that host if you can;\nrecover here only if its disk is lost."
+        )
     if not is_sure:
         print(
             "Take the surviving host whose log has the highest term, then the last entry.\n"

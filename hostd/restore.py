@@ -32,6 +32,7 @@ from hostd.sdk.client import Client
 from hostd.sdk.units import size
 from hostd.store import recovery
 from hostd.store.holders import is_used
+from hostd.store.location import state_path
 
 PROGRESS_EVERY_S = 10.0
 RESTART_S = 300.0
@@ -226,7 +227,7 @@ def _require_empty(config: Config, options: argparse.Namespace, ask: Ask) -> Non
             "this machine is one of several hosts of a cluster",
             hint="hostd leave first; if that cluster is lost, stop hostd and add --discard-state",
         )
-    if not options.discard_state and is_used(config.data_dir / "state.db"):
+    if not options.discard_state and is_used(state_path(config.data_dir)):
         raise ConflictError(
             f"{config.data_dir} has the state of a cluster that is in use",
             hint="--discard-state puts it aside",

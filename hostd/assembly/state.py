@@ -18,6 +18,7 @@ from hostd.control.access.identities import Identities
 from hostd.control.hosts.policy import begin_policy
 from hostd.control.lifecycle import Lifecycle
 from hostd.control.settings.follower import SettingsFollower
+from hostd.errors import ConfigError
 from hostd.ids import HostId, is_guest, new_id
 from hostd.log import get_logger
 from hostd.peer import Cluster, apply_leaving, apply_pending
@@ -25,9 +26,11 @@ from hostd.peer.certificates import DomainCertificates
 from hostd.peer.guest_store import GuestStore, Lab, LabIssuer
 from hostd.peer.people import PeopleTLS
 from hostd.runtime.logs.logstore import TOTAL_BYTES_MAX, LogStore
+from hostd.runtime.volumes.late_mounts import missing_mounts
 from hostd.store import History, Sealer, Store, recovery
 from hostd.store.etcd import EtcdStore
 from hostd.store.identity import Issuer
+from hostd.store.location import place_state, state_path
 
 log = get_logger(__name__)
 
@@ -54,6 +57,7 @@ class State:
         for path in (self.data, self.run):
             self.stack.callback(os.close, lock_directory(path))
         data, clock = self.data, self.clock
+        self._place_state()
         apply_restore(data)
         if apply_leaving(data):
             log.info("this host left its cluster")
@@ -103,8 +107,17 @@ class State:
             self.config.web, store=self.store, sealer=self.sealer, clock=clock
         )
 
+    def _place_state(self) -> None:
+        directory = self.config.store.directory
+        if directory and (missing := missing_mounts([directory])):
+            raise ConfigError(
+                f"store.directory is on {missing[0]}, which is not mounted",
+                hint=f"run: mount {missing[0]}",
+            )
+        place_state(self.data, directory)
+
     async def _open_store(self, *, joins: bool) -> Store:
-        path, clock = self.data / "state.db", self.clock
+        path, clock = state_path(self.data), self.clock
         if self.lab is not None:
             return await GuestStore.open(path, clock=clock, joins=joins)
         if self.config.store.engine == "etcd":

@@ -31,6 +31,7 @@ from hostd.ids import Digest, ImageId, digest
 from hostd.model.backups import BackupRun, BackupSummary
 from hostd.store import recovery, snapshot
 from hostd.store.holders import Holders
+from hostd.store.location import state_path
 from hostd.store.mentions import Mentions
 from hostd.store.reading import Reader
 
@@ -81,7 +82,7 @@ class Saver:
     async def _pass(self, copy: Path) -> tuple[int, Contents, set[str]]:
         """Copy the state and save what it names: the time, the content, and what is missing."""
         at_us = self._clock.wall_us()
-        await asyncio.to_thread(snapshot.copy_state, self._data_dir / "state.db", copy)
+        await asyncio.to_thread(snapshot.copy_state, state_path(self._data_dir), copy)
         return at_us, *await self._save_content(copy)
 
     async def _save(self, key: PassphraseKey) -> BackupSummary:

@@ -50,6 +50,7 @@ from hostd.peer.trust import (
     verify_pinned,
     write_secret,
 )
+from hostd.store.location import state_path
 
 PORT = 7901
 TIMEOUT_S = 20.0
@@ -296,9 +297,10 @@ def apply_leaving(data_dir: Path) -> bool:
 
 
 def _put_state_aside(data_dir: Path, why: str) -> None:
-    for older in data_dir.glob(f"state.db.{why}*"):
+    directory = state_path(data_dir).parent
+    for older in directory.glob(f"state.db.{why}*"):
         older.unlink()  # SQLite would take an older WAL for that of the newer file.
-    (data_dir / "state.db.ballast").unlink(missing_ok=True)
-    for old in data_dir.glob("state.db*"):
+    (directory / "state.db.ballast").unlink(missing_ok=True)
+    for old in directory.glob("state.db*"):
         if not old.name.startswith("state.db.before"):
-            os.replace(old, data_dir / old.name.replace("state.db", f"state.db.{why}", 1))
+            os.replace(old, directory / old.name.replace("state.db", f"state.db.{why}", 1))

@@ -20,6 +20,7 @@ import msgspec
 from hostd.errors import InternalError, NotFoundError
 from hostd.store import schema, snapshot
 from hostd.store.disk import Disk, chain_of
+from hostd.store.location import state_path
 from hostd.store.raft import Kind, Membership
 
 STAGED = "to-restore"
@@ -145,12 +146,14 @@ def restore(copy: Path, path: Path) -> Survivor:
 def restore_staged(path: Path) -> Survivor | None:
     """Put a staged backup in place, if there is one. Before the store is opened.
 
+    ``path`` is the state's usual place, where a backup is staged even if the state has moved.
+
     Raises:
         InternalError: the backup is damaged.
     """
     staged = path.with_name(f"{path.name}.{STAGED}")
     if not staged.exists():
         return None
-    found = restore(staged, path)
+    found = restore(staged, state_path(path.parent).with_name(path.name))
     staged.unlink()
     return found
