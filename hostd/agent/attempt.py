@@ -136,7 +136,7 @@ class Attempt(ABC):
         """Add a line of hostd's own to the log."""
         self.log.line(SYSTEM, text.encode(errors="replace"), self._parts.clock.wall_us())
 
-    def _on_reported(self) -> None:  # noqa: B027 - only jobs report their files with their end
+    async def _on_reported(self) -> None:  # noqa: B027 - only jobs report their files with their end
         """Let go of what was needed until the end was safe."""
 
     def _ended(self, outcome: JobOutcome, reason: str) -> AttemptEnd:
@@ -156,7 +156,7 @@ class Attempt(ABC):
                 end = self._ended("interrupted", f"was ended by a fault of its host: {error}")
             self.log.close()
             await self._record.end(end, await saver.pack(self.id) if saver is not None else None)
-            self._on_reported()
+            await self._on_reported()
             parts.saved.remove(self.id)
         finally:
             try:

@@ -26,8 +26,9 @@ from hostd.ids import new_id
 from hostd.model import ImageConfig
 from hostd.model.allocations import HeldAllocation
 from hostd.runtime import ContainerSpec
-from hostd.runtime.allocation import Allocation, Allocations, Setup, Workload, finish_in_thread
+from hostd.runtime.allocation import Allocation, Allocations, Setup, Workload
 from hostd.runtime.attachments import Attached
+from hostd.runtime.finishing import finish_in_thread
 
 TIMEOUT_S = 1_800.0
 _WHEEL = b"hostd-wheel"

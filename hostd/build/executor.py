@@ -41,8 +41,9 @@ from hostd.log import get_logger
 from hostd.model import ImageConfig
 from hostd.model.allocations import HeldAllocation
 from hostd.runtime import BindMount, Container, ContainerExit, ContainerSpec, OutputSink, TmpfsMount
-from hostd.runtime.allocation import Allocation, Allocations, Setup, Workload, finish_in_thread
+from hostd.runtime.allocation import Allocation, Allocations, Setup, Workload
 from hostd.runtime.attachments import Attached
+from hostd.runtime.finishing import finish_in_thread
 
 log = get_logger(__name__)
 

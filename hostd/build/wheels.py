@@ -35,7 +35,8 @@ from hostd.ids import ImageId
 from hostd.log import get_logger
 from hostd.model import ImageConfig
 from hostd.runtime import BindMount
-from hostd.runtime.allocation import Allocations, finish_in_thread
+from hostd.runtime.allocation import Allocations
+from hostd.runtime.finishing import finish_in_thread
 from hostd.store.mentions import WHEEL_KEYS
 
 log = get_logger(__name__)

@@ -19,7 +19,7 @@ from hostd.errors import BlobCorruptError, ConnectionError, Error, TimeoutError
 from hostd.fs import CAS
 from hostd.fs.writer import BlobWriter
 from hostd.ids import Digest
-from hostd.runtime.allocation import finish_in_thread
+from hostd.runtime.finishing import finish_in_thread
 
 PIECE_BYTES: Final = 2 << 20
 """What a thread writes or reads at once."""

@@ -30,7 +30,7 @@ from hostd.errors import BlobCorruptError, ConnectionError, Error, StorageFullEr
 from hostd.ids import Digest
 from hostd.proxy import cut_off
 from hostd.runner.hub_addresses import DOWNLOAD_MARK
-from hostd.runtime.allocation import finish_in_thread
+from hostd.runtime.finishing import finish_in_thread
 
 HTTP_BYTES_MAX: Final = 50 * 1000**3
 """huggingface_hub gets a larger file only by Xet, the hub's own protocol, so that is not cached."""

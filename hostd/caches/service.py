@@ -35,7 +35,8 @@ from hostd.fs import Fetcher, ImageStore
 from hostd.ids import Digest, HostId, is_guest
 from hostd.log import get_logger
 from hostd.model.served_models import base_path
-from hostd.runtime.allocation import Allocation, Allocations, Setup, Workload, finish_in_thread
+from hostd.runtime.allocation import Allocation, Allocations, Setup, Workload
+from hostd.runtime.finishing import finish_in_thread
 from hostd.runtime.oci import rootfs
 from hostd.runtime.python_hook import with_copied_hook, with_hook
 from hostd.runtime.shim import HELD_FOR_HOST
@@ -183,8 +184,7 @@ class Caches:
             self._with_directories, allocation, setup, spec, person, has_mirror=has_mirror
         )
         try:
-            # The default user needs no look into the image, which alone can take long.
-            return await finish_in_thread(prepare) if spec.user else prepare()
+            return await finish_in_thread(prepare)
         except (Error, OSError) as error:  # An unknown user is reported by the start itself.
             log.info("a container gets no cache", container=allocation.id, why=str(error))
             return spec

@@ -392,10 +392,11 @@ class ImageStore:
         except FileNotFoundError:
             return 0
 
-    def note_use(self, name: ImageId) -> None:
-        """Remember on disk that the image is used, for whoever must make room."""
-        with suppress(FileNotFoundError):
-            os.utime(self._path(name))
+    def note_use(self, *names: ImageId) -> None:
+        """Remember on disk that the images are used, for whoever must make room."""
+        for name in names:
+            with suppress(FileNotFoundError):
+                os.utime(self._path(name))
 
     def delete(self, name: ImageId) -> None:
         """Forget an image, if it is there. Its blobs stay until garbage is collected."""

@@ -534,8 +534,7 @@ class FileSystem:
         with self._ready_layers.pinned(layers, way.mode) as pinned:
             mount_ns = sum([await self._ensure(image, way) for image in layers])
             ensured = time.perf_counter_ns()
-            for image in layers:
-                self._images.note_use(image)
+            await asyncio.to_thread(self._images.note_use, *layers)
             if way.mode != "fuse" and any(layer.unhashed for layer in pinned):
                 way = way._replace(data=(self._supervisor.mountpoint / "check", *way.data))
             if function is not None:

@@ -56,9 +56,10 @@ from hostd.model import LogLine
 from hostd.model.conflicts import files_text
 from hostd.model.jobs import JobOutcome
 from hostd.runtime import mount_guard
-from hostd.runtime.allocation import Setup, Workload, finish_in_thread
+from hostd.runtime.allocation import Setup, Workload
 from hostd.runtime.attachments import Attached
 from hostd.runtime.container import Container
+from hostd.runtime.finishing import finish_in_thread
 from hostd.runtime.logs.logread import Lines
 from hostd.runtime.oci.account_spec import as_account
 from hostd.runtime.patience import boot_id
@@ -202,7 +203,7 @@ class JobAttempt(Attempt, Workload):
         origin = self._origin(kept, root)
         if self._is_adopted:  # An earlier release has written no record.
             with contextlib.suppress(Error, OSError):
-                record_layer(root, origin)
+                await record_layer(root, origin)
         layer = JobLayer(self._jobs.saving, root, origin, is_adopted=self._is_adopted)
         saves = AttemptSaves(
             self._jobs.saving, parts.pending, layer, self._job, self._row, self.say
@@ -258,9 +259,9 @@ class JobAttempt(Attempt, Workload):
             below=(*kept.of_other_ranks, *self._job.layers),
         )
 
-    def _on_reported(self) -> None:
+    async def _on_reported(self) -> None:
         if self._saved_layer is not None:
-            self._saved_layer.record.remove()
+            await finish_in_thread(self._saved_layer.record.remove)
 
     def _release(self) -> None:
         self.allocation.release()
@@ -297,8 +298,10 @@ class JobAttempt(Attempt, Workload):
             async with asyncio.timeout(0 if self._stop else None) as self._starting:
                 earlier = await self._earlier_files()
                 await self._add_resume_args()
-                if job.terms.is_as_user:
-                    await wait_mounted([job.program.directory], self.notify)
+                attachments = parts.allocations.attachments
+                if job.terms.is_as_user and attachments is not None:
+                    threads = attachments.directory_threads
+                    await wait_mounted([job.program.directory], self.notify, threads)
                 self._lib = Path(os.path.realpath(await parts.wait_lib()))
                 setup = Setup(
                     layers=[*earlier, *job.layers],
@@ -456,7 +459,7 @@ class JobAttempt(Attempt, Workload):
             time_s=self._job.terms.time_s,
         )
         assert allocation.root is not None, self.id
-        record_layer(allocation.root, self._origin(kept, allocation.root))
+        await record_layer(allocation.root, self._origin(kept, allocation.root))
         self._keep()
         await container.start()
         kept.began_at_us = parts.clock.wall_us()

@@ -24,6 +24,7 @@ from hostd.model.users import ROOT_NAMES, Mounter
 from hostd.runtime.oci import rootfs
 from hostd.runtime.spec import BindMount, DeviceNode
 from hostd.runtime.volumes.host_directories import allowed_directories, entry_for
+from hostd.runtime.volumes.real_paths import may_exist, real_path
 from hostd.slurm import IN_JOB
 from hostd.slurm.stubs import SYSTEM_DIRECTORIES
 
@@ -64,18 +65,18 @@ def view_of(config: Config, owner: str) -> View:
             whole = HostMount(path="/", host_path=str(each.path), read_only=True)
             entry_for(whole, (each,), mounter)
         except PermissionDeniedError:
-            hidden.append(os.path.realpath(each.path))
+            hidden.append(real_path(each.path))
     places: dict[str, str] = {}
     links: dict[str, str] = {}
     for name, access in named.items():
-        real = os.path.realpath(name)
+        real = real_path(name)
         is_ours = _is_in(IN_JOB, [real]) or real == "/dev" or _is_in(real, [*_KERNELS, *hidden])
-        if os.path.exists(real) and not is_ours:
+        if may_exist(real) and not is_ours:
             places[real] = access
             links |= {name: real} if name != real else {}
     if os.path.realpath("/var/run") == "/run":  # The clients of directory services look there.
         links["/var/run"] = "/run"
-    covered = [path for path in hidden if os.path.exists(path) and _is_in(path, places)]
+    covered = [path for path in hidden if may_exist(path) and _is_in(path, places)]
     outermost = [path for path in covered if not _is_in(os.path.dirname(path), covered)]
     return View(places | dict.fromkeys(outermost, "hidden"), links)
 
@@ -84,7 +85,7 @@ def _own_files(config: Config) -> list[str]:
     api, store = config.api, config.store
     keys = (api.key or api.certificate, store.key or store.certificate)
     passwords = (store.password_file, config.mail.password_file)
-    stores = [os.path.realpath(each / STORE) for each in config.fs.directory_list()]
+    stores = [real_path(each / STORE) for each in config.fs.directory_list()]
     paths = (config.data_dir, config.run_dir, DEFAULT_PATH.parent, *keys, *passwords)
     return [os.path.realpath(each) for each in paths if each] + stores
 

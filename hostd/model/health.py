@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
+import errno
 from typing import Final, Literal
 
 import msgspec
 
+from hostd.model.base import Reply
+
 Part = Literal["data", "state", "added_disk", "host_directory"]
 
+BROKEN_MOUNT: Final = (errno.EIO, errno.ESTALE, errno.ENOTCONN, errno.EHOSTDOWN, errno.ETIMEDOUT)
+"""The errors by which a mount shows that its server or disk fails."""
 _NAMES: Final = {
     "data": "data disk",
     "state": "disk of the state",
@@ -35,3 +40,16 @@ class Condition(msgspec.Struct, frozen=True, kw_only=True):
         """Return a clause for people that names the disk."""
         problem = f"fails ({self.error})" if self.error else "does not answer"
         return f"the {_NAMES[self.part]} {self.path} {problem}"
+
+
+class ConditionInfo(Reply, frozen=True, kw_only=True):
+    """A condition as the API shows it."""
+
+    host_id: str
+    host: str
+    part: Part
+    path: str
+    since_us: int
+    error: str
+    """It is empty if the disk or mount does not answer."""
+    text: str

@@ -8,12 +8,15 @@ from msgspec import Meta
 
 from hostd.model.allocations import AllocationKind
 from hostd.model.base import Record, Reply
+from hostd.model.health import ConditionInfo
 
 LabelMap = dict[
     Annotated[str, Meta(pattern=r"^[A-Za-z0-9][A-Za-z0-9_./-]{0,62}$")],
     Annotated[str, Meta(max_length=63)],
 ]
 DAY_S = 86_400
+MEMORY_SHARE = 0.9
+"""Containers get this share of a machine's memory together. The rest is kept for its system."""
 
 
 class HostStatus(Reply, frozen=True, kw_only=True):
@@ -36,6 +39,8 @@ class HostStatus(Reply, frozen=True, kw_only=True):
     memory_bytes: int
     disk_free_bytes: int
     statistics: dict[str, object] = {}
+    conditions: list[ConditionInfo] = []
+    """The disks and mounts that stall or fail, on this host and on those that it reaches."""
 
 
 class ClientAccess(Reply, frozen=True, kw_only=True):
@@ -233,6 +238,8 @@ class HostInfo(Reply, frozen=True, kw_only=True):
     """Of hostd there; empty: it cannot be reached."""
     notes: list[str] = []
     """In the reply to a drain: what that does to the work on the host."""
+    conditions: list[ConditionInfo] = []
+    """Its disks and mounts that stall or fail."""
 
 
 class HostChange(Record, frozen=True, kw_only=True):

@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import contextlib
 import statistics
+import threading
 import time
 from collections.abc import Callable, Mapping
 from pathlib import Path
@@ -53,6 +54,8 @@ class AgreedClock:
         self._boot_us = boot_us
         self._path = data_dir / FILE
         self._written_us: int | None = None
+        self.writer: threading.Thread | None = None
+        """Records the time, since the event loop must not wait for a busy disk."""
         self._others: Mapping[str, int] = {}
         self._base_us: int | None = None
         """Of the agreed time; None: nobody can contradict this machine."""
@@ -95,11 +98,16 @@ class AgreedClock:
         self._write(self._base_us + boot_us)
 
     def _write(self, now_us: int) -> None:
-        if self._written_us is None or abs(now_us - self._written_us) > WRITE_EVERY_US:
-            with contextlib.suppress(OSError):  # The disk is full: the next comparison writes it.
-                self._path.with_suffix(".new").write_text(f"{now_us}\n")
-                self._path.with_suffix(".new").replace(self._path)
-                self._written_us = now_us
+        is_due = self._written_us is None or abs(now_us - self._written_us) > WRITE_EVERY_US
+        if is_due and not (self.writer and self.writer.is_alive()):
+            self.writer = threading.Thread(target=self._store, args=(now_us,), daemon=True)
+            self.writer.start()
+
+    def _store(self, now_us: int) -> None:
+        with contextlib.suppress(OSError):  # The disk is full: the next comparison writes it.
+            self._path.with_suffix(".new").write_text(f"{now_us}\n")
+            self._path.with_suffix(".new").replace(self._path)
+            self._written_us = now_us
 
     def findings(self, own_name: str) -> list[DoctorCheck]:
         """Return what ``doctor`` says about the clocks of this host and of those it reaches."""

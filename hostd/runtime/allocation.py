@@ -21,7 +21,7 @@ from collections.abc import AsyncIterator, Callable, Collection, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Literal, Protocol, TypeVar
+from typing import TYPE_CHECKING, Literal, Protocol
 
 from hostd import ids
 from hostd.errors import (
@@ -42,6 +42,7 @@ from hostd.model.hosts import GPUHold
 from hostd.runtime.adoption import KeptContainer
 from hostd.runtime.attachments import Attached, Attachments, DirectoryAccess
 from hostd.runtime.container import Container
+from hostd.runtime.finishing import finish, finish_in_thread
 from hostd.runtime.gpu.gpu_files import with_own_profile
 from hostd.runtime.gpu.gpus import HostGPUs
 from hostd.runtime.host_access import with_access
@@ -60,7 +61,6 @@ if TYPE_CHECKING:
 
 log = get_logger(__name__)
 
-T = TypeVar("T")
 
 GPU_RELEASE_S = 60.0
 """For a container that makes way to end, with its exit hooks."""
@@ -552,7 +552,7 @@ class Allocation:
         """Undo a start that has failed, and stay in the table for another one."""
         self._is_resetting = True
         try:
-            await _finish(asyncio.create_task(self.stack.aclose()))  # noqa: TID251 - as in close
+            await finish(asyncio.create_task(self.stack.aclose()))  # noqa: TID251 - as in close
         finally:
             self._is_resetting = False
             self.root = self.spec = self.container = None
@@ -575,7 +575,7 @@ class Allocation:
 
         What cannot be removed is logged, and swept at the next start.
         """
-        await _finish(asyncio.create_task(self._undo()))  # noqa: TID251 - awaited to its end
+        await finish(asyncio.create_task(self._undo()))  # noqa: TID251 - awaited to its end
 
     async def _undo(self) -> None:
         try:
@@ -587,16 +587,3 @@ class Allocation:
             self._host.unclosed.pop(self.id, None)
             self._host.saving.discard(self.id)
             self.release()
-
-
-async def finish_in_thread(step: Callable[[], T]) -> T:
-    """Run a step in a thread; wait for it also when cancelled, so that its work can be undone."""
-    return await _finish(asyncio.get_running_loop().run_in_executor(None, step))
-
-
-async def _finish(work: asyncio.Future[T]) -> T:
-    try:
-        return await asyncio.shield(work)
-    except asyncio.CancelledError:
-        await asyncio.wait({work})
-        raise

@@ -14,6 +14,7 @@ import socket
 import time
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Protocol
 
@@ -39,6 +40,7 @@ from hostd.runtime.notes import read_notes, write_note
 from hostd.runtime.spec import BindMount, ContainerSpec
 from hostd.runtime.volumes.attached_volume import AttachedVolume, VolumeParts
 from hostd.runtime.volumes.directory_mounts import bind_directory, unbind_directory
+from hostd.runtime.volumes.directory_threads import DirectoryThreads
 from hostd.runtime.volumes.followed_volume import FollowedVolume
 from hostd.runtime.volumes.host_directories import DirectoryUser, allowed_directories, identity_for
 from hostd.runtime.volumes.late_mounts import wait_mounted
@@ -185,6 +187,7 @@ class Attachments:
         self._places = run_dir / "rootfs"
         """Where directories of the host are bound; swept with the roots of containers."""
         self._allowed = allowed_directories(host_directories)
+        self.directory_threads = DirectoryThreads(self._allowed)
         self._held: dict[str, _Held] = {}
         self.stand_ins: dict[str, StandIn] = {}
         """By container."""
@@ -287,8 +290,11 @@ class Attachments:
         if not wanted:
             return DirectoryAccess()
         mounter, host = await self._store.mounter(author), socket.gethostname()
-        identity = await asyncio.to_thread(identity_for, wanted, self._allowed, mounter, host)
-        await wait_mounted([mount.host_path for mount in wanted], notify)
+        paths, threads = [mount.host_path for mount in wanted], self.directory_threads
+        identity = await threads.run(
+            paths, partial(identity_for, wanted, self._allowed, mounter, host)
+        )
+        await wait_mounted(paths, notify, threads)
         if identity.notice:
             notify(identity.notice)
         return DirectoryAccess(mounter, identity)
@@ -467,7 +473,7 @@ class Attachments:
             place = self._places / f"{container_id}-h{len(held.directories)}"
             held.directories.append(place)
             mounter, account = held.access.mounter, held.access.identity.account
-            return await asyncio.to_thread(
+            bind = partial(
                 bind_directory,
                 mount,
                 self._allowed,
@@ -476,6 +482,7 @@ class Attachments:
                 account=account,
                 is_for_workspace=has_workspace_files(container_id),
             )
+            return await self.directory_threads.run([mount.host_path], bind)
         if isinstance(mount, BucketMount):
             return await self._mount_bucket(held, mount, environment)
         if self._live is not None and (row := await self._store.live_volumes.get(mount.volume_id)):

@@ -178,6 +178,7 @@ class Cgroup:
         strangers = [str(p) for p in paths.values() if parent not in p.parts]
         assert not strangers, f"groups that are not below {parent}: {strangers}"
         self._paths = dict(paths)
+        self._parent = parent
         self._seen_bytes = 0
         """The most memory that a reading has shown."""
 
@@ -242,6 +243,22 @@ class Cgroup:
         for name in ("memory.memsw.limit_in_bytes", "memory.limit_in_bytes", "memory.max"):
             if path is not None and (path / name).exists():
                 write_bytes(path / name, b"%d" % limit_bytes)
+
+    def limit_all_containers(self, limit_bytes: int) -> bool:
+        """Limit the memory of the group above this one, and return whether that is done.
+
+        It is not while they hold more, as adopted containers may: the kernel would end one at once.
+        """
+        is_v1 = "memory" in self._paths
+        path = self._paths.get("memory" if is_v1 else UNIFIED)
+        if path is None:
+            return False
+        top = next(each for each in (path, *path.parents) if each.name == self._parent)
+        keys = ("total_rss", "total_shmem") if is_v1 else ("anon", "shmem")
+        if sum(_read_field(top / "memory.stat", key) for key in keys) >= limit_bytes:
+            return False
+        write_bytes(top / ("memory.limit_in_bytes" if is_v1 else "memory.max"), b"%d" % limit_bytes)
+        return True
 
     def limits_above(self) -> list[int]:
         """The memory limits of the groups that it lies in, in bytes."""

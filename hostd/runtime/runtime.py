@@ -25,6 +25,7 @@ from functools import partial
 from pathlib import Path
 
 import msgspec
+import psutil
 
 from hostd import libc
 from hostd.clock import Clock
@@ -38,9 +39,10 @@ from hostd.errors import (
     InvalidError,
 )
 from hostd.log import get_logger
+from hostd.model.hosts import MEMORY_SHARE
 from hostd.runtime import small_files, sweep, syscalls
 from hostd.runtime.adoption import KeptContainer, is_alive, made_before, namespace_of
-from hostd.runtime.cgroup import CgroupTree, leave_visible_root
+from hostd.runtime.cgroup import Cgroup, CgroupTree, leave_visible_root
 from hostd.runtime.container import Container, Host, Made
 from hostd.runtime.logs.output import ContainerOutput
 from hostd.runtime.naming import Names
@@ -151,6 +153,7 @@ class Runtime:
         self._trying_gvisor = asyncio.Lock()
         self._programs: list[RuntimeProgram] = []
         self._lock_fd = -1
+        self._is_memory_limited = False
         self._is_paused = False
         self._created = self._failed = self._in_creation = 0
 
@@ -465,6 +468,7 @@ class Runtime:
             self._ids.discard(kept.id)
             raise ConflictError(f"container {kept.id} ended while hostd was away") from error
         made.cgroup.thaw()  # The daemon may have gone in the middle of a snapshot.
+        self._keep_memory_for_system(made.cgroup)
         container = Container(
             spec or found, made, host=host, on_deleted=self._forget, is_started=True
         )
@@ -618,6 +622,7 @@ class Runtime:
         cgroup = host.places.tree.of_process(pid, self._names.cgroup)
         if not cgroup:  # It has ended already: a zombie is in no group.
             cgroup = host.places.tree.named(self._names.cgroup, spec.id)
+        self._keep_memory_for_system(cgroup)
         made = Made(
             process=spec.joins.init if spec.joins else Process(pid),
             helper=Process(pid) if spec.joins else None,
@@ -628,6 +633,17 @@ class Runtime:
             master=master,
         )
         return Container(spec, made, host=host, on_deleted=self._forget)
+
+    def _keep_memory_for_system(self, cgroup: Cgroup) -> None:
+        """Limit the group of all containers, which exists only once the first has been made."""
+        if self._is_memory_limited:
+            return
+        limit_bytes = int(psutil.virtual_memory().total * MEMORY_SHARE)
+        try:
+            self._is_memory_limited = cgroup.limit_all_containers(limit_bytes)
+        except OSError as error:
+            log.warning("containers can take the memory that the system needs", why=str(error))
+            self._is_memory_limited = True
 
     def _prepare_container(
         self, spec: ContainerSpec, host: Host, namespace: NetworkNamespace

@@ -103,6 +103,7 @@ class Homes:
         locate: Locate,
     ) -> None:
         """``secure`` returns when enough hosts have an image."""
+        self._noting = asyncio.Lock()
         self.in_use: dict[Home, asyncio.Event] = {}
         """The homes of running workspaces, each with the event of that run's end."""
         self.savers: dict[Home, Callable[[], Awaitable[str]]] = {}
@@ -141,13 +142,13 @@ class Homes:
         Raises:
             Error: the saved copy cannot be fetched, or does not fit on the disk.
         """
-        self._directory.mkdir(0o700, exist_ok=True)
-        home.directory.mkdir(0o700, exist_ok=True)
+        await asyncio.to_thread(self._directory.mkdir, 0o700, exist_ok=True)
+        await asyncio.to_thread(home.directory.mkdir, 0o700, exist_ok=True)
         saved = max(home.saved(), saved, key=lambda each: each.at_us)
         if home.path.is_dir():
             return saved
         if saved.home is None:
-            home.path.mkdir(0o750)
+            await asyncio.to_thread(home.path.mkdir, 0o750)
             return saved
         try:
             with self.copying(home):
@@ -191,7 +192,11 @@ class Homes:
             SaveWorkspace(at_us=saved.at_us, id=workspace_id, moves=int(moves), saved=saved)
         )
         if (row := await self._store.workspaces.get(workspace_id)) is not None:
-            home.note_published(row)
+            await self._note_published(home, row)
+
+    async def _note_published(self, home: Home, row: WorkspaceRow) -> None:
+        async with self._noting:  # Two threads would share the note's temporary file.
+            await asyncio.to_thread(home.note_published, row)
 
     async def needed(self) -> Needed:
         """Return the copies that the state may not name yet (``fs.garbage.GarbageRoots``)."""
@@ -215,9 +220,9 @@ class Homes:
         workspace_id, _, moves = home.directory.name.partition(".")
         row, mark = await self._store.workspaces.get(workspace_id), home.orphan_mark
         if row is not None:
-            home.note_published(row)
+            await self._note_published(home, row)
         if row is not None and str(row.moves) == moves:
-            mark.unlink(missing_ok=True)
+            await asyncio.to_thread(mark.unlink, missing_ok=True)
             if home.saved().at_us > row.saved.at_us:
                 await self.publish(home)
         elif home not in self.in_use and await self._store.workspaces.was_purged(workspace_id):
@@ -231,7 +236,8 @@ class Homes:
                 await asyncio.to_thread(shutil.rmtree, home.directory)
                 self.checks.pop(home, None)
             else:
-                mark.write_text("" if row is None else await self._report(home, row, int(moves)))
+                names = "" if row is None else await self._report(home, row, int(moves))
+                await asyncio.to_thread(mark.write_text, names)
 
     async def _report(self, home: Home, row: WorkspaceRow, moves: int) -> str:
         """Tell the state of files that a move has left behind, and return their names."""

@@ -7,7 +7,7 @@ from functools import partial
 from hostd.errors import BlobMissingError, ConflictError, InvalidError
 from hostd.fs import FileSystem, ImageStore, RootFS
 from hostd.ids import now_us
-from hostd.runtime.allocation import finish_in_thread
+from hostd.runtime.finishing import finish_in_thread
 from hostd.runtime.saving.source import LayerOrigin, LayerSource
 from hostd.runtime.saving.sources.volume_layer import NOT_SYNCED
 from hostd.store import Store

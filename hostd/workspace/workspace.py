@@ -42,8 +42,9 @@ from hostd.model.allocations import HeldAllocation
 from hostd.model.saves import SaveSubject
 from hostd.model.workspaces import WorkspaceRequest
 from hostd.runtime import BindMount, Container, ContainerSpec, syscalls
-from hostd.runtime.allocation import Setup, Workload, finish_in_thread
+from hostd.runtime.allocation import Setup, Workload
 from hostd.runtime.attachments import Attached
+from hostd.runtime.finishing import finish_in_thread
 from hostd.runtime.network.refusals import Listener, Refusals
 from hostd.runtime.oci.account_spec import why_not_confined
 from hostd.runtime.oci.bundle import INIT_TARGET, LOGIN_SCRIPT, mount_targets
@@ -271,7 +272,7 @@ class Workspace(InteractiveAttempt, Workload):
         await self._take_home()
         if self._saved is not None:
             container = await self._adopt(self._saved)
-            self._record_files(())
+            await self._record_files(())
             return container
         try:
             with storage_errors():
@@ -281,10 +282,10 @@ class Workspace(InteractiveAttempt, Workload):
             raise
         self._placed = (*mount_targets(container.spec), *container.spec.placed)
         changes = self._home.saved().root
-        self._record_files((changes,) if changes else ())
+        await self._record_files((changes,) if changes else ())
         return container
 
-    def _record_files(self, patched: tuple[ImageId, ...]) -> WorkspaceFiles:
+    async def _record_files(self, patched: tuple[ImageId, ...]) -> WorkspaceFiles:
         """Protect the root's layer until it is saved, also across a reboot."""
         kind, root, order = self._kind, self.allocation.root, self._order
         assert root is not None, self.id
@@ -304,7 +305,7 @@ class Workspace(InteractiveAttempt, Workload):
             placed=self._placed or (),
         )
         try:
-            record_layer(root, origin)
+            await record_layer(root, origin)
         except (Error, OSError) as error:  # Its owner may have started it to make room.
             self.notify(f"a reboot would lose unsaved changes outside the home: {error}")
         fs = self._parts.allocations.fs
@@ -366,7 +367,7 @@ class Workspace(InteractiveAttempt, Workload):
         saved = await self._kind.homes.prepare(self._home, self._order.saved)
         if not is_complete and (warning := restart_warning(saved, has_kept_home=has_kept_home)):
             self.notify(warning)
-        self._home.note(saved)
+        await finish_in_thread(partial(self._home.note, saved))
         changes = [await fs.plain_image(saved.root)] if saved.root else []
         setup = Setup(
             layers=[*changes, ImageId(request.image_id)],
@@ -382,9 +383,8 @@ class Workspace(InteractiveAttempt, Workload):
         container = await self.allocation.start(setup, self)
         if saved.after_run or not has_kept_home:  # The copy lacks nothing up to this moment.
             at_us, status = max(now_us, saved.at_us + 1), SaveStatus(as_of_us=now_us)
-            self._home.note(
-                msgspec.structs.replace(saved, at_us=at_us, after_run="", status=status)
-            )
+            current = msgspec.structs.replace(saved, at_us=at_us, after_run="", status=status)
+            await finish_in_thread(partial(self._home.note, current))
         return container
 
     async def _adopt(self, saved: SavedContainer) -> Container:
@@ -518,12 +518,12 @@ class Workspace(InteractiveAttempt, Workload):
             await self.allocation.stop()
         self.allocation.release()
         await self.allocation.wait_evicted()
-        files = self._files or self._record_files(())
+        files = self._files or await self._record_files(())
         with self._kind.homes.copying(self._home):
             attachments = self._parts.allocations.attachments
             refused = [] if attachments is None else await attachments.detach(self.id)
             if await self._parts.pending.finish(files, partial(self._save_at_last, files)) is None:
-                files.record.remove()
+                await finish_in_thread(files.record.remove)
         pending = self._parts.pending
         failed = [e for e in pending.of_container(self.id) if e.subject not in pending.under_way()]
         return "; ".join((*{f"{NOT_SAVED}: {each.problem}" for each in failed}, *refused))

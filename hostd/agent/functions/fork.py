@@ -22,8 +22,8 @@ from hostd.agent.functions.blueprint import UnfitError
 from hostd.errors import ContainerStartError
 from hostd.runner import wire
 from hostd.runtime import small_files
-from hostd.runtime.allocation import finish_in_thread
 from hostd.runtime.container import Container
+from hostd.runtime.finishing import finish_in_thread
 from hostd.runtime.spawn import Process
 from hostd.runtime.spec import Joined
 

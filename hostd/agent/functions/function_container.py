@@ -60,8 +60,9 @@ from hostd.log import get_logger
 from hostd.model import FunctionDefinition, HeldInput, InputTimings, OutputStatus, RunnerInput
 from hostd.runner import wire
 from hostd.runtime import disk_use
-from hostd.runtime.allocation import Workload, finish_in_thread
+from hostd.runtime.allocation import Workload
 from hostd.runtime.attachments import Attached
+from hostd.runtime.finishing import finish_in_thread
 from hostd.runtime.network.gang_variables import gang_defaults, gang_variables
 from hostd.runtime.network.refusals import GENERAL_HINT
 from hostd.runtime.oci import oom_order

@@ -33,8 +33,9 @@ from hostd.model.allocations import HeldAllocation
 from hostd.runner import wire
 from hostd.runtime import disk_use
 from hostd.runtime.adoption import KeptContainer
-from hostd.runtime.allocation import Allocation, Workload, finish_in_thread
+from hostd.runtime.allocation import Allocation, Workload
 from hostd.runtime.attachments import Attached, StandIn
+from hostd.runtime.finishing import finish_in_thread
 from hostd.runtime.spec import ContainerSpec, OutputSink
 
 if TYPE_CHECKING:

@@ -30,9 +30,9 @@ from hostd.cloud.buckets.blob_place import (
 )
 from hostd.cloud.buckets.bucket_options import BucketOptions
 from hostd.cloud.buckets.nas_directory import NASDirectory
-from hostd.cloud.buckets.place_threads import SILENCE_S, PlaceThreads, for_all
 from hostd.errors import BlobMissingError, StorageFullError
 from hostd.fs import ImageStore
+from hostd.fs.place_threads import SILENCE_S, PlaceThreads, for_all
 from hostd.fs.reclaim.partitions import PARTITIONS, is_image, partition_of
 from hostd.fs.sources import Gate, Sink, announce_size
 from hostd.ids import Digest, ImageId

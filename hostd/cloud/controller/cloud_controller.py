@@ -23,8 +23,8 @@ from hostd.cloud.controller.cloud_parts import SECOND_US, Parts
 from hostd.errors import ConnectionError, Error
 from hostd.log import get_logger
 from hostd.model.cloud import Offer, Pool
+from hostd.model.hosts import MEMORY_SHARE
 from hostd.scheduler.ledger import Host
-from hostd.scheduler.monitor import MEMORY_SHARE
 from hostd.scheduler.pools import Cloud, InstanceState, Machine, PoolState, machine_of
 from hostd.scheduler.resources import Resources
 from hostd.store.cloud import ChangePool

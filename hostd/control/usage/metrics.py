@@ -94,7 +94,8 @@ class Metrics:
                     await asyncio.to_thread(self._write, self._histories())
                 await asyncio.sleep(EVERY_S)
         finally:
-            self._write(self._histories())
+            # A leader may step down because its disk hangs. A daemon that stops waits for threads.
+            asyncio.get_running_loop().run_in_executor(None, self._write, self._histories())
 
     def _histories(self) -> dict[str, MetricsHistory]:
         return {span: self.history(span) for span in self._rings}

@@ -45,6 +45,7 @@ from hostd.runtime.saving.set_aside import check_unsaved
 from hostd.runtime.volumes.host_directories import allowed_directories
 from hostd.runtime.volumes.late_mounts import missing_mounts
 from hostd.runtime.volumes.live.nfs_support import is_on_zfs, why_no_nfs
+from hostd.runtime.volumes.real_paths import answers
 from hostd.store.sqlite_version import require_sqlite
 
 log = get_logger(__name__)
@@ -290,6 +291,9 @@ def check_host_directories(config: Config) -> DoctorCheck:
     name = "host_directories"
     if not entries:
         return _say(name, "ok", "none are listed")
+    if hung := [str(each.path) for each in entries if not answers(each.path)]:
+        found = f"{', '.join(hung)} does not answer"
+        return _say(name, "warn", found, why="work that uses it waits", fix="look at its server")
     if missing := missing_mounts([str(each.path) for each in entries]):
         found = f"{', '.join(missing)} is listed in /etc/fstab, but is not mounted"
         return _say(name, "warn", found, why="work that uses it waits", fix=f"mount {missing[0]}")

@@ -22,7 +22,7 @@ from hostd.fs.saving.restoring import restore_tree
 from hostd.fs.streaming.blocking import BlockingReader
 from hostd.ids import Digest, ImageId, now_us
 from hostd.model.conflicts import KEPT_US
-from hostd.runtime.allocation import finish_in_thread
+from hostd.runtime.finishing import finish_in_thread
 
 LOCATE_S: Final = 600.0
 """Asking the lab for a million blobs takes less than a minute."""

@@ -18,6 +18,7 @@ from hostd.fs.saving.layer_record import LayerRecord
 from hostd.ids import ImageId
 from hostd.log import get_logger
 from hostd.model.saves import SaveSubject
+from hostd.runtime.finishing import finish_in_thread
 from hostd.runtime.saving.set_aside import keep_unsaved
 
 log = get_logger(__name__)
@@ -56,14 +57,14 @@ class LayerOrigin(msgspec.Struct, frozen=True, kw_only=True):
     """The saved images of which some of ``images`` are this host's plain copies."""
 
 
-def record_layer(root: RootFS, origin: LayerOrigin) -> None:
+async def record_layer(root: RootFS, origin: LayerOrigin) -> None:
     """Protect a writable layer until its files are saved. Raises StorageFullError or OSError.
 
     The record is synced while the container starts, so that no start waits for a busy disk.
     """
     record = LayerRecord(root.upper)
     with storage_errors():
-        record.write(msgspec.msgpack.encode(origin))
+        await finish_in_thread(lambda: record.write(msgspec.msgpack.encode(origin)))
 
     def sync() -> None:
         try:
@@ -111,7 +112,7 @@ class LayerSource(Source):
 
     async def release(self) -> None:
         """Delete the layer."""
-        self.record.remove()
+        await finish_in_thread(self.record.remove)
         await self._fs.unmount_rootfs(self.root)
 
     async def set_aside(self, data_dir: Path) -> Path:

@@ -40,6 +40,7 @@ from hostd.ids import ImageId
 from hostd.log import get_logger
 from hostd.model import VolumeMount
 from hostd.model.saves import SaveSubject
+from hostd.runtime.finishing import finish_in_thread
 from hostd.runtime.oci import rootfs as roots
 from hostd.runtime.saving.pending import NO_LEADER, PendingSaves
 from hostd.runtime.saving.source import record_layer
@@ -118,7 +119,7 @@ class AttachedVolume:
     async def open(self) -> BindMount:
         """Mount the newest version; what the container gets bound."""
         self._overlays = [overlay := await self._mounted()]
-        self._record(overlay)
+        await self._record(overlay)
         if unsaved := await self._parts.writer.unsaved(self.mount.volume_id):
             await self._look_up_volume()
             self._notices.tell(unsaved[0].text)
@@ -150,7 +151,7 @@ class AttachedVolume:
                 committed = await asyncio.to_thread(Committed.read, root.upper)
                 self._overlays.append(await self._overlay(root, root.images[0], committed))
                 with suppress(Error, OSError):  # An earlier release has written no record.
-                    self._record(self._overlays[-1])
+                    await self._record(self._overlays[-1])
         self._may_repeat = True
         return bool(self._overlays)
 
@@ -196,9 +197,9 @@ class AttachedVolume:
             trusts_times=not self.follows,
         )
 
-    def _record(self, overlay: VolumeOverlay) -> None:
+    async def _record(self, overlay: VolumeOverlay) -> None:
         if not self.mount.read_only:
-            record_layer(overlay.root, self._origin(overlay))
+            await record_layer(overlay.root, self._origin(overlay))
 
     async def _on_mounted(self, overlay: VolumeOverlay) -> None:
         """Let a subclass prepare a new or adopted overlay."""
@@ -396,7 +397,7 @@ class AttachedVolume:
     async def _discard(self, overlay: VolumeOverlay) -> None:
         """Delete an overlay of which everything is committed."""
         self._parts.pending.note_saved(overlay.root.name)
-        LayerRecord(overlay.root.upper).remove()
+        await finish_in_thread(LayerRecord(overlay.root.upper).remove)
         await self._parts.fs.unmount_rootfs(overlay.root)
 
     async def _is_deleted(self) -> bool:
@@ -427,7 +428,7 @@ class AttachedVolume:
     async def _swap(self, pid: int, meanwhile: AbstractAsyncContextManager[object]) -> None:
         new = await self._mounted()
         try:
-            self._record(new)
+            await self._record(new)
             source = await asyncio.to_thread(self._source, new)
             async with meanwhile:
                 await asyncio.to_thread(self._replace_mount, pid, new.root, source)

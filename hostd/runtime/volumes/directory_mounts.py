@@ -14,10 +14,17 @@ import os
 from collections.abc import Iterator, Sequence
 from pathlib import Path, PurePosixPath
 
-from hostd.errors import ConfigError, ContainerStartError, NotFoundError, PermissionDeniedError
+from hostd.errors import (
+    ConfigError,
+    ConnectionError,
+    ContainerStartError,
+    NotFoundError,
+    PermissionDeniedError,
+)
 from hostd.fs import mounting
 from hostd.fs.shifted import WORKSPACE_IDS, Shift, exchanged, without
 from hostd.model import HostMount
+from hostd.model.health import BROKEN_MOUNT
 from hostd.model.users import Mounter
 from hostd.runtime import syscalls
 from hostd.runtime.accounts import Account, file_rights_of, passwd_entry
@@ -46,10 +53,12 @@ def bind_directory(
     Raises:
         PermissionDeniedError: the setting or the directory's permissions forbid it.
         NotFoundError: it does not exist, or a link leads to it.
+        ConnectionError: its server or disk fails.
     """
+    # This comes first: if the caller gives up on a hung mount, its cleanup makes a late bind fail.
+    place.mkdir(0o711)
     resolved, real = without_links(mount, allowed, mounter)
     entry, wanted = entry_for(resolved, real, mounter), PurePosixPath(resolved.host_path)
-    place.mkdir(0o711)
     try:
         with _opened(Path(entry.path), wanted.relative_to(entry.path), account) as source:
             guards_owners = is_for_workspace and account is not None and not mount.read_only
@@ -67,7 +76,8 @@ def bind_directory(
             hint="work reaches only the directories that its owner can enter on that host",
         ) from error
     except OSError as error:
-        raise NotFoundError(f"host directory {mount.host_path}: {error.strerror}") from error
+        kind = ConnectionError if error.errno in BROKEN_MOUNT else NotFoundError
+        raise kind(f"host directory {mount.host_path}: {error.strerror}") from error
     # An automounter brings homes later. Such a mount would be writable, so only writers get it.
     follows = not mount.read_only
     if follows:

@@ -16,6 +16,7 @@ from hostd.errors import PermissionDeniedError
 from hostd.model import HostMount
 from hostd.model.users import Mounter
 from hostd.runtime.accounts import NOBODY, Account, find_account, is_system_uid, name_of_uid
+from hostd.runtime.volumes.real_paths import real_path
 
 
 class DirectoryRefusedError(PermissionDeniedError):
@@ -105,7 +106,11 @@ def without_links(
         PermissionDeniedError: as ``entry_for``, for the path as it is named or as it is resolved.
     """
     entry = entry_for(mount, allowed, mounter)
-    real = tuple(replace(each, path=_plain(os.path.realpath(each.path))) for each in allowed)
+    own = os.path.realpath(entry.path)  # Only this one may keep the caller waiting.
+    real = tuple(
+        replace(each, path=_plain(own if each.path == entry.path else real_path(each.path)))
+        for each in allowed
+    )
     inside = _plain(mount.host_path).relative_to(entry.path)
     path = real[allowed.index(entry)].path / inside
     resolved = HostMount(path=mount.path, host_path=str(path), read_only=mount.read_only)

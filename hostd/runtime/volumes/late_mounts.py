@@ -14,6 +14,8 @@ from pathlib import Path, PurePosixPath
 from hostd.clock import scaled
 from hostd.errors import ConnectionError
 from hostd.fs import mounting
+from hostd.runtime.volumes.directory_threads import DirectoryThreads
+from hostd.runtime.volumes.real_paths import real_path
 
 FSTAB = Path("/etc/fstab")
 WAIT_S = scaled(300.0)
@@ -26,21 +28,23 @@ def missing_mounts(directories: Collection[str]) -> list[str]:
     Blocks on the file system. An automounter's mount point counts as mounted.
     """
     wanted = [PurePosixPath(os.path.realpath(each)) for each in directories]
-    points = (os.path.realpath(each) for each in mounting.fstab_points(FSTAB))
+    points = (real_path(each) for each in mounting.fstab_points(FSTAB))
     listed = [p for p in points if p != "/" and any(each.is_relative_to(p) for each in wanted)]
     mounted = {str(each.path) for each in mounting.mount_entries()} if listed else set()
     return [point for point in listed if point not in mounted]
 
 
-async def wait_mounted(directories: Collection[str], notify: Callable[[str], None]) -> None:
+async def wait_mounted(
+    directories: Collection[str], notify: Callable[[str], None], threads: DirectoryThreads
+) -> None:
     """Wait until the directories' file systems are mounted, and say so once if that takes time.
 
     Raises:
-        ConnectionError: one is still missing after ``WAIT_S``.
+        ConnectionError: one is still missing after ``WAIT_S``, or does not answer.
     """
     loop, is_told = asyncio.get_running_loop(), False
     until_s = loop.time() + WAIT_S
-    while missing := await asyncio.to_thread(missing_mounts, directories):
+    while missing := await threads.run(directories, lambda: missing_mounts(directories)):
         if loop.time() >= until_s:
             raise ConnectionError(
                 f"{missing[0]} is listed in /etc/fstab, but is not mounted on this host",

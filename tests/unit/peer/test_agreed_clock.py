@@ -27,6 +27,8 @@ def start(directory, days_ahead=0):
 
 def hear(clock, *days_ahead):
     clock.compare({f"other{n}": TRUE_US + days * DAY_US for n, days in enumerate(days_ahead)})
+    if clock.writer is not None:
+        clock.writer.join(60)
 
 
 def days_off(machine, clock):

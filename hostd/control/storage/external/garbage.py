@@ -32,10 +32,10 @@ from hostd.cloud.buckets.blob_place import (
     path_of,
 )
 from hostd.cloud.buckets.nas_directory import NASDirectory
-from hostd.cloud.buckets.place_threads import for_all
 from hostd.control.storage.external.monitor import TAKE_OVER, read_collector_mark
 from hostd.errors import ConflictError, Error, VersionMismatchError
 from hostd.fs.garbage import GRACE_S, UPLOADS_KEPT_S
+from hostd.fs.place_threads import for_all
 from hostd.fs.reclaim.lab import AskNeeds, Lab, Need
 from hostd.fs.reclaim.local_store import LocalStore
 from hostd.fs.reclaim.partitions import PARTITIONS

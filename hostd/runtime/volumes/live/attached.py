@@ -24,7 +24,7 @@ from hostd.ids import ImageId
 from hostd.model import VolumeMount
 from hostd.peer.trust import server_name_of
 from hostd.runtime import syscalls
-from hostd.runtime.allocation import finish_in_thread
+from hostd.runtime.finishing import finish_in_thread
 from hostd.runtime.oci import rootfs
 from hostd.runtime.spec import BindMount, ContainerSpec
 from hostd.runtime.volumes.live import owners

@@ -23,7 +23,7 @@ from hostd.fs.streaming.blocking import BlockingReader
 from hostd.ids import ImageId, new_id, now_us
 from hostd.model.conflicts import files_text, path_text
 from hostd.peer.trust import server_name_of
-from hostd.runtime.allocation import finish_in_thread
+from hostd.runtime.finishing import finish_in_thread
 from hostd.runtime.homes.home_sizes import HomeSizes
 from hostd.runtime.homes.saved_directory import ContentCheck
 from hostd.runtime.saving.sources.live_directory import LiveSource
@@ -76,14 +76,18 @@ class HostedVolume:
             row, directory = await self.row(), self.directory
             if not directory.path.is_dir():
                 _, image = await self._parts.writer.newest(self.id)
-                directory.directory.parent.mkdir(0o700, exist_ok=True)
-                directory.directory.mkdir(0o700, exist_ok=True)
-                directory.stat_cache.unlink(missing_ok=True)
-                directory.owners_mark.touch()
-                directory.note(image)
+                await finish_in_thread(lambda: self._make_directory(image))
                 self._saver = None
                 await directory.restore(self._parts.fs, self._parts.images, image)
             await self._serve(row)
+
+    def _make_directory(self, image: ImageId) -> None:
+        directory = self.directory
+        directory.directory.parent.mkdir(0o700, exist_ok=True)
+        directory.directory.mkdir(0o700, exist_ok=True)
+        directory.stat_cache.unlink(missing_ok=True)
+        directory.owners_mark.touch()
+        directory.note(image)
 
     async def keep_serving(self) -> None:
         """Admit exactly the present claims, and bring back whatever part of the server has died."""
@@ -92,10 +96,11 @@ class HostedVolume:
                 await self._serve(await self.row())
 
     async def _serve(self, row: LiveRow) -> None:
+        mark = self.directory.unsaved_mark
         if row.is_saved:
-            self.directory.unsaved_mark.unlink(missing_ok=True)
-        elif not self.directory.unsaved_mark.exists():
-            self.directory.unsaved_mark.touch()
+            await finish_in_thread(lambda: mark.unlink(missing_ok=True))
+        elif not mark.exists():
+            await finish_in_thread(mark.touch)
         mounted = (e for e in row.claims if not (e.has_ended or e.container_id.startswith("ed-")))
         clients = {each.container_id: server_name_of(each.host_id) for each in mounted}
         if row.is_shared and clients:

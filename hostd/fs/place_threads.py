@@ -10,7 +10,6 @@ from collections.abc import Awaitable, Callable, Iterable
 from concurrent.futures import Future
 from typing import Final, TypeVar
 
-from hostd.cloud.buckets.blob_place import Progress
 from hostd.fs.fetching.progress import Watchdog
 
 THREADS: Final = 16
@@ -32,7 +31,7 @@ class PlaceThreads:
         self._slots = asyncio.Semaphore(THREADS)
         self._watchdog = Watchdog()
 
-    async def run(self, call: Callable[[Progress], T]) -> T:
+    async def run(self, call: Callable[[Callable[[], None]], T]) -> T:
         """Return the result of a call, or raise OSError if it falls silent."""
         is_abandoned = False
         try:
@@ -65,7 +64,7 @@ class PlaceThreads:
                 with contextlib.suppress(RuntimeError):  # The loop is closed.
                     loop.call_soon_threadsafe(self._slots.release)
 
-        threading.Thread(target=work, name="hostd-bucket", daemon=True).start()
+        threading.Thread(target=work, name="hostd-place", daemon=True).start()
         return future
 
 

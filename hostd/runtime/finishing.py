@@ -1,0 +1,23 @@
+"""Waits for a step to end even if its caller is cancelled, so that its work can be undone."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import TypeVar
+
+T = TypeVar("T")
+
+
+async def finish_in_thread(step: Callable[[], T]) -> T:
+    """Run a blocking step in a thread, and return its result."""
+    return await finish(asyncio.get_running_loop().run_in_executor(None, step))
+
+
+async def finish(work: asyncio.Future[T]) -> T:
+    """Return the result of work. A cancellation is raised only after the work has ended."""
+    try:
+        return await asyncio.shield(work)
+    except asyncio.CancelledError:
+        await asyncio.wait({work})
+        raise
