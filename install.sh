@@ -812,8 +812,13 @@ drop_in_text() {
 RequiresMountsFor=$(unit_word "$prefix") $(unit_word "$data_dir")
 # Order alone: hostd starts even if one of these fails or is not installed.
 After=remote-fs.target autofs.service nss-user-lookup.target nvidia-fabricmanager.service nvidia-persistenced.service
+# A daemon whose disk fails must be started again when that disk is back.
+StartLimitIntervalSec=0
 
 [Service]
+# Unlike Nice=, these are not inherited by containers, which have a control group of their own.
+CPUWeight=1000
+IOWeight=1000
 # Versions up to 0.2.0 lack the module, and a host may go back to one of them.
 ExecStartPre=$(unit_word "$prefix/current/bin/python3") -I -c "import importlib.util, runpy; name = 'hostd.boot_mounts'; importlib.util.find_spec(name) and runpy.run_module(name, run_name='__main__')"
 UNIT
@@ -893,7 +898,7 @@ uninstall() {
     require awk find getent sha256sum
     if [ "$keep_data" = 0 ] && [ -n "$(ls -A "$data_dir" 2>/dev/null)" ]; then
         if [ -e "$data_dir/lock" ] || [ -e "$data_dir/state.db" ]; then
-            places=$data_dir$(added_stores | sed 's/^/ and /' | tr -d '\n')
+            places=$data_dir$({ added_stores; moved_state; } | sed 's/^/ and /' | tr -d '\n')
             ask "Delete all data in $places: images, volumes, secrets, results? [y/N]" n "delete the data" ||
                 die 3 "nothing was removed" "--keep-data removes the program and keeps $data_dir"
         else
@@ -920,6 +925,7 @@ uninstall() {
     if [ "$keep_data" = 1 ]; then
         say "kept: $data_dir"
     else
+        [ -z "$(moved_state)" ] || run rm -rf --one-file-system "$(moved_state)"
         delete_added_stores # Before the data directory, which has the only list of them.
         # Emptied first: it may be a disk of its own.
         [ ! -d "$data_dir" ] || run find "$data_dir/" -xdev -mindepth 1 -delete
@@ -934,6 +940,9 @@ uninstall() {
 added_stores() {
     grep -so '"/[^"]*": *{' "$data_dir/cas/directories.json" | sed 's|^"\(.*\)": *{$|\1/hostd-store|'
 }
+
+# Prints the state's directory if that is on another disk. hostd/store/location.py makes the link.
+moved_state() { readlink "$data_dir/state" | grep '^/.*/hostd-state$' || true; }
 
 delete_added_stores() {
     added_stores | while IFS= read -r store; do

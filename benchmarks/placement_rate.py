@@ -86,7 +86,9 @@ async def simulated_cluster(hosts: int) -> tuple[Scheduler, Allocator, Any, list
     """A leader, its allocator, its own launcher, and the parts that must run meanwhile."""
     here, *others = [HostId(new_id("ho")) for _ in range(hosts)]
     rows = {name: SimpleNamespace(name=name, state="active", labels={}) for name in (here, *others)}
-    cluster: Any = SimpleNamespace(host_id=here, peers=Hosts(others), hosts=rows, leads=True)
+    cluster: Any = SimpleNamespace(
+        host_id=here, peers=Hosts(others), hosts=rows, leads=True, conditions={}
+    )
     launcher: Any = EchoLauncher()
     clock, limits = SystemClock(), LimitsConfig(containers_max=100)
     allocator = Allocator(clock)

@@ -39,8 +39,11 @@ from hostd.config import Config
 from hostd.control.gpus.gpu_watch import GPUWatch
 from hostd.control.hosts import past
 from hostd.control.hosts.cloud_lab import LeaderLab, keep_cloud, restore_cloud
+from hostd.control.hosts.conditions import ConditionAlerts
 from hostd.control.hosts.draining import drain_hosts
+from hostd.control.hosts.only_vote import OnlyVote
 from hostd.control.hosts.shortages import tell_shortages
+from hostd.control.hosts.stuck_starts import requeue_stuck_starts
 from hostd.control.notify.copy_alerts import CopyAlerts
 from hostd.control.notify.file_alerts import FileAlerts
 from hostd.control.usage.usage import keep_usage, restore_usage
@@ -262,6 +265,9 @@ def _leader_loops(daemon: Assembly) -> list[Loop]:
         partial(keep_layout, store, clock, storage.holders, storage.counter),
         storage.repair.repair_copies,
         CopyAlerts(store, clock, state.history, control.copy_reports).run,
+        ConditionAlerts(store, clock, state.history, cluster).run,
+        OnlyVote(store, cluster).give_when_drained,
+        partial(requeue_stuck_starts, store, clock, scheduling.monitor, work.jobs),
         content.sites.run,
         partial(drain_hosts, work.dispatcher, cluster, clock),
         partial(keep_usage, store, scheduling.allocator, control.shares),
@@ -318,14 +324,18 @@ def step_down(daemon: Assembly) -> None:
         transport.abort()
 
 
-async def hand_over(daemon: Assembly) -> None:
-    """Let another voter lead before this host stops, so that work on the others goes on."""
+async def hand_over(daemon: Assembly, *, stays_away: bool = False) -> None:
+    """Let another host lead before this one stops, so that work on the others goes on.
+
+    The only voter of a lab gives its vote away if it ``stays_away``, and keeps it for a restart.
+    """
     state = daemon.state
     await daemon.work.attempts.finish_writing()
     if not state.cluster.leads or state.cluster.is_alone:
         return
     try:
-        await state.store.transfer_leadership(timeout_s=HAND_OVER_S)
+        if not (stays_away and await OnlyVote(state.store, state.cluster).give(is_stopping=True)):
+            await state.store.transfer_leadership(timeout_s=HAND_OVER_S)
     except Error as error:
         log.warning("no other host takes the lead", why=str(error))
     else:
@@ -358,6 +368,7 @@ def _host_loops(daemon: Assembly) -> list[Loop]:
         scheduling.allocator.run,
         scheduling.monitor.run,
         host.meter.run,
+        partial(host.health.run, daemon.begin_anew),
         work.everywhere.run,
         host.attachments.run,
         host.live_keeper.run,
@@ -423,7 +434,7 @@ async def run_daemon(config: Config, orders: Orders, ready: Callable[[], None]) 
                 is_extended = ask_for_time(DRAIN_TIMEOUT_S + AFTER_DRAIN_S)
                 host.reporter.is_stopping = True
                 daemon.scheduling.monitor.refresh_here()
-                await hand_over(daemon)
+                await hand_over(daemon, stays_away=not restarts)
                 async with asyncio.TaskGroup() as ends:
                     ends.create_task(work.dispatcher.drain())
                     ends.create_task(work.launcher.drain())
@@ -455,10 +466,14 @@ async def _run_or_crash(daemon: Assembly, part: Loop) -> None:
         await part()
     except Exception as error:
         is_bug = ExceptionGroup("", [error]).split(Error)[1] is not None
-        if not is_bug or daemon.state.lifecycle.stopping.is_set():
+        is_fault = is_bug or daemon.state.store.failure is not None
+        if not is_fault or daemon.state.lifecycle.stopping.is_set():
             raise
         try:
-            log.exception("hostd ends because of a bug; containers go on for the next daemon")
+            if is_bug:
+                log.exception("hostd ends because of a bug; containers go on for the next daemon")
+            else:
+                log.exception("the state has failed; containers go on for the next daemon")
         finally:
             os._exit(os.EX_SOFTWARE)
 

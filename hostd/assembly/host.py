@@ -9,6 +9,7 @@ from collections.abc import Collection, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 
+from hostd.agent.health.host_health import HostHealth
 from hostd.assembly.content import Content
 from hostd.assembly.state import State
 from hostd.build.site import trusted_certificates
@@ -82,6 +83,7 @@ class Host:
         self._content = content
         self.runtime = runtime
         self.machine_end = MachineEnd()
+        self.health = HostHealth(state.config, state.store, state.clock)
 
     async def start(
         self, mounts: Mapping[str, KeptMounts], live: Collection[str], held_gpus: Sequence[str]
@@ -179,6 +181,10 @@ class Host:
         self.live_keeper = LiveKeeper(live_parts, self.disk_guard.homes)
         state.stack.push_async_callback(self.live_keeper.close)
         state.stack.push_async_callback(self.live_mounts.close)
+        await self._make_reporter()
+
+    async def _make_reporter(self) -> None:
+        state, content, config = self._state, self._content, self._state.config
         nfs = [] if await asyncio.to_thread(why_no_nfs, state.data) else [NFS]
         self.reporter = Reporter(
             state.data,
@@ -190,6 +196,7 @@ class Host:
         )
         self.reporter.offers = lambda: offered(config.runtime) + nfs
         self.reporter.gpu_outages = lambda: self.gpus.outages
+        self.reporter.conditions = self.health.conditions
         self.reporter.gpu_holds = self.gpu_guard.holds
         self.reporter.idle_jobs = self.meter.idle_jobs
         self.reporter.disk_reserve_bytes = content.cas.reserve_bytes

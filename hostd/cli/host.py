@@ -33,6 +33,8 @@ COLUMNS: Columns = (
 
 
 def _state(host: Item) -> str:
+    if conditions := host.get("conditions"):
+        return f"{host['state']}, but {conditions[0]['text']}"
     return str(host["state"]) if host["is_connected"] else f"{host['state']}, unreachable"
 
 

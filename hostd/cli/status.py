@@ -32,6 +32,10 @@ def command(settings: Settings) -> None:
         ("machine", f"{record['cpu_count']} CPUs, {size(record['memory_bytes'])} memory"),
         ("disk free", f"{size(record['disk_free_bytes'])} at {record['data_dir']}"),
     ]
+    lines += [
+        ("unwell", f"on host {each['host']}, {each['text']} (for {age(each['since_us'])})")
+        for each in record.get("conditions", ())
+    ]
     leader, fields = API(settings.client(), LEADER_TIMEOUT_S), dict[str, Any]()
     try:
         fields, first = summary(leader)

@@ -20,6 +20,7 @@ from hostd.scheduler.request import (
     Demand,
     Tier,
     VolumeUse,
+    directories_of,
     volume_ids_of,
 )
 
@@ -64,6 +65,7 @@ def request_of(
             labels=tuple(spec.labels.items()),
             disk_mib=spec.disk_mib or 0,
             needs=spec.needs,
+            directories=directories_of(spec.mounts),
         ),
         cloud=wish_of(spec),
         volume_ids=volume_ids_of(spec.mounts),

@@ -20,7 +20,7 @@ from hostd.jobs.causes import summary_of
 from hostd.jobs.options import Array, parse_array
 from hostd.model.jobs import JobProgram, JobState
 from hostd.model.objects import VolumeMount
-from hostd.scheduler.request import Software, VolumeUse
+from hostd.scheduler.request import Software, VolumeUse, directories_of
 from hostd.store.job_records import JobAttemptRow, JobRow, TaskRow
 from hostd.store.jobs import JobStatus, TaskStatus
 
@@ -48,8 +48,8 @@ class Job:
     """A job in the leader's memory. ``changed`` has the tasks that the store must still hear of."""
 
     __slots__ = (
-        "_counts", "_cursor", "_ready", "changed", "dependency", "id", "name", "number", "overlay",
-        "owner", "status", "submitted_at_us", "tasks", "terms", "volumes",
+        "_counts", "_cursor", "_ready", "changed", "dependency", "directories", "id", "name",
+        "number", "overlay", "owner", "status", "submitted_at_us", "tasks", "terms", "volumes",
     )  # fmt: skip
 
     def __init__(self, row: JobRow, tasks: Iterable[TaskRow] = ()) -> None:
@@ -57,6 +57,7 @@ class Job:
         self.owner, self.submitted_at_us = intern(row.owner), row.submitted_at_us
         self.terms, self.dependency, self.status = row.terms, row.dependency, row.status
         self.volumes = volumes_of(row.program)
+        self.directories = directories_of(row.program.mounts)
         self.overlay = overlay_of(row.layers, row.program)
         self.tasks: dict[int, TaskStatus] = {}
         self.changed: list[int] = []

@@ -27,7 +27,7 @@ from hostd.model.jobs import JobEvent, StopCause
 from hostd.scheduler.loop import Allocator
 from hostd.scheduler.plan import Placement, Start
 from hostd.scheduler.ranks import form_gang
-from hostd.scheduler.request import AllocationRequest
+from hostd.scheduler.request import AllocationRequest, directories_of
 from hostd.store.job_actions import ALL_TASKS, ActionCode, JobAction, Revision
 from hostd.store.job_records import JobAttemptRow
 from hostd.store.jobs import AttemptEnd, NewAttempt
@@ -239,6 +239,7 @@ class OpenJobs:
             since_us = min(job.queued_at_us, revision.at_us)
             job.status = replace(job.status, queued_at_us=since_us)
         job.terms, job.volumes = revision.terms, volumes_of(revision.program)
+        job.directories = directories_of(revision.program.mounts)
         job.overlay = overlay_of(revision.layers, revision.program)
         self._defer(job)
         self.decisions.revisions.append(revision)
@@ -286,6 +287,13 @@ class OpenJobs:
         for each in [each for each in self.running.values() if each.row.host_id == host_id]:
             self._lose(each, reason)
             self.changed(each.job)
+
+    def lose_attempts(self, container_ids: Collection[ContainerId], reason: str) -> None:
+        """Give up on attempts, so that their tasks run again without using a retry."""
+        for container_id in container_ids:
+            if (running := self.running.get(container_id)) is not None:
+                self._lose(running, reason)
+                self.changed(running.job)
 
     def inputs_filled(self, job: Job, problem: str) -> None:
         """Let a job start, or cancel it if there was a problem with its inputs."""

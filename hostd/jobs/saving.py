@@ -20,7 +20,7 @@ from hostd.jobs.checkpoints import has_checkpoint
 from hostd.jobs.saved_state import SavedPaths
 from hostd.model import ImageConfig
 from hostd.model.saves import SaveSubject
-from hostd.runtime.allocation import finish_in_thread
+from hostd.runtime.finishing import finish_in_thread
 from hostd.runtime.saving.source import LayerOrigin, LayerSource
 from hostd.store import Store
 from hostd.store.change import Change

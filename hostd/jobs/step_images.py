@@ -14,7 +14,8 @@ from hostd.fs import RootFS
 from hostd.fs.ownership import Owner
 from hostd.ids import ImageId
 from hostd.model.slurm import UnixUser
-from hostd.runtime.allocation import Allocation, Allocations, finish_in_thread
+from hostd.runtime.allocation import Allocation, Allocations
+from hostd.runtime.finishing import finish_in_thread
 from hostd.runtime.oci import rootfs
 from hostd.runtime.spec import ContainerSpec
 from hostd.runtime.volumes.live_mount import change_inside

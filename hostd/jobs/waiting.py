@@ -16,7 +16,13 @@ from hostd.jobs.job import Job
 from hostd.model.jobs import JobTerms
 from hostd.scheduler.loop import Allocator
 from hostd.scheduler.plan import Start
-from hostd.scheduler.request import AllocationRequest, CloudWish, Constraints, Demand
+from hostd.scheduler.request import (
+    ALL_DIRECTORIES,
+    AllocationRequest,
+    CloudWish,
+    Constraints,
+    Demand,
+)
 from hostd.store.job_records import app_id_of
 
 WINDOW = 200
@@ -61,9 +67,16 @@ def request_for(job: Job, copies: int = 1) -> AllocationRequest:
     """``request_of`` a job in memory."""
     order = {"at_us": job.queued_at_us, "priority": job.status.priority}
     request = request_of(job.id, job.name, job.owner, job.terms, copies=copies, **order)
+    if directories := _directories(job):
+        constraints = request.constraints._replace(directories=directories)
+        request = replace(request, constraints=constraints)
     if not (job.volumes or job.overlay):
         return request
     return replace(request, volumes=job.volumes, volume_ids=_volume_ids(job), overlay=job.overlay)
+
+
+def _directories(job: Job) -> tuple[str, ...]:
+    return ALL_DIRECTORIES if job.terms.is_as_user else job.directories
 
 
 def _volume_ids(job: Job) -> tuple[str, ...]:
@@ -74,7 +87,7 @@ def _line_key(job: Job) -> tuple[object, ...]:
     terms = job.terms
     size = terms.cores, terms.memory_mib, terms.gpu, terms.hosts, terms.labels, terms.cloud
     gang = terms.nodes, terms.spread, terms.network, terms.needs
-    return job.owner, terms.work_class, *size, *gang, _volume_ids(job)
+    return job.owner, terms.work_class, *size, *gang, _volume_ids(job), _directories(job)
 
 
 class WaitingJobs:

@@ -156,6 +156,17 @@ class Cluster:
             if any(each.affects_host for each in conditions)
         )
 
+    def _note_unwell_members(self) -> None:
+        now_us = self._clock.wall_us()
+        self._store.note_unwell(
+            {
+                row.member: (now_us - each.since_us) / 1e6
+                for row in self.hosts.values()
+                for each in self.conditions.get(row.id, ())
+                if each.affects_host
+            }
+        )
+
     # --- life -----------------------------------------------------------------------------------
 
     def begin(self) -> None:
@@ -191,6 +202,7 @@ class Cluster:
                 while True:
                     await self.refresh()
                     self._compare_clocks()
+                    self._note_unwell_members()
                     if self.is_elected:
                         with contextlib.suppress(Error):  # The disk is full, or the majority lost.
                             await self._record_hosts()

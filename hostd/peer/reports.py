@@ -15,6 +15,7 @@ import psutil
 from hostd.config import LimitsConfig
 from hostd.model import GPU, GPUUse
 from hostd.model.allocations import HeldAllocation
+from hostd.model.health import Condition
 from hostd.model.hosts import GPUHold, GPUOutage
 
 if TYPE_CHECKING:
@@ -74,6 +75,7 @@ class HostReport(msgspec.Struct, frozen=True, array_like=True):
     """The sizes of the workspaces' homes, as in ``HomeSizes``."""
     disk_spare_bytes: int = 0
     """Garbage and caches that would give way. It is 0 unless more is wanted than is free."""
+    conditions: tuple[Condition, ...] = ()
 
 
 class Reporter:
@@ -97,6 +99,7 @@ class Reporter:
         self.gpu_outages: Callable[[], Mapping[str, GPUOutage]] = dict
         self.gpu_holds: Callable[[], Sequence[GPUHold]] = tuple
         self.idle_jobs: Callable[[], Mapping[str, float]] = dict
+        self.conditions: Callable[[], tuple[Condition, ...]] = tuple
         self._allocations = allocations
         limits = limits or LimitsConfig()
         self._limits = {
@@ -143,6 +146,7 @@ class Reporter:
             offers=tuple(self.offers()),
             gpu_outages=self.gpu_outages(),
             gpu_holds=self.gpu_holds() if with_allocations else (),
+            conditions=self.conditions(),
             idle_jobs=self.idle_jobs() if with_allocations else {},
         )
 

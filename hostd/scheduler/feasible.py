@@ -5,13 +5,22 @@ from __future__ import annotations
 import difflib
 from collections.abc import Collection, Iterable
 from functools import partial
+from pathlib import PurePosixPath
 
 from hostd.errors import NoCapacityError, ResourceExhaustedError
 from hostd.model.allocations import gpu_memory_of
+from hostd.model.health import Condition
 from hostd.model.live_volumes import NFS
 from hostd.scheduler.gpus import choose_first, described, in_words, is_kind
 from hostd.scheduler.ledger import Host
-from hostd.scheduler.request import ALL_POOLS, SLOTS, AllocationRequest, Constraints, Shape
+from hostd.scheduler.request import (
+    ALL_DIRECTORIES,
+    ALL_POOLS,
+    SLOTS,
+    AllocationRequest,
+    Constraints,
+    Shape,
+)
 from hostd.scheduler.resources import NOTHING, Resources
 from hostd.units import spell_memory
 
@@ -45,7 +54,19 @@ def is_open(constraints: Constraints, host: Host) -> bool:
         return False
     if constraints.live and any(each.is_away for each in constraints.live):
         return False
+    if host.conditions and hung_directory(constraints, host):
+        return False
     return takes_work and constraints.disk_mib <= host.disk_free_mib
+
+
+def hung_directory(constraints: Constraints, host: Host) -> Condition | None:
+    """Return the condition of a host directory that the work would mount there, if one has any."""
+    wanted = constraints.directories
+    for each in host.conditions:
+        is_inside = any(PurePosixPath(path).is_relative_to(each.path) for path in wanted)
+        if each.part == "host_directory" and (is_inside or wanted == ALL_DIRECTORIES):
+            return each
+    return None
 
 
 def fits(shape: Shape, free: Resources) -> bool:

@@ -9,6 +9,7 @@ from typing import NamedTuple, TypeVar
 
 from hostd.ids import HostId
 from hostd.model.allocations import HeldAllocation
+from hostd.model.health import Condition
 from hostd.scheduler.fair_share import cost
 from hostd.scheduler.gpus import is_kind, size_of
 from hostd.scheduler.locality import Whereabouts
@@ -58,6 +59,8 @@ class Host:
     """Cores that were busy lately, whoever used them."""
     withheld: frozenset[str] = frozenset()
     """Its GPUs that are given to nobody. Work that needs them waits."""
+    conditions: tuple[Condition, ...] = ()
+    """Its disks and mounts that stall or fail."""
 
     @property
     def usable(self) -> Resources:

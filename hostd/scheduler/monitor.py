@@ -15,6 +15,7 @@ from hostd.log import get_logger
 from hostd.model.allocations import HeldAllocation
 from hostd.model.disk import headroom_of
 from hostd.model.gangs import HOST_NETWORK, RDMA
+from hostd.model.hosts import MEMORY_SHARE
 from hostd.peer.reports import EVERY_S, REPORT, Ask, HostReport
 from hostd.scheduler.ledger import Host
 from hostd.scheduler.loop import Allocator
@@ -26,8 +27,6 @@ if TYPE_CHECKING:
 log = get_logger(__name__)
 
 MIB = 2**20
-MEMORY_SHARE = 0.9
-"""Of a machine's memory that can be allocated; the rest is the host's own."""
 FULL_SHARE = 8
 """A disk is full when less than one part in so many of its headroom is left."""
 STARTS_PER_CORE = 8
@@ -123,6 +122,7 @@ class HostMonitor:
 
     def _connection_changed(self, host_id: HostId, is_up: bool) -> None:
         self._counted.discard(host_id)
+        self._cluster.conditions.pop(host_id, None)
         self._set(host_id)
         if is_up:
             self._wake.set()
@@ -156,6 +156,7 @@ class HostMonitor:
     def _note(self, host_id: HostId, report: HostReport, asked_us: int | None) -> None:
         """``asked_us`` is None when its allocations were not asked for."""
         self._reports[host_id] = report
+        self._cluster.conditions[host_id] = report.conditions
         self._stopping.discard(host_id)
         if report.is_stopping:
             self._stopping.add(host_id)
@@ -179,7 +180,8 @@ class HostMonitor:
             labels=row.labels if row is not None else {},
             offers=report.offers if report is not None else (HOST_NETWORK, RDMA),  # It may.
             capacity=self._capacity(report) if report is not None else NOTHING,
-            closed=closed or absence,
+            closed=closed or absence or self.why_avoided(host_id),
+            conditions=self._cluster.conditions.get(host_id, ()),
             is_reachable=not absence,
             is_leader=is_here,
             disk_mib=report.disk_bytes // MIB if report is not None else 0,
@@ -190,6 +192,18 @@ class HostMonitor:
             withheld=frozenset(report.gpu_outages if report is not None else ()),
         )
         self._allocator.set_host(host)
+
+    def why_avoided(self, host_id: HostId) -> str:
+        """Return why an unwell host takes no work. It does take work if no better host could."""
+        own = [each for each in self._cluster.conditions.get(host_id, ()) if each.affects_host]
+        if not own:
+            return ""
+        unwell = self._cluster.unwell_hosts()
+        for row in self._cluster.hosts.values():
+            is_open = row.state == "active" and not self._absence(row.id)
+            if is_open and row.id not in unwell and not is_guest(row.id):
+                return f"unwell ({own[0].text})"
+        return ""
 
     def _absence(self, host_id: HostId) -> str:
         """Why a host cannot start containers, whatever its state; empty: it can."""

@@ -74,7 +74,12 @@ def reason_without_room(
     closed = [
         host
         for account in ledger.accounts.values()
-        if ((host := account.host).closed or host.is_disk_full or constraints.disk_mib)
+        if (
+            (host := account.host).closed
+            or host.is_disk_full
+            or feasible.hung_directory(constraints, host)
+            or constraints.disk_mib
+        )
         and not feasible.is_open(constraints, host)
         and feasible.matches(constraints, host)
         and (host.capacity == NOTHING or feasible.fits(shape, host.capacity))
@@ -242,16 +247,21 @@ def _about(seconds: float) -> str:
     return spell_duration(round(seconds / unit) * unit)
 
 
+def _why_closed(request: AllocationRequest, host: Host) -> str:
+    if host.closed:
+        return f"{host.name} is {host.closed}"
+    if hung := feasible.hung_directory(request.constraints, host):
+        return f"on {host.name}, {hung.text}"
+    if host.is_disk_full:
+        return f"the disk of {host.name} is full (hostctl disk shows what fills it)"
+    needed_mib = request.constraints.disk_mib
+    return (
+        f"{host.name} has {host.disk_free_mib} of the {needed_mib} MiB of disk free that it needs"
+    )
+
+
 def _closed(request: AllocationRequest, hosts: Sequence[Host]) -> str:
-    told = [
-        f"{host.name} is {host.closed}"
-        if host.closed
-        else f"the disk of {host.name} is full (hostctl disk shows what fills it)"
-        if host.is_disk_full
-        else f"{host.name} has {host.disk_free_mib} of the {request.constraints.disk_mib} MiB of"
-        " disk free that it needs"
-        for host in hosts[:CLOSED_NAMED_MAX]
-    ]
+    told = [_why_closed(request, host) for host in hosts[:CLOSED_NAMED_MAX]]
     if len(hosts) > CLOSED_NAMED_MAX:
         told.append(f"{len(hosts) - CLOSED_NAMED_MAX} more hosts take no work")
     return ", ".join(told)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import posixpath
 import re
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
@@ -10,7 +11,7 @@ from enum import IntEnum
 from typing import Final, NamedTuple
 
 from hostd.ids import HostId
-from hostd.model import Mount, VolumeMount
+from hostd.model import HostMount, Mount, VolumeMount
 from hostd.model.allocations import AllocationKind, HeldAllocation, WorkClass, gpu_memory_of
 from hostd.scheduler.resources import Resources, Slot, one_container
 
@@ -26,6 +27,8 @@ SLOTS: Final[Mapping[AllocationKind, Slot]] = {
 LAB: Final = ""
 ALL_POOLS: Final = "*"
 """Sites, besides the names of cloud pools."""
+ALL_DIRECTORIES: Final = ("*",)
+"""A job of sbatch mounts every directory that its host allows."""
 _RANDOM_END: Final = re.compile(r"-[0-9a-z]{4}$")
 """Of a job's default name."""
 
@@ -90,6 +93,8 @@ class Constraints(NamedTuple):
     """The allocator works them out from the request's ``volume_ids``."""
     unfit: tuple[HostId, ...] = ()
     """Hosts on which the CUDA of its image cannot run. The allocator works them out."""
+    directories: tuple[str, ...] = ()
+    """The host directories that it mounts. It takes no host on which one of them hangs."""
 
 
 class Software(NamedTuple):
@@ -258,6 +263,11 @@ class AllocationRequest:
         if not copies or self.tier not in (Tier.FIRST, Tier.HEIR):
             return self
         return replace(self, tier=Tier.HEIR, heirs=self.heirs + copies)
+
+
+def directories_of(mounts: Iterable[Mount]) -> tuple[str, ...]:
+    """Return the paths of the host directories among some mounts."""
+    return tuple(posixpath.normpath(e.host_path) for e in mounts if isinstance(e, HostMount))
 
 
 def volume_ids_of(mounts: Iterable[Mount]) -> tuple[str, ...]:

@@ -33,7 +33,8 @@ async def keep_members(
         await asyncio.sleep(CHECK_S)
         if store.cluster.is_leader:
             try:
-                await tend_members(store, await hosts(), workers())
+                async with store.changing_members:
+                    await tend_members(store, await hosts(), workers())
             except Error as error:  # Another leader, or no majority: the next round sees.
                 log.info("members were not changed", reason=str(error))
 

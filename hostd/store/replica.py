@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import Any, Generic, Protocol, TypeVar
 
 import msgspec
+import psutil
 
 from hostd.clock import Clock
 from hostd.errors import (
@@ -310,6 +311,9 @@ class Replica:
     # --- the thread -------------------------------------------------------------------------------
 
     def _run(self) -> None:
+        # With mq-deadline or BFQ, this thread's small writes go ahead of the jobs' large ones.
+        with contextlib.suppress(psutil.Error, OSError):
+            psutil.Process(threading.get_native_id()).ionice(psutil.IOPRIO_CLASS_RT, 7)
         try:
             if self.core.membership.voters == (self.core.member,):
                 self.core.campaign()

@@ -231,6 +231,8 @@ class Store:
         self._clock = clock
         self._replica = self._make_replica(clock, chance.randrange)
         self._stalls = StallWatch(self._replica, self._send, lambda: self.all_hosts_know(6))
+        self.changing_members = asyncio.Lock()
+        """Whoever needs several changes of the members in a row holds this."""
         self.unwell_s: Mapping[str, float] = {}
         """For how long these members have had a disk that stalls or fails."""
         if transport is not None:

@@ -15,6 +15,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
+import resource
 import shutil
 import subprocess
 import sys
@@ -112,8 +113,9 @@ class Lab:
         self._small_disk_mib = small_disk_mib
 
     def _inside(self, number: int) -> list[str]:
-        # Before other tests: a leader that waits for a core loses its place.
-        return ["nice", "-n", "-10", *_in_netns(self._names[number])]
+        # As the installed service, it has the usual niceness and all the files that it may open.
+        files = min(resource.getrlimit(resource.RLIMIT_NOFILE)[1], 2**20)
+        return ["prlimit", f"--nofile={files}", "--", *_in_netns(self._names[number])]
 
     def address(self, number: int) -> str:
         """Of a host; they are numbered from 1."""

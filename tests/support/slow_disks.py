@@ -63,3 +63,14 @@ def break_disk(place):
         fcntl.ioctl(directory, EXT4_IOC_SHUTDOWN, struct.pack("I", AFTER_FLUSH))
     finally:
         os.close(directory)
+
+
+@contextlib.contextmanager
+def frozen_disk(place):
+    """Let every write to a file system wait, not only its syncs."""
+    assert os.path.ismount(place), place
+    subprocess.run(["fsfreeze", "--freeze", place], check=True, timeout=120)
+    try:
+        yield
+    finally:
+        subprocess.run(["fsfreeze", "--unfreeze", place], check=True, timeout=120)

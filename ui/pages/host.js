@@ -21,6 +21,7 @@ export default function Host({ id }) {
   return html`<${Page} title=${host?.name ?? id} badge=${host && html`<${State} state=${stateOf(host)} />`} crumbs=${[["Hosts", "/hosts"]]} actions=${host && html`<${Actions} host=${host} />`} command=${commands[tab] ?? `hostctl host status ${id}`}>
     <${Loaded} of=${shown}>${() => html`
       ${host.reason ? html`<p class="banner">${host.reason}</p>` : null}
+      ${(host.conditions ?? []).map((/** @type {api.ConditionInfo} */ each) => html`<p class="banner warn">On this host, ${each.text}. hostd uses it again when it has recovered.</p>`)}
       ${host.usage ? html`<${Use} use=${host.usage} />` : null}
       <${Tabs} tabs=${TABS} chosen=${tab} choose=${(/** @type {string} */ to) => setQuery({ tab: to })} />
       ${tab === "checks" ? html`<${Checks} id=${host.id} />` : tab === "store" ? html`<${Store} host=${host} />` : tab === "containers" ? html`<${Containers} host=${host} />` : html`<${About} host=${host} />`}`}<//>

@@ -7,7 +7,7 @@ import { Empty, Meter, Page, Secret, State } from "../lib/page.js";
 import { List } from "../lib/table.js";
 
 /** @param {any} host */
-export const stateOf = (host) => (!host.is_connected ? "unreachable" : host.state === "active" ? "ready" : host.state);
+export const stateOf = (host) => (!host.is_connected ? "unreachable" : host.conditions?.length ? "unwell" : host.state === "active" ? "ready" : host.state);
 
 /** Such as "2 × H100 80GB HBM3". @param {any} host */
 function gpusOf(host) {

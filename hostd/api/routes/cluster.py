@@ -19,6 +19,7 @@ from hostd.clock import Clock
 from hostd.cloud.controller.cloud_pools import CloudPools
 from hostd.config import Config
 from hostd.control.hosts import cluster_check
+from hostd.control.hosts.conditions import condition_findings
 from hostd.control.lifecycle import Lifecycle
 from hostd.control.settings.catalog import SWITCHES, shown_in_events
 from hostd.control.settings.follower import SettingsFollower
@@ -34,6 +35,7 @@ from hostd.model.lab_settings import LabSetting, SettingChange, SettingEffect
 from hostd.model.policy import Policy, PolicyChange
 from hostd.peer import Cluster
 from hostd.store import StateCopy, Store, recovery, snapshot
+from hostd.store.location import state_path
 
 CHUNK_BYTES = 2**20
 RESTART_AFTER_S = 0.2
@@ -103,13 +105,14 @@ async def check_cluster(  # noqa: PLR0913 - one for each part that it uses
     The host that is asked finds out whether there is a majority; the leader knows the rest.
     """
     if (failure := await cluster_check.lost_majority(store)) is not None:
-        return reply_list([failure])
+        return reply_list([failure, *condition_findings(cluster)])
     if not store.cluster.is_leader:
         return await forwarder.forward(request, await cluster.wait_leader())
     found = await cluster_check.findings(store, config.store)
     found += await content_check.findings(
         is_fresh="fresh" in request.query, with_paths=is_exempt(request)
     )
+    found += condition_findings(cluster)
     found += await settings.findings()
     found.append(finding(await backups.show(), clock.wall_us()))
     return reply_list([*found, *await bucket.findings(), *await cloud_pools.findings()])
@@ -203,7 +206,7 @@ async def show_setting_effect(
 async def create_backup(config: Config, request: web.Request) -> web.StreamResponse:
     """A copy of the state."""
     async with _scratch(config, "backup") as path:
-        await asyncio.to_thread(snapshot.copy_state, config.data_dir / STATE, path)
+        await asyncio.to_thread(snapshot.copy_state, state_path(config.data_dir), path)
         response = web.StreamResponse(headers={"Cache-Control": "no-store"})
         response.content_type = "application/vnd.sqlite3"
         response.content_length = path.stat().st_size

@@ -16,6 +16,7 @@ from hostd.control.access.users import Users
 from hostd.control.gpus import gpu_alerts
 from hostd.control.gpus.cuda_reader import driver_findings
 from hostd.control.hosts import policy
+from hostd.control.hosts.conditions import condition_findings, conditions_of
 from hostd.control.hosts.doctor import all_checks
 from hostd.control.lifecycle import Lifecycle
 from hostd.control.settings.follower import SettingsFollower
@@ -79,6 +80,7 @@ async def show_status(  # noqa: PLR0913 - one for each part that it uses
         memory_bytes=os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES"),
         disk_free_bytes=shutil.disk_usage(config.data_dir).free,
         statistics=statistics,
+        conditions=conditions_of(cluster),
     )
 
 
@@ -96,6 +98,7 @@ async def doctor(  # noqa: PLR0913 - one for each part that it uses
 ) -> list[DoctorCheck]:
     """What the host can and lacks."""
     checks = await asyncio.to_thread(all_checks, config)
+    checks += condition_findings(cluster)
     checks += await backups.lab_findings()
     checks += [] if cluster.is_guest else await users.findings()
     checks += await settings.findings()

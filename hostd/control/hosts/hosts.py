@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from hostd.allocations.single_attempts import SingleAttempts
 from hostd.clock import Clock
+from hostd.control.hosts.conditions import conditions_of
 from hostd.control.objects.repeats import repeatable
 from hostd.control.storage.copy_reports import CopyReports
 from hostd.control.usage.metrics import Metrics
@@ -60,6 +61,7 @@ class Hosts:
             reason=row.reason,
             labels=row.labels,
             drain_until_us=row.drain_until_us,
+            conditions=conditions_of(self.cluster, row.id),
             usage=self.metrics.usage(row.id),
             version=hello.version if hello else self.cluster.versions().get(row.id, ""),
         )

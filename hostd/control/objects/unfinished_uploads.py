@@ -10,7 +10,7 @@ from functools import partial
 from hostd.errors import BlobCorruptError, ConflictError, ConnectionError, Error
 from hostd.fs import CAS
 from hostd.ids import Digest
-from hostd.runtime.allocation import finish_in_thread
+from hostd.runtime.finishing import finish_in_thread
 
 KEPT_S = 3_600.0
 KEPT_MAX = 64

@@ -13,7 +13,7 @@ from blake3 import blake3
 from hostd.errors import BlobCorruptError, InvalidError
 from hostd.fs import CAS
 from hostd.fs.behind import BLOB_BYTES_MAX, WriteBehind
-from hostd.runtime.allocation import finish_in_thread
+from hostd.runtime.finishing import finish_in_thread
 from hostd.store import Upload
 
 FILES_MAX = 10_000

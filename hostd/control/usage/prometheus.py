@@ -83,6 +83,16 @@ def _hosts(hosts: Sequence[HostInfo]) -> Iterator[Metric]:
         f"{labels} state version",
         ((each.name, each.id, each.state, each.version, 1) for each in hosts),
     )
+    yield _family(
+        "host_condition_since_seconds",
+        "Time since which a disk or mount of the host stalls or fails.",
+        f"{labels} part path",
+        (
+            (host.name, host.id, each.part, each.path, each.since_us / 1e6)
+            for host in hosts
+            for each in host.conditions
+        ),
+    )
     for name, field, text in (
         ("up", "is_connected", "Whether the leader reaches the host."),
         ("leader", "is_leader", "Whether the host leads."),

@@ -36,6 +36,7 @@ from hostd.scheduler.request import (
     Constraints,
     Demand,
     Tier,
+    directories_of,
     volume_ids_of,
 )
 
@@ -214,7 +215,9 @@ class Placer:
             name=wanted.name,
             submitted_at_us=self.clock.wall_us(),
             demand=demand,
-            constraints=Constraints(hosts=hosts, labels=labels),
+            constraints=Constraints(
+                hosts=hosts, labels=labels, directories=directories_of(wanted.mounts)
+            ),
             cloud=NO_CLOUD,
             image=wanted.image_id,
             volume_ids=volume_ids,
@@ -318,7 +321,9 @@ class Placer:
             name=name if len(name) <= NAME_CHARACTERS_MAX else f"{name[:NAME_CHARACTERS_MAX]}…",
             submitted_at_us=self.clock.wall_us(),
             demand=demand,
-            constraints=constraints,
+            constraints=constraints._replace(
+                directories=directories_of(wanted.mounts if wanted else ())
+            ),
             cloud=cloud,
             tier=Tier.NESTED if requester.parent else Tier.FIRST,
             parent=requester.parent,

@@ -30,8 +30,9 @@ from hostd.jobs.warm.container_files import ContainerFiles
 from hostd.jobs.warm.fitness import Fitness, ImportReport
 from hostd.jobs.warm.plan import Plan, make_plan
 from hostd.runtime.adoption import KeptContainer
-from hostd.runtime.allocation import Allocation, Setup, Workload, finish_in_thread
+from hostd.runtime.allocation import Allocation, Setup, Workload
 from hostd.runtime.attachments import Attached
+from hostd.runtime.finishing import finish_in_thread
 from hostd.runtime.oci import rootfs
 from hostd.runtime.oci.account_spec import as_account
 from hostd.runtime.spec import LIB_TARGET, BindMount, ContainerSpec

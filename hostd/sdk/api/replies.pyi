@@ -286,6 +286,15 @@ class CollectReply(TypedDict):
     young: int
     dry_run: bool
 
+class ConditionInfo(TypedDict):
+    host_id: str
+    host: str
+    part: Literal["added_disk", "data", "host_directory", "state"]
+    path: str
+    since_us: int
+    error: str
+    text: str
+
 class ConnectToken(TypedDict):
     tunnel: Tunnel
     token: str
@@ -668,6 +677,7 @@ class HostInfo(TypedDict):
     usage: HostUsage | None
     version: str
     notes: list[str]
+    conditions: list[ConditionInfo]
 
 class HostMount(TypedDict):
     kind: Literal["host"]
@@ -696,6 +706,7 @@ class HostStatus(TypedDict):
     memory_bytes: int
     disk_free_bytes: int
     statistics: dict[str, Any]
+    conditions: list[ConditionInfo]
 
 class HostUpgrade(TypedDict):
     id: str

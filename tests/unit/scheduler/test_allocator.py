@@ -135,7 +135,7 @@ async def test_hosts_bring_their_own_limits_and_those_of_the_released_version_th
         name: SimpleNamespace(name=name, state="active", reason="", labels={})
         for name in ("here", "old", "new", "away")
     }
-    cluster = SimpleNamespace(host_id="here", hosts=rows, peers=peers, leads=False)
+    cluster = SimpleNamespace(host_id="here", hosts=rows, peers=peers, leads=False, conditions={})
     allocator, limits = Allocator(SystemClock()), LimitsConfig(containers_max=7)
     monitor = HostMonitor(
         allocator, cluster, SystemClock(), report_here=lambda _: HostReport(*sizes), limits=limits
@@ -162,7 +162,7 @@ async def test_caches_count_as_room_for_a_request_that_asks_for_more_disk_than_i
 
     spare, reporter = SpareSpace(SimpleNamespace(collect=collect)), Reporter(tmp_path)
     reporter.spare_bytes = spare.estimate
-    cluster = SimpleNamespace(host_id="here", hosts={}, peers=None, leads=True)
+    cluster = SimpleNamespace(host_id="here", hosts={}, peers=None, leads=True, conditions={})
     allocator = Allocator(SystemClock())
     monitor = HostMonitor(
         allocator, cluster, SystemClock(), report_here=reporter.report, limits=LimitsConfig()
