@@ -34,7 +34,7 @@ A = TypeVar("A", bound=Attempt)
 DRAIN_GRACE_S = 40.0
 """The longest grace when the daemon stops: systemd waits 60 s, and files must be saved."""
 EXTENDED_DRAIN_GRACE_S = 300.0
-"""The same when systemd has been asked to wait for the whole drain."""
+"""A job's grace period may be this long if systemd waits for the whole drain."""
 SAVE_S = 20.0
 """A grace period ends so long before the machine goes away, for the last files to reach the lab."""
 GUEST_DRAIN_GRACE_S = 10.0

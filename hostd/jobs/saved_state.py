@@ -29,7 +29,7 @@ class SavedPaths(msgspec.Struct, frozen=True):
     output: str
     dropped: tuple[str, ...]
     home: str = ""
-    """It is empty if the job has no home outside its working directory."""
+    """The job's home. The path is empty if the home lies in the working directory."""
 
 
 class KeptAttempt(SavedContainer, kw_only=True):

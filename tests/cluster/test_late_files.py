@@ -74,6 +74,7 @@ def test_a_file_that_can_never_fit_holds_up_no_other_and_its_job_is_no_success()
         assert [each.name for each in (lab.work / "back").iterdir()] == ["table.csv"]
         assert lab.api("GET", f"/jobs/{job}")["state"] == "failed"
         assert lab.try_ctl("cluster", "check").returncode != 0
+        assert "not saved yet" in lab.try_ctl("job", "open", job).stderr
 
 
 @pytest.fixture(scope="module")

@@ -5,7 +5,7 @@ from __future__ import annotations
 from aiohttp import web
 
 from hostd.api.auth import owner_rules
-from hostd.api.auth.admission import RequestId
+from hostd.api.auth.admission import RequestId, warn
 from hostd.api.route import body_of, reply, route
 from hostd.control.objects.objects import required
 from hostd.control.objects.volumes import Volumes
@@ -15,12 +15,17 @@ from hostd.store import Store
 
 
 @route("GET /volumes/{id}/usage", grows=True)
-async def show_volume_usage(store: Store, volumes: Volumes, volume_id: str) -> VolumeUsage:
+async def show_volume_usage(
+    store: Store, volumes: Volumes, request: web.Request, volume_id: str
+) -> VolumeUsage:
     """Show what a volume takes.
 
     This reads the index of every version, and no file.
     """
     row = await required(store, volume_id, "volume")
+    live = volumes.volume_writer.live
+    if live is not None and (outdated := await live.refresh(row.id)):
+        warn(request, outdated)
     return await volumes.usage([row], subject=row.id, name=row.name)
 
 

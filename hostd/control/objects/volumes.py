@@ -77,8 +77,6 @@ class Volumes:
         """What these volumes take together, and the quota of ``subject``: a volume or a user."""
         logical_bytes, kept = 0, dict[ImageId, None]()
         for volume in volumes:
-            if volume.id == subject and self.volume_writer.live is not None:
-                await self.volume_writer.live.refresh(volume.id)
             versions = await self.store.volumes.versions(volume.id)
             logical_bytes += versions[0].size_bytes if versions else 0
             kept |= dict.fromkeys(version.image_id for version in versions)

@@ -59,7 +59,7 @@ class Unsaved(NamedTuple):
     host_id: str
     state: SaveState
     job_id: str
-    """It is empty for other work."""
+    """The job that has written the files. The id is empty for other kinds of work."""
     position: int | None
     """A shared directory belongs to all tasks, so it has no position and no attempt."""
     attempt: int | None

@@ -1,9 +1,5 @@
 """What real containers store when they commit to large volumes and append to files."""
 
-import re
-import shutil
-from pathlib import Path
-
 import pytest
 
 import hostd
@@ -87,8 +83,5 @@ def test_what_a_job_wrote_beyond_the_quota_is_kept_where_its_reason_says(daemon)
     command = ("sh", "-c", "head -c 2000000 /dev/urandom > /v/large")
     done = daemon.hostctl("submit", "--wait", "--no-files", "--volume", "tight:/v", *command)
     assert done.returncode != 0
-    place = Path(re.search(r"they are in (\S+)", done.stderr)[1])
-    assert place.parent == daemon.data_dir / "unsaved"
-    status = (place / "large").stat()
-    assert (status.st_size, status.st_nlink, status.st_mode) == (2_000_000, 1, 0o100644)
-    shutil.rmtree(place.parent)
+    assert "hostctl volume conflicts tight" in done.stderr
+    assert "large" in daemon.hostctl("volume", "conflicts", "tight").stdout

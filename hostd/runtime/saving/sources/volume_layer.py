@@ -21,7 +21,7 @@ from hostd.runtime.volumes.volume_overlay import VolumeOverlay
 from hostd.runtime.volumes.volumes import VolumeWriter
 
 BEFORE_ALL_NS: Final = -1
-"""As the time of a merge, this yields to every file that its writer has not seen."""
+"""A merge with this time yields to every file that its writer has not seen."""
 NOT_SYNCED: Final = "they were written without fsync before a reboot, and may be torn"
 
 
