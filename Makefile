@@ -25,7 +25,7 @@ MYPY_CLIENT := $(VENV)/bin/mypy hostd/cli hostd/sdk --follow-imports silent --ex
 # What CI leaves to `make test-slow` and `make test-vm`.
 QUICK := not long and not vm
 
-.PHONY: help setup demo demo-cloud bundle lock client-types lint-ui test test-extended test-slice test-fast fuzz test-root test-cluster test-slow test-vm test-release soak soak-files sim sim-storage sim-cloud mutants bench screenshots fmt lint type type-clients house check clean
+.PHONY: help setup demo demo-cloud bundle lock client-types lint-ui test test-extended test-slice test-fast fuzz test-root test-cluster test-slow test-vm test-release soak soak-files soak-slow sim sim-storage sim-cloud mutants bench screenshots fmt lint type type-clients house check clean
 
 help: ## This list
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/\1\t\2/p' Makefile | expand -t 16
@@ -87,7 +87,7 @@ test-vm: $(SLOW_READY) ## The piped install.sh, an upgrade, the tutorial, and li
 	$(STRICT) $(RESUMABLE) -m vm --timeout=0 -s
 
 test-release: ## Every long suite of a release. It goes on where it stopped; ARGS=--pending lists what is left
-	@status=0; for suite in test-slow test-vm sim-storage soak-files "soak -o soak-files" "soak -o soak-files ENGINE=etcd"; do \
+	@status=0; for suite in test-slow test-vm sim-storage soak-files soak-slow "soak -o soak-files" "soak -o soak-files ENGINE=etcd"; do \
 		$(MAKE) $$suite || status=1; \
 	done; exit $$status
 
@@ -97,6 +97,10 @@ soak-files: $(TEST_READY) ## Random stories of writers that share a volume: SEED
 soak: soak-files ## Those stories, then real clusters under load and faults: MINUTES=10, HOSTS=3 or 5, SEED=1, ENGINE=embedded or etcd
 	HOSTD_SOAK_MINUTES=$(or $(MINUTES),10) HOSTD_SOAK_HOSTS=$(or $(HOSTS),3) HOSTD_SOAK_SEED=$(or $(SEED),1) \
 	HOSTD_SOAK_ENGINE=$(or $(ENGINE),embedded) $(STRICT) $(RESUMABLE) --timeout=0 -s tests/cluster/test_nemesis.py -k nothing_acknowledged
+
+soak-slow: $(TEST_READY) ## Stalled disks, hung mounts and a rude bucket, on both engines at once: MINUTES=30, SEED=1
+	HOSTD_SOAK_MINUTES=$(or $(MINUTES),30) HOSTD_SOAK_SEED=$(or $(SEED),1) \
+	$(STRICT) $(RESUMABLE) --timeout=0 -n 2 -rP -m cluster tests/cluster/test_slow_nemesis.py
 
 sim: $(READY) ## Clusters under virtual time: SEEDS=5000 stories from seed FIRST=0
 	HOSTD_SIM_SEEDS=$(or $(SEEDS),5000) HOSTD_SIM_FIRST=$(or $(FIRST),0) $(RESUMABLE) --timeout=0 tests/sim/test_clusters.py -k story

@@ -2,10 +2,15 @@
 
 import os
 import sqlite3
+import subprocess
 from contextlib import closing
 
+import psutil
 import pytest
 
+from hostd.runtime.cgroup import CgroupTree
+from hostd.runtime.naming import Names
+from hostd.store.location import state_path
 from tests.cluster.lab import wait_for
 from tests.support.slow_disks import FAILING, FOREVER_S, SlowSyncs, frozen_disk, hung_mount
 from tests.support.small_lab import SmallLab
@@ -26,6 +31,7 @@ def started():
     lab.nas.mkdir()
     for host in lab.hosts:
         host.settings["runtime.host_directories"] = f"{lab.shared},{lab.nas}"
+    lab.host(2).settings["store.directory"] = lab.work
     with lab:
         lab.wait_safe()
         yield lab
@@ -49,7 +55,7 @@ def lead_on(lab, number):
 
 def member_of(lab, number):
     with closing(
-        sqlite3.connect(f"file:{lab.host(number).data_dir}/state.db?mode=ro", uri=True)
+        sqlite3.connect(f"file:{state_path(lab.host(number).data_dir)}?mode=ro", uri=True)
     ) as db:
         return db.execute("SELECT identity FROM meta").fetchone()[0]
 
@@ -78,12 +84,27 @@ def test_leader_whose_disk_hangs_is_replaced_named_and_avoided_until_it_recovers
         wait_for("the condition", lambda: conditions(lab))
         assert text in lab.try_ctl("status").stdout
         assert text in lab.try_ctl("cluster", "check").stdout
+        metrics = ["curl", "-s", "--unix-socket", lab.host(1).socket, "http://hostd/metrics"]
+        assert f'path="{lab.host(3).data_dir}"' in subprocess.check_output(metrics, text=True)
         assert "during" in lab.host(3).hostctl("volume", "list").stdout
         pinned = submit(lab, "--host", lab.id(3))
         wait_for_reason(lab, pinned, text)
         assert_succeeds(lab, submit(lab, "--array", "1-4"))
     assert_succeeds(lab, pinned)
     lab.ctl("-y", "workspace", "delete", "dev")
+
+
+def test_containers_leave_a_tenth_of_the_memory_to_the_system(lab):
+    lab.job(2, "true", "--wait")
+    groups = CgroupTree.read().everything(Names.of(lab.host(2).run_dir).cgroup).paths
+    files = [each / name for each in groups for name in ("memory.limit_in_bytes", "memory.max")]
+    [limit] = [int(each.read_text()) for each in files if each.exists()]
+    assert limit / psutil.virtual_memory().total == pytest.approx(0.9, abs=0.001)
+
+
+def test_host_joins_with_its_state_in_a_directory_of_its_own(lab):
+    assert (lab.work / "hostd-state/state.db").exists()
+    assert not (lab.host(2).data_dir / "state.db").exists()
 
 
 def test_hung_mount_bars_only_the_work_that_uses_it(lab):

@@ -36,9 +36,12 @@ from hostd.store import Store
 
 
 @route("GET /healthz", prefix="", public=True, here=True)
-async def healthz() -> web.Response:
-    """Whether the daemon answers."""
-    return reply({"status": "ok"})
+async def healthz(store: Store) -> web.Response:
+    """Whether the daemon answers.
+
+    The status is `ok`, or `failed` from a failed write of its state until its restart.
+    """
+    return reply({"status": "ok" if store.failure is None else "failed"})
 
 
 @route("GET /status", here=True)

@@ -101,3 +101,12 @@ def test_groups_are_found_by_name_wherever_they_are(tmp_path):
     assert found.remove()
     assert not (tmp_path / "systemd/hostd-x/c1").exists()
     assert (tmp_path / "unified/hostd-y/c1").exists()
+
+
+@pytest.mark.parametrize(("held", "limit"), [(500, "900"), (950, "max")])
+def test_all_containers_are_limited_unless_that_would_end_one(tmp_path, held, limit):
+    (group := tmp_path / "hostd-1/ct-1").mkdir(parents=True)
+    (group.parent / "memory.stat").write_text(f"anon {held}\nfile 5000\nshmem 0\n")
+    (group.parent / "memory.max").write_text("max")
+    assert Cgroup({"": group}, "hostd-1").limit_all_containers(900) == (limit != "max")
+    assert (group.parent / "memory.max").read_text() == limit
