@@ -40,7 +40,8 @@ DEADLINE_S = 180.0
 
 def wait_for(what: str, is_true: Callable[[], Any], *, deadline_s: float = DEADLINE_S) -> Any:
     """Look until it is true; errors of a host that is busy or away count as not yet."""
-    deadline = time.monotonic() + deadline_s
+    began = time.monotonic()
+    deadline = began + deadline_s
     last: object = None
     while time.monotonic() < deadline:
         try:
@@ -48,7 +49,8 @@ def wait_for(what: str, is_true: Callable[[], Any], *, deadline_s: float = DEADL
                 return last
         except (Error, OSError) as error:
             last = error
-        time.sleep(0.05)
+        # Each look costs a daemon processor time, which the tests beside this one lack.
+        time.sleep(min(max(0.05, (time.monotonic() - began) / 10), 0.5))
     raise AssertionError(f"not within {deadline_s} s: {what} ({last!r})")
 
 
