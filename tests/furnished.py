@@ -234,7 +234,7 @@ class Furnished:
             "POST /dicts/{id}/put": {"entries": [], **once},
             "POST /queues/{id}/take": once,
             "POST /queues/{id}/return": once,
-            "PUT /secrets": {"name": "hers", "env": {"KEY": "2"}, "mode": "replace"},
+            "PUT /secrets": {"name": "ada/hers", "env": {"KEY": "2"}, "mode": "replace"},
             "POST /secrets/seal": {"env": {"KEY": "2"}},
             "POST /sandboxes": {"args": ["true"], **image},
             "PUT /sandboxes/{id}/tags": {"tags": {"a": "b"}},

@@ -9,6 +9,7 @@ from typing import Any, TypeVar
 import click
 
 from hostd.cli import settings as common
+from hostd.cli.colleagues import confirm_change
 from hostd.cli.group import CommandGroup
 from hostd.cli.output import ColumnsOf, print_list, print_record
 from hostd.cli.settings import Settings, is_terminal
@@ -51,6 +52,14 @@ def find(settings: Settings, kind: str, name: str, environment: str) -> ObjectIn
     """The record of the object with this name; errors say how to make one."""
     wanted = {"kind": kind, "name": name, "environment": environment}
     return settings.api.call(routes.create_object(body=wanted), retry=True)
+
+
+def find_to_change(settings: Settings, kind: str, name: str, environment: str) -> ObjectInfo:
+    """Do the same, and ask at a terminal if the name has led to a colleague's secret."""
+    record = find(settings, kind, name, environment)
+    if kind == "secret":
+        confirm_change(settings, kind, name, name=record["name"], owner=record["owner"])
+    return record
 
 
 def delete(
@@ -112,7 +121,7 @@ def add_shared_commands(
     @environment_option
     @click.pass_obj
     def rename(settings: Settings, name: str, new_name: str, environment: str) -> None:
-        object_id = find(settings, kind, name, environment)["id"]
+        object_id = find_to_change(settings, kind, name, environment)["id"]
         request = routes.rename_object(object_id, body={"name": new_name})
         record = settings.api.call(request, retry=True)
         print_record(settings, record, [("name", record["name"]), ("id", record["id"])])
@@ -166,7 +175,7 @@ def _add_sharing(group: CommandGroup, kind: str) -> None:
             environment: str,
             **access: bool | None,
         ) -> None:
-            object_id = find(settings, kind, name, environment)["id"]
+            object_id = find_to_change(settings, kind, name, environment)["id"]
             more = {key: value for key, value in access.items() if value is not None}
             wanted = {"is_private": verb == "unshare", "owner": owner, **more}
             record = settings.api.call(routes.share_object(object_id, body=wanted), retry=True)

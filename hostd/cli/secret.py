@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+
 import click
 
+from hostd.cli.colleagues import can_ask
 from hostd.cli.group import CommandGroup
-from hostd.cli.objects import OWNER_COLUMNS, add_shared_commands, environment_option
+from hostd.cli.objects import OWNER_COLUMNS, add_shared_commands, environment_option, find_to_change
 from hostd.cli.output import ColumnsOf, print_list, print_record
 from hostd.cli.settings import Settings
 from hostd.cli.units import age
-from hostd.errors import InvalidError
+from hostd.errors import InvalidError, NotFoundError, PermissionDeniedError
 from hostd.sdk.api import routes
 from hostd.sdk.api.replies import SecretInfo
 from hostd.sdk.text_files import read_stdin
@@ -80,6 +83,9 @@ def create(
         raise InvalidError(
             "no variables were given", hint=f"hostctl secret create {name} KEY=VALUE"
         )
+    if (force or update) and can_ask(settings):
+        with suppress(NotFoundError, PermissionDeniedError):  # Then no colleague's is replaced.
+            find_to_change(settings, "secret", name, environment)
     mode = "update" if update else "replace" if force else "new"
     wanted = {"name": name, "environment": environment, "env": env, "mode": mode}
     more = {"is_shared": True} if shared else {}

@@ -17,6 +17,8 @@ PAYLOAD_BYTES_MAX = 256 * 2**20
 
 DigestText = Annotated[str, Meta(pattern=r"^(blake3|sha256):[0-9a-f]{64}$")]
 Name = Annotated[str, Meta(pattern=r"^[A-Za-z0-9_][A-Za-z0-9_.-]{0,63}$")]
+OwnedName = Annotated[str, Meta(pattern=r"^([^/\n]{1,80}/)?[A-Za-z0-9_][A-Za-z0-9_.-]{0,63}$")]
+"""``NAME``, or ``OWNER/NAME`` for something of a colleague."""
 AbsolutePath = Annotated[str, Meta(pattern=r"^/[^\0]*$", max_length=4096)]
 CallbackURL = Annotated[str, Meta(pattern=r"^https?://[^/\s]\S*$", max_length=2048)]
 EnvMap = dict[Annotated[str, Meta(pattern=r"^[A-Za-z_][A-Za-z0-9_]*$")], str]

@@ -7,7 +7,7 @@ from typing import Annotated, Literal
 import msgspec
 from msgspec import Meta
 
-from hostd.model.base import AbsolutePath, DigestText, EnvMap, Name, Record, Reply
+from hostd.model.base import AbsolutePath, DigestText, EnvMap, Name, OwnedName, Record, Reply
 from hostd.model.files import SourceFile
 from hostd.model.live_volumes import LiveSettings
 
@@ -36,7 +36,7 @@ class ObjectRequest(Record, frozen=True, kw_only=True):
     """Find an object by its name, or make one."""
 
     kind: ObjectKind
-    name: Name | None = None
+    name: OwnedName | None = None
     """None: an ephemeral one, which lives as long as its holder sends heartbeats."""
     environment: Name = "main"
     create: Literal["never", "if_missing", "new"] = "never"
@@ -212,7 +212,7 @@ class QueueItems(Reply, frozen=True, kw_only=True):
 class SecretPut(Record, frozen=True, kw_only=True):
     """Make a secret, or change one."""
 
-    name: Name
+    name: OwnedName
     environment: Name = "main"
     env: EnvMap
     """Environment variables of containers; nobody can read the values back."""

@@ -16,7 +16,7 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from hostd.errors import InvalidError
-from hostd.sdk.options import is_name
+from hostd.sdk.options import check_owned_name, is_name
 from hostd.sdk.projects.options import apt_packages, extra_names, python_version, setup_commands
 from hostd.sdk.units import is_utf8
 from hostd.units import (
@@ -285,7 +285,6 @@ def variables(pairs: Sequence[str]) -> dict[str, str]:
 
 def secrets(names: Sequence[str]) -> list[str]:
     """``--secret``."""
-    from hostd.sdk.options import check_name
 
     for each in names:
         if "=" in each:  # The value stays out of the message.
@@ -293,7 +292,7 @@ def secrets(names: Sequence[str]) -> list[str]:
                 "--secret takes the name of a secret, not KEY=VALUE",
                 hint="hostctl secret create NAME KEY=VALUE makes one",
             )
-    return [check_name("--secret", each) for each in dict.fromkeys(names)]
+    return [check_owned_name("--secret", each) for each in dict.fromkeys(names)]
 
 
 def volumes(texts: Sequence[str]) -> list[Mount]:

@@ -234,6 +234,14 @@ def refuse_unsupported(what: str, given: dict[str, object]) -> None:
             raise refusal(what, name)
 
 
+def check_owned_name(what: str, ref: str) -> str:
+    """Return ``NAME`` or ``OWNER/NAME``. Raises InvalidError for any other text."""
+    owner, slash, name = str(ref).partition("/")
+    if slash and owner[:1].isalnum() and is_name(name):
+        return ref
+    return check_name(what, ref)
+
+
 def check_name(what: str, name: str) -> str:
     """A name that the API accepts.
 

@@ -8,7 +8,7 @@ from hostd.errors import InvalidError, NotFoundError
 from hostd.sdk.arguments import checked_class, refusing
 from hostd.sdk.context import environment_of, is_local, is_modal
 from hostd.sdk.objects import ObjectManager, StoredObject
-from hostd.sdk.options import check_name, check_path
+from hostd.sdk.options import check_owned_name, check_path
 from hostd.sdk.twin import both
 
 TYPE_CHECKING = False
@@ -37,11 +37,18 @@ class _Secrets(ObjectManager["Secret"]):
         Raises:
             AlreadyExistsError: there is one, and ``allow_existing`` is not set.
         """
-        from hostd.errors import AlreadyExistsError
+        from contextlib import suppress
+
+        from hostd.errors import AlreadyExistsError, PermissionDeniedError
 
         made = Secret.from_name(name, environment_name=environment_name, client=client)
         env = Secret.from_dict(env_dict)._env
         wanted = {"name": name, "environment": environment_of(environment_name), "env": env}
+        if allow_existing:
+            # A shared secret counts as existing, so that a private one does not hide it.
+            with suppress(NotFoundError, PermissionDeniedError):
+                made.id_in(environment_of(environment_name))
+                return
         try:
             made._ask("PUT", "/api/v1/secrets", wanted)
         except AlreadyExistsError:
@@ -137,7 +144,9 @@ class Secret(StoredObject):
         client: Client | None = None,
     ) -> Secret:
         """The secret with this name; ``required_keys`` must be in it when an app starts."""
-        made = cls(name=check_name("secret", name), environment=environment_name, client=client)
+        made = cls(
+            name=check_owned_name("secret", name), environment=environment_name, client=client
+        )
         made._required = tuple(required_keys)
         return made
 
@@ -149,8 +158,17 @@ class Secret(StoredObject):
         env = Secret.from_dict(env_dict)._env
         found = self._ask("GET", f"/api/v1/objects/{self.object_id}")
         wanted = {**{key: found[key] for key in ("name", "environment")}, "env": env}
+        if self.name is not None:
+            wanted["name"] = self.name
+        elif not self._is_meant_by(found["name"], found["environment"]):
+            wanted["name"] = f"{found['owner']}/{found['name']}"
         wanted["mode"] = "update"
         self._ask("PUT", "/api/v1/secrets", wanted)
+
+    def _is_meant_by(self, name: str, environment: str) -> bool:
+        """Return whether the bare name leads to this secret, and not to a namesake."""
+        wanted = {"kind": "secret", "name": name, "environment": environment}
+        return bool(self._ask("POST", "/api/v1/objects", wanted)["id"] == self.object_id)
 
     def reference(self, client: Client, environment: str | None = None) -> str:
         """What the specification of a function says: an id, or the encrypted variables.

@@ -4,6 +4,9 @@ An object has an id for ever and a name that is unique in its environment and ki
 an object lies in the tables of its own domain, which drop it by a trigger when the object goes.
 Ephemeral objects have their id as name and end some minutes after the last heartbeat of their
 holder.
+
+Several people can each have a secret of one name. The later ones are stored as ``NAME/SUFFIX``,
+which commands use, and are read without that suffix.
 """
 
 from __future__ import annotations
@@ -218,6 +221,8 @@ class ObjectRow:
     is_private: bool
     is_protected: bool
     is_live: bool = False
+    stored_name: str = ""
+    """The name with the suffix that tells a secret from its namesakes."""
 
 
 class Objects:
@@ -234,6 +239,16 @@ class Objects:
         """The object with this name."""
         where = "WHERE kind = ? AND environment = ? AND name = ?"
         return _one(await self._reader.rows(_SELECT + where, (kind, environment, name)))
+
+    async def secrets_named(self, name: str, environment: str) -> list[ObjectRow]:
+        """Return everybody's secrets of a name: a shared one first, and then the oldest."""
+        # The character after "/" is "0", so this range holds the name with any suffix.
+        where = (
+            "WHERE kind = 'secret' AND environment = ?1 AND name >= ?2 AND name < ?2 || '0'"
+            " ORDER BY id IN private_objects, created_at_us"
+        )
+        rows = map(_row, await self._reader.rows(_SELECT + where, (environment, name)))
+        return [row for row in rows if row.name == name]
 
     async def names_with_line_break(self) -> set[str]:
         """Return the names of objects, environments and apps that end with a line break."""
@@ -255,7 +270,9 @@ class Objects:
 
 
 def _row(row: Any) -> ObjectRow:
-    values: tuple[Any, ...] = (*row[:-3], *map(bool, row[-3:]))
+    stored_name = row[3]
+    name = stored_name.partition("/")[0] if row[1] == "secret" else stored_name
+    values: tuple[Any, ...] = (*row[:3], name, *row[4:-3], *map(bool, row[-3:]), stored_name)
     return ObjectRow(*values)
 
 

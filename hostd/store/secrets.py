@@ -121,11 +121,6 @@ class Secrets:
         rows = await self._rows("WHERE s.secret_id = ?", secret_id)
         return rows[0] if rows else None
 
-    async def named(self, name: str, environment: str) -> SecretRow | None:
-        """The secret with this name."""
-        rows = await self._rows("WHERE o.name = ? AND o.environment = ?", name, environment)
-        return rows[0] if rows else None
-
     async def all(self, environment: str | None = None) -> list[SecretRow]:
         """All secrets, by name."""
         where = "WHERE ?1 IS NULL OR o.environment = ?1 ORDER BY o.environment, o.name"
@@ -136,5 +131,5 @@ class Secrets:
         for row in await self._reader.rows(_SELECT + where, parameters):
             secret_id, name, environment, keys, *others = row
             names = msgspec.json.decode(keys, type=tuple[str, ...])
-            found.append(SecretRow(secret_id, name, environment, names, *others))
+            found.append(SecretRow(secret_id, name.partition("/")[0], environment, names, *others))
         return found

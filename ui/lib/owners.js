@@ -12,6 +12,12 @@ export const notYours = (owner) => (hasOwnership.value && owner && owner !== who
 /** Why this person may not read the files and the record of a job; empty: they may. @param {any} job */
 export const notShared = (job) => (job.is_shared_with_you ? "" : notYours(job.owner));
 
+/** Why this person may not open the content of a job: a viewer needs it shared by name. @param {any} job */
+export const notOpen = (job) => (job.is_shared_by_name ? "" : notShared(job) || refusal("user"));
+
+/** The name that means this very thing, although colleagues may have namesakes. @param {{name: string, owner?: string}} thing */
+export const fullName = ({ name, owner }) => (owner && owner !== who.value?.name ? `${owner}/${name}` : name);
+
 export const isMine = () => query("mine") === "1";
 
 export const Mine = () => html`<label class="check"><input type="checkbox" checked=${isMine()} onChange=${() => setQuery({ mine: isMine() ? null : "1", user: null })} />mine</label>`;

@@ -1,14 +1,14 @@
 import { html, useState } from "../vendor/preact.js";
 import { Action } from "../lib/action.js";
 import { useResource } from "../lib/live.js";
-import { notYours, whose } from "../lib/owners.js";
+import { fullName, notYours, whose } from "../lib/owners.js";
 import { Ago, Empty, Page } from "../lib/page.js";
 import { SHARING, Sharing } from "../lib/sharing.js";
 import { List, OWNER } from "../lib/table.js";
 
 /** @param {any} secret */
 const remove = (secret) => html`<${Action} text="Delete" danger method="DELETE" path=${`/objects/${secret.id}?if_unused=1`} what=${`Delete ${whose(secret.owner, `secret ${secret.name}`)}?`} disabled=${notYours(secret.owner)} typed=${secret.name} done=${`${secret.name} is deleted`}
-  consequence="Functions that need it cannot start any more." command=${`hostctl secret delete ${secret.name}`} />`;
+  consequence="Functions that need it cannot start any more." command=${`hostctl secret delete ${fullName(secret)}`} />`;
 
 const COLUMNS = [
   { name: "Secret", by: (/** @type {any} */ each) => each.name, of: (/** @type {any} */ each) => each.name },
@@ -44,8 +44,8 @@ function Create() {
 /** @param {{secret: any}} props */
 function Replace({ secret }) {
   const [text, setText] = useState("");
-  const body = () => ({ name: secret.name, environment: secret.environment, env: variables(text), mode: "replace" });
-  return html`<${Action} text="Replace" what=${`Replace ${whose(secret.owner, `secret ${secret.name}`)}?`} disabled=${notYours(secret.owner)} method="PUT" path="/secrets" body=${body} done=${`${secret.name} is replaced`} command=${`hostctl secret create --force ${secret.name} KEY=VALUE`} after=${() => setText("")}
+  const body = () => ({ name: fullName(secret), environment: secret.environment, env: variables(text), mode: "replace" });
+  return html`<${Action} text="Replace" what=${`Replace ${whose(secret.owner, `secret ${secret.name}`)}?`} disabled=${notYours(secret.owner)} method="PUT" path="/secrets" body=${body} done=${`${secret.name} is replaced`} command=${`hostctl secret create --force ${fullName(secret)} KEY=VALUE`} after=${() => setText("")}
     consequence=${`All that it holds (${secret.keys.join(", ")}) is lost for good.`}><${Variables} text=${text} setText=${setText} /><//>`;
 }
 

@@ -11,7 +11,7 @@ from contextlib import suppress
 
 from aiohttp import web
 
-from hostd.api.auth.admission import caller_of, is_from_host
+from hostd.api.auth.admission import caller_of, is_from_host, owner_of
 from hostd.api.auth.job_access import may_read
 from hostd.api.auth.names import requested_job
 from hostd.api.auth.ownership import (
@@ -31,6 +31,7 @@ from hostd.control.apps.apps import Apps
 from hostd.control.apps.calls import Calls
 from hostd.control.apps.registration import with_address
 from hostd.control.hosts.host_client import HERE
+from hostd.control.objects.secret_names import secret_to_write
 from hostd.control.work.containers import Containers
 from hostd.control.work.sandboxes import row_of
 from hostd.errors import AlreadyExistsError, NotFoundError, PermissionDeniedError
@@ -290,9 +291,9 @@ async def deleted_volume_owner(store: Store, clock: Clock, request: web.Request)
 async def secret_owner(store: Store, request: web.Request) -> None:
     """Refuse to replace or change another user's secret."""
     wanted = await body_of(request, SecretPut)
-    row = await store.objects.named("secret", wanted.name, wanted.environment)
+    row = await secret_to_write(store, wanted, owner_of(request), is_exempt=False)
     if row is not None and not acts_for(request, row.owner_name):
         raise (AlreadyExistsError if wanted.mode == "new" else PermissionDeniedError)(
             f"secret {row.name} exists already and belongs to {row.owner_name}",
-            hint="all users of an environment share its names: give yours another one",
+            hint=f"hostctl secret create {row.name} KEY=VALUE makes a private one of your own",
         )

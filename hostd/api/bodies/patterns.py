@@ -16,9 +16,9 @@ from msgspec import inspect
 
 from hostd.api.bodies.sizes import type_info
 from hostd.errors import InvalidError
-from hostd.model.base import DigestText, Name
+from hostd.model.base import DigestText, Name, OwnedName
 
-_DIGEST, _NAME = (get_args(each)[1].pattern for each in (DigestText, Name))
+_DIGEST, *_NAMES = (get_args(each)[1].pattern for each in (DigestText, Name, OwnedName))
 _FINAL_LINE_BREAK = re.compile(rb'\\(?:n|u000[aA])"')
 
 
@@ -38,7 +38,7 @@ def check_line_breaks(record: msgspec.Struct, stored_names: Collection[str] = ()
             continue
         strict = re.compile(re.sub(r"\$(?=$|[|)])", r"\\Z", pattern))
         for text in texts:
-            is_stored = pattern == _NAME and text in stored_names
+            is_stored = pattern in _NAMES and text in stored_names
             if text.endswith("\n") and not is_stored and not strict.search(text):
                 raise InvalidError(
                     f"{field} must not end with a line break: {text[-80:]!r}",

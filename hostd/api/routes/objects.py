@@ -9,6 +9,7 @@ from aiohttp import web
 from hostd.api.auth import owner_rules
 from hostd.api.auth.admission import RequestId, caller_of, check_may, identity_of
 from hostd.api.auth.border import check_environment, own_object, unguarded
+from hostd.api.auth.names import note_owner
 from hostd.api.auth.ownership import check_use
 from hostd.api.auth.unix_identity import author_of
 from hostd.api.links.grace import grace_of
@@ -35,6 +36,8 @@ async def create_object(
     user_id = "" if caller_of(request) else identity_of(request).user_id
     row = await objects.find_or_create(request_id, wanted, user_id, author_of(request))
     check_use(request, row)
+    if row.kind == "secret" and caller_of(request) is None:
+        note_owner(request, "secret", wanted.name or "", name=row.name, owner=row.owner_name)
     if wanted.name is None and (grace_s := grace_of(request)):
         await objects.keep([row.id], grace_s)
     return object_info(row)

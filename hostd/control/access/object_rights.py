@@ -28,10 +28,12 @@ def written_volumes(mounts: Iterable[Mount]) -> set[str]:
 
 def private_error(row: ObjectRow) -> PermissionDeniedError:
     """Return the refusal of another user's private secret or volume."""
+    own = "one of your own needs another name"
+    if row.kind == "secret":
+        own = f"hostctl secret create {row.name} KEY=VALUE makes your own"
     return PermissionDeniedError(
         f"{row.kind} {row.name} belongs to {row.owner_name} and is private",
-        hint=f"{row.owner_name} can share it: hostctl {row.kind} share {row.name};"
-        " one of your own needs another name",
+        hint=f"{row.owner_name} can share it: hostctl {row.kind} share {row.name}; {own}",
     )
 
 

@@ -11,6 +11,7 @@ from msgspec.structs import asdict, replace
 from hostd.clock import Clock
 from hostd.control.objects.live_places import LivePlaces
 from hostd.control.objects.repeats import repeatable
+from hostd.control.objects.secret_names import check_name_free, find_secret
 from hostd.control.objects.volume_users import VolumeUsers
 from hostd.control.work.guards import Objectors, WorkGuards
 from hostd.control.work.kinds.kind import Resource
@@ -92,9 +93,7 @@ class Objects:
         """
         if wanted.live is not None and wanted.kind != "volume":
             raise InvalidError(f"only a volume can be live, and this is a {wanted.kind}")
-        row = None
-        if wanted.name is not None:
-            row = await self.store.objects.named(wanted.kind, wanted.name, wanted.environment)
+        row = await self._named(wanted, owner)
         if row is not None and wanted.create == "new":
             if row.owner_name not in ("", owner):
                 raise AlreadyExistsError(
@@ -124,6 +123,18 @@ class Objects:
                 hint=f"hostctl volume convert {row.name} --live makes it live",
             )
         return row
+
+    async def _named(self, wanted: ObjectRequest, who: str) -> ObjectRow | None:
+        if wanted.name is None:
+            return None
+        if wanted.kind == "secret":
+            return await find_secret(self.store, wanted.name, wanted.environment, who)
+        if "/" in wanted.name:
+            raise InvalidError(
+                f"the name of a {wanted.kind} cannot have a slash",
+                hint=f"all users of an environment share the names of its {wanted.kind}s",
+            )
+        return await self.store.objects.named(wanted.kind, wanted.name, wanted.environment)
 
     def _check_protectable(self, kind: ObjectKind, name: str, owner: str) -> None:
         if kind != "volume":
@@ -198,8 +209,18 @@ class Objects:
     @repeatable
     async def rename(self, request_id: str, object_id: str, name: str) -> None:
         """Give an object another name."""
+        row = await required(self.store, object_id)
+        if row.kind == "secret":
+            name = await self._check_secret_name(row, name, row.owner_name, row.is_private)
         command = RenameObject(at_us=self.clock.wall_us(), id=object_id, name=name)
         await self.store.propose_once(command, request_id)
+
+    async def _check_secret_name(
+        self, row: ObjectRow, name: str, owner: str, is_private: bool
+    ) -> str:
+        return await check_name_free(
+            self.store, name, row.environment, owner=owner, is_private=is_private, own_id=row.id
+        )
 
     async def share(self, object_id: str, wanted: ObjectSharing, *, owner: str) -> None:
         """Make a secret or volume private or shared, and perhaps give it to another owner."""
@@ -214,6 +235,8 @@ class Objects:
             )
         if wanted.is_protected:
             self._check_protectable(row.kind, row.name, owner)
+        if row.kind == "secret":
+            await self._check_secret_name(row, row.name, owner, is_private)
         await self.store.propose(
             ShareObject(
                 at_us=self.clock.wall_us(),

@@ -8,7 +8,8 @@ from dataclasses import dataclass
 from hostd.clock import Clock
 from hostd.control.objects.objects import PREFIXES
 from hostd.control.objects.repeats import repeatable
-from hostd.errors import ConflictError, PayloadTooLargeError
+from hostd.control.objects.secret_names import check_name_free, secret_to_write
+from hostd.errors import AlreadyExistsError, ConflictError, PayloadTooLargeError
 from hostd.ids import new_id
 from hostd.model import SecretPut
 from hostd.store import Sealer, Store, WriteSecret
@@ -40,33 +41,46 @@ class Secrets:
     sealer: Sealer
 
     @repeatable
-    async def put(self, request_id: str, wanted: SecretPut, owner: str) -> str:
-        """Make a secret of this owner, or replace or update its variables; its id."""
+    async def put(self, request_id: str, wanted: SecretPut, owner: str, is_exempt: bool) -> str:
+        """Make a secret of this owner, or replace or update its variables, and return its id."""
         checked(wanted.env)
         for _ in range(TRIES - 1):
-            with suppress(ConflictError):
-                return await self._write(request_id, wanted, owner)
-        return await self._write(request_id, wanted, owner)
+            # A colleague may have taken the stored name between the look-up and the write.
+            with suppress(ConflictError, AlreadyExistsError):
+                return await self._write(request_id, wanted, owner, is_exempt)
+        return await self._write(request_id, wanted, owner, is_exempt)
 
-    async def _write(self, request_id: str, wanted: SecretPut, owner: str) -> str:
-        owner = self.store.storable_owner(owner)
-        env, based_on = wanted.env, None
+    async def _write(self, request_id: str, wanted: SecretPut, owner: str, is_exempt: bool) -> str:
+        store = self.store
+        known = await secret_to_write(store, wanted, owner, is_exempt=is_exempt)
+        row = await store.secrets.find(known.id) if known else None
+        owner = store.storable_owner(owner)
+        env = wanted.env
         if wanted.mode == "update":
-            row = await self.store.secrets.named(wanted.name, wanted.environment)
             if row is None:
                 raise missing("secret", wanted.name, wanted.environment)
             env = checked({**self.sealer.open(row.sealed), **env})
-            based_on = row.revision
+        if known and wanted.mode == "new":
+            hint = "--force replaces its variables"
+            raise AlreadyExistsError(f"secret {wanted.name} exists already", hint=hint)
+        free_name = await check_name_free(
+            store,
+            known.name if known else wanted.name,
+            wanted.environment,
+            owner=known.owner_name if known else owner,
+            is_private=not wanted.is_shared,
+            own_id=known.id if known else "",
+        )
         command = WriteSecret(
             at_us=self.clock.wall_us(),
             id=new_id(PREFIXES["secret"]),
             environment=wanted.environment,
-            name=wanted.name,
+            name=known.stored_name if known else free_name,
             keys=tuple(sorted(env)),
             sealed=self.sealer.seal(env),
             revision=new_id("rv"),
-            must_be_new=wanted.mode == "new",
-            based_on=based_on,
+            must_be_new=row is None,
+            based_on=row.revision if row and wanted.mode == "update" else None,
             owner=owner,
             is_private=bool(owner) and not wanted.is_shared,
         )

@@ -74,7 +74,7 @@ class ContentCheck:
     async def _keys(self) -> list[DoctorCheck]:
         closed = []
         for row in await self.store.objects.all("secret"):
-            if (secret := await self.store.secrets.named(row.name, row.environment)) is not None:
+            if (secret := await self.store.secrets.find(row.id)) is not None:
                 try:
                     self.sealer.open(secret.sealed)
                 except InvalidError:

@@ -82,7 +82,8 @@ def requests_for(kind: str, thing) -> tuple[list, list]:
     if kind == "secret":
         using += [("GET", f"/secrets/{thing['id']}")]
         modes = ("replace", "update")
-        owning += [("PUT", "/secrets", {"name": name, "env": {"B": ""}, "mode": m}) for m in modes]
+        hers = {"name": f"ada/{name}", "env": {"B": ""}}
+        owning += [("PUT", "/secrets", {**hers, "mode": mode}) for mode in modes]
     else:
         using += [
             ("POST", "/objects", {"kind": kind, "name": name, "create": "if_missing"}),
@@ -123,6 +124,50 @@ def test_who_may_use_and_change_an_object(ask, kind, is_private, who, ownership)
     assert (thing["id"] in left) == is_bound
 
 
+def put_secret(ask, who, name, **more):
+    return ask(who, "PUT", "/secrets", {"name": name, "env": {who.upper(): "1"}, **more})
+
+
+def secret_meant(ask, who, name):
+    return ask(who, "POST", "/objects", {"kind": "secret", "name": name})
+
+
+@pytest.mark.parametrize("mode", ["new", "replace"])
+def test_everybody_has_a_private_secret_of_one_name(ask, mode):
+    name = new_id("xx")
+    hers = put_secret(ask, "ada", name, mode=mode)
+    his = put_secret(ask, "bob", name, mode=mode)
+    assert (his["name"], his["owner"]) == (name, "bob")
+    assert put_secret(ask, "bob", name, mode="update")["id"] == his["id"]
+    assert ask("ada", "GET", f"/secrets/{hers['id']}")["keys"] == ["ADA"]
+    assert secret_meant(ask, "olga", f"bob/{name}")["id"] == his["id"]
+    ask("ada", "DELETE", f"/objects/{hers['id']}")
+    with pytest.raises(PermissionDeniedError, match="belongs to bob"):
+        secret_meant(ask, "ada", name)
+
+
+def test_my_secret_comes_before_a_shared_one_and_that_before_a_colleagues(ask):
+    name = new_id("xx")
+    put_secret(ask, "ada", name)
+    put_secret(ask, "bob", name, is_shared=True)
+    assert [secret_meant(ask, who, name)["owner"] for who in ("ada", "olga")] == ["ada", "bob"]
+
+
+def test_no_change_makes_two_secrets_that_cannot_be_told_apart(ask):
+    name = new_id("xx")
+    put_secret(ask, "ada", name, is_shared=True)
+    first, second = (f"/objects/{put_secret(ask, 'bob', name + n)['id']}" for n in "12")
+    assert ask("bob", "POST", f"{first}/rename", {"name": name})["name"] == name
+    for request in (
+        ("bob", "POST", f"{second}/rename", {"name": name}),
+        ("bob", "PUT", f"{first}/sharing", {"is_private": False}),
+        ("olga", "PUT", f"{first}/sharing", {"is_private": True, "owner": "ada"}),
+        ("olga", "PUT", "/secrets", {"name": name, "env": {}, "is_shared": True}),
+    ):
+        with pytest.raises(AlreadyExistsError):
+            ask(*request)
+
+
 def test_commands_make_share_and_list_secrets_and_volumes(hostctl, ask):
     def row(who: str, kind: str, name: str) -> list[str]:
         lines = hostctl(who, kind, "list").splitlines()
@@ -132,10 +177,6 @@ def test_commands_make_share_and_list_secrets_and_volumes(hostctl, ask):
     hostctl("ada", "secret", "create", "wandb", "KEY=1")
     assert [row(who, "secret", "wandb")[1] for who in ROLES] == ["KEY", "-", "KEY"]
     assert row("bob", "secret", "wandb")[-2:] == ["ada", "private"]
-    clash = hostctl(
-        "bob", "secret", "create", "wandb", "KEY=2", status=AlreadyExistsError.exit_status
-    )
-    assert "secret wandb exists already and belongs to ada" in clash
     hostctl("bob", "secret", "share", "wandb", status=denied)
     hostctl("ada", "secret", "create", "wandb", "KEY=3", "--force", "--shared")
     hostctl("olga", "secret", "create", "wandb", "KEY=4", "--force")
