@@ -23,6 +23,7 @@ from hostd.build.http import HTTPClient
 from hostd.build.importing import Imported, read_images
 from hostd.build.layering import changes
 from hostd.build.layers import Layers
+from hostd.build.ownership import Claim, record_claim
 from hostd.build.packing import Sum, compressed, pack
 from hostd.build.pipe import consume, produce
 from hostd.build.pulling import Puller, credentials_for
@@ -35,7 +36,7 @@ from hostd.fs.streaming.blocking import BlockingReader
 from hostd.fs.streaming.reader import blob_sizes
 from hostd.ids import Digest, ImageId
 from hostd.model import PushRequest
-from hostd.store import ImageRow, NameImage, Store
+from hostd.store import ImageRow, Store
 
 LAYERS_MAX = 20
 """Of an image that leaves; the lowest ones become one when there are more."""
@@ -82,7 +83,12 @@ class Exchange:
     # --- in ---------------------------------------------------------------------------------------
 
     async def read(
-        self, pieces: AsyncIterator[bytes], *, name: str | None, is_files: bool = False
+        self,
+        pieces: AsyncIterator[bytes],
+        *,
+        name: str | None,
+        is_files: bool = False,
+        owner: str = "",
     ) -> list[ImageId]:
         """Take in an archive of images or of files.
 
@@ -101,17 +107,16 @@ class Exchange:
         images = []
         for number, image in enumerate(found):
             own = (name,) if name is not None and number == 0 else ()
-            images.append(await self._save(image, (*image.names, *own)))
+            claim = Claim(owner, self._clock.wall_us(), (*image.names, *own))
+            images.append(await self._save(image, claim))
         return images
 
-    async def _save(self, found: Imported, names: Sequence[str]) -> ImageId:
+    async def _save(self, found: Imported, claim: Claim) -> ImageId:
         image = await self._layers.save(found.tree, found.config, [])
         await self._layers.record(image, found.history)
         await self._layers.keep(image)
         await self._secure(image)
-        for name in names:
-            at_us = self._clock.wall_us()
-            await self._store.propose(NameImage(name=name, image_id=image, at_us=at_us))
+        await record_claim(self._store, image, claim, self._clock.wall_us())
         return image
 
     # --- out --------------------------------------------------------------------------------------

@@ -16,6 +16,7 @@ from pathlib import Path
 from hostd.build import base, reach
 from hostd.build.layers import Layers
 from hostd.build.lines import problem
+from hostd.build.ownership import find_image
 from hostd.build.pulling import Puller, RemoteImage, credentials_for
 from hostd.build.recipe import BaseRequest
 from hostd.build.reference import Reference, hub_spellings, parse_reference
@@ -35,7 +36,7 @@ from hostd.fs import CAS
 from hostd.ids import ImageId, new_id
 from hostd.log import get_logger
 from hostd.model import BuildRequest, ImageConfig
-from hostd.store import ImageRow, NameImage, Store
+from hostd.store import NameImage, Store
 
 log = get_logger(__name__)
 
@@ -114,22 +115,23 @@ class Bases:
     def _read_site(self) -> Site:
         return base.read_site(self._config)
 
-    async def find(self, request: BaseRequest, build: BuildRequest) -> FoundBase:
+    async def find(self, request: BaseRequest, build: BuildRequest, who: str) -> FoundBase:
         """What a recipe starts from, as far as it is known without making anything.
 
         Args:
             build: what it is wanted for; it may have credentials for registries.
+            who: the person whose own images a name means first.
 
         Raises:
             AuthError, RegistryError: the registry that it lies in does not say what it is.
             DockerfileError, InvalidError, NotFoundError: no such image, or no such Python.
         """
         try:
-            return await self._find(request, build)
+            return await self._find(request, build, who)
         except (InvalidError, NotFoundError, RegistryError) as error:
             raise _placed(error, request) from error
 
-    async def _find(self, request: BaseRequest, build: BuildRequest) -> FoundBase:
+    async def _find(self, request: BaseRequest, build: BuildRequest, who: str) -> FoundBase:
         history = (f"FROM {request.image}",)
         if request.image in base.NAMES:
             base.check_python(request.python_version)
@@ -138,7 +140,8 @@ class Bases:
             raise InvalidError("python_version is for debian_slim only")
         if request.image == SCRATCH:
             return FoundBase(config=EMPTY, history=history)
-        row = await self._find_here(request.image)
+        spellings = () if self._config.registry else tuple(hub_spellings(request.image))
+        row = await find_image(self._store, request.image, who, spellings)
         if row is None:
             return await self._find_remote(request.image, build, is_here=False)
         if build.pull:
@@ -149,13 +152,6 @@ class Bases:
                 if "/" in request.image or self._config.registry:
                     raise
         return FoundBase(config=row.config, history=row.history or history, image=row.id)
-
-    async def _find_here(self, name: str) -> ImageRow | None:
-        """The image with this id or name, or with another spelling of its name at Docker Hub."""
-        for spelling in (name, *(() if self._config.registry else hub_spellings(name))):
-            if (row := await self._store.images.find(spelling)) is not None:
-                return row
-        return None
 
     def reference(self, name: str) -> Reference:
         """Where this site has an image of a registry; InvalidError when the name is none."""

@@ -30,6 +30,7 @@ from hostd.build.exchange import Exchange
 from hostd.build.executor import Executor
 from hostd.build.graph import make_image
 from hostd.build.layers import Layers
+from hostd.build.ownership import Claim, record_claim
 from hostd.build.projects import Reports
 from hostd.build.pulling import Puller
 from hostd.build.recipe import request_key
@@ -51,13 +52,13 @@ from hostd.errors import (
 from hostd.fs import CAS, ImageStore, RootFS, Tree
 from hostd.ids import BuildId, ImageId, new_id
 from hostd.log import get_logger
-from hostd.model import BuildEvent, BuildRequest, ImageConfig, PushRequest, Recipe
+from hostd.model import BuildEvent, BuildRequest, From, ImageConfig, PushRequest, Recipe
 from hostd.model.builds import BuildInfo
 from hostd.model.projects import ProjectReport, SetUpProject
 from hostd.runtime import ContainerSpec
 from hostd.runtime.allocation import Allocations
 from hostd.runtime.placed import Requester
-from hostd.store import ImageRow, NameImage, Store
+from hostd.store import ImageRow, Store
 
 log = get_logger(__name__)
 
@@ -85,8 +86,8 @@ class Build:
         self.summary = Summary(self.id, owner, clock.wall_us())
         self.log = EventLog(clock, self.summary.add)
         self.agents = Agents(self.log, self.id)
-        self.names: set[str] = set()
-        """Names that the image gets in the end."""
+        self.claims: list[Claim] = []
+        """The owners and names that the image gets in the end."""
         self._readers = 0
         self._task: asyncio.Task[None] | None = None
         self._timer: asyncio.TimerHandle | None = None
@@ -246,17 +247,37 @@ class Builder:
             shutil.rmtree(path, ignore_errors=True)
         self._caches.sweep(self._clock)
 
-    def build(self, request: BuildRequest, requester: Requester | None = None) -> Build:
+    def build(
+        self,
+        request: BuildRequest,
+        requester: Requester | None = None,
+        *,
+        has_own_names: bool = False,
+        is_unlisted: bool = False,
+    ) -> Build:
         """Begin a build, or join the identical one that runs; failures are events of its log.
+
+        Args:
+            has_own_names: a name in the recipe may mean another image to other people.
+            is_unlisted: the image is of a project, so other members' lists leave it out.
 
         Raises:
             ConflictError: the builder does not run (any more).
         """
         key = request_key(request.recipe, force=request.force, pull=request.pull)
         who = requester or Requester()
+        if has_own_names:
+            key += f" of {who.owner}"
         build = self._begin(key, lambda build: self._make(build, request, who), who.owner)
-        if request.name is not None:
-            build.names.add(request.name)
+        steps = request.recipe.steps
+        claim = Claim(
+            who.owner,
+            since_us=build.summary.info.created_at_us,
+            names=[request.name] if request.name else [],
+            is_maker=not all(isinstance(step, From) for step in steps),
+            is_unlisted=is_unlisted or isinstance(steps[-1], SetUpProject),
+        )
+        build.claims.append(claim)
         build.agents.offered.update(request.ssh)
         return build
 
@@ -322,13 +343,16 @@ class Builder:
         await self._secure(image)
         return image
 
-    async def publish(self, tree: Tree, parent: ImageId, *, name: str, history: str) -> ImageId:
+    async def publish(
+        self, tree: Tree, parent: ImageId, *, name: str, owner: str, history: str
+    ) -> ImageId:
         """Store a tree as a named image with the configuration of the one that it was made from."""
+        claim = Claim(owner, self._clock.wall_us(), [name])
         image = await self._layers.save(tree, await self._layers.config(parent), ())
         await self._secure(image)
         await self._layers.record(image, (history,))
         await self._layers.keep(image)
-        await self._store.propose(NameImage(name=name, image_id=image, at_us=self._clock.wall_us()))
+        await record_claim(self._store, image, claim, self._clock.wall_us())
         return image
 
     async def _secure(self, image: ImageId) -> None:
@@ -416,11 +440,10 @@ class Builder:
             build.report = await self._reports.of_image(image)
         await asyncio.gather(self._secure(image), self.note_use(image, requester.owner))
         # Names that came with requests which joined meanwhile are given as well.
-        while build.names:
-            name = build.names.pop()
-            at_us = self._clock.wall_us()
+        while build.claims:
+            claim = build.claims.pop(0)
             with contextlib.suppress(NotFoundError):  # deleted since: the name has nothing to name
-                await self._store.propose(NameImage(name=name, image_id=image, at_us=at_us))
+                await record_claim(self._store, image, claim, self._clock.wall_us())
         return image
 
 

@@ -38,3 +38,25 @@ def confirmed_job(settings: Settings, ref: str) -> str:
     job = call_queue(settings.api, routes.show_job(ref))
     confirm_change(settings, "job", ref, name=job["name"], owner=job["owner"])
     return job["id"]
+
+
+def confirm_image_name(settings: Settings, name: str | None) -> None:
+    """Ask if giving an image this name would replace a colleague's image."""
+    if name and can_ask(settings):
+        check = settings.api.call_if_known(routes.check_image_name(name=name))
+        if check and check["warning"]:
+            click.confirm(plain(f"warning: {check['warning']}. Go on?"), abort=True, err=True)
+
+
+def confirm_image_deletion(settings: Settings, ref: str) -> str:
+    """Ask before an image is deleted, naming its owners and users. Return the image to delete."""
+    if not can_ask(settings):
+        return ref
+    image = settings.api.call(routes.show_image(ref))
+    question = f"Delete image {ref}"
+    if image["owners"]:
+        question += f", which belongs to {' and '.join(image['owners'])}"
+    if image["used_by"]:
+        question += f" (used by {', '.join(image['used_by'])})"
+    click.confirm(plain(f"{question}?"), abort=True, err=True)
+    return image["id"]

@@ -11,6 +11,7 @@ from urllib.parse import quote, urlencode
 
 import click
 
+from hostd.cli.colleagues import confirm_image_name
 from hostd.cli.group import Command
 from hostd.cli.output import print_list, print_record, print_table
 from hostd.cli.progress import Progress, progress
@@ -89,6 +90,7 @@ def import_(settings: Settings, source: str, name: str | None, files: bool) -> N
 
     Archives may be compressed with gzip, zstd, bzip2 or xz.
     """
+    confirm_image_name(settings, name)
     known = os.path.getsize(source) if os.path.isfile(source) else None
     if os.path.isdir(source):
         files = files or not all(os.path.exists(os.path.join(source, part)) for part in LAYOUT)

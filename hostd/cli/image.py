@@ -10,6 +10,7 @@ from urllib.parse import quote
 import click
 
 from hostd.cli.amounts import Duration
+from hostd.cli.colleagues import confirm_image_deletion, confirm_image_name
 from hostd.cli.exchange import COMMANDS as EXCHANGE
 from hostd.cli.group import CommandGroup
 from hostd.cli.output import Columns, print_list, print_record
@@ -23,6 +24,8 @@ COLUMNS: Columns = (
     (">FILES", lambda item: f"{item['entries']:,}"),
     (">SIZE", lambda item: size(item["size_bytes"])),
     (">AGE", lambda item: age(item["created_at_us"])),
+    ("OWNER", lambda item: ",".join(item.get("owners", ())) or "-"),
+    ("USED BY", lambda item: ",".join(item.get("used_by", ())) or "-"),
     ("MADE OF", lambda item: item.get("title") or "-"),
 )
 BUILDS: Columns = (
@@ -82,6 +85,8 @@ def show_image(settings: Settings, image: str) -> None:
     lines = [
         ("id", record["id"]),
         ("names", ", ".join(record["names"]) or "-"),
+        ("owner", ", ".join(record.get("owners", ())) or "everybody"),
+        ("used by", ", ".join(record.get("used_by", ())) or "-"),
         ("made of", record.get("title") or "-"),
         ("files", f"{record['entries']:,}"),
         ("size", size(record["size_bytes"])),
@@ -106,6 +111,7 @@ def name_image(settings: Settings, image: str, name: str) -> None:
     from hostd.cli.progress import progress
     from hostd.sdk.image import Image
 
+    confirm_image_name(settings, name)
     known = Image.from_id(settings.request("GET", image_path(image))["id"])
     shown = progress(settings)
     with shown.shown():
@@ -117,11 +123,9 @@ def name_image(settings: Settings, image: str, name: str) -> None:
 @click.argument("images", nargs=-1, required=True, metavar="IMAGE...")
 @click.pass_obj
 def delete_images(settings: Settings, images: tuple[str, ...]) -> None:
-    """Delete images; refused while any work uses one."""
+    """Delete images; refused while any work or a kept job uses one."""
     for ref in images:
-        if is_terminal(sys.stdin) and not settings.yes:
-            click.confirm(f"Delete image {ref}?", abort=True, err=True)
-        record = settings.change("DELETE", image_path(ref))
+        record = settings.change("DELETE", image_path(confirm_image_deletion(settings, ref)))
         print_record(settings, record, [("deleted", record["id"])])
 
 

@@ -295,3 +295,16 @@ class ImageInfo(Reply, frozen=True, kw_only=True):
     history: list[str]
     title: str = ""
     """What it was made of, for people: ``debian_slim + torch, numpy``."""
+    owners: list[str] = []
+    """Those who have made it or named it. An image without any belongs to everybody."""
+    used_by: list[str] = []
+    """Those who have built or run it, or have it in a workspace or in an open or kept job."""
+
+
+class ImageNameCheck(Reply, frozen=True, kw_only=True):
+    """What would happen if the caller gave an image a name."""
+
+    id: str
+    """The name."""
+    warning: str
+    """It is empty unless a colleague's image would be replaced."""

@@ -60,7 +60,7 @@ from hostd.store import (
     volumes,
     workspaces,
 )
-from hostd.store.access import id_blocks, uploaders, user_names, workspace_ties
+from hostd.store.access import id_blocks, image_owners, uploaders, user_names, workspace_ties
 from hostd.store.change import Apply, Change, Domain
 from hostd.store.files import (
     attempt_files,
@@ -129,6 +129,7 @@ DOMAINS: tuple[Domain, ...] = (
     uploaders.DOMAIN,
     id_blocks.DOMAIN,
     user_names.DOMAIN,
+    image_owners.DOMAIN,
     job_volumes.DOMAIN,
     job_import_times.DOMAIN,
     job_replays.DOMAIN,

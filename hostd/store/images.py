@@ -169,6 +169,10 @@ def _record_image(db: sqlite3.Connection, _index: int, command: RecordImage) -> 
 _EXPIRED = """
 SELECT id FROM images WHERE expires_at_us <= ?
 AND id NOT IN (SELECT image_id FROM image_names)
+AND id NOT IN (SELECT image_id FROM own_image_names)
+-- Hosts of earlier releases apply the same command, and must delete the same images.
+AND ((SELECT user_version FROM pragma_user_version) < 6
+    OR NOT EXISTS (SELECT 1 FROM jobs WHERE jobs.id IN kept_jobs AND instr(layers, images.id)))
 AND id NOT IN (SELECT image_id FROM sandboxes WHERE ended_at_us IS NULL)
 AND NOT EXISTS (SELECT 1 FROM app_versions WHERE instr(CAST(definition AS TEXT), images.id))
 """
@@ -268,7 +272,8 @@ _IMAGES = """
 SELECT id, index_digest, index_bytes, entries, size_bytes, blobs, python, config, history,
        created_at_us,
        (SELECT json_group_array(name) FROM (
-           SELECT name FROM image_names WHERE image_id = images.id ORDER BY name)) AS names
+           SELECT name FROM image_names WHERE image_id = images.id
+           UNION SELECT name FROM own_image_names WHERE image_id = images.id ORDER BY 1)) AS names
 FROM images
 """
 

@@ -242,6 +242,14 @@ class JobRecords:
         """Return the open jobs whose definitions contain the id of an image or an object."""
         return await self._open("instr(terms || program || layers, ?)", ident, limit=limit)
 
+    async def kept_with_image(self, image_id: str, *, limit: int) -> list[JobRow]:
+        """Return the kept jobs that have an image, or had it before they were changed."""
+        where = (
+            "id IN kept_jobs AND (instr(layers, ?1) OR EXISTS (SELECT 1 FROM job_revisions r"
+            " WHERE r.job_id = jobs.id AND instr(r.layers, ?1))) ORDER BY number LIMIT ?2"
+        )
+        return await self._jobs(where, image_id, limit)
+
     async def _open(self, where: str, *parameters: object, limit: int) -> list[JobRow]:
         order = "ORDER BY state != 'running', number DESC LIMIT ?"
         return await self._jobs(f"ended_at_us = 0 AND {where} {order}", *parameters, limit)

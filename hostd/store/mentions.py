@@ -24,6 +24,7 @@ from hostd.store.reading import Reader
 
 _APART: Final = (
     "layers",
+    "image_owners",
     "uploads",
     "traces",
     "log",

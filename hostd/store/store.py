@@ -39,6 +39,7 @@ from hostd.log import get_logger
 from hostd.model.policy import Policy
 from hostd.model.users import Mounter
 from hostd.store import domains, snapshot
+from hostd.store.access.image_owners import ImageOwners
 from hostd.store.access.uploaders import Uploaders
 from hostd.store.access.user_names import UserNames
 from hostd.store.access.workspace_ties import WorkspaceTies
@@ -188,6 +189,7 @@ class Store:
         self.former_workers = FormerWorkers(reader)
         self.users = Users(reader)
         self.unix_accounts = UnixAccounts(reader)
+        self.image_owners = ImageOwners(reader)
         self.uploaders = Uploaders(reader)
         self.user_names = UserNames(reader)
         self.workspace_ties = WorkspaceTies(reader)

@@ -15,12 +15,12 @@ export default function Image({ id }) {
   const shown = useResource(`/images/${id}`, "state");
   const image = shown.data;
   const tab = query("tab", "made");
-  const remove = image && html`<${Action} text="Delete" danger method="DELETE" path=${`/images/${id}`} what=${`Delete ${whose("", `image ${image.names[0] ?? image.id}`)}?`} done="The image is deleted" command=${`hostctl image delete ${id}`}
-    consequence="Functions that use it build it again when they run." after=${() => go("/images")} />`;
+  const remove = image && html`<${Action} text="Delete" danger method="DELETE" path=${`/images/${id}`} what=${`Delete ${whose(image.owners?.join(" and "), `image ${image.names[0] ?? image.id}`)}?`} done="The image is deleted" command=${`hostctl image delete ${id}`}
+    consequence=${`${image.used_by?.length ? `It is used by ${image.used_by.join(", ")}. ` : ""}Functions that use it build it again when they run.`} after=${() => go("/images")} />`;
   const commands = /** @type {Record<string, string>} */ ({ tree: `hostctl image tree ${id} ${query("path", "/")}`, reads: `hostctl image reads ${id}` });
   return html`<${Page} title=${image ? (image.names[0] ?? image.title) || id : id} crumbs=${[["Images", "/images"]]} actions=${html`<a class="button" href=${`/images/overlap?images=${id}`}>Compare</a>${remove}`} command=${commands[tab] ?? `hostctl image show ${id}`}>
     <${Loaded} of=${shown}>${() => html`
-      <${Facts} rows=${[["Id", html`<code>${image.id}</code>`], ["Names", image.names.join(", ")], ["Files", digits(image.entries)], ["Size", bytes(image.size_bytes)], ["Made", html`<${Ago} at=${image.created_at_us} />`]]} />
+      <${Facts} rows=${[["Id", html`<code>${image.id}</code>`], ["Names", image.names.join(", ")], ["Owner", image.owners?.join(", ") || "everybody"], ["Used by", image.used_by?.join(", ")], ["Files", digits(image.entries)], ["Size", bytes(image.size_bytes)], ["Made", html`<${Ago} at=${image.created_at_us} />`]]} />
       <${Tabs} tabs=${TABS} chosen=${tab} choose=${(/** @type {string} */ to) => setQuery({ tab: to })} />
       ${tab === "tree" ? html`<${Tree} id=${image.id} />` : tab === "reads" ? html`<${Reads} id=${image.id} />` : html`<${Made} image=${image} />`}`}<//>
   <//>`;

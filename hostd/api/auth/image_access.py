@@ -1,7 +1,7 @@
 """Keeps the variables that a project's steps have exported out of other people's listings.
 
-A line such as ``source .env`` puts tokens among an image's variables. Images have no owners, so the
-values are shown to those who have built the image, and to operators.
+A line such as ``source .env`` puts tokens among an image's variables. The values are shown only
+to those who have built the image, and to operators.
 """
 
 from __future__ import annotations

@@ -7,11 +7,16 @@ from collections.abc import Sequence
 from aiohttp import web
 
 from hostd.api.auth.admission import identity_of, owner_of, warn
+from hostd.api.auth.parts import auth_parts
+from hostd.control.images.image_names import ImageNames
+from hostd.control.images.images import image_row
 from hostd.control.work.index import WorkIndex
 from hostd.control.work.job_views import Found, resolve_job
+from hostd.fs import FileSystem
+from hostd.ids import ImageId
 from hostd.model.work import WorkInfo, WorkKind
 from hostd.names import is_colleagues, owner_note
-from hostd.store import Store
+from hostd.store import ImageRow, Store
 
 
 def note_owner(request: web.Request, kind: str, ref: str, *, name: str, owner: str) -> None:
@@ -40,3 +45,35 @@ async def requested_work(
     if work.kind == "job":
         note_owner(request, "job", ref, name=work.name, owner=work.owner)
     return work
+
+
+async def image_names_for(request: web.Request, *, with_makers: bool = True) -> ImageNames:
+    """Return the names and owners of images, as the sender sees them."""
+    store = auth_parts(request).store
+    return await ImageNames.read(store, owner_of(request), with_makers=with_makers)
+
+
+def note_image_owner(request: web.Request, names: ImageNames, ref: str) -> None:
+    """Let the client print a line if a bare name leads to a colleague's image."""
+    note_owner(request, "image", ref, name=ref, owner=names.colleague_behind(ref))
+
+
+def warn_of_replacement(request: web.Request, names: ImageNames, name: str) -> None:
+    """Let the client print a warning if the request takes a name from a colleague's image."""
+    if text := names.replacement_warning(name):
+        warn(request, text)
+
+
+async def requested_image(store: Store, request: web.Request, ref: str) -> ImageRow:
+    """Return the image that an id or a name means to the sender."""
+    row = await image_row(store, ref, owner_of(request))
+    if not row.id.startswith(ref):
+        note_image_owner(request, await image_names_for(request, with_makers=False), ref)
+    return row
+
+
+async def readable_image(store: Store, fs: FileSystem, request: web.Request, ref: str) -> ImageId:
+    """Return the id of a requested image, after bringing its index to this host."""
+    row = await requested_image(store, request, ref)
+    await fs.have_index(row.id)
+    return row.id

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import binascii
+import re
 from contextlib import aclosing
 
 import msgspec
@@ -11,6 +12,7 @@ from aiohttp import web
 
 from hostd.api.auth import owner_rules
 from hostd.api.auth.admission import caller_of, owner_of
+from hostd.api.auth.names import image_names_for, note_image_owner, warn_of_replacement
 from hostd.api.auth.sandbox_border import plain_build
 from hostd.api.route import LINES, body_of, line_of, route, start_lines
 from hostd.api.routes.calls import LIMIT_DEFAULT, LIMIT_MAX, number_of
@@ -21,6 +23,7 @@ from hostd.errors import InvalidError
 from hostd.ids import BuildId
 from hostd.model import AgentAnswer, BuildEvent, BuildRequest
 from hostd.model.builds import BuildInfo
+from hostd.model.images import Dockerfile, From
 from hostd.runtime.attachments import Attachments
 from hostd.runtime.placed import Requester
 
@@ -31,6 +34,7 @@ from hostd.runtime.placed import Requester
     containers=plain_build,
     reply=BuildEvent,
     media=LINES,
+    query=(("unlisted", "1: it is of a project, so leave it out of other members' lists"),),
     rule=owner_rules.build,
     event="asked for an image",
 )
@@ -45,8 +49,22 @@ async def build_image(
         wanted = msgspec.structs.replace(wanted, shares_packages=False)
     requester = Requester(owner_of(request), parent=caller_of(request) or "")
     wanted = with_own_cache(await with_secrets(attachments, wanted), requester.owner)
-    build = builder.build(wanted, requester)
+    names = await image_names_for(request, with_makers=bool(wanted.name))
+    for ref in _bases_of(wanted):
+        note_image_owner(request, names, ref)
+    if wanted.name:
+        warn_of_replacement(request, names, wanted.name)
+    is_unlisted = request.query.get("unlisted") == "1"
+    build = builder.build(wanted, requester, has_own_names=bool(names.own), is_unlisted=is_unlisted)
     return await follow(request, build)
+
+
+def _bases_of(wanted: BuildRequest) -> list[str]:
+    """Return the images that a recipe starts from, as far as it names them without variables."""
+    first = wanted.recipe.steps[0]
+    if isinstance(first, Dockerfile):
+        return re.findall(r"(?im)^FROM +(?:--\S+ +)?(\S+)", first.text)
+    return [first.image] if isinstance(first, From) else []
 
 
 @route("GET /builds", query=(("limit", "how many, 1,000 at most"),))

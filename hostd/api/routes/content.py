@@ -10,8 +10,8 @@ from contextlib import aclosing
 
 from aiohttp import web
 
+from hostd.api.auth.names import readable_image
 from hostd.api.route import LINES, line_of, route, start_lines
-from hostd.control.apps.registration import readable_image
 from hostd.control.storage.accounts.accounts import StorageAccounts, unless_it_fails
 from hostd.control.storage.disk_usage import DiskReport
 from hostd.errors import InvalidError
@@ -34,10 +34,10 @@ _IMAGE_ID = re.compile(r"im-[0-9a-z]{26}")
 
 @route("GET /images/{ref}/reads", grows=True)
 async def image_reads(
-    store: Store, images: ImageStore, fs: FileSystem, ref: str
+    store: Store, images: ImageStore, fs: FileSystem, request: web.Request, ref: str
 ) -> list[ImageReads]:
     """Files of an image that starts of functions read, in order."""
-    image = await readable_image(store, fs, ref)
+    image = await readable_image(store, fs, request, ref)
     rows = await store.traces.of(image)
     return await asyncio.to_thread(_reads, images, image, rows) if rows else []
 

@@ -10,9 +10,9 @@ from typing import Literal
 
 from aiohttp import web
 
+from hostd.api.auth.names import readable_image
 from hostd.api.route import route
 from hostd.api.routes.sandbox_files import absolute_path
-from hostd.control.apps.registration import readable_image
 from hostd.errors import InvalidError, NotFoundError
 from hostd.fs import FileSystem, ImageStore, Total, sums_of
 from hostd.ids import ImageId
@@ -55,7 +55,7 @@ async def list_image_directory(
 
     The largest entries come first.
     """
-    image = await readable_image(store, fs, ref)
+    image = await readable_image(store, fs, request, ref)
     rows = await store.traces.of(image)
     read = frozenset(nid for row in rows for nid in row.reads)
     path = absolute_path(request)

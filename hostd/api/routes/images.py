@@ -6,23 +6,32 @@ import asyncio
 import re
 
 from aiohttp import web
+from msgspec.structs import replace
 
-from hostd.api.auth.admission import RequestId, owner_of
+from hostd.api.auth.admission import RequestId, owner_of, warn
 from hostd.api.auth.image_access import as_visible, check_may_export
+from hostd.api.auth.names import (
+    image_names_for,
+    readable_image,
+    requested_image,
+    warn_of_replacement,
+)
+from hostd.api.auth.ownership import is_exempt
 from hostd.api.file_stream import send_stream
 from hostd.api.route import LINES, body_of, reply_list, route
 from hostd.api.routes.builds import follow
 from hostd.api.upload_relay import UploadRelay
 from hostd.build import Builder
 from hostd.build.overlap import IMAGES_MAX, overlap
-from hostd.control.apps.registration import readable_image
 from hostd.control.images.image_expiry import ImageExpiry
+from hostd.control.images.image_names import ImageNames
 from hostd.control.images.images import ImageCatalog, image_info, image_row
 from hostd.errors import InvalidError
 from hostd.fs import FileSystem, ImageStore
 from hostd.memory import PIECE_BYTES
 from hostd.model import BuildEvent, ImageInfo, OverlapReply, PushRequest
 from hostd.model.disk import PruneReply, PruneRequest
+from hostd.model.images import ImageNameCheck
 from hostd.store import Store
 
 NAME = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_./:-]{0,255}")
@@ -36,14 +45,30 @@ def _is_files(request: web.Request) -> bool:
     return content == "files"
 
 
+async def _with_owners(store: Store, names: ImageNames, infos: list[ImageInfo]) -> list[ImageInfo]:
+    users = await store.image_owners.users()
+    return [
+        replace(
+            each,
+            names=names.names_of(each.id),
+            owners=names.owners_of(each.id),
+            used_by=users.get(each.id, []),
+        )
+        for each in infos
+    ]
+
+
 @route("GET /images")
 async def list_images(
     store: Store, image_store: ImageStore, request: web.Request
 ) -> list[ImageInfo]:
     """List images."""
     rows = await store.images.all()
+    names = await image_names_for(request)
+    if not is_exempt(request):
+        rows = [row for row in rows if names.is_listed(row.id)]
     infos = await asyncio.to_thread(lambda: [image_info(row, image_store) for row in rows])
-    return await as_visible(request, image_store, infos)
+    return await as_visible(request, image_store, await _with_owners(store, names, infos))
 
 
 @route("GET /images/{ref}")
@@ -51,8 +76,19 @@ async def show_image(
     store: Store, image_store: ImageStore, request: web.Request, ref: str
 ) -> ImageInfo:
     """Show an image by id or name."""
-    info = await asyncio.to_thread(image_info, await image_row(store, ref), image_store)
-    return (await as_visible(request, image_store, [info]))[0]
+    info = await asyncio.to_thread(
+        image_info, await requested_image(store, request, ref), image_store
+    )
+    infos = await _with_owners(store, await image_names_for(request), [info])
+    return (await as_visible(request, image_store, infos))[0]
+
+
+@route("GET /image-name-check", query=(("name", "the name that an image is to get"),))
+async def check_image_name(request: web.Request) -> ImageNameCheck:
+    """Say whether giving an image this name would replace a colleague's image."""
+    name = request.query.get("name", "")
+    names = await image_names_for(request)
+    return ImageNameCheck(id=name, warning=names.replacement_warning(name))
 
 
 @route("DELETE /images/{ref}", event="deleted image {}")
@@ -65,9 +101,15 @@ async def delete_image(
 ) -> ImageInfo:
     """Delete an image.
 
-    This is refused while a running app uses the image.
+    This is refused while any work uses the image, or a kept job needs it.
     """
-    info = await image_catalog.delete(request_id, ref)
+    who = owner_of(request)
+    info = await image_catalog.delete(request_id, ref, who)
+    colleagues = " and ".join(each for each in info.owners if each != who)
+    if colleagues and who in info.owners:
+        warn(request, f"image {info.id} is no longer yours, and stays for {colleagues}")
+    elif colleagues:
+        warn(request, f"the deleted image {ref} belonged to {colleagues}")
     return (await as_visible(request, image_store, [info]))[0]
 
 
@@ -94,8 +136,15 @@ async def import_image(
 
     async def unpack() -> web.Response:
         pieces = request.content.iter_chunked(PIECE_BYTES)
-        images = await builder.exchange.read(pieces, name=name, is_files=is_files)
-        return reply_list([image_info(await image_row(store, image)) for image in images])
+        before = await image_names_for(request)
+        owner = owner_of(request)
+        images = await builder.exchange.read(pieces, name=name, is_files=is_files, owner=owner)
+        infos = [image_info(await image_row(store, image)) for image in images]
+        infos = await _with_owners(store, await image_names_for(request), infos)
+        for info in infos:  # An archive brings names of its own.
+            for given in sorted(set(info.names).difference(before.names_of(info.id))):
+                warn_of_replacement(request, before, given)
+        return reply_list(infos)
 
     return await relay.answer(request, unpack, size=None)  # The archive may be compressed.
 
@@ -108,7 +157,7 @@ async def export_image(
 
     The archive is one for docker, podman and skopeo, or holds only the image's files.
     """
-    row = await image_row(store, ref)
+    row = await requested_image(store, request, ref)
     await check_may_export(request, image_store, row.id)
     exchange = builder.exchange
     response = web.StreamResponse(headers={"Content-Type": "application/x-tar"})
@@ -127,7 +176,7 @@ async def push_image(
     store: Store, builder: Builder, request: web.Request, ref: str
 ) -> web.StreamResponse:
     """Push an image to a registry and follow the log."""
-    row = await image_row(store, ref)
+    row = await requested_image(store, request, ref)
     wanted = await body_of(request, PushRequest)
     return await follow(request, builder.push(row, wanted, owner_of(request)))
 
@@ -140,7 +189,7 @@ async def compare_images(
     refs = request.query.getall("image", [])
     if not 2 <= len(refs) <= IMAGES_MAX:
         raise InvalidError(f"{len(refs)} images are named, expected 2 to {IMAGES_MAX}")
-    images = [await readable_image(store, fs, ref) for ref in refs]
+    images = [await readable_image(store, fs, request, ref) for ref in refs]
     trees = [await asyncio.to_thread(image_store.tree, image) for image in images]
     parts = await asyncio.to_thread(overlap, trees)
     return OverlapReply(images=[*images], parts=parts)

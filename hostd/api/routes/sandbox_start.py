@@ -137,7 +137,9 @@ async def create_sandbox(
     if (answer := await starts.claim_for_leader(request)) is not None:
         return answer
     wanted = await body_of(request, SandboxRequest)
-    return await starts.start(request, wanted, await registration.known_image(wanted.image_id))
+    return await starts.start(
+        request, wanted, await registration.known_image(wanted.image_id, owner_of(request))
+    )
 
 
 @route(

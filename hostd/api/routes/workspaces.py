@@ -7,6 +7,7 @@ from functools import partial
 from aiohttp import web
 
 from hostd.api.auth.admission import Who, check_may
+from hostd.api.auth.names import image_names_for, warn_of_replacement
 from hostd.api.auth.ownership import check_attachments
 from hostd.api.file_stream import OFFSET_QUERY, StoredFile, send_files
 from hostd.api.route import route
@@ -157,9 +158,12 @@ async def read_workspace_files(
 async def make_workspace_image(
     workspaces: WorkspaceControl,
     images: WorkspaceImages,
+    request: web.Request,
     who: Who,
     ref: str,
     wanted: WorkspaceImageRequest,
 ) -> WorkspaceImage:
     """Make an image of what is installed in a workspace, without its home."""
-    return await images.make(await workspaces.find(who, ref), wanted.name)
+    row = await workspaces.find(who, ref)
+    warn_of_replacement(request, await image_names_for(request), wanted.name)
+    return await images.make(row, wanted.name, who.name)

@@ -83,13 +83,13 @@ class Registration:
             )
         return definitions
 
-    async def known_image(self, ref: str) -> ImageId:
-        """The image that an id, an id's beginning or a name means.
+    async def known_image(self, ref: str, who: str = "") -> ImageId:
+        """The image that an id, an id's beginning or a name means to a person.
 
         Raises:
             NotFoundError: no image of this host.
         """
-        image = ImageId((await image_row(self.store, ref)).id)
+        image = ImageId((await image_row(self.store, ref, who)).id)
         if self.lab is None:
             await self.builder.note_use(image)
         return image
@@ -146,17 +146,6 @@ class Registration:
             layers=layers,
             serialized=serialized,
         )
-
-
-async def readable_image(store: Store, fs: FileSystem, ref: str) -> ImageId:
-    """The same, with its index on this host.
-
-    Raises:
-        NotFoundError, BlobMissingError: no host has it.
-    """
-    image = (await image_row(store, ref)).id
-    await fs.have_index(image)
-    return image
 
 
 def mount_points(cas: CAS) -> list[SourceEntry]:

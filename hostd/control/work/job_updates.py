@@ -179,7 +179,7 @@ class JobUpdates:
                 hint="install what it needs there, and give --code",
             )
         if wanted.image_id is not None:
-            image = await self.jobs.registration.known_image(wanted.image_id)
+            image = await self.jobs.registration.known_image(wanted.image_id, row.owner)
         if wanted.source is not None:
             new = NewJob(
                 name=row.name,

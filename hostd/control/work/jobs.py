@@ -169,7 +169,7 @@ class Jobs:
             await self.copies.secure(images=[empty])
             return (empty,)
         layers = await self.job_layers.job_layers(
-            await self.registration.known_image(wanted.image_id), wanted, owner
+            await self.registration.known_image(wanted.image_id, owner), wanted, owner
         )
         await self.copies.secure(images=layers[:-1])
         return layers

@@ -168,7 +168,7 @@ class ShellControl:
             )
         if not wanted.image_id or wanted.workdir:
             raise InvalidError("a shell needs an image_id and no workdir, or else a workspace")
-        image = await self.registration.known_image(wanted.image_id)
+        image = await self.registration.known_image(wanted.image_id, owner)
         return ShellOrder(
             request=replace(wanted, source=[]),
             image=image,

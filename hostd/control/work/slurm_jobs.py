@@ -284,7 +284,7 @@ class SlurmJobs:
         """Mount an image on all nodes of a running job, for ``--container-image``."""
         registration, slurm = self.jobs.registration, found.row.program.slurm
         try:
-            image = await registration.known_image(name)
+            image = await registration.known_image(name, found.row.owner)
         except NotFoundError as error:
             raise NotFoundError(
                 f"--container-image: {error.text}",

@@ -158,7 +158,9 @@ class WorkspaceControl:
             require_0_4(self.store, "using a workspace for jobs")
         else:  # Older hosts refuse the field.
             wanted = replace(wanted, use_for_jobs=UNSET)
-        wanted = replace(wanted, image_id=await self.registration.known_image(wanted.image_id))
+        wanted = replace(
+            wanted, image_id=await self.registration.known_image(wanted.image_id, who.name)
+        )
         self.placer.check_workspace(who.name, wanted)
         command = workspaces.CreateWorkspace(
             at_us=self.clock.wall_us(),

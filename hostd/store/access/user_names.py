@@ -14,7 +14,14 @@ CREATE TABLE user_names (
     since_us  INTEGER NOT NULL    -- whatever is older under this name was somebody else's
 ) STRICT, WITHOUT ROWID;
 """
-_FORGOTTEN = ("notify_defaults", "notifications", "notifications_lost", "tensorboards")
+_FORGOTTEN = (
+    "notify_defaults",
+    "notifications",
+    "notifications_lost",
+    "tensorboards",
+    "image_owners",
+    "own_image_names",
+)
 """These tables hold settings and records that nobody else could want."""
 _OWNED = """
 SELECT kind, count(*) FROM (

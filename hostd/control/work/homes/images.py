@@ -31,7 +31,7 @@ class WorkspaceImages:
     files: WorkspaceFiles
     builder: Builder
 
-    async def make(self, row: WorkspaceRow, name: str) -> WorkspaceImage:
+    async def make(self, row: WorkspaceRow, name: str, owner: str) -> WorkspaceImage:
         """Store the image under a name, and return it with warnings about what it lacks."""
         images, fs, base = self.files.images, self.files.fs, ImageId(row.request.image_id)
         row, warnings = await self.files.fresh(row)
@@ -50,7 +50,7 @@ class WorkspaceImages:
             tree = await asyncio.to_thread(lambda: merge_layer(tree, _given_to_root(layer)))
             tree = await self._with_usual_home(tree)
         history = f"workspace {row.name} of {row.owner}"
-        image = await self.builder.publish(tree, base, name=name, history=history)
+        image = await self.builder.publish(tree, base, name=name, owner=owner, history=history)
         return WorkspaceImage(id=image, name=name, warnings=warnings)
 
     async def _with_usual_home(self, tree: Tree) -> Tree:

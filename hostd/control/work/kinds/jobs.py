@@ -127,10 +127,16 @@ class JobKind(KeepsNoFiles):
         else:
             rows = await self.store.jobs.open_mentioning(resource.id, limit=USES_MAX)
         rows = [row for row in rows if _refers(row, resource)]
-        return [
-            Use(work, work.containers, is_needed_later=not row.status.is_cancelled)
+        uses = {
+            row.id: Use(work, work.containers, is_needed_later=not row.status.is_cancelled)
             for row, work in zip(rows, await self._listed(rows), strict=True)
-        ]
+        }
+        if resource.kind == "image":
+            kept = await self.store.jobs.kept_with_image(resource.id, limit=USES_MAX)
+            for work in await self._listed(kept):
+                remedy = f"hostctl job keep --undo {work.id}"
+                uses[work.id] = Use(work, work.containers, is_needed_later=True, remedy=remedy)
+        return list(uses.values())
 
     async def _of_container(self, ref: str) -> WorkInfo | None:
         for attempt in await self.store.jobs.attempts_like(ref):
