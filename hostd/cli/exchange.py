@@ -46,6 +46,7 @@ def pull(settings: Settings, reference: str, name: str | None) -> None:
     """
     from hostd.sdk.registries import registry_auth
 
+    confirm_image_name(settings, name)
     steps = [{"op": "from", "image": reference}]
     request: dict[str, Any] = {"recipe": {"steps": steps}, "pull": True}
     request["registry_auth"] = registry_auth([reference])

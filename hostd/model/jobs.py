@@ -365,6 +365,8 @@ class JobDetails(JobInfo, frozen=True, kw_only=True):
     is_warm: bool = False
     schedule: Schedule | None = None
     allow_submit: bool = False
+    is_shared_by_name: bool = False
+    """Its owner has named the caller as a reader, which lets a viewer open it too."""
     is_shared_with_you: bool = False
     """The job is another user's, who has let the caller read it."""
     attempts: list[JobAttemptInfo]

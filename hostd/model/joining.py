@@ -27,6 +27,8 @@ class InvitationRequest(Record, frozen=True, kw_only=True):
 
     people: Annotated[list[Invitee], Meta(min_length=1, max_length=1_000)]
     valid_s: Annotated[float, Meta(gt=0, le=90 * 86_400)] = 7 * 86_400.0
+    confirmation: Annotated[str, Meta(max_length=1_000)] = ""
+    """An admin's token. The new access then lasts as that does, beyond a browser's session."""
 
 
 class InvitationInfo(Reply, frozen=True, kw_only=True):
@@ -53,6 +55,8 @@ class SignedIn(Reply, frozen=True, kw_only=True):
     who: Identity
     token: str = ""
     """The token for their laptop, which is renewed while it is in use."""
+    token_ends_at_us: int = 0
+    """When the token of an invitation ends in spite of use; 0 if no such end is near."""
 
 
 class Notice(Reply, frozen=True, kw_only=True):

@@ -29,6 +29,7 @@ def build_steps(
     image: int = 1,
     images: int = 1,
     agents: Agents | None = None,
+    is_unlisted: bool = False,
 ) -> Steps[str]:
     """Send a BuildRequest whose files are uploaded already, and return the id of the image.
 
@@ -40,18 +41,18 @@ def build_steps(
         image: the number of this image among ``images``, for the observer.
         images: how many are built one after another.
         agents: of SSH, that the steps may use.
+        is_unlisted: the image is of a project, so other members' lists leave it out.
 
     Raises:
         ImageBuildError: a step failed; the text has the last lines of its output.
         Error: the host refused the recipe, or the connection broke.
     """
     place = (image, images)
+    path = "/api/v1/builds?unlisted=1" if is_unlisted else "/api/v1/builds"
 
     def run(wanted: dict[str, object]) -> Steps[str]:
         # Steps that were finished are cached: a build goes on where a lost host had left it.
-        return repeat_steps(
-            client, lambda: _follow(client, "/api/v1/builds", wanted, observer, place, agents)
-        )
+        return repeat_steps(client, lambda: _follow(client, path, wanted, observer, place, agents))
 
     try:
         return (yield from run(request))

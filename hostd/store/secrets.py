@@ -121,6 +121,11 @@ class Secrets:
         rows = await self._rows("WHERE s.secret_id = ?", secret_id)
         return rows[0] if rows else None
 
+    async def named(self, name: str, environment: str) -> SecretRow | None:
+        """The secret with this name."""
+        rows = await self._rows("WHERE o.name = ? AND o.environment = ?", name, environment)
+        return rows[0] if rows else None
+
     async def all(self, environment: str | None = None) -> list[SecretRow]:
         """All secrets, by name."""
         where = "WHERE ?1 IS NULL OR o.environment = ?1 ORDER BY o.environment, o.name"

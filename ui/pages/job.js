@@ -8,10 +8,9 @@ import { ChangeJob } from "../lib/job_change.js";
 import { commandLine, coresOf, gpusOf, JobActions, span, startOf, stateOfJob, tasksOf } from "../lib/jobs.js";
 import { useResource } from "../lib/live.js";
 import { LogView } from "../lib/logview.js";
-import { notShared } from "../lib/owners.js";
+import { notOpen, notShared } from "../lib/owners.js";
 import { Ago, Empty, Facts, Loaded, Page, State, Tabs } from "../lib/page.js";
 import { query, setQuery } from "../lib/router.js";
-import { refusal } from "../lib/session.js";
 import { List, Table } from "../lib/table.js";
 import { TensorBoard } from "../lib/tensorboard.js";
 
@@ -61,7 +60,7 @@ function Why({ job }) {
 /** @param {{job: any}} props */
 function About({ job }) {
   const image = useResource(job.image_id ? `/images/${job.image_id}` : null).data;
-  const record = useResource(refusal("user") || notShared(job) ? null : `/jobs/${job.id}/provenance`, "state").data;
+  const record = useResource(notOpen(job) ? null : `/jobs/${job.id}/provenance`, "state").data;
   return html`<${Facts} rows=${[
   ["Id", html`<code>${job.id}</code>`], ["Submitted", html`<${Ago} at=${job.submitted_at_us} />`], ["Started", job.started_at_us && html`<${Ago} at=${job.started_at_us} />`], ["Exit status", job.exit_status],
   ["Image", job.image_id && html`<a href=${`/images/${job.image_id}`}>${image?.names[0] || image?.title || job.image_id.slice(0, 16)}</a>`], ["Environment", job.environment], ["Working directory", job.directory], ["Variables", job.env.join(", ")],
@@ -149,7 +148,7 @@ const Tasks = ({ job }) => job.task_states.map((/** @type {string[]} */ [state, 
 
 /** @param {{job: any}} props */
 function Files({ job }) {
-  const refused = refusal("user");
+  const refused = notOpen(job);
   const shown = useResource(notShared(job) ? null : `/jobs/${job.id}/files?limit=${FILES_MAX}`, job.ended_at_us ? "state" : "metrics");
   if (notShared(job)) return html`<p class="muted">Reading files: ${notShared(job)}.</p>`;
   const content = (/** @type {string} */ path) => `/jobs/${job.id}/files/content?path=${encodeURIComponent(path)}`;

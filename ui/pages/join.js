@@ -1,11 +1,12 @@
 // Accept an invitation: the browser is signed in, and the page shows the line for the laptop.
 import { html, useEffect, useState } from "../vendor/preact.js";
 import { request } from "../lib/api.js";
+import { moment } from "../lib/fmt.js";
 import { Failure } from "../lib/page.js";
 import { toast } from "../lib/toast.js";
 
 export default function Join() {
-  const [joined, setJoined] = useState(/** @type {{name: string, unix: string, windows: string} | null} */ (null));
+  const [joined, setJoined] = useState(/** @type {{name: string, unix: string, windows: string, endsAt: number} | null} */ (null));
   const [error, setError] = useState(/** @type {any} */ (null));
   const [busy, setBusy] = useState(false);
   const [isWindows, setIsWindows] = useState(navigator.userAgent.includes("Windows"));
@@ -14,12 +15,12 @@ export default function Join() {
   const accept = async () => {
     setBusy(true);
     try {
-      const { who, token } = await request("POST", "/invitations/accept", { code: location.hash.slice(1) || "none" });
+      const { who, token, token_ends_at_us: endsAt } = await request("POST", "/invitations/accept", { code: location.hash.slice(1) || "none" });
       history.replaceState(null, "", location.pathname);
       // The token cannot be asked for again, so it is shown even if the host gives no line.
       const client = await request("GET", "/client").catch(() => ({}));
       const lineOf = (/** @type {string | undefined} */ command) => (command ? `${command} ${token}` : `echo ${token} | hostctl login ${location.origin}`);
-      setJoined({ name: who.name, unix: lineOf(client.command), windows: lineOf(client.windows_command) });
+      setJoined({ name: who.name, endsAt, unix: lineOf(client.command), windows: lineOf(client.windows_command) });
     } catch (problem) {
       setError(problem);
     }
@@ -34,13 +35,14 @@ export default function Join() {
     </main>`;
   }
   const line = isWindows ? joined.windows : joined.unix;
+  const lasting = joined.endsAt ? `Your access ends on ${moment(joined.endsAt).slice(0, 16)}, unless an admin renews it.` : "Your laptop stays signed in as long as you use it.";
   const copy = () => navigator.clipboard.writeText(line).then(() => toast("Copied"));
   return html`<main class="login join" id="page">
     <h1>Welcome, ${joined.name}</h1>
     <p>This browser is signed in. Run this line in ${isWindows ? "PowerShell or the Command Prompt" : "a terminal"} on your laptop. It installs <code>hostctl</code> and logs you in, and needs Python 3.9 or newer.</p>
     <pre class="text" tabindex="0">${line}</pre>
     <p><button onClick=${() => setIsWindows(!isWindows)}>Show the line for ${isWindows ? "macOS, Linux and WSL" : "Windows"}</button></p>
-    <p>The line holds your secret token and is not shown again. Your laptop stays signed in as long as you use it.</p>
+    <p>The line holds your secret token and is not shown again. ${lasting}</p>
     <p><button class="primary" onClick=${copy}>Copy the line</button> <a href="/" target="_blank">Open the web UI</a></p>
   </main>`;
 }

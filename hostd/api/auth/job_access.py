@@ -7,7 +7,7 @@ from contextlib import suppress
 from aiohttp import web
 from msgspec.structs import asdict, replace
 
-from hostd.api.auth.admission import caller_of, identity_of, owner_of
+from hostd.api.auth.admission import caller_of, identity_of, is_viewer, owner_of
 from hostd.api.auth.border import check_environment
 from hostd.api.auth.names import requested_job
 from hostd.api.auth.ownership import acts_for, check_objects, is_exempt
@@ -41,6 +41,22 @@ async def readable_job(store: Store, request: web.Request, ref: str) -> Found:
             f"{found.title} belongs to {row.owner}",
             hint=f"only {row.owner} and operators may do this, until hostctl job share {row.id}",
         )
+    return found
+
+
+async def opened_job(store: Store, request: web.Request, ref: str) -> Found:
+    """Return a readable job for its content, which a viewer gets only if it is shared by name.
+
+    Handlers call this themselves, because it also holds in a cluster where all is shared.
+    """
+    found = await readable_job(store, request, ref)
+    if is_viewer(request):
+        name = identity_of(request).name
+        if name not in await store.job_readers.of(found.row):
+            raise PermissionDeniedError(
+                f"this needs the role user, {name} is viewer",
+                hint=f"its owner can run hostctl job share {found.row.id} --with {name}",
+            )
     return found
 
 

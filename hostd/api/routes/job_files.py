@@ -9,7 +9,7 @@ from urllib.parse import quote
 from aiohttp import web
 
 from hostd.api.auth.border import own_job
-from hostd.api.auth.job_access import job_reader
+from hostd.api.auth.job_access import job_reader, opened_job
 from hostd.api.auth.names import requested_job
 from hostd.api.auth.ownership import acts_for
 from hostd.api.file_stream import OFFSET_QUERY, StoredFile, send_content, send_files
@@ -88,7 +88,6 @@ async def list_job_files(
     grows=True,
     media="application/octet-stream",
     query=(("path", "as the list has it"),),
-    role="user",
     containers=own_job,
     rule=job_reader,
 )
@@ -97,7 +96,7 @@ async def read_job_file(
 ) -> web.StreamResponse:
     """Download a file of a job."""
     path = request.query.get("path", "")
-    job, index = await requested_job(store, request, ref)
+    job, index = await opened_job(store, request, ref)
     node = await job_files.one_file(job, index, path, with_home=acts_for(request, job.owner))
     return await send_file(reader, request, path, node)
 
@@ -119,6 +118,7 @@ async def send_file(
     grows=True,
     media="application/octet-stream",
     query=(("save", "the leased_save of a listing; none: the newest files"), *OFFSET_QUERY),
+    role="viewer",
     containers=own_job,
     rule=job_reader,
     event="downloaded files of job {}",
@@ -137,7 +137,7 @@ async def read_job_files(
     Files that do not exist are left out.
     """
     wanted = set(body.paths)
-    job, index = await requested_job(store, request, ref)
+    job, index = await opened_job(store, request, ref)
     if name := request.query.get("save"):
         saved = await job_files.leased_layers(job, name)
     else:

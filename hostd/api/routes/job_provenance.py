@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from hostd.api.auth import owner_rules
 from hostd.api.auth.admission import Who, owner_of
-from hostd.api.auth.job_access import check_rights, job_reader, may_read, readable_job
+from hostd.api.auth.job_access import check_rights, job_reader, may_read, opened_job, readable_job
 from hostd.api.auth.names import requested_job
 from hostd.api.auth.ownership import (
     acts_for,
@@ -66,7 +66,6 @@ async def _owned(store: Store, request: web.Request, ref: str) -> Found:
         ("attempt", "as this attempt of the task had it"),
         ("read_by", "as it was when this job got its files as an input"),
     ),
-    role="user",
     rule=job_reader,
 )
 async def show_provenance(
@@ -74,7 +73,7 @@ async def show_provenance(
 ) -> JobProvenance:
     """Show the commit, the image and the versions of volumes that a job ran on."""
     attempt = whole_number("attempt", request.query.get("attempt", "0"))
-    found = await requested_job(store, request, ref)
+    found = await opened_job(store, request, ref)
     if reader := request.query.get("read_by"):
         attempt = await provenance.attempt_read_by(
             found, await requested_job(store, request, reader)
@@ -86,15 +85,14 @@ async def show_provenance(
     "GET /jobs/{id}/diff",
     grows=True,
     query=(("to", "the other job"),),
-    role="user",
     rule=job_reader,
 )
 async def diff_jobs(store: Store, diffs: JobDiffs, request: web.Request, ref: str) -> JobDiff:
     """Compare two jobs in code, packages, options and data."""
-    first = await requested_job(store, request, ref)
+    first = await opened_job(store, request, ref)
     if not (other := request.query.get("to")):
         raise InvalidError("the request names only one job", hint="give the other as ?to=ID")
-    second = await readable_job(store, request, other)
+    second = await opened_job(store, request, other)
     first, second = [e._replace(row=await as_run(store, *e)) for e in (first, second)]
     for each in (first, second):
         check_home_owner(request, each.row)
@@ -219,14 +217,13 @@ async def list_curves(store: Store, curves: JobCurves, request: web.Request) -> 
         ("volume_id", "likewise"),
         ("offset", "leave out so many bytes"),
     ),
-    role="user",
     rule=job_reader,
 )
 async def read_event_file(
     store: Store, reader: ContentReader, curves: JobCurves, request: web.Request, ref: str
 ) -> web.StreamResponse:
     """Download what is new in a job's file of TensorBoard's events."""
-    query, found = request.query, await requested_job(store, request, ref)
+    query, found = request.query, await opened_job(store, request, ref)
     rank, offset = (whole_number(name, query.get(name, "0")) for name in ("rank", "offset"))
     # A job's readers may read its shared directory, unless that began as a part of a home.
     shared = None if found.row.program.workspace else await store.live_volumes.of_job(found.row.id)

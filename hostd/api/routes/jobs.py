@@ -139,7 +139,8 @@ async def show_job(
     if not wait_s and details.owner == owner_of(request):
         details = replace(details, notes=await notes_on(store, found.row))
     elif not wait_s and await store.job_readers.has(found.row, owner_of(request)):
-        details = replace(details, is_shared_with_you=True)
+        is_by_name = owner_of(request) in await store.job_readers.of(found.row)
+        details = replace(details, is_shared_with_you=True, is_shared_by_name=is_by_name)
     return details
 
 

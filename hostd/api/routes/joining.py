@@ -10,7 +10,7 @@ from aiohttp import web
 from msgspec.structs import replace
 from yarl import URL
 
-from hostd.api.auth.admission import SIGN_INS, Who, warn
+from hostd.api.auth.admission import RENEWALS, SIGN_INS, Who, warn
 from hostd.api.auth.openid import OPENID, check_url, redirect_uris
 from hostd.api.auth.sessions import Statement, check_own_page, identity_in
 from hostd.api.route import reply, route
@@ -21,9 +21,9 @@ from hostd.control.access import invitations, provider_accounts
 from hostd.control.access.expiry import certificate_notices, notices_for
 from hostd.control.access.identities import Identities
 from hostd.control.access.users import Users
-from hostd.errors import AuthError, InvalidError, NotFoundError
+from hostd.errors import AuthError, InvalidError, NotFoundError, PermissionDeniedError
 from hostd.ids import new_id
-from hostd.model import EventInfo, UserInfo
+from hostd.model import EventInfo, Identity, UserInfo
 from hostd.model.joining import (
     AcceptRequest,
     AccessRequestInfo,
@@ -41,6 +41,7 @@ from hostd.model.joining import (
 )
 from hostd.store import History, Sealer, Store
 
+LASTING_HINT = "sudo hostctl host access on a host prints a token that never ends"
 SECRET_PURPOSE = b"hostd openid client secret 1"
 
 
@@ -73,10 +74,34 @@ def _record(history: History, clock: Clock, request: web.Request, name: str, tex
 
 @route("POST /invitations", role="admin", event="invited people")
 async def invite_people(
-    store: Store, clock: Clock, who: Who, wanted: InvitationRequest
+    store: Store,
+    clock: Clock,
+    identities: Identities,
+    request: web.Request,
+    who: Who,
+    wanted: InvitationRequest,
 ) -> list[InvitationInfo]:
     """Invite people, each with a link that works once."""
+    if wanted.confirmation:
+        who = await _confirming_admin(identities, request, wanted.confirmation.strip())
     return await invitations.invite(store, clock, who, wanted)
+
+
+async def _confirming_admin(identities: Identities, request: web.Request, token: str) -> Identity:
+    """Return the admin of a token. A stolen session alone must not give lasting access."""
+    admin = await identities.with_token(token)
+    if admin is None or admin.role != "admin":
+        asked = f"{request.method} {request.path}"
+        await request.app[SIGN_INS].refuse(request.remote or "", "a token", asked)
+        raise PermissionDeniedError(
+            "this is not the token of an admin, so nobody was invited",
+            hint=LASTING_HINT,
+        )
+    admin, _ = await request.app[RENEWALS].note_use(admin)
+    if not await invitations.is_lasting(identities.store, identities.clock, admin):
+        text = "this token has a fixed end, at which their access would end, so nobody was invited"
+        raise InvalidError(text, hint=LASTING_HINT)
+    return admin
 
 
 @route("POST /invitations/accept", reply=SignedIn, public=True, here=True)
@@ -93,7 +118,9 @@ async def accept_invitation(
         token = await invitations.accept(store, clock, wanted.code.strip())
         session, who = await session_for(store, clock, identities, request, token)
     _record(history, clock, request, who.name, "accepted an invitation")
-    return with_cookie(reply(SignedIn(who=who, token=token)), request, clock, session)
+    ends_at_us = invitations.early_end_us(session.standing.ends_at_us, clock.wall_us())
+    signed_in = SignedIn(who=who, token=token, token_ends_at_us=ends_at_us)
+    return with_cookie(reply(signed_in), request, clock, session)
 
 
 @route("GET /session/notices", here=True)

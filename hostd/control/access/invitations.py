@@ -110,3 +110,18 @@ async def accept(store: Store, clock: Clock, code: str) -> str:
         )
     )
     return token
+
+
+def early_end_us(ends_at_us: int, now_us: int) -> int:
+    """Return the end of a new token if the inviter's own access cuts it short, and otherwise 0."""
+    # The token of an inviter who is still active may have been renewed a week ago.
+    return ends_at_us if ends_at_us < now_us + 0.9 * PERIOD_US else 0
+
+
+async def is_lasting(store: Store, clock: Clock, who: Identity) -> bool:
+    """Return whether the token of an identity never ends, or is renewed as a laptop's is."""
+    if not who.ends_at_us:
+        return True
+    now_us = clock.wall_us()
+    renewal = await store.joining.renewal(next(iter(who.makers)), now_us)
+    return renewal is not None and not early_end_us(renewal.renewed_end_us, now_us)

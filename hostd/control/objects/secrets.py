@@ -53,7 +53,7 @@ class Secrets:
     async def _write(self, request_id: str, wanted: SecretPut, owner: str, is_exempt: bool) -> str:
         store = self.store
         known = await secret_to_write(store, wanted, owner, is_exempt=is_exempt)
-        row = await store.secrets.find(known.id) if known else None
+        row = await store.secrets.named(known.stored_name, known.environment) if known else None
         owner = store.storable_owner(owner)
         env = wanted.env
         if wanted.mode == "update":

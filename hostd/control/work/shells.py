@@ -76,7 +76,7 @@ class ShellControl:
             InvalidError: its time limit is over the cluster's.
         """
         lender = await self._workspace_of(requester.owner, request) if request.workspace else None
-        order = await self._order_for(request, lender, is_resumable=is_resumable)
+        order = await self._order_for(request, lender, requester.owner, is_resumable=is_resumable)
         hours_max = self.config.limits.job_hours_max
         wanted, ceiling_s = order.request, hours_max * 3_600
         if ceiling_s and (wanted.time_s or 0) > ceiling_s:
@@ -154,7 +154,7 @@ class ShellControl:
         )
 
     async def _order_for(
-        self, wanted: ShellRequest, lender: WorkspaceRow | None, *, is_resumable: bool
+        self, wanted: ShellRequest, lender: WorkspaceRow | None, owner: str, *, is_resumable: bool
     ) -> ShellOrder:
         """Resolve the image and the source files that a request names."""
         if lender is not None:

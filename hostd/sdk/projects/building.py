@@ -107,7 +107,13 @@ class _Builder:
                     return image_id
                 pending = Image.from_id(image_id).steps
         rest = Image(pending, force_all=image.force_all)
-        return (yield from build_steps(self._client, self._request(rest), self._observer, rest))
+        is_of_project = any(isinstance(step, ProjectStep) for step in image.steps)
+        request = self._request(rest)
+        return (
+            yield from build_steps(
+                self._client, request, self._observer, rest, is_unlisted=is_of_project
+            )
+        )
 
     def _request(self, image: Image) -> dict[str, Any]:
         contents = Contents()
@@ -172,7 +178,9 @@ class _Builder:
 
     def _ask(self, request: dict[str, Any], image: Image) -> Steps[str]:
         self._watcher = _Watcher(self._observer)
-        return build_steps(self._client, request, cast("Observer", self._watcher), image)
+        return build_steps(
+            self._client, request, cast("Observer", self._watcher), image, is_unlisted=True
+        )
 
     def _uploaded(self, step: ProjectStep) -> list[dict[str, object]]:
         entries = [each._replace(remote=f"/{path}") for path, each in step.sources.entries.items()]

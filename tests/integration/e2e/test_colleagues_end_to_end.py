@@ -1,12 +1,14 @@
 """Two members and an operator use the same names on a real daemon."""
 
 import os
+from concurrent.futures import ThreadPoolExecutor
+from threading import Barrier
 from types import SimpleNamespace
 
 import pytest
 
 import hostd
-from hostd.errors import ConflictError, NotFoundError
+from hostd.errors import ConflictError, NotFoundError, PermissionDeniedError
 from hostd.sdk.api import API, routes
 from tests.daemon_process import free_port
 from tests.support.job_users import User
@@ -75,10 +77,149 @@ def test_one_line_names_the_owner_of_a_colleagues_job(lab, command):
     assert lab.olga.run(*command.split()).stderr.count("this is bob's (bob/his)") == 1
 
 
-@pytest.mark.parametrize("command", ["job cancel", "job cancel --name", "stop", "schedule pause"])
+@pytest.mark.parametrize(
+    "command",
+    [
+        "job cancel",
+        *(
+            pytest.param(each, marks=pytest.mark.long)
+            for each in ("job cancel --name", "stop", "schedule pause")
+        ),
+    ],
+)
 def test_a_terminal_asks_before_a_bare_name_changes_a_colleagues_job(lab, command):
     submit(lab.bob, name="asked", schedule=RARELY)
     assert "belongs to bob. Go on" in at_terminal(lab.olga, "n", *command.split(), "asked").stderr
     (schedule,) = lab.bob.api.call(routes.list_schedules())["items"]
     assert not schedule["is_paused"]
     assert at_terminal(lab.olga, "n", *command.split(), "bob/asked").returncode == 0
+
+
+def output(job):
+    state = job.wait(120)
+    assert state["state"] == "succeeded", (state["reason"], job.logs.tail())
+    return [each.text for each in job.logs.fetch() if each.stream == "stdout"]
+
+
+def follow_the_guides(user, others_have_named):
+    """Return all that a person gets. Each name is used only after everybody has taken it."""
+    name = user.name
+    said = []
+
+    def run(line, *more):
+        done = user.run(*line.split(), *more)
+        said.append(done.stderr)
+        return done.stdout
+
+    run(f"secret create wandb KEY=key-{name}")
+    run("workspace create dev --cpu 0.1")
+    run("exec dev -- sh -c", f"echo package-{name} > /opt/package")
+    run("workspace to-image dev vision-env")
+    user.api.call(routes.delete_workspace("dev"))
+    output(submit(user, f"echo data-{name} > data", name="prepare"))
+    user.api.call(routes.share_job("prepare", body={}))
+    submit(user, f"echo night-{name}", name="nightly", schedule=RARELY)
+    others_have_named()
+    options = "--input prepare:/data --dependency afterok:prepare --image vision-env --secret wandb"
+    script = "echo $KEY | cat - /data/data /opt/package | tee result"
+    run(f"submit --cpu 0.1 --wait --name train {options}", script)
+    others_have_named()
+    run("job get train --to got")
+    night = output(user.job(run("schedule run nightly -o id").strip()))
+    others_have_named()
+    cancelled = user.api.call(routes.cancel_job("nightly"))
+    assert "you have no" not in "".join(said)
+    return [*(user.directory / "got/result").read_text().split(), *night, cancelled["owner"]]
+
+
+def test_three_people_follow_the_guides_at_once_and_each_gets_their_own(lab):
+    people = (lab.ada, lab.bob, lab.olga)
+    barrier = Barrier(len(people), timeout=300)
+
+    def follow(user):
+        try:
+            return follow_the_guides(user, barrier.wait)
+        except Exception as error:
+            barrier.abort()
+            return error
+
+    with ThreadPoolExecutor(len(people)) as threads:
+        results = list(threads.map(follow, people))
+    parts = ("key-", "data-", "package-", "night-", "")
+    assert results == [[part + user.name for part in parts] for user in people]
+
+
+def test_a_job_gets_no_namesake_of_its_deleted_secret(lab):
+    hers = lab.ada.api.call(routes.put_secret(body={"name": "hub", "env": {"KEY": "ada"}}))
+    shared = {"name": "hub", "env": {"KEY": "bob"}, "is_shared": True}
+    lab.bob.api.call(routes.put_secret(body=shared))
+    job = lab.ada.run(*"-q submit --hold --secret hub true".split()).stdout.strip()
+    lab.ada.api.call(routes.delete_object(hers["id"], force=True))
+    lab.ada.api.call(routes.release_job(job))
+    assert f"secret {hers['id']} does not exist" in lab.ada.job(job).wait(120)["reason"]
+
+
+def imported(user, name, content):
+    """Return the id of a new image of one file, and the warnings."""
+    (user.directory / "file").write_text(content)
+    done = user.run("image", "import", ".", "--name", name)
+    return done.stdout.split()[0], done.stderr
+
+
+def image_of(user, ref):
+    return user.api.call(routes.show_image(ref))
+
+
+def test_a_member_is_warned_and_asked_before_replacing_or_deleting_a_colleagues_image(lab):
+    hers, _ = imported(lab.ada, "tools", "hers")
+    refused = at_terminal(lab.bob, "n", "image", "import", ".", "--name", "tools")
+    assert "replaces ada's image tools" in refused.stderr
+    assert "belongs to ada" in at_terminal(lab.bob, "n", "image", "delete", "tools").stderr
+    assert image_of(lab.bob, "tools")["id"] == hers
+    his, warnings = imported(lab.bob, "tools", "his")
+    assert "replaces ada's image tools" in warnings
+    assert [image_of(e, "tools")["id"] for e in (lab.ada, lab.bob, lab.olga)] == [hers, his, his]
+    assert image_of(lab.bob, "ada/tools")["names"] == ["ada/tools"]
+    assert "belonged to bob" in lab.ada.run("image", "delete", his).stderr
+    assert image_of(lab.olga, "tools")["id"] == hers
+    with_slash, _ = imported(lab.bob, "ada/tools", "of a registry")
+    assert image_of(lab.ada, "ada/tools")["id"] == with_slash
+
+
+def test_an_image_that_two_have_named_stays_for_the_other(lab):
+    image, _ = imported(lab.ada, "equal", "equal")
+    hostd.Image.from_id(image).publish("equal", client=lab.bob.client)
+    lab.bob.api.call(routes.delete_image("equal"))
+    assert image_of(lab.olga, "equal")["owners"] == ["ada"]
+
+
+def test_an_image_of_setup_is_unlisted_until_named_and_stays_for_a_kept_job(lab):
+    job = lab.ada.finish("--setup", "echo kept > /opt/package", "true").object_id
+    image = shown(lab.ada, job)["image_id"]
+
+    def is_listed(user):
+        return image in [each["id"] for each in user.api.call(routes.list_images())["items"]]
+
+    assert [is_listed(each) for each in (lab.ada, lab.bob, lab.olga)] == [True, False, True]
+    assert output(submit(lab.bob, "cat /opt/package", image=image)) == ["kept"]
+    assert image_of(lab.bob, image)["owners"] == ["ada"]
+    assert image_of(lab.bob, image)["used_by"] == ["ada", "bob"]
+    hostd.Image.from_id(image).publish("paper", client=lab.ada.client)
+    assert is_listed(lab.bob)
+    lab.ada.api.call(routes.keep_job(job, body={"is_kept": True}))
+    with pytest.raises(ConflictError, match=job):
+        lab.olga.api.call(routes.delete_image(image))
+    lab.ada.api.call(routes.keep_job(job, body={"is_kept": False}))
+    lab.olga.api.call(routes.delete_image(image))
+
+
+def test_a_viewer_opens_only_a_run_that_is_shared_with_them_by_name(lab):
+    output(submit(lab.ada, "echo 42 > result", name="shown"))
+    content = "/api/v1/jobs/ada%2Fshown/files/content?path=result"
+    lab.ada.api.call(routes.share_job("shown", body={}))
+    with pytest.raises(PermissionDeniedError):
+        lab.vera.client.read(content)
+    lab.ada.api.call(routes.share_job("shown", body={"users": ["vera"]}))
+    assert lab.vera.client.read(content) == b"42\n"
+    lab.vera.run("job", "get", "ada/shown")
+    assert (lab.vera.directory / "result").read_text() == "42\n"

@@ -32,6 +32,10 @@ MOVING += ("job_epoch", "job_notices", "host_patience", "replies", "answers", "c
 MOVING += ("jobs", "calls", "call_inputs")
 """Tables that change, or may, while nobody asks for anything."""
 COSTLY = ("doctor", "archive", "check", "openapi.json", "overlap", "/cas")
+CONTENT_OF_JOBS = tuple(
+    f"/jobs/{{id}}/{each}"
+    for each in ("files/content", "files/batch", "provenance", "diff", "events")
+)
 ADMINS_OWN = ("/users", "/cluster/policy", "/cluster/settings")
 
 
@@ -95,6 +99,8 @@ def is_forbidden(request: Request, role: str, who: str) -> bool:
         return role != "admin"
     if request.key in ("POST /objects", "GET /deployments/{environment}/{name}"):
         return role == "viewer"  # They would make a dict, and run an earlier version.
+    if role == "viewer" and request.key.endswith(CONTENT_OF_JOBS):
+        return True  # The job is not shared with them by name.
     if request.key == "DELETE /proxy-tokens/{id}":
         return who == "bob" and role != "admin"
     if request.key == "POST /slurm/jobs":  # A token is no Unix user.

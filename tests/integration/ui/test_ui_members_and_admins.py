@@ -3,10 +3,12 @@
 import json
 import re
 import urllib.request
+from urllib.parse import urljoin
 
 import pytest
 from playwright.sync_api import expect
 
+from hostd.errors import Error
 from tests.browser import Tab, act, violations
 from tests.daemon_process import DaemonProcess, free_port, shared_data_dir
 from tests.fakes import model_engine
@@ -194,6 +196,32 @@ def test_an_admin_invites_people_and_sees_who_has_not_accepted(tab, host, api):
     with_the_session_us = end_of_access_us()
     host.hostctl("token", "renew", "--user", "bob", check=True)  # As the dialog advises.
     assert end_of_access_us() > with_the_session_us + 80 * 86_400e6
+
+
+def test_an_invitation_lasts_if_the_admin_confirms_it_with_a_token(tab, host, api):
+    page = tab().open("/admin?tab=invitations")
+    token = (host.data_dir / "api-token").read_text().strip()
+    paths = {}
+    for name, confirmation in (("dora", token), ("emil", "")):
+        act(page, "Invite people", **{"User names": name, "Confirm with": confirmation})
+        paths[name] = page.locator("dialog pre").inner_text().partition("/join")[2]
+        page.get_by_role("button", name="Done").click()
+    for name, promise in (("dora", "stays signed in as long"), ("emil", "Your access ends on")):
+        page.goto(urljoin(page.url, f"/join?{name}{paths[name]}"))
+        page.get_by_role("button", name="Accept the invitation").click()
+        expect(page.locator("main")).to_contain_text(promise)
+    ends_us = {each["user"]: each["expires_at_us"] for each in api("GET", "/tokens")["items"]}
+    assert ends_us["dora"] > ends_us["emil"] + 80 * 86_400e6
+
+
+@pytest.mark.parametrize(
+    ("role", "why"), [("user", "not the token of an admin"), ("admin", "fixed end")]
+)
+def test_only_a_lasting_token_of_an_admin_confirms_an_invitation(api, role, why):
+    api("POST", "/users", {"name": f"some-{role}", "role": role})
+    token = api("POST", "/tokens", {"user": f"some-{role}", "valid_s": 90 * 86_400})["token"]
+    with pytest.raises(Error, match=why):
+        api("POST", "/invitations", {"people": [{"name": "finn"}], "confirmation": token})
 
 
 @pytest.mark.long
