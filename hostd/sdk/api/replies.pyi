@@ -769,6 +769,12 @@ class ImageInfo(TypedDict):
     config: ImageConfig
     history: list[str]
     title: str
+    owners: list[str]
+    used_by: list[str]
+
+class ImageNameCheck(TypedDict):
+    id: str
+    warning: str
 
 class ImageReads(TypedDict):
     id: str
@@ -865,6 +871,7 @@ class JobDetails(TypedDict):
     is_warm: bool
     schedule: Schedule | None
     allow_submit: bool
+    is_shared_by_name: bool
     is_shared_with_you: bool
     attempts: list[JobAttemptInfo]
     task_states: list[tuple[Literal["cancelled", "failed", "held", "queued", "running", "succeeded"], str]]
@@ -1438,6 +1445,7 @@ class Signature(TypedDict):
 class SignedIn(TypedDict):
     who: Identity
     token: str
+    token_ends_at_us: int
 
 class SlurmCluster(TypedDict):
     nodes: list[SlurmNode]

@@ -30,6 +30,7 @@ OPERATIONS = {
     "change_user": "PATCH /api/v1/users/{} UserInfo",
     "change_version": "POST /api/v1/upgrade/change HostUpgrade",
     "check_cluster": "GET /api/v1/cluster/check Page DoctorCheck",
+    "check_image_name": "GET /api/v1/image-name-check ImageNameCheck",
     "check_pool": "POST /api/v1/cloud/pools/{}/check CloudEvent",
     "check_upload": "POST /api/v1/volumes/{}/fits UploadVerdict",
     "choose_curves": "PUT /api/v1/tensorboard EventFileList",
