@@ -2,7 +2,7 @@
 
 import os
 from concurrent.futures import ThreadPoolExecutor
-from threading import Barrier
+from threading import Barrier, BrokenBarrierError
 from types import SimpleNamespace
 
 import pytest
@@ -139,9 +139,11 @@ def test_three_people_follow_the_guides_at_once_and_each_gets_their_own(lab):
     def follow(user):
         try:
             return follow_the_guides(user, barrier.wait)
-        except Exception as error:
+        except BrokenBarrierError:
+            return None  # The failure of somebody else is reported.
+        except BaseException:
             barrier.abort()
-            return error
+            raise
 
     with ThreadPoolExecutor(len(people)) as threads:
         results = list(threads.map(follow, people))

@@ -329,7 +329,7 @@ TABLE: dict[str, list[Call]] = {
     "SandboxSnapshot": [*each(hostd.SandboxSnapshot.from_id, BAD_IDS)],
     "Proxy": [*each(hostd.Proxy.from_name, [*BAD_NAMES, 7])],
     "Secret": [
-        *each(hostd.Secret.from_name, [*BAD_NAMES, 7]),
+        *each(hostd.Secret.from_name, [*(name.replace("/", "//") for name in BAD_NAMES), 7]),
         *each(hostd.Secret.from_dict, ["A=1", {"A": 1}, {"A-B": "x"}]),
     ],
     "CloudBucketMount": [
