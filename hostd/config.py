@@ -15,6 +15,7 @@ dotted name in upper case with ``_``; the flag is ``--`` and the dotted name wit
     key = ""                        PEM file of its key; "": it is in the same file
     callback_networks = ""          private networks that webhooks may go to: "10.1.0.0/16,…"
     advertise = ""                  the name of this host in addresses for people; "" finds one
+    leaderless_s = 86400            a host without a leader lets people in for so long
 
     [peer]
     listen = "0.0.0.0:7901"         host:port for other hosts; opened by the first join token
@@ -160,6 +161,7 @@ class APIConfig:
     key: str = ""
     callback_networks: str = ""
     oidc_issuer: str = ""
+    leaderless_s: int = 86_400
     advertise: str = ""
 
 
@@ -621,6 +623,7 @@ _RANGES: Mapping[str, tuple[float, float]] = {
     "limits.job_days": (1, 3_650),
     "limits.results_days": (1, 3_650),
     "limits.image_days": (0, 3_650),
+    "api.leaderless_s": (0, 365 * 86_400),
     "web.redirect_after_s": (0, 86_400),
     "peer.replicas": (1, 10),
     "peer.capacity_bytes": (-1, 1 << 60),

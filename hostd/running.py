@@ -37,11 +37,11 @@ from hostd.cloud.controller.instance_boot import InstanceBoot
 from hostd.compat.v0_1 import gate
 from hostd.config import Config
 from hostd.control.gpus.gpu_watch import GPUWatch
-from hostd.control.hosts import past
 from hostd.control.hosts.cloud_lab import LeaderLab, keep_cloud, restore_cloud
 from hostd.control.hosts.conditions import ConditionAlerts
 from hostd.control.hosts.draining import drain_hosts
 from hostd.control.hosts.only_vote import OnlyVote
+from hostd.control.hosts.past import Past
 from hostd.control.hosts.shortages import tell_shortages
 from hostd.control.hosts.stuck_starts import requeue_stuck_starts
 from hostd.control.notify.copy_alerts import CopyAlerts
@@ -295,7 +295,7 @@ def _leader_loops(daemon: Assembly) -> list[Loop]:
         control.schedules.run,
         control.backups.schedule_backups,
         daemon.metrics.run,
-        partial(past.gather, cluster, state.history, daemon.metrics),
+        Past(store, cluster, state.history, daemon.metrics, control.build_history).gather,
         Housekeeper(store, clock).run,
         control.bucket_garbage.run,
         control.storage_accounts.run,
@@ -320,8 +320,9 @@ def step_down(daemon: Assembly) -> None:
     work.custody.lose_leader()
     daemon.scheduling.allocator.reset()
     daemon.control.deployments.pinned.clear()
-    for transport in tuple(state.lifecycle.led):
-        transport.abort()
+    while state.lifecycle.led:
+        _, interrupt = state.lifecycle.led.popitem()
+        interrupt()
 
 
 async def hand_over(daemon: Assembly, *, stays_away: bool = False) -> None:
@@ -387,6 +388,7 @@ def _host_loops(daemon: Assembly) -> list[Loop]:
         work.sandboxes.run,
         work.agent.run,
         work.homes.run,
+        control.shells.stop_abandoned,
         state.cluster.run,
         state.tls.run,
         daemon.upgrades.run,

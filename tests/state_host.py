@@ -65,7 +65,10 @@ class Alone:
     def hosts(self):
         return {}
 
-    async def wait_leader(self):
+    def unwell_hosts(self):
+        return frozenset()
+
+    async def wait_leader(self, **_):
         return self.host_id
 
 

@@ -17,17 +17,18 @@ from hostd.api.forwarding import Forwarder
 from hostd.control.hosts.host_client import HERE
 from hostd.control.work.containers import Containers
 from hostd.control.work.sandboxes import SandboxControl
-from hostd.ids import HostId
 from hostd.runtime import Container, Runtime
 from hostd.sandbox import Sandbox
 from hostd.workspace.workspace import Workspace
+
+_LOCATED = web.RequestKey("located", str)
+"""The whole id of the container, which this host may not find again once it has lost the lead."""
 
 
 @dataclass(frozen=True)
 class Entrance:
     """Finds a container by the beginning of its id, and refuses those who may not enter it."""
 
-    host_id: HostId
     runtime: Runtime
     agent: Agent
     containers: Containers
@@ -39,10 +40,9 @@ class Entrance:
         if HERE in request.headers:
             return None
         found = await self.containers.locate(ref)
-        if found.host_id in ("", self.host_id):
-            return None
+        request[_LOCATED] = found.id
         path = request.path_qs.replace(ref, found.id, 1)
-        return await self.forwarder.forward(request, HostId(found.host_id), path=path)
+        return await self.forwarder.ask_host_of_work(request, found.host_id, path)
 
     async def container(self, request: web.Request, ref: str) -> Container:
         """Return a running container of this host, whatever kind of work it runs.
@@ -55,10 +55,8 @@ class Entrance:
             sandbox = await self.sandbox_control.find_running(ref)
             sandbox.touch()
             container = sandbox.running()
-        elif HERE in request.headers:  # The leader asks, by the whole id.
-            container = self.runtime.container(ref)
-        else:
-            container = self.runtime.container((await self.containers.locate(ref)).id)
+        else:  # Another host asks by the whole id.
+            container = self.runtime.container(request.get(_LOCATED, ref))
         await check_may_enter(request, container.id)
         if (workspace := self.agent.find(container.id, Workspace)) is not None:
             workspace.touch()

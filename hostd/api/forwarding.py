@@ -1,12 +1,10 @@
-"""Any host answers any request: those that only the leader can answer are passed on to it.
+"""Passes requests on to other hosts. ``answering.py`` decides which ones.
 
-What a client may do was checked by the host that it asked; the leader gets the request on its own
-unix socket. Bodies and WebSockets are streamed in both directions. While nobody leads, requests
-wait for the next leader; an election takes about a second. The leader answers when a majority has
-confirmed that it leads, so that nobody reads what was true before somebody else's change.
+What a client may do was checked by the host that it asked; the other host gets the request on its
+own unix socket. Bodies and WebSockets are streamed in both directions.
 
-Routes with ``here`` are about the very host that is asked, and so is every request with the header
-``Hostd-Here``, by which the leader asks a host about its own containers.
+The leader does not carry a session for another host. It checks the request and answers with a
+*referral*, and the host that the client has reached then connects to the container's host itself.
 
 A guest passes on the requests of its containers and no others. It is sent nobody's token or cookie,
 and a browser takes its answers for data, not for pages of the API's origin.
@@ -14,10 +12,10 @@ and a browser takes its answers for data, not for pages of the API's origin.
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Literal
 
 import aiohttp
@@ -25,12 +23,11 @@ import msgspec
 from aiohttp import WSCloseCode, web
 from multidict import CIMultiDict, MultiMapping
 
-from hostd.api.auth.admission import FORWARDED, caller_of, identity_header
+from hostd.api.auth.admission import FORWARDED, caller_of, identity_header, is_from_host
 from hostd.api.auth.unix_identity import CODE_OF, author_of
 from hostd.api.links.grace import grace_of
-from hostd.api.problems import PROBLEM, Handler
+from hostd.api.problems import PROBLEM
 from hostd.api.reader_address import READER, ReaderAddresses
-from hostd.api.route import endpoint_of
 from hostd.control.hosts.host_client import HERE
 from hostd.control.lifecycle import Lifecycle
 from hostd.errors import ConnectionError, PermissionDeniedError
@@ -39,16 +36,14 @@ from hostd.link_protocol import GRACE_HEADER
 from hostd.log import get_logger
 from hostd.peer import Cluster
 from hostd.peer.guest_store import Lab
-from hostd.proxy import BEGUN, Headers, Upstream, end_to_end, scheme_of, seen_from, unix_session
-from hostd.store import Store
+from hostd.proxy import Headers, Upstream, end_to_end, scheme_of, seen_from, unix_session
 
 log = get_logger(__name__)
 
 RELAYED = "Hostd-Relayed"
 """Marks requests to the API that another host passes on."""
-AGAIN_S = 15.0
-"""For another leader to answer, when one was lost."""
-PAUSE_S = 0.1
+REFER, REFERRAL = "Hostd-Refer", "Hostd-Referral"
+"""With the first header a host offers to follow a referral, and the second one holds it."""
 WEB_PING_S = 30.0
 """How often the host that a browser has asked pings its silent WebSocket."""
 WEB_MESSAGE_BYTES_MAX = 128 * 2**20
@@ -56,7 +51,7 @@ WEB_MESSAGE_BYTES_MAX = 128 * 2**20
 SET_BY_HOSTS = frozenset(
     map(
         str.lower,
-        ("X-Forwarded-For", "X-Forwarded-Proto", FORWARDED, CODE_OF, READER, GRACE_HEADER),
+        ("X-Forwarded-For", "X-Forwarded-Proto", FORWARDED, CODE_OF, READER, GRACE_HEADER, REFER),
     )
 )
 """Headers that are never passed on as a client has sent them."""
@@ -76,62 +71,46 @@ _FROM_GUEST = frozenset(
 _INERT = {"Content-Security-Policy": "sandbox", "X-Content-Type-Options": "nosniff"}
 
 
-async def pass_on(
-    store: Store,
-    host_id: HostId,
-    cluster: Cluster,
-    lab: Lab | None,
-    lifecycle: Lifecycle,
-    forwarder: Forwarder,
-    request: web.Request,
-    handler: Handler,
-) -> web.StreamResponse:
-    """Answer here what can be answered here; pass the rest on to the leader."""
-    endpoint = endpoint_of(request)
-    if endpoint is None or endpoint.route.here or HERE in request.headers:
-        return await handler(request)
-    if cluster.leads and cluster.is_alone:
-        return await _answer_as_leader(lifecycle, request, handler)
-    if lab is not None:
-        _container_of(request)
-    again_until_s = asyncio.get_running_loop().time() + AGAIN_S
-    while True:
-        while (leader := await cluster.wait_leader()) == host_id:
-            # A leader that was stopped or cut off does not know yet that another one has taken
-            # over: what it would read is old.
-            await store.barrier()
-            if cluster.is_elected:
-                return await _answer_as_leader(lifecycle, request, handler)
-        try:
-            return await forwarder.forward(request, leader)
-        except ConnectionError:
-            # The leader was lost; a mere question may be put to the next one.
-            is_late = asyncio.get_running_loop().time() > again_until_s
-            if request.method != "GET" or request.get(BEGUN) or is_late:
-                raise
-        await asyncio.sleep(PAUSE_S)
+class Referral(msgspec.Struct, frozen=True):
+    """The leader has allowed a request, and names the host that shall answer it."""
+
+    host_id: HostId
+    path: str
+    author: str
+    """Whose code asks, if the request comes from a container."""
 
 
-async def _answer_as_leader(
-    lifecycle: Lifecycle, request: web.Request, handler: Handler
-) -> web.StreamResponse:
-    with leading(lifecycle, request):
-        if (endpoint := endpoint_of(request)) is None or not endpoint.route.state_only:
-            await lifecycle.restored.wait()  # A new leader may have to fetch an image first.
-        return await handler(request)
+class _ReferredError(Exception):
+    """Stops the proxy before it passes a referral on to the client."""
+
+    def __init__(self, referral: Referral) -> None:
+        self.referral = referral
+
+
+def wants_referral(request: web.Request) -> bool:
+    """Return whether the host that has passed a request on can go to the work's host itself."""
+    return REFER in request.headers and is_from_host(request)
 
 
 @contextmanager
-def leading(lifecycle: Lifecycle, request: web.BaseRequest) -> Iterator[None]:
-    """While a request is answered here only because this host leads."""
+def leading(
+    lifecycle: Lifecycle, request: web.BaseRequest, interrupt: Callable[[], None] | None = None
+) -> Iterator[None]:
+    """Interrupt a request if this host loses the lead. By default that breaks its connection."""
     transport = request.transport
     if transport is None:
         raise ConnectionError("the client has gone")
-    lifecycle.led.add(transport)
+    lifecycle.led[transport] = interrupt or transport.abort
     try:
         yield
     finally:
-        lifecycle.led.discard(transport)
+        lifecycle.led.pop(transport, None)
+
+
+def outlast_lead(lifecycle: Lifecycle, request: web.BaseRequest) -> None:
+    """Let a request go on if this host loses the lead, because the rest of it needs no leader."""
+    if request.transport is not None:
+        lifecycle.led.pop(request.transport, None)
 
 
 @dataclass(frozen=True)
@@ -142,6 +121,44 @@ class Forwarder:
     lab: Lab | None
     lifecycle: Lifecycle
     addresses: ReaderAddresses
+    own_socket: Path
+
+    async def ask_leader(self, request: web.Request, leader: HostId) -> web.StreamResponse:
+        """Let the leader answer, or the host to which it refers."""
+        if request.body_exists or request.method != "GET" or self.lab is not None:
+            return await self.forward(request, leader)
+        try:
+            return await self.forward(request, leader, more={REFER: "1"})
+        except _ReferredError as error:
+            referral = error.referral
+        if not self.reaches(referral.host_id):  # The leader may still reach it.
+            return await self.forward(request, leader)
+        more = {CODE_OF: referral.author} if caller_of(request) else {}
+        return await self.forward(request, referral.host_id, path=referral.path, more=more)
+
+    async def ask_host_of_work(
+        self, request: web.Request, host_id: str, path: str
+    ) -> web.StreamResponse | None:
+        """Hand a checked request to the host of its container; None if that is this one."""
+        outlast_lead(self.lifecycle, request)
+        if host_id in ("", self.cluster.host_id):
+            return None
+        if not (wants_referral(request) and self.reaches(host_id)):
+            return await self.forward(request, HostId(host_id), path=path)
+        referral = Referral(HostId(host_id), path, author_of(request))
+        return web.Response(status=204, headers={REFERRAL: msgspec.json.encode(referral).decode()})
+
+    def reaches(self, host_id: str) -> bool:
+        """Return whether a host is this one, or is connected to it."""
+        peers = self.cluster.peers
+        return host_id == self.cluster.host_id or (peers is not None and host_id in peers.connected)
+
+    def client_for(self, request: web.Request, leader: HostId) -> aiohttp.ClientSession:
+        """Return a client that asks the leader in the name of a request's sender."""
+        return aiohttp.ClientSession(
+            connector=aiohttp.UnixConnector(str(self._socket_of(leader, "api")), force_close=True),
+            headers={**identity_header(request), RELAYED: "1", REFER: "1"},
+        )
 
     async def forward(
         self,
@@ -150,19 +167,18 @@ class Forwarder:
         *,
         path: str = "",
         target: Literal["api", "web"] = "api",
+        more: dict[str, str] | None = None,
     ) -> web.StreamResponse:
         """Let another host answer.
 
         With a ``path`` it is asked about itself, and asks nobody else. That is percent-encoded.
         """
-        relay = self.cluster.relay
-        assert relay is not None, "a host that is alone leads"
         headers = end_to_end(request.headers, SET_BY_HOSTS)
-        headers.update(identity_header(request))
+        headers.update(identity_header(request) | (more or {}))
         for name in _OF_CALLER if is_guest(host_id) or self.lab is not None else ():
             headers.popall(name, None)
         if self.lab is not None:
-            credential = await self.lab.credential(_container_of(request))
+            credential = await self.lab.credential(container_of(request))
             headers["Authorization"] = f"Bearer {credential}"
         if path:
             headers[HERE] = "1"
@@ -181,10 +197,11 @@ class Forwarder:
             headers["Host"] = request.headers.get("Host", "")
             headers["X-Forwarded-For"] = seen_from(request)
             headers["X-Forwarded-Proto"] = scheme_of(request)
-        async with unix_session(relay.path(host_id, target)) as session:
+        of_lab = _unless_referred if REFER in headers else end_to_end
+        async with unix_session(self._socket_of(host_id, target)) as session:
             host = Upstream(
                 session,
-                answer_headers=_from_guest if is_guest(host_id) else end_to_end,
+                answer_headers=_from_guest if is_guest(host_id) else of_lab,
                 message_bytes_max=WEB_MESSAGE_BYTES_MAX if target == "web" else 0,
                 ping_s=WEB_PING_S if target == "web" else None,
                 close_code=self._close_code if target == "api" else None,
@@ -194,12 +211,18 @@ class Forwarder:
             except aiohttp.ClientError as error:
                 raise ConnectionError(f"host {host_id} did not answer: {error}") from error
 
+    def _socket_of(self, host_id: HostId, target: str) -> Path:
+        if host_id == self.cluster.host_id and target == "api":
+            return self.own_socket
+        assert self.cluster.relay is not None, "a host that is alone leads"
+        return self.cluster.relay.path(host_id, target)
+
     def _close_code(self) -> int:
         """Tell the other host whether the client has left, or will come back through a third."""
         return WSCloseCode.SERVICE_RESTART if self.lifecycle.stopping.is_set() else WSCloseCode.OK
 
 
-def _container_of(request: web.BaseRequest) -> str:
+def container_of(request: web.BaseRequest) -> str:
     """On a guest: the container that asks."""
     if (caller := caller_of(request)) is None:
         raise PermissionDeniedError(
@@ -207,6 +230,12 @@ def _container_of(request: web.BaseRequest) -> str:
             hint="use hostctl on a host of the lab, or on a laptop",
         )
     return caller
+
+
+def _unless_referred(headers: MultiMapping[str]) -> Headers:
+    if REFERRAL in headers:
+        raise _ReferredError(msgspec.json.decode(headers[REFERRAL], type=Referral))
+    return end_to_end(headers)
 
 
 def _from_guest(headers: MultiMapping[str]) -> Headers:

@@ -4,6 +4,8 @@ A client's timeout measures silence. While the handler of a route with ``grows=T
 host sends the interim response ``100 Continue`` at intervals. The final response keeps its status
 and headers, and ``http.client`` skips interim responses, so clients of all releases profit.
 
+All other routes get heartbeats while a disk of the lab stalls, because a change waits for it.
+
 The wait still ends when nothing moves. Each step between hosts has its own limit on silence, a
 stopped daemon sends no heartbeat, and a request is ended here when the host's disk hangs.
 """
@@ -24,11 +26,16 @@ from hostd.api.route import endpoint_of
 from hostd.control.hosts.host_client import HEARTBEAT
 from hostd.errors import InvalidError, TimeoutError
 from hostd.fs import CAS
+from hostd.peer import Cluster
+from hostd.store import Store
+from hostd.store.stalls import STALL_WAIT_S
 
 INTERVAL_S_MIN, INTERVAL_S_MAX = 0.1, 15.0
 """Clients before 0.4.0 get the longest interval, which is half of their shortest timeout."""
 DISK_HUNG_S = 300.0
 """Even a disk that writes back gigabytes creates an empty file sooner."""
+PATIENT_INTERVAL_S = 5.0
+"""A client that asks for a shorter interval has a short timeout, and wants no wait for a disk."""
 _INTERIM = b"HTTP/1.1 100 Continue\r\n\r\n"
 OF_PROXIES = ("Via", "Forwarded", "X-Forwarded-For")
 
@@ -40,10 +47,21 @@ def touch_store(cas: CAS) -> None:
         os.unlink(path)
 
 
+def is_any_disk_stalled(store: Store, cluster: Cluster) -> bool:
+    """Return whether a request may be waiting for the disk of this host or of another one."""
+    return store.waits_for_disk or bool(cluster.unwell_hosts())
+
+
 class DiskProbe:
     """Finds out whether the disk and the thread pool still answer, with one thread at most."""
 
-    def __init__(self, touch: Callable[[], object], limit_s: float = DISK_HUNG_S) -> None:
+    def __init__(
+        self,
+        touch: Callable[[], object],
+        limit_s: float = DISK_HUNG_S,
+        is_any_stalled: Callable[[], bool] = bool,
+    ) -> None:
+        self.is_any_stalled = is_any_stalled
         self.limit_s = limit_s
         self._touch = touch
         self._running: asyncio.Future[object] | None = None
@@ -62,21 +80,25 @@ async def send_heartbeats(
 ) -> web.StreamResponse:
     """Send heartbeats from the end of the request's body until the response begins."""
     endpoint = endpoint_of(request)
-    if endpoint is None or not (endpoint.route.grows or endpoint.route.reads_volumes):
+    if endpoint is None or "Upgrade" in request.headers:
         return await handler(request)
-    if (interval_s := _interval_s(request)) is None:
+    grows = endpoint.route.grows or endpoint.route.reads_volumes
+    interval_s = _interval_s(request)
+    if interval_s is None or (not grows and interval_s < PATIENT_INTERVAL_S):
         return await handler(request)
     loop, limit = asyncio.get_running_loop(), asyncio.timeout(None)
     timer: asyncio.TimerHandle
+    stall_ends_s = loop.time() + STALL_WAIT_S
 
     def beat() -> None:
         nonlocal timer
         if request.writer.output_size or request.transport is None:
             return
-        if disk.is_hung():
+        if grows and disk.is_hung():
             limit.reschedule(loop.time())
             return
-        if request.content.is_eof():
+        is_worth_waiting = grows or (loop.time() < stall_ends_s and disk.is_any_stalled())
+        if is_worth_waiting and request.content.is_eof():
             request.transport.write(_INTERIM)
         timer = loop.call_later(interval_s, beat)
 

@@ -1,4 +1,4 @@
-"""The leader as the client of another host's shell, in the messages of ``terminal_session.py``."""
+"""One host as the client of another host's shell, in the messages of ``terminal_session.py``."""
 
 from __future__ import annotations
 
@@ -10,15 +10,32 @@ import msgspec
 from aiohttp import WSMsgType
 
 from hostd.agent.entry.session import NOTICE, STARTED, Session
+from hostd.api.problems import PROBLEM
 from hostd.api.route import V1
 from hostd.errors import ConnectionError, from_problem
 from hostd.ids import HostId
+from hostd.model import Record
 from hostd.model.containers import ShellResumption
 
 STDIN = b"\0"
 CHANNELS = {"stdout": b"\1", "stderr": b"\2", NOTICE: b"\3"}
 """The first byte of a binary message names its stream."""
 _STREAMS = {channel: stream for stream, channel in CHANNELS.items()}
+
+
+async def connect_shell(
+    client: aiohttp.ClientSession, host_id: HostId, wanted: Record, query: str
+) -> aiohttp.ClientWebSocketResponse:
+    """Open the WebSocket of another host's ``/shell``, and send its first message."""
+    try:
+        socket = await client.ws_connect(f"http://localhost{V1}/shell?{query}", compress=0)
+        await socket.send_str(msgspec.json.encode(wanted).decode())
+    except (aiohttp.ClientError, OSError) as error:
+        headers = error.headers if isinstance(error, aiohttp.ClientResponseError) else None
+        if headers and PROBLEM in headers:
+            raise from_problem(msgspec.json.decode(headers[PROBLEM])) from None
+        raise ConnectionError(f"host {host_id} did not answer: {error}") from error
+    return socket
 
 
 @contextlib.asynccontextmanager
@@ -31,12 +48,7 @@ async def remote_shell(
         ConnectionError: the host does not answer.
     """
     async with client:
-        try:
-            socket = await client.ws_connect(f"http://localhost{V1}/shell", compress=0)
-            await socket.send_str(msgspec.json.encode(wanted).decode())
-        except (aiohttp.ClientError, OSError) as error:
-            raise ConnectionError(f"host {host_id} did not answer: {error}") from error
-        yield _RemoteSession(socket, host_id)
+        yield _RemoteSession(await connect_shell(client, host_id, wanted, "resume=1"), host_id)
 
 
 class _RemoteSession:

@@ -72,6 +72,10 @@ class Route:
     """The host that is asked answers, and does not pass the request on to the leader."""
     state_only: bool = False
     """The route needs no app, so a new leader answers it before it has restored the apps."""
+    without_leader: bool = False
+    """While nobody leads, the host that is asked answers from its own copy of the state."""
+    asks_leader: bool = False
+    """The host that is asked carries the session, and its handler asks the leader for the rest."""
     containers: Guard | None = None
     """Code in containers may use the route too, as far as this guard allows (see ``border``)."""
     rule: Rule | None = None
@@ -108,6 +112,8 @@ class _Options(TypedDict, total=False):
     public: bool
     here: bool
     state_only: bool
+    without_leader: bool
+    asks_leader: bool
     containers: Guard
     rule: Rule
     on_host: Detour
@@ -190,6 +196,10 @@ ENDPOINTS: web.AppKey[Mapping[tuple[str, str], Endpoint]] = web.AppKey("endpoint
 """The endpoints of an application, by method and path."""
 BODY_CHECK: web.AppKey[Callable[[web.Request, Record, bytes], Awaitable[None]]] = web.AppKey("body")
 """Refuses a decoded body for what only the state can tell (``bodies/checks.py``)."""
+IS_LEADERLESS = web.RequestKey("is_leaderless", bool)
+"""Marks a request that this host answers from its own copy of the state."""
+LEADER_TO_ASK = web.RequestKey("leader_to_ask", str)
+"""Names the leader for a route with ``asks_leader``, if that is another host."""
 _BODY: web.RequestKey[Any] = web.RequestKey("body", Record)
 
 
@@ -228,7 +238,8 @@ async def decode_body(request: web.Request, body: bytes, record: type[R]) -> R:
         raise InvalidError(f"request: this is no JSON that can be read: {error}") from None
     if _LONG_NUMBER.search(body, 0, SEARCHED_BYTES_MAX):
         _check_integers(wanted, "$")
-    await request.app[BODY_CHECK](request, wanted, body)
+    if LEADER_TO_ASK not in request:  # The leader checks it, by a state that is current.
+        await request.app[BODY_CHECK](request, wanted, body)
     return wanted
 
 

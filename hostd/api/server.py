@@ -12,6 +12,7 @@ from aiohttp import web
 
 from hostd import __version__
 from hostd.api import manual_pages, openapi, routes, webui, workspace_sync
+from hostd.api.answering import pass_on
 from hostd.api.auth import owner_rules, sessions
 from hostd.api.auth.admission import OPEN_ACCESS, RENEWALS, SIGN_INS, add_warning, admit
 from hostd.api.auth.border import keep_border
@@ -21,7 +22,6 @@ from hostd.api.auth.parts import AUTH_PARTS, AuthParts
 from hostd.api.binding import Parts, bind, part_of
 from hostd.api.bodies.checks import check_body
 from hostd.api.bodies.upload_quota import keep_quotas
-from hostd.api.forwarding import pass_on
 from hostd.api.heartbeats import send_heartbeats
 from hostd.api.links.table import LINKS, Links
 from hostd.api.problems import answer_problems

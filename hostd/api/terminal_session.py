@@ -8,7 +8,7 @@ for a host says why on channel 2, with a terminal too.
 
 A client that opens a shell with ``resumable=1`` gets ``{"shell": id, "key": key}`` when it has
 started, and hostd's own lines on channel 3. If a daemon on the way is lost, that client connects
-with ``resume=1`` and sends a ``ShellResumption``. The leader reaches the shell's host in that way.
+with ``resume=1`` and sends a ``ShellResumption``. Other hosts reach the shell's host in that way.
 """
 
 from __future__ import annotations
@@ -23,12 +23,13 @@ from aiohttp import WSCloseCode, WSMessage, WSMsgType, web
 
 from hostd.agent.entry.session import NOTICE, STARTED, Session
 from hostd.api.auth.open_access import IS_ENDED
-from hostd.api.forwarding import RELAYED
+from hostd.api.forwarding import RELAYED, wants_referral
 from hostd.api.links.grace import grace_of
 from hostd.api.links.transport import LinkTransport
 from hostd.api.problems import problem_of
 from hostd.api.remote_shell import CHANNELS, STDIN
 from hostd.api.route import decode_body
+from hostd.api.shell_placement import PLACED
 from hostd.control.hosts.host_client import HERE
 from hostd.errors import InvalidError, to_problem
 from hostd.model import ExecRequest, Record, ShellRequest
@@ -57,10 +58,12 @@ async def converse(
     start: Callable[[R, Client], AbstractAsyncContextManager[Session]],
 ) -> web.StreamResponse:
     """Read the request, run the command, connect it to the client."""
-    # The leader answers no ping while its own client is slow, and hosts watch each other anyway.
-    is_leader = record is ShellResumption and HERE in request.headers
+    # A host answers no ping while its own client is slow, and hosts watch each other anyway.
+    is_host = (record is ShellResumption and HERE in request.headers) or (
+        record is not ExecRequest and wants_referral(request)
+    )
     grace_s = grace_of(request)  # A link decides by itself when its client is gone.
-    ping_s = None if is_leader or grace_s is not None else PING_S
+    ping_s = None if is_host or grace_s is not None else PING_S
     if isinstance(request.transport, LinkTransport):
         request.transport.drops_unread = True
     socket = web.WebSocketResponse(max_msg_size=MESSAGE_BYTES_MAX, heartbeat=ping_s, compress=False)
@@ -150,7 +153,9 @@ class Client:
             feeding = tasks.create_task(self._feed(session))
             while (piece := await session.read()) is not None:
                 stream, data = piece
-                if stream != STARTED:
+                if stream == PLACED:
+                    await self._socket.send_str(data.decode())
+                elif stream != STARTED:
                     await self._socket.send_bytes(self._channel(stream) + data)
                 elif self._offer is not None:
                     await self._socket.send_str(msgspec.json.encode(self._offer).decode())

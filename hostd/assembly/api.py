@@ -10,6 +10,7 @@ from hostd.agent.entry.ssh import SshServers
 from hostd.agent.entry.ssh_kit import SshKit
 from hostd.agent.functions.credentials import ContainerCredentials
 from hostd.agent.functions.launcher import Launcher
+from hostd.api.answering import Answering
 from hostd.api.auth.content_access import ContentAccess
 from hostd.api.auth.parts import AuthParts
 from hostd.api.auth.workspace_passes import WorkspacePasses
@@ -20,7 +21,7 @@ from hostd.api.gateway.model_gate import ModelGate
 from hostd.api.gateway.web_exchange import WebClient
 from hostd.api.gateway.web_server import WebServer
 from hostd.api.gateway.workspace_gate import WorkspaceGate
-from hostd.api.heartbeats import DiskProbe, touch_store
+from hostd.api.heartbeats import DiskProbe, is_any_disk_stalled, touch_store
 from hostd.api.reader_address import ReaderAddresses
 from hostd.api.routes.artifacts import CallFiles
 from hostd.api.routes.sandbox_start import StartAnswers
@@ -31,6 +32,7 @@ from hostd.clock import Clock
 from hostd.config import Config
 from hostd.control.access.guest_grants import GuestGrants
 from hostd.control.access.identities import Identities
+from hostd.control.access.known_rights import KnownRights
 from hostd.control.access.tree_search import TreeSearch
 from hostd.control.lifecycle import Lifecycle
 from hostd.control.settings.follower import SettingsFollower
@@ -70,15 +72,20 @@ def api_parts(daemon: Assembly) -> Parts:
     state, content, host = daemon.state, daemon.content, daemon.host
     work, control = daemon.work, daemon.control
     addresses = ReaderAddresses(state.config, state.host_id, state.tls, host.caches)
-    forwarder = Forwarder(state.cluster, state.lab, state.lifecycle, addresses)
+    forwarder = Forwarder(state.cluster, state.lab, state.lifecycle, addresses, state.config.socket)
+    rights = KnownRights(state.config, state.cluster, state.identities)
     sign_ins = FailedSignIns(state.clock, lambda event: state.history.record_event(event))
     own = (
         addresses,
         forwarder,
+        rights,
+        Answering(state.store, state.cluster, state.lifecycle, forwarder, rights),
         UploadRelay(control.upload_hosts, forwarder),
-        DiskProbe(partial(touch_store, content.cas)),
+        DiskProbe(
+            partial(touch_store, content.cas),
+            is_any_stalled=partial(is_any_disk_stalled, state.store, state.cluster),
+        ),
         Entrance(
-            state.host_id,
             host.runtime,
             work.agent,
             control.containers,
@@ -97,10 +104,11 @@ def api_parts(daemon: Assembly) -> Parts:
         WorkspaceGate(
             state.config,
             state.host_id,
-            WorkspacePasses(state.identities, state.sealer),
+            WorkspacePasses(state.identities, state.sealer, rights.catch_up),
             host.runtime,
             work.agent,
             forwarder,
+            rights,
         ),
         sign_ins,
         ModelGate(control.served_models, control.model_usage, state.identities, sign_ins),
@@ -168,6 +176,7 @@ def servers(daemon: Assembly) -> tuple[APIServer, WebServer]:
     """Create the server of the API and that of web endpoints. Neither listens yet."""
     state, work, parts = daemon.state, daemon.work, api_parts(daemon)
     state.cluster.sign_ins = part_of(parts, FailedSignIns)
+    state.cluster.offer(part_of(parts, KnownRights).offer)
     endpoints = WebServer(
         state.config,
         state.clock,

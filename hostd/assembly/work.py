@@ -39,6 +39,7 @@ from hostd.compat.v0_4 import unrecorded_layers
 from hostd.control.access.guest_grants import GuestGrants
 from hostd.control.storage.holdings import AppRoots
 from hostd.control.work.placer import Placer
+from hostd.control.work.step_places import StepPlaces
 from hostd.fs import RootFS, mounting
 from hostd.fs.garbage import GarbageRoots
 from hostd.fs.rootfs import scratch_directories
@@ -161,6 +162,7 @@ class Work:
         for register in (
             self.container_service.offer,
             self.claims.offer,
+            self.step_places.offer,
             RemoteWeb(self.launcher.web, cluster).offer,
             self.job_wakeups.offer,
             self.job_log_copies.offer,
@@ -385,9 +387,10 @@ class Work:
             clock=clock,
             web_listen=config.web.listen,
         )
+        self.step_places = StepPlaces(state.cluster, state.lifecycle, self.placer)
         self.builder = Builder(
             allocations=host.allocations,
-            placer=self.placer,
+            placer=self.step_places,
             finished=content.secure,
             cas=content.cas,
             images=content.images,

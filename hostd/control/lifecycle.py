@@ -18,5 +18,5 @@ class Lifecycle:
     """Set while this host leads and has all apps."""
     stopping: asyncio.Event = field(default_factory=asyncio.Event)
     """Set from the beginning of a clean stop on."""
-    led: set[asyncio.Transport] = field(default_factory=set)
-    """Connections whose requests this host answers as the leader; they end with its lead."""
+    led: dict[asyncio.Transport, Callable[[], None]] = field(default_factory=dict)
+    """The requests that this host answers as the leader, each with what ends it with the lead."""

@@ -43,6 +43,8 @@ SERVICES: Mapping[str, Caller] = {
     "guest.api": _GUEST,
     # Needs the random key that came with a container's input.
     "web.take": _GUEST,
+    "access.holds": _LAB,
+    "build.place": _LAB,
     "cloud.credentials": _LAB,  # And there for members only.
     "cloud.lease": _LAB,
     "cloud.notice": _LAB,

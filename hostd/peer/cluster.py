@@ -50,6 +50,8 @@ from hostd.peer.joining import (
     require_engine,
     require_release,
 )
+from hostd.peer.late_renewal import LateRenewal, renew_late
+from hostd.peer.leader_contact import LeaderContact
 from hostd.peer.pace import FailedSignIns
 from hostd.peer.peers import Peers
 from hostd.peer.port import HostsPort
@@ -66,6 +68,7 @@ from hostd.store import (
     SetHostState,
 )
 from hostd.store.keeping import keep_members
+from hostd.store.stalls import STALL_WAIT_S
 from hostd.store.versions import RaiseSchema
 
 if TYPE_CHECKING:
@@ -126,6 +129,7 @@ class Cluster:
             clock if isinstance(clock, AgreedClock) else AgreedClock(clock, config.data_dir)
         )
         self._alone_since_us = clock.monotonic_us()
+        self.contact = LeaderContact(config.data_dir, clock)
         self._pki = config.data_dir / PKI
         self.trust: Trust | None = None
         """None while this host has always been alone."""
@@ -181,6 +185,7 @@ class Cluster:
         assert self._running is not None
         self._store.stand()
         self._ready.set()
+        self.contact.search_again()
         # Other parts write their last words into the state when they end: the vote of this host
         # and its connections stay for as long as the store.
         await asyncio.shield(self._running)
@@ -389,6 +394,9 @@ class Cluster:
         self._tasks.create_task(self.peers.run())
         if not self.is_guest:
             self._tasks.create_task(self._keep_certificate())
+            self._tasks.create_task(self._watch_leader())
+            self._tasks.create_task(self.contact.keep_saved())
+            self.peers.watch(self._connection_changed)
             self._tasks.create_task(self._keep_greeting(self.peers))
             self.peers.know(self._addresses())
 
@@ -424,7 +432,7 @@ class Cluster:
         """Whether the others do not listen to this host any more."""
         return self.peers is not None and self.peers.are_over
 
-    def _leader(self) -> HostId | None:
+    def leader(self) -> HostId | None:
         """The host that answers for the cluster, if it can be reached from here."""
         if self.is_guest:
             followed = self._followed[1]
@@ -434,15 +442,32 @@ class Cluster:
         leader = self._store.cluster.leader
         return self.peers.host_of_member(leader) if self.peers is not None and leader else None
 
-    async def wait_leader(self) -> HostId:
+    async def _watch_leader(self) -> None:
+        while True:
+            self._note_contact()
+            await asyncio.sleep(REFRESH_S)
+
+    def _note_contact(self) -> None:
+        self.contact.note(is_reached=self.is_elected or self.leader() is not None)
+
+    def _connection_changed(self, host_id: HostId, is_up: bool) -> None:
+        if is_up and not is_guest(host_id):
+            self.contact.search_again()
+
+    async def wait_leader(self, *, fails_fast: bool = False) -> HostId:
         """The host that answers for the cluster; waits while nobody does.
+
+        Args:
+            fails_fast: count the wait from the loss of the leader, and not from this call.
 
         Raises:
             ConflictError: this host was removed from the cluster.
             ConnectionError: nobody took the lead in time, or it cannot be reached from here.
         """
-        deadline_s = asyncio.get_running_loop().time() + LEADER_WAIT_S
-        while (leader := self._leader()) is None:
+        loop = asyncio.get_running_loop()
+        began_s = loop.time()
+        deadline_s = began_s + LEADER_WAIT_S
+        while (leader := self.leader()) is None:
             if self.was_removed:
                 raise ConflictError(
                     f"host {self.host_id} was removed from its cluster",
@@ -450,13 +475,39 @@ class Cluster:
                     " hostctl host token, a host of another or of the same one",
                     is_removed=True,
                 )
-            if asyncio.get_running_loop().time() > deadline_s:
-                text = f"host {self.host_id} reaches no leader of the cluster"
-                if (problem := self._store.problem) is not None:
-                    raise ConnectionError(f"{text}: {problem}", hint=problem.hint)
-                raise ConnectionError(text, hint=self._advice_without_leader())
+            if self._is_election_stalled():
+                deadline_s = min(loop.time() + LEADER_WAIT_S, began_s + STALL_WAIT_S)
+                self.contact.search_again()
+            self._note_contact()
+            if loop.time() > deadline_s or (fails_fast and self.contact.searched_s > LEADER_WAIT_S):
+                raise self.no_leader_error()
             await asyncio.sleep(LOOK_S)
         return leader
+
+    def _is_election_stalled(self) -> bool:
+        """Return whether enough voters are there, and one of them only waits for its disk."""
+        return self._store.waits_for_disk and self._absent_voters()[1] <= 0
+
+    def _absent_voters(self) -> tuple[list[str], int]:
+        """Return the names of the voters that are not connected, and how many must come back."""
+        voters = self._store.cluster.membership.voters
+        present = (self.host_id, *(self.peers.connected if self.peers is not None else ()))
+        rows = self.hosts.values()
+        absent = sorted(e.name for e in rows if e.member in voters and e.id not in present)
+        return absent, self._store.voters_needed(len(voters)) - (len(voters) - len(absent))
+
+    def no_leader_error(self) -> ConnectionError:
+        """Return the error for a request that needs a leader. It names the missing hosts."""
+        own = self.hosts.get(self.host_id)
+        text = f"host {own.name if own else self.host_id} reaches no leader of the cluster"
+        if (problem := self._store.problem) is not None:
+            return ConnectionError(f"{text}: {problem}", hint=problem.hint, no_leader=True)
+        absent, needed = self._absent_voters()
+        if needed > 0 and len(absent) == 1:
+            text += f", which needs host {absent[0]}"
+        elif needed > 0 and absent:
+            text += f", which needs {needed} of the hosts {', '.join(absent)}"
+        return ConnectionError(text, hint=self._advice_without_leader(), no_leader=True)
 
     def _advice_without_leader(self) -> str:
         advice = "hostctl host list on another host shows who is there"
@@ -662,6 +713,8 @@ class Cluster:
                 kept := installer.kept_archive()
             ):
                 return web.FileResponse(kept.path)
+            case "POST", "/renew":
+                return web.Response(text=self._renew_late(trust, await request.read()))
             case "POST", "/join":
                 wish = msgspec.json.decode(await request.read(), type=JoinRequest)
                 try:
@@ -683,6 +736,17 @@ class Cluster:
     async def _renew_other(self, host_id: HostId, request: Renewal) -> Renewal:
         assert self.trust is not None
         return Renewal(self.trust.sign(request.pem, host_id, self._now()))
+
+    def _renew_late(self, trust: Trust, body: bytes) -> str:
+        wanted = msgspec.json.decode(body, type=LateRenewal)
+        host_id = trust.holder_of(wanted.certificate, wanted.signing_request)
+        if host_id not in self.hosts:
+            raise AuthError(
+                f"host {host_id} does not belong to the cluster any more",
+                hint="hostd leave, and then hostd join, make it a new host",
+            )
+        log.info("renewing the certificate of a host that cannot connect", host=host_id)
+        return trust.sign(wanted.signing_request, host_id, self._now())
 
     async def _keep_certificate(self) -> None:
         """Replace this host's certificate before it ends; new connections use the new one.
@@ -715,4 +779,10 @@ class Cluster:
             if host_id in self.hosts and self.hosts[host_id].role == "member":
                 reply = await self.peers.request(host_id, RENEW, Renewal(request), Renewal)
                 return reply.pem
-        raise ConnectionError("no member can be reached that could sign it")
+        failure: Error = ConnectionError("no member can be reached that could sign it")
+        for row in [each for each in self.hosts.values() if each.role == "member"]:
+            try:
+                return await renew_late(self.trust, row.id, row.address)
+            except Error as error:
+                failure = error
+        raise failure

@@ -28,6 +28,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from cryptography import x509
+from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
@@ -355,6 +356,30 @@ class Trust:
         due = x509.load_pem_x509_certificate(certificate) if certificate else self._certificate
         is_ending = due.not_valid_after_utc - now < datetime.timedelta(days=RENEW_DAYS)
         return is_ending or now < due.not_valid_before_utc  # It was signed by a wrong clock.
+
+    @property
+    def certificate(self) -> str:
+        """This host's certificate, in PEM."""
+        return _pem(self._certificate)
+
+    def holder_of(self, certificate: str, request: str) -> HostId:
+        """Return the host that has signed a request, by a certificate that may have expired.
+
+        Raises:
+            AuthError: the certificate is not a host's of this cluster, or is for another key.
+        """
+        try:
+            shown = x509.load_pem_x509_certificate(certificate.encode())
+            verify_pinned(
+                shown.public_bytes(serialization.Encoding.DER), self.ca_certificate, self.ca_pin
+            )
+            signed = x509.load_pem_x509_csr(request.encode())
+            is_holder = signed.is_signature_valid and signed.public_key() == shown.public_key()
+        except (ValueError, AuthError, UnsupportedAlgorithm, x509.InvalidVersion):
+            is_holder = False
+        if not is_holder:
+            raise AuthError("the request is not signed by a host of this cluster")
+        return HostId(str(_common_name(shown)))
 
     def renewal_request(self) -> str:
         """A signing request for the key that this host has."""

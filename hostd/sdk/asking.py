@@ -13,11 +13,11 @@ import time
 from typing import TYPE_CHECKING
 
 from hostd.backoff import backoff_s
-from hostd.errors import ConnectionError, DaemonStoppedError, TimeoutError
+from hostd.errors import ConnectionError, DaemonStoppedError, Error, TimeoutError
 from hostd.ids import new_id
-from hostd.sdk.client import REQUEST_TIMEOUT_S, Client
+from hostd.sdk.client import REQUEST_TIMEOUT_S, Client, warn_once
 from hostd.sdk.interrupting import is_final
-from hostd.sdk.waiting import finish, pause
+from hostd.sdk.waiting import current_deadline_s, finish, pause
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
@@ -60,13 +60,26 @@ def ask(
     return repeat(client, lambda: client.request(method, path, body, timeout=timeout, key=key))
 
 
+def lacks_leader(error: Error) -> bool:
+    """Return whether a host has answered that it has waited for a leader in vain."""
+    return bool(error.fields.get("no_leader"))
+
+
 def ask_steps(
-    client: Client, method: str, path: str, body: object = None, *, wait_s: float = 0.0
+    client: Client,
+    method: str,
+    path: str,
+    body: object = None,
+    *,
+    wait_s: float = 0.0,
+    follows: bool = False,
 ) -> Steps[Any]:
     """``ask`` as steps (``waiting.py``), for a request that the host answers late."""
     key, timeout = "" if method == "GET" else request_id(), wait_s + REQUEST_TIMEOUT_S
     content = yield from repeat_steps(
-        client, lambda: client.request_steps(method, path, body, timeout=timeout, key=key)
+        client,
+        lambda: client.request_steps(method, path, body, timeout=timeout, key=key),
+        follows=follows,
     )
     return json.loads(content) if content else None
 
@@ -90,12 +103,20 @@ def repeat(client: Client, act: Callable[[], T], *, progress: Callable[[], int] 
 
 
 def repeat_steps(
-    client: Client, act: Callable[[], Steps[T]], *, progress: Callable[[], int] = int
+    client: Client,
+    act: Callable[[], Steps[T]],
+    *,
+    progress: Callable[[], int] = int,
+    follows: bool = False,
 ) -> Steps[T]:
-    """``repeat`` as steps (``waiting.py``)."""
+    """``repeat`` as steps (``waiting.py``).
+
+    Args:
+        follows: the caller waits for work that goes on without a leader, so it waits for one too.
+    """
     lost = None  # Counted from then: a build or a wait may have taken long before it.
     failures = 0
-    furthest = progress()
+    furthest = first = progress()
     while True:
         try:
             return (yield from act())
@@ -103,6 +124,11 @@ def repeat_steps(
             if (reached := progress()) > furthest:
                 furthest, lost = reached, None
             elif isinstance(error, TimeoutError):
+                raise
+            if lacks_leader(error) and follows and time.monotonic() < current_deadline_s():
+                warn_once(f"{error.text}; waiting for it")
+                lost = None
+            elif lacks_leader(error) and furthest == first and not client.is_of_container:
                 raise
             lost = lost or time.monotonic()
             again_s = AGAIN_S if client.was_answered else 0.0

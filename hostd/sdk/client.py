@@ -528,7 +528,7 @@ class Client:
             response = yield from connection.answer()
             self.was_answered = True
             if warning := response.getheader("Hostd-Warning"):
-                _warn_once(warning)
+                warn_once(warning)
             if response.status >= 400:
                 problem = _problem(response.status, response.read(ERROR_BYTES_MAX))
                 problem.daemon_version = response.getheader("Hostd-Version")
@@ -633,7 +633,7 @@ class Client:
 
 
 @cache
-def _warn_once(text: str) -> None:
+def warn_once(text: str) -> None:
     """Print a host's warning, such as that the token will expire, once in this process."""
     if text.isprintable():
         print(f"warning: {text}", file=sys.stderr)  # noqa: T201 - it is for the person

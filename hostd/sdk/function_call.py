@@ -245,14 +245,15 @@ def _ask(
             data = yield from with_deadline(deadline, steps)
         except (ConnectionError, DaemonStoppedError) as error:
             # The call goes on when the host is back.
+            from hostd.sdk.asking import lacks_leader
             from hostd.sdk.interrupting import is_final
 
             now = time.monotonic()
-            away_since = away_since or now
+            away_since = now if lacks_leader(error) else away_since or now
             is_late = deadline is not None and now > deadline
             if now - away_since > AWAY_S or is_late or is_final(error):
                 raise
-            yield from pause(0.1)
+            yield from pause(1.0 if lacks_leader(error) else 0.1)
             continue
         away_since = None
         calls, items = _parse(data)

@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING, NamedTuple, Optional
 from urllib.parse import quote
 
 from hostd.errors import ConnectionError, DaemonStoppedError, TimeoutError
-from hostd.sdk.asking import PAUSE_S, ask_steps
-from hostd.sdk.client import Client
+from hostd.sdk.asking import PAUSE_S, PAUSE_S_MAX, ask_steps, lacks_leader
+from hostd.sdk.client import Client, warn_once
 from hostd.sdk.interrupting import is_final
 from hostd.sdk.options import whole_number
 from hostd.sdk.twin import also_iterated, both, both_iterate
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
     from typing import Any, Literal
 
-    from hostd.sdk.waiting import Stream
+    from hostd.sdk.waiting import Steps, Stream
 
 LINES_MAX = 1_000_000
 SILENCE_S = 60.0
@@ -165,9 +165,7 @@ def _line_steps(
     latest_us: dict[str, int] = {}  # By container, whose lines are in the order of their times.
     asked = path.format(tail)
     while True:
-        yield from ask_steps(
-            client, "GET", "/api/v1/calls?limit=1"
-        )  # Answered when somebody leads.
+        yield from _wait_for_host(client)
         known_us = dict(latest_us)
         try:
             for line in client.line_steps("GET", asked, timeout=quiet_s or SILENCE_S):
@@ -182,8 +180,24 @@ def _line_steps(
                 raise
             if quiet_s is not None and isinstance(error, TimeoutError):
                 return
+            if lacks_leader(error):
+                if quiet_s is not None:
+                    raise
+                warn_once(f"{error.text}; waiting for it")
+                yield from pause(PAUSE_S_MAX)
+                continue
             since_us = max(first_us, max(latest_us.values(), default=0) - OVERLAP_US)
             asked = f"{path.format(LINES_MAX)}&since_us={since_us}"
             yield from pause(PAUSE_S)
         else:
             return
+
+
+def _wait_for_host(client: Client) -> Steps[None]:
+    """Return when somebody leads, or when a host lives on without a leader or with slow disks."""
+    try:
+        yield from ask_steps(client, "GET", "/api/v1/calls?limit=1")
+    except (ConnectionError, TimeoutError) as error:
+        is_slow = isinstance(error, TimeoutError) and error.daemon_version is not None
+        if not (is_slow or lacks_leader(error)):
+            raise

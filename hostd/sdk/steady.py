@@ -319,18 +319,27 @@ class SteadyStream:
     def _reconnect(
         self, revive: Callable[[Stream], dict[str, str]], *, is_over: bool
     ) -> tuple[Stream, dict[str, str]]:
+        from hostd.sdk.asking import PAUSE_S_MAX, lacks_leader
+
         give_up = time.monotonic() + AGAIN_S
         while True:
             stream = None
             try:
                 stream = self._open()
                 return stream, revive(stream)
-            except (ConnectionError, DaemonStoppedError, TimeoutError):
+            except (ConnectionError, DaemonStoppedError, TimeoutError) as error:
                 if stream is not None:
                     stream.close()
+                if lacks_leader(error) and self._awaits_results():
+                    give_up = time.monotonic() + AGAIN_S
+                    time.sleep(PAUSE_S_MAX)
                 if is_over or self._error is not None or time.monotonic() > give_up:
                     raise
             time.sleep(PAUSE_S)
+
+    def _awaits_results(self) -> bool:
+        with self._lock:
+            return any(each.waiting for each in self._calls.values())
 
     def _go_on(self, stream: Stream, names: dict[str, str]) -> bool:
         """Use another connection from now on; False: nobody wants it any more."""

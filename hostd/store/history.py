@@ -112,6 +112,8 @@ _LATEST = {
     EventInfo: "SELECT record FROM events ORDER BY at_us DESC, id DESC LIMIT ?",
 }
 _STATE = "json_extract(CAST(record AS TEXT), '$.state')"
+_DROP_OPEN_CALLS = f"DELETE FROM calls WHERE {_STATE} IN ('queued', 'running')"  # noqa: S608
+"""Releases before 0.5.0 have adopted such records around elections, and never updated them."""
 _BY_STATE = f"""
 CREATE INDEX IF NOT EXISTS calls_by_state ON calls ({_STATE}, at_us);
 CREATE INDEX IF NOT EXISTS calls_by_app_and_state ON calls (app_id, {_STATE}, at_us);
@@ -227,6 +229,7 @@ class History:
             for record in records:
                 insert = _PUT[type(record)].replace("OR REPLACE", "OR IGNORE")
                 db.execute(insert, _row(record))
+            db.execute(_DROP_OPEN_CALLS)
             db.execute("COMMIT")
         finally:
             db.close()

@@ -1,5 +1,7 @@
 // Requests to the API of this host. Errors are problem documents (RFC 9457) and carry code and hint.
 
+import { toast } from "./toast.js";
+
 /** @typedef {{code: string, detail: string, hint?: string | null, status: number}} Problem */
 
 export class APIError extends Error {
@@ -10,6 +12,20 @@ export class APIError extends Error {
     this.hint = problem.hint ?? "";
     this.status = problem.status;
   }
+}
+
+const STALE_NOTICE_EVERY_MS = 12_000;
+let staleNoticeAt = 0;
+
+/**
+ * Says so when a host has answered from its own copy of the state.
+ * @param {Response} response
+ */
+function noteIfStale(response) {
+  const warning = response.headers.get("Hostd-Warning") ?? "";
+  if (!warning.includes("may be out of date") || Date.now() - staleNoticeAt < STALE_NOTICE_EVERY_MS) return;
+  staleNoticeAt = Date.now();
+  toast(warning, { tone: "bad" });
 }
 
 const READ_TIMEOUT_MS = 30_000;
@@ -39,6 +55,7 @@ export async function request(method, path, body, timeoutMs = method === "GET" ?
     }
     throw new APIError({ code: "unreachable", detail: "the host does not answer", hint: "is its daemon running?", status: 0 });
   }
+  noteIfStale(response);
   if (response.ok) return response.status === 204 ? null : response.json();
   throw new APIError(await problemOf(response));
 }

@@ -9,6 +9,7 @@ workspace. Its cookie has the name and the beginning of the web UI's, so tunnels
 from __future__ import annotations
 
 import re
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 
 import msgspec
@@ -42,6 +43,7 @@ class WorkspacePasses:
 
     identities: Identities
     sealer: Sealer
+    catch_up: Callable[[], Awaitable[None]]
     _used: dict[str, int] = field(default_factory=dict)
     """The ends of the links that were used on this host, by their nonces."""
 
@@ -71,7 +73,7 @@ class WorkspacePasses:
             statement = self._sessions(workspace_id, name).read(signed, use, self._now_s())
         if statement is not None and statement.nonce not in self._used:
             if use == "link":
-                await store.barrier()  # The workspace or the token may be brand new.
+                await self.catch_up()  # The workspace or the token may be brand new.
             who = await identity_in(store, clock, self.identities, statement)
             workspace = await store.workspaces.get(workspace_id)
             if who and may(who.role, statement.role) and workspace and not workspace.deleted_at_us:

@@ -94,6 +94,7 @@ async def open_tunnel(
 
 @route(
     "GET /containers/{id}/ports/{port}",
+    without_leader=True,
     media="application/octet-stream",
     role="user",
     rule=owner_rules.container_owner,
@@ -129,6 +130,7 @@ async def connect_to_port(
 
 @route(
     "GET /containers/{id}/ssh",
+    without_leader=True,
     media="application/octet-stream",
     role="user",
     rule=owner_rules.container_owner,

@@ -34,6 +34,7 @@ from hostd.api.gateway.workspace_proxy import is_page, pass_to_tool
 from hostd.api.route import reply
 from hostd.api.terminal_session import MESSAGE_BYTES_MAX
 from hostd.config import Config
+from hostd.control.access.known_rights import KnownRights
 from hostd.errors import (
     ConflictError,
     ConnectionError,
@@ -65,6 +66,7 @@ class WorkspaceGate:
     runtime: Runtime
     agent: Agent
     forwarder: Forwarder
+    rights: KnownRights
 
     @cached_property
     def _access(self) -> OpenAccess:
@@ -120,7 +122,9 @@ class WorkspaceGate:
         visitor = await self.passes.check(shown or "", "link" if is_link else "session", name)
         welcome(request)
         standing, its_host = visitor.statement.standing, visitor.workspace.host_id
-        with self._access.during(request, None if standing.is_lasting else standing):
+        if self.rights.are_too_old:
+            await self.rights.cluster.wait_leader(fails_fast=True)
+        with self._access.during(request, self.rights.claim(standing)):
             # A request without an address was brought here, and is not passed on again.
             if request.remote and its_host not in ("", self.host_id):
                 return await self.forwarder.forward(request, its_host, target="web")

@@ -14,11 +14,14 @@ from hostd.api.auth import owner_rules
 from hostd.api.auth.admission import caller_of, owner_of
 from hostd.api.auth.names import image_names_for, note_image_owner, warn_of_replacement
 from hostd.api.auth.sandbox_border import plain_build
+from hostd.api.forwarding import Forwarder, outlast_lead
 from hostd.api.route import LINES, body_of, line_of, route, start_lines
 from hostd.api.routes.calls import LIMIT_DEFAULT, LIMIT_MAX, number_of
 from hostd.build import Build, Builder
+from hostd.control.hosts.host_client import HERE
 from hostd.control.images.build_history import BuildHistory
 from hostd.control.images.builds import with_own_cache, with_secrets
+from hostd.control.lifecycle import Lifecycle
 from hostd.errors import InvalidError
 from hostd.ids import BuildId
 from hostd.model import AgentAnswer, BuildEvent, BuildRequest
@@ -26,6 +29,7 @@ from hostd.model.builds import BuildInfo
 from hostd.model.images import Dockerfile, From
 from hostd.runtime.attachments import Attachments
 from hostd.runtime.placed import Requester
+from hostd.store import Store
 
 
 @route(
@@ -39,7 +43,12 @@ from hostd.runtime.placed import Requester
     event="asked for an image",
 )
 async def build_image(
-    attachments: Attachments, builder: Builder, request: web.Request, wanted: BuildRequest
+    store: Store,
+    lifecycle: Lifecycle,
+    attachments: Attachments,
+    builder: Builder,
+    request: web.Request,
+    wanted: BuildRequest,
 ) -> web.StreamResponse:
     """Build an image and follow its log.
 
@@ -56,6 +65,8 @@ async def build_image(
         warn_of_replacement(request, names, wanted.name)
     is_unlisted = request.query.get("unlisted") == "1"
     build = builder.build(wanted, requester, has_own_names=bool(names.own), is_unlisted=is_unlisted)
+    if store.all_hosts_know(6):  # An older leader would give its further steps no places.
+        outlast_lead(lifecycle, request)
     return await follow(request, build)
 
 
@@ -68,10 +79,12 @@ def _bases_of(wanted: BuildRequest) -> list[str]:
 
 
 @route("GET /builds", query=(("limit", "how many, 1,000 at most"),))
-async def list_builds(build_history: BuildHistory, request: web.Request) -> list[BuildInfo]:
+async def list_builds(
+    store: Store, build_history: BuildHistory, request: web.Request
+) -> list[BuildInfo]:
     """List builds that ran a step or failed, newest first."""
     limit = number_of(request, "limit", LIMIT_DEFAULT, LIMIT_MAX)
-    return await build_history.list_builds(limit=limit)
+    return await build_history.list_builds(limit=limit, with_running=store.all_hosts_know(6))
 
 
 @route("GET /builds/{id}")
@@ -81,11 +94,19 @@ async def show_build(build_history: BuildHistory, ref: str) -> BuildInfo:
 
 
 @route("POST /builds/{id}/agent", request=AgentAnswer, event="lent an SSH agent to build {}")
-async def answer_for_agent(builder: Builder, request: web.Request, ref: str) -> web.Response:
+async def answer_for_agent(
+    build_history: BuildHistory,
+    forwarder: Forwarder,
+    builder: Builder,
+    request: web.Request,
+    ref: str,
+) -> web.StreamResponse:
     """Answer a build step's question to an SSH agent.
 
     The step is one with ``RUN --mount=type=ssh``.
     """
+    if HERE not in request.headers and (host_id := build_history.other_host_of(ref)):
+        return await forwarder.forward(request, host_id, path=request.raw_path)
     build = builder.find(BuildId(ref))
     answer = await body_of(request, AgentAnswer)
     try:

@@ -12,7 +12,7 @@ from aiohttp import web
 
 from hostd.api.auth.admission import owner_of
 from hostd.api.auth.ownership import is_exempt
-from hostd.api.forwarding import Forwarder
+from hostd.api.forwarding import Forwarder, outlast_lead
 from hostd.api.route import reply_list, route
 from hostd.api.routes.events import add_to_event
 from hostd.clock import Clock
@@ -72,8 +72,7 @@ async def move_leader(
     store: Store, lifecycle: Lifecycle, request: web.Request, change: LeaderChange
 ) -> LeaderInfo:
     """Hand the leadership over."""
-    if request.transport is not None:
-        lifecycle.led.discard(request.transport)  # The answer comes when this host leads no more.
+    outlast_lead(lifecycle, request)  # The answer comes when this host leads no more.
     await store.transfer_leadership(change.member)
     return await show_leader(store)
 

@@ -18,6 +18,7 @@ from hostd.scheduler.loop import Allocator
 
 @route(
     "GET /containers",
+    without_leader=True,
     query=(
         ("all", "1: also those of functions and jobs that ended lately"),
         ("every_kind", "1: also those of sandboxes, shells, workspaces and builds"),
@@ -58,6 +59,7 @@ async def stop_container(
 
 @route(
     "GET /waiting",
+    without_leader=True,
     query=(
         ("limit", "how many, from the head"),
         ("app", "only those of the app with this id"),

@@ -14,7 +14,7 @@ from aiohttp import web
 
 from hostd.api.auth.admission import caller_of, identity_of, is_from_host, owner_of
 from hostd.api.problems import Handler, problem_of
-from hostd.api.route import V1, Route, endpoint_of, route
+from hostd.api.route import LEADER_TO_ASK, V1, Route, endpoint_of, route
 from hostd.api.routes.calls import number_of
 from hostd.clock import Clock
 from hostd.control.hosts.host_client import HERE
@@ -49,6 +49,8 @@ async def note_changes(
     """Record the request and its outcome, when it changes something."""
     endpoint = endpoint_of(request)
     if endpoint is None or not (route := endpoint.route).event:
+        return await handler(request)
+    if LEADER_TO_ASK in request and request.query.get("resume") != "1":  # The leader records it.
         return await handler(request)
     if route.method == "GET":  # It is noted when its answer begins, since that may last for days.
         return await _open(clock, history, containers, request, handler)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import re
 from typing import get_args
 
@@ -19,7 +20,7 @@ from hostd.api.auth.unix_identity import (
     check_home_owner,
     has_host_directories,
 )
-from hostd.api.route import body_of, reply, route
+from hostd.api.route import IS_LEADERLESS, body_of, reply, route
 from hostd.api.routes.calls import number_of
 from hostd.api.routes.volume_conflicts import with_conflicts
 from hostd.config import Config
@@ -86,6 +87,7 @@ async def submit_job(
 
 @route(
     "GET /jobs",
+    without_leader=True,
     query=(
         ("mine", "1: only those of who asks"),
         ("owner", "only those of this user"),
@@ -108,12 +110,15 @@ async def show_queue(store: Store, job_views: JobViews, request: web.Request) ->
         state=state,
     )
     limit, ended = number_of(request, "limit", LIMIT_DEFAULT, LIMIT_MAX), query.get("all") == "1"
-    found = await job_views.list_jobs(wanted, ended=ended, limit=limit)
+    found = await job_views.list_jobs(
+        wanted, ended=ended, limit=limit, is_leaderless=IS_LEADERLESS in request
+    )
     return replace(found, items=await with_conflicts(store, request, found.items))
 
 
 @route(
     "GET /jobs/{id}",
+    without_leader=True,
     reports_writes=True,
     query=(("wait_s", "answer when it has ended, or after so many seconds, 55 at most"),),
     containers=own_job,
@@ -131,7 +136,9 @@ async def show_job(
     if not re.fullmatch(r"[0-9]{1,2}(\.[0-9]*)?", text) or (wait_s := float(text)) > WAIT_S_MAX:
         raise InvalidError(f"wait_s is {text[:40]!r}, expected 0 to {WAIT_S_MAX}")
     found = await requested_job(store, request, ref)
-    if not found.row.status.ended_at_us:
+    if not found.row.status.ended_at_us and IS_LEADERLESS in request:
+        await asyncio.sleep(wait_s)  # No job ends without a leader, whose return interrupts this.
+    elif not found.row.status.ended_at_us:
         await job_controller.ready()
         if wait_s:
             await jobs.wait_end(found, wait_s)

@@ -10,9 +10,11 @@ from aiohttp import web
 from hostd.api.auth.admission import is_from_host
 from hostd.api.auth.names import requested_work
 from hostd.api.auth.work_access import check_may_read_log
-from hostd.api.route import LINES, V1, line_of, route, start_lines
+from hostd.api.forwarding import Forwarder
+from hostd.api.route import IS_LEADERLESS, LINES, V1, line_of, route, start_lines
 from hostd.api.routes.calls import number_of
 from hostd.control.hosts.host_client import HERE
+from hostd.control.images.build_history import BuildHistory
 from hostd.control.work import logs
 from hostd.control.work.index import WorkIndex
 from hostd.control.work.logs import LogReader
@@ -44,6 +46,7 @@ async def _log_id(index: WorkIndex, request: web.Request, ref: str) -> str | Non
 
 @route(
     "GET /logs/{id}",
+    without_leader=True,
     reply=LogLine,
     media=LINES,
     query=(
@@ -56,7 +59,12 @@ async def _log_id(index: WorkIndex, request: web.Request, ref: str) -> str | Non
     ),
 )
 async def read_logs(
-    index: WorkIndex, log_reader: LogReader, request: web.Request, ref: str
+    index: WorkIndex,
+    log_reader: LogReader,
+    builds: BuildHistory,
+    forwarder: Forwarder,
+    request: web.Request,
+    ref: str,
 ) -> web.StreamResponse:
     """Read or follow logs.
 
@@ -71,6 +79,8 @@ async def read_logs(
     if (log_id := await _log_id(index, request, ref)) is None:
         return web.Response(content_type=LINES)
     by_id = request.rel_url.with_path(f"{V1}/logs/{log_id}").with_query(request.query)
+    if HERE not in request.headers and (host_id := builds.other_host_of(log_id)):
+        return await forwarder.forward(request, host_id, path=str(by_id))
     for_others = str(by_id.update_query(follow=0))
     query = logs.LogQuery(
         ref=log_id,
@@ -79,6 +89,9 @@ async def read_logs(
         rank=number_of(request, "rank", 0, 2**31) if "rank" in request.query else None,
         path_for_others=None if HERE in request.headers else for_others,
     )
+    needs_new_lines = query.follow and IS_LEADERLESS in request
+    if needs_new_lines and await log_reader.attempt_logs.find_log(log_id) is None:
+        raise log_reader.cluster.no_leader_error()  # The lines of functions go to the leader.
     async with aclosing(log_reader.read(query)) as pages:
         # The reply begins with the first page: until then an unknown id can be told as such.
         page = await anext(pages, None)

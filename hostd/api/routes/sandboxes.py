@@ -74,6 +74,7 @@ async def _host_with_image(
 
 @route(
     "GET /sandboxes",
+    without_leader=True,
     containers=unguarded,
     query=(
         ("all", "1: also those that ended in the last week"),

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from hostd.api.auth.admission import Who
 from hostd.api.auth.names import requested_work
 from hostd.api.auth.work_access import check_may_see, check_may_stop
-from hostd.api.route import route
+from hostd.api.route import IS_LEADERLESS, route
 from hostd.api.routes.calls import LIMIT_DEFAULT, LIMIT_MAX, number_of
 from hostd.control.work.index import WorkIndex
 from hostd.control.work.kinds.kind import WorkQuery
@@ -16,6 +16,9 @@ from hostd.errors import InvalidError
 from hostd.model import Explanation
 from hostd.model.work import WORK_KINDS, WorkContainer, WorkInfo, WorkKind
 from hostd.store import Store
+
+ONLY_ON_LEADER = ("app", "model", "call")
+"""The state does not say whether work of these kinds runs."""
 
 
 def _kinds_of(request: web.Request, parameter: str) -> list[WorkKind]:
@@ -28,6 +31,7 @@ def _kinds_of(request: web.Request, parameter: str) -> list[WorkKind]:
 
 @route(
     "GET /work",
+    without_leader=True,
     query=(
         ("all", "1: also work that has ended lately"),
         ("kind", "only these kinds, separated by commas"),
@@ -50,11 +54,15 @@ async def list_work(
         with_ended=asked.get("all") == "1",
         limit=number_of(request, "limit", LIMIT_DEFAULT, LIMIT_MAX),
     )
-    return await index.search(query, who, _kinds_of(request, "kind") or WORK_KINDS)
+    kinds = _kinds_of(request, "kind") or list(WORK_KINDS)
+    if IS_LEADERLESS in request:
+        kinds = [each for each in kinds if each not in ONLY_ON_LEADER]
+    return await index.search(query, who, kinds)
 
 
 @route(
     "GET /work/{id}",
+    without_leader=True,
     query=(
         ("prefer", "the kinds that a name means first, separated by commas"),
         ("environment", "look for the name in this environment only"),
@@ -68,7 +76,7 @@ async def show_work(index: WorkIndex, request: web.Request, ref: str) -> WorkInf
     return work
 
 
-@route("GET /work/{id}/container")
+@route("GET /work/{id}/container", without_leader=True)
 async def show_work_container(index: WorkIndex, request: web.Request, ref: str) -> WorkContainer:
     """Find the one container in which work runs."""
     work = await show_work(index, request, ref)

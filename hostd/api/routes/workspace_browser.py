@@ -57,7 +57,7 @@ async def make_browser_link(
     wanted: BrowserLinkRequest,
 ) -> BrowserLink:
     """Make a link that lets one browser into a workspace."""
-    await workspaces.store.barrier()  # The workspace may be brand new.
+    await gate.rights.catch_up()  # The workspace may be brand new.
     workspace = await workspaces.find(who, ref)
     if (name := wanted.local_name) is not None:
         site = f"http://{name}:{wanted.local_port}/"
@@ -70,7 +70,8 @@ async def make_browser_link(
             hint=f"run hostctl workspace open {workspace.name}; or {NEEDS_WILDCARD}",
         )
     code, ends_at_us = gate.passes.link(who, workspace, name)
-    await workspaces.note_connection(who, workspace)
+    if gate.rights.cluster.leader() is not None:
+        await workspaces.note_connection(who, workspace)
     # What follows the "#" is not sent to servers or noted in their logs.
     query = f"?tool={wanted.tool}" if wanted.tool else ""
     return BrowserLink(url=f"{site}enter{query}#{code}", ends_at_us=ends_at_us)
@@ -81,9 +82,9 @@ async def _workspaces_host(
 ) -> web.StreamResponse | None:
     """Refuse another person's workspace, and let the host that has its home answer."""
     workspace = await workspaces.find(identity_of(request), request.match_info["id"])
-    if HERE in request.headers or workspace.host_id in ("", gate.host_id):
+    if HERE in request.headers:
         return None
-    return await gate.forwarder.forward(request, workspace.host_id, path=request.path_qs)
+    return await gate.forwarder.ask_host_of_work(request, workspace.host_id, request.path_qs)
 
 
 @route(
@@ -92,6 +93,7 @@ async def _workspaces_host(
     media="application/octet-stream",
     role="user",
     on_host=_workspaces_host,
+    without_leader=True,
 )
 async def carry_browser(gate: WorkspaceGate, request: web.Request) -> web.StreamResponse:
     """One TCP connection of a browser to a workspace, as a WebSocket.

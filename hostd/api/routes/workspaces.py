@@ -10,7 +10,7 @@ from hostd.api.auth.admission import Who, check_may
 from hostd.api.auth.names import image_names_for, warn_of_replacement
 from hostd.api.auth.ownership import check_attachments
 from hostd.api.file_stream import OFFSET_QUERY, StoredFile, send_files
-from hostd.api.route import route
+from hostd.api.route import IS_LEADERLESS, route
 from hostd.control.work.homes.files import WorkspaceFiles
 from hostd.control.work.homes.images import WorkspaceImages
 from hostd.control.work.workspaces import WorkspaceControl
@@ -26,11 +26,13 @@ from hostd.model.workspaces import (
     WorkspaceRequest,
     WorkspaceUpdate,
 )
+from hostd.peer import Cluster
 from hostd.store import Store
 
 
 @route(
     "GET /workspaces",
+    without_leader=True,
     query=(
         ("deleted", "1: those that can be restored, in place of the others"),
         ("all", "1: for an admin, those of all people"),
@@ -59,19 +61,29 @@ async def create_workspace(
     return await workspaces.create(who, wanted)
 
 
-@route("GET /workspaces/{id}")
+@route("GET /workspaces/{id}", without_leader=True)
 async def show_workspace(workspaces: WorkspaceControl, who: Who, ref: str) -> WorkspaceInfo:
     """Show a workspace."""
     return await workspaces.info_of((await workspaces.find(who, ref)).id)
 
 
-@route("POST /workspaces/{id}/start", grows=True, event="connected to workspace {}")
-async def start_workspace(workspaces: WorkspaceControl, who: Who, ref: str) -> WorkspaceInfo:
+@route(
+    "POST /workspaces/{id}/start",
+    without_leader=True,
+    grows=True,
+    event="connected to workspace {}",
+)
+async def start_workspace(
+    cluster: Cluster, workspaces: WorkspaceControl, request: web.Request, who: Who, ref: str
+) -> WorkspaceInfo:
     """Start a workspace unless it runs, and answer when it does."""
     row = await workspaces.find(who, ref)
-    await workspaces.note_connection(who, row)
+    if IS_LEADERLESS not in request:
+        await workspaces.note_connection(who, row)
     if (found := await workspaces.info_of(row.id)).state == "running":
         return found
+    if IS_LEADERLESS in request:
+        raise cluster.no_leader_error()
     return await workspaces.start(row.id, who.workspace)
 
 

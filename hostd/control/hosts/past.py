@@ -10,20 +10,22 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import itertools
-from collections.abc import Sequence
-from typing import TYPE_CHECKING
+import sqlite3
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, TypeVar
 
 import aiohttp
 import msgspec
 
 from hostd.control.hosts.host_client import host_session
+from hostd.control.images.build_history import BuildHistory
 from hostd.control.usage.metrics import SPANS_US, Metrics
 from hostd.errors import Error
 from hostd.log import get_logger
 from hostd.model import AppInfo, CallInfo, EventInfo, MetricsHistory
 from hostd.model.builds import BuildInfo
 from hostd.peer import Cluster
-from hostd.store import History
+from hostd.store import History, Store
 
 if TYPE_CHECKING:
     from hostd.ids import HostId
@@ -36,49 +38,93 @@ LATEST = 1_000
 TIMEOUT_S = 30.0
 EVENTS_EVERY_LOOKS, EVENTS_LATEST = 5, 100
 """Hosts that follow have events of their own as well, such as a restored firewall."""
-KINDS: Sequence[tuple[str, type]] = (("calls", CallInfo), ("events", EventInfo))
+
+R = TypeVar("R")
 
 
-async def gather(cluster: Cluster, history: History, metrics: Metrics) -> None:
-    """Copy the latest records of each host, when it connects, and its events ever after."""
-    asked: set[HostId] = set()
-    for look in itertools.count(1):
-        peers = cluster.peers
-        connected = set(peers.lab) if peers is not None else set()
-        asked &= connected
-        for host_id in connected - asked if look % EVENTS_EVERY_LOOKS else connected:
-            kinds, limit = (KINDS[1:], EVENTS_LATEST) if host_id in asked else (KINDS, LATEST)
-            try:
-                await _copy(cluster, history, host_id, kinds, limit)
-                if host_id not in asked:
-                    await _copy_charts_and_lists(cluster, history, metrics, host_id)
-            except (Error, aiohttp.ClientError, OSError, msgspec.MsgspecError) as error:
-                log.info("the past of a host is not known yet", host=host_id, error=str(error))
-            else:
-                asked.add(host_id)
-        await asyncio.sleep(LOOK_S)
+@dataclass(frozen=True)
+class Past:
+    """Copies the other hosts' histories into this leader's.
 
+    Around an election, the host that is asked may take itself for the leader too. It then also
+    lists jobs and open calls, which must not be stored: nothing would ever update them.
+    """
 
-async def _copy_charts_and_lists(
-    cluster: Cluster, history: History, metrics: Metrics, host_id: HostId
-) -> None:
-    async with host_session(cluster, host_id, timeout_s=TIMEOUT_S) as session:
+    store: Store
+    cluster: Cluster
+    history: History
+    metrics: Metrics
+    builds: BuildHistory
+
+    async def gather(self) -> None:
+        """Copy the latest records of each host, when it connects, and its events ever after."""
+        asked: set[HostId] = set()
+        try:
+            for look in itertools.count(1):
+                peers = self.cluster.peers
+                connected = set(peers.lab) if peers is not None else set()
+                asked &= connected
+                for host_id in self.builds.elsewhere.keys() - connected:
+                    del self.builds.elsewhere[host_id]
+                due = (connected - asked).union(self.builds.elsewhere)
+                for host_id in due if look % EVENTS_EVERY_LOOKS else connected:
+                    if await self._ask(host_id, is_first=host_id not in asked):
+                        asked.add(host_id)
+                await asyncio.sleep(LOOK_S)
+        finally:
+            self.builds.elsewhere.clear()
+
+    async def _ask(self, host_id: HostId, *, is_first: bool) -> bool:
+        """Copy what a host has, and return whether it has answered."""
+        limit = LATEST if is_first else EVENTS_LATEST
+        try:
+            async with host_session(self.cluster, host_id, timeout_s=TIMEOUT_S) as session:
+                if is_first or host_id in self.builds.elsewhere:
+                    await self._copy_builds(session, host_id, limit)
+                await self.history.adopt(await _listed(session, "events", EventInfo, limit))
+                if is_first:
+                    await self._copy_calls(session)
+                    await self._copy_charts(session)
+                    await self.history.adopt(await _listed(session, "apps", AppInfo, limit))
+        except (
+            Error,
+            aiohttp.ClientError,
+            OSError,
+            msgspec.MsgspecError,
+            sqlite3.OperationalError,
+        ) as error:
+            log.info("the past of a host is not known yet", host=host_id, error=str(error))
+            return False
+        return True
+
+    async def _copy_calls(self, session: aiohttp.ClientSession) -> None:
+        calls = await _listed(session, "calls", CallInfo, LATEST)
+        ended = [each for each in calls if each.state not in ("queued", "running")]
+        rows = await self.store.jobs.by_ids([each.id for each in ended])
+        # A job of hostd 0.1.0 runs as a call of a function.
+        jobs = {row.id for row in rows if not row.terms.function_id}
+        await self.history.adopt([each for each in ended if each.id not in jobs])
+
+    async def _copy_builds(
+        self, session: aiohttp.ClientSession, host_id: HostId, limit: int
+    ) -> None:
+        builds = []
+        with contextlib.suppress(aiohttp.ClientResponseError):  # hostd 0.1.0 lists no builds.
+            builds = await _listed(session, "builds", BuildInfo, limit)
+        await self.history.adopt([each for each in builds if each.state != "running"])
+        self.builds.elsewhere.pop(host_id, None)
+        known = {each.id for each in self.builds.running()}
+        if running := [e for e in reversed(builds) if e.state == "running" and e.id not in known]:
+            self.builds.elsewhere[host_id] = running
+
+    async def _copy_charts(self, session: aiohttp.ClientSession) -> None:
         for span in SPANS_US:
             async with session.get(f"http://localhost/api/v1/metrics?span={span}") as reply:
-                metrics.merge(span, msgspec.json.decode(await reply.read(), type=MetricsHistory))
-    with contextlib.suppress(aiohttp.ClientResponseError):  # hostd 0.1.0 lists no builds.
-        await _copy(cluster, history, host_id, (("apps", AppInfo), ("builds", BuildInfo)), LATEST)
+                charts = msgspec.json.decode(await reply.read(), type=MetricsHistory)
+            self.metrics.merge(span, charts)
 
 
-async def _copy(
-    cluster: Cluster,
-    history: History,
-    host_id: HostId,
-    kinds: Sequence[tuple[str, type]],
-    limit: int,
-) -> None:
-    async with host_session(cluster, host_id, timeout_s=TIMEOUT_S) as session:
-        for name, kind in kinds:
-            async with session.get(f"http://localhost/api/v1/{name}?limit={limit}") as reply:
-                items = msgspec.json.decode(await reply.read())["items"]
-            await history.adopt(msgspec.convert(items, list[kind]))  # type: ignore[valid-type]
+async def _listed(session: aiohttp.ClientSession, name: str, kind: type[R], limit: int) -> list[R]:
+    async with session.get(f"http://localhost/api/v1/{name}?limit={limit}") as reply:
+        items = msgspec.json.decode(await reply.read())["items"]
+    return [msgspec.convert(each, kind) for each in items]

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+from itertools import chain
 
 from hostd.build import Builder
 from hostd.clock import Clock
 from hostd.errors import NotFoundError
 from hostd.functions.lookup import whole_id
+from hostd.ids import HostId
 from hostd.model import Explanation
 from hostd.model.builds import BuildInfo
 from hostd.peer import Cluster
@@ -23,19 +25,30 @@ class BuildHistory:
     cluster: Cluster
     history: History
     builder: Builder
+    elsewhere: dict[HostId, list[BuildInfo]] = field(default_factory=dict)
+    """The builds that former leaders still carry. ``past.py`` keeps this up to date."""
 
-    async def list_builds(self, *, limit: int) -> list[BuildInfo]:
+    def running(self) -> list[BuildInfo]:
+        """Return the builds that run on this host or on a former leader, oldest first."""
+        return [*chain.from_iterable(self.elsewhere.values()), *self.builder.running()]
+
+    def other_host_of(self, build_id: str) -> HostId | None:
+        """Return the former leader that carries a build, if one does."""
+        hosts = {each.id: key for key, builds in self.elsewhere.items() for each in builds}
+        return hosts.get(build_id)
+
+    async def list_builds(self, *, limit: int, with_running: bool = True) -> list[BuildInfo]:
         """Those that run, then those that have ended; newest first."""
         ended = await self.history.builds(limit=limit)
-        if not self.cluster.leads:  # It is asked only for its own history (``past.py``).
+        if not self.cluster.leads and not with_running:  # An older leader would store them all.
             return ended
         known = {each.id for each in ended}
-        running = [each for each in self.builder.running() if each.id not in known]
+        running = [each for each in self.running() if each.id not in known]
         return [*reversed(running), *ended][:limit]
 
     async def find_build(self, ref: str) -> BuildInfo:
         """A build by id or unique prefix; NotFoundError, ConflictError."""
-        running = {each.id: each for each in self.builder.running()}
+        running = {each.id: each for each in self.running()}
         if (found := whole_id(ref, running, "build")) is not None:
             return running[found]
         if (ended := await self.history.build(ref)) is None:

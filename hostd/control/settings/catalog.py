@@ -91,6 +91,9 @@ SETTINGS = {
     "slurm.partitions": Setting('Partitions, such as { short = "Nodes=ALL MaxTime=4:00:00" }.'),
     "slurm.qos": Setting('QOS names, such as { low = "Class=scavenger MaxWall=2-0" }.'),
     "api.callback_networks": Setting("The private networks that webhooks may go to."),
+    "api.leaderless_s": Setting(
+        "How long a host without a leader lets people in. 0 means not at all.", is_for_workers=True
+    ),
     "api.oidc_issuer": Setting(
         "The address at which clouds verify identity tokens.", is_for_workers=True, form=_URL
     ),

@@ -163,7 +163,7 @@ class _Present:
     def _open(self, info: JobInfo, found: Found) -> JobInfo:
         job = self._jobs.jobs.get(found.row.id) if self._jobs is not None else None
         if job is None:
-            return replace(info, reason=info.reason or "the leader has not read it yet")
+            return replace(info, reason=info.reason or "no leader has news of it yet")
         place, reason, obstacle = self._wait(job, found.position)
         if info.state != "running":
             return replace(
@@ -403,8 +403,16 @@ class JobViews:
             causes=_causes(row, info, tasks),
         )
 
-    async def list_jobs(self, wanted: JobFilter, *, ended: bool, limit: int) -> JobList:
-        """The queue; with ``ended``, or a state that has ended, also the jobs that have."""
+    async def _stored_queue(self, wanted: JobFilter, limit: int) -> tuple[list[JobRow], int]:
+        """Return the open jobs and their number, without the order that only a leader knows."""
+        text = wanted.text or wanted.name or ""
+        rows = await self.store.jobs.search_open(owner=wanted.owner or "", text=text, limit=-1)
+        named = (row for row in rows if wanted.name in (None, row.name))
+        rows = [row for row in named if wanted.state in ("", row.status.state)]
+        return rows[:limit], len(rows)
+
+    async def _queue(self, wanted: JobFilter, limit: int) -> tuple[list[JobRow], int]:
+        """Return the first open jobs in the scheduler's order, and the number of all."""
         jobs = await self.job_controller.ready()
         if wanted == JobFilter(owner=wanted.owner):
             total = jobs.counts.total() if wanted.owner is None else jobs.counts[wanted.owner]
@@ -416,7 +424,14 @@ class JobViews:
         ids = [job.id for job in islice(_open_in_order(jobs, wanted), min(limit, total))]
         by_id = {row.id: row for row in await self.store.jobs.by_ids(ids)}
         rows = [by_id[key] for key in ids if key in by_id and not by_id[key].status.ended_at_us]
-        total -= len(ids) - len(rows)
+        return rows, total - (len(ids) - len(rows))
+
+    async def list_jobs(
+        self, wanted: JobFilter, *, ended: bool, limit: int, is_leaderless: bool = False
+    ) -> JobList:
+        """The queue; with ``ended``, or a state that has ended, also the jobs that have."""
+        read_queue = self._stored_queue if is_leaderless else self._queue
+        rows, total = await read_queue(wanted, limit)
         if ended or wanted.state in ENDED:
             past, count = await self.store.jobs.ended(
                 owner=wanted.owner,

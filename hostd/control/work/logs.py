@@ -87,7 +87,15 @@ class LogReader:
 
     async def _of_build(self, query: LogQuery) -> AsyncGenerator[LogLine, None]:
         """Yield the whole log of one of the last builds."""
-        build, text = self.builder.find(BuildId(query.ref)), query.lines.text.lower()
+        try:
+            build = self.builder.find(BuildId(query.ref))
+        except NotFoundError:
+            if not (parts := await self._parts_of_others(query)):
+                raise
+            for line in parts[0]:  # A former leader has run it.
+                yield line
+            return
+        text = query.lines.text.lower()
         async with aclosing(build.events(follow=query.follow)) as events:
             async for event in events:
                 if event.kind in ("step", "line", "cached") and text in event.text.lower():

@@ -119,11 +119,19 @@ class Placer:
         needs_leader: bool,
         avoid: Collection[HostId],
         on_wait: Callable[[str], None],
+        builder: HostId | None = None,
     ) -> AbstractAsyncContextManager[Placed]:
-        """For a RUN step on its parent ``image``, on a host that is not among ``avoid``."""
+        """For a RUN step on its parent ``image``, on a host that is not among ``avoid``.
+
+        Args:
+            builder: a former leader that runs the build. ``needs_leader`` then means that host.
+        """
+        builder = builder or self.cluster.host_id
         avoid = {*avoid, *self._older_than(4)}  # They do not take steps on the containers' channel.
         constraints = self._anywhere("build", gpu, needs_leader=needs_leader, avoid=avoid)
-        self.allocator.ledger.note_images(self.cluster.host_id, [image])  # The build has it.
+        if needs_leader:
+            constraints = Constraints(only_host=builder)
+        self.allocator.ledger.note_images(builder, [image])  # The build has it.
         return self._allocate(
             "build",
             requester,

@@ -1,16 +1,19 @@
-"""The leader's side of a shell: it places the attempt, and connects the client to its host."""
+"""Places a shell on the leader, and connects a client of any host to the shell's host."""
 
 from __future__ import annotations
 
+import asyncio
 import hmac
 from collections.abc import AsyncIterator, Callable
-from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext
 from dataclasses import dataclass, field
 
+import msgspec
 from msgspec.structs import replace
 
 from hostd.agent.agent import Agent
 from hostd.agent.attempt import HostParts
+from hostd.agent.entry.interactive import TERMINATED
 from hostd.agent.entry.session import Session
 from hostd.agent.shells import Shell, ShellOrder
 from hostd.allocations.single_attempts import SingleAttempts
@@ -18,9 +21,10 @@ from hostd.compat.v0_2 import rowless_work
 from hostd.config import Config
 from hostd.control.apps.registration import Registration
 from hostd.control.work.placer import Placer
-from hostd.errors import ConflictError, ConnectionError, InvalidError, PermissionDeniedError
+from hostd.errors import ConflictError, Error, InvalidError, PermissionDeniedError
 from hostd.fs import ImageStore
 from hostd.ids import HostId, ImageId
+from hostd.log import get_logger
 from hostd.model import ImageConfig, ShellRequest
 from hostd.model.containers import ShellPosition, ShellResumption
 from hostd.runtime.placed import Requester
@@ -29,10 +33,22 @@ from hostd.store.attempt_orders import SCHEMA
 from hostd.store.guests import Grant
 from hostd.store.workspaces import WorkspaceRow
 
+log = get_logger(__name__)
+
+CLIENT_GONE = "its client has gone"
+
+
+class Placement(msgspec.Struct, frozen=True):
+    """Where a shell runs, and the key with which its client may resume it."""
+
+    id: str
+    key: str
+    host_id: HostId
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ShellClient:
-    """What the leader needs of the connection to a shell's client."""
+    """What a host needs of the connection to a shell's client."""
 
     on_wait: Callable[[str], None]
     """Shows why the shell has not begun."""
@@ -42,11 +58,13 @@ class ShellClient:
     """Whether the connection has ended because of the client, and not of a daemon."""
     connect: Callable[[HostId, ShellResumption], AbstractAsyncContextManager[Session]]
     """Opens the session of a shell on another host."""
+    refer: Callable[[Placement], Session] | None = None
+    """Stands in for the session if the client is a host that goes to the shell's host itself."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ShellControl:
-    """Opens and resumes shells. It is used while this host leads, except for ``attach_here``."""
+    """Opens and resumes shells. Only ``open`` needs this host to lead."""
 
     host_id: HostId
     config: Config
@@ -60,6 +78,7 @@ class ShellControl:
     registration: Registration
     _clients: dict[str, ShellClient] = field(default_factory=dict)
     """The latest client of each shell. An earlier one that times out must not end the shell."""
+    _left: asyncio.Queue[str] = field(default_factory=asyncio.Queue)
 
     @asynccontextmanager
     async def open(
@@ -105,7 +124,7 @@ class ShellControl:
                 client.on_resumable(held.id, self._key(held.id))
             else:
                 self.agent.begin(Shell(self.parts, held, order, record=rowless_work.NoRecord()))
-            start = ShellResumption(id=held.id, tty=wanted.tty)
+            start = ShellResumption(id=held.id, key=self._key(held.id), tty=wanted.tty)
             async with self._attach(placed.host_id, start, client) as session:
                 try:
                     yield session
@@ -124,14 +143,23 @@ class ShellControl:
         """
         if not hmac.compare_digest(wanted.key.encode(), self._key(wanted.id).encode()):
             raise PermissionDeniedError(f"this is not the key of shell {wanted.id}")
+        if await self.attempts.find(wanted.id) is None:
+            await self.store.barrier()  # This host may not have heard of it yet.
         row = await self.attempts.find(wanted.id)
         if row is None or row.ended_at_us:
             raise ConflictError(f"the shell has ended: {row.reason if row else 'long ago'}")
-        if not (host := self.attempts.host(row.host_id)).is_connected:
-            raise ConnectionError(f"host {host.name}, which has the shell, does not answer")
+        async with self.follow(row.host_id, wanted, client) as session:
+            yield session
+
+    @asynccontextmanager
+    async def follow(
+        self, host_id: HostId, wanted: ShellResumption, client: ShellClient
+    ) -> AsyncIterator[Session]:
+        """Yield the session of a shell that is placed, and end the shell if its client leaves."""
+        client.on_resumable(wanted.id, wanted.key)
         async with (
             self._serving(wanted.id, client),
-            self._attach(row.host_id, wanted, client) as session,
+            self._attach(host_id, wanted, client) as session,
         ):
             yield session
 
@@ -180,6 +208,8 @@ class ShellControl:
     def _attach(
         self, host_id: HostId, wanted: ShellResumption, client: ShellClient
     ) -> AbstractAsyncContextManager[Session]:
+        if client.refer is not None:
+            return nullcontext(client.refer(Placement(wanted.id, wanted.key, host_id)))
         if host_id == self.host_id:
             return self.attach_here(wanted.id, wanted)
         return client.connect(host_id, wanted)
@@ -194,7 +224,30 @@ class ShellControl:
             if self._clients.get(shell_id) is client:
                 del self._clients[shell_id]
                 if client.has_left():
-                    self.attempts.abandon(shell_id, "its client has gone")
+                    self._abandon(shell_id)
+
+    def _abandon(self, shell_id: str) -> None:
+        """End a shell soon, for a caller that is being cancelled and cannot wait."""
+        if self.placer.cluster.leads:
+            self.attempts.abandon(shell_id, CLIENT_GONE)
+        elif (shell := self.agent.find(shell_id, Shell)) is not None:
+            shell.end(TERMINATED, CLIENT_GONE, "cancelled")
+        else:
+            self._left.put_nowait(shell_id)
+
+    async def stop_abandoned(self) -> None:
+        """Stop the shells on other hosts whose clients have left this follower, until cancelled."""
+        while True:
+            await self._stop(await self._left.get())
+
+    async def _stop(self, shell_id: str) -> None:
+        try:
+            await self.store.barrier()
+            row = await self.attempts.find(shell_id)
+            if row is not None and not row.ended_at_us:
+                await self.attempts.stop(row, "cancelled", CLIENT_GONE)
+        except Error as error:
+            log.info("a shell is left to its host's time limit", shell=shell_id, why=str(error))
 
     def _key(self, shell_id: str) -> str:
         return self.sealer.sign("shell", shell_id)

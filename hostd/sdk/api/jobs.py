@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from functools import partial
 from typing import TYPE_CHECKING, TypeVar
 
 from hostd.errors import (
@@ -10,10 +11,11 @@ from hostd.errors import (
     DaemonStoppedError,
     Error,
     NotFoundError,
+    TimeoutError,
     VersionMismatchError,
 )
 from hostd.sdk.api import API, older, routes
-from hostd.sdk.waiting import finish
+from hostd.sdk.waiting import current_deadline_s, finish, pause
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -68,7 +70,7 @@ def find_job(api: API, ref: str) -> JobDetails | None:
         ConflictError: several jobs have it.
     """
     try:
-        return api.call_if_known(routes.show_job(ref))
+        return api.call_if_known(routes.show_job(ref), retry=True)
     except NotFoundError:
         return None
 
@@ -85,13 +87,18 @@ def details(client: Client, ref: str, wait_s: float = 0.0) -> JobDetails:
 
 def details_steps(client: Client, ref: str, wait_s: float) -> Steps[JobDetails]:
     """``details`` as steps (``waiting.py``)."""
+    from hostd.sdk.asking import PAUSE_S_MAX, repeat_steps
     from hostd.sdk.interrupting import is_final
 
     request = routes.show_job(ref, wait_s=wait_s > 0 and f"{wait_s:.3f}")
-    until = time.monotonic() + wait_s + AWAY_S
+    ask = partial(API(client).steps, request, wait_s=wait_s)
+    until = None
     while True:
         try:
-            return (yield from API(client).steps(request, retry=True, wait_s=wait_s))
-        except (ConnectionError, DaemonStoppedError) as error:
-            if not (wait_s and client.was_answered) or is_final(error) or time.monotonic() > until:
+            return (yield from repeat_steps(client, ask, follows=wait_s > 0))
+        except (ConnectionError, DaemonStoppedError, TimeoutError) as error:
+            until = until or min(time.monotonic() + AWAY_S, current_deadline_s())
+            is_over = is_final(error) or time.monotonic() > until
+            if not (wait_s and client.was_answered) or is_over:
                 raise
+        yield from pause(PAUSE_S_MAX)

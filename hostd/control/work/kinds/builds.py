@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from hostd.build import Build, Builder
 from hostd.clock import Clock
+from hostd.control.hosts.host_client import post_to
 from hostd.control.images.build_history import BuildHistory
 from hostd.control.work.kinds.kind import (
     KeepsNoFiles,
@@ -19,7 +20,7 @@ from hostd.control.work.kinds.kind import (
     WorkQuery,
     only_one,
 )
-from hostd.errors import ConflictError, NotFoundError
+from hostd.errors import ConflictError, ConnectionError, NotFoundError
 from hostd.functions import explain
 from hostd.functions.lookup import whole_id
 from hostd.model import Explanation, From, Identity
@@ -28,6 +29,8 @@ from hostd.model.images import CommandStep
 from hostd.model.work import WorkContainer, WorkInfo
 from hostd.scheduler.loop import Allocator
 from hostd.store import Store
+
+STOP_TIMEOUT_S = 30.0
 
 
 @dataclass(frozen=True)
@@ -61,7 +64,7 @@ class BuildKind(KeepsNoFiles):
     async def candidates(self, query: WorkQuery) -> list[WorkInfo]:
         if query.with_ended:
             return [self._info(e) for e in await self.history.list_builds(limit=query.limit)]
-        return [self._info(each) for each in self.builder.running()]
+        return [self._info(each) for each in self.history.running()]
 
     async def explain(self, work: WorkInfo) -> Explanation:
         """Return an explanation that begins with the step that waits in the queue, if one does."""
@@ -85,6 +88,13 @@ class BuildKind(KeepsNoFiles):
     async def stop(self, work: WorkInfo, who: str) -> None:
         if (build := self._running().get(work.id)) is not None:
             await build.cancel(f"{who} stopped it")
+        elif (host_id := self.history.other_host_of(work.id)) is not None:
+            path = f"/work/{work.id}/stop"
+            if (
+                await post_to(self.history.cluster, host_id, path, {}, timeout_s=STOP_TIMEOUT_S)
+                is None
+            ):
+                raise ConnectionError(f"host {host_id}, which runs {work.title}, did not answer")
 
     async def uses(self, resource: Resource) -> list[Use]:
         """Return the builds with a base image or a mount. They have read their secrets already."""
