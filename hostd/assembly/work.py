@@ -196,6 +196,7 @@ class Work:
         self.custody = Custody(
             self.launcher, config.runtime, state.run, state.logs, self._survivors.ended_functions
         )
+        self.custody.resumes_generators = self._may_resume_generators
         self.container_service = ContainerService(self.custody, state.cluster)
         self.everywhere = ClusterLauncher(
             self.custody,
@@ -234,6 +235,10 @@ class Work:
             clock=clock,
             patience=Patience.of(config.runtime),
         )
+
+    def _may_resume_generators(self) -> bool:
+        cluster = self._state.cluster
+        return not (cluster.is_guest or cluster.is_alone) and self._state.store.all_hosts_know(6)
 
     def _wire_controllers(self) -> None:
         """Create the leader's side of lasting work."""

@@ -8,14 +8,15 @@ cancelled does, and nobody waits for it. When its caller asks for it again, unde
 that comes before the question is kept. The same holds for the inputs of a client that lost the
 host through which it spoke with this one (``release``).
 
-What nobody claims within ``CLAIM_S`` is cancelled; streams and web requests, which have no id here,
+What nobody claims within ``CLAIM_S`` is cancelled; inputs without an id, such as web requests,
 at once. Everything here runs between two awaits.
 """
 
 from __future__ import annotations
 
+import dataclasses
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
@@ -28,6 +29,7 @@ from hostd.functions.container import Container
 from hostd.functions.dispatch import Pool
 from hostd.functions.fleet import Fleet
 from hostd.functions.gangs import whole
+from hostd.functions.generators import WaitingValues
 from hostd.functions.ports import ContainerLauncher, Survivor
 from hostd.ids import CallId, is_guest
 from hostd.log import get_logger
@@ -52,6 +54,9 @@ class Unclaimed:
     status: OutputStatus | None = None
     """How it was answered meanwhile."""
     fields: Sequence[bytes] = ()
+    value_count: int = 0
+    """How many values a generator had yielded when it ended."""
+    values: WaitingValues = field(default_factory=WaitingValues)
 
 
 class _Nobody:
@@ -199,9 +204,15 @@ class Adoption:
     def answered(self, entry: Input, found: Unclaimed) -> None:
         """Keep the answer of an input, if it is one that may still be asked for."""
         if self.awaits(entry, found.token):
-            self.unclaimed[entry.id] = found
+            values = self.unclaimed[entry.id].values
+            self.unclaimed[entry.id] = dataclasses.replace(found, values=values)
             if found.status is not None and is_lost(found.status, found.fields):
                 del self.unclaimed[entry.id]
+
+    def keep_value(self, entry: Input, token: int, number: int, fields: Sequence[bytes]) -> None:
+        """Keep a value of a generator, if its client may still ask for it."""
+        if self.awaits(entry, token):
+            self.unclaimed[entry.id].values.add(number, fields)
 
     def awaits(self, entry: Input, token: int) -> bool:
         """Whether this execution may still be asked for."""

@@ -125,8 +125,8 @@ class Input:
         """Names the attempt that runs; 0: none."""
         self.failures = 0
         self.losses = 0
-        self.yielded = False
-        """Something of it was delivered: it must not run again."""
+        self.yielded = call.yielded_before
+        """How many of its values were delivered. After the first, it must not run again."""
         self.timer: Timer | None = None
         self.retry_at_us = 0
         self.is_tracked = False
@@ -213,6 +213,7 @@ class Call:
         "start",
         "state",
         "total",
+        "yielded_before",
     )
 
     def __init__(
@@ -230,6 +231,8 @@ class Call:
         self.id = call_id
         self.origin: str = call_id
         """The id under which its caller began it."""
+        self.yielded_before = 0
+        """How many values of its generator were delivered under that id."""
         self.is_durable = False
         """It is in the store, and so will its results be."""
         self.is_tracked = pool.is_exclusive

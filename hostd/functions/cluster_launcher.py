@@ -169,9 +169,12 @@ class ClusterLauncher:
         """Whether it may be a container of an earlier leader that is still to be resumed."""
         if container_id in self._places:
             return False
+        return self.has_unheard_hosts() or container_id in self.survivors
+
+    def has_unheard_hosts(self) -> bool:
+        """Return whether a connected host has not said yet which containers it has."""
         peers = self._cluster.peers
-        is_unheard = peers is not None and not self._left_there.keys() >= set(peers.connected)
-        return is_unheard or container_id in self.survivors
+        return peers is not None and not self._left_there.keys() >= set(peers.connected)
 
     @property
     def _hosts(self) -> tuple[HostId, ...]:

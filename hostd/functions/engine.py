@@ -19,7 +19,7 @@ from typing import Literal
 
 import msgspec
 
-from hostd.agent.functions.events import is_lost
+from hostd.agent.functions.events import LOST, is_lost
 from hostd.clock import Clock, scaled
 from hostd.compat.v0_1 import job_spec
 from hostd.errors import (
@@ -29,7 +29,7 @@ from hostd.errors import (
     Error,
     ResourceExhaustedError,
 )
-from hostd.functions import call_phases, failures
+from hostd.functions import call_phases, failures, generators
 from hostd.functions.adoption import Adoption, Unclaimed
 from hostd.functions.allocation import LAUNCHING, Advanced, BecameReady, Phase
 from hostd.functions.answers import Answers
@@ -91,6 +91,7 @@ class Engine:
         allocator: Allocator,
     ) -> None:
         self.clock = self._clock = clock
+        self._launcher = launcher
         self._timers = timers
         self._history = history
         self._logs = logs
@@ -151,6 +152,10 @@ class Engine:
                 self.attempts.restore(entry)
         if self.adoption.unclaimed:
             entries = [entry for entry in entries if not self._claim(entry)]
+        if call.yielded_before:  # It must never start again.
+            for entry in entries:
+                self._await_generator(entry)
+            return
         if has_past:
             entries = [entry for entry in entries if not self.attempts.holds(entry)]
         for entry in entries:
@@ -160,6 +165,18 @@ class Engine:
             self.refuse_waiting(pool, refusal)
         else:
             self.pump(pool)
+
+    def _await_generator(self, entry: Input) -> None:
+        """Fail a resumed generator that runs nowhere, once all connected hosts could say so."""
+
+        def give_up() -> None:
+            if entry.phase is InputPhase.ABSENT:
+                self.end_call(entry.call, generators.broken_off(entry))
+
+        entry.wait_for_host("")
+        entry.absence = "its generator may still run on a host that has not reported yet"
+        wait_s = generators.HOST_WAIT_S if self._launcher.has_unheard_hosts() else 0
+        self._timers.call_later(wait_s, give_up)
 
     def _claim(self, entry: Input) -> bool:
         """Bind an input to the container that runs it since before this scheduler, if one does."""
@@ -171,7 +188,10 @@ class Engine:
 
             def answer() -> None:
                 entry.timer = None
-                self._answer(entry, status, fields)
+                if found.values.deliver(entry) and entry.yielded >= found.value_count:
+                    self._answer(entry, status, fields)
+                else:
+                    self._answer(entry, "failed", [LOST])
 
             # As after a retry's delay: whoever adds inputs is not called back before that is done.
             entry.phase = InputPhase.DELAYED
@@ -179,6 +199,8 @@ class Engine:
             entry.timer = self._timers.call_later(0, answer)
         else:
             self._watch_claimed(found.container)
+            if not found.values.deliver(entry):
+                self.end_call(entry.call, generators.broken_off(entry))
         return True
 
     def _watch_claimed(self, container: Container) -> None:
@@ -329,15 +351,19 @@ class Engine:
         if container is None or token not in container.in_flight:
             return  # Taken back before: one outcome counts.
         if status == "yield":
-            self._pass_on(container.in_flight[token], token, fields)
+            self._pass_on(container.in_flight[token], token, timings.values_before, fields)
             return
+        value_count = timings.values_before or 0
+        wanted = container.in_flight[token]
+        if wanted.token == token and wanted.yielded < value_count:
+            status, fields = "failed", [LOST]  # The last values of a generator are missing.
         if self.adoption.unclaimed:
-            unclaimed = Unclaimed(container, token, status, fields)
+            unclaimed = Unclaimed(container, token, status, fields, value_count)
             self.adoption.answered(container.in_flight[token], unclaimed)
         now_us = self._clock.monotonic_us()
         pool = container.pool
         is_recorded = token in self.attempts.open
-        if (wanted := container.in_flight[token]).token == token:
+        if wanted.token == token:
             call_phases.note_attempt(wanted, container, now_us, timings)
             self._failures.answered(container, wanted, status, fields)
         if is_recorded or status != "ok":
@@ -394,11 +420,15 @@ class Engine:
         else:
             self.answers.failed(entry, fields)
 
-    def _pass_on(self, entry: Input, token: int, fields: Sequence[bytes]) -> None:
+    def _pass_on(
+        self, entry: Input, token: int, number: int | None, fields: Sequence[bytes]
+    ) -> None:
         """Hand on one value of a generator, if anybody still waits for it."""
-        if entry.token == token:
-            entry.yielded = True
-            entry.call.sink.outputs(entry.call.id, entry.index, "yield", fields)
+        if entry.token != token:
+            if number is not None:
+                self.adoption.keep_value(entry, token, number, fields)
+        elif not generators.pass_on(entry, number, fields):
+            self.end_call(entry.call, generators.broken_off(entry))
 
     def _next(self, container: Container, now_us: int) -> None:
         """A container has answered: the next input, or rest, or the end."""

@@ -142,6 +142,9 @@ class ContainerLauncher(Protocol):
     def survivors_of(self, function_id: FunctionId) -> Sequence[Survivor]:
         """Those of this function."""
 
+    def has_unheard_hosts(self) -> bool:
+        """Return whether a connected host has not said yet which containers it has."""
+
     def leave(self, container_id: ContainerId, follower: ContainerEvents) -> None:
         """Let it go on for the next scheduler, or end it; nothing is told of it any more."""
 

@@ -403,6 +403,7 @@ class Scheduler:
         caller: ContainerId | None = None,
         parent: str = "",
         origin: str = "",
+        yielded: int = 0,
         session: str = "",
         owner: str | None = None,
         stored_at_us: int | None = None,
@@ -413,6 +414,7 @@ class Scheduler:
             function_id: a reference; see ``variants``.
             caller: the container whose code makes it; its input ``parent`` waits for the call.
             origin: the id of the call that this one goes on with, after a daemon was lost.
+            yielded: how many values of that call's generator its caller has.
             session: calls of the same one prefer the same container.
             owner: None: that of its parent, else of the function's app.
             stored_at_us: of a durable call, when it was created; None: it is not durable.
@@ -444,6 +446,7 @@ class Scheduler:
             call_id, kind, pool, sink, at_us=at_us, now_us=now_us, parent=made_by, method=method
         )
         call.origin, call.session = origin or call_id, session
+        call.yielded_before = yielded
         if stored_at_us is not None:
             call.is_durable = call.is_tracked = True
         if owner is not None and made_by is None:

@@ -394,3 +394,5 @@ class InputTimings:
     input_load_us: int = 0
     run_us: int = 0
     output_store_us: int = 0
+    values_before: int | None = None
+    """How many values a generator had yielded before this output, if its host counts them."""

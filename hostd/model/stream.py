@@ -42,6 +42,8 @@ class CallOpen(Record, frozen=True, kw_only=True, tag_field="t", tag="call"):
     """The id of the call that this one goes on with, after the connection was lost."""
     numbers: list[int] = []
     """Of the inputs, in that call."""
+    yielded: Annotated[int, Meta(ge=0)] = 0
+    """How many values of that call's generator the client has."""
 
 
 class Inputs(Record, frozen=True, kw_only=True, tag_field="t", tag="inputs"):
@@ -98,7 +100,8 @@ ClientMessage = Attach | CallOpen | Inputs | Spawn | SpawnInputs | Cancel | Ping
 
 OutputStatus = Literal["ok", "raised", "failed", "yield", "end"]
 """ok, yield: one pickled value. raised: type name, message, traceback text (all UTF-8), a pickled
-dict of the exception (may be empty). failed: a problem in JSON. end: a generator finished."""
+dict of the exception (may be empty). failed: a problem in JSON. end: a generator finished.
+A yield has an empty second field if the generator can be resumed (``CallOpen.yielded``)."""
 
 
 class Output(msgspec.Struct, frozen=True, array_like=True):

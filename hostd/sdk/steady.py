@@ -64,7 +64,9 @@ class _Call:
         """Payloads without an answer, by the number of the input."""
         self.count = 0
         self.is_last = False
-        self.has_yielded = False
+        self.yielded = 0
+        self.is_resumable = True
+        """False once a generator has yielded a value that its host does not count."""
         self.is_asked_again = False
         """By its caller, when the connection is lost: a spawned call."""
         self.stopped: Error | None = None
@@ -89,9 +91,10 @@ class _Call:
         """Results arrived."""
         if self.order is not None:
             items = [(self.order[index], status, fields) for index, status, fields in items]
-        for index, status, _ in items:
+        for index, status, fields in items:
             if status == "yield":
-                self.has_yielded = True
+                self.yielded += 1
+                self.is_resumable = len(fields) > 1
             else:
                 self.waiting.pop(index, None)
         self.call.outputs(items)
@@ -356,7 +359,7 @@ class SteadyStream:
             self._names[old] = names.pop(new, new)
         self._names.update(names)
         for call_id, known in list(self._calls.items()):
-            if known.has_yielded or known.is_asked_again:
+            if not known.is_resumable or known.is_asked_again:
                 del self._calls[call_id]
                 known.call.lost(ConnectionError("the host was lost while it answered"))
             elif known.is_last and not known.waiting:
@@ -373,6 +376,8 @@ class SteadyStream:
 
     def _send_again(self, stream: Stream, known: _Call, origin: str) -> None:
         opening = {**json.loads(self._translated(known.opening)), "origin": origin}
+        if known.yielded:
+            opening["yielded"] = known.yielded
         known.order = sorted(known.waiting)
         frames = _frames([known.waiting[index] for index in known.order])
         sent = 0

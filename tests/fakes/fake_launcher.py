@@ -178,6 +178,9 @@ class FakeLauncher:
     def leave(self, container_id: ContainerId, follower: ContainerEvents) -> None:
         self.left.append(container_id)
 
+    def has_unheard_hosts(self) -> bool:
+        return False
+
     def survivors_of(self, function_id: FunctionId) -> list[Survivor]:
         return [each for each in self.survivors.values() if each.function.id == function_id]
 

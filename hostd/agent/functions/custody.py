@@ -26,10 +26,12 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from hostd.agent.functions.launcher import Indifference, Launcher
+from hostd.agent.functions.recent_values import RecentValues
 from hostd.agent.functions.remote_wire import Claimed, LeftContainer, Output
 from hostd.agent.functions.survivors import (
     RESUME_S,
     Survivor,
+    generator_methods,
     is_exclusive,
     read_lease,
     write_lease,
@@ -92,6 +94,8 @@ class Custody:
         self._patience = Patience.of(config)
         self._outlive_s = max(config.outlive_s, LEASE_MIN_S)
         self._is_leader_patient = False
+        self.resumes_generators: Callable[[], bool] = lambda: False
+        """Whether another leader may come, and would know how to go on with a generator."""
         self._directory = run_dir / "ct"
         self._claimed_s: float | None = None
         """When the leader was told of the survivors; None: no leader that was told is connected."""
@@ -181,7 +185,10 @@ class Custody:
         events: ContainerEvents,
     ) -> _Ward:
         directory, backlog = self._directory / container_id, self._backlogs.open(container_id)
-        return _Ward(directory, function, gpus, events, self._wards, backlog, self._logs)
+        ward = _Ward(directory, function, gpus, events, self._wards, backlog, self._logs)
+        if generator_methods(function.spec) and self.resumes_generators():
+            ward.values = RecentValues()
+        return ward
 
     def expect_acknowledgements(self, container_id: ContainerId) -> None:
         """Its present follower says which lines it has stored; others count as storing all."""
@@ -249,7 +256,13 @@ class Custody:
             ward.handle.kill()
             return
         unsure = {held.token: (held, output) for held, output in (*ward.unsure(), *answers)}
-        inputs = [*(held for held, _ in unsure.values()), *ward.handle.held.values()]
+        if ward.values is not None:
+            unsure |= {held.token: (held, output) for held, output in ward.values.ended()}
+        by_token = {token: held for token, (held, _) in unsure.items()}
+        by_token |= ward.handle.held
+        if ward.values is not None:
+            by_token |= ward.handle.generators
+        inputs = list(by_token.values())
         ward.leave([output for _, output in unsure.values()])
         self._left[container_id] = LeftContainer(container_id, ward.function, ward.gpus, inputs)
         self._left_s[container_id] = time.monotonic()
@@ -299,6 +312,7 @@ class _Ward:
         self.gpus = list(gpus)
         self.follower: ContainerEvents | None = follower
         self.handle: FunctionContainer | None = None
+        self.values: RecentValues | None = None
         self.is_ready = False
         self.directory = directory
         self.has_lease = False
@@ -334,6 +348,8 @@ class _Ward:
 
     def note_running(self, now_s: float) -> None:
         """Remember which inputs run, and forget answers that have arrived."""
+        if self.values is not None and self._listener is not None:
+            self.values.forget_arrived(now_s)
         if self.handle is not None and (self._running or self.handle.held):
             self._running = dict(self.handle.held)
         if self._answered:
@@ -357,6 +373,10 @@ class _Ward:
         asyncio.get_running_loop().call_soon(self._catch_up, follower)
 
     def _catch_up(self, follower: ContainerEvents) -> None:
+        # Values come first, because the end of their generator may be among what was kept.
+        for each in self.values.outputs() if self.values is not None else ():
+            if self.follower is follower:
+                follower.input_output(self._id, each.token, each.status, each.fields, each.timings)
         for line in self.backlog.lines():
             self._tell_kept(follower, before_us=line.at_us)
             if self.follower is not follower:
@@ -398,12 +418,14 @@ class _Ward:
         timings: InputTimings,
     ) -> None:
         """Pass it on, or keep it."""
+        if self.values is not None and self.handle is not None and token in self.handle.generators:
+            timings = self.values.add(self.handle.generators[token], status, fields, timings)
         if self._listener is not None:
             if token in self._running and status != "yield":
                 output = Output(token, status, list(fields), timings)
                 self._answered.append((time.monotonic(), self._running[token], output))
             self._listener.input_output(container_id, token, status, fields, timings)
-        elif status != "yield":  # A stream ends with its follower.
+        elif status != "yield":  # Only ``values`` keeps the parts of an answer.
             self._keep(
                 lambda events: events.input_output(container_id, token, status, fields, timings)
             )

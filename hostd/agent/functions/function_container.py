@@ -39,7 +39,13 @@ from hostd.agent.functions.events import LOST, ContainerEvents
 from hostd.agent.functions.function_spec import entrypoint_of, held_by, memory_limit_bytes, setup_of
 from hostd.agent.functions.phases import PhaseTimer
 from hostd.agent.functions.runner_link import Hello, Ready, RunnerLink, RunnerSocket
-from hostd.agent.functions.survivors import Notes, Survivor, server_methods, streaming_methods
+from hostd.agent.functions.survivors import (
+    Notes,
+    Survivor,
+    generator_methods,
+    server_methods,
+    streaming_methods,
+)
 from hostd.agent.functions.workshop import Workshop
 from hostd.compat.v0_1 import job_spec
 from hostd.compat.v0_2 import function_notes
@@ -112,6 +118,9 @@ class FunctionContainer(Workload):
         self._link = RunnerLink(self, workshop.clock, held, memory=workshop.memory)
         self._notes = Notes(workshop.run_dir / "ct" / container_id)
         self._streaming = streaming_methods(function.spec)
+        self._generator_methods = generator_methods(function.spec)
+        self.generators: dict[int, HeldInput] = {}
+        """The generators that run, with the ids that a next leader gets, but no next daemon."""
         self._wait_s = workshop.config.runtime.outlive_s
         self._socket: RunnerSocket | None = None
         self._web: socket.socket | None = None
@@ -162,6 +171,9 @@ class FunctionContainer(Workload):
         if not self._is_reported:
             streams = entry.method in self._streaming
             self._link.send_input(entry, streams=streams)
+            if entry.method in self._generator_methods:
+                sent_us = self._link.inputs[entry.token].sent_us
+                self.generators[entry.token] = HeldInput(entry.token, entry.input_id, sent_us)
             if self._wait_s and self._stage is Stage.READY and not streams:
                 inputs = self._link.inputs
                 self._notes.note(inputs, inputs[entry.token].sent_us)
@@ -172,6 +184,8 @@ class FunctionContainer(Workload):
             return
         # Should its caller ask again, with another daemon: not for this attempt.
         self._link.inputs[token] = msgspec.structs.replace(self._link.inputs[token], input_id="")
+        if token in self.generators:
+            self.generators[token] = self._link.inputs[token]
         self.note_inputs()
         if self._socket is None:
             self._cancelled_early.append(token)
@@ -562,6 +576,8 @@ class FunctionContainer(Workload):
             self._decide(Verdict(error=absence, by_itself=True))
         elif not self._is_reported:
             self._events.input_output(self.id, token, status, fields, timings)
+        if status != "yield":
+            self.generators.pop(token, None)
 
     def link_closed(self, violation: str | None) -> None:
         """Its runner is gone: usually its process too, in a moment."""

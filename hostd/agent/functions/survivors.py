@@ -52,10 +52,16 @@ class Survivor(SavedContainer, kw_only=True):
 def streaming_methods(spec: FunctionSpec) -> frozenset[str]:
     """The generators and web endpoints among the methods; ``""`` stands for a function itself.
 
-    Their inputs do not go on with the container: parts of the answer are lost with a connection.
+    Their inputs do not outlive the container's daemon: parts of the answer are lost with it.
     """
     methods = {each.name for each in spec.methods if each.is_generator or each.web is not None}
     return frozenset(methods | {""} if spec.is_generator or spec.web is not None else methods)
+
+
+def generator_methods(spec: FunctionSpec) -> frozenset[str]:
+    """Return the generators among the methods; ``""`` stands for a function itself."""
+    methods = {each.name for each in spec.methods if each.is_generator and each.web is None}
+    return frozenset(methods | {""} if spec.is_generator and spec.web is None else methods)
 
 
 def server_methods(spec: FunctionSpec) -> frozenset[str]:

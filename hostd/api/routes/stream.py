@@ -337,6 +337,7 @@ class ClientStream:
                 caller=self._caller,
                 parent=header.parent,
                 origin=header.origin,
+                yielded=header.yielded,
                 owner=self._owner_now(),
             )
         except Error as error:
