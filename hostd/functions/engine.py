@@ -355,7 +355,8 @@ class Engine:
             return
         value_count = timings.values_before or 0
         wanted = container.in_flight[token]
-        if wanted.token == token and wanted.yielded < value_count:
+        is_wanted = wanted.token == token
+        if is_wanted and wanted.yielded < value_count:
             status, fields = "failed", [LOST]  # The last values of a generator are missing.
         if self.adoption.unclaimed:
             unclaimed = Unclaimed(container, token, status, fields, value_count)
@@ -363,7 +364,7 @@ class Engine:
         now_us = self._clock.monotonic_us()
         pool = container.pool
         is_recorded = token in self.attempts.open
-        if wanted.token == token:
+        if is_wanted:
             call_phases.note_attempt(wanted, container, now_us, timings)
             self._failures.answered(container, wanted, status, fields)
         if is_recorded or status != "ok":
@@ -378,8 +379,7 @@ class Engine:
             pool.failures, pool.retry_start_us, pool.last_failure = 0, 0, None
             failures.note_sign_of_life(container, now_us)
         container.inputs_done += 1
-        if pool.limits.single_use:
-            container.has_succeeded = status == "ok"
+        container.has_succeeded = pool.limits.single_use and status == "ok"
         is_done = pool.limits.single_use or (container.is_closed and not container.in_flight)
         if is_recorded and is_done and entry is not None and entry.call.is_durable:
             self._stop_when_stored(container)

@@ -42,7 +42,7 @@ class RunStep(msgspec.Struct, frozen=True, array_like=True, tag="step"):
     """Run a build step. The first message, instead of ``Launch``; only ``build/`` reads the order.
 
     The step's lines come back, then its image as the one field of an ``Output``, then ``Exited``.
-    Its container ends with the channel, since a build does not outlive its leader.
+    Its container ends with the channel, since a build does not outlive the daemon that runs it.
     """
 
     order: bytes

@@ -44,6 +44,8 @@ ANNOUNCE_S, ANNOUNCE_NEW_S = 1.0, 7.0
 """A loss is announced after this time at the latest. A new link may just be slow to open."""
 PLAIN_S = 60.0
 """After a host has refused a link, plain connections are used for so long."""
+TRANSIENT_STATUSES = (408, 429, 500, 502, 503, 504)
+"""After these refusals, the next connection asks for a link again."""
 CLAIM_S = 120.0
 """A new daemon or leader keeps a client's calls for so long; later they would start again."""
 
@@ -102,8 +104,8 @@ class Dialer:
             link.state.send(memoryview(request))  # What the host does not confirm is sent again.
         try:
             self._open(link, timeout_s)
-        except HandshakeRefused:
-            self._use_plain_connections()
+        except HandshakeRefused as refused:
+            self._note_refusal(refused)
             return self._connect_plainly(request)
         except OSError as error:
             if self._has_given_up:
@@ -186,9 +188,10 @@ class Dialer:
         lost = (each for each in keeper.open_links() if each.is_down and not each.is_closed)
         return not self._has_given_up and any(e.address in self.client._addresses for e in lost)
 
-    def _use_plain_connections(self) -> None:
+    def _note_refusal(self, refused: HandshakeRefused) -> None:
         self._is_reached = self._has_given_up = False
-        self._plain_until_s = time.monotonic() + PLAIN_S
+        if refused.status not in TRANSIENT_STATUSES:
+            self._plain_until_s = time.monotonic() + PLAIN_S
 
     def _attach(self, link: Link, address: Address, timeout_s: float) -> None:
         self._shake_hands(link, self.client._connect_to(address, timeout_s), address)
@@ -241,8 +244,8 @@ class Dialer:
         for address in tuple(self.client._addresses):
             try:
                 self._attach(link, address, timeout_s)
-            except HandshakeRefused:
-                self._use_plain_connections()
+            except HandshakeRefused as refused:
+                self._note_refusal(refused)
                 return _end(link, _reset())
             except OSError as error:
                 errors.append(error)

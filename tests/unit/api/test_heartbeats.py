@@ -43,8 +43,13 @@ def disk_answers() -> threading.Event:
 
 
 @pytest.fixture
-async def port(disk_answers: threading.Event) -> AsyncIterator[int]:
-    probe = heartbeats.DiskProbe(disk_answers.wait, limit_s=SILENCE_S)
+def stall() -> threading.Event:
+    return threading.Event()
+
+
+@pytest.fixture
+async def port(disk_answers: threading.Event, stall: threading.Event) -> AsyncIterator[int]:
+    probe = heartbeats.DiskProbe(disk_answers.wait, limit_s=SILENCE_S, is_any_stalled=stall.is_set)
     beats = web.middleware(partial(heartbeats.send_heartbeats, probe))
     app = web.Application(middlewares=[answer_problems, beats])
     for route in (
@@ -83,6 +88,14 @@ async def test_a_late_error_keeps_its_class(client: Client) -> None:
 async def test_other_routes_keep_their_timeout(client: Client) -> None:
     with pytest.raises(TimeoutError, match="did not answer"):
         await ask(client, "/plain?s=600")
+
+
+async def test_all_routes_outlast_the_timeout_while_a_disk_stalls(
+    client: Client, stall: threading.Event, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(heartbeats, "PATIENT_INTERVAL_S", 0)
+    stall.set()
+    assert await ask(client, "/plain?s=2.5") == "done"
 
 
 async def test_a_hung_disk_ends_the_request(client: Client, disk_answers: threading.Event) -> None:

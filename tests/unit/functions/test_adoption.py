@@ -10,7 +10,7 @@ from hostd.agent.functions.events import LOST
 from hostd.agent.functions.survivors import Survivor
 from hostd.functions.adoption import CLAIM_S
 from hostd.ids import AppId, ContainerId, FunctionId, new_id
-from hostd.model import GPU, FunctionDefinition, FunctionSpec, HeldInput
+from hostd.model import GPU, FunctionDefinition, FunctionSpec, HeldInput, InputTimings
 from hostd.runtime.adoption import KeptContainer
 from hostd.runtime.oci.rootfs import User
 from hostd.scheduler.resources import Resources
@@ -238,3 +238,42 @@ def test_a_client_that_was_cut_off_gets_what_still_runs(one: Restarted, is_notic
     container.answer()
     assert (container.sent, container.cancelled) == ([b"again"], [])
     assert (one.sink.results(first), one.sink.results(call)) == ([], [(0, "ok")])
+
+
+def resume_generator(one, yielded):
+    call = new_id("fc")
+    one.scheduler.open_call(call, one.function_id, "gen", one.sink, origin=OLD, yielded=yielded)
+    one.scheduler.add_inputs(call, [b"again"], last=True, numbers=[7])
+    one.advance(0)
+    one.scheduler.check()
+    return call
+
+
+@pytest.mark.parametrize("before_the_client", [0, 1, 9])
+@pytest.mark.parametrize(
+    ("kept", "expected"), [([1, 2, 3], [b"2", b"3", "end"]), ([3], []), ([], []), ([2], [b"2"])]
+)
+def test_a_generator_goes_on_where_its_client_is_or_fails(one, before_the_client, kept, expected):
+    one.leave(one.definition(is_generator=True))
+    one.take_app(one.definition(is_generator=True))
+    outputs = [("yield", [b"%d" % each], InputTimings(values_before=each)) for each in kept]
+    outputs.append(("end", [], InputTimings(values_before=4)))
+    container = one.launcher.last
+    for each in outputs[:before_the_client]:
+        container.events.input_output(container.id, 5, *each)
+    call = resume_generator(one, yielded=2)
+    for each in outputs[before_the_client:]:
+        container.events.input_output(container.id, 5, *each)
+    items = one.sink.items.get(call, [])
+    assert [
+        fields[0] if fields else status for _, status, fields in items if status != "failed"
+    ] == expected
+    assert one.scheduler.statistics().calls_open == 0
+    assert container.sent == []
+
+
+def test_a_resumed_generator_that_runs_nowhere_does_not_start_again(one):
+    one.take_app(one.definition(is_generator=True))
+    call = resume_generator(one, yielded=2)
+    assert "broke off after 2 values" in one.sink.ends[call]["problem"]["detail"]
+    assert one.launcher.containers == []

@@ -1,17 +1,21 @@
 """What hosts of one cluster do for each other: renew certificates, and wait for older versions."""
 
 import asyncio
+import datetime
 import ssl
 from contextlib import asynccontextmanager
 
 import pytest
 
-from hostd.errors import VersionMismatchError
+from hostd.errors import AuthError, VersionMismatchError
 from hostd.peer import Cluster, apply_pending, request_join, save_pending
+from hostd.peer.late_renewal import renew_late
+from hostd.peer.trust import new_key, signing_request
 from hostd.store import SCHEMA_VERSION, SetHostState
 from hostd.store.memory_snapshots import DropExpiredMemorySnapshots
 from hostd.store.versions import RaiseSchema
 from tests.daemon_process import free_port
+from tests.unit.peer.hosts_on_loopback import NOW, trusts
 from tests.unit.peer.one_host import one_host
 
 
@@ -44,6 +48,42 @@ async def test_a_member_renews_the_certificate_of_a_worker(host, tmp_path, monke
         monkeypatch.setattr("hostd.peer.trust.RENEW_DAYS", 100_000)
         while await shown() == first:  # noqa: ASYNC110 - only the port tells
             await asyncio.sleep(0.01)
+
+
+async def test_a_worker_comes_back_after_its_certificate_has_expired(host, tmp_path, monkeypatch):
+    data = tmp_path / "worker"
+    async with worker_of(host, data) as worker:
+        await worker.store.barrier(timeout_s=60)
+        trust, joined = worker.cluster.trust, (worker.cluster.host_id, worker.address)
+    long_ago = NOW - datetime.timedelta(days=400)
+    expired = host.cluster.trust.sign(trust.renewal_request(), trust.host_id, long_ago)
+    (data / "pki/host.crt").write_text(expired)
+    # This leader's port was chosen by the kernel, so the state does not have it.
+    monkeypatch.setattr(
+        "hostd.peer.cluster.renew_late",
+        lambda trust, member, _: renew_late(trust, member, host.address),
+    )
+    async with one_host(data, joined=joined) as worker:
+        await worker.cluster.peers.wait_connected(host.cluster.host_id, timeout_s=60)
+        assert not worker.cluster.trust.is_due(NOW)
+
+
+@pytest.mark.parametrize("flaw", ["removed", "another key", "another cluster", "no request"])
+async def test_only_a_host_of_the_cluster_gets_a_late_renewal(host, tmp_path, flaw):
+    async with worker_of(host, tmp_path / "worker") as worker:
+        trust = worker.cluster.trust
+    if flaw == "removed":
+        await host.cluster.remove(host.cluster.hosts[trust.host_id])
+    elif flaw == "another cluster":
+        (other,) = trusts(tmp_path / "other", 1)
+        (tmp_path / "worker/pki/host.crt").write_text(
+            other.sign(trust.renewal_request(), trust.host_id, NOW)
+        )
+        trust.reload()
+    else:
+        trust.renewal_request = lambda: signing_request(new_key()) if flaw == "another key" else ""
+    with pytest.raises(AuthError):
+        await renew_late(trust, host.cluster.host_id, host.address)
 
 
 async def test_commands_that_an_older_host_does_not_know_are_refused(tmp_path, monkeypatch):
