@@ -335,6 +335,12 @@ class Store:
         """Why this host cannot use its engine at the moment, if that is known."""
         return None
 
+    @property
+    def waits_for_disk(self) -> bool:
+        """Whether the disk of this member or of a voter holds up commands at the moment."""
+        is_stalled = self._replica.stalled_s() >= BEAT_S and not self._replica.is_full
+        return is_stalled or self._replica.is_voter_stalled()
+
     def statistics(self) -> StoreStatistics:
         """Counters since the store was opened."""
         return StoreStatistics(
