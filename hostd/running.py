@@ -249,6 +249,7 @@ def _leader_loops(daemon: Assembly) -> list[Loop]:
     work, control = daemon.work, daemon.control
     store, clock, cluster = state.store, state.clock, state.cluster
     storage = content.storage
+    past = Past(store, cluster, state.history, daemon.metrics, control.build_history)
     gpu_watch = GPUWatch(
         state.config,
         store,
@@ -295,7 +296,7 @@ def _leader_loops(daemon: Assembly) -> list[Loop]:
         control.schedules.run,
         control.backups.schedule_backups,
         daemon.metrics.run,
-        Past(store, cluster, state.history, daemon.metrics, control.build_history).gather,
+        past.gather,
         Housekeeper(store, clock).run,
         control.bucket_garbage.run,
         control.storage_accounts.run,

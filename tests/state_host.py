@@ -68,6 +68,12 @@ class Alone:
     def unwell_hosts(self):
         return frozenset()
 
+    def has_leader(self):
+        return True
+
+    def leader(self):
+        return self.host_id
+
     async def wait_leader(self, **_):
         return self.host_id
 

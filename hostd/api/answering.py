@@ -166,7 +166,7 @@ class Answering:
 
     def _may_skip_majority(self, route: Route) -> bool:
         is_allowed = route.without_leader and self.rights.config.api.leaderless_s > 0
-        return is_allowed and self.store.waits_for_disk
+        return is_allowed and self.cluster.waits_for_disks()
 
     async def _without_leader(
         self, route: Route, request: web.Request, handler: Handler, absence: ConnectionError

@@ -200,6 +200,7 @@ class Cluster:
         try:
             async with asyncio.TaskGroup() as self._tasks:
                 self._runs.set()
+                self._tasks.create_task(self._watch_leader())
                 await self.refresh()
                 if Trust.exists(self._pki):
                     await self.found()
@@ -394,7 +395,6 @@ class Cluster:
         self._tasks.create_task(self.peers.run())
         if not self.is_guest:
             self._tasks.create_task(self._keep_certificate())
-            self._tasks.create_task(self._watch_leader())
             self._tasks.create_task(self.contact.keep_saved())
             self.peers.watch(self._connection_changed)
             self._tasks.create_task(self._keep_greeting(self.peers))
@@ -448,7 +448,13 @@ class Cluster:
             await asyncio.sleep(REFRESH_S)
 
     def _note_contact(self) -> None:
-        self.contact.note(is_reached=self.is_elected or self.leader() is not None)
+        self.contact.note(is_reached=self.has_leader())
+
+    def has_leader(self) -> bool:
+        """Return whether this host reaches a leader, or is one and reaches enough voters."""
+        if self.is_elected:  # While its disk stalls, it would not notice that it is cut off.
+            return self._absent_voters()[1] <= 0
+        return self.leader() is not None
 
     def _connection_changed(self, host_id: HostId, is_up: bool) -> None:
         if is_up and not is_guest(host_id):
@@ -475,7 +481,7 @@ class Cluster:
                     " hostctl host token, a host of another or of the same one",
                     is_removed=True,
                 )
-            if self._is_election_stalled():
+            if self.waits_for_disks():
                 deadline_s = min(loop.time() + LEADER_WAIT_S, began_s + STALL_WAIT_S)
                 self.contact.search_again()
             self._note_contact()
@@ -484,7 +490,7 @@ class Cluster:
             await asyncio.sleep(LOOK_S)
         return leader
 
-    def _is_election_stalled(self) -> bool:
+    def waits_for_disks(self) -> bool:
         """Return whether enough voters are there, and one of them only waits for its disk."""
         return self._store.waits_for_disk and self._absent_voters()[1] <= 0
 

@@ -44,7 +44,7 @@ class KnownRights:
     @property
     def are_too_old(self) -> bool:
         """Whether this host has been without a leader for too long to let anybody in."""
-        if self.cluster.is_elected or self.cluster.leader() is not None:
+        if self.cluster.has_leader():
             return False
         # Even the shortest setting allows for an election.
         return self.cluster.contact.age_s > max(self.config.api.leaderless_s, LEADER_WAIT_S)
