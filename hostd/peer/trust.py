@@ -25,6 +25,7 @@ import ipaddress
 import os
 import ssl
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
 
 from cryptography import x509
@@ -368,18 +369,15 @@ class Trust:
         Raises:
             AuthError: the certificate is not a host's of this cluster, or is for another key.
         """
-        try:
+        with suppress(ValueError, AuthError, UnsupportedAlgorithm, x509.InvalidVersion):
             shown = x509.load_pem_x509_certificate(certificate.encode())
             verify_pinned(
                 shown.public_bytes(serialization.Encoding.DER), self.ca_certificate, self.ca_pin
             )
             signed = x509.load_pem_x509_csr(request.encode())
-            is_holder = signed.is_signature_valid and signed.public_key() == shown.public_key()
-        except (ValueError, AuthError, UnsupportedAlgorithm, x509.InvalidVersion):
-            is_holder = False
-        if not is_holder:
-            raise AuthError("the request is not signed by a host of this cluster")
-        return HostId(str(_common_name(shown)))
+            if signed.is_signature_valid and signed.public_key() == shown.public_key():
+                return HostId(str(_common_name(shown)))
+        raise AuthError("the request is not signed by a host of this cluster")
 
     def renewal_request(self) -> str:
         """A signing request for the key that this host has."""

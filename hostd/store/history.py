@@ -220,7 +220,10 @@ class History:
 
     async def adopt(self, records: Sequence[Past]) -> None:
         """Keep what another host has recorded, unless it is known here."""
-        await asyncio.to_thread(self._adopt, records)
+        try:
+            await asyncio.to_thread(self._adopt, records)
+        except sqlite3.OperationalError as error:  # The disk is full, or holds up the writer.
+            raise ConflictError(f"the history takes no records at present: {error}") from error
 
     def _adopt(self, records: Sequence[Past]) -> None:
         db = sqlite3.connect(self._path, isolation_level=None, timeout=READ_TIMEOUT_S)

@@ -18,6 +18,7 @@ from hostd.api.auth.names import (
 )
 from hostd.api.auth.ownership import is_exempt
 from hostd.api.file_stream import send_stream
+from hostd.api.forwarding import outlast_lead
 from hostd.api.route import LINES, body_of, reply_list, route
 from hostd.api.routes.builds import follow
 from hostd.api.upload_relay import UploadRelay
@@ -26,6 +27,7 @@ from hostd.build.overlap import IMAGES_MAX, overlap
 from hostd.control.images.image_expiry import ImageExpiry
 from hostd.control.images.image_names import ImageNames
 from hostd.control.images.images import ImageCatalog, image_info, image_row
+from hostd.control.lifecycle import Lifecycle
 from hostd.errors import InvalidError
 from hostd.fs import FileSystem, ImageStore
 from hostd.memory import PIECE_BYTES
@@ -123,7 +125,7 @@ async def prune_images(image_expiry: ImageExpiry, wanted: PruneRequest) -> Prune
 
 @route("POST /images/import", grows=True, reply=ImageInfo, many=True, event="imported images")
 async def import_image(
-    store: Store, builder: Builder, relay: UploadRelay, request: web.Request
+    lifecycle: Lifecycle, store: Store, builder: Builder, relay: UploadRelay, request: web.Request
 ) -> web.StreamResponse:
     """Import images from an archive.
 
@@ -146,12 +148,18 @@ async def import_image(
                 warn_of_replacement(request, before, given)
         return reply_list(infos)
 
+    outlast_lead(lifecycle, request)
     return await relay.answer(request, unpack, size=None)  # The archive may be compressed.
 
 
 @route("GET /images/{ref}/archive", grows=True, media="application/x-tar")
 async def export_image(
-    store: Store, image_store: ImageStore, builder: Builder, request: web.Request, ref: str
+    lifecycle: Lifecycle,
+    store: Store,
+    image_store: ImageStore,
+    builder: Builder,
+    request: web.Request,
+    ref: str,
 ) -> web.StreamResponse:
     """Export an image as an archive.
 
@@ -162,6 +170,7 @@ async def export_image(
     exchange = builder.exchange
     response = web.StreamResponse(headers={"Content-Type": "application/x-tar"})
     source = exchange.files(row) if _is_files(request) else exchange.archive(row)
+    outlast_lead(lifecycle, request)
     return await send_stream(request, response, source)
 
 
@@ -173,11 +182,12 @@ async def export_image(
     event="pushed image {}",
 )
 async def push_image(
-    store: Store, builder: Builder, request: web.Request, ref: str
+    lifecycle: Lifecycle, store: Store, builder: Builder, request: web.Request, ref: str
 ) -> web.StreamResponse:
     """Push an image to a registry and follow the log."""
     row = await requested_image(store, request, ref)
     wanted = await body_of(request, PushRequest)
+    outlast_lead(lifecycle, request)
     return await follow(request, builder.push(row, wanted, owner_of(request)))
 
 

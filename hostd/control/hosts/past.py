@@ -10,7 +10,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import itertools
-import sqlite3
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, TypeVar
 
@@ -86,13 +85,7 @@ class Past:
                     await self._copy_calls(session)
                     await self._copy_charts(session)
                     await self.history.adopt(await _listed(session, "apps", AppInfo, limit))
-        except (
-            Error,
-            aiohttp.ClientError,
-            OSError,
-            msgspec.MsgspecError,
-            sqlite3.OperationalError,
-        ) as error:
+        except (Error, aiohttp.ClientError, OSError, msgspec.MsgspecError) as error:
             log.info("the past of a host is not known yet", host=host_id, error=str(error))
             return False
         return True

@@ -83,15 +83,15 @@ class StepPlaces:
         loop = asyncio.get_running_loop()
         until_s = loop.time() + WAIT_S
         async with AsyncExitStack() as stack:
-            while True:
+            placed = None
+            while placed is None:
                 try:
                     placing = await self._ask_leader(wanted, requester, on_wait)
                     placed = await stack.enter_async_context(placing)
-                    break
                 except ConnectionError:
                     if loop.time() > until_s:
                         raise
-                await asyncio.sleep(PAUSE_S)
+                    await asyncio.sleep(PAUSE_S)
             yield placed
 
     async def _ask_leader(
