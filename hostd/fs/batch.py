@@ -15,7 +15,7 @@ from __future__ import annotations
 import errno
 import os
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from functools import partial
@@ -198,7 +198,7 @@ class Batch:
         if status.st_nlink == 1:  # The caller may yet read a file under another name.
             self._for_ahead.append(name)
         if len(self._pending) > FILES_MAX and not self._syncing:
-            self._syncing = self._in_background(self._cas.sync)
+            self._syncing = self._in_background(partial(self._sync_disks_of, ()))
 
     def link_ahead(self) -> None:
         """Let the files that ``add_link`` has got so far become blobs before ``commit``.
@@ -299,9 +299,12 @@ class Batch:
         self._folders.add(self._cas.disks.around(pending.path).folder(name))
         return _key(name), stamp_of(status)
 
+    def _sync_disks_of(self, paths: Iterable[str | bytes]) -> None:
+        self._cas.sync_for(set(map(self._cas.disks.around, paths)))
+
     def _sync_bytes(self) -> None:
         if len(self._pending) > FILES_MAX:
-            self._cas.sync()
+            self._sync_disks_of(each.path for each in self._pending.values())
             return
         for pending in self._pending.values():
             fd = os.open(pending.path, os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC)
@@ -312,7 +315,7 @@ class Batch:
 
     def _sync_names(self, directories: set[str]) -> None:
         if len(directories) > DIRECTORIES_MAX:
-            self._cas.sync()
+            self._sync_disks_of(directories)
             return
         for directory in directories:
             sync_directory(directory)

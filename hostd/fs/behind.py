@@ -27,6 +27,7 @@ from hostd.errors import Error
 from hostd.fs import behind_program
 from hostd.fs.behind_program import MESSAGE_BYTES_MAX, Group, Written, write_group
 from hostd.fs.cas import CAS
+from hostd.fs.disks.directory import StoreDirectory
 from hostd.fs.durable import storage_errors
 from hostd.fs.stamps import STAMP
 from hostd.ids import Digest, digest
@@ -52,6 +53,7 @@ class WriteBehind:
     def __init__(self, cas: CAS) -> None:
         self._cas = cas
         self._scratches = {each: each.scratch.name() for each in cas.disks.all}
+        self._used: set[StoreDirectory] = set()
         self._group: Group = []
         self._begin = self._end = 0
         """Of the group in the memory."""
@@ -60,7 +62,7 @@ class WriteBehind:
         self._link: socket.socket | None = None
         self._unsynced = 0
         """Groups."""
-        self._syncing: Future[None] | None = None
+        self._syncing: Future[bool] | None = None
         with ExitStack() as stack:
             self._disk = stack.enter_context(ThreadPoolExecutor(1, "hostd-sync"))
             stack.callback(self._remove_unfinished)
@@ -119,12 +121,14 @@ class WriteBehind:
                 written = write_group(memory, self._group, *self._place())
             self._note(self._group, written)
             self._group, self._end = [], self._begin
+        self._used.clear()
         self._wait_for_disk()
 
     def _place(self) -> tuple[str, str]:
         """Return the ``objects`` that has room for the group, and a path for unfinished files."""
         self._cas.check_room(size := self._end - self._begin)
         directory = self._cas.directory_for(size)
+        self._used.add(directory)
         return str(directory.objects), self._scratches[directory]
 
     def _hand_over(self) -> None:
@@ -139,7 +143,7 @@ class WriteBehind:
         self._unsynced += 1
         if self._unsynced >= GROUPS_PER_SYNC and (self._syncing is None or self._syncing.done()):
             self._wait_for_disk()
-            self._syncing, self._unsynced = self._disk.submit(self._cas.sync), 0
+            self._syncing, self._unsynced = self._disk.submit(self._cas.sync_for, ()), 0
 
     def _wait_for_disk(self) -> None:
         """The kernel tells of a failed write once, so no sync's error may be dropped."""
@@ -176,6 +180,8 @@ class WriteBehind:
             self._note(self._under_way.popleft(), answer)
 
     def _note(self, group: Group, written: Written) -> None:
+        for each in self._used:
+            each.writes += 1
         keys = (bytes.fromhex(text) for text, _, _ in group)
         self._cas.record(
             zip(keys, (STAMP.pack(*each) for each in written), strict=True), persist=False
@@ -185,5 +191,4 @@ class WriteBehind:
 
     def _remove_unfinished(self) -> None:
         for directory, path in self._scratches.items():
-            with suppress(FileNotFoundError, *directory.tolerated):
-                os.unlink(path)
+            directory.unlink(path)

@@ -32,6 +32,7 @@ import time
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Final, Protocol
 
@@ -177,11 +178,16 @@ class CAS:
         return max(self.room(each) + disk.total_bytes - disk.free_bytes for each, disk in disks)
 
     def directory_for(self, size: int) -> StoreDirectory:
-        """Return the directory with the most room, or the store's own if none has enough."""
+        """Return the directory with the most room, or the store's own if none has enough.
+
+        A disk that stalls is chosen only if no other has the room.
+        """
         if not self.disks.others:
             return self._home
-        best = max(self.disks.writable(), key=self.room)
-        return best if self.room(best) >= size else self._home
+        rooms = {each: self.room(each) for each in self.disks.writable()}
+        fitting = [each for each, room in rooms.items() if room >= size]
+        well = [each for each in fitting if not self.disks.is_unwell(each)]
+        return max(well or fitting, key=rooms.__getitem__, default=self._home)
 
     def check_room(
         self, size: int, *, so_far: int = 0, within: StoreDirectory | None = None
@@ -485,11 +491,23 @@ class CAS:
         Raises:
             StorageFullError: the file system found out only now that it has no space left.
         """
+        self._sync([each for each in self.disks.writable() if each.writes != each.synced_writes])
+
+    def sync_for(self, needed: Collection[StoreDirectory]) -> bool:
+        """Do ``sync``, but wait for no unwell disk besides these. Return whether all is durable."""
+        if self.disks.others:
+            return self._sync(needed)
+        self.sync()
+        return True
+
+    def _sync(self, needed: Collection[StoreDirectory]) -> bool:
         held = self._stamps.take_held()
         with storage_errors():
-            for each in self.disks.writable():
-                syncfs(each.scratch.fd)
-        self._stamps.record(held)
+            syncfs(self._home.scratch.fd)
+            is_complete = self.disks.sync_added(needed)
+        if is_complete:  # Otherwise the next process hashes these blobs again.
+            self._stamps.record(held)
+        return is_complete
 
     def __iter__(self) -> Iterator[Digest]:
         """Every blob, in no order; those that come or go meanwhile may be left out."""
@@ -511,11 +529,11 @@ class CAS:
         """Return the wall time at which a blob of a partition last came or went."""
         times = []
         for each in self.disks.all:
-            try:
-                times.append(os.stat(f"{each.objects}/{FAN_OUT[partition]}").st_mtime_ns)
-            except each.tolerated:
+            status = each.ask(partial(os.stat, f"{each.objects}/{FAN_OUT[partition]}"), None)
+            if status is None:
                 times.append(self._lost_at_ns.setdefault((each.root, partition), time.time_ns()))
             else:
+                times.append(status.st_mtime_ns)
                 if self._lost_at_ns.pop((each.root, partition), None):
                     self._returned_at_ns = time.time_ns()
         return max(*times, self._returned_at_ns)
@@ -541,8 +559,10 @@ class CAS:
 
         The caller syncs the directory afterwards, and then calls ``record``.
         """
-        target = self.disks.around(source).file(name)
+        directory = self.disks.around(source)
+        target = directory.file(name)
         os.rename(source, target)
+        directory.writes += 1
         status = os.stat(target)
         self.count_written(1, status.st_size)
         return status

@@ -113,13 +113,15 @@ class ChunkStore:
     def remove_partial(self, name: Digest) -> None:
         """Remove a blob's partial file. A disk that was away may have brought a second one."""
         for each in self._cas.disks.all:
-            if os.access(path := f"{each.partial}/{hex_of(name)}", os.F_OK):
-                Path(path).unlink(missing_ok=True)
+            if each.exists(path := f"{each.partial}/{hex_of(name)}"):
+                each.unlink(path)
 
     def partial_path(self, name: Digest) -> Path:
         """Where an incomplete blob lies; a path that does not exist if there is none."""
-        paths = [each.partial / hex_of(name) for each in self._cas.disks.all]
-        return next(filter(os.path.exists, paths), paths[0])
+        for each in self._cas.disks.all:
+            if each.exists(path := each.partial / hex_of(name)):
+                return path
+        return self._cas.disks.home.partial / hex_of(name)
 
     def partials(self) -> Iterator[Digest]:
         """Every blob of which there is a part."""

@@ -77,7 +77,7 @@ class StoreKeeper:
 
     async def _sync_and_keep_budget(self) -> None:
         # What was fetched or built in haste is made durable here, and need not be hashed again.
-        await asyncio.to_thread(self._cas.sync)
+        await asyncio.to_thread(self._cas.sync_for, ())
         if (done := await self.keep_budget()).blobs:
             log.info("made room", blobs=done.blobs, freed=done.bytes)
 
@@ -135,7 +135,7 @@ class StoreKeeper:
 
     async def promise(self, digests: Collection[Digest]) -> set[Digest]:
         """Confirm copies to a guest or to a host of an earlier release, which drops its own."""
-        return set(map(Digest, await self._local.in_thread(self._local.confirm, digests)))
+        return set(map(Digest, await self._local.in_sync_thread(self._local.confirm, digests)))
 
     def verify(self) -> AsyncGenerator[Scrubbed, None]:
         """Hash every blob now, as fast as the disk allows."""

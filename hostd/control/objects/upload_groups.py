@@ -112,7 +112,7 @@ class UploadGroup:
             raise self._malformed("the body ends in the middle")
         self._blobs.finish()
         if self._uploads:
-            self._cas.sync()
+            self._cas.sync_for(self._cas.disks.holders(each.digest for each in self._uploads))
         return tuple(self._uploads)
 
     def _line(self, text: memoryview) -> _Line:

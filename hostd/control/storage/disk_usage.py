@@ -141,7 +141,7 @@ class DiskReport:
 def _disks_of(cas: CAS, data_dir: Path) -> list[shutil._ntuple_diskusage]:
     """Return each file system of the store once."""
     found = {}
-    for path in (data_dir, *(each.root for each in cas.disks.others)):
+    for path in (data_dir, *(each.root for each in cas.disks.others if each.is_readable())):
         with contextlib.suppress(OSError):  # The disk is broken.
             found[path.stat().st_dev] = shutil.disk_usage(path)
     return list(found.values())
@@ -155,7 +155,8 @@ def _content_sizes(cas: CAS, items: _Keys, rest: Label) -> Counter[Label]:
         shown = label._replace(kind="saved home") if label.kind == "home" else label
         sizes[shown] += sum(here.pop(key, 0) for key in paced(keys))
     sizes[rest] = sum(here.values())
-    sides = (e.root / name for e in cas.disks.all for name in ("partial", "quarantine", "tmp"))
+    disks = [each for each in cas.disks.all if each.is_readable()]
+    sides = (e.root / name for e in disks for name in ("partial", "quarantine", "tmp"))
     sizes[Label("incomplete and damaged content")] = sum(map(used_bytes, sides))
     return sizes
 

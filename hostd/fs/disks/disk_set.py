@@ -2,16 +2,21 @@
 
 from __future__ import annotations
 
+import concurrent.futures
 import os
 import threading
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from hostd.fs.disks.directory import Space, StoreDirectory
 from hostd.fs.disks.roster import read_roster
+from hostd.fs.durable import syncfs
 from hostd.ids import Digest
 from hostd.log import get_logger
+
+if TYPE_CHECKING:
+    from hostd.model.health import Condition
 
 log = get_logger(__name__)
 
@@ -19,6 +24,7 @@ CONTAINERS_SHARE: Final = 4
 """With an added disk, content leaves one part in so many of the data disk to containers."""
 MARGIN_SHARE, MARGIN_BYTES_MAX = 50, 1 << 30
 """An added disk keeps so much free for writers that have checked its room at the same time."""
+HEALTH_EVERY_S: Final = 0.5
 
 
 class DiskSet:
@@ -27,7 +33,12 @@ class DiskSet:
     def __init__(self, root: Path) -> None:
         self.home = StoreDirectory(root, may_fail=False)
         self.added: list[StoreDirectory] = []
-        for path in read_roster(root).roots():
+        self.conditions: Callable[[], Iterable[Condition]] = tuple
+        """Returns what the probes of this host have found."""
+        roster = read_roster(root)
+        used = (path for path, entry in roster.entries.items() if entry.is_used)
+        self._resolved = {Path(path): Path(path).resolve() for path in used}
+        for path in roster.roots():
             try:
                 self.added.append(StoreDirectory(path, may_fail=True))
             except OSError as error:
@@ -55,9 +66,60 @@ class DiskSet:
         if self.added:
             moved = self.moved.get(name)
             for each in self.all if moved is None else (moved, *self.all):
-                if os.access(each.file(name), os.F_OK):
+                if each.exists(each.file(name)):
                     return each
         return self.home
+
+    def holders(self, names: Iterable[Digest]) -> set[StoreDirectory]:
+        """Return the directories in which these blobs may lie."""
+        found = set()
+        for name in names if self.added else ():
+            holder = self.holder(name)
+            if not holder.exists(holder.file(name)):
+                return set(self.all)
+            found.add(holder)
+        return found
+
+    def silent(self) -> list[str]:
+        """Return the added directories whose blobs cannot be looked up at present."""
+        return [str(each.root.parent) for each in self.added if each.calls.is_silent]
+
+    def is_unwell(self, directory: StoreDirectory) -> bool:
+        """Return whether an added directory hangs, or its probe has stalled or failed."""
+        return directory.calls.is_silent or self._condition_of(directory) is not None
+
+    def _condition_of(self, directory: StoreDirectory) -> Condition | None:
+        for each in self.conditions():
+            path = self._resolved.get(Path(each.path), Path(each.path))
+            if each.part == "added_disk" and path in (directory.root, directory.root.parent):
+                return each
+        return None
+
+    def sync_added(self, needed: Collection[StoreDirectory]) -> bool:
+        """Sync the added disks, and return whether all their blobs are durable now. Blocks.
+
+        An unwell disk is waited for only if it is ``needed``.
+        """
+        is_complete = True
+        devices = {each.device for each in needed}
+        for each in self.others:
+            writes = each.writes
+            if self._sync(each, is_needed=each.device in devices):
+                each.synced_writes = writes
+            elif writes != each.synced_writes and each.is_working():
+                is_complete = False
+        return is_complete
+
+    def _sync(self, directory: StoreDirectory, *, is_needed: bool) -> bool:
+        if not is_needed and (self.is_unwell(directory) or not directory.is_working()):
+            return False
+        future = directory.calls.syncs.submit(syncfs, directory.scratch.fd)
+        while concurrent.futures.wait([future], HEALTH_EVERY_S).not_done:
+            if not is_needed and self.is_unwell(directory):
+                future.cancel()
+                return False
+        future.result()
+        return True
 
     def around(self, path: str | bytes | Path) -> StoreDirectory:
         """Return the directory into which an unfinished file can be renamed."""
@@ -74,9 +136,14 @@ class DiskSet:
         return directory.disk().free_bytes - kept
 
     def writable(self) -> list[StoreDirectory]:
-        """Return the directories that get new blobs."""
-        served = (each for each in self.others if self.is_served(each.root))
-        return [self.home, *(each for each in served if each.is_working())]
+        """Return the directories that take new blobs, though perhaps slowly."""
+        found = [self.home]
+        for each in self.others:
+            condition = self._condition_of(each)
+            has_failed = condition is not None and condition.error
+            if self.is_served(each.root) and not has_failed and each.is_working():
+                found.append(each)
+        return found
 
     def space(self, reserve: int) -> Space:
         """Return the sum of the disks, without what is withheld from the store."""

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import itertools
 import os
 import time
 from collections import Counter
@@ -74,7 +75,7 @@ class Mover:
             return False
         async with self._lock:
             wanted = min(max(lacking_bytes, -self._cas.room(disks.home)), ROUND_BYTES)
-            if wanted <= 0 or not any(self._cas.room(each) > 0 for each in disks.others):
+            if wanted <= 0 or not any(self._cas.room(each) > 0 for each in self._targets()):
                 return False
             try:
                 if not (names := await loop.run_in_executor(self._thread, self._copy, wanted)):
@@ -102,6 +103,9 @@ class Mover:
         if count:
             await self._deleted()
 
+    def _targets(self) -> list[StoreDirectory]:
+        return [each for each in self._disks.others if not self._disks.is_unwell(each)]
+
     def _deduplicate(self, partition: int) -> int:
         counts = Counter(name for each in self._disks.all for name in each.names(partition))
         return self._remove_others([name for name, count in counts.items() if count > 1])
@@ -119,8 +123,8 @@ class Mover:
         copies: dict[Digest, str] = {}
         with contextlib.ExitStack() as unfinished:
             for name, size in self._candidates():
-                target = max(self._disks.others, key=self._cas.room)
-                if size < self._cas.room(target):
+                target = max(self._targets(), key=self._cas.room, default=None)
+                if target is not None and size < self._cas.room(target):
                     with contextlib.suppress(BlobError, FileNotFoundError):
                         copy = _checked_copy(self._cas, name, target, lambda: self._is_stopped)
                         copies[name] = unfinished.enter_context(copy)
@@ -141,7 +145,7 @@ class Mover:
         for each in set(kept.values()):
             syncfs(each.scratch.fd)
         for name, keeper in kept.items():
-            for each in disks.all:
+            for each in itertools.filterfalse(disks.is_unwell, disks.all):
                 with disks.removing, contextlib.suppress(FileNotFoundError):
                     is_same = os.path.samefile(each.file(name), keeper.file(name))
                     if not is_same and _is_unused(each, name):

@@ -18,7 +18,7 @@ from typing import Final
 import msgspec
 
 from hostd.errors import ConfigError
-from hostd.fs.disks.directory import StoreDirectory
+from hostd.fs.disks.directory import OWNER, StoreDirectory
 from hostd.fs.durable import storage_errors, sync_directory
 from hostd.fs.mounting import fstab_points, mount_entries
 from hostd.log import get_logger
@@ -27,7 +27,7 @@ log = get_logger(__name__)
 
 STORE: Final = "hostd-store"
 """hostd touches nothing else in an added directory."""
-_ROSTER, _OWNER = "directories.json", "owner"
+_ROSTER: Final = "directories.json"
 _RESTORE: Final = "mount or make it and restart hostd, or take it out of fs.directories"
 _CHECK: Final = "hostctl cluster check shows whether anything is lost"
 
@@ -64,7 +64,7 @@ def read_roster(root: Path) -> Roster:
     except msgspec.MsgspecError as error:
         raise ConfigError(
             f"{root / _ROSTER} is damaged: {error}",
-            hint=f"delete it, and the file {STORE}/{_OWNER} in each of fs.directories",
+            hint=f"delete it, and the file {STORE}/{OWNER} in each of fs.directories",
         ) from None
 
 
@@ -111,17 +111,15 @@ def _obstacle(
     path: Path, before: Entry, store_id: str, used: Sequence[Path], fstab: Path
 ) -> tuple[str, str] | None:
     """Return why a directory must not be used, and the fix."""
-    if (owner := _owner_of(path)) is None:
-        listed = fstab_points(fstab, with_manual=True)
-        expected = {each for each in listed if path.resolve().is_relative_to(each)}
-        if absent := {*expected, Path(before.mount_point or "/")} - _mount_points():
-            return f"is on {min(absent)}, which is not mounted", _RESTORE
+    owner = _owner_of(path)
+    if owner is None and (absent := absent_mounts(path, fstab, before.mount_point)):
+        return f"is on {min(absent)}, which is not mounted", _RESTORE
     if not path.is_dir():
         return "is no directory" if path.exists() else "does not exist", _RESTORE
     if owner not in (None, store_id):
         return (
             "belongs to the store of another host",
-            f"if that host is gone for good, delete {path / STORE / _OWNER} and restart hostd",
+            f"if that host is gone for good, delete {path / STORE / OWNER} and restart hostd",
         )
     if (path / STORE).is_symlink() or (
         (path / STORE).exists() and (path / STORE).stat().st_uid != os.geteuid()
@@ -139,12 +137,19 @@ def _prepare(path: Path, before: Entry, store_id: str) -> Entry:
         Path(trial := scratch.name()).touch()
         os.link(trial, scratch.name())
     if _owner_of(path) is None:
-        _write(path / STORE / _OWNER, store_id.encode())
+        _write(path / STORE / OWNER, store_id.encode())
         sync_directory(str(path))
     point = str(max(each for each in _mount_points() if path.resolve().is_relative_to(each)))
     if was_emptied:
         return Entry(is_used=True, mount_point=point, problem="was found empty", fix=_CHECK)
     return Entry(is_used=True, mount_point=point)
+
+
+def absent_mounts(path: Path, fstab: Path, last_point: str = "") -> set[Path]:
+    """Return the mounts that a directory lacks, going by fstab and by its last mount point."""
+    listed = fstab_points(fstab, with_manual=True)
+    expected = {each for each in listed if path.resolve().is_relative_to(each)}
+    return {*expected, Path(last_point or "/")} - _mount_points()
 
 
 def _mount_points() -> set[Path]:
@@ -153,7 +158,7 @@ def _mount_points() -> set[Path]:
 
 def _owner_of(path: Path) -> str | None:
     try:
-        return (path / STORE / _OWNER).read_text(errors="replace")
+        return (path / STORE / OWNER).read_text(errors="replace")
     except OSError:
         return None
 

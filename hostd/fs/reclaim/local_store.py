@@ -50,10 +50,16 @@ class LocalStore:
         self._reading_roots = asyncio.Lock()
         # Writers that wait for room may fill the loop's own pool.
         self._threads = ThreadPoolExecutor(6, "hostd-reclaim")
+        self._sync_threads = ThreadPoolExecutor(6, "hostd-durable")
 
     async def in_thread(self, call: Callable[..., T], *arguments: object) -> T:
         """Run a blocking call that stores no blob."""
         return await asyncio.get_running_loop().run_in_executor(self._threads, call, *arguments)
+
+    async def in_sync_thread(self, call: Callable[..., T], *arguments: object) -> T:
+        """Run a call that syncs. While syncs stall, the host can still say what it has."""
+        loop = asyncio.get_running_loop()
+        return await loop.run_in_executor(self._sync_threads, call, *arguments)
 
     async def read_roots(self) -> None:
         """Bring ``in_use`` up to date. Raises what a root raises."""
@@ -104,8 +110,9 @@ class LocalStore:
             self._synced_at_ns, self._clock_offset_ns = 0, offset_ns
         if any(self._written_at_ns(name) >= self._synced_at_ns for name in paced(names)):
             began_ns = time.time_ns() - CLOCK_TICK_NS
-            self.cas.sync()
-            self._synced_at_ns = began_ns
+            blobs = (Digest(name) for name in names if not is_image(name))
+            if self.cas.sync_for(self.cas.disks.holders(blobs)):
+                self._synced_at_ns = began_ns
 
     def _written_at_ns(self, name: str) -> int:
         if is_image(name):
