@@ -29,6 +29,7 @@ from hostd.cloud.buckets.blob_place import (
     path_of,
 )
 from hostd.cloud.buckets.bucket_options import BucketOptions
+from hostd.cloud.buckets.confirmations import Confirmations
 from hostd.cloud.buckets.nas_directory import NASDirectory
 from hostd.errors import BlobMissingError, StorageFullError
 from hostd.fs import ImageStore
@@ -43,6 +44,7 @@ LISTED_PER_REQUEST: Final = 20
 """Listing so many objects takes about as long as asking for one."""
 ASSUMED_ENTRIES: Final = 200
 """The size of a directory that has not been listed yet."""
+QUICK_HASH_BYTES: Final = 1 << 20
 MANIFESTS_FRESH_S: Final = 5.0
 """All manifests lie in one directory, whose listing serves each partition once within this time."""
 
@@ -82,6 +84,9 @@ class BlobBucket:
         """The flag is false while garbage has never been collected here, which saves requests."""
         self.refusal = ""
         """Why the lab must not rely on the place at present. Reads are tried all the same."""
+        self.has_failed = asyncio.Event()
+        """Is set when a call fails, so that the place is checked before its usual time."""
+        self._confirmations = Confirmations()
         self.requests = PlaceThreads(silence_s)
         """For short calls, which must not queue behind transfers."""
         self._reads, self._writes = PlaceThreads(silence_s), PlaceThreads(silence_s)
@@ -97,6 +102,7 @@ class BlobBucket:
         try:
             yield
         except OSError as error:
+            self.has_failed.set()
             raise StorageFullError(
                 f"{self.name} cannot be used: {error.strerror or error}",
                 hint="hostctl cluster check shows which hosts reach it",
@@ -108,8 +114,16 @@ class BlobBucket:
 
     # --- ExternalStore --------------------------------------------------------------------------
 
-    async def confirm(self, names: Collection[str]) -> set[str]:
+    def confirmed_lately(self, names: Collection[str], within_s: float) -> set[str]:
+        """Return those that this host has saved or confirmed within this time."""
+        return set() if self.refusal else self._confirmations.among(names, within_s)
+
+    async def confirm(self, names: Collection[str], *, with_trash: bool = True) -> set[str]:
         """Return those that are there, with the size that they have on this host."""
+        if not names and not self.refusal:
+            return set()
+        began_s = time.monotonic()
+        with_trash = with_trash and self.may_have_trash
         by_directory = await asyncio.to_thread(_by_directory, names)
         sizes, unlisted = dict[str, int](), list[str]()
 
@@ -121,21 +135,23 @@ class BlobBucket:
                 return
             found = await self.contents(directory)
             sizes.update((name, found[name].size) for name in wanted & found.keys())
-            if self.may_have_trash and (absent := wanted - found.keys()):
+            if with_trash and (absent := wanted - found.keys()):
                 unlisted.extend(absent.intersection(await self.contents(TRASH + directory)))
 
         async def check(name: str) -> None:
-            if found := await self.requests.run(partial(self._find, path_of(name))):
+            if found := await self.requests.run(partial(self._find, path_of(name), with_trash)):
                 sizes[name] = found.size
 
         with self.explaining():
             self._check_usable()
             await for_all(by_directory, check_directory)
             await for_all(unlisted, check)
-        return await asyncio.to_thread(lambda: {e for e in sizes if self._is_whole(e, sizes[e])})
+        whole = await asyncio.to_thread(lambda: {e for e in sizes if self._is_whole(e, sizes[e])})
+        self._confirmations.add(whole, began_s)
+        return whole
 
-    def _find(self, path: str, progress: Progress) -> Entry | None:
-        if (found := self.place.stat(path)) is not None or not self.may_have_trash:
+    def _find(self, path: str, with_trash: bool, progress: Progress) -> Entry | None:
+        if (found := self.place.stat(path)) is not None or not with_trash:
             return found
         return self.place.stat(path) if self.take_from_trash(path, progress) else None
 
@@ -170,8 +186,11 @@ class BlobBucket:
                 self.place.store(path_of(name), file, progress)
 
         # Verifying a large blob is silent for long, so that happens outside the time limit.
-        await asyncio.to_thread(self._cas.is_whole, name)
+        if self._cas.size(name) > QUICK_HASH_BYTES:
+            await asyncio.to_thread(self._cas.is_whole, name)
+        began_s = time.monotonic()
         await self._writes.run(store)
+        self._confirmations.add([name], began_s)
 
     async def _save_manifest(self, image: ImageId) -> None:
         await self.requests.run(
@@ -183,7 +202,10 @@ class BlobBucket:
         """Return all names of a partition."""
         with self.explaining():
             self._check_usable()
-            return await self._manifests_of(partition) | await self._names(directory_of(partition))
+            began_s = time.monotonic()
+            names = await self._manifests_of(partition) | await self._names(directory_of(partition))
+        self._confirmations.keep_only(partition, names, began_s)
+        return names
 
     async def _manifests_of(self, partition: int) -> set[str]:
         async with self._listing_manifests:
@@ -226,6 +248,9 @@ class BlobBucket:
 
         try:
             await self._reads.run(copy)
+        except OSError:
+            self.has_failed.set()
+            raise
         finally:
             gate.close()
 
@@ -267,6 +292,7 @@ class BlobBucket:
                 yield first
                 yield from pieces
                 return
+        self._check_usable()  # A service that has lost sight of the bucket says 404 too.
         raise BlobMissingError(f"{self.name} lacks {name}")
 
 

@@ -25,6 +25,7 @@ from botocore import UNSIGNED
 from botocore.config import Config
 from botocore.credentials import AssumeRoleWithWebIdentityProvider, CredentialResolver
 from botocore.exceptions import BotoCoreError, ClientError
+from urllib3.exceptions import HTTPError
 
 from hostd.cloud.buckets.blob_place import Entry, Progress
 from hostd.cloud.buckets.bucket_options import BucketOptions
@@ -42,6 +43,7 @@ _ERRNO: Final = {
     "404": errno.ENOENT,
     "NoSuchKey": errno.ENOENT,
     "NoSuchBucket": errno.ENOENT,
+    "InvalidRange": errno.ERANGE,
     "403": errno.EACCES,
     "AccessDenied": errno.EACCES,
     "InvalidAccessKeyId": errno.EACCES,
@@ -130,28 +132,36 @@ class Bucket:
 
     def read(self, path: str, offset: int, length: int) -> bytes:
         """Some bytes of a file; there must be at least one at ``offset``."""
-        span = f"bytes={offset}-{offset + length - 1}"
-        body = self._call("get_object", Key=self._key(path), Range=span)["Body"]
-        try:
-            data: bytes = body.read()
-        except (BotoCoreError, OSError) as error:
-            raise BucketError(errno.EIO, str(error)) from error
-        return data
+        return b"".join(self.pieces(path, offset, length, lambda _: None))
 
     def pieces(
         self, path: str, offset: int, length: int | None, on_size: Callable[[int], None]
     ) -> Generator[bytes, None, None]:
-        """Yield a range of a file from one request (``BlobPlace``)."""
+        """Yield a range of a file (``BlobPlace``), and resume an answer that breaks off."""
         if length == 0:
             return
         last = "" if length is None else offset + length - 1
-        span = {"Range": f"bytes={offset}-{last}"} if offset or length else {}
-        answer = self._call("get_object", Key=self._key(path), **span)
-        with closing(answer["Body"]) as body:
-            if length is None:
-                on_size(answer["ContentLength"])
-            while piece := self._guarded(body.read, PIECE_BYTES):
-                yield piece
+        version: dict[str, str] = {}
+        failures = 0
+        while True:
+            span = {"Range": f"bytes={offset}-{last}"} if offset or length else {}
+            answer = self._call("get_object", Key=self._key(path), **span, **version)
+            with closing(answer["Body"]) as body:
+                if length is None and not failures:
+                    on_size(answer["ContentLength"])
+                try:
+                    while piece := body.read(PIECE_BYTES):
+                        offset += len(piece)
+                        yield piece
+                except (BotoCoreError, HTTPError, OSError) as error:
+                    # boto3 repeats a request only until the headers of its answer have come.
+                    failures += 1
+                    if failures == TRIES:
+                        raise BucketError(errno.EIO, str(error)) from error
+                else:
+                    return
+            if "ETag" in answer:  # The rest must be of the same object.
+                version = {"IfMatch": answer["ETag"]}
 
     def store(self, path: str, file: BinaryIO, progress: Progress) -> None:
         """Store a file of any size (``BlobPlace``)."""

@@ -11,12 +11,15 @@ import errno
 import os
 import secrets
 from collections.abc import Callable, Generator, Iterator
+from pathlib import Path
 from typing import BinaryIO, Final
 
 from hostd.cloud.buckets.blob_place import MOUNT_MARK, Entry, Progress
 from hostd.cloud.buckets.directory import Directory
+from hostd.fs.disks.roster import absent_mounts
 from hostd.fs.durable import sync_directory
 
+FSTAB: Final = Path("/etc/fstab")
 PIECE_BYTES: Final = 1 << 20
 SYNC_EVERY_BYTES: Final = 32 << 20
 """A single sync at the end of a large file would be silent for too long."""
@@ -30,8 +33,10 @@ class NASDirectory(Directory):
     """What the mark must say. While it is empty, any mark will do."""
 
     def mark(self) -> str:
-        """Return the id in the mark, which is made if the directory exists and has none."""
+        """Return the id in the mark, which is made if the directory is mounted and has none."""
         if self.top.is_dir() and not (self.top / MOUNT_MARK).exists():
+            if absent := absent_mounts(self.top, FSTAB):
+                raise OSError(errno.ENOMEDIUM, f"it is on {min(absent)}, which is not mounted")
             super().write(MOUNT_MARK, f"{secrets.token_hex(8)}\n".encode())
         return self.check_mounted()
 

@@ -7,6 +7,7 @@ it stays the owner: one host with wrong settings must not make the lab copy ever
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import errno
 import shlex
 import time
@@ -83,17 +84,23 @@ class ExternalMonitor:
     async def run(self) -> None:
         """Check and report until cancelled."""
         checked_s, bucket = -CHECK_EVERY_S, self._bucket
+        has_failed = asyncio.Event() if bucket is None else bucket.has_failed
         while not self._cluster.is_guest:
-            every_s = RETRY_EVERY_S if self._view.problem else CHECK_EVERY_S
+            every_s = RETRY_EVERY_S if self._view.problem or has_failed.is_set() else CHECK_EVERY_S
             try:
                 if bucket is not None and time.monotonic() >= checked_s + every_s:
+                    has_failed.clear()
                     await self.check()
                     checked_s = time.monotonic()
                 await self.report()
             except Error as error:  # There is no leader at the moment.
                 log.debug("the bucket's state is not reported", why=str(error))
             is_settled = bucket is None or (self._view.was_agreed and not self._view.problem)
-            await asyncio.sleep(CHECK_EVERY_S if is_settled else AGREE_EVERY_S)
+            await asyncio.sleep(AGREE_EVERY_S)
+            if is_settled:
+                with contextlib.suppress(TimeoutError):
+                    async with asyncio.timeout(CHECK_EVERY_S):
+                        await has_failed.wait()
 
     async def check(self) -> None:
         """Try the place. While it fails, the bucket refuses at once, so no save waits for it."""
@@ -223,7 +230,7 @@ def _failure(address: str, store_id: str, problem: str, hosts: list[str]) -> Doc
         id="bucket",
         status="fail",
         found=f"{', '.join(hosts)} cannot use {address}: {problem}",
-        why="new content does not get there, and what only it has may be unreadable",
+        why="new content does not get there, and work that needs what only it has waits",
         fix=fix,
     )
 
