@@ -41,7 +41,7 @@ dotted name in upper case with ``_``; the flag is ``--`` and the dotted name wit
 
     [fs]
     mode = "auto"                   erofs | tmpfs | fuse | auto: how images are served
-    fetch_timeout_s = 20.0          a missing blob becomes EIO when nothing arrives for so long
+    fetch_timeout_s = 20.0          a holder counts as away when nothing arrives for so long
     cas_bytes_max = 0               bytes on disk; over it, blobs that others keep go; 0: no limit
     directories = ""                more directories for the store, on other disks; with commas
     source_dir = ""                 blobs of another host (ab/cdef…), asked for missing ones
@@ -92,6 +92,7 @@ dotted name in upper case with ``_``; the flag is ``--`` and the dotted name wit
     preempt_after_s = 600           a job runs so long before it may be preempted
     spare_after_s = 7200            a job that is not resumable is spared after so long; 0: never
     data_wait_s = 600               a job with GPUs waits at most so long for its volumes
+    read_wait_s = 600               a container's read waits so long for a holder that is away
     gpu_idle_s = 1800               a GPU that is held and unused so long is shown and told of
     gpu_reclaim_s = 0               one unused so long goes to who waits for it; 0: never
     job_stall_s = 300               a job that uses neither processor nor GPU so long is stalled
@@ -280,6 +281,7 @@ class LimitsConfig:
     preempt_after_s: int = 600
     spare_after_s: int = 7_200
     data_wait_s: int = 600
+    read_wait_s: int = 600
     gpu_idle_s: int = 1_800
     gpu_reclaim_s: int = 0
     job_stall_s: int = 300
@@ -615,6 +617,7 @@ _RANGES: Mapping[str, tuple[float, float]] = {
     "limits.preempt_after_s": (0, 365 * 86_400),
     "limits.spare_after_s": (0, 365 * 86_400),
     "limits.data_wait_s": (0, 86_400),
+    "limits.read_wait_s": (10, 86_400),
     "limits.gpu_idle_s": (1, 365 * 86_400),
     "limits.gpu_reclaim_s": (0, 365 * 86_400),
     "limits.job_stall_s": (1, 365 * 86_400),

@@ -46,6 +46,7 @@ from hostd.control.hosts.shortages import tell_shortages
 from hostd.control.hosts.stuck_starts import requeue_stuck_starts
 from hostd.control.notify.copy_alerts import CopyAlerts
 from hostd.control.notify.file_alerts import FileAlerts
+from hostd.control.storage.away_data import AwayData
 from hostd.control.usage.usage import keep_usage, restore_usage
 from hostd.errors import Error
 from hostd.log import configure, get_logger
@@ -53,6 +54,7 @@ from hostd.peer import program
 from hostd.peer.agreed_clock import AgreedClock
 from hostd.peer.storage.layout_updates import keep_layout
 from hostd.runtime.mount_guard import guard_mounts
+from hostd.runtime.read_guard import ReadGuard
 from hostd.runtime.saving.set_aside import keep_expiring_unsaved
 from hostd.sandbox.snapshots import expire_snapshots
 from hostd.store import Housekeeper
@@ -269,6 +271,7 @@ def _leader_loops(daemon: Assembly) -> list[Loop]:
         ConditionAlerts(store, clock, state.history, cluster).run,
         OnlyVote(store, cluster).give_when_drained,
         partial(requeue_stuck_starts, store, clock, scheduling.monitor, work.jobs),
+        AwayData(store, scheduling.allocator, control.copy_reports).run,
         content.sites.run,
         partial(drain_hosts, work.dispatcher, cluster, clock),
         partial(keep_usage, store, scheduling.allocator, control.shares),
@@ -383,6 +386,9 @@ def _host_loops(daemon: Assembly) -> list[Loop]:
         control.model_usage.run,
         host.gpu_guard.run,
         partial(guard_mounts, host.allocations),
+        ReadGuard(
+            host.allocations, daemon.content.images, lambda: state.config.limits.read_wait_s
+        ).run,
         partial(
             tell_shortages, state.store, state.clock, state.cluster, state.history, host.allocations
         ),

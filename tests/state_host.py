@@ -65,6 +65,10 @@ class Alone:
     def hosts(self):
         return {}
 
+    @property
+    def conditions(self):
+        return {}
+
     def unwell_hosts(self):
         return frozenset()
 

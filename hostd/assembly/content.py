@@ -45,14 +45,6 @@ def blob_sources(config: Config) -> list[BlobSource]:
     return [DirectorySource(Path(config.fs.source_dir))]
 
 
-def join_blobs(
-    config: Config, fetcher: Fetcher, server: BlobServer, bucket: Sequence[BlobSource], peers: Peers
-) -> None:
-    """Let hosts have each other's blobs; the bucket is asked last."""
-    server.offer(peers)
-    fetcher.sources = [*blob_sources(config), *sources_of(peers), *bucket]
-
-
 def open_bucket(config: Config, images: ImageStore) -> BlobBucket | None:
     """The bucket that holds all content too, if there is one."""
     if not config.peer.bucket:
@@ -68,6 +60,7 @@ class Content:
         self._state = state
         attach(state.data / "cas", state.config.fs.directory_list())
         self.cas = CAS(state.data / "cas")
+        self.cas.disks.conditions = lambda: state.cluster.conditions.get(state.host_id, ())
         self.cas.reserve_bytes = reserve_of(state.data, state.config.runtime.disk_reserve_mib)
         self.images = ImageStore(self.cas, state.data / "images")
 
@@ -82,7 +75,7 @@ class Content:
         await self.bucket_monitor.start()
         sources = [*blob_sources(config), *self._buckets()]
         self.fetcher = Fetcher(self.cas, sources, config.fs.fetch_timeout_s)
-        # Containers that outlived the last daemon ask before ``join_blobs`` has run.
+        # Containers that outlived the last daemon ask before ``_join_blobs`` has run.
         self.fetcher.expects_sources = Trust.exists(data / PKI)
         self.traces = (
             LabTraces() if is_guest(state.host_id) else StoredTraces(state.store, state.clock)
@@ -121,9 +114,9 @@ class Content:
 
     def offer(self, keeper: StoreKeeper, machine_end: MachineEnd) -> None:
         """Let other hosts fetch content from this one."""
-        config, cluster = self._state.config, self._state.cluster
+        cluster = self._state.cluster
         blobs = BlobServer(self.cas, self.images, self.fetcher, keeper)
-        cluster.offer(partial(join_blobs, config, self.fetcher, blobs, self._buckets()))
+        cluster.offer(partial(self._join_blobs, blobs))
         cluster.offer(self.storage.offer)
         cluster.offer(partial(offer_staging, self.prefetcher.stage))
         cluster.offer(partial(self._join_site, machine_end))
@@ -136,6 +129,12 @@ class Content:
             await self._state.lab.deliver(image)
         else:
             await self.copies.secure(images=[image], after=after, writer=writer)
+
+    def _join_blobs(self, server: BlobServer, peers: Peers) -> None:
+        """Let hosts have each other's blobs; the bucket is asked last."""
+        server.offer(peers)
+        hosts = sources_of(peers, self.storage.holders.placements)
+        self.fetcher.sources = [*blob_sources(self._state.config), *hosts, *self._buckets()]
 
     def _buckets(self) -> list[BlobSource]:
         return [] if self.bucket is None else [self.bucket]

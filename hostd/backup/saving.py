@@ -24,6 +24,7 @@ from hostd.errors import BlobError, NotFoundError, TimeoutError
 from hostd.fs import CAS, Fetcher, ImageStore
 from hostd.fs.arrival import have_index
 from hostd.fs.census import Census
+from hostd.fs.fetching.away import HolderAwayError
 from hostd.fs.streaming.blocking import BlockingReader
 from hostd.fs.streaming.reader import SMALL_BYTES, ContentReader, groups
 from hostd.fs.tree import blob_file
@@ -39,7 +40,7 @@ SCRATCH = "backup-scratch"
 STATE_PIECE_BYTES = 1 << 20
 PASSES_MAX = 3
 NAMED_MAX = 20
-_LOST = (BlobError, NotFoundError, TimeoutError)
+_LOST = (BlobError, HolderAwayError, NotFoundError, TimeoutError)
 
 
 class Saver:

@@ -32,6 +32,7 @@ from hostd.build.resolution import Bases
 from hostd.clock import Clock
 from hostd.errors import BlobError, NotFoundError
 from hostd.fs import CAS, FileSystem, Tree
+from hostd.fs.fetching.away import HolderAwayError
 from hostd.fs.streaming.blocking import BlockingReader
 from hostd.fs.streaming.reader import blob_sizes
 from hostd.ids import Digest, ImageId
@@ -228,7 +229,7 @@ class Exchange:
         """Those that can be had whole, the lowest first; what the others did is in the next one."""
         found, known = [], await self._blobs_of(image)
         for ancestor in (await self._layers.ancestors(image))[-LAYERS_MAX + 1 :]:
-            with contextlib.suppress(BlobError, NotFoundError):
+            with contextlib.suppress(BlobError, HolderAwayError, NotFoundError):
                 blobs = await self._blobs_of(ancestor)
                 await self._fs.reader.check({e: blobs[e] for e in blobs.keys() - known.keys()})
                 known |= blobs

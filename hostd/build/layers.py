@@ -21,6 +21,7 @@ from hostd.build.steps import PlannedStep
 from hostd.clock import Clock
 from hostd.errors import BlobError, BlobMissingError, Error, NotFoundError, PermissionDeniedError
 from hostd.fs import CAS, ImageManifest, ImageStore, Tree
+from hostd.fs.fetching.away import HolderAwayError
 from hostd.ids import Digest, ImageId
 from hostd.log import get_logger
 from hostd.model import ImageConfig
@@ -76,10 +77,15 @@ class Layers:
             return None
         image, at_us = found
         self.handed_out.add(image)
-        with contextlib.suppress(Error):
+        try:
             if await self._have(image):
                 await self._refresh(image, key, at_us)
                 return image
+        except HolderAwayError as error:
+            log.warning("cached layer is away, its step runs again", image=image, why=error.text)
+            return None
+        except Error as error:
+            log.info("cached layer cannot be fetched", image=image, why=error.text)
         log.warning("cached layer is gone, its step runs again", image=image)
         await self.forget(image)
         return None

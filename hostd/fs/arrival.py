@@ -25,7 +25,7 @@ async def have_index(
     Raises:
         NotFoundError, BlobMissingError: nobody has it.
         BlobCorruptError: what others have is not the image, or not in our form.
-        TimeoutError: nobody answered in time.
+        HolderAwayError: a holder that may have it has not answered.
     """
     try:
         manifest = await asyncio.to_thread(images.manifest, image)

@@ -16,7 +16,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import functools
-import math
 import random
 from collections.abc import (
     AsyncGenerator,
@@ -41,10 +40,10 @@ from hostd.errors import (
     BlobMissingError,
     Error,
     StorageFullError,
-    TimeoutError,
 )
 from hostd.fs.cas import CAS
 from hostd.fs.chunks import BIG_BLOB_MIN, CHUNK_BYTES, ChunkList, ChunkStore
+from hostd.fs.fetching.away import HolderAwayError
 from hostd.fs.fetching.buffers import BlobIsBig, SmallBlobBuffer
 from hostd.fs.fetching.chunk_cache import ChunkCache, NoRoomAhead
 from hostd.fs.fetching.partial_blob import PartialBlob
@@ -52,6 +51,7 @@ from hostd.fs.fetching.source_list import SourceList, WatchedSink
 from hostd.fs.fetching.streaming import BlobReader
 from hostd.fs.fetching.threads import run_to_end
 from hostd.fs.fetching.unlisted import UnlistedBlob
+from hostd.fs.fetching.waiting_reads import WaitingRead, WaitingReads
 from hostd.fs.readahead import ReadAhead
 from hostd.fs.sources import BATCH_BLOBS_MAX, BATCH_BYTES_MAX, BlobSource, may_return
 from hostd.ids import Digest, ImageId, digest, image_id
@@ -68,9 +68,6 @@ CHUNKS_PARALLEL = 8
 THREADS = 8
 """Its own, because the loop's may all wait for us: whoever reads a file of a root in such a thread
 waits for the fetch of its blob."""
-
-ASK_AGAIN_S = 0.25
-"""While a reader waits for a holder that is expected back."""
 
 _WHOLE = -1
 """In place of a chunk's number: the work of making a blob of them."""
@@ -99,7 +96,7 @@ class _Abandoned(Exception):
     """The caller who ran a fetch for others was cancelled, or had no luck: somebody else must."""
 
 
-Outcome = BlobError | TimeoutError | StorageFullError | _Abandoned | None
+Outcome = BlobError | HolderAwayError | StorageFullError | _Abandoned | None
 
 
 class Fetcher:
@@ -109,6 +106,8 @@ class Fetcher:
         self._cas = cas
         self._chunks = ChunkStore(cas)
         self._sources = SourceList(sources, timeout_s)
+        self._sources.unasked = self._unasked_holders
+        self.waiting = WaitingReads(timeout_s)
         self.expects_sources = False
         """They are about to be replaced by more: until then, readers wait for what nobody has."""
         self.on_miss: Callable[[Digest], None] = lambda _d: None
@@ -147,6 +146,12 @@ class Fetcher:
     def sources(self, sources: Sequence[BlobSource]) -> None:
         self._sources.sources, self.expects_sources = tuple(sources), False
 
+    def _unasked_holders(self) -> list[str]:
+        holders = [f"disk {path}" for path in self._cas.disks.silent()]
+        if self.expects_sources:
+            holders.append("the rest of the lab")
+        return holders
+
     async def run(self) -> None:
         """Do what nobody waits for, until cancelled."""
         async with asyncio.TaskGroup() as self._tasks:
@@ -172,7 +177,7 @@ class Fetcher:
         Raises:
             BlobMissingError: no source has it.
             BlobCorruptError: those that have it delivered other bytes.
-            TimeoutError: nothing arrived for ``timeout_s``. The chunks of a big blob stay.
+            HolderAwayError: a holder has not answered. The chunks of a big blob stay.
             StorageFullError: the store has no space for it, and none can be made.
         """
         await self._once(d, lambda: self._bring_blob(d, size))
@@ -202,30 +207,27 @@ class Fetcher:
         """
         return self._reader.stream(d, size, offset, size if end is None else end)
 
-    async def fetch_late(self, d: Digest) -> None:
+    async def fetch_late(self, d: Digest, thread_id: int = 0) -> None:
         """The same, for a reader who waits: the blob is in the layer that the kernel tries next."""
         self.on_miss(d)
         self.on_read(d, None)
-        await self._for_reader(lambda: self.fetch(d))
+        await self._for_reader(d, thread_id, lambda: self.fetch(d))
         await self._in_thread(lambda: self._cas.link_late(d))
 
-    async def _for_reader(self, fetch: Callable[[], Awaitable[None]]) -> None:
-        """Fetch for a program that will not ask again, and knows a failure as EIO or SIGBUS only.
-
-        So a holder that is expected back is waited for, and the failure is remembered.
-        """
-        loop = asyncio.get_running_loop()
-        last_s = math.inf
-        while True:
-            is_early = self.expects_sources
+    async def _for_reader(
+        self, d: Digest, thread_id: int, fetch: Callable[[], Awaitable[None]]
+    ) -> None:
+        """Fetch for a program, wait for holders that are away, and remember a failure."""
+        try:
             try:
-                return await fetch()
+                await fetch()
             except Error as error:
-                last_s = min(last_s, loop.time() + self.timeout_s - ASK_AGAIN_S)
-                if not (is_early or may_return(error)) or loop.time() > last_s:
-                    self._last_failure = (loop.time(), error)
+                if not may_return(error):
                     raise
-            await asyncio.sleep(ASK_AGAIN_S)
+                await self.waiting.wait(WaitingRead(d, thread_id, error), fetch)
+        except Error as error:
+            self._last_failure = (asyncio.get_running_loop().time(), error)
+            raise
 
     def last_failure(self, since_s: float) -> Error | None:
         """Why the last reader who got EIO did, if that was after this time of the loop."""
@@ -247,8 +249,8 @@ class Fetcher:
         """Make sure that the CAS has all of these blobs. Small ones come first, in batches.
 
         Raises:
-            BlobMissingError, BlobCorruptError, TimeoutError, StorageFullError: as ``fetch``, for
-                the first blob that cannot be had. What has arrived stays.
+            BlobMissingError, BlobCorruptError, HolderAwayError, StorageFullError: as ``fetch``,
+                for the first blob that cannot be had. What has arrived stays.
         """
 
         async def bring(batch: Sequence[Digest]) -> None:
@@ -289,7 +291,7 @@ class Fetcher:
         """The manifest of an image that this host lacks.
 
         Raises:
-            BlobMissingError: no source has it. TimeoutError: nor did one answer in time.
+            BlobMissingError: no source has it. HolderAwayError: nor did one answer in time.
         """
 
         async def ask(source: BlobSource) -> bytes:
@@ -324,7 +326,7 @@ class Fetcher:
     async def _attempt(self, work: Callable[[], Awaitable[None]]) -> Outcome:
         try:
             await work()
-        except (BlobError, StorageFullError, TimeoutError) as error:
+        except (BlobError, StorageFullError, HolderAwayError) as error:
             self._count["failed"] += 1
             return error
         return None
@@ -443,13 +445,13 @@ class Fetcher:
 
         Raises:
             BlobMissingError: the blob has no such chunk, or no source has it.
-            BlobCorruptError, TimeoutError, StorageFullError: as ``fetch``.
+            BlobCorruptError, HolderAwayError, StorageFullError: as ``fetch``.
         """
         if self._is_whole_here(d):
             return
         partial = self.partials.find(d)
         if partial is None:  # A small blob, for a root that lacks the layer of its directory.
-            await self._for_reader(lambda: self.fetch(d))
+            await self._for_reader(d, 0, lambda: self.fetch(d))
             self._chunks.remove_partial(d)
             return
         if not 0 <= number < len(partial.chunks):
@@ -458,7 +460,7 @@ class Fetcher:
         self.on_read(d, number)
         self._ahead.note(d, number, len(partial.chunks))
         if not partial.holds(number):
-            await self._for_reader(lambda: self._bring_chunk(d, number))
+            await self._for_reader(d, 0, lambda: self._bring_chunk(d, number))
             if self.arriving(d) is partial:
                 self.partials.note_read(partial, number)
 

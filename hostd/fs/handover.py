@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import os
 import socket
+import struct
 from pathlib import Path
 from typing import Final
 
@@ -25,6 +26,12 @@ REQUEST_BYTES_MAX: Final = (1 << 20) + 4096
 REPLY_BYTES_MAX: Final = 4096
 
 PULL_TIMEOUT_S: Final = 5.0
+
+BACKGROUND_MAX: Final = 512
+"""Reads ahead that the kernel has under way at once. By default it allows 12."""
+_PARALLEL_DIROPS: Final = 1 << 18
+_INIT_OUT: Final = struct.Struct("=28sIHH")
+"""linux/fuse.h: the start of the reply, and then flags, max_background and congestion_threshold."""
 
 
 async def connect(filesystem: pyfuse3.Operations, fuse: int, saved: Path) -> None:
@@ -44,8 +51,15 @@ async def connect(filesystem: pyfuse3.Operations, fuse: int, saved: Path) -> Non
             reply = await _answer(kernel)
     if is_first:
         saved.write_bytes(request)
-        os.write(fuse, reply)
+        os.write(fuse, _with_parallel_requests(reply))
     os.dup2(fuse, own.detach(), inheritable=False)
+
+
+def _with_parallel_requests(reply: bytes) -> bytes:
+    """Ask the kernel to queue no look-ups or reads behind those that wait for an absent holder."""
+    start, flags, _, _ = _INIT_OUT.unpack_from(reply)
+    own = _INIT_OUT.pack(start, flags | _PARALLEL_DIROPS, BACKGROUND_MAX, BACKGROUND_MAX * 3 // 4)
+    return own + reply[_INIT_OUT.size :]
 
 
 async def _answer(kernel: socket.socket) -> bytes:

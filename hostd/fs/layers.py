@@ -292,7 +292,7 @@ class ImageLayers:
         blobs = self._images.blobs(image)
         digests = await asyncio.to_thread(lambda: [each for each in blobs if each not in whole])
         invalid = await asyncio.to_thread(self._cas.invalid, digests, is_wanted=False)
-        if invalid and not self._fetcher.sources:
+        if invalid and not (self._fetcher.sources or self._cas.disks.silent()):
             raise self._explained(image, invalid)
         if invalid:
             log.info("image is served while it arrives", image=image, absent=len(invalid))

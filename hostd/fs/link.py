@@ -12,6 +12,7 @@ import contextlib
 import itertools
 import os
 from collections.abc import Awaitable, Callable
+from contextvars import ContextVar
 from pathlib import Path
 from typing import Final
 
@@ -38,6 +39,9 @@ NOTES_MAX: Final = 1_000
 CALL_EVERY_S: Final = 0.05
 ALONE_MAX_S: Final = 60.0
 """Without a daemon; then again after as long."""
+
+reading_thread = ContextVar("reading_thread", default=0)
+"""The thread whose look-up or open this task answers."""
 
 Obey = Callable[[control.ToServer], control.Message | None]
 """Does what the daemon says; returns the answer, if it has one."""
@@ -157,6 +161,8 @@ class DaemonLink:
             await self._linked.wait()
         # No await until we are among those who are told of a loss.
         token = next(self._tokens)
+        if chunk is None:
+            token |= reading_thread.get() << control.THREAD_SHIFT
         # Room for the answer and for the loss of the daemon after it.
         sender, receiver = trio.open_memory_channel[str | None](2)
         self._waiting[token] = sender

@@ -7,8 +7,8 @@
 
 Guarantee: before a root is handed out, every blob of its images was found whole by this daemon, or
 was fetched again, or the caller gets BlobCorruptError or BlobMissingError. A blob that goes missing
-later is fetched when it is read, or the read fails with EIO; it is never "no such file", and never
-waits for longer than the fetch timeout.
+later is fetched when it is read, or the read fails with EIO; it is never "no such file". A read
+waits while a holder is away (``fetching/waiting_reads.py``).
 
 Concurrency: all public methods run on the daemon's loop. System calls that may touch the FUSE mount
 (an overlay looks its layers up) run in threads of this object, with a time limit, because hostd-fs
@@ -285,6 +285,10 @@ class FileSystem:
         None: it is not mounted any more. A broken one (``faults``) is kept for its writable layer.
         """
         return self._roots.get(name)
+
+    def images_of(self, names: Collection[str]) -> set[ImageId]:
+        """Return the images of those of these roots that are mounted."""
+        return {image for name in self._roots.keys() & names for image in self._roots[name].images}
 
     def root_of_layer(self, upper: Path) -> RootFS:
         """Return the root of a writable layer. One that is not mounted names no images."""
@@ -589,7 +593,7 @@ class FileSystem:
         """Make sure that a blob is on this host, from another one if need be.
 
         Raises:
-            BlobMissingError, BlobCorruptError, TimeoutError: it cannot be had.
+            BlobMissingError, BlobCorruptError, HolderAwayError: it cannot be had.
         """
         await self._fetcher.fetch(d)
 

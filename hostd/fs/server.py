@@ -45,7 +45,7 @@ from hostd.fs.checkfs import CHECK, CheckFS
 from hostd.fs.faultfs import DATA, FAULT, FaultFS
 from hostd.fs.handover import connect
 from hostd.fs.index import Attributes
-from hostd.fs.link import DaemonLink
+from hostd.fs.link import DaemonLink, reading_thread
 from hostd.fs.recording import REC, RecordFS
 from hostd.fs.treefs import IMG, TREE_INODE_MIN, TreeFS
 from hostd.ids import ImageId
@@ -189,6 +189,7 @@ class HostdFS(pyfuse3.Operations):
         if parent == IMG:
             return self._entry(self._trees.image_root(name))
         if self._faults.has(parent):
+            reading_thread.set(ctx.pid)
             return self._entry(await self._faults.lookup(parent, name))
         if self._checks.has(parent):
             found = await self._checks.lookup(parent, name)
@@ -309,6 +310,7 @@ class HostdFS(pyfuse3.Operations):
         if inode & INODE_BIT:
             self._big.open(self._big.name(inode))
         else:
+            reading_thread.set(ctx.pid)
             await self._trees.open(inode)
         return pyfuse3.FileInfo(fh=inode, keep_cache=True)
 
@@ -319,6 +321,7 @@ class HostdFS(pyfuse3.Operations):
         """Bytes of an open file."""
         if handle & INODE_BIT:
             return await self._big.read(self._big.name(handle), offset, size)
+        reading_thread.set(0)
         return await self._trees.read(handle, offset, size)
 
     @guarded

@@ -9,6 +9,7 @@ say "not here".
 from __future__ import annotations
 
 import asyncio
+import errno
 import os
 import threading
 from collections.abc import Callable, Sequence
@@ -38,7 +39,7 @@ T = TypeVar("T")
 
 
 def may_return(error: Error) -> bool:
-    """Whether a source that said "not here" lacks a holder just now, who should be back soon."""
+    """Return whether a fetch is worth repeating, as it is while a holder is away."""
     return bool(error.fields.get("may_return"))
 
 
@@ -79,7 +80,8 @@ class BlobSource(Protocol):
         A source that has only a part of the blob may serve ranges within that part.
 
         Raises:
-            BlobMissingError: this source does not have it; see also ``may_return``.
+            BlobMissingError: this source does not have it.
+            HolderAwayError: one of the holders that it stands for has not answered.
         """
         ...
 
@@ -169,7 +171,9 @@ class DirectorySource:
         path = self._directory / digits[:2] / digits[2:]
         try:
             return os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC)
-        except FileNotFoundError:
+        except OSError as error:
+            if error.errno not in (errno.ENOENT, errno.ELOOP):
+                raise
             raise BlobMissingError(f"{self.name} lacks blob {d}") from None
 
     def _copy(self, d: Digest, sink: Sink, gate: Gate, offset: int, length: int | None) -> None:

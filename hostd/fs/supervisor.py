@@ -89,7 +89,7 @@ T = TypeVar("T")
 class Provider(Protocol):
     """Brings what hostd-fs asks for; called on the daemon's loop, many at the same time."""
 
-    async def fetch_late(self, d: Digest) -> None:
+    async def fetch_late(self, d: Digest, thread_id: int) -> None:
         """Fetch a blob and link it into ``late``; raises hostd.errors.Error."""
         ...
 
@@ -651,7 +651,7 @@ class Supervisor:
                 raise BlobMissingError(f"{request.blob!r} is not a digest")
             d = Digest(request.blob)
             if request.chunk is None:
-                await self._provider.fetch_late(d)
+                await self._provider.fetch_late(d, request.token >> control.THREAD_SHIFT)
             else:
                 await self._provider.fetch_chunk(d, request.chunk)
         except Error as error:

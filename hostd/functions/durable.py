@@ -28,6 +28,7 @@ from hostd.errors import (
     ResourceExhaustedError,
     to_problem,
 )
+from hostd.fs.fetching.away import HolderAwayError
 from hostd.functions.adoption import CLAIM_S
 from hostd.functions.journal import Blobs, Journal
 from hostd.ids import CallId, FunctionId, new_id
@@ -430,6 +431,10 @@ class DurableCalls:
         found = await self._store.calls.unanswered(running.id, first=running.next, limit=room)
         try:
             inputs = [(position, await self.payload(payload)) for position, payload in found]
+        except HolderAwayError as error:
+            log.info("a durable call waits", call=running.id, error=str(error))
+            asyncio.get_running_loop().call_later(RETRY_DELAY_S, self._want_more, running)
+            return
         except BlobError as error:
             self.ended(running, to_problem(error))
             return

@@ -537,7 +537,7 @@ class Engine:
         failure = container.start_failure or (died if was_useless else None)
         if failure is died and (error is None or "host_id" in error.fields):
             self.fleet.start_lost(pool)
-        elif failure is not None and "gpu_id" in failure.fields:
+        elif failure is not None and failure.fields.keys() & {"gpu_id", "away"}:
             self.fleet.start_refused(pool)
         elif failure is not None and self.fleet.start_failed(pool, failure):
             if not container.ready_us:

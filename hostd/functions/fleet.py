@@ -373,7 +373,7 @@ class Fleet:
         pool.retry_start_us = max(pool.retry_start_us, self._clock.monotonic_us() + backoff_us(1))
 
     def start_refused(self, pool: Pool) -> None:
-        """A container's GPU had just gone out of use: wait for its host's next report."""
+        """A container's GPU or data had just gone away: wait for its host's next report."""
         due_us = self._clock.monotonic_us() + round(REPORT_EVERY_S * 1e6)
         pool.retry_start_us = max(pool.retry_start_us, due_us)
 

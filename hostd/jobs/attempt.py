@@ -37,6 +37,7 @@ from hostd.errors import (
     NotFoundError,
     PermissionDeniedError,
 )
+from hostd.fs.fetching.away import HolderAwayError, not_answering
 from hostd.ids import ImageId, is_guest
 from hostd.jobs import ends, slurm_spec
 from hostd.jobs.attempt_saves import AttemptSaves
@@ -80,6 +81,8 @@ log = get_logger(__name__)
 
 POLL_S, WARNED_POLL_S = 0.05, 0.25
 """Between looks at the processes of a job that is being stopped, and of one that had its signal."""
+START_AGAIN_S = 5.0
+"""The pause after a start that has failed because a holder of the job's data is away."""
 READ_LOG_TIMEOUT_S = 5.0
 """A slow disk may cost an end its quotation, but must not keep the allocation."""
 _JOBS_FAULTS = (ContainerStartError, InvalidError, NotFoundError, PermissionDeniedError)
@@ -128,6 +131,7 @@ class JobAttempt(Attempt, Workload):
         self.log.begin_after(row.started_at_us)
         self.output = self
         self.allocation.on_root_added = self._keep_root
+        self.allocation.requeue = self._requeue
         self.logged_until_us = self.log.inherited_until_us
         self._jobs = jobs
         self._job = job
@@ -175,6 +179,9 @@ class JobAttempt(Attempt, Workload):
     def interrupt(self, cause: str, *, within_s: float | None = None) -> None:
         """End it without using a retry."""
         self.stop("interrupted", f"was interrupted: {cause}", within_s=within_s)
+
+    def _requeue(self, why: str, within_s: float) -> None:
+        self.stop("requeued", f"was stopped because {why}", within_s=within_s)
 
     def set_time_limit(self, time_s: float) -> None:
         """Move its deadline, if the limit has changed."""
@@ -289,37 +296,20 @@ class JobAttempt(Attempt, Workload):
 
     async def _start(self) -> AttemptEnd | None:
         """Its end, if it does not come to run."""
-        parts, job, row = self._parts, self._job, self._row
+        parts, row = self._parts, self._row
         if row.began_at_us or self.id in parts.pending.recovered:
             return self._ended("lost", "was lost: its host was rebooted")
         if row.number > 1:
             self.say(f"attempt {row.number} starts on host {parts.host_name()}")
         try:
             async with asyncio.timeout(0 if self._stop else None) as self._starting:
-                earlier = await self._earlier_files()
-                await self._add_resume_args()
-                attachments = parts.allocations.attachments
-                if job.terms.is_as_user and attachments is not None:
-                    threads = attachments.directory_threads
-                    await wait_mounted([job.program.directory], self.notify, threads)
-                self._lib = Path(os.path.realpath(await parts.wait_lib()))
-                setup = Setup(
-                    layers=[*earlier, *job.layers],
-                    function=f"job {job.name}",
-                    records="always" if is_guest(row.host_id) else "large",
-                    environment=job.environment,
-                    secrets=job.program.secrets,
-                    mounts=job.program.mounts,
-                    gpu_wait_s=None,
-                    gang=row.gang,
-                    needs=job.terms.needs,
-                    is_durable=True,
-                )
-                if not (job.program.is_warm and await self._start_warm(setup)):
-                    await self.allocation.start(setup, self)
+                await self._start_when_readable()
         except (Error, OSError) as error:
             if self._stop is not None:
                 return self._ended(self._stop.outcome, self._stop.reason)
+            if isinstance(error, HolderAwayError):
+                away = not_answering(error.holders)
+                return self._ended("requeued", f"did not start because its data is away: {away}")
             why = str(error)
             if isinstance(error, Error):
                 why = "; ".join(filter(None, (error.text, error.hint)))
@@ -332,6 +322,50 @@ class JobAttempt(Attempt, Workload):
         finally:
             self._starting = None
         return None
+
+    async def _start_when_readable(self) -> None:
+        """Start the container, and wait as a read does for the holders of its indexes."""
+        program = self._job.program
+        until_s = time.monotonic() + self._parts.config.limits.read_wait_s
+        has_waited = False
+        while True:
+            try:
+                return await self._start_container()
+            except HolderAwayError as error:
+                if not has_waited:
+                    self.say(f"the start waits for its data: {not_answering(error.holders)}")
+                has_waited = True
+                await asyncio.sleep(START_AGAIN_S)
+                # The ranks of a gang meet only once, so they start again together.
+                if self._row.gang is not None or time.monotonic() > until_s:
+                    raise
+            await self.allocation.reset()
+            self._job = self._job._replace(program=program)
+            self._is_preparing = False
+
+    async def _start_container(self) -> None:
+        parts, job = self._parts, self._job
+        earlier = await self._earlier_files()
+        await self._add_resume_args()
+        attachments = parts.allocations.attachments
+        if job.terms.is_as_user and attachments is not None:
+            threads = attachments.directory_threads
+            await wait_mounted([job.program.directory], self.notify, threads)
+        self._lib = Path(os.path.realpath(await parts.wait_lib()))
+        setup = Setup(
+            layers=[*earlier, *job.layers],
+            function=f"job {job.name}",
+            records="always" if is_guest(self._row.host_id) else "large",
+            environment=job.environment,
+            secrets=job.program.secrets,
+            mounts=job.program.mounts,
+            gpu_wait_s=None,
+            gang=self._row.gang,
+            needs=job.terms.needs,
+            is_durable=True,
+        )
+        if not (job.program.is_warm and await self._start_warm(setup)):
+            await self.allocation.start(setup, self)
 
     async def _start_warm(self, setup: Setup) -> bool:
         """Fork the container from a template. False: the log says why not."""

@@ -151,7 +151,7 @@ class Job:
         elif outcome in ("failed", "timed_out", "out_of_memory"):
             failures += 1
             state = "failed" if failures > self.terms.retries else "queued"
-        elif outcome != "preempted" and attempt.stop is None:
+        elif outcome not in ("preempted", "requeued") and attempt.stop is None:
             is_steady = attempt.ended_at_us - attempt.started_at_us >= STEADY_US
             losses = 1 if is_steady else task.losses + 1
             if losses >= LOSSES_MAX:

@@ -44,6 +44,7 @@ class CopyReport(Reply, frozen=True, kw_only=True):
     """Content that exists, with too few copies on holders that answer."""
     lost_blobs: int
     lost_bytes: int
+    """Content that no holder has, although all have answered."""
     moving_bytes: int
     """What the repair has yet to copy, including what only moves to a new owner."""
     copied_bytes: int
@@ -53,3 +54,8 @@ class CopyReport(Reply, frozen=True, kw_only=True):
     hosts: list[HostCopies]
     summary: str
     """All of this in one sentence."""
+    away_holders: list[str] = []
+    """The hosts, disks, bucket or NAS that have not answered."""
+    away_bytes: int = 0
+    away: list[LostObject] = []
+    """The objects with content that only those can have."""

@@ -20,6 +20,7 @@ from __future__ import annotations
 import asyncio
 import builtins
 import contextlib
+import math
 import os
 import threading
 import time
@@ -35,6 +36,7 @@ import msgspec
 from hostd import libc
 from hostd.errors import BlobMissingError, ConnectionError, Error, NotFoundError
 from hostd.fs.chunks import BIG_BLOB_MIN, CHUNK_BYTES, ChunkList
+from hostd.fs.fetching.away import HolderAwayError
 from hostd.fs.fetching.progress import Watchdog, current_watch
 from hostd.fs.sources import BATCH_BLOBS_MAX, Bytes, Sink, announce_size
 from hostd.ids import Digest, HostId, ImageId, is_guest
@@ -47,6 +49,7 @@ if TYPE_CHECKING:
     from hostd.fs import CAS, Fetcher, ImageStore, StoreKeeper
     from hostd.fs.fetching.partial_blob import PartialBlob
     from hostd.peer.peers import Peers
+    from hostd.peer.storage.placement import Placements
 
 log = get_logger(__name__)
 
@@ -63,7 +66,9 @@ KNOWN_BIG_S = 1.0
 """Of big blobs: others may be fetching it too, and have more of it every second."""
 
 RETURN_S = 30.0
-"""A host that has been away for less is expected back: a restart or an upgrade takes seconds."""
+"""A host that fell silent is asked last, and such a guest not at all, for this long."""
+GUEST_RETURN_S = 3600.0
+"""A guest expects a host of the lab back for this long."""
 
 LATEST_S = 1.0
 """For so long a holder is asked for further blobs at once, which saves each a round trip."""
@@ -135,8 +140,11 @@ class BlobServer:
     async def _have(self, _host: HostId, names: Names) -> Holdings:
         digests = names.digests[:BATCH_BLOBS_MAX]
         arriving = {d: part for d in digests if (part := self._fetcher.arriving(d)) is not None}
+        found = self._holdings(digests)
+        if not found.digests and (silent := self._cas.disks.silent()):
+            raise HolderAwayError.of("its store", silent)
         return msgspec.structs.replace(
-            self._holdings(digests), arriving={d: _bits(part) for d, part in arriving.items()}
+            found, arriving={d: _bits(part) for d, part in arriving.items()}
         )
 
     async def _keep(self, _host: HostId, names: Names) -> Holdings:
@@ -210,9 +218,13 @@ def from_guest(host_id: HostId) -> Iterator[None]:
         _guest.reset(token)
 
 
-def sources_of(peers: Peers) -> list[PeerSource]:
+def sources_of(peers: Peers, placements: Placements | None = None) -> list[PeerSource]:
     """Other hosts as sources of blobs, the nearest first."""
-    return [SiteSource(peers), PeerSource(peers)] if peers.is_guest else [PeerSource(peers)]
+    return (
+        [SiteSource(peers), PeerSource(peers)]
+        if peers.is_guest
+        else [PeerSource(peers, placements)]
+    )
 
 
 class PeerSource:
@@ -220,8 +232,10 @@ class PeerSource:
 
     name = "other hosts"
 
-    def __init__(self, peers: Peers) -> None:
+    def __init__(self, peers: Peers, placements: Placements | None = None) -> None:
+        """``placements`` knows the names and the health of the hosts. A guest has none."""
         self._peers = peers
+        self._placements = placements
         self._known: OrderedDict[Digest, _Known] = OrderedDict()
         self._sending: dict[HostId, int] = {}
         """Bytes that each host was sending to others when it was asked last."""
@@ -260,6 +274,7 @@ class PeerSource:
         if length is None:
             announce_size(sink, size)
         holders = self._holders(d, chunk=offset // CHUNK_BYTES if length else None)
+        failed: set[HostId] = set()
         for host_id in holders:
             rest = None if length is None else length - tally.size
             began_s, queued = time.monotonic(), self._asked.get(host_id, 0)
@@ -271,6 +286,7 @@ class PeerSource:
             except (ConnectionError, BlobMissingError) as error:
                 self._known.pop(d, None)
                 if isinstance(error, ConnectionError):
+                    failed.add(host_id)
                     self._silent.add(host_id)
                 log.info("blob not fetched; asking others", host=host_id, blob=d, why=str(error))
             else:
@@ -279,18 +295,17 @@ class PeerSource:
                     self._speeds.note(host_id, size + beside, time.monotonic() - began_s)
                 self._latest = host_id, asyncio.get_running_loop().time() + LATEST_S
                 return
-        raise self._missing(d, asked)
+        self._known.pop(d, None)
+        raise self._missing(f"blob {d}", set(asked) - failed - self._silent)
 
     @contextlib.asynccontextmanager
     async def _transfer(self, host_id: HostId, *, is_last: bool = False) -> AsyncIterator[None]:
-        """Give up on a holder that falls silent; sooner, and as a lost one, if others are left."""
+        """Give up on a holder that falls silent, and sooner if others are left."""
         try:
             async with self._transfers.watch(current_watch().limit_s / (1 if is_last else 2)):
                 yield
         except builtins.TimeoutError:
             self._stalled_until_s[host_id] = time.monotonic() + RETURN_S
-            if is_last:
-                raise
             raise ConnectionError(f"host {host_id} fell silent") from None
 
     def copies(self) -> Sequence[PeerSource]:
@@ -307,8 +322,8 @@ class PeerSource:
         return None
 
     async def _get(self, host_id: HostId, service: str, name: str, limit_s: float) -> bytes | None:
-        """Return a host's answer, which may be large; None if it has none, or falls silent."""
-        with contextlib.suppress(Error, builtins.TimeoutError):
+        """Return a host's answer. It is empty if the host has nothing, and None if it is silent."""
+        try:
             channel = self._peers.open(host_id, service)
             try:
                 channel.send_nowait(name.encode())
@@ -320,25 +335,27 @@ class PeerSource:
                             return message
             finally:
                 channel.reset()
-        return None
+        except (ConnectionError, builtins.TimeoutError):
+            return None
+        except Error:
+            return b""
+        return b""
 
-    def _missing(self, d: Digest, asked: Collection[HostId]) -> BlobMissingError:
-        self._known.pop(d, None)
+    def _missing(self, what: str, answered: Collection[HostId]) -> Error:
+        """Return the error for content that none of the hosts which have answered has."""
         # A host that came back while the others were asked may have it, too.
-        unasked: set[str] = {
-            each for each in self._peers.lab if each in self._silent or each not in asked
-        }
-        unasked.update(self._peers.lately_lost(RETURN_S))
-        if self._peers.is_guest and not self._peers.lab:
-            unasked.add("the lab")
-        if not unasked:
-            return BlobMissingError(f"no other host has blob {d}")
-        return BlobMissingError(
-            f"blob {d} is on no host that answers; {', '.join(sorted(unasked))} did not",
-            hint="hostctl host list shows which hosts are up",
-            blob=d,
-            may_return=True,
+        unasked = set(self._peers.lab).difference(answered)
+        # A guest does not learn that a host was removed from the lab.
+        unasked.update(
+            self._peers.lately_lost(GUEST_RETURN_S if self._peers.is_guest else math.inf)
         )
+        name_of = self._placements.name_of if self._placements is not None else str
+        away = [f"host {name_of(each)}" for each in unasked]
+        if self._peers.is_guest and not self._peers.lab:
+            away = ["the lab"]
+        if away:
+            return HolderAwayError.of(what, away)
+        return BlobMissingError(f"no other host has {what}")
 
     async def _read_from_latest(self, d: Digest, tally: _Tally, senders: set[HostId]) -> bool:
         """Read a blob's beginning from the host that had the last one; whether that was all."""
@@ -454,10 +471,17 @@ class PeerSource:
 
     async def fetch_manifest(self, image: ImageId) -> bytes:
         """Ask all hosts; the first that has it answers."""
-        for host_id in self._hosts():
+        answered = []
+        unwell = self._unwell()
+        for host_id in sorted(self._hosts(), key=unwell.__contains__):
             if text := await self._get(host_id, MANIFEST, image, ASK_TIMEOUT_S):
                 return text
-        raise BlobMissingError(f"no other host has image {image}")
+            if text is not None:
+                answered.append(host_id)
+        raise self._missing(f"image {image}", answered)
+
+    def _unwell(self) -> Collection[HostId]:
+        return self._placements.unwell() if self._placements is not None else ()
 
     # --- who has what ---------------------------------------------------------------------------
 
@@ -476,6 +500,7 @@ class PeerSource:
         damaged = self._damaged.get(d, ())
         now_s = time.monotonic()
         stalled = {each for each, until_s in self._stalled_until_s.items() if until_s > now_s}
+        stalled.update(self._unwell())
         slowness = self._speeds.slowness()
 
         def rank(each: HostId) -> tuple[bool, bool, bool, float]:
@@ -581,9 +606,8 @@ class SiteSource(PeerSource):
         guests = filter(is_guest, self._peers.connected)
         return tuple(each for each in guests if each not in self._silent)
 
-    def _missing(self, d: Digest, asked: Collection[HostId]) -> BlobMissingError:
-        self._known.pop(d, None)
-        return BlobMissingError(f"no host of this site has blob {d}")
+    def _missing(self, what: str, answered: Collection[HostId]) -> Error:
+        return BlobMissingError(f"no host of this site has {what}")
 
 
 @dataclass(frozen=True, slots=True)

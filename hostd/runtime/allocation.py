@@ -260,6 +260,8 @@ class Allocation:
         """Images that are mounted in its container besides its root."""
         self.adding_root = asyncio.Lock()
         self.on_root_added: Callable[[RootFS], None] = lambda _: None
+        self.requeue: Callable[[str, float], None] | None = None
+        """Of a job: stops it for a reason within so many seconds, without using a retry."""
         self.gpu_holds: Sequence[GPUHold] = ()
         """What it does with its GPUs; see ``gpu_guard``."""
         self.unified_bytes = 0
@@ -294,13 +296,13 @@ class Allocation:
 
     def has_broken_mounts(self) -> bool:
         """Return whether its root or one of its volumes has lost hostd-fs for good."""
-        return self._host.fs.faults().is_any_broken(self._root_names())
+        return self._host.fs.faults().is_any_broken(self.root_names())
 
     def has_suspect_mounts(self) -> bool:
         """Return whether one of its reads may have failed because hostd-fs has."""
-        return self._host.fs.faults().is_any_suspect(self._root_names())
+        return self._host.fs.faults().is_any_suspect(self.root_names())
 
-    def _root_names(self) -> list[str]:
+    def root_names(self) -> list[str]:
         """Return the names of its overlays. Each upper lies in a directory of that name."""
         owner = self._host.unclosed.get(self.lender_id, self)
         return [upper.parent.name for upper in self._host.uppers_of(owner)]

@@ -33,6 +33,7 @@ def matches(constraints: Constraints, host: Host) -> bool:
     return (
         constraints.only_host in (None, host.id)
         and host.id not in constraints.unfit
+        and not constraints.data_away
         and (
             not constraints.hosts or host.name in constraints.hosts or host.id in constraints.hosts
         )

@@ -89,6 +89,8 @@ class _Waiter:
 class Allocator:
     """Gives out parts of hosts to all kinds of work."""
 
+    _why_away: Callable[[AllocationRequest], str] | None = None
+
     def __init__(
         self,
         clock: Clock,
@@ -177,6 +179,11 @@ class Allocator:
             self.live_volumes = ties
             self._place_anew()
 
+    def set_data_away(self, why: Callable[[AllocationRequest], str] | None) -> None:
+        """Hold back each request for which ``why`` returns a sentence, or none at all."""
+        self._why_away = why
+        self._place_anew()
+
     def set_cuda_build(self, software: Software, build: Build | None) -> None:
         """Take the CUDA that an image needs."""
         known = self.cuda_fit.builds
@@ -215,6 +222,10 @@ class Allocator:
             self.set_host(host)
 
     def _placed(self, request: AllocationRequest) -> AllocationRequest:
+        why = self._why_away(request) if self._why_away is not None else ""
+        return self._fitted(request.with_data_away("")).with_data_away(why)
+
+    def _fitted(self, request: AllocationRequest) -> AllocationRequest:
         if request.volume_ids:
             request = live_volumes.tied(request, self.live_volumes)
         request = self.cloud.placed(gpu_names.renamed(request, self.rules.gpu_names), self.rules)
@@ -547,6 +558,8 @@ class Allocator:
 
     def _sentence(self, request: AllocationRequest, *, now_us: int) -> reasons.Sentence:
         request = self.queue.get(request.id) or request
+        if request.constraints.data_away:
+            return reasons.Sentence(request.constraints.data_away)
         cloud = self.cloud.sentence(request, self.rules, now_us=now_us)
         reason, hosts = self._plan.reason(request), self._plan.awaiting_data.get(request.id)
         data = ""

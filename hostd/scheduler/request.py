@@ -95,6 +95,8 @@ class Constraints(NamedTuple):
     """Hosts on which the CUDA of its image cannot run. The allocator works them out."""
     directories: tuple[str, ...] = ()
     """The host directories that it mounts. It takes no host on which one of them hangs."""
+    data_away: str = ""
+    """Why no host can read its data at present. The allocator works it out."""
 
 
 class Software(NamedTuple):
@@ -257,6 +259,12 @@ class AllocationRequest:
         keeps_tier = self.tier is Tier.NESTED or self.heirs > 1
         tier, heirs = self.tier if keeps_tier else further, max(self.heirs - 1, 0)
         return replace(self, copies=self.copies - 1, tier=tier, heirs=heirs)
+
+    def with_data_away(self, why: str) -> AllocationRequest:
+        """Return the request with this reason why its data cannot be read, which may be empty."""
+        if why == self.constraints.data_away:
+            return self
+        return replace(self, constraints=self.constraints._replace(data_away=why))
 
     def as_heir(self, copies: int) -> AllocationRequest:
         """The same request, after jobs were preempted for so many more of its copies."""

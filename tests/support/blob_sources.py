@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import math
 
 from blake3 import blake3
@@ -42,4 +43,4 @@ class RangeSource:
                 self.sent += len(piece)
                 sink.write(piece)
         if length is not None and len(data) < length:
-            raise OSError("the range is not satisfiable")
+            raise OSError(errno.ERANGE, "the range is not satisfiable")

@@ -10,6 +10,8 @@ from hostd.clock import SystemClock
 from hostd.config import Config
 from hostd.fs import CAS, Fetcher, ImageStore
 from hostd.fs.cas import Space
+from hostd.model.health import Condition
+from hostd.peer import Cluster
 from hostd.peer.exchange import BlobServer, sources_of
 from hostd.peer.storage.lab_inventory import NeededWithGuesses
 from hostd.peer.storage.layout_updates import update_layout
@@ -62,6 +64,8 @@ def storage_of(
         host_id=own,
         peers=peers,
         hosts=rows or {},
+        conditions={},
+        unwell_hosts=lambda: Cluster.unwell_hosts(cluster),
         is_guest=bool(peers and peers.is_guest),
         is_elected=own == leader,
         wait_leader=lambda: asyncio.sleep(0, leader),
@@ -83,12 +87,15 @@ def storage_of(
 
 
 class StorageHost:
-    def __init__(self, directory, peers, **shared):
+    def __init__(self, directory, peers, external, **shared):
         self.id, self.peers = peers.host_id, peers
         self.cas = CAS(directory / self.id / "cas")
         self.images = ImageStore(self.cas, directory / self.id / "images")
-        self.fetcher = Fetcher(self.cas, sources_of(peers), 60.0)
-        self.storage = storage_of(self.images, self.fetcher, peers=peers, **shared)
+        self.bucket = external and external(self.images)
+        self.fetcher = Fetcher(self.cas, [*sources_of(peers), *filter(None, [self.bucket])], 60.0)
+        self.storage = storage_of(
+            self.images, self.fetcher, peers=peers, external=self.bucket, **shared
+        )
         self.keeper, self.copies = self.storage.keeper, self.storage.copies
         BlobServer(self.cas, self.images, self.fetcher, self.keeper).offer(peers)
         self.set_free(10**9)
@@ -105,12 +112,12 @@ class StorageHost:
 
 
 class StorageLab:
-    def __init__(self, directory, everybody, store):
+    def __init__(self, directory, everybody, store, external):
         self.store, self.named = store, Named()
         ids = [each.host_id for each in everybody]
         self.rows = {each: SimpleNamespace(id=each, name=each, state="active") for each in ids}
         shared = {"named": self.named, "rows": self.rows, "store": store}
-        self.hosts = [StorageHost(directory, peers, **shared) for peers in everybody]
+        self.hosts = [StorageHost(directory, peers, external, **shared) for peers in everybody]
         self.leader = self.hosts[0].storage
 
     async def connect(self, present):
@@ -122,6 +129,11 @@ class StorageLab:
         async with asyncio.timeout(60):
             while any(len(each.peers.lab) != len(present) - 1 for each in present):  # noqa: ASYNC110
                 await asyncio.sleep(0.01)
+
+    def set_unwell(self, *unwell):
+        stalled = (Condition(part="data", path="/data", since_us=1),)
+        for host in self.hosts:
+            host.storage.holders.placements.cluster.conditions = {e.id: stalled for e in unwell}
 
     async def lay_out(self, *, is_counted=True):
         await update_layout(self.store, CLOCK, self.leader.holders, is_counted=is_counted)
@@ -150,11 +162,12 @@ class StorageLab:
 
 
 @asynccontextmanager
-async def storage_lab(directory, count, *, is_counted=True):
+async def storage_lab(directory, count, *, is_counted=True, external=None):
+    """``external`` makes a host's view of the bucket from its images."""
     store = await Store.open(directory / "state.db", clock=CLOCK, ballast_bytes=0)
     try:
         async with hosts(directory, count) as everybody:
-            lab = StorageLab(directory, everybody, store)
+            lab = StorageLab(directory, everybody, store, external)
             await lab.connect(lab.hosts)
             await lab.lay_out(is_counted=is_counted)
             yield lab

@@ -52,15 +52,19 @@ class CopyAlerts:
             return
         report, now_us = await self.reports.report(with_paths=True), self.clock.wall_us()
         texts = {}
-        if report.lacking_blobs or count.external_problem:
+        if count.external_problem or await self.reports.external_problems(count):
+            texts["bucket"] = report.summary
+        elif report.away:
+            texts["away"] = report.summary
+        elif report.lacking_blobs:
             texts["lacking"] = report.summary
         if report.lost:
-            texts[f"lost {report.lost[0].name}"] = (
-                f"no host that answers has {lost_text(report.lost)}"
-            )
+            texts[f"lost {report.lost[0].name}"] = f"no host has {lost_text(report.lost)}"
         self._since_us = {kind: self._since_us.get(kind, now_us) for kind in texts}
         for kind, text in texts.items():
-            wait_s = REBOOT_S if count.conditions.rebooting else LACKING_S * (kind == "lacking")
+            wait_s = 0 if kind.startswith("lost") else LACKING_S
+            if count.conditions.rebooting:
+                wait_s = REBOOT_S
             if now_us >= max(
                 self._since_us[kind] + wait_s * 1e6, self._quiet_until_us.get(kind, 0)
             ):

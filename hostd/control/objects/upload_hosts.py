@@ -168,7 +168,10 @@ class UploadHosts:
                         host, SERVICE, question, Room, timeout_s=limit_s
                     )
 
-        everybody = (self.own, *(peers.lab if peers is not None else ()))
+        everybody = [self.own, *(peers.lab if peers is not None else ())]
+        unwell = self._cluster.unwell_hosts()
+        if self.own not in unwell:  # In a lab that is slow everywhere, any host will do.
+            everybody = [host for host in everybody if host not in unwell]
         await asyncio.gather(*map(ask, everybody if hosts is None else hosts))
         return rooms
 

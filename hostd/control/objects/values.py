@@ -83,7 +83,7 @@ class Uploads:
         """Bring what has arrived on this host to its owners, and record it."""
         blobs = [each.digest for each in uploads]
         is_large = sum(each.size_bytes for each in uploads) > CACHED_BYTES_MAX
-        if await self.copies.secure(blobs=blobs) and is_large:
+        if await self.copies.secure(blobs=blobs, is_new=True) and is_large:
             sender.warn(
                 "some of the upload has too few copies, because hosts are full or away;"
                 " hostctl cluster check shows which"

@@ -66,6 +66,7 @@ SETTINGS = {
         "When a job that is not resumable is spared from preemption. 0 means never."
     ),
     "limits.data_wait_s": Setting("How long a job with GPUs waits for its volumes."),
+    "limits.read_wait_s": Setting("How long running work waits for data whose holder is away."),
     "limits.gpu_idle_s": Setting("When an unused GPU is reported to its holder."),
     "limits.gpu_reclaim_s": Setting("When an unused GPU goes to waiting work. 0 means never."),
     "limits.job_stall_s": Setting("When a job that does nothing is shown as stalled."),

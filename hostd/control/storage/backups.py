@@ -257,7 +257,9 @@ class Backups:
                 finally:
                     items += [backup.summary for backup, _ in (await repository.backups())[0]]
         if made.missing_count:
-            return f"it lacks content that is on no host: {named(made.missing, made.missing_count)}"
+            return (
+                f"it lacks content that no holder gave: {named(made.missing, made.missing_count)}"
+            )
         return "; ".join(outdated)
 
     async def _end(

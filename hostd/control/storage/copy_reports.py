@@ -17,6 +17,7 @@ from hostd.clock import Clock
 from hostd.config import Config
 from hostd.control.storage.lost_files import lost_objects
 from hostd.errors import ConflictError
+from hostd.fs.fetching.away import not_answering
 from hostd.fs.reclaim.partitions import PARTITIONS
 from hostd.model import DoctorCheck
 from hostd.model.copies import CopyReport, HostCopies, LostObject
@@ -58,7 +59,13 @@ class CopyReports:
             if count.total.moves:
                 self.repair.count_soon()
         total, placement = count.total, count.conditions.placement
-        lost = await self._lost(count, is_fresh=is_fresh)
+        objects = await self._lost(count, is_fresh=is_fresh)
+        if not with_paths:
+            objects = [replace(each, paths=[]) for each in objects]
+        # Nothing is called lost while a holder has not answered.
+        away_holders = self.away_holders(count)
+        lost = [] if away_holders else objects
+        away = objects if away_holders else []
         report = CopyReport(
             counted_at_us=self.clock.wall_us() - int((time.monotonic() - count.began_s) * 1e6),
             copies=placement.copies,
@@ -72,8 +79,11 @@ class CopyReports:
             lost_bytes=total.bytes["lost"] if lost else 0,
             moving_bytes=total.bytes["moving"],
             copied_bytes=self.repair.copied_bytes,
-            obstacles=self.repair.obstacles(count),
-            lost=lost if with_paths else [replace(each, paths=[]) for each in lost],
+            obstacles=[*self.repair.obstacles(count), *await self.external_problems(count)],
+            lost=lost,
+            away_holders=away_holders,
+            away_bytes=total.bytes["lost"] if away else 0,
+            away=away,
             hosts=self._hosts(count),
             summary="",
         )
@@ -110,10 +120,35 @@ class CopyReports:
             for host in sorted(placements.members())
         ]
 
-    async def _lost(self, count: Count, *, is_fresh: bool) -> list[LostObject]:
-        lost = {*count.total.lost, *self.inventory.unreadable - self.inventory.unfetched.keys()}
+    def away_holders(self, count: Count) -> list[str]:
+        """Return the names of the holders that have not answered a count."""
+        placements = self.holders.placements
+        found = [f"host {placements.name_of(host)}" for host in count.away]
+        if count.external_problem and placements.external is not None:
+            found.append(placements.external.name)
+        return sorted([*found, *count.silent_disks])
+
+    async def external_problems(self, count: Count) -> list[str]:
+        """Return a sentence for each host that cannot use a bucket which the leader has listed."""
+        placements = self.holders.placements
+        if placements.external is None or count.external_problem:
+            return []
+        views = await self.store.external_store.views()
+        return [
+            f"host {placements.name_of(host)} cannot use {view.address}: {view.problem}"
+            for host in sorted(placements.present())
+            if (view := views.get(host)) is not None and view.problem
+        ]
+
+    async def unreadable(self, count: Count) -> set[str]:
+        """Return the blobs and images that none of the holders which have answered has."""
+        names = {*count.total.lost, *self.inventory.unreadable - self.inventory.unfetched.keys()}
         if directory := self.config.fs.source_dir:
-            lost = await asyncio.to_thread(_not_in, directory, lost)
+            return await asyncio.to_thread(_not_in, directory, names)
+        return names
+
+    async def _lost(self, count: Count, *, is_fresh: bool) -> list[LostObject]:
+        lost = await self.unreadable(count)
         async with self._lock:
             if lost and (is_fresh or self._named[0] != lost):
                 holders, images = await self.store.holders.all(), self.holders.here.local.images
@@ -132,10 +167,10 @@ class CopyReports:
         else:
             spare = report.copies - 1
             text = f"{size} have {report.copies} copies, so any {spare} of the hosts may fail"
-        if report.lost:
+        if unreadable := report.lost or report.away:
             rest = f"; {text}" if report.lacking_blobs else ""
-            objects = named([each.name for each in report.lost[:3]], len(report.lost))
-            text = f"no host that answers has some content of {objects}{rest}"
+            objects = named([each.name for each in unreadable[:3]], len(unreadable))
+            text = f"some content of {objects} is {'lost' if report.lost else 'away'}{rest}"
         if report.moving_bytes:
             done, left = size_text(report.copied_bytes), size_text(report.moving_bytes)
             text += f"; the repair has copied {done}, and {left} are left"
@@ -149,9 +184,18 @@ class CopyReports:
             content = DoctorCheck(
                 id="content",
                 status="fail",
-                found=f"on no host{' that answers' if away else ''}: {lost_text(report.lost)}",
+                found=f"on no host: {lost_text(report.lost)}",
                 why="reading them fails, and no backup is whole",
-                fix=f"start {', '.join(away)}; else {_FIX}" if away else _FIX,
+                fix=_FIX,
+            )
+        elif report.away:
+            fix = f"bring back {', '.join(report.away_holders)}"
+            content = DoctorCheck(
+                id="content",
+                status="fail",
+                found=f"away while {not_answering(report.away_holders)}: {lost_text(report.away)}",
+                why="work that needs it waits, and downloads fail",
+                fix=f"{fix}, or remove a dead host: hostctl host remove" if away else fix,
             )
         elif unfetched := self.inventory.unfetched:
             content = DoctorCheck(
@@ -166,6 +210,8 @@ class CopyReports:
             fix = "wait for the repair; if hosts have no room, free space or add a host"
             if away:
                 fix = f"start {', '.join(away)}, or remove a dead host: hostctl host remove"
+            elif report.away_holders:
+                fix = f"bring back {', '.join(report.away_holders)}"
             why = f"content is lost if {report.hosts_may_fail + 1} more of the disks fail"
             copies = replace(copies, status="fail", why=why, fix=fix)
         elif report.lost or report.obstacles:

@@ -196,7 +196,8 @@ def _copies(report: CopyReport) -> Iterator[Metric]:
     for name, text, figure in (
         ("bytes", "Distinct content that the lab needs.", report.bytes),
         ("lacking_bytes", "Content with too few copies.", report.lacking_bytes),
-        ("lost_bytes", "Content that no holder which answers has.", report.lost_bytes),
+        ("away_bytes", "Content that only holders which are away can have.", report.away_bytes),
+        ("lost_bytes", "Content that no holder has.", report.lost_bytes),
         ("lost_objects", "Volumes, jobs and the like with such content.", len(report.lost)),
         ("repair_left_bytes", "Content that the repair has yet to copy.", report.moving_bytes),
         ("repair_copied_bytes", "Content that the present repair has copied.", report.copied_bytes),
@@ -204,3 +205,5 @@ def _copies(report: CopyReport) -> Iterator[Metric]:
         ("counted_timestamp_seconds", "Time of the last count.", report.counted_at_us / 1e6),
     ):
         yield _one(f"content_{name}", text, figure)
+    text = "Hosts, disks and buckets that have not answered the last count."
+    yield _family("content_holder_away", text, "holder", [(e, 1) for e in report.away_holders])

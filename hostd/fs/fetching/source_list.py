@@ -5,12 +5,14 @@ from __future__ import annotations
 import asyncio
 import builtins
 import contextlib
+import errno
 import time
 from collections import defaultdict
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from typing import Final, TypeVar
 
-from hostd.errors import BlobCorruptError, BlobError, BlobMissingError, Error, TimeoutError
+from hostd.errors import BlobCorruptError, BlobError, BlobMissingError, Error
+from hostd.fs.fetching.away import HolderAwayError
 from hostd.fs.fetching.progress import Watch, Watchdog, current_watch
 from hostd.fs.sources import BlobSource, Bytes, HasCopies, Sink, may_return
 from hostd.ids import Digest
@@ -19,7 +21,7 @@ from hostd.log import get_logger
 log = get_logger(__name__)
 
 PARALLEL_MAX: Final = 64
-"""Requests under way at once; 64 overlapping 300 ms requests took 0.96 s (measured)."""
+"""Requests to one source at once; 64 overlapping 300 ms requests took 0.96 s (measured)."""
 DEMERIT_S: Final = 30.0
 """A source that failed is asked last for this long."""
 
@@ -33,7 +35,9 @@ class SourceList:
         self.sources = tuple(sources)
         self.timeout_s = timeout_s
         self._failed_at_s: dict[str, float] = {}
-        self._slots = asyncio.Semaphore(PARALLEL_MAX)
+        self.unasked: Callable[[], list[str]] = list
+        """Returns the names of holders that no source stands for at present."""
+        self._slots = defaultdict[str, asyncio.Semaphore](lambda: asyncio.Semaphore(PARALLEL_MAX))
         self._watchdogs = defaultdict[str, Watchdog](Watchdog)
 
     def ordered(self) -> list[BlobSource]:
@@ -49,7 +53,7 @@ class SourceList:
     @contextlib.asynccontextmanager
     async def request(self, source: BlobSource, limit_s: float) -> AsyncIterator[Watch]:
         """Wait for a free slot, then watch the progress of one request."""
-        async with self._slots, self._watchdogs[source.name].watch(limit_s) as watch:
+        async with self._slots[source.name], self._watchdogs[source.name].watch(limit_s) as watch:
             yield watch
             watch.note()
 
@@ -61,9 +65,11 @@ class SourceList:
         Raises:
             BlobMissingError: ``missing``, if no source has it.
             BlobCorruptError: those that have it delivered other bytes.
-            TimeoutError: a source that may have it fell silent.
+            HolderAwayError: a holder that may have it is absent, has failed or fell silent.
         """
         failure: Error = missing
+        away = self.unasked()
+        detail = ""
         sources, left_s = self.ordered(), self.timeout_s
         for number, source in enumerate(sources):
             limit_s = left_s / (len(sources) - number)
@@ -72,19 +78,26 @@ class SourceList:
                     answer = await ask(source)
             except BlobMissingError as error:
                 failure = error if may_return(error) else failure
+            except HolderAwayError as error:
+                away += error.holders
             except builtins.TimeoutError as error:
                 self.blame(source, error)
                 left_s -= limit_s
-                failure = TimeoutError(
-                    f"{what} was not fetched: nothing came from {source.name} for {limit_s:.3g} s",
-                    hint="check the network and the holder's disk, or raise fs.fetch_timeout_s",
-                )
-            except (BlobError, OSError) as error:
+                away.append(source.name)
+                detail = f"nothing came for {limit_s:.3g} s"
+            except BlobError as error:
                 self.blame(source, error)
                 failure = error if isinstance(error, BlobCorruptError) else failure
+            except OSError as error:
+                self.blame(source, error)
+                if error.errno != errno.ERANGE:  # That is an answer: its copy is too short.
+                    away.append(source.name)
+                    detail = error.strerror or str(error)
             else:
                 log.debug("source answered", source=source.name, about=what)
                 return answer
+        if away:
+            raise HolderAwayError.of(what, away, detail)
         raise failure
 
     async def ask_for_bytes(

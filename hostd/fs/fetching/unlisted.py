@@ -17,10 +17,11 @@ from typing import Final
 
 from blake3 import blake3
 
-from hostd.errors import BlobCorruptError, BlobError, TimeoutError
+from hostd.errors import BlobCorruptError, BlobError
 from hostd.fs.cas import CAS
 from hostd.fs.chunks import CHUNK_BYTES, ChunkList, ChunkStore, hash_of_zeros
 from hostd.fs.durable import storage_errors
+from hostd.fs.fetching.away import HolderAwayError
 from hostd.fs.fetching.buffers import Buffer
 from hostd.fs.fetching.source_list import SourceList
 from hostd.fs.fetching.threads import run_to_end
@@ -160,7 +161,7 @@ class UnlistedBlob:
         except BlobCorruptError:
             for source in self._sources.ordered():
                 for copy in source.copies() if isinstance(source, HasCopies) else [source]:
-                    with contextlib.suppress(BlobError, TimeoutError):
+                    with contextlib.suppress(BlobError, HolderAwayError):
                         return await attempt(SourceList([copy], self._sources.timeout_s))
             raise
 

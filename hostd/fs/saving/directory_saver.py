@@ -9,6 +9,7 @@ from pathlib import Path
 import msgspec
 
 from hostd.errors import BlobCorruptError, BlobMissingError, NotFoundError
+from hostd.fs.fetching.away import HolderAwayError
 from hostd.fs.image import ImageStore
 from hostd.fs.patching import change_of, save_patched, save_plain, view_of
 from hostd.fs.saving.journal import Journal
@@ -73,8 +74,8 @@ class DirectorySaver:
         """
         try:
             return self._save(checks_content=checks_content, is_awaited=is_awaited)
-        except (NotFoundError, BlobMissingError, BlobCorruptError) as error:
-            log.warning("a directory is saved anew, as its last copy is damaged", why=str(error))
+        except (NotFoundError, BlobMissingError, BlobCorruptError, HolderAwayError) as error:
+            log.warning("a directory is saved anew, as its last copy is unreadable", why=str(error))
             self._saved = self.reader.cache = None
             return self._save(checks_content=False, is_awaited=is_awaited)
 

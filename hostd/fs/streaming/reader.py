@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-import math
 import os
+import time
 from collections.abc import AsyncGenerator, Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import aclosing, suppress
@@ -16,10 +16,12 @@ from blake3 import blake3
 from hostd.errors import BlobError, BlobMissingError
 from hostd.fs.cas import CAS
 from hostd.fs.chunks import BIG_BLOB_MIN
-from hostd.fs.fetch import ASK_AGAIN_S, Fetcher
+from hostd.fs.fetch import Fetcher
+from hostd.fs.fetching.away import HolderAwayError
+from hostd.fs.fetching.waiting_reads import ASK_AGAIN_S
 from hostd.fs.fetching.window import in_order
 from hostd.fs.pieces import pieces_of
-from hostd.fs.sources import BATCH_BLOBS_MAX, may_return
+from hostd.fs.sources import BATCH_BLOBS_MAX
 from hostd.fs.tree import Node
 from hostd.ids import Digest, hex_of
 
@@ -29,6 +31,10 @@ GROUP_BYTES, GROUP_FILES = 2 << 20, 256
 BATCHES_AT_ONCE: Final = 4
 THREADS: Final = 8
 """The reader has its own, because all threads of the loop may be waiting for it."""
+LAST_TRY_S: Final = 10.0
+"""After a source has failed a batch, each blob gets at least this time to come from another."""
+FAILED_S: Final = 3.0
+"""A client whose download broke off asks again within this time, and is not kept waiting twice."""
 
 T = TypeVar("T")
 
@@ -60,6 +66,7 @@ class ContentReader:
         self.cas = cas
         self.fetcher = fetcher
         self._threads = ThreadPoolExecutor(THREADS, "hostd-stream")
+        self._failed: dict[Digest, tuple[float, HolderAwayError]] = {}
 
     async def size_of(self, blob: Digest) -> int:
         """Return the size of a blob that no index describes."""
@@ -90,16 +97,45 @@ class ContentReader:
         """Return whole blobs. With ``may_lack``, leave out those that no batch has brought."""
         found = await self._in_thread(partial(self._read_here, sizes))
         absent = [blob for blob in sizes if blob not in found]
+        if not may_lack:
+            self._raise_recent_failure(absent)
+        until_s = time.monotonic() + self.fetcher.timeout_s
+        away: set[str] = set()
         batches = list(groups(absent, sizes.__getitem__, BATCH_BLOBS_MAX))
-        answers = in_order(lambda n: self._batch(batches[n]), range(len(batches)), BATCHES_AT_ONCE)
+        answers = in_order(
+            lambda n: self._batch(batches[n], away), range(len(batches)), BATCHES_AT_ONCE
+        )
         async with aclosing(answers):
             async for answer in answers:
                 found |= answer
         for blob in absent:
             if blob not in found and not may_lack:
-                parts = self._range(blob, sizes[blob], 0, sizes[blob])
-                found[blob] = b"".join([part async for part in parts])
+                found[blob] = await self._single(blob, sizes[blob], away, until_s)
         return found
+
+    async def _single(self, blob: Digest, size: int, away: set[str], until_s: float) -> bytes:
+        """Read a blob that no batch has brought. The wait for sources that failed there counts."""
+        limit_s = max(until_s - time.monotonic(), LAST_TRY_S) if away else None
+        try:
+            async with asyncio.timeout(limit_s):
+                return b"".join([part async for part in self._range(blob, size, 0, size)])
+        except TimeoutError:
+            if not away:
+                raise
+            error = HolderAwayError.of(f"blob {blob}", away)
+            self._note_failure(blob, error)
+            raise error from None
+
+    def _note_failure(self, blob: Digest, error: HolderAwayError) -> None:
+        now_s = time.monotonic()
+        self._failed = {name: each for name, each in self._failed.items() if each[0] > now_s}
+        self._failed[blob] = now_s + FAILED_S, error
+
+    def _raise_recent_failure(self, blobs: Iterable[Digest]) -> None:
+        for blob in self._failed.keys() & blobs:
+            until_s, error = self._failed[blob]
+            if time.monotonic() < until_s:
+                raise error
 
     async def check(self, sizes: Mapping[Digest, int]) -> None:
         """Raise unless each blob is here or another holder serves it."""
@@ -111,24 +147,26 @@ class ContentReader:
                 await anext(parts)
 
     async def _range(self, blob: Digest, size: int, at: int, end: int) -> AsyncGenerator[bytes]:
-        """Yield a part of a blob, and wait for a holder that is expected back."""
+        """Yield a part of a blob, and wait briefly for a holder that is away."""
         if size < BIG_BLOB_MIN and self.cas.has(blob):
             with suppress(BlobError):  # The copy was damaged, or has just been dropped.
                 yield await self._in_thread(partial(self._read_range_here, blob, at, end))
                 return
-        clock, until_s = asyncio.get_running_loop().time, math.inf
+        self._raise_recent_failure([blob])
+        progress_s = time.monotonic()
         while True:
             try:
                 async with aclosing(self.fetcher.stream(blob, size, at, end)) as parts:
                     async for part in parts:
                         yield part[: end - at]
-                        at, until_s = at + len(part), math.inf
+                        at += len(part)
+                        progress_s = time.monotonic()
                         if at >= end:
                             break
                 return
-            except BlobMissingError as error:
-                until_s = min(until_s, clock() + self.fetcher.timeout_s)
-                if not may_return(error) or clock() > until_s:
+            except HolderAwayError as error:
+                if time.monotonic() - progress_s > self.fetcher.timeout_s:
+                    self._note_failure(blob, error)
                     raise
             await asyncio.sleep(ASK_AGAIN_S)
 
@@ -143,7 +181,8 @@ class ContentReader:
                 found[blob] = self.cas.read(blob)
         return found
 
-    async def _batch(self, blobs: Sequence[Digest]) -> dict[Digest, bytes]:
+    async def _batch(self, blobs: Sequence[Digest], away: set[str]) -> dict[Digest, bytes]:
+        """Return the blobs that came, and add the sources that have failed to ``away``."""
         found: dict[Digest, bytes] = {}
         sources = self.fetcher.source_list
         for source in sources.ordered():
@@ -155,6 +194,7 @@ class ContentReader:
                     await source.fetch_batch(wanted, delivered.__setitem__)
             except (BlobError, OSError) as error:
                 sources.blame(source, error)
+                away.add(source.name)
             found |= await self._in_thread(partial(_whole, delivered))
         return found
 

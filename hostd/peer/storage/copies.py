@@ -12,7 +12,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import time
-from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Mapping
 from typing import TYPE_CHECKING, Final
 
@@ -21,16 +20,16 @@ from hostd.fs.arrival import have_index
 from hostd.fs.garbage import Needed
 from hostd.fs.reclaim.collector import NAMING_S
 from hostd.fs.reclaim.image_parts import Difference, difference
-from hostd.fs.reclaim.partitions import partition_of
 from hostd.fs.reclaim.rules import REPLACED_BYTES_MIN
 from hostd.ids import Digest, HostId, ImageId, is_guest
 from hostd.log import get_logger
 from hostd.peer.exchange import from_guest
 from hostd.peer.storage import messages
-from hostd.peer.storage.holders import Holders, ask_all
-from hostd.peer.storage.layout import next_holders
-from hostd.peer.storage.messages import Content, Names, Nothing, Order, Taken, batches
+from hostd.peer.storage.external import FOR_NAMING_S
+from hostd.peer.storage.holders import Holders
+from hostd.peer.storage.messages import Content, Names, Nothing, Order, batches
 from hostd.peer.storage.placement import Placement
+from hostd.peer.storage.placing import Placing
 
 if TYPE_CHECKING:
     from hostd.fs import Fetcher
@@ -65,12 +64,14 @@ class Copies:
         blobs: Collection[Digest] = (),
         after: ImageId | None = None,
         writer: str = "",
+        is_new: bool = False,
     ) -> list[Error]:
         """Return when the owners have this content, which may lie on any host.
 
         Args:
             after: an image that the state names. What the images share with it is not checked.
             writer: who replaces ``after``, one save at a time. What it drops may go soon.
+            is_new: the lab has just been searched for these blobs in vain.
 
         Returns:
             Why some of it has too few copies. The leader has been told.
@@ -93,7 +94,7 @@ class Copies:
             replaced += (name for name, size in removed.items() if size >= REPLACED_BYTES_MIN)
         if placements.has_older_hosts:
             return await self._secure_among_older(Content([*images], [*blobs]), sizes)
-        errors = await self._place_all(sizes, writer, is_alone=is_alone)
+        errors = await self._place_all(sizes, writer, is_alone=is_alone, is_new=is_new)
         if writer and (replaced := [name for name in replaced if name not in sizes]):
             await self._holders.tell_replaced(Names(replaced, writer))
         if not errors and after is None and not writer:
@@ -130,7 +131,7 @@ class Copies:
         return await asyncio.to_thread(difference, self._images, image, None)
 
     async def _place_all(
-        self, sizes: dict[str, int], writer: str, *, is_alone: bool
+        self, sizes: dict[str, int], writer: str, *, is_alone: bool, is_new: bool
     ) -> list[Error]:
         clock, reasons = asyncio.get_running_loop().time, set[str]()
         for _ in range(2):
@@ -138,7 +139,8 @@ class Copies:
             for batch in batches(sizes, BATCH_BYTES_MAX):
                 self._holders.here.hold(batch, writer)
                 if not is_alone:
-                    reasons |= await self._place(await self._placements.current(), batch, writer)
+                    placement = await self._placements.current()
+                    reasons |= await self._place(placement, batch, writer, is_new=is_new)
             if reasons or clock() - began_s < CONFIRM_AGAIN_S:
                 break
         return self._report(reasons)
@@ -156,42 +158,24 @@ class Copies:
         writer: str,
         *,
         avoided: Collection[HostId] = (),
+        is_new: bool = False,
     ) -> set[str]:
         """Order copies until each name has enough or no host is left; return why some lack any."""
-        exported, failures = await self._export(sizes)
+        exported, failures = await self._export(sizes, is_new=is_new)
         wanted = {e: placement.copies - placement.external_copies * (e in exported) for e in sizes}
-        absent = placement.capacities.keys() - self._placements.present()
-        holders = {name: set[HostId]() for name in sizes}
-        unable = {name: {*absent, *avoided} for name in sizes}
-        reasons = {f"host {self._placements.name_of(host)} is away" for host in absent}
-        orders: dict[HostId, dict[str, int]] = defaultdict(dict)
+        placing = Placing(self._holders, placement, Order(dict(sizes), writer), wanted)
+        return failures | await placing.run(avoided)
 
-        async def send(host: HostId) -> Taken:
-            return await self._holders.order(host, Order(orders[host], writer))
-
-        while True:
-            orders.clear()
-            for name, size in sizes.items():
-                order = placement.order(partition_of(name))
-                for host in next_holders(order, holders[name], unable[name], wanted[name]):
-                    orders[host][name] = size
-            if not orders:
-                break
-            for host, taken in (await ask_all(orders, send)).items():
-                failed = {*taken.without_room, *taken.missing}
-                for name in orders[host]:
-                    (unable if name in failed else holders)[name].add(host)
-                if failed:
-                    reasons.add(f"host {self._placements.name_of(host)} took no copy: {taken.why}")
-        is_short = any(len(holders[name]) < wanted[name] for name in sizes)
-        return failures | reasons if is_short else failures
-
-    async def _export(self, sizes: Mapping[str, int]) -> tuple[set[str], set[str]]:
+    async def _export(
+        self, sizes: Mapping[str, int], *, is_new: bool = False
+    ) -> tuple[set[str], set[str]]:
         """Return what an external store that counts has taken, and why it has not taken all."""
         external = self._placements.external
         if external is None or external.role == "extra":  # The repair fills an extra one.
             return set(), set()
-        taken = await self._holders.here.export(sizes)
+        known = external.confirmed_lately(sizes.keys(), FOR_NAMING_S)
+        rest = {name: size for name, size in sizes.items() if name not in known}
+        taken = await self._holders.here.export(rest, is_new=is_new)
         failures = {f"{external.name} took no copy: {taken.why}"} if taken.why else set()
         return sizes.keys() - {*taken.without_room, *taken.missing}, failures
 
@@ -205,7 +189,8 @@ class Copies:
         """Let the hosts that follow this one have it, so that it is always the same ones."""
         own, reasons = self._holders.host_id, set()
         others = (self._placements.present() & self._placements.staying()) - {own}
-        for host in sorted(others, key=lambda each: (each < own, each)):
+        unwell = self._placements.unwell()
+        for host in sorted(others, key=lambda each: (each in unwell, each < own, each)):
             try:
                 if copies > 0:
                     await self._holders.bring_whole(host, content)
@@ -228,7 +213,7 @@ class Copies:
         for batch in batches(new, self._local.working_bytes()):
             with from_guest(guest):
                 await self._holders.here.fetch(batch)
-            await self._local.in_thread(self._local.make_durable, batch)
+            await self._local.in_sync_thread(self._local.make_durable, batch)
             await self.secure(blobs=[Digest(name) for name in batch])
         await asyncio.to_thread(self._cas.sync)
         await self.secure(images=[image])

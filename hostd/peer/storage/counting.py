@@ -45,6 +45,8 @@ class Count:
     """The images that were counted."""
     total: Tally = field(default_factory=Tally)
     external_problem: str = ""
+    silent_disks: list[str] = field(default_factory=list)
+    """The names of the added disks that did not answer."""
     took_s: float = 0.0
 
 
@@ -66,14 +68,19 @@ class CopyCounter:
         self._refusals[host] = time.monotonic() + FULL_S, min(size, self.full().get(host, size))
 
     def full(self) -> dict[HostId, int]:
-        """Return the hosts that have refused a blob lately, each with the smallest size."""
+        """Return the hosts that have refused a blob lately, each with the smallest size.
+
+        An unwell host counts as one that takes nothing.
+        """
         now_s = time.monotonic()
-        return {host: size for host, (until_s, size) in self._refusals.items() if until_s > now_s}
+        full = {host: size for host, (until_s, size) in self._refusals.items() if until_s > now_s}
+        return full | dict.fromkeys(self._placements.unwell(), 0)
 
     def rebooting(self) -> frozenset[HostId]:
-        """Return the hosts that have not been away for long."""
+        """Return the hosts that have not been away, or unwell, for long."""
         peers = self._placements.cluster.peers
-        return frozenset(peers.lately_lost(REBOOT_S) if peers is not None else ())
+        unwell = (host for host, seconds in self._placements.unwell().items() if seconds < REBOOT_S)
+        return frozenset(peers.lately_lost(REBOOT_S) if peers is not None else ()).union(unwell)
 
     def has_enough_copies(self, image: ImageId) -> bool:
         """Return whether an image is named, and the last count found nothing lacking."""
@@ -115,6 +122,13 @@ class CopyCounter:
         count = Count(
             began_s=began_s, conditions=conditions, away=away, images=self._inventory.named
         )
+        for host, summary in summaries.items():
+            for path in summary.silent_disks if summary is not None else ():
+                count.silent_disks.append(f"disk {path} of host {placements.name_of(host)}")
+        if placements.external is not None and placements.external.refusal:
+            count.external_problem = (
+                f"{placements.external.name} is away: {placements.external.refusal}"
+            )
         changed = await self._in_thread(self._changed, summaries, conditions)
         while changed:
             needed = await self._in_thread(self._read_some, changed, conditions)
@@ -131,7 +145,8 @@ class CopyCounter:
     ) -> dict[int, object]:
         """Return the partitions to count again, each with what its result depends on."""
         inventory, changed = self._inventory, dict[int, object]()
-        external = self._placements.external and self._external_listed_s
+        store = self._placements.external
+        external = store and (self._external_listed_s, bool(store.refusal))
         for number in range(PARTITIONS):
             versions = {h: e.versions[number] if e else object() for h, e in summaries.items()}
             needed = inventory.blobs.summary(number), inventory.manifests[number]
@@ -190,5 +205,5 @@ class CopyCounter:
         try:
             return set[str]().union(*await asyncio.gather(*map(external.listing, partitions)))
         except (Error, OSError) as error:
-            count.external_problem = f"{external.name} cannot be listed: {error}"
+            count.external_problem = f"{external.name} is away: {error.__cause__ or error}"
             return None

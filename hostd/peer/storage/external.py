@@ -3,11 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Collection
-from typing import Literal, Protocol
+from typing import Final, Literal, Protocol
 
 Role = Literal["extra", "replica", "owner"]
 """``extra`` gets all content in the background, and does not count. ``replica`` is one of the
 ``peer.replicas`` copies. ``owner`` has the only copy that is needed, and hosts are caches."""
+FOR_NAMING_S: Final = 1800.0
+"""A writer relies on a confirmation of this age. Garbage stays readable for four times as long."""
+FOR_DROPPING_S: Final = 60.0
+"""A host drops its own copy of what it has stored there, or found there, within this time."""
 
 
 class ExternalStore(Protocol):
@@ -20,11 +24,18 @@ class ExternalStore(Protocol):
     name: str
     """What messages call it."""
     role: Role
+    refusal: str
+    """Why it cannot be used at present, or an empty string."""
 
-    async def confirm(self, names: Collection[str]) -> set[str]:
+    def confirmed_lately(self, names: Collection[str], within_s: float) -> set[str]:
+        """Return those that this host has saved or confirmed within this time. Asks nobody."""
+        ...
+
+    async def confirm(self, names: Collection[str], *, with_trash: bool = True) -> set[str]:
         """Return those that are there at this moment and will not be collected for an hour.
 
         The caller acknowledges a write, or drops its own copy, because of the answer.
+        Without the trash, an absent name costs one request less.
         """
         ...
 

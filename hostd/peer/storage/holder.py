@@ -21,6 +21,7 @@ from hostd.errors import (
     StorageFullError,
 )
 from hostd.fs.arrival import have_index
+from hostd.fs.fetching.away import HolderAwayError
 from hostd.fs.reclaim.eviction import Pressure
 from hostd.fs.reclaim.local_store import LocalStore, settled
 from hostd.fs.reclaim.partitions import PARTITIONS, is_image, paced, partition_of
@@ -49,6 +50,8 @@ if TYPE_CHECKING:
 log = get_logger(__name__)
 
 PROGRESS_EVERY_S: Final = 5.0
+RESENT_BYTES_MAX: Final = 1 << 20
+"""Now and then sending a blob of this size twice costs less than a request for every blob."""
 MEASURE_EVERY_S: Final = scaled(900.0)
 """Measuring the capacity looks at every file of the partitions that have changed."""
 
@@ -125,7 +128,8 @@ class Holder:
                 unfit = {e for e in arrived if not sizes[e] and local.rules.is_borrowed(e)}
                 arrived, refused = arrived - unfit, refused | unfit
             here |= await local.in_thread(local.keep, arrived)
-        await local.in_thread(local.make_durable, here & absent.keys() if is_writer else here)
+        if unsynced := here & absent.keys() if is_writer else here:
+            await local.in_sync_thread(local.make_durable, unsynced)
         why = why or ("it has no room" if refused - here else "")
         return Taken(list(refused - here), list(accepted - here - refused), why)
 
@@ -181,10 +185,12 @@ class Holder:
         Raises:
             Error: why the first one could not be had.
         """
-        with contextlib.suppress(BlobError):
+        with contextlib.suppress(BlobError, HolderAwayError):
             await self._fetcher.fetch_all({Digest(e): size for e, size in sizes.items() if size})
-        failure = None
+        failure: Error | None = None
+        wasted_s = 0.0
         for name in await self.local.in_thread(lambda: [e for e in sizes if not self.local.has(e)]):
+            began_s = time.monotonic()
             try:
                 if is_image(name):
                     text = await self._fetcher.fetch_manifest(ImageId(name))
@@ -193,20 +199,29 @@ class Holder:
                     await self._fetcher.fetch(Digest(name))
             except BlobError as error:
                 failure = failure or error
+            except HolderAwayError as error:
+                failure = failure or error
+                wasted_s += time.monotonic() - began_s
+                if wasted_s > self._fetcher.timeout_s:  # Each of the rest would wait as long.
+                    break
         if failure is not None:
             raise failure
 
-    async def export(self, sizes: Mapping[str, int]) -> Taken:
-        """Put what the external store lacks of these into it."""
+    async def export(self, sizes: Mapping[str, int], *, is_new: bool = False) -> Taken:
+        """Put what the external store lacks into it. New small blobs are sent without asking."""
         rest = dict(sizes)
         self._exports += 1
         try:
             if self._external is None:
                 raise ConflictError("this host's settings name no bucket or directory")
-            for name in await self._external.confirm(sizes.keys()):
+            small = {name for name, size in sizes.items() if 0 < size <= RESENT_BYTES_MAX}
+            there = await self._external.confirm(sizes.keys() - small)
+            if not is_new:
+                there |= await self._external.confirm(small, with_trash=False)
+            for name in there:
                 del rest[name]
             for batch in messages.batches(dict(rest), self.local.working_bytes()):
-                with contextlib.suppress(BlobError):
+                with contextlib.suppress(BlobError, HolderAwayError):
                     await self.fetch(batch)
                 here = (await self.find(Names(list(batch)))).names
                 await self._external.save(here)
@@ -222,13 +237,13 @@ class Holder:
         """Have whole images, as hosts of earlier releases ask. Return what could be had."""
         got = Content([], [])
         for image in wanted.images:
-            with contextlib.suppress(BlobMissingError, NotFoundError):
+            with contextlib.suppress(BlobMissingError, HolderAwayError, NotFoundError):
                 await have_index(self._images, self._fetcher, image)
                 sizes = await asyncio.to_thread(self._images.blob_sizes, image)
                 await self._fetcher.fetch_all(sizes)
                 got.images.append(image)
         for name in wanted.blobs:
-            with contextlib.suppress(BlobMissingError):
+            with contextlib.suppress(BlobMissingError, HolderAwayError):
                 await self._fetcher.fetch(name)
                 got.blobs.append(name)
         await asyncio.to_thread(self._cas.sync)
@@ -238,11 +253,12 @@ class Holder:
 
     async def confirm(self, asked: Names) -> Names:
         """Return the copies on which the asker may rely when it drops its own."""
-        return Names(list(await self.local.in_thread(self.local.confirm, asked.names)))
+        return Names(list(await self.local.in_sync_thread(self.local.confirm, asked.names)))
 
     async def find(self, asked: Names) -> Names:
         """Return those that are here."""
-        return Names(await self.local.in_thread(list, filter(self.local.has, asked.names)))
+        names: list[str] = await self.local.in_thread(list, filter(self.local.has, asked.names))
+        return Names(names, is_partial=bool(self._cas.disks.silent()))
 
     async def in_use(self, asked: Names) -> Names:
         """Return those that this host's own work needs, whether it has a copy or not."""
@@ -262,7 +278,9 @@ class Holder:
         def read() -> Summary:
             manifests = self._manifests_by_partition()
             versions = [hash((self.local.version(n), *manifests[n])) for n in range(PARTITIONS)]
-            return Summary(self._capacity_bytes(), self._set_bytes >= 0, versions)
+            return Summary(
+                self._capacity_bytes(), self._set_bytes >= 0, versions, self._cas.disks.silent()
+            )
 
         return await self.local.in_thread(read)
 

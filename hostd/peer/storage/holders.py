@@ -17,6 +17,7 @@ from hostd.fs.sources import BATCH_BLOBS_MAX
 from hostd.ids import Digest, HostId
 from hostd.peer import exchange
 from hostd.peer.storage import messages
+from hostd.peer.storage.external import FOR_NAMING_S
 from hostd.peer.storage.holder import Holder
 from hostd.peer.storage.messages import (
     Content,
@@ -34,10 +35,12 @@ from hostd.store.files.storage_layout import SCHEMA
 if TYPE_CHECKING:
     from hostd.peer.peers import Peers
 
-ANSWER_S: Final = 60.0
+ANSWER_S: Final = 180.0
 """A host may need its disk to answer. One that is gone is noticed within seconds."""
 SILENCE_S: Final = 180.0
 """An order fails when its host reports no progress for so long; it may wait for room meanwhile."""
+HEALTH_EVERY_S: Final = 0.5
+"""Whoever waits for a host checks this often whether it is unwell."""
 BRING_S: Final = 3600.0
 """Hosts of earlier releases report no progress."""
 Q = TypeVar("Q", bound=msgspec.Struct)
@@ -77,7 +80,33 @@ class Holders:
     ) -> R:
         if host == self.host_id:
             return await own(asked)
-        return await self.peers.request(host, service, asked, reply, timeout_s=ANSWER_S)
+        request = self.peers.request(host, service, asked, reply, timeout_s=ANSWER_S)
+        return await self.unless_unwell(host, request)
+
+    async def unless_unwell(self, host: HostId, request: Awaitable[T]) -> T:
+        """Wait for an answer. Raise ConnectionError if the host is unwell and others will do."""
+        loop = asyncio.get_running_loop()
+        deadline = asyncio.timeout(None)
+        timer: asyncio.TimerHandle
+
+        def check() -> None:
+            nonlocal timer
+            if self.placements.is_dispensable(host):
+                deadline.reschedule(loop.time())
+            else:
+                timer = loop.call_later(HEALTH_EVERY_S, check)
+
+        timer = loop.call_later(HEALTH_EVERY_S, check)
+        try:
+            async with deadline:
+                return await request
+        except builtins.TimeoutError:
+            if not deadline.expired():
+                raise
+            name = self.placements.name_of(host)
+            raise ConnectionError(f"the disk of host {name} does not answer") from None
+        finally:
+            timer.cancel()
 
     async def order(self, host: HostId, order: Order) -> Taken:
         """Have a host take copies. A host that fails counts as one without room."""
@@ -88,6 +117,8 @@ class Holders:
                 blobs = [Digest(name) for name in order.sizes if not is_image(name)]
                 got = await self.bring_whole(host, Content([], blobs))
                 return Taken(missing=list(order.sizes.keys() - set(got.blobs)))
+            if order.writer is None:  # The repair plans anew, while a writer chooses a stand-in.
+                return await self.unless_unwell(host, self._send_order(host, order))
             return await self._send_order(host, order)
         except (Error, OSError) as error:
             return Taken(without_room=list(order.sizes), why=str(error))
@@ -128,30 +159,34 @@ class Holders:
     async def listing(self, host: HostId, asked: ListRequest, needed: Collection[str]) -> Listing:
         """List a host's partitions. One of an earlier release is asked for each needed name."""
         if self.is_older(host):
-            return Listing(await self._find_on(host, list(needed)))
+            return Listing((await self._find_on(host, list(needed))).names)
         return await self._ask(host, messages.LIST, asked, Listing, self.here.listing)
 
-    async def _find_on(self, host: HostId, names: list[str]) -> list[str]:
+    async def _find_on(self, host: HostId, names: list[str]) -> Names:
         if not self.is_older(host):
-            return (await self._ask(host, messages.FIND, Names(names), Names, self.here.find)).names
+            return await self._ask(host, messages.FIND, Names(names), Names, self.here.find)
         blobs, found = [Digest(name) for name in names if not is_image(name)], list[str]()
         for start in range(0, len(blobs), BATCH_BLOBS_MAX):
             asked = exchange.Names(blobs[start : start + BATCH_BLOBS_MAX])
             found += (
                 await self.peers.request(host, exchange.HAVE, asked, exchange.Holdings)
             ).digests
-        return found
+        return Names(found)
 
     async def find(self, names: Iterable[str]) -> Found:
         """Search this host, the others and the external store, without fetching. Raises nothing."""
         placements, found = self.placements, set[str]()
-        others = placements.present() - {self.host_id}
+        unwell = set(placements.unwell())
+        others = placements.present() - {self.host_id} - unwell
         is_certain = placements.present() == placements.members()
         for batch in messages.batches(dict.fromkeys(names, 0)):
-            for hosts in ({self.host_id}, others):
+            if placements.external is not None:
+                found |= placements.external.confirmed_lately(batch, FOR_NAMING_S)
+            for hosts in ({self.host_id}, others, unwell):
                 if rest := [name for name in batch if name not in found]:
                     answers = await ask_all(hosts, partial(self._find_on, names=rest))
-                    found.update(*answers.values())
+                    found.update(*(each.names for each in answers.values()))
+                    is_certain &= not any(each.is_partial for each in answers.values())
                     is_certain &= len(answers) == len(hosts)
             if placements.external is not None and (rest := [e for e in batch if e not in found]):
                 try:
@@ -169,12 +204,12 @@ class Holders:
         return {name for answer in await asyncio.gather(*asked) for name in answer.names}
 
     async def tell_replaced(self, told: Names) -> None:
-        """Tell all hosts that a writer has replaced these blobs. Raises nothing."""
+        """Tell the well hosts that a writer has replaced these blobs. Raises nothing."""
 
         async def tell(host: HostId) -> None:
             await self._ask(host, messages.REPLACED, told, Nothing, self.here.note_replaced)
 
-        await ask_all(self.placements.present(), tell)
+        await ask_all(self.placements.present().difference(self.placements.unwell()), tell)
 
 
 async def ask_all(

@@ -15,6 +15,7 @@ from hostd.fs.reclaim.lab import AskNeeds, Duty, Need
 from hostd.fs.reclaim.partitions import PARTITIONS, partition_of
 from hostd.ids import Digest, HostId, ImageId
 from hostd.peer.storage import messages
+from hostd.peer.storage.external import FOR_DROPPING_S
 from hostd.peer.storage.holders import Holders, ask_all
 from hostd.peer.storage.lab_inventory import LabInventory
 from hostd.peer.storage.messages import Needs, NeedsRequest, Nothing
@@ -91,10 +92,12 @@ class LabView:
         """Ask holders in each blob's order, until enough have confirmed it or none is left."""
         placements, own, counts = self._placements, self._holders.host_id, Counter[str]()
         placement, others = await placements.current(), placements.present() - {own}
+        others = {host for host in others if not placements.is_dispensable(host)}
         copies = 1 if self._cluster.is_guest else placement.copies
         if placements.external is not None and placement.external_copies:
             with contextlib.suppress(Error, OSError):
-                confirmed = await placements.external.confirm(names)
+                confirmed = placements.external.confirmed_lately(names, FOR_DROPPING_S)
+                confirmed |= await placements.external.confirm(set(names) - confirmed)
                 counts.update(dict.fromkeys(confirmed, placement.external_copies))
 
         def hosts_for(name: Digest) -> Iterator[HostId]:

@@ -34,6 +34,8 @@ class Names(msgspec.Struct, frozen=True):
 
     names: list[str]
     writer: str = ""
+    is_partial: bool = False
+    """In an answer: a disk of the host is silent, and may have more of them."""
 
 
 class Order(msgspec.Struct, frozen=True):
@@ -64,6 +66,7 @@ class Summary(msgspec.Struct, frozen=True):
     """The admin has chosen it."""
     versions: list[int]
     """For each partition, a number that changes with its content."""
+    silent_disks: list[str] = []
 
 
 class ListRequest(msgspec.Struct, frozen=True):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable, Collection, Mapping
 from typing import TYPE_CHECKING
 
@@ -63,6 +64,7 @@ class Placements:
         self._store = store
         self._terms: tuple[Role | None, int] | None = None
         self._last: tuple[Layout | None, Placement] | None = None
+        self._noticed_at_s: dict[tuple[HostId, int], float] = {}
 
     @property
     def replicas(self) -> int:
@@ -84,6 +86,25 @@ class Placements:
         """Return this host, and those of the lab that it is connected to."""
         peers = self.cluster.peers
         return {self.cluster.host_id, *(peers.lab if peers is not None else ())}
+
+    def unwell(self) -> dict[HostId, float]:
+        """Return the other hosts that are connected but unwell, and for how many seconds."""
+        hosts = self.cluster.unwell_hosts()
+        if not hosts:
+            return {}
+        now_s = time.monotonic()
+        noticed = {}
+        for host in hosts & self.present() - {self.cluster.host_id}:
+            # The other host's clock only tells one stall from the next.
+            key = host, min(e.since_us for e in self.cluster.conditions[host] if e.affects_host)
+            noticed[key] = self._noticed_at_s.get(key, now_s)
+        self._noticed_at_s = noticed
+        return {host: now_s - at_s for (host, _), at_s in noticed.items()}
+
+    def is_dispensable(self, host: HostId) -> bool:
+        """Return whether a host is unwell, and the well ones should have a copy of everything."""
+        unwell = self.unwell()
+        return host in unwell and len(unwell) + len(self.members() - self.present()) < self.replicas
 
     def staying(self) -> set[HostId]:
         """Return the hosts of the lab that are not about to leave it."""

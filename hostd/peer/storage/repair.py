@@ -35,6 +35,8 @@ COUNT_EVERY_S, COUNT_EVERY_MAX_S, IDLE_FACTOR = scaled(30.0), 900.0, 200
 """Counts follow each other after so many times their duration, within these bounds."""
 ASKED_FACTOR: Final = 5
 """The same for counts that a writer has asked for."""
+SILENT_EVERY_S: Final = 10.0
+"""The return of a holder that was only silent is no event, so counts ask for it this often."""
 ROUND_S: Final = 30.0
 """After this time no further order begins, and a new count decides what is most urgent."""
 REPAIR_REST, MOVE_REST = 0.25, 1.0
@@ -105,15 +107,27 @@ class Repair:
 
     def _hosts(self) -> object:
         placements = self._placements
-        return placements.present(), placements.latest(), self._counter.rebooting()
+        is_refused = placements.external is not None and bool(placements.external.refusal)
+        health = {host: each for host, each in placements.cluster.conditions.items() if each}
+        rebooting = self._counter.rebooting()
+        return placements.present(), placements.latest(), rebooting, is_refused, health
 
     async def _wait_for_news(self, seen: object, took_s: float) -> None:
         began_s = time.monotonic()
         usual_s = min(max(COUNT_EVERY_S, IDLE_FACTOR * took_s), COUNT_EVERY_MAX_S)
         while self._hosts() == seen:
             await asyncio.sleep(WATCH_S)
+            if self._has_silent_holders():
+                usual_s = min(usual_s, max(SILENT_EVERY_S, ASKED_FACTOR * took_s))
             if time.monotonic() - began_s > (ASKED_FACTOR * took_s if self._is_due else usual_s):
                 return
+
+    def _has_silent_holders(self) -> bool:
+        last = self._counter.last
+        if last is None:
+            return False
+        connected = last.away & self._placements.present()
+        return bool(last.external_problem or last.silent_disks or connected)
 
     async def repair_once(self, count: Count) -> bool:
         """Carry out a count's most urgent moves. Return whether another round may get further."""
@@ -164,6 +178,7 @@ class Repair:
     def obstacles(self, count: Count) -> list[str]:
         """Return sentences that say what keeps the repair from making copies."""
         found = [f"host {self._placements.name_of(host)} is away" for host in sorted(count.away)]
+        found += [f"{disk} does not answer" for disk in count.silent_disks]
         found += [f"{who} took no copy: {why}" for who, why in sorted(self.problems.items())]
         return found + [count.external_problem] * bool(count.external_problem)
 

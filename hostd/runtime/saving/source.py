@@ -13,6 +13,7 @@ import msgspec
 from hostd.errors import BlobError, NotFoundError
 from hostd.fs import FileSystem, RootFS
 from hostd.fs.durable import storage_errors
+from hostd.fs.fetching.away import HolderAwayError
 from hostd.fs.garbage import Needed
 from hostd.fs.saving.layer_record import LayerRecord
 from hostd.ids import ImageId
@@ -105,7 +106,7 @@ class LayerSource(Source):
         for image in self._images:
             # A template's layer has not outlasted the reboot. An image that a saved file really
             # needs fails the reading.
-            with contextlib.suppress(NotFoundError, BlobError):
+            with contextlib.suppress(NotFoundError, BlobError, HolderAwayError):
                 await self._fs.have_index(image)
                 images.append(image)
         return replace(self.root, images=images)

@@ -346,6 +346,9 @@ class CopyReport(TypedDict):
     lost: list[LostObject]
     hosts: list[HostCopies]
     summary: str
+    away_holders: list[str]
+    away_bytes: int
+    away: list[LostObject]
 
 class Costs(TypedDict):
     spending: list[Spending]

@@ -213,7 +213,7 @@ def test_missing_content_is_named_and_its_backup_is_not_whole(site):
     ), text
     for _ in range(2):
         status, text = site.hostctl("backup", "create")
-        assert (status != 0, "no host: queue q, volume lost" in text) == (True, True), text
+        assert (status != 0, "holder gave: queue q, volume lost" in text) == (True, True), text
     assert site.listed()[1:] == [whole["id"]]
     assert "incomplete" in site.hostctl("backup", "list")[1]
 

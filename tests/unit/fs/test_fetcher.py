@@ -10,8 +10,9 @@ from pathlib import Path
 import pytest
 from blake3 import blake3
 
-from hostd.errors import BlobCorruptError, BlobMissingError, TimeoutError
+from hostd.errors import BlobCorruptError, BlobMissingError
 from hostd.fs import CAS, DirectorySource, Fetcher, Sink
+from hostd.fs.fetching.away import HolderAwayError
 from hostd.ids import Digest, digest
 
 CONTENT = b"content of a blob" * 1_000
@@ -109,7 +110,7 @@ async def test_hanging_source_ends_in_a_timeout_for_all_callers(cas: CAS) -> Non
     source.gate.clear()
     fetcher = Fetcher(cas, [source], 0.05)
     results = await asyncio.gather(*(fetcher.fetch(BLOB) for _ in range(3)), return_exceptions=True)
-    assert [isinstance(result, TimeoutError) for result in results] == [True] * 3
+    assert [isinstance(result, HolderAwayError) for result in results] == [True] * 3
     assert unfinished(cas) == []
 
 

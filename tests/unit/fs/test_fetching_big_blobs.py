@@ -8,9 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from hostd.errors import BlobCorruptError, BlobMissingError, InvalidError, TimeoutError
+from hostd.errors import BlobCorruptError, BlobMissingError, InvalidError
 from hostd.fs import CAS, Fetcher
 from hostd.fs.chunks import BIG_BLOB_MIN, CHUNK_BYTES, ChunkList, ChunkStore
+from hostd.fs.fetching.away import HolderAwayError
 from tests.support.blob_sources import RangeSource, name_of
 
 BIG = os.urandom(BIG_BLOB_MIN + 12_345)
@@ -38,7 +39,7 @@ async def test_blob_of_unknown_size_arrives(cas: CAS, size: int) -> None:
 async def test_next_daemon_resumes_a_download_that_fell_silent(cas: CAS) -> None:
     first, second = RangeSource(BIG), RangeSource(BIG)
     first.silent_after = 2.5 * CHUNK_BYTES
-    with pytest.raises(TimeoutError, match="nothing came"):
+    with pytest.raises(HolderAwayError, match="nothing came"):
         await Fetcher(cas, [first], 0.5).fetch_all({NAME: len(BIG)})
     reports = []
     await Fetcher(cas, [second], 30.0).fetch_all({NAME: len(BIG)}, lambda n, _: reports.append(n))

@@ -28,6 +28,9 @@ class Keeping(DirectorySource):
 
     role = "owner"
 
+    def confirmed_lately(self, digests, within_s):
+        return set()
+
     async def confirm(self, digests: Collection[Digest]) -> set[Digest]:
         return {d for d in digests if (self._directory / d[7:9] / d[9:]).exists()}
 

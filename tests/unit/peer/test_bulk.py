@@ -16,6 +16,7 @@ import pytest
 from hostd.errors import BlobCorruptError, BlobMissingError
 from hostd.fs import CAS, Fetcher, ImageStore
 from hostd.fs.chunks import BIG_BLOB_MIN, CHUNK_BYTES, ChunkStore
+from hostd.fs.fetching.away import HolderAwayError
 from hostd.fs.sources import Bytes
 from hostd.ids import Digest, HostId, digest
 from hostd.peer import exchange
@@ -184,7 +185,7 @@ async def test_only_a_reader_waits_for_a_host_that_is_expected(tmp_path: Path, s
         if size >= BIG_BLOB_MIN:
             ChunkStore(own).keep(name, ChunkStore(cas).of(name))
         asker.know({holder.host_id: ""})
-        with pytest.raises(BlobMissingError, match=f"{holder.host_id} did not"):
+        with pytest.raises(HolderAwayError, match=f"{holder.host_id} does not answer"):
             await fetcher.fetch(name)
 
         failed = fetcher.statistics().failed
@@ -212,15 +213,11 @@ async def test_reader_gets_a_holder_that_returns_while_the_others_are_asked(tmp_
         assert own.verify(name)
 
 
-@pytest.mark.parametrize(("return_s", "timeout_s"), [(0.3, 600.0), (600.0, 0.6)])
-async def test_reader_does_not_wait_for_ever(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, return_s: float, timeout_s: float
-) -> None:
-    monkeypatch.setattr(exchange, "RETURN_S", return_s)
+async def test_reader_does_not_wait_for_ever(tmp_path: Path) -> None:
     async with hosts(tmp_path, 2) as (asker, holder):
         asker.know({holder.host_id: ""})
-        fetcher = Fetcher(CAS(tmp_path / "own"), [PeerSource(asker)], timeout_s)
-        with pytest.raises(BlobMissingError):
+        fetcher = Fetcher(CAS(tmp_path / "own"), [PeerSource(asker)], 0.6)
+        with pytest.raises(HolderAwayError):
             await asyncio.wait_for(fetcher.fetch_late(ABSENT), 30)
         assert fetcher.last_failure(0) is not None
 

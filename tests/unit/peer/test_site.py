@@ -18,6 +18,7 @@ from blake3 import blake3
 from hostd.errors import AuthError, BlobCorruptError, BlobMissingError, ConnectionError
 from hostd.errors import PermissionDeniedError as Denied
 from hostd.fs import CAS, Fetcher, ImageStore
+from hostd.fs.fetching.away import HolderAwayError
 from hostd.fs.sources import may_return
 from hostd.ids import Digest, image_id
 from hostd.peer import bulk, exchange, site
@@ -159,7 +160,7 @@ async def test_readers_on_a_guest_wait_for_a_lab_that_is_away(tmp_path: Path) ->
     async with cluster(tmp_path, 1, 1) as (lab, guest):
         meet(lab.peers)
         await until(lambda: not guest.peers.connected)
-        with pytest.raises(BlobMissingError) as missing:
+        with pytest.raises(HolderAwayError) as missing:
             await guest.fetcher.fetch(ABSENT)
         assert may_return(missing.value)
 

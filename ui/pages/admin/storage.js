@@ -45,6 +45,7 @@ function drawCopies(report) {
     ${report.lacking_blobs + report.lost_blobs > 0 && warning(report.summary)}
     ${report.obstacles.map(warning)}
     ${report.lost.map((each) => warning(`On no host: ${each.name} ${each.paths.join(", ")}`))}
+    ${report.away?.map((each) => warning(`Away: ${each.name} ${each.paths.join(", ")}`))}
     <div class="panel"><${Facts} rows=${facts} /></div>
     <${Table} rows=${report.hosts} columns=${HOSTS} name="holders" />`;
 }

@@ -1,0 +1,175 @@
+"""Looks after the containers whose reads wait for a holder that is away.
+
+The guard says in a container's log what it waits for. After ``limits.read_wait_s`` it ends jobs and
+functions' containers, which run again without using a retry. Other containers hold somebody's
+session, so they stay, and only their read fails.
+
+A request to hostd-fs names at most one thread. Other readers of the same file wait inside the
+kernel. The guard takes a container for such a reader if it mounts the blob, and one of its threads
+has been blocked for some seconds.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import re
+import time
+from collections.abc import Callable, Collection
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Final
+
+from hostd.errors import ConnectionError, Error
+from hostd.fs import ImageStore
+from hostd.fs.fetching.away import HolderAwayError, not_answering
+from hostd.fs.fetching.waiting_reads import WaitingRead
+from hostd.ids import Digest, ImageId
+from hostd.runtime.allocation import Allocation, Allocations
+from hostd.runtime.container import Container
+from hostd.units import spell_limit
+
+CHECK_EVERY_S: Final = 1.0
+BLOCKED_S: Final = 3.0
+"""A shorter wait is no news, and may be one for the disk."""
+GRACE_MAX_S: Final = 60.0
+STOPPING_S: Final = 20.0
+_SWITCHES: Final = re.compile(rb"^voluntary_ctxt_switches:\t(\d+)", re.MULTILINE)
+
+
+@dataclass(eq=False, slots=True)
+class _Reader:
+    """A container that may wait for a read."""
+
+    allocation: Allocation
+    container: Container
+    blocked_since_s: dict[tuple[int, bytes], float] = field(default_factory=dict)
+    """By a thread's id and its count of context switches, which stands still while it sleeps."""
+    has_blob: dict[Digest, bool] = field(default_factory=dict)
+    is_notified: bool = False
+
+    @property
+    def runs_again(self) -> bool:
+        return self.allocation.held.kind in ("job", "function")
+
+    @property
+    def outlives_kill(self) -> bool:
+        killed_at_s = self.container.killed_at_s
+        return killed_at_s is not None and time.monotonic() - killed_at_s > BLOCKED_S
+
+
+class ReadGuard:
+    """Watches the waiting reads of one host. It does nothing while there are none."""
+
+    def __init__(
+        self, allocations: Allocations, images: ImageStore, limit_s: Callable[[], float]
+    ) -> None:
+        self._allocations = allocations
+        self._images = images
+        self._limit_s = limit_s
+        self._waiting = allocations.fs.reader.fetcher.waiting
+        self._readers: dict[Container, _Reader] = {}
+
+    async def run(self) -> None:
+        """Work until cancelled."""
+        try:
+            while True:
+                self._waiting.limit_s = self._limit_s() + 2 * GRACE_MAX_S
+                await asyncio.sleep(CHECK_EVERY_S)
+                reads = [e for e in self._waiting.reads if isinstance(e.error, HolderAwayError)]
+                if reads:
+                    await self._check(reads)
+                else:
+                    self._readers.clear()
+        finally:
+            # The daemon stops its containers, and must not wait long for one that cannot die.
+            self._waiting.limit_s = STOPPING_S
+            for read in self._waiting.reads:
+                read.since_s = time.monotonic()
+
+    async def _check(self, reads: Collection[WaitingRead]) -> None:
+        self._readers = {
+            each.container: self._readers.get(each.container) or _Reader(each, each.container)
+            for each in self._allocations.unclosed.values()
+            if each.container is not None and each.container.is_running
+        }
+        waiters: dict[WaitingRead, list[_Reader]] = {each: [] for each in reads}
+        for reader in self._readers.values():
+            images = self._allocations.fs.images_of(reader.allocation.root_names())
+            for read in await asyncio.to_thread(self._awaited, reader, images, reads):
+                waiters[read].append(reader)
+        for read, readers in waiters.items():
+            if read in self._waiting.reads and isinstance(read.error, HolderAwayError):
+                self._decide(read, readers, read.error.holders)
+
+    def _awaited(
+        self, reader: _Reader, images: Collection[ImageId], reads: Collection[WaitingRead]
+    ) -> list[WaitingRead]:
+        """Return the reads for which a container waits. Blocks."""
+        now_s = time.monotonic()
+        threads = _threads_of(reader.container)
+        blocked = filter(None, map(_blocked_state, threads))
+        reader.blocked_since_s = {key: reader.blocked_since_s.get(key, now_s) for key in blocked}
+        if now_s - min(reader.blocked_since_s.values(), default=now_s) < BLOCKED_S:
+            return [each for each in reads if each.thread_id in threads]
+        if unknown := {each.blob for each in reads} - reader.has_blob.keys():
+            mounted: set[Digest] = set()
+            for image in images:
+                with contextlib.suppress(Error, OSError):  # The container has just ended.
+                    mounted |= unknown.intersection(self._images.blobs(image))
+            reader.has_blob.update({blob: blob in mounted for blob in unknown})
+        return [each for each in reads if each.thread_id in threads or reader.has_blob[each.blob]]
+
+    def _decide(self, read: WaitingRead, readers: Collection[_Reader], away: list[str]) -> None:
+        waited_s = time.monotonic() - read.since_s
+        if waited_s < BLOCKED_S:
+            return
+        for reader in readers:
+            if not reader.is_notified:
+                reader.is_notified = True
+                then = "the work is queued again" if reader.runs_again else "the read fails"
+                reader.container.note(
+                    f"a read waits for its data: {not_answering(away)};"
+                    f" after {spell_limit(self._limit_s())} {then}"
+                )
+        # A container that waits behind another one's request cannot die before that is answered.
+        is_urgent = any(each.outlives_kill for each in readers)
+        if waited_s < self._limit_s() and not is_urgent:
+            return
+        # Work that runs again is killed first, so that it never acts on the failure of the read.
+        running = [e for e in readers if e.runs_again and e.container.killed_at_s is None]
+        for reader in running:
+            _requeue(reader, away, 0 if is_urgent else GRACE_MAX_S)
+        read.is_given_up = not running
+
+
+def _requeue(reader: _Reader, away: list[str], grace_s: float) -> None:
+    why = f"its data is away: {not_answering(away)}"
+    if reader.allocation.requeue is not None:
+        reader.allocation.requeue(why, grace_s)
+    else:
+        hint = "it runs again when its data is back"
+        reader.container.shortage = ConnectionError(why, hint=hint, away=away)
+        reader.container.kill()
+
+
+def _threads_of(container: Container) -> set[int]:
+    threads: set[int] = set()
+    for pid in container.cgroup.processes():
+        with contextlib.suppress(OSError):
+            threads.update(map(int, os.listdir(f"/proc/{pid}/task")))
+    return threads
+
+
+def _blocked_state(thread_id: int) -> tuple[int, bytes] | None:
+    """Return a thread's id and its count of context switches, if it waits for a file system."""
+    try:
+        status = Path(f"/proc/{thread_id}/status").read_bytes()
+        place = Path(f"/proc/{thread_id}/wchan").read_bytes()
+    except OSError:
+        return None
+    # A thread that waits for its own request to FUSE is in the state S until a signal comes.
+    if b"\nState:\tD" in status or place.startswith(b"request_wait_answer"):
+        return thread_id, b"".join(_SWITCHES.findall(status))
+    return None
