@@ -29,7 +29,7 @@ def test_slowness_ends_no_session_fails_no_work_and_loses_no_write(engine, tmp_p
         nemesis = SlowNemesis(lab, SEED, stalls_s=(2, 10, 70) if MINUTES else (4,))
         try:
             with people.working():
-                nemesis.run(60 * MINUTES, lambda: len(people.problems) > 5)
+                nemesis.run(60 * MINUTES, lambda: bool(people.problems))
         finally:
             for host in lab.hosts:
                 shutil.copy(host.log_path, tmp_path / f"{host.data_dir.name}.log")
