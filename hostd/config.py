@@ -52,6 +52,9 @@ dotted name in upper case with ``_``; the flag is ``--`` and the dotted name wit
     memory_default_mib = 0          limit of functions that name none; 0: no limit
     disk_reserve_mib = 0            kept free for the state; 0: 5 % of the disk, at most 1 GiB
     gpu_ignored_programs = ""       that may use a GPU outside hostd, which is given out even so
+    gpu_pause_s = 120               a GPU that was used by hand is kept so long for the next run
+    desktop_cpu = 0                 cores that are given to no work
+    desktop_memory_mib = 0          memory that no work gets, besides the system's tenth
     pids_max = 0                    processes and threads of a container; 0: by the host's cores
     log_bytes_max = 104857600       of one container's log; of what follows, the end is kept
     stop_grace_s = 10.0             between SIGTERM and SIGKILL
@@ -228,6 +231,9 @@ class RuntimeConfig:
     pids_max: int = 0
     disk_reserve_mib: int = 0
     gpu_ignored_programs: str = ""
+    gpu_pause_s: int = 120
+    desktop_cpu: int = 0
+    desktop_memory_mib: int = 0
     log_bytes_max: int = 100 * 2**20
     stop_grace_s: float = 10.0
     outlive_s: int = 1_800
@@ -600,6 +606,9 @@ CHOICES: Mapping[str, tuple[str, ...]] = {
 _RANGES: Mapping[str, tuple[float, float]] = {
     "fs.fetch_timeout_s": (0.001, 60),
     "runtime.stop_grace_s": (0, 86_400),
+    "runtime.gpu_pause_s": (0, 86_400),
+    "runtime.desktop_cpu": (0, 1 << 16),
+    "runtime.desktop_memory_mib": (0, 1 << 30),
     "runtime.disk_reserve_mib": (0, 1 << 30),
     "runtime.pids_max": (0, 1 << 22),
     "runtime.template_idle_s": (0, 30 * 86_400),

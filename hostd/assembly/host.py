@@ -28,10 +28,12 @@ from hostd.runtime import Runtime
 from hostd.runtime.allocation import Allocations
 from hostd.runtime.attachments import Attachments, KeptMounts
 from hostd.runtime.disk_guard import DiskGuard
+from hostd.runtime.gpu.by_hand import HandUses
 from hostd.runtime.gpu.gpu_guard import GPUGuard
 from hostd.runtime.gpu.gpus import HostGPUs
 from hostd.runtime.gpu.nvml import FIRST_ANSWER_S, GPUMeter
 from hostd.runtime.host_access import offered
+from hostd.runtime.host_share import outside_bytes
 from hostd.runtime.meter import Meter
 from hostd.runtime.network.site_network import proxy_environment
 from hostd.runtime.saving.pending import PendingSaves
@@ -171,8 +173,10 @@ class Host:
         state.stack.callback(self.caches.close)
         await self.caches.start()
         ignored = state.config.runtime.gpu_ignored_programs.replace(",", " ").split()
+        by_hand = HandUses(clock, config.runtime.gpu_pause_s, state.store.unix_accounts.owner_of)
+        self.meter.hand_uses = lambda: self.gpus.by_hand if is_in_lab else ()
         self.gpu_guard = GPUGuard(
-            self.allocations, self.gpu_meter, state.data / "gpu-failures.json", ignored
+            self.allocations, self.gpu_meter, by_hand, state.data / "gpu-failures.json", ignored
         )
         self.disk_guard = DiskGuard(
             self.allocations, state.data, content.cas.reserve_bytes, state.logs.size_of
@@ -197,11 +201,19 @@ class Host:
         self.reporter.offers = lambda: offered(config.runtime) + nfs
         self.reporter.gpu_outages = lambda: self.gpus.outages
         self.reporter.conditions = self.health.conditions
+        self.reporter.gpu_hand_uses = lambda: self.gpus.by_hand
+        self.reporter.desktop_cpu = config.runtime.desktop_cpu
+        self.reporter.desktop_memory_mib = config.runtime.desktop_memory_mib
+        self.reporter.outside_memory_bytes = lambda: outside_bytes(self._containers_bytes())
         self.reporter.gpu_holds = self.gpu_guard.holds
         self.reporter.idle_jobs = self.meter.idle_jobs
         self.reporter.disk_reserve_bytes = content.cas.reserve_bytes
         self.reporter.homes = self.disk_guard.homes.sizes
         self.reporter.saving = lambda: len(self.allocations.saving) + self.pending.count()
+
+    def _containers_bytes(self) -> int:
+        on_gpus = sum(each.unified_bytes for each in self.allocations.live.values())
+        return self.runtime.held_bytes() + on_gpus
 
     def offer(self) -> None:
         """Let the leader ask this host about its resources."""

@@ -25,6 +25,8 @@ def _memory(item: Item) -> str:
 
 
 def _holder(item: Item) -> str:
+    if "program" in item:
+        return f"by hand: {item['program']}"
     if not (item["container_id"] or item["function"]):
         return f"- (host is {item['closed']})" if item.get("closed") else "-"
     kind = item.get("kind")
@@ -33,15 +35,22 @@ def _holder(item: Item) -> str:
 
 
 def _note(item: Item) -> str:
-    notes = [f"out of use: {item['outage']['reason']}"] if item.get("outage") else []
+    is_out = item.get("outage") and not item["outage"].get("is_by_hand")
+    notes = [f"out of use: {item['outage']['reason']}"] if is_out else []
     notes += [item["outage"]["fix"]] if notes and item["outage"].get("fix") else []
     notes += [f"unused for {duration(item['idle_s'] * 1e6)}"] if item.get("idle_s") else []
+    notes += ["kept for the next run"] if item.get("is_paused") else []
+    notes += ["crowds the work that has this GPU"] if item.get("is_crowding") else []
     return "; ".join(notes)
 
 
 def _rows(gpu: Item) -> list[Item]:
     """One for each holder."""
-    holders = gpu.get("holders") or [{"memory_mib": 0}]
+    by_hand = [
+        {**each, "container_id": "", "job_id": f"pid {each['pid']}", "until_us": None}
+        for each in gpu.get("by_hand", ())
+    ]
+    holders = [*(gpu.get("holders") or ()), *by_hand] or [{"memory_mib": 0}]
     return [{**gpu, **each, "asked_mib": each["memory_mib"]} for each in holders]
 
 

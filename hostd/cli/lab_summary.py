@@ -75,8 +75,10 @@ def _gpus(gpus: Sequence[GPUInfo]) -> str:
         return "no host has one"
     free = Counter(each["model"].removeprefix("NVIDIA ") for each in gpus if _is_free(each))
     models = ", ".join(f"{count} x {model}" for model, count in free.most_common())
-    out = sum(bool(each["outage"] or each["closed"]) for each in gpus)
+    out = sum(bool(each["outage"] or each["closed"]) for each in gpus if not each["by_hand"])
     text = f"{sum(free.values())} of {len(gpus)} free" + (f" ({models})" if models else "")
+    if by_hand := sum(bool(each["by_hand"]) for each in gpus):
+        text += f"; {by_hand} used by hand"
     return text + (f"; {out} out of use" if out else "")
 
 

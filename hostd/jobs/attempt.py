@@ -39,7 +39,7 @@ from hostd.errors import (
 )
 from hostd.fs.fetching.away import HolderAwayError, not_answering
 from hostd.ids import ImageId, is_guest
-from hostd.jobs import ends, slurm_spec
+from hostd.jobs import causes, ends, slurm_spec
 from hostd.jobs.attempt_saves import AttemptSaves
 from hostd.jobs.container_spec import container_spec, prepare_root
 from hostd.jobs.earlier_attempts import may_have_checkpoint, wait_for_late_files
@@ -543,10 +543,23 @@ class JobAttempt(Attempt, Workload):
         is_unexplained = exited.shortage is None or isinstance(exited.shortage, ConnectionError)
         if named.outcome == "failed" and is_unexplained and self.allocation.has_suspect_mounts():
             named = ends.End("interrupted", f"was interrupted: {mount_guard.LOST}")
+        named = await self._with_hand_uses(named)
         kept.is_ended_by_shortage = named.is_shortage
         end = self._ended(named.outcome, named.reason, is_plain=named.is_plain)
         status = exited.status if named.status is None else named.status
         return replace(end, exit_status=status, peak_bytes=exited.peak_bytes, cpu_s=exited.cpu_s)
+
+    async def _with_hand_uses(self, end: ends.End) -> ends.End:
+        """Name those who have crowded a failed job out of its GPUs."""
+        held = self.allocation.held
+        if not (end.outcome == "failed" and held.gpus and causes.may_be_crowded_out(end.reason)):
+            return end
+        uses = await self._parts.allocations.gpus.hand_uses_on(held.gpus)
+        # A small use that fits beside a job with --gpu-memory has taken nothing from it.
+        uses = [e for e in uses if e.is_crowding or not (e.memory_mib and held.gpu_memory_mib)]
+        if not uses:
+            return end
+        return end._replace(reason=causes.with_hand_uses(end.reason, uses), is_plain=False)
 
     def _act(self, container: Container, kept: KeptAttempt) -> float:
         """Do what is due; the seconds until the next look."""

@@ -7,18 +7,20 @@ patterns here match such quotations, that is the words of Python, PyTorch, shell
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from typing import NamedTuple
 
 from hostd.jobs.error_line import tells_of_lost_peer
 from hostd.jobs.options import index_text
 from hostd.model import VolumeMount
 from hostd.model.allocations import gpu_memory_of
+from hostd.model.hosts import GPUHandUse
 from hostd.model.job_causes import FailureCause
 from hostd.runner.missing import UNKNOWN, package_of
 from hostd.slurm.notation import file_name
 from hostd.store.job_records import JobRow
 from hostd.store.jobs import TaskStatus
+from hostd.units import spell_memory
 
 CAUSES_SHOWN, CAUSES_IN_SUMMARY = 10, 3
 INDEX_CHARS_MAX = 40
@@ -29,6 +31,27 @@ _MISSING_PROGRAM = (
 )
 _IMAGE_OPTION = re.compile(r"--(?:project|pip|apt|requirements|image|setup|python|extra)\b")
 """A job from a workspace takes none of these."""
+
+
+_GPU_MEMORY = (
+    r"CUDA(?: error:)? out of memory|CUBLAS_STATUS_ALLOC_FAILED|OOM when allocating"
+    r"|RESOURCE_EXHAUSTED: Out of memory|cudaErrorMemoryAllocation"
+)
+_GPU_BUSY = r"busy or unavailable|CUBLAS_STATUS_NOT_INITIALIZED|Free memory on device"
+_CROWDED = "of its GPU outside hostd"
+
+
+def may_be_crowded_out(reason: str) -> bool:
+    """Return whether another program on the job's GPU could have caused this failure."""
+    return re.search(f"{_GPU_MEMORY}|{_GPU_BUSY}", reason) is not None
+
+
+def with_hand_uses(reason: str, uses: Sequence[GPUHandUse]) -> str:
+    """Add to the reason of a failure who else was on the job's GPUs."""
+    for use in uses:
+        mib = use.memory_used_bytes // 2**20
+        reason += f"; {use.title} took {spell_memory(mib) if mib else 'a part'} {_CROWDED}"
+    return reason
 
 
 def _missing_module(found: re.Match[str], job: JobRow) -> str:
@@ -114,9 +137,14 @@ class _Rule(NamedTuple):
 _RULES = (
     _Rule("missing_module", r"No module named '?([\w.]+)", _missing_module),
     _Rule(
+        "gpu_taken",
+        _CROWDED,
+        "that program was started by hand, and hostd does not end it: ask its owner, or let"
+        " hostctl job rerun wait for a GPU that is free",
+    ),
+    _Rule(
         "gpu_out_of_memory",
-        r"CUDA(?: error:)? out of memory|CUBLAS_STATUS_ALLOC_FAILED|OOM when allocating"
-        r"|RESOURCE_EXHAUSTED: Out of memory|cudaErrorMemoryAllocation",
+        _GPU_MEMORY,
         _gpu_memory,
     ),
     _Rule(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping, Sequence
 from typing import Annotated, Literal
 
 from msgspec import Meta
@@ -133,6 +134,42 @@ class GPUOutage(Reply, frozen=True, kw_only=True):
     suspects: tuple[GPUSuspect, ...] = ()
     is_doubted: bool = False
     """Work is blamed for the failure, which ends within seconds unless the driver confirms it."""
+    is_by_hand: bool = False
+    """Nothing is wrong with it: people use it outside hostd. They may leave a part of it free."""
+
+
+class GPUHandUse(Reply, frozen=True, kw_only=True):
+    """What one Unix account does with a GPU outside hostd."""
+
+    gpu_id: str
+    account: str
+    owner: str
+    """The member who has the account, or else the account."""
+    program: str
+    pid: int
+    """These two are of the process that takes the most memory, or was the last to."""
+    since_us: int
+    memory_mib: int = 0
+    """The memory that is kept for it; 0: the whole GPU is."""
+    memory_used_bytes: int = 0
+    busy_pct: float = 0
+    gpus: float = 1
+    """The fraction of the GPU that it counts as, beside all else that holds the GPU."""
+    is_paused: bool = False
+    """Its programs have ended, and the GPU is kept for a while in case another follows."""
+    is_crowding: bool = False
+    """It runs on a part of the GPU that containers have been given."""
+
+    @property
+    def title(self) -> str:
+        """Whose program it is, for messages."""
+        return f"{self.owner}'s {self.program!r} (pid {self.pid})"
+
+
+def shareable_beside(uses: Sequence[GPUHandUse], outages: Mapping[str, GPUOutage]) -> set[str]:
+    """Return the GPUs with an outage of which parts can be given out: all their uses are small."""
+    small = {each.gpu_id for each in uses} - {each.gpu_id for each in uses if not each.memory_mib}
+    return {key for key, outage in outages.items() if outage.is_by_hand and key in small}
 
 
 class GPUHold(Reply, frozen=True, kw_only=True):
@@ -188,6 +225,7 @@ class GPUInfo(GPU, frozen=True, kw_only=True):
     """Why its host takes no work: ``cordoned (fan swap)``; empty: it does."""
     outage: GPUOutage | None = None
     holders: list[GPUHolder] = []
+    by_hand: list[GPUHandUse] = []
 
 
 class HostUsage(Reply, frozen=True, kw_only=True):

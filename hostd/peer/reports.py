@@ -16,7 +16,7 @@ from hostd.config import LimitsConfig
 from hostd.model import GPU, GPUUse
 from hostd.model.allocations import HeldAllocation
 from hostd.model.health import Condition
-from hostd.model.hosts import GPUHold, GPUOutage
+from hostd.model.hosts import GPUHandUse, GPUHold, GPUOutage
 
 if TYPE_CHECKING:
     from hostd.ids import HostId
@@ -76,6 +76,12 @@ class HostReport(msgspec.Struct, frozen=True, array_like=True):
     disk_spare_bytes: int = 0
     """Garbage and caches that would give way. It is 0 unless more is wanted than is free."""
     conditions: tuple[Condition, ...] = ()
+    gpu_hand_uses: Sequence[GPUHandUse] = ()
+    desktop_cpu: int = 0
+    desktop_memory_mib: int = 0
+    """These two are kept back from all work."""
+    outside_memory_bytes: int = 0
+    """What the system and other programs hold, without the caches that give way."""
 
 
 class Reporter:
@@ -98,6 +104,10 @@ class Reporter:
         self.offers: Callable[[], Sequence[str]] = tuple
         self.gpu_outages: Callable[[], Mapping[str, GPUOutage]] = dict
         self.gpu_holds: Callable[[], Sequence[GPUHold]] = tuple
+        self.gpu_hand_uses: Callable[[], Sequence[GPUHandUse]] = tuple
+        self.desktop_cpu = 0
+        self.desktop_memory_mib = 0
+        self.outside_memory_bytes: Callable[[], int] = int
         self.idle_jobs: Callable[[], Mapping[str, float]] = dict
         self.conditions: Callable[[], tuple[Condition, ...]] = tuple
         self._allocations = allocations
@@ -145,6 +155,10 @@ class Reporter:
             saving=self.saving(),
             offers=tuple(self.offers()),
             gpu_outages=self.gpu_outages(),
+            gpu_hand_uses=self.gpu_hand_uses(),
+            desktop_cpu=self.desktop_cpu,
+            desktop_memory_mib=self.desktop_memory_mib,
+            outside_memory_bytes=self.outside_memory_bytes(),
             gpu_holds=self.gpu_holds() if with_allocations else (),
             conditions=self.conditions(),
             idle_jobs=self.idle_jobs() if with_allocations else {},

@@ -241,7 +241,7 @@ class Allocations:
             raise ResourceExhaustedError(
                 f"the GPUs that were chosen for {held.id} are still in use", hint="try again"
             ) from None
-        self.gpus.refuse_withheld(wanted)
+        self.gpus.refuse_withheld(wanted, is_part=bool(held.gpu_memory_mib))
 
 
 class Allocation:
@@ -264,6 +264,8 @@ class Allocation:
         """Of a job: stops it for a reason within so many seconds, without using a retry."""
         self.gpu_holds: Sequence[GPUHold] = ()
         """What it does with its GPUs; see ``gpu_guard``."""
+        self.gpus_lost = 0.0
+        """The part of ``gpu_count`` that counts for people who use its GPUs by hand."""
         self.unified_bytes = 0
         """The host's memory that it holds through a GPU, which its cgroup does not count."""
         self.disk_mib = 0

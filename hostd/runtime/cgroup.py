@@ -249,16 +249,24 @@ class Cgroup:
 
         It is not while they hold more, as adopted containers may: the kernel would end one at once.
         """
-        is_v1 = "memory" in self._paths
-        path = self._paths.get("memory" if is_v1 else UNIFIED)
-        if path is None:
+        top = self._memory_of_all()
+        if top is None or self.held_by_all_containers() >= limit_bytes:
             return False
-        top = next(each for each in (path, *path.parents) if each.name == self._parent)
-        keys = ("total_rss", "total_shmem") if is_v1 else ("anon", "shmem")
-        if sum(_read_field(top / "memory.stat", key) for key in keys) >= limit_bytes:
-            return False
-        write_bytes(top / ("memory.limit_in_bytes" if is_v1 else "memory.max"), b"%d" % limit_bytes)
+        name = "memory.limit_in_bytes" if "memory" in self._paths else "memory.max"
+        write_bytes(top / name, b"%d" % limit_bytes)
         return True
+
+    def held_by_all_containers(self) -> int:
+        """Return ``held_bytes`` of the group above this one, which outlives it."""
+        top = self._memory_of_all()
+        keys = ("total_rss", "total_shmem") if "memory" in self._paths else ("anon", "shmem")
+        return sum(_read_field(top / "memory.stat", key) for key in keys) if top else 0
+
+    def _memory_of_all(self) -> Path | None:
+        path = self._paths.get("memory") or self._paths.get(UNIFIED)
+        if path is None:
+            return None
+        return next(each for each in (path, *path.parents) if each.name == self._parent)
 
     def limits_above(self) -> list[int]:
         """The memory limits of the groups that it lies in, in bytes."""

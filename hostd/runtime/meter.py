@@ -24,12 +24,13 @@ from hostd.errors import Error
 from hostd.log import get_logger
 from hostd.runtime.activity import Activity
 from hostd.runtime.curve import Curve
+from hostd.runtime.gpu.hand_meter import HandMeter
 from hostd.store.accounting import Reading, RecordReadings
 
 if TYPE_CHECKING:
     from hostd.ids import HostId
     from hostd.model import GPUUse
-    from hostd.model.hosts import GPUHold
+    from hostd.model.hosts import GPUHandUse, GPUHold
     from hostd.peer import Peers
     from hostd.runtime.allocation import Allocation
     from hostd.store import Store
@@ -70,6 +71,7 @@ class _Entry:
     since_us: int
     is_dated: bool = False
     gpu_busy_sum: float = 0.0
+    gpus_lost_sum: float = 0.0
     gpu_samples: int = 0
     curve: Curve | None = None
     points_recorded: int = 0
@@ -85,6 +87,8 @@ class Meter:
         self._store = store
         self._clock = clock
         self._gpu_use = gpu_use
+        self.hand_uses: Callable[[], Sequence[GPUHandUse]] = tuple
+        self._by_hand = HandMeter()
         self._open: dict[str, _Entry] = {}
         self._ended: deque[tuple[Reading, Curve | None]] = deque()
         self._recording = asyncio.Lock()
@@ -138,6 +142,7 @@ class Meter:
 
     async def sample(self) -> None:
         """Look at the GPUs that are held, and add a point to the curve of each job."""
+        self._by_hand.sample(self.hand_uses(), self._clock.wall_us())
         for number, entry in enumerate(tuple(self._open.values()), 1):
             held, container = entry.allocation.held, entry.allocation.container
             if container is None or not container.is_running:
@@ -171,12 +176,13 @@ class Meter:
     def _sample_gpus(self, entry: _Entry) -> tuple[float | None, int | None]:
         latest, allocation = self._gpu_use(), entry.allocation
         uses: Sequence[GPUUse | GPUHold] = allocation.gpu_holds
-        if not allocation.held.gpu_memory_mib:
+        if not (allocation.held.gpu_memory_mib or allocation.gpus_lost):
             uses = [latest[gpu] for gpu in allocation.held.gpus if gpu in latest]
         if not uses:
             return None, None
         busy_pct = sum(use.busy_pct for use in uses) / len(uses)
         entry.gpu_busy_sum += busy_pct / 100
+        entry.gpus_lost_sum += allocation.gpus_lost
         entry.gpu_samples += 1
         return busy_pct, sum(use.memory_used_bytes for use in uses)
 
@@ -196,7 +202,7 @@ class Meter:
             owner=held.owner,
             kind=held.kind,
             cores=held.cpu,
-            gpus=entry.allocation.gpu_count,
+            gpus=entry.allocation.gpu_count - entry.gpus_lost_sum / (entry.gpu_samples or 1),
             since_us=entry.since_us,
             until_us=self._clock.wall_us(),
             cpu_s=0.0 if container is None else container.usage().cpu_s,
@@ -206,6 +212,8 @@ class Meter:
 
     async def record(self, *, only_ended: bool = False) -> None:
         """Write down what is not yet; what the state does not take now is left for later."""
+        if not only_ended and len(self._ended) < ENDED_MAX:
+            self._ended.extend((each, None) for each in self._by_hand.take())
         if not (self._ended or self._open) or not self._store.all_hosts_know(SCHEMA):
             return
         try:
@@ -226,6 +234,7 @@ class Meter:
         await self._propose([(self._read(each), _if_grown(each)) for each in entries])
         for entry in entries:
             entry.gpu_busy_sum, entry.gpu_samples = 0.0, 0
+            entry.gpus_lost_sum = 0.0
             entry.points_recorded = len(entry.curve.points) if entry.curve is not None else 0
 
     async def _propose(self, batch: Sequence[tuple[Reading, Curve | None]]) -> None:

@@ -25,7 +25,6 @@ from functools import partial
 from pathlib import Path
 
 import msgspec
-import psutil
 
 from hostd import libc
 from hostd.clock import Clock
@@ -39,11 +38,11 @@ from hostd.errors import (
     InvalidError,
 )
 from hostd.log import get_logger
-from hostd.model.hosts import MEMORY_SHARE
 from hostd.runtime import small_files, sweep, syscalls
 from hostd.runtime.adoption import KeptContainer, is_alive, made_before, namespace_of
 from hostd.runtime.cgroup import Cgroup, CgroupTree, leave_visible_root
 from hostd.runtime.container import Container, Host, Made
+from hostd.runtime.host_share import check_desktop, containers_limit_bytes
 from hostd.runtime.logs.output import ContainerOutput
 from hostd.runtime.naming import Names
 from hostd.runtime.network.inner_ports import connect_inside
@@ -126,6 +125,7 @@ class Runtime:
         clock: Clock,
         proxies: Mapping[str, str] | None = None,
     ) -> None:
+        check_desktop(config)
         self._config = config
         self._run_dir = run_dir
         self._clock = clock
@@ -154,6 +154,7 @@ class Runtime:
         self._programs: list[RuntimeProgram] = []
         self._lock_fd = -1
         self._is_memory_limited = False
+        self._first_cgroup: Cgroup | None = None
         self._is_paused = False
         self._created = self._failed = self._in_creation = 0
 
@@ -634,11 +635,16 @@ class Runtime:
         )
         return Container(spec, made, host=host, on_deleted=self._forget)
 
+    def held_bytes(self) -> int:
+        """Return the memory that all containers hold, without the cache of files."""
+        return self._first_cgroup.held_by_all_containers() if self._first_cgroup else 0
+
     def _keep_memory_for_system(self, cgroup: Cgroup) -> None:
         """Limit the group of all containers, which exists only once the first has been made."""
         if self._is_memory_limited:
             return
-        limit_bytes = int(psutil.virtual_memory().total * MEMORY_SHARE)
+        self._first_cgroup = cgroup
+        limit_bytes = containers_limit_bytes(self._config)
         try:
             self._is_memory_limited = cgroup.limit_all_containers(limit_bytes)
         except OSError as error:

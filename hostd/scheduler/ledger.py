@@ -31,6 +31,15 @@ SHAPES_MAX = 10_000
 N = TypeVar("N", int, float)
 
 
+class HandUse(NamedTuple):
+    """What a person holds of a GPU outside hostd. The fields are those of ``GPUHandUse``."""
+
+    owner: str
+    gpu_id: str
+    memory_mib: int
+    gpus: float
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Host:
     """A host as the leader knows it."""
@@ -59,14 +68,32 @@ class Host:
     """Cores that were busy lately, whoever used them."""
     withheld: frozenset[str] = frozenset()
     """Its GPUs that are given to nobody. Work that needs them waits."""
+    by_hand: tuple[HandUse, ...] = ()
+    """A GPU of which such a use leaves nothing is also among ``withheld``."""
+    taken_memory_mib: int = 0
+    """The part of its capacity that programs outside hostd hold."""
     conditions: tuple[Condition, ...] = ()
     """Its disks and mounts that stall or fail."""
 
     @property
     def usable(self) -> Resources:
-        """Its capacity without those."""
+        """Its capacity without what is withheld, used by hand, or taken by other programs."""
         gpus = tuple(gpu for gpu in self.capacity.gpus if gpu.id not in self.withheld)
-        return self.capacity._replace(gpus=gpus)
+        memory_mib = self.capacity.memory_mib - self.taken_memory_mib
+        left = self.capacity._replace(gpus=gpus, memory_mib=memory_mib)
+        for use in self.by_hand:
+            part = tuple((gpu, use.memory_mib) for gpu in gpus if gpu.id == use.gpu_id)
+            left = left.minus(Resources(parts=part))
+        return left
+
+    def counts_as(self, other: Host) -> bool:
+        """Return whether the ledger's sums are the same for both."""
+        return (
+            self.capacity == other.capacity
+            and self.withheld == other.withheld
+            and self.by_hand == other.by_hand
+            and self.taken_memory_mib == other.taken_memory_mib
+        )
 
 
 class Lease(NamedTuple):
@@ -207,8 +234,11 @@ class Account:
         if allocation.is_lending:
             self.lent = self.lent.plus(share)  # Not its GPUs: its data is in them.
         if held.gpus:
-            gpus = (gpu for gpu in self.host.usable.gpus if gpu.id in held.gpus)
+            usable = self.host.usable
+            gpus = (gpu for gpu in usable.devices if gpu.id in held.gpus)
             share = share.with_gpu_memory((g, held.gpu_memory_mib or g.memory_mib) for g in gpus)
+            if usable.parts:  # Its end would not free what is used by hand.
+                share = share.with_gpu_memory((share.gpu_memory() & usable.gpu_memory()).items())
         self.allocations[held.id], self.shares[held.id] = allocation, share
         self.free = self.free.minus(share)
         self.entries += 1
@@ -245,6 +275,8 @@ class Ledger:
         """Their sum for each owner who holds any."""
         self.holdings: dict[str, dict[Kind, float]] = {}
         """What these owners hold of each kind. Scavengers count in neither."""
+        self.by_hand: dict[str, dict[Kind, float]] = {}
+        """The GPUs that owners use outside hostd. They count in ``held``, not in ``holdings``."""
         self.scavengers: dict[str, int] = {}
         self.gpus_held: dict[str, float] = {}
         """By owner, in all classes."""
@@ -322,12 +354,23 @@ class Ledger:
         self.scavengers, self.gpus_held, self._counts, self._sizes = {}, {}, {}, {}
         for allocation in self.allocations.values():
             self._charge(allocation)
+        self.by_hand = {}
+        for account in self.accounts.values():
+            self._charge_hand_uses(account.host)
+
+    def _charge_hand_uses(self, host: Host) -> None:
+        models = {gpu.id: frozenset({gpu.model}) for gpu in host.capacity.gpus}
+        for owner, gpu_id, _, gpus in host.by_hand:
+            if gpus and gpu_id in models:
+                _bump(self._counts, owner, 1)
+                _bump(self.gpus_held, owner, gpus)
+                self.held[owner] = self.held.get(owner, 0.0) + gpus / len(self.lab.gpus)
+                add_to(self.by_hand.setdefault(owner, {}), {models[gpu_id]: gpus})
 
     def set_host(self, host: Host) -> None:
         """Add a host, or replace what is known of it; its allocations stay."""
         account = self.accounts.get(host.id)
-        size = host.capacity, host.withheld
-        if account is not None and (account.host.capacity, account.host.withheld) == size:
+        if account is not None and account.host.counts_as(host):
             account.host = host
             return
         self.accounts[host.id] = recounted = Account(host)
@@ -403,7 +446,9 @@ class Ledger:
         paid = [each for each in self.allocations.values() if not each.is_scavenger]
         for owner in {*self.held, *(each.held.owner for each in paid)}:
             own = (each.id for each in paid if each.held.owner == owner)
-            assert abs(self.held[owner] - sum(self.costs[key] for key in own)) < 1e-9, owner
+            by_hand = sum(self.by_hand.get(owner, {}).values()) / max(len(self.lab.gpus), 1)
+            expected = sum(self.costs[key] for key in own) + by_hand
+            assert abs(self.held[owner] - expected) < (1e-5 if by_hand else 1e-9), owner
         for account in self.accounts.values():
             held = reduce(Resources.plus, account.shares.values(), NOTHING)
             total, capacity = account.free.plus(held), account.host.usable

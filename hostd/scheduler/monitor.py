@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import math
 from collections.abc import Awaitable, Callable
+from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from hostd.clock import Clock
@@ -15,9 +17,9 @@ from hostd.log import get_logger
 from hostd.model.allocations import HeldAllocation
 from hostd.model.disk import headroom_of
 from hostd.model.gangs import HOST_NETWORK, RDMA
-from hostd.model.hosts import MEMORY_SHARE
+from hostd.model.hosts import MEMORY_SHARE, shareable_beside
 from hostd.peer.reports import EVERY_S, REPORT, Ask, HostReport
-from hostd.scheduler.ledger import Host
+from hostd.scheduler.ledger import HandUse, Host
 from hostd.scheduler.loop import Allocator
 from hostd.scheduler.resources import NOTHING, Resources
 
@@ -27,6 +29,8 @@ if TYPE_CHECKING:
 log = get_logger(__name__)
 
 MIB = 2**20
+MEMORY_STEPS = 64
+"""Other programs' memory counts in so many steps, since the ledger is recounted at each change."""
 FULL_SHARE = 8
 """A disk is full when less than one part in so many of its headroom is left."""
 STARTS_PER_CORE = 8
@@ -189,9 +193,8 @@ class HostMonitor:
             is_disk_full=report is not None and _is_disk_full(report),
             is_disk_short=report is not None and _is_disk_short(report),
             cpu_used=report.cpu_used if report is not None else 0.0,
-            withheld=frozenset(report.gpu_outages if report is not None else ()),
         )
-        self._allocator.set_host(host)
+        self._allocator.set_host(host if report is None else without_taken(host, report))
 
     def why_avoided(self, host_id: HostId) -> str:
         """Return why an unwell host takes no work. It does take work if no better host could."""
@@ -224,8 +227,8 @@ class HostMonitor:
             "sandboxes": self._limits.sandboxes_max,
         }
         return Resources(
-            cpu=float(report.cpu_count),
-            memory_mib=int(report.memory_bytes * MEMORY_SHARE / MIB),
+            cpu=float(report.cpu_count - report.desktop_cpu),
+            memory_mib=int(report.memory_bytes * MEMORY_SHARE / MIB) - report.desktop_memory_mib,
             gpus=tuple(report.gpus),
             containers=limits.get("containers", 0),
             sandboxes=limits.get("sandboxes", 0),
@@ -233,6 +236,23 @@ class HostMonitor:
             shells=limits.get("shells", 0),
             starts=STARTS_PER_CORE * report.cpu_count,
         )
+
+
+def without_taken(host: Host, report: HostReport) -> Host:
+    """Return a host with the GPUs and the memory that cannot be given out at present."""
+    # Nobody goes on paying for what they last did on a host that is away.
+    uses = report.gpu_hand_uses if host.is_reachable else ()
+    left_mib = (report.memory_bytes - report.outside_memory_bytes) // MIB
+    lacking_mib = max(host.capacity.memory_mib - left_mib, 0)
+    step_mib = max(host.capacity.memory_mib // MEMORY_STEPS, 1)
+    return replace(
+        host,
+        withheld=frozenset(report.gpu_outages) - shareable_beside(uses, report.gpu_outages),
+        by_hand=tuple(HandUse(e.owner, e.gpu_id, e.memory_mib, e.gpus) for e in uses),
+        taken_memory_mib=min(
+            math.ceil(lacking_mib / step_mib) * step_mib, host.capacity.memory_mib
+        ),
+    )
 
 
 def _room_bytes(report: HostReport) -> int:

@@ -212,12 +212,13 @@ def _lack(request: AllocationRequest, reason: Reason) -> Sentence:
         if gpu_memory_of(demand.gpu) and (parts := [n for gpu, n in free.parts if gpu in fitting]):
             text += f" and at most {spell_memory(max(parts))} of a shared one"
         short.append(text)
-        if count := sum(gpu.id in host.withheld for gpu in fitting):
-            out = f", and {count} out of use (hostctl gpu says why)"
+        out = _not_given_out(host, {gpu.id for gpu in fitting})
     if demand.cpu > free.cpu and demand.cpu:
         short.append(f"{max(free.cpu, 0):g} of {_cores(capacity.cpu)}")
     if demand.memory_mib > free.memory_mib and demand.memory_mib:
         short.append(" of ".join(map(spell_memory, (max(free.memory_mib, 0), capacity.memory_mib))))
+        if host.taken_memory_mib:
+            out += f"; programs outside hostd hold {spell_memory(host.taken_memory_mib)} of that"
     if getattr(free, slot) < 1:
         most = getattr(capacity, slot)
         what = slot.replace("_", " ")
@@ -225,6 +226,19 @@ def _lack(request: AllocationRequest, reason: Reason) -> Sentence:
     if not short:
         return Sentence("not all of that is free yet", _needs(request))
     return Sentence(f"{host.name} has {' and '.join(short)} free{out}", _needs(request))
+
+
+def _not_given_out(host: Host, gpu_ids: set[str]) -> str:
+    """Say which of a host's GPUs are used by hand or out of use, to follow what it has free."""
+    uses = [each for each in host.by_hand if each.gpu_id in gpu_ids]
+    by_hand = {each.gpu_id for each in uses}
+    text = ""
+    if uses:
+        owners = " and ".join(sorted({each.owner for each in uses}))
+        text += f", and {len(by_hand)} used by hand by {owners}"
+    if count := len((gpu_ids - by_hand) & host.withheld):
+        text += f", and {count} out of use (hostctl gpu says why)"
+    return text
 
 
 def _next(reservation: Reservation | None, now_us: int) -> str:

@@ -56,6 +56,15 @@ class Shares:
         self._borrowers: dict[Kind, set[str]] = {}
         self._more: defaultdict[str, dict[Kind, float]] = defaultdict(dict)
         self._held: defaultdict[str, dict[Kind, float]] = defaultdict(dict)
+        # Those who work only by hand take no part: what they hold is not there to be divided.
+        self._by_hand = {
+            owner: amounts
+            for owner, amounts in ledger.by_hand.items()
+            if any(ledger.holdings.get(owner, {}).values())
+            or any(waiting == owner for waiting, _ in queue.copies)
+        }
+        for owner, amounts in self._by_hand.items():
+            self.add(owner, amounts, 1)
         for key in ledger.stopping:
             allocation = ledger.allocations[key]
             if not allocation.is_scavenger:
@@ -100,6 +109,8 @@ class Shares:
     @cached_property
     def _demands(self) -> dict[str, dict[Kind, float]]:
         demands = {owner: dict(held) for owner, held in self._ledger.holdings.items()}
+        for owner, amounts in self._by_hand.items():
+            add_to(demands.setdefault(owner, {}), amounts)
         for (owner, shape), copies in self._queue.copies.items():
             if shape.work_class != "scavenger":
                 own = demands.setdefault(owner, {})
@@ -147,7 +158,7 @@ class Shares:
 
     def total(self, kind: Kind) -> float:
         """What there is to divide: of a host that takes no work only what is held there."""
-        total = 0.0
+        total = float(sum(amount(each, kind) for each in self._by_hand.values()))
         for account in self._ledger.accounts.values():
             total += amount(account.offer, kind)
             if account.host.closed:

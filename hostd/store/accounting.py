@@ -68,6 +68,7 @@ class Reading(msgspec.Struct, frozen=True, array_like=True):
     id: str
     owner: str
     kind: str
+    """That of its allocation, or ``by hand`` for the use of GPUs outside hostd."""
     cores: float
     gpus: float
     since_us: int

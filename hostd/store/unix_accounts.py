@@ -67,3 +67,16 @@ class UnixAccounts:
             is_root=is_root,
             is_bound_by_owners=has_owners_rules and not is_root,
         )
+
+    async def owner_of(self, account: str) -> str:
+        """Return the member who has a Unix account, or else a name for the account itself."""
+        rows = await self._reader.rows(
+            "SELECT name, account FROM unix_accounts JOIN users ON name = user_name"
+            " WHERE ?1 IN (name, account) ORDER BY name != ?1, name",
+            (account,),
+        )
+        members = [str(name) for name, linked in rows if linked == account]
+        if members:
+            return members[0]
+        # The member of this name has another account or none, so they are somebody else.
+        return f"{account} (Unix)" if rows else account

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 
 import pytest
 
@@ -60,7 +61,7 @@ def test_parts_limits_and_failures_outlast_the_daemons(tmp_path, monkeypatch):
             wait_for("it waits", lambda: "at most 9 GiB" in third.info()["reason"])
             sandbox.exec("sh", "-c", f"{take(31_000, 5)}; sleep 600; :")
             assert third.wait(120)["state"] == "succeeded"
-            assert "outside hostd" not in leader.hostctl("events").stdout
+            assert not re.search("outside hostd|by hand", leader.hostctl("events").stdout)
 
             driver.facts[GPU]["ecc"] = 2
             wait_for("it has left the GPU", lambda: "1 out of use" in job.info()["reason"])

@@ -24,14 +24,23 @@ const modelOf = (gpu) => gpu.model.replace(/^NVIDIA /, "");
 /** Held by a container, but computing nothing: somebody may have forgotten it. @param {any} gpu */
 const isIdle = (gpu) => gpu.container_id && gpu.use && gpu.use.busy_pct < 5;
 
+/** @param {any} gpu */
+const isOut = (gpu) => gpu.outage && !gpu.outage.is_by_hand;
+
+/** @param {any} use of a GPU outside hostd */
+const handUse = (use) => html`<div title=${`Unix account ${use.account}`}><b>${use.owner}</b> by hand</div>
+  <div class="muted" title=${`${use.program}, pid ${use.pid}`}>${use.is_paused ? "kept for the next run" : `${bytes(use.memory_used_bytes)}, ${use.program}`}</div>
+  <div class="muted">${`since ${brief(use.since_us)}`}</div>`;
+
 /** One row for each host, one tile for each GPU. @param {{gpus: any[]}} props */
 function Grid({ gpus }) {
   const hosts = /** @type {Map<string, any[]>} */ (new Map());
-  for (const gpu of gpus.filter((each) => ofOwner([each, ...(each.holders ?? [])]).length)) hosts.set(gpu.host, [...(hosts.get(gpu.host) ?? []), gpu]);
+  for (const gpu of gpus.filter((each) => ofOwner([each, ...(each.holders ?? []), ...(each.by_hand ?? [])]).length)) hosts.set(gpu.host, [...(hosts.get(gpu.host) ?? []), gpu]);
   const free = gpus.filter(isFree).length;
   const idle = gpus.filter(isIdle).length;
-  const out = gpus.filter((gpu) => gpu.outage).length;
-  return html`<p>${count(free, "GPU is", "GPUs are")} free of ${gpus.length}.${idle ? ` Taken, but computing nothing: ${idle}.` : ""}${out ? ` Out of use: ${out}.` : ""}</p>
+  const out = gpus.filter(isOut).length;
+  const byHand = gpus.filter((gpu) => gpu.by_hand?.length).length;
+  return html`<p>${count(free, "GPU is", "GPUs are")} free of ${gpus.length}.${idle ? ` Taken, but computing nothing: ${idle}.` : ""}${byHand ? ` Used by hand: ${byHand}.` : ""}${out ? ` Out of use: ${out}.` : ""}</p>
     <div class="toolbar"><${OwnerFilter} /></div>${hosts.size ? null : html`<${Empty} title="Nothing fits this filter" />`}
     ${[...hosts].map(([host, its]) => html`<${Machine} key=${host} host=${host} gpus=${its} />`)}`;
 }
@@ -60,18 +69,22 @@ const unused = (holder) => (holder?.idle_s ? html`<div><b>${`unused for ${span(h
 function tile(gpu) {
   const { use } = gpu;
   const isShared = gpu.holders?.[0]?.memory_mib > 0;
-  const asked = (gpu.holders ?? []).reduce((/** @type {number} */ sum, /** @type {any} */ each) => sum + each.memory_mib, 0);
+  const byHand = gpu.by_hand ?? [];
+  const asked = [...(gpu.holders ?? []), ...byHand].reduce((sum, each) => sum + (each.memory_mib || gpu.memory_mib), 0);
+  const shared = `shared, ${bytes(Math.max(gpu.memory_mib - asked, 0) * 2 ** 20)} free`;
+  const state = isOut(gpu) ? "out of use" : gpu.closed ? "not available" : !byHand.length ? "free" : asked < gpu.memory_mib ? shared : "in use";
   const now = Date.now() * 1e3;
   // To the minute after the first: else every tile would change at every tick.
   const length = (/** @type {number} */ us) => span(us < 60e6 ? us / 1e6 : Math.round(us / 60e6) * 60);
-  return html`<div key=${gpu.id} class=${`tile ${gpu.outage ? "out" : isIdle(gpu) ? "idle" : gpu.container_id ? "used" : ""}`}>
-    <header>${!gpu.container_id ? html`<span class="muted">${gpu.outage ? "out of use" : gpu.closed ? "not available" : "free"}</span>` : isShared ? html`<span>${`shared, ${bytes((gpu.memory_mib - asked) * 2 ** 20)} free`}</span>` : link(gpu)}<small>${gpu.minor}</small></header>
-    ${gpu.outage ? html`<p>${gpu.outage.reason}</p>` : null}
+  return html`<div key=${gpu.id} class=${`tile ${isOut(gpu) ? "out" : isIdle(gpu) ? "idle" : gpu.container_id || byHand.length ? "used" : ""}`}>
+    <header>${!gpu.container_id ? html`<span class="muted">${state}</span>` : isShared ? html`<span>${shared}</span>` : link(gpu)}<small>${gpu.minor}</small></header>
+    ${isOut(gpu) ? html`<p>${gpu.outage.reason}</p>` : null}
     ${gpu.outage?.fix ? html`<p class="muted">${gpu.outage.fix}</p>` : null}
     ${isShared ? gpu.holders.map((/** @type {any} */ each) => html`<div><b>${each.owner || "everybody"}</b> ${link(each)}</div>
       <div class="muted">${`${bytes(each.memory_used_bytes ?? 0)} of ${bytes(each.memory_mib * 2 ** 20)}`}</div>${unused(each)}`) : gpu.since_us ? html`<div><b>${gpu.owner || "everybody"}</b>${`'s ${gpu.kind}`}</div>
       <div class="muted" title=${moment(gpu.since_us).slice(0, 19)}>${`since ${brief(gpu.since_us)}, ${length(now - gpu.since_us)}`}</div>
       <div class="muted" title=${gpu.until_us && `${length(gpu.until_us - now)} left at most`}>${gpu.until_us ? `until ${brief(gpu.until_us)} at most` : "no time limit"}</div>${unused(gpu.holders[0])}` : null}
+    ${byHand.map(handUse)}
     ${use ? html`<${Meter} share=${use.busy_pct / 100} calm />
       <div title=${`busy, and used of ${bytes(use.memory_bytes)}`}>${`${Math.round(use.busy_pct)} %, ${bytes(use.memory_used_bytes)}`}</div>
       <div class="muted">${`${Math.round(use.temperature_c)} °C${use.power_w ? `, ${Math.round(use.power_w)} W` : ""}`}</div>` : null}

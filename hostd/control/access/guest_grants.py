@@ -163,6 +163,10 @@ class GuestGrants:
             cpu_used=report.cpu_used if 0 <= report.cpu_used <= CORES_MAX else 0,
             memory_bytes=min(max(report.memory_bytes, 0), MEMORY_BYTES_MAX),
             gpus=report.gpus[:GPUS_MAX],
+            gpu_hand_uses=(),  # They would count against the share of whomever the guest names.
+            desktop_cpu=0,
+            desktop_memory_mib=0,
+            outside_memory_bytes=0,
             conditions=(),  # Their texts would reach the admins' alerts.
             limits={**{key: max(most, 0) for key, most in report.limits.items()}, "build_steps": 0},
             allocations=[each.held for each in grants.values() if not each.has_ended],

@@ -123,6 +123,7 @@ class GPUWatch:
         """Tell what is new, and end what must end."""
         await _try(self._blame_work())
         await _try(self._alert_admins())
+        await _try(self._make_way())
         holds = holds_by_container(self._allocator, self._monitor)
         idle = {
             key for key, each in holds.items() if _longest(each) >= self._config.limits.gpu_idle_s
@@ -139,6 +140,24 @@ class GPUWatch:
             *(_try(self._tell(*key, text)) for key, text in news.items() if key not in self._told),
             *(_try(self._reclaim(key, taker)) for key, taker in self._takers.items()),
         )
+
+    async def _make_way(self) -> None:
+        """Preempt the scavengers on each GPU that somebody has begun to use by hand."""
+        crowding = {
+            (host_id, use.gpu_id): use
+            for host_id, report in self._monitor.reports.items()
+            for use in report.gpu_hand_uses
+            if use.is_crowding
+        }
+        if not (crowding and self._allocator.rules.preempts):
+            return
+        jobs = await self._job_controller.ready()
+        for each in list(self._allocations.values()):
+            for gpu_id in each.held.gpus:
+                use = crowding.get((each.host_id, gpu_id))
+                if use is not None and each.is_scavenger and each.may_be_preempted:
+                    reason = f"was preempted for {use.title}, which runs on its GPU outside hostd"
+                    jobs.stop(ContainerId(each.id), "preempted", reason)
 
     async def _alert_admins(self) -> None:
         current = gpu_alerts.problems(self._allocator, self._monitor)
@@ -232,6 +251,8 @@ class GPUWatch:
                     self._outages[key] = reason
                     which = f"GPU {gpu.minor} of {account.host.name}"
                     text = f"took {which} out of use: {reason}" if reason else f"uses {which} again"
+                    if outage is not None and outage.is_by_hand:
+                        text = f"leaves {which} alone: {reason}"
                     self._record("Withhold a GPU", gpu.id, text)
                 for each in account.allocations.values() if outage and outage.has_failed else ():
                     if gpu.id in each.held.gpus and each.held.kind != "function":

@@ -72,6 +72,7 @@ class GPUViews:
         found = []
         for row in await self.store.hosts.all():
             account, usage = ledger.accounts.get(row.id), self.metrics.usage(row.id)
+            by_hand = reports[row.id].gpu_hand_uses if row.id in reports else ()
             # A host that is away has its GPUs still, and its jobs hold them.
             for gpu in account.host.capacity.gpus if account is not None else ():
                 own = sorted(holders.get((row.id, gpu.id), ()), key=lambda each: each.since_us or 0)
@@ -91,6 +92,7 @@ class GPUViews:
                     closed=account.host.closed if account is not None else "",
                     outage=reports[row.id].gpu_outages.get(gpu.id) if row.id in reports else None,
                     holders=own,
+                    by_hand=[each for each in by_hand if each.gpu_id == gpu.id],
                 )
                 found.append(
                     replace(info, **{key: getattr(own[0], key) for key in _OF_FIRST if own})

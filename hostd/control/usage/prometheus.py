@@ -111,6 +111,12 @@ def _hosts(hosts: Sequence[HostInfo]) -> Iterator[Metric]:
         yield _family(f"host_{name}", text, labels, rows)
 
 
+def _holder(gpu: GPUInfo) -> tuple[str, str, bool]:
+    if gpu.by_hand and not gpu.container_id:
+        return gpu.by_hand[0].owner, "by hand", True
+    return gpu.owner, gpu.kind or "", bool(gpu.container_id)
+
+
 def _gpus(found: Sequence[GPUInfo]) -> Iterator[Metric]:
     labels = "host host_id gpu model"
     keyed = [((each.host, each.host_id, each.id, each.model), each) for each in found]
@@ -118,13 +124,13 @@ def _gpus(found: Sequence[GPUInfo]) -> Iterator[Metric]:
         "gpu_held",
         "Whether work holds the GPU, and whose.",
         f"{labels} owner kind",
-        ((*key, each.owner, each.kind or "", bool(each.container_id)) for key, each in keyed),
+        ((*key, *_holder(each)) for key, each in keyed),
     )
     yield _family(
         "gpu_out_of_use",
         "Whether the GPU is given to nobody.",
         labels,
-        ((*key, each.outage is not None) for key, each in keyed),
+        ((*key, each.outage is not None and not each.outage.is_by_hand) for key, each in keyed),
     )
     for name, field, factor, text in (
         ("busy_ratio", "busy_pct", 0.01, "Share of the last moments in which the GPU computed."),

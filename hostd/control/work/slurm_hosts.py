@@ -175,6 +175,7 @@ def _node(account: Account, name: str, address: str) -> SlurmNode:
     cpus = math.floor(host.capacity.cpu)
     held = min(math.ceil(host.capacity.cpu - free.cpu), cpus)
     taken = {gpu for each in account.allocations.values() for gpu in each.held.gpus}
+    taken.update(each.gpu_id for each in host.by_hand)
     gpus_held = [gpu for gpu in host.capacity.gpus if gpu.id in taken]
     is_busy = bool(held or gpus_held)
     return SlurmNode(

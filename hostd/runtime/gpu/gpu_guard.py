@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import pwd
 import time
 from collections.abc import Collection, Mapping
 from pathlib import Path
@@ -27,8 +26,9 @@ from hostd.errors import (
     ResourceExhaustedError,
 )
 from hostd.log import get_logger
-from hostd.model.hosts import GPUHold, GPUOutage, GPUSuspect
-from hostd.runtime.gpu import gpu_xids
+from hostd.model.hosts import GPUHandUse, GPUHold, GPUOutage, GPUSuspect
+from hostd.runtime.gpu import by_hand, gpu_xids
+from hostd.runtime.gpu.by_hand import HandUses
 from hostd.runtime.gpu.gpu_health import RESUME, GPUHealth
 from hostd.runtime.gpu.nvidia_driver import REBOOT
 from hostd.runtime.gpu.nvml import INVESTIGATE, SILENT
@@ -68,15 +68,21 @@ class Order(msgspec.Struct, frozen=True):
 
 
 class GPUGuard:
-    """On the daemon's loop. It keeps ``HostGPUs.offered`` and ``own_outages``."""
+    """On the daemon's loop. It keeps ``HostGPUs.offered``, ``own_outages`` and ``by_hand``."""
 
     def __init__(
-        self, allocations: Allocations, meter: GPUMeter, file: Path, ignored: Collection[str] = ()
+        self,
+        allocations: Allocations,
+        meter: GPUMeter,
+        hand_uses: HandUses,
+        file: Path,
+        ignored: Collection[str] = (),
     ) -> None:
         """``file`` keeps the failures; ``ignored`` names programs that may use a GPU beside us."""
         self._allocations = allocations
         self._gpus = allocations.gpus
         self._meter = meter
+        self._hand_uses = hand_uses
         self._health = GPUHealth(file, self._suspects)
         self._ignored = ignored
         self._known = {key: each.gpu for key, each in self._health.failures.items()}
@@ -86,10 +92,14 @@ class GPUGuard:
         self._pids: set[int] = set()
         """The processes in the previous readings."""
         self._strangers: dict[str, str] = {}
-        """By GPU: a process outside hostd that computes there, in words."""
+        """By GPU: a process that computes there and has no known owner, in words."""
+        self._hand_pids: set[int] = set()
+        self._crowded: set[tuple[str, str, int]] = set()
+        """The containers that were told of a use by hand, each with its GPU and its beginning."""
         self._used_s: dict[tuple[str, str], float] = {}
         """When each container last used each of its GPUs."""
         self._ends: dict[Allocation, Error] = {}
+        self._notices: list[tuple[Allocation, str]] = []
         self._noted: set[tuple[str, str, int]] = set()
         """The harmless Xids that are in a container's log, each with that container and its GPU."""
 
@@ -100,10 +110,13 @@ class GPUGuard:
     async def run(self) -> None:
         """Look for ever."""
         async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(self._hand_uses.run())
             while True:
                 self.look()
                 while self._ends:
                     tasks.create_task(_end(*self._ends.popitem()))
+                while self._notices:
+                    tasks.create_task(_tell_if_running(*self._notices.pop()))
                 await asyncio.sleep(LOOK_S)
 
     def look(self) -> None:
@@ -123,6 +136,8 @@ class GPUGuard:
         if is_silent or readings is not self._readings:
             self._readings = readings
             self._follow_holders({} if is_silent else readings, now_s)
+            self._gpus.has_new_reading.set()
+        self._count_hand_uses()
         known = (
             replace(
                 e, driver_version=self._gpus.driver_version, is_simulated=self._gpus.is_simulated
@@ -187,7 +202,14 @@ class GPUGuard:
         if (reading := self._readings.get(gpu_id)) is None:
             return GPUOutage(reason="the driver has not answered yet")
         reason = reading.trouble or self._strangers.get(gpu_id)
-        return GPUOutage(reason=reason, fix=reading.fix) if reason else None
+        if reason:
+            return GPUOutage(reason=reason, fix=reading.fix)
+        # A small use is an outage too, so that no leader or client takes the GPU for a free one.
+        if owners := [each.owner for each in self._gpus.by_hand if each.gpu_id == gpu_id]:
+            return GPUOutage(
+                reason=f"it is used by hand by {' and '.join(owners)}", is_by_hand=True
+            )
+        return None
 
     def _end_functions_on_failed(self) -> None:
         """They would go on taking inputs."""
@@ -208,10 +230,11 @@ class GPUGuard:
         self._pids = pids
         # The processes of a container that is being adopted are not known yet.
         unsure = {gpu for each in holders if each.container is None for gpu in each.held.gpus}
+        self._hand_uses.keep_only(readings)
+        known_pids = self._hand_pids & pids
+        self._hand_pids = set(known_pids)
         for gpu_id in readings.keys() - unsure:
-            foreign = (pid for pid in self._foreign(readings[gpu_id]) if pid not in ended)
-            others = (_in_words(pid, self._ignored) for pid in foreign)
-            self._strangers[gpu_id] = next(filter(None, others), "")
+            self._follow_outsiders(gpu_id, readings[gpu_id], ended | known_pids)
         before, self._used_s = self._used_s, {}
         for each in holders:
             known = [key for key in each.held.gpus if key in readings and readings[key].use]
@@ -221,6 +244,49 @@ class GPUGuard:
             ]
             self._limit(each)
             self._limit_unified(each, readings)
+
+    def _follow_outsiders(self, gpu_id: str, reading: Reading, may_be_gone: set[int]) -> None:
+        processes = []
+        self._strangers[gpu_id] = ""
+        for pid in self._foreign(reading):
+            process = by_hand.find_process(pid)
+            if process is None:
+                if pid not in may_be_gone:
+                    self._strangers[gpu_id] = f"a process outside hostd uses it: pid {pid}"
+            # The kernel keeps only 15 characters of a name.
+            elif all(process.program[:15] != each[:15] for each in self._ignored):
+                processes.append(process)
+                self._hand_pids.add(pid)
+        self._hand_uses.follow(gpu_id, reading, processes)
+
+    def _count_hand_uses(self) -> None:
+        """Divide each GPU between its containers and those who use it by hand."""
+        live = self._allocations.live
+        holders = [each for each in live.values() if each.held.gpus]
+        self._crowded = {each for each in self._crowded if each[0] in live}
+        for each in holders:
+            each.gpus_lost = 0.0
+        found = []
+        for gpu in self._known.values():
+            own = {e: gpu.fraction(e.held.gpu_memory_mib) for e in holders if gpu.id in e.held.gpus}
+            held = sum(own.values())
+            uses = self._hand_uses.on(gpu, held)
+            found += uses
+            if crowding := [each for each in uses if each.is_crowding]:
+                lost = max(held + sum(each.gpus for each in uses) - 1, 0)
+                for allocation, fraction in own.items():
+                    allocation.gpus_lost += lost * fraction / held
+                    self._note_crowding(allocation, crowding)
+        self._gpus.by_hand = found
+
+    def _note_crowding(self, allocation: Allocation, uses: Collection[GPUHandUse]) -> None:
+        """Tell a container once who else computes on its GPU."""
+        for use in uses:
+            key = allocation.id, use.gpu_id, use.since_us
+            if key not in self._crowded and _runs(allocation):
+                self._crowded.add(key)
+                text = f"{use.title} runs on its GPU outside hostd, and takes memory and time there"
+                self._notices.append((allocation, text))
 
     def _foreign(self, reading: Reading) -> list[int]:
         """Return the processes outside hostd that compute on a GPU, without those of a desktop."""
@@ -236,7 +302,8 @@ class GPUGuard:
         own = {pid for pid, key in self._owners.items() if key == allocation.id}
         busy_pct: float = min(sum(reading.busy.get(pid, 0) for pid in own), 100)
         is_unknown = own & reading.memory.keys() and not reading.busy
-        if not allocation.held.gpu_memory_mib or is_unknown or self._foreign(reading):
+        may_be_own = not allocation.held.gpu_memory_mib or is_unknown or self._foreign(reading)
+        if may_be_own and self._hand_pids.isdisjoint(reading.busy):
             busy_pct = max(busy_pct, reading.use.busy_pct)
         used_s = self._used_s[allocation.id, gpu_id] = now_s if busy_pct else used_s
         return GPUHold(
@@ -354,25 +421,17 @@ def _members(allocation: Allocation) -> list[int]:
     return []
 
 
-def _in_words(pid: int, ignored: Collection[str]) -> str:
-    """Of a process outside hostd; empty: its program is ignored."""
-    what = f"pid {pid}"
-    with contextlib.suppress(OSError, KeyError):  # It has ended, or its user has no name.
-        file = Path(f"/proc/{pid}/comm")
-        name = file.read_text(errors="replace").strip()
-        if any(name == each[:15] for each in ignored):  # The kernel keeps no more of a name.
-            return ""
-        what = f"{name!r}, {what}"
-        what += f", of {pwd.getpwuid(file.stat().st_uid).pw_name}"
-    return f"a process outside hostd uses it: {what}"
-
-
 async def _end(allocation: Allocation, error: Error) -> None:
     try:
         async with allocation.evicting(error):
             log.info("container ended for its GPU", container=allocation.id, why=error.text)
     except TimeoutError:
         log.warning("a container hangs in the GPU's driver", container=allocation.id)
+
+
+async def _tell_if_running(allocation: Allocation, text: str) -> None:
+    with contextlib.suppress(Error, OSError):  # It has just ended, or its image has no shell.
+        await _tell(allocation, text)
 
 
 async def _tell(allocation: Allocation, text: str) -> None:

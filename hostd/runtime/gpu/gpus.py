@@ -6,6 +6,7 @@ the driver's files (``nvidia_driver``, ``gpu_files``).
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import subprocess
 import threading
@@ -22,7 +23,7 @@ from hostd.errors import ContainerStartError, ResourceExhaustedError
 from hostd.log import get_logger
 from hostd.model import GPU, DoctorCheck
 from hostd.model.allocations import HeldAllocation
-from hostd.model.hosts import GPUOutage
+from hostd.model.hosts import GPUHandUse, GPUOutage, shareable_beside
 from hostd.runtime.gpu import nvidia_nodes
 from hostd.runtime.gpu.gpu_files import with_driver
 from hostd.runtime.gpu.nvidia_driver import check_version, find_driver
@@ -36,6 +37,7 @@ LOOK_EVERY_S: Final = 2.0
 RECENT_S: Final = 10.0
 """A container that an error of its GPU has ended is gone seconds before hostd reads the error."""
 RECENT_MAX: Final = 256
+FRESH_READINGS_S: Final = 6.0
 MEMORY_DEVICES: Final = 1
 """The major number of /dev/null, /dev/zero and their kin."""
 GROW_ON_DEMAND: Final = {
@@ -107,6 +109,9 @@ class HostGPUs:
         """With their memory, and those that are gone; ``gpu_guard`` changes it in place."""
         self.own_outages: Mapping[str, GPUOutage] = {}
         """The outages of single GPUs, which ``gpu_guard`` keeps up to date."""
+        self.by_hand: Sequence[GPUHandUse] = ()
+        self.has_new_reading = asyncio.Event()
+        """``gpu_guard`` keeps these two as well."""
         self.is_simulated = False
         self.driver_version = ""
         """The last version at which the module and its libraries agreed. It needs no NVML."""
@@ -132,7 +137,7 @@ class HostGPUs:
         failed = {key: each for key, each in self.own_outages.items() if each.has_failed}
         return {**self.own_outages, **{gpu.id: outage for gpu in self.devices}, **failed}
 
-    def refuse_withheld(self, ids: Collection[str]) -> None:
+    def refuse_withheld(self, ids: Collection[str], *, is_part: bool = False) -> None:
         """Refuse GPUs that went out of use before the leader heard of it.
 
         The driver as a whole is left to ``equip``, which may block and so can check it anew.
@@ -140,9 +145,20 @@ class HostGPUs:
         Raises:
             ResourceExhaustedError: one of them has an outage of its own.
         """
+        shareable = shareable_beside(self.by_hand, self.own_outages) if is_part else ()
         for gpu_id, outage in self.own_outages.items():
-            if gpu_id in ids:
+            if gpu_id in ids and gpu_id not in shareable:
                 raise _refusal(gpu_id, outage)
+
+    async def hand_uses_on(self, ids: Collection[str]) -> list[GPUHandUse]:
+        """Return who uses these GPUs by hand, including one who has begun only a moment ago."""
+        # The next reading may have been under way already, and the one after it names the owner.
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(FRESH_READINGS_S):
+                for _ in range(2):
+                    self.has_new_reading.clear()
+                    await self.has_new_reading.wait()
+        return [each for each in self.by_hand if each.gpu_id in ids]
 
     def note_released(self, held: HeldAllocation) -> None:
         """Remember for a while that a container has had its GPUs."""

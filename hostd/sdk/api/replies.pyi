@@ -570,6 +570,20 @@ class GPU(TypedDict):
     compute_capability: str
     is_simulated: bool
 
+class GPUHandUse(TypedDict):
+    gpu_id: str
+    account: str
+    owner: str
+    program: str
+    pid: int
+    since_us: int
+    memory_mib: int
+    memory_used_bytes: int
+    busy_pct: float
+    gpus: float
+    is_paused: bool
+    is_crowding: bool
+
 class GPUHolder(TypedDict):
     container_id: str
     function: str
@@ -607,6 +621,7 @@ class GPUInfo(TypedDict):
     closed: str
     outage: GPUOutage | None
     holders: list[GPUHolder]
+    by_hand: list[GPUHandUse]
 
 class GPUName(TypedDict):
     id: str
@@ -619,6 +634,7 @@ class GPUOutage(TypedDict):
     fix: str
     suspects: list[GPUSuspect]
     is_doubted: bool
+    is_by_hand: bool
 
 class GPUSuspect(TypedDict):
     container_id: str

@@ -23,7 +23,9 @@ pytestmark = pytest.mark.long
 
 @pytest.fixture(scope="module")
 def host(tmp_path_factory, _own_network):
-    made = DaemonProcess(shared_data_dir(), **{"api.listen": "127.0.0.1:0"})
+    made = DaemonProcess(
+        shared_data_dir(), **{"api.listen": "127.0.0.1:0", "runtime.gpu_pause_s": "0"}
+    )
     give_gpus(made, tmp_path_factory.mktemp("gpus"))
     with made:
         yield made
@@ -104,7 +106,7 @@ def test_gpus_name_their_holders_and_lead_to_the_job_s_curves(tab, users, jobs):
     assert "bob    job vit-large" in users.hostctl("ada", "gpu")
 
 
-def test_a_shared_gpu_lists_its_holders_and_one_out_of_use_says_why(tab, host, users, jobs):
+def test_a_shared_gpu_lists_its_holders_and_who_uses_it_by_hand(tab, host, users, jobs):
     library = Path(host.prefix[-1].partition("=")[2])
     options = "--class scavenger --cpu 0.01 --grace 0 --gpu-memory 10G sleep 600"
     parts = [users.submit(user, f"part-{user}", options) for user in ("ada", "cleo")]
@@ -113,7 +115,7 @@ def test_a_shared_gpu_lists_its_holders_and_one_out_of_use_says_why(tab, host, u
     expect(tile).to_contain_text("shared, 59 GiB free")
     expect(tile.get_by_role("link")).to_have_text(["part-ada", "part-cleo"])
     set_gpu(library, gpu_uuid(3), compute=[(1, 100, 0)])
-    expect(tile).to_contain_text("a process outside hostd uses it")
+    expect(tile).to_contain_text("root by hand")
     set_gpu(library, gpu_uuid(3))
     for each in parts:
         users.api("POST", f"jobs/{each}/cancel")

@@ -15,7 +15,8 @@ from hostd.model import GPU, GPUUse
 from hostd.model.allocations import HeldAllocation
 from hostd.model.hosts import GPUOutage
 from hostd.runtime.allocation import Allocations
-from hostd.runtime.gpu import gpu_guard, gpus
+from hostd.runtime.gpu import by_hand, gpu_guard, gpus
+from hostd.runtime.gpu.by_hand import HandUses
 from hostd.runtime.gpu.gpu_guard import GPUGuard, Order
 from hostd.runtime.gpu.nvidia_driver import REBOOT
 from hostd.runtime.gpu.nvml import Reading
@@ -36,10 +37,15 @@ class Machine:
     def monotonic(self) -> float:
         return self.now_s
 
+    def monotonic_us(self) -> int:
+        return round(self.now_s * 1e6)
+
+    wall_us = monotonic_us
+
     def restart(self, ignored=()) -> None:
         self.table = Allocations(fs=UNUSED, runtime=UNUSED)
         self.table.gpus.devices[:] = [GPU(id="a", model="L4", minor=0)]
-        self.guard = GPUGuard(self.table, self, self.file, ignored)
+        self.guard = GPUGuard(self.table, self, HandUses(self, 0, UNUSED), self.file, ignored)
         self.guard.look()
 
     def hold(self, key, *pids, mib=0, kind="job"):
@@ -132,9 +138,9 @@ async def test_a_lost_gpu_is_shown_and_cannot_be_resumed_but_forgotten(machine):
 
 async def test_a_process_outside_keeps_the_gpu_from_everybody_while_it_computes(machine):
     pid = os.getpid()
-    assert f"pid {pid}, of " in machine.answer({pid: 100})
+    assert "used by hand" in machine.answer({pid: 100})
     held = machine.hold("late").held
-    with pytest.raises(ResourceExhaustedError, match="out of use: a process outside hostd"):
+    with pytest.raises(ResourceExhaustedError, match="it is used by hand"):
         await machine.table.wait_gpus(held, 1)
     assert machine.answer({pid: 100}, computing=frozenset()) == "", "a desktop only draws"
     machine.restart(ignored=[psutil.Process().name()])
@@ -246,11 +252,14 @@ async def test_a_doubted_failure_lasts_only_if_the_next_reading_confirms_it(
     assert machine.answer().startswith("Xid 119") == stays_out
 
 
-def test_a_desktops_programs_may_hold_a_compute_context_but_a_simulator_may_not(machine):
+def test_a_desktops_programs_may_hold_a_compute_context_but_a_simulator_may_not(
+    machine, monkeypatch
+):
+    monkeypatch.setattr(by_hand, "find_process", lambda pid: by_hand.Process(pid, pid, "sim"))
     both = {"drawing": frozenset({1, 2})}
     assert machine.answer({1: 300, 2: 2_048}, busy={1: 40}, **both) == ""
-    assert "pid 2" in machine.answer({1: 300, 2: 2_049}, **both)
-    assert "pid 3" in machine.answer({1: 300, 3: 300}, **both)
+    assert "uid 2" in machine.answer({1: 300, 2: 2_049}, **both)
+    assert "uid 3" in machine.answer({1: 300, 3: 300}, **both)
 
 
 def test_a_gpu_is_not_given_out_before_the_driver_was_asked_about_it(machine):
