@@ -18,6 +18,7 @@ from hostd.cli.settings import Settings, is_terminal
 from hostd.cli.units import age, duration, moment, plain, size
 
 PRUNE_S = 900.0
+USERS_SHOWN = 3
 COLUMNS: Columns = (
     ("IMAGE", lambda item: item["id"]),
     ("NAMES", lambda item: ", ".join(item["names"]) or "-"),
@@ -25,7 +26,7 @@ COLUMNS: Columns = (
     (">SIZE", lambda item: size(item["size_bytes"])),
     (">AGE", lambda item: age(item["created_at_us"])),
     ("OWNER", lambda item: ",".join(item.get("owners", ())) or "-"),
-    ("USED BY", lambda item: ",".join(item.get("used_by", ())) or "-"),
+    ("USED BY", lambda item: _some(item.get("used_by", []))),
     ("MADE OF", lambda item: item.get("title") or "-"),
 )
 BUILDS: Columns = (
@@ -37,6 +38,12 @@ BUILDS: Columns = (
     ("IMAGE", lambda item: item["image_id"] or "-"),
     ("LAST STEP", lambda item: item["steps"][-1]["text"][:60] if item["steps"] else "-"),
 )
+
+
+def _some(users: list[str]) -> str:
+    """Name the first users. The whole lab uses a base image, and ``image show`` names all."""
+    more = [f"+{len(users) - USERS_SHOWN}"] if len(users) > USERS_SHOWN else []
+    return ",".join([*users[:USERS_SHOWN], *more]) or "-"
 
 
 def _took(build: Mapping[str, Any]) -> str:

@@ -4,11 +4,14 @@ import { useResource } from "../lib/live.js";
 import { Ago, Empty, Page } from "../lib/page.js";
 import { List } from "../lib/table.js";
 
+/** The whole lab uses a base image, so a long list is cut. @param {string[]} names */
+const users = (names) => html`<span title=${names.join(", ")}>${names.length > 2 ? `${names[0]} +${names.length - 1}` : names.join(", ") || "–"}</span>`;
+
 const COLUMNS = [
   { name: "Image", by: (/** @type {any} */ image) => image.names.join(" ") || image.title, of: (/** @type {any} */ image) => html`<a href=${`/images/${image.id}`}>${image.names.join(", ") || image.title || image.id}</a>` },
   { name: "Id", wide: true, of: (/** @type {any} */ image) => html`<code title=${image.id}>${image.id.slice(0, 12)}</code>` },
-  { name: "Owner", by: (/** @type {any} */ image) => image.owners?.join(", ") ?? "", of: (/** @type {any} */ image) => image.owners?.join(", ") || "everybody" },
-  { name: "Used by", wide: true, by: (/** @type {any} */ image) => image.used_by?.join(", ") ?? "", of: (/** @type {any} */ image) => image.used_by?.join(", ") || "–" },
+  { name: "Owner", wide: true, by: (/** @type {any} */ image) => image.owners?.join(", ") ?? "", of: (/** @type {any} */ image) => image.owners?.join(", ") || "everybody" },
+  { name: "Used by", wide: true, by: (/** @type {any} */ image) => image.used_by?.join(", ") ?? "", of: (/** @type {any} */ image) => users(image.used_by ?? []) },
   { name: "Last step", wide: true, grow: true, by: (/** @type {any} */ image) => image.history.at(-1) ?? "", of: (/** @type {any} */ image) => html`<code title=${image.history.at(-1)}>${stepText(image.history.at(-1) ?? "–")}</code>` },
   { name: "Files", wide: true, right: true, by: (/** @type {any} */ image) => image.entries, of: (/** @type {any} */ image) => digits(image.entries) },
   { name: "Size", right: true, by: (/** @type {any} */ image) => image.size_bytes, of: (/** @type {any} */ image) => bytes(image.size_bytes) },
