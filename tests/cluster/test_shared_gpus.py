@@ -16,7 +16,7 @@ from tests.fakes.simulated_driver import SimulatedDriver, take
 
 pytestmark = [pytest.mark.cluster, pytest.mark.root, pytest.mark.long]
 
-GPU = gpu_uuid(0)
+GPU = gpu_uuid(400)
 
 
 @pytest.fixture(autouse=True)
@@ -39,7 +39,7 @@ def test_parts_limits_and_failures_outlast_the_daemons(tmp_path, monkeypatch):
         client = leader.client()
         return wait_for("the GPU", lambda: client.request("GET", "/api/v1/gpus")["items"])[0]
 
-    with SimulatedDriver(tmp_path, 1) as driver:
+    with SimulatedDriver(tmp_path, 1, first=400) as driver:
         plain, second.prefix = second.prefix, [*second.prefix, *driver.prefix]
         with lab, open(f"/proc/{second.process.pid}/ns/mnt") as machine:
             enter = "nsenter", f"--mount=/proc/{os.getpid()}/fd/{machine.fileno()}"
@@ -84,7 +84,7 @@ def test_a_call_waits_for_a_host_whose_driver_was_upgraded_a_moment_ago(tmp_path
     def gpus():
         return leader.client().request("GET", "/api/v1/gpus")["items"]
 
-    with SimulatedDriver(tmp_path, 1) as driver:
+    with SimulatedDriver(tmp_path, 1, first=400) as driver:
         plain, second.prefix = second.prefix, [*second.prefix, *driver.prefix]
         with lab, open(f"/proc/{second.process.pid}/ns/mnt") as machine:
             enter = "nsenter", f"--mount=/proc/{os.getpid()}/fd/{machine.fileno()}"

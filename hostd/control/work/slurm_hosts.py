@@ -191,7 +191,7 @@ def _node(account: Account, name: str, address: str) -> SlurmNode:
         cpus_held=held,
         cpus_used=host.cpu_used,
         memory_mib=host.capacity.memory_mib,
-        memory_mib_held=host.capacity.memory_mib - free.memory_mib,
+        memory_mib_held=host.usable.memory_mib - free.memory_mib,
         gpus=_by_model(host.capacity.gpus),
         gpus_held={**dict.fromkeys(_by_model(host.capacity.gpus), 0), **_by_model(gpus_held)},
     )

@@ -21,8 +21,9 @@ from tests.fakes.webhook import webhook
 from tests.integration.e2e.test_hostctl_end_to_end import JUPYTER
 
 pytestmark = pytest.mark.long
-FIRST, SECOND = gpu_uuid(0), gpu_uuid(1)
+FIRST, SECOND = gpu_uuid(300), gpu_uuid(301)
 SETTINGS = {
+    "runtime.gpu_pause_s": "0",
     "limits.gpu_idle_s": "3",
     "limits.gpu_reclaim_s": "4",
     "api.callback_networks": "127.0.0.1",
@@ -58,7 +59,7 @@ class Lab:
 def host(tmp_path_factory):
     daemon = DaemonProcess(shared_data_dir(), **SETTINGS)
     with (
-        SimulatedDriver(tmp_path_factory.mktemp("gpus"), 2) as driver,
+        SimulatedDriver(tmp_path_factory.mktemp("gpus"), 2, first=300) as driver,
         pytest.MonkeyPatch.context() as patch,
     ):
         daemon.prefix = driver.prefix
@@ -231,7 +232,7 @@ def test_a_failed_gpu_and_one_that_a_stranger_uses_are_given_to_nobody(lab):
         (lab.driver.directory / "xids").write_text(f"{SECOND} 31\n")
         lab.until("it is seen", lambda: f"pid {stranger.pid}" in lab.hostctl("gpu"))
         (lab.driver.directory / "xids").write_text(f"{SECOND} 31\n{FIRST} 79\n")
-        lab.until("it waits", lambda: "2 out of use" in job.info()["reason"])
+        lab.until("it waits", lambda: "by hand by root, and 1 out" in job.info()["reason"])
         assert "out of use: Xid 79: it has fallen off the bus" in lab.hostctl("gpu")
     assert lab.running(job) == [SECOND]
     assert job.info()["attempts"][0]["outcome"] == "interrupted"
