@@ -96,6 +96,11 @@ class Build:
         self.allocation_ids: list[str] = []
         """The ids under which its steps have entered the scheduler's queue."""
 
+    @property
+    def names(self) -> set[str]:
+        """The names that the image gets in the end."""
+        return {name for claim in self.claims for name in claim.names}
+
     async def events(
         self, after: int = 0, *, follow: bool = True
     ) -> AsyncGenerator[BuildEvent, None]:

@@ -16,7 +16,8 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from hostd.errors import InvalidError
-from hostd.sdk.options import check_owned_name, is_name
+from hostd.sdk.arguments import is_name
+from hostd.sdk.options import check_owned_name
 from hostd.sdk.projects.options import apt_packages, extra_names, python_version, setup_commands
 from hostd.sdk.units import is_utf8
 from hostd.units import (

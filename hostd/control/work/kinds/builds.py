@@ -119,7 +119,7 @@ class BuildKind(KeepsNoFiles):
         return WorkInfo(
             kind="build",
             id=info.id,
-            name=min((name for e in build.claims for name in e.names), default="") if build else "",
+            name=min(build.names, default="") if build else "",
             owner=info.owner,
             state=info.state,
             reason=info.error.partition("\n")[0],
