@@ -37,19 +37,23 @@ _SCRIPT = f"""
 import marshal, os, sys
 from _frozen_importlib_external import MAGIC_NUMBER, cache_from_source
 os.chdir("/{_WHEEL.decode()}")
-for folder, _, names in os.walk("."):
-    for path in (os.path.join(folder, name)[2:] for name in names if name.endswith(".py")):
-        with open(path, "rb") as file:
-            source = file.read()
-        try:
-            code = compile(source, os.path.join(sys.argv[1], path), "exec", dont_inherit=True)
-        except (SyntaxError, ValueError, RecursionError, OverflowError):
-            continue
-        head = (0, int(os.stat(path).st_mtime), len(source))
-        head = MAGIC_NUMBER + b"".join(each.to_bytes(4, "little") for each in head)
-        os.makedirs(os.path.join(folder, "__pycache__"), exist_ok=True)
-        with open(cache_from_source(path), "wb") as file:
-            file.write(head + marshal.dumps(code))
+paths = [os.path.join(at, name)[2:] for at, _, names in os.walk(".") for name in names]
+paths = sorted(path for path in paths if path.endswith(".py"))
+processes = int(sys.argv[2])
+own = next((number for number in range(1, processes) if os.fork() == 0), 0)
+for path in paths[own::processes]:
+    with open(path, "rb") as file:
+        source = file.read()
+    try:
+        code = compile(source, os.path.join(sys.argv[1], path), "exec", dont_inherit=True)
+    except (SyntaxError, ValueError, RecursionError, OverflowError):
+        continue
+    head = (0, int(os.stat(path).st_mtime), len(source))
+    head = MAGIC_NUMBER + b"".join(each.to_bytes(4, "little") for each in head)
+    os.makedirs(os.path.dirname(cache_from_source(path)), exist_ok=True)
+    with open(cache_from_source(path), "wb") as file:
+        file.write(head + marshal.dumps(code))
+sys.exit(own == 0 and any(os.wait()[1] for _ in range(1, processes)))
 """
 """Writes what ``compileall`` would (PEP 552), without the time that importing it takes."""
 
@@ -93,7 +97,13 @@ class Compiler:
         return Compiler(python, tree, blake3(facts + write_index(tree)).hexdigest())
 
     async def compile(
-        self, files: Tree, folder: str, *, images: ImageStore, allocations: Allocations
+        self,
+        files: Tree,
+        folder: str,
+        *,
+        processes: int,
+        images: ImageStore,
+        allocations: Allocations,
     ) -> Tree:
         """The files with their bytecode, as for a directory; on disk after the next ``CAS.sync``.
 
@@ -108,7 +118,9 @@ class Compiler:
             # Not in the host's table: it works for a step that waits, and has that step's place.
             allocation = await stack.enter_async_context(Allocation(allocations, held))
             setup = Setup(layers=[image])
-            container = await allocation.start(setup, _Compiling(held.id, self.python, folder))
+            container = await allocation.start(
+                setup, _Compiling(held.id, self.python, folder, processes)
+            )
             try:
                 async with asyncio.timeout(TIMEOUT_S):
                     ended = await container.wait()
@@ -124,16 +136,16 @@ class Compiler:
 
 
 class _Compiling(Workload):
-    def __init__(self, name: str, python: Python, folder: str) -> None:
+    def __init__(self, name: str, python: Python, folder: str, processes: int) -> None:
         self._name = name
         self._python = python
-        self._folder = folder
+        self._arguments = (folder, str(processes))
 
     async def make_spec(self, root: RootFS, attached: Attached) -> ContainerSpec:
         return ContainerSpec(
             id=self._name,
             rootfs=root.path,
-            args=(self._python.executable, "-I", "-S", "-B", "-c", _SCRIPT, self._folder),
+            args=(self._python.executable, "-I", "-S", "-B", "-c", _SCRIPT, *self._arguments),
             env={"LD_LIBRARY_PATH": ":".join(self._python.folders), "LANG": "C.UTF-8"},
             hostname="build",
             network="none",

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import re
+from collections.abc import Sequence
 from functools import cache
 from pathlib import Path
 
@@ -17,7 +18,7 @@ from hostd.errors import Error, ImageBuildError
 from hostd.fs import FileSystem, ImageStore, Tree
 from hostd.ids import Digest, ImageId
 from hostd.model import ImageConfig
-from hostd.model.projects import ProjectReport, SetUpProject
+from hostd.model.projects import ProjectPlan, ProjectReport, SetUpProject
 from hostd.runtime.spec import LIB_TARGET
 
 SOURCE, REPORT = "/run/hostd/source", b"/.hostd/project.json"
@@ -81,6 +82,21 @@ def work_of(step: SetUpProject, files: AnySource) -> RunWork:
         is_project=True,
         lacks_files=step.files is None,
     )
+
+
+def installs_wheels(args: Sequence[str], stdin: bytes | None) -> bool:
+    """Return whether a command is that of a project's step that can use the wheel store."""
+    if args[-1] != _START:
+        return False
+    try:
+        plan = msgspec.json.decode(stdin or b"", type=_Input).plan
+    except msgspec.DecodeError:
+        return False
+    return plan.tool in ("uv", "script", "pip", "poetry")
+
+
+class _Input(msgspec.Struct):
+    plan: ProjectPlan
 
 
 class Reports:

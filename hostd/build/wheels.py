@@ -25,6 +25,7 @@ from hostd.build.attachments import PACKAGES_DIR
 from hostd.build.bytecode import Compiler, Python
 from hostd.build.layers import Layers
 from hostd.build.order import StepOrder
+from hostd.build.projects import installs_wheels
 from hostd.build.site import Site
 from hostd.errors import Error, InvalidError
 from hostd.fs import ImageStore, Tree
@@ -45,7 +46,10 @@ TARGET = "/run/hostd/wheels"
 _PROGRAM = Path(__file__).parent.parent / "runner" / "wheel_step.py"
 _VERSION = 1
 """Of what is kept for a wheel; after a change each is unpacked again."""
-_COMPILERS_MAX = min(8, os.cpu_count() or 1)
+_COMPILERS_MAX = len(os.sched_getaffinity(0))
+_FILES_PER_COMPILER = 100
+"""A wheel gets one more compiling process for each so many modules."""
+_WHEELS_MAX = 10_000
 _REQUEST_BYTES_MAX = 1 << 20
 _SDK_SCRIPT = re.compile(r"(#: .*\n)?set -e\ntag=")
 """How a script of ``sdk/installers.py`` begins. Earlier releases send it without a title."""
@@ -58,7 +62,7 @@ _Folder = Annotated[str, msgspec.Meta(pattern=r"^/[^\x00]*\Z", max_length=1024)]
 
 
 class _Request(msgspec.Struct, frozen=True):
-    ask: Literal["begin", "find", "stub", "keep", "add", "give_up"]
+    ask: Literal["begin", "find", "stub", "keep", "prepare", "add", "give_up"]
     size: Annotated[int, msgspec.Meta(ge=0, le=wheel_files.BYTES_MAX)] = 0
     """Of the archive that follows ``keep``."""
     sha256: _Sha256 = "0" * 64
@@ -68,10 +72,10 @@ class _Request(msgspec.Struct, frozen=True):
 
 
 def installer_args(order: StepOrder) -> tuple[str, ...] | None:
-    """The command of an SDK's pip or uv step, run by ``wheel_step.py``; None for any other."""
+    """Return the command by which a step uses the store, or None if it installs no wheels."""
     program, args = f"{TARGET}/{_PROGRAM.name}", order.args
     if order.stdin is not None:
-        return None
+        return args if installs_wheels(args, order.stdin) else None
     if args[:4] == ("python3", "-m", "pip", "install"):
         return ("python3", program, "pip", *args[3:])
     if _SDK_SCRIPT.match(args[-1]) and _UV.search(args[-1]):
@@ -155,6 +159,11 @@ class Installation:
         self._new: set[str] = set()
         self._added: list[tuple[str, Tree]] = []
         self._compilers = asyncio.Semaphore(_COMPILERS_MAX)
+        self._taking_compilers = asyncio.Lock()
+        self._compiler: Compiler | None = None
+        self._compiling: dict[tuple[str, str, str], asyncio.Task[tuple[Tree, Tree]]] = {}
+        self._compiled_files: list[int] = []
+        """The number of modules in each wheel that was compiled for this step."""
 
     @property
     def has_added(self) -> bool:
@@ -183,8 +192,10 @@ class Installation:
     async def close(self) -> None:
         """End what is still done for the step."""
         if self._task is not None:
-            self._task.cancel()
-            await asyncio.wait({self._task})
+            tasks = [self._task, *self._compiling.values()]
+            for task in tasks:
+                task.cancel()
+            await asyncio.gather(*tasks, return_exceptions=True)
 
     async def finish(self, tree: Tree) -> Tree:
         """The step's files with those that were left out; what is new is noted for the cluster.
@@ -192,6 +203,7 @@ class Installation:
         Raises:
             InvalidError: the result would differ from the installer's own.
         """
+        await self.close()  # No entry may be added between the sync and the notes.
         tree = await asyncio.to_thread(self._complete, tree)
         if self._new:
             await asyncio.to_thread(self._wheels.images.cas.sync)
@@ -220,6 +232,9 @@ class Installation:
                 return {"is_known": await self._write_stub(request.sha256)}
             case "keep":
                 return {"sha256": await self._keep(reader, request.size)}
+            case "prepare":
+                await self._begin_compiling(request)
+                return {}
             case "add":
                 return {"wheels": await self._add(request)}
             case "give_up":
@@ -257,26 +272,37 @@ class Installation:
         path.unlink()
         return hasher.hexdigest()
 
-    async def _add(self, request: _Request) -> list[dict[str, list[str]]]:
+    async def _begin_compiling(self, request: _Request) -> list[asyncio.Task[tuple[Tree, Tree]]]:
+        """Return a task for each wheel. It runs while the step sends the next wheels."""
         if not request.wheels or request.python is None:
             return []
-        parent = await asyncio.to_thread(self._wheels.images.tree, self._parent)
-        compiler = await asyncio.to_thread(Compiler.of, parent, request.python)
-        unpacked, before = (
-            sum(_key(each) in self._new for each, _ in request.wheels),
-            len(self._new),
-        )
-        try:
-            async with asyncio.TaskGroup() as group:
-                tasks = [group.create_task(self._compiled(compiler, *w)) for w in request.wheels]
-        except* Error as errors:
-            raise errors.exceptions[0] from None
+        if self._compiler is None or self._compiler.python != request.python:
+            parent = await asyncio.to_thread(self._wheels.images.tree, self._parent)
+            self._compiler = await asyncio.to_thread(Compiler.of, parent, request.python)
+        tasks = []
+        for sha256, folder in request.wheels:
+            key = (self._compiler.key, sha256, folder)
+            if key not in self._compiling:
+                if len(self._compiling) >= _WHEELS_MAX:
+                    raise InvalidError(f"the step installs more than {_WHEELS_MAX} wheels")
+                work = self._compiled(self._compiler, sha256, folder)
+                self._compiling[key] = asyncio.create_task(work)  # noqa: TID251 - _add and close await it
+            tasks.append(self._compiling[key])
+        return tasks
+
+    async def _add(self, request: _Request) -> list[dict[str, list[str]]]:
+        tasks = await self._begin_compiling(request)
+        if not tasks:
+            return []
         answer = []
-        for (_, folder), task in zip(request.wheels, tasks, strict=True):
-            self._added.append((folder, task.result()[1]))
-            answer.append(await asyncio.to_thread(_listing, *task.result()))
-        compiled = len(self._new) - before
-        self._say(f"wheels from the store: {len(tasks)}; new: {unpacked}, compiled: {compiled}")
+        for (_, folder), trees in zip(request.wheels, await asyncio.gather(*tasks), strict=True):
+            self._added.append((folder, trees[1]))
+            answer.append(await asyncio.to_thread(_listing, *trees))
+        unpacked = sum(_key(each) in self._new for each, _ in request.wheels)
+        self._say(
+            f"wheels from the store: {len(tasks)}; new: {unpacked},"
+            f" compiled: {len(self._compiled_files)} (files: {sum(self._compiled_files)})"
+        )
         return answer
 
     async def _compiled(self, compiler: Compiler, sha256: str, folder: str) -> tuple[Tree, Tree]:
@@ -285,17 +311,27 @@ class Installation:
         if found is None:
             raise InvalidError(f"wheel {sha256} is not in the store")
         files = wheel_files.part_of(found[1], is_added=True)
-        if not any(path.endswith(b".py") for path, _ in files.walk()):
+        modules = sum(path.endswith(b".py") for path, _ in files.walk())
+        if not modules:
             return files, files
         content = blake3(await asyncio.to_thread(write_index, files)).hexdigest()
         key, wheels = _key(content, compiler.key, folder), self._wheels
         done = await self._find(key)
         if done is None:
-            async with self._compilers:
+            processes = min(_COMPILERS_MAX, 1 + modules // _FILES_PER_COMPILER)
+            async with contextlib.AsyncExitStack() as stack:
+                async with self._taking_compilers:  # Two wheels must not wait for each other's.
+                    for _ in range(processes):
+                        await stack.enter_async_context(self._compilers)
                 tree = await compiler.compile(
-                    files, folder, images=wheels.images, allocations=wheels.allocations
+                    files,
+                    folder,
+                    processes=processes,
+                    images=wheels.images,
+                    allocations=wheels.allocations,
                 )
             done = await self._save(key, tree)
+            self._compiled_files.append(modules)
         return files, done[1]
 
 

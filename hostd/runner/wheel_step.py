@@ -31,8 +31,13 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import IO, Any, NoReturn
 
-HERE = os.path.dirname(os.path.abspath(__file__))
-"""The daemon puts the stubs of wheels here."""
+HERE = "/run/hostd/wheels"
+"""The daemon puts this program and the stubs of wheels here."""
+PROGRAM = f"{HERE}/wheel_step.py"
+SOCKET = f"{HERE}.sock"
+LENT_VARIABLE = "HOSTD_WHEELS_DESCRIPTOR"
+"""It names the connection that the program of a project's step has opened."""
+UV_LINKS = {"UV_LINK_MODE": "symlink", "UV_COMPILE_BYTECODE": "0"}
 _CHANGE_BYTECODE = (
     *("SOURCE_DATE_EPOCH", "PYTHONOPTIMIZE", "PYTHONPYCACHEPREFIX", "PYTHONNODEBUGRANGES"),
     "PYC_INVALIDATION_MODE",
@@ -49,8 +54,12 @@ class Daemon:
     """The connection to the daemon: a line of JSON for each request and each answer."""
 
     def __init__(self) -> None:
-        self._socket = socket.socket(socket.AF_UNIX)
-        self._socket.connect(HERE + ".sock")
+        if LENT_VARIABLE in os.environ:
+            self._socket = socket.socket(fileno=int(os.environ.pop(LENT_VARIABLE)))
+            self._socket.set_inheritable(False)
+        else:
+            self._socket = socket.socket(socket.AF_UNIX)
+            self._socket.connect(SOCKET)
         self._answers = self._socket.makefile("rb")
         self._python = describe_python()
         self.site_directories: list[str] = self.ask("begin")["directories"]
@@ -62,6 +71,14 @@ class Daemon:
         if file:
             self._socket.sendfile(file, 0)
         return json.loads(self._answers.readline())
+
+    def fileno(self) -> int:
+        """Return the connection's descriptor."""
+        return self._socket.fileno()
+
+    def prepare(self, wheel: tuple[str, str]) -> None:
+        """Let the daemon begin to compile a wheel that ``add`` will name."""
+        self.ask("prepare", python=self._python, wheels=[wheel])
 
     def add(self, wheels: list[tuple[str, str]]) -> Any:
         """Have wheels (SHA-256, directory) added after the step; their files and bytecode."""
@@ -123,6 +140,14 @@ def obstacle() -> str | None:
 def is_added(name: str) -> bool:
     """Whether the daemon adds this file of a wheel; the installer writes the others."""
     return not name.split("/", 1)[0].endswith((".dist-info", ".data"))
+
+
+def sha256_of(file: IO[bytes]) -> str:
+    """Return the hash by which the store knows an archive."""
+    hasher = hashlib.sha256()
+    for piece in iter(lambda: file.read(1 << 20), b""):
+        hasher.update(piece)
+    return hasher.hexdigest()
 
 
 def present(folder: str, paths: list[str]) -> dict[str, int]:
@@ -218,9 +243,12 @@ class Pip:
         if whys:
             (self._daemon.give_up if self._stubs else say_plain)(whys[0])
             return self._install(requirements, *args, **keywords)
-        shared = [req for req in requirements if self._take_stub(req)]
-        places = [self._place(req) for req in shared]
-        wheels = [(self._stubs[req.local_file_path], at[0]) for req, at in zip(shared, places)]
+        shared, places, wheels = [], [], []
+        for req in filter(self._take_stub, requirements):
+            shared.append(req)
+            places.append(self._place(req))
+            wheels.append((self._stubs[req.local_file_path], places[-1][0]))
+            self._daemon.prepare(wheels[-1])
         seen: list[tuple[str, list[str], dict[str, int]]] = []
         for req, place, added in zip(shared, places, self._daemon.add(wheels)):
             req.install = self._installer(req.install, place, added, seen)
@@ -237,10 +265,7 @@ class Pip:
             say(f"pip unpacks {req.name}: it is built from source, a file of the image, or pip")
             return False
         with open(req.local_file_path, "rb") as file:
-            hasher = hashlib.sha256()
-            for piece in iter(lambda: file.read(1 << 20), b""):
-                hasher.update(piece)
-            stub = self._stub(hasher.hexdigest())
+            stub = self._stub(sha256_of(file))
             answer = {} if stub else self._daemon.ask("keep", file)
         stub = stub or ("sha256" in answer and self._stub(answer["sha256"])) or None
         if stub is None:
@@ -350,7 +375,7 @@ def run_uv(daemon: Daemon, command: list[str]) -> None:
     # An older uv compiles all of site-packages but links; that is left to it.
     if b"compile installed or reinstalled" in b" ".join(manual.stdout.split()):
         command.remove("--compile-bytecode")
-    env = {**os.environ, "UV_LINK_MODE": "symlink", "UV_COMPILE_BYTECODE": "0"}
+    env = {**os.environ, **UV_LINKS}
     uv = subprocess.Popen(command, env=env, stderr=subprocess.PIPE)
     for line in uv.stderr or ():
         if line.split()[:1] == [b"Building"]:
@@ -372,7 +397,9 @@ def linked_wheels(daemon: Daemon) -> list[tuple[str, str]]:
         for metadata in sorted(glob.glob(glob.escape(folder) + "/*.dist-info/METADATA")):
             if os.path.realpath(metadata).startswith(cache + "/"):
                 sha256 = take_archive(daemon, cache, os.path.dirname(metadata))
-                wheels += [(sha256, folder)] if sha256 else []
+                if sha256:
+                    wheels.append((sha256, folder))
+                    daemon.prepare(wheels[-1])
     return wheels
 
 

@@ -67,8 +67,12 @@ def _carry_out(step: Step, git_tag: str) -> dict[str, str]:
 
 
 def _install(step: Step, checkout: Checkout) -> list[str]:
+    step.wheels.connect(checkout.files)
     _TOOLS[step.plan["tool"]](step)
-    linked = editable.link_scripts(step, python_tools.finish(step), checkout.files)
+    packages = python_tools.finish(step)
+    # This comes first: until then, a script that is rewritten may be a link into uv's cache.
+    step.wheels.hand_over()
+    linked = editable.link_scripts(step, packages, checkout.files)
 
     def matters(name: str) -> bool:
         """Editable packages follow their modules, and a description is not worth a build."""

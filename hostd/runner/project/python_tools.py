@@ -67,7 +67,7 @@ def install(step: Step, *arguments: str) -> None:
 
     if installer != "pip" or not has_pip():
         try:
-            step.run(step.uv(), "pip", "install", "-p", python, "--compile-bytecode", *arguments)
+            step.wheels.run_uv(step.uv(), "pip", "install", "-p", python, *arguments)
         except StepError:
             if installer == "uv" or not has_pip():
                 raise
@@ -79,7 +79,10 @@ def install(step: Step, *arguments: str) -> None:
     env = dict(os.environ)
     if "--no-build-isolation" in arguments:
         env.pop("PIP_BUILD_CONSTRAINT", None)
-    step.run(python, "-I", "-m", *words, env=env, title=" ".join(words))
+    if installer == "pip" and "--no-deps" not in arguments:
+        step.wheels.run_pip(python, words, env)
+    else:
+        step.run(python, "-I", "-m", *words, env=env, title=" ".join(words))
 
 
 def _python() -> str:
@@ -109,7 +112,7 @@ def with_pip(step: Step, more: Sequence[str] = ()) -> None:
 def with_uv(step: Step) -> None:
     """Run ``uv sync`` for a project or for a script with inline metadata."""
     plan, uv = step.plan, step.uv()
-    options = ["--compile-bytecode", *_flags("--extra", plan["extras"])]
+    options = _flags("--extra", plan["extras"])
     options += _flags("--group", plan["groups"])
     python = [] if plan["is_lenient"] else ["-p", _python()]
     os.environ.pop("VIRTUAL_ENV", None)
@@ -118,7 +121,7 @@ def with_uv(step: Step) -> None:
         _make_venv(step)
         options += [*python, *_paths(step)]
         with own_build_tools(step, step.directory / plan["file"]):
-            step.run(uv, "sync", "--active", "--script", plan["file"], *options)
+            step.wheels.run_uv(uv, "sync", "--active", "--script", plan["file"], *options)
     else:
         if plan["is_lenient"]:
             os.environ["UV_PYTHON"] = "cpython"  # This makes uv pass over .python-version.
@@ -138,7 +141,7 @@ def _sync(step: Step, lock: Path, options: Sequence[str], python: Sequence[str])
 
     def resolve_and_sync() -> None:
         with own_build_tools(step, lock.with_name("pyproject.toml")):
-            step.run(*sync, *_paths(step))
+            step.wheels.run_uv(*sync, *_paths(step))
 
     if not lock.exists():
         resolve_and_sync()
@@ -150,7 +153,7 @@ def _sync(step: Step, lock: Path, options: Sequence[str], python: Sequence[str])
     if is_current or step.plan["is_lenient"]:
         try:
             with own_build_tools(step, lock):
-                step.run(*sync, "--frozen")
+                step.wheels.run_uv(*sync, "--frozen")
         except StepError as error:
             has_mirror = any(name in os.environ for name in _SITE_INDEXES)
             if not (has_mirror and "Failed to download" in error.output):
@@ -199,7 +202,12 @@ def with_poetry(step: Step) -> None:
         (step.directory / "poetry.lock").unlink()
         return
     _make_venv(step)
-    words = ["install", "--no-root", "--compile", *_flags("--extras", plan["extras"])]
+    words = [
+        "install",
+        "--no-root",
+        *step.wheels.options_of_poetry(),
+        *_flags("--extras", plan["extras"]),
+    ]
     words += _flags("--with", plan["groups"])
     try:
         poetry(*words)

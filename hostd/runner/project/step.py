@@ -13,7 +13,9 @@ import tempfile
 import time
 from importlib import import_module
 from pathlib import Path
-from typing import Any, Callable, Mapping
+from typing import Any, Callable, Mapping, Sequence
+
+from hostd.runner.project.wheel_store import WheelStore
 
 CONDA_STEP = str(Path(__file__).parents[2] / "sdk" / "conda_step.py")
 _OF_THE_SHELL = ("_", "PWD", "OLDPWD", "SHLVL", "PS1")
@@ -39,6 +41,7 @@ class Step:
         self.cache = Path(os.environ["UV_CACHE_DIR"]).parent
         self.variables: dict[str, str] = {}
         self.warnings: list[str] = []
+        self.wheels = WheelStore(self)
 
     def export(self, **variables: str) -> None:
         """Set variables for the rest of the step and for the image's containers."""
@@ -50,7 +53,14 @@ class Step:
         others = [each for each in os.environ["PATH"].split(":") if each != f"{prefix}/bin"]
         self.export(PATH=":".join([f"{prefix}/bin", *others]))
 
-    def run(self, *words: str, env: Mapping[str, str] | None = None, title: str = "") -> str:
+    def run(
+        self,
+        *words: str,
+        env: Mapping[str, str] | None = None,
+        title: str = "",
+        descriptors: Sequence[int] = (),
+        on_line: Callable[[str], None] = lambda _: None,
+    ) -> str:
         """Run a command, show its output and return it.
 
         Raises:
@@ -63,6 +73,7 @@ class Step:
             words,
             cwd=self.directory,
             env=env,
+            pass_fds=descriptors,
             stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
@@ -70,6 +81,7 @@ class Step:
             for line in process.stdout or ():
                 lines.append(line.decode(errors="replace").rstrip())
                 say(lines[-1])
+                on_line(lines[-1])
         output = "\n".join(lines)
         if process.returncode:
             raise StepError(f"{title or name} ended with status {process.returncode}", output)

@@ -1,90 +1,20 @@
 """pip and uv with the wheel store give the image that they give by themselves."""
 
-import shlex
-import subprocess
-import sys
-from dataclasses import dataclass
-
 import msgspec
 import pytest
 
 import hostd
-from hostd import model
-from hostd.cli.build import read_file
-from hostd.config import BuildConfig
-from hostd.runtime.placed import Requester
-from hostd.sdk.recipe import build_request
-from hostd.sdk.upload import Contents
-from tests.daemon_process import CACHE
-from tests.integration.build.test_build_private_mirror import addresses_on_a_device, serving
-from tests.integration.build.wheel_index import PACKAGES, SITE, differences, index_of, wheel
-from tests.integration.build.workshop import Workshop, open_workshop
+from tests.integration.build.wheel_index import SITE, wheel
+from tests.integration.build.wheel_lab import WITHOUT, open_lab
 
 pytestmark = pytest.mark.anyio
 SLIM = hostd.Image.debian_slim()
-WITHOUT = "hostd: installing without the wheel store: "
-
-
-@dataclass
-class Lab:
-    workshop: Workshop
-    packages: dict[str, bytes]
-    downloads: list[str]
-
-    async def request(self, image):
-        contents = Contents()
-        request = msgspec.convert(build_request(image, contents), model.BuildRequest)
-        for source in contents._sources.values():
-            await self.workshop.upload(
-                "", source if isinstance(source, bytes) else read_file(source)
-            )
-        return request
-
-    async def run(self, request, owner=""):
-        """The image, or None; and the log."""
-        events = await self.workshop.follow(self.workshop.builder.build(request, Requester(owner)))
-        return events[-1].image_id, "\n".join(event.text or "" for event in events)
-
-    async def build(self, image, owner=""):
-        built, said = await self.run(await self.request(image), owner)
-        assert built is not None, said
-        return built, said
-
-    async def compare(self, image):
-        """Build an image, and again with its last step as a user's own command; the first log."""
-        built, said = await self.build(image)
-        request = await self.request(image)
-        last = request.recipe.steps[-1]
-        command = f"true\n{last.command or shlex.join(last.args)}"
-        request.recipe.steps[-1] = msgspec.structs.replace(last, args=None, command=command)
-        downloads = list(self.downloads)
-        own, own_said = await self.run(request)
-        self.downloads[:] = downloads
-        assert own is not None, own_said
-        assert "hostd:" not in own_said
-        assert not (found := differences(self.workshop, built, own)), found
-        return said
-
-    def offer(self, requirement):
-        """Put a package of the site's registry into the index."""
-        folder = CACHE / "kept" / f"wheel-{requirement}"
-        if not list(folder.glob("*.whl")):
-            download = [sys.executable, "-m", "pip", "download", "-q", "--no-deps", "-d", folder]
-            subprocess.run([*download, requirement], check=True, timeout=300)
-        self.packages.update({path.name: path.read_bytes() for path in folder.glob("*.whl")})
 
 
 @pytest.fixture(scope="module")
 async def lab(tmp_path_factory, anyio_backend):
-    packages, downloads = dict(PACKAGES), []
-    with (
-        addresses_on_a_device() as (address, _),
-        serving(address, index_of(packages, downloads)) as url,
-    ):
-        env = {"PIP_INDEX_URL": url, "PIP_TRUSTED_HOST": address}
-        config = BuildConfig(inherit_site=False, env={**env, "PIP_DISABLE_PIP_VERSION_CHECK": "1"})
-        async with open_workshop(tmp_path_factory.mktemp("wheels") / "data", config) as workshop:
-            yield Lab(workshop, packages, downloads)
+    async with open_lab(tmp_path_factory.mktemp("wheels") / "data") as made:
+        yield made
 
 
 def new_parent(name):

@@ -88,7 +88,7 @@ def index_of(packages, downloads):
             links = (
                 f'<a href="/{file}#sha256={hashlib.sha256(data).hexdigest()}">{file}</a>'
                 for file, data in packages.items()
-                if file.startswith(f"{name}-")
+                if re.sub("[_.]", "-", file.partition("-")[0].lower()) == name
             )
             body = packages.get(name) or "".join(links).encode()
             self.send_response(200)

@@ -1,0 +1,133 @@
+"""A project's environment costs what has changed in it, and equals a clean installation."""
+
+import random
+import re
+
+import pytest
+
+import hostd
+from hostd.model.projects import ProjectPlan, SetUpProject
+from tests.integration.build.wheel_index import differences, wheel
+from tests.integration.build.wheel_lab import WITHOUT, open_lab
+
+pytestmark = pytest.mark.anyio
+MODULES = {"large": 120, "first": 3, "second": 2, "third": 1}
+RECORDS = re.compile(r"\.dist-info/(RECORD|uv_\w+\.json)$|/__pycache__/_virtualenv\.")
+"""The installers' own files."""
+
+
+@pytest.fixture(scope="module")
+async def lab(tmp_path_factory, anyio_backend):
+    async with open_lab(tmp_path_factory.mktemp("wheels") / "data") as made:
+        made.offer("uv==0.13.15")
+        for name, count in MODULES.items():
+            for version in "123":
+                text = f"VALUE = '{(name + version) * 300}'\n"
+                files = {f"{name}/v{version}/m{n}.py": f"{text}N = {n}\n" for n in range(count)}
+                files[f"@.data/scripts/{name}*"] = f"#!/bin/sh\necho {version}\n"
+                made.packages.update([wheel(name, version, files)])
+        yield made
+
+
+def project_of(lab, tool, versions):
+    """Return the plan's fields and the files of a project that pins these versions."""
+    pins = [f"{name}=={version}" for name, version in sorted(versions.items())]
+    if tool in ("pip", "uv pip"):
+        plan = {"tool": "pip", "installer": tool.split()[0], "arguments": ["-r", "r.txt"]}
+        return plan, {"r.txt": "\n".join(pins)}
+    lab.offer("pip==26.3.1")
+    text = f'[project]\nname = "p"\nversion = "1"\nrequires-python = "==3.11.*"\ndependencies = {pins}\n'
+    if tool == "poetry":
+        lab.offer("poetry", with_dependencies=True)
+        text += f'[[tool.poetry.source]]\nname = "lab"\nurl = "{lab.url}"\n'
+    return {"tool": tool, "file": f"{tool}.lock"}, {"pyproject.toml": text}
+
+
+async def build(lab, plan, files, *, uses_store=True):
+    request = await lab.request(hostd.Image.debian_slim())
+    step = SetUpProject(
+        title="install",
+        plan=ProjectPlan(root="/root/job", **plan),
+        identity=random.randbytes(32).hex(),
+        files=[
+            await lab.workshop.upload(
+                f"/{path}", text if isinstance(text, bytes) else text.encode()
+            )
+            for path, text in files.items()
+        ],
+    )
+    request.recipe.steps.append(step)
+    with pytest.MonkeyPatch.context() as patch:
+        if not uses_store:
+            patch.setattr("hostd.build.executor.installer_args", lambda _: None)
+        image, said = await lab.run(request)
+    assert image is not None, said
+    return image, said
+
+
+async def compare(lab, plan, files):
+    """Build with the store and without it, and return the first log."""
+    image, said = await build(lab, plan, files)
+    clean, _ = await build(lab, plan, files, uses_store=False)
+    found = differences(lab.workshop, image, clean)
+    assert not {path: sides for path, sides in found.items() if not RECORDS.search(path)}
+    return said
+
+
+def long(*tools):
+    return [pytest.param(each, marks=pytest.mark.long) for each in tools]
+
+
+@pytest.mark.parametrize("tool", ["uv pip", *long("pip", "uv", "poetry")])
+async def test_one_more_package_compiles_and_stores_only_itself(lab, tool):
+    name = f"for{tool.replace(' ', '')}"
+    lab.packages.update([wheel(name, "1", {f"{name}.py": "NEW = 1\n"})])
+    before, _ = await build(lab, *project_of(lab, tool, {"large": 1}))
+    after, said = await build(lab, *project_of(lab, tool, {"large": 1, name: 1}))
+    assert "wheels from the store: 2; new: 1, compiled: 1 (files: 1)" in said
+    assert WITHOUT not in said
+    old, new = map(lab.workshop.images.blob_sizes, (before, after))
+    assert sum(new[blob] for blob in new.keys() - old.keys()) < 50_000
+
+
+@pytest.mark.parametrize(
+    ("tool", "rounds"),
+    [
+        ("uv pip", 1),
+        *(
+            pytest.param(each, 3, marks=pytest.mark.long)
+            for each in ("uv pip", "pip", "uv", "poetry")
+        ),
+    ],
+)
+async def test_random_changes_give_the_files_of_a_clean_installation(lab, tool, rounds):
+    chance = random.Random(f"{tool} {rounds}")
+    versions = {"large": 1, "first": 1, "second": 1}
+    for _ in range(rounds):
+        added = chance.choice(sorted(MODULES.keys() - versions.keys()))
+        removed, changed = chance.sample(sorted(versions), 2)
+        del versions[removed]
+        versions[changed] = versions[changed] % 3 + 1
+        versions[added] = chance.randint(1, 3)
+        said = await compare(lab, *project_of(lab, tool, {**versions, "tool": 2}))
+        assert "wheels from the store: 5;" in said
+        assert WITHOUT not in said
+
+
+@pytest.mark.long
+async def test_a_project_compiles_nothing_that_pip_install_has_compiled(lab):
+    await lab.build(hostd.Image.debian_slim().pip_install("plain"))
+    _, said = await build(lab, *project_of(lab, "uv pip", {"plain": 1}))
+    assert "compiled: 0" in said
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("tool", ["pip", "uv pip"])
+@pytest.mark.parametrize("name", ["source", "private"])
+async def test_a_built_wheel_and_a_wheel_of_the_project_stay_out_of_the_store(lab, tool, name):
+    plan, files = project_of(lab, tool, {name: 1})
+    if name == "private":
+        files.update([wheel("private", "1", {"private.py": ""})])
+        files["r.txt"] += "\n--find-links ."
+    _, said = await build(lab, plan, files)
+    assert "wheels from the store:" not in said
