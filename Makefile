@@ -18,7 +18,7 @@ STRICT := HOSTD_TEST_STRICT=1
 # Tests start hundreds of daemons and clients; without bytecode each would compile all of hostd.
 unexport PYTHONDONTWRITEBYTECODE
 SHELL_FILES := install.sh .ci/run $(shell find hostd scripts tests benchmarks examples -name '*.sh')
-BENCHMARKS := $(filter-out arrays distance measure functions forked_functions docker_engine peer_calls queue_replay,$(basename $(notdir $(wildcard benchmarks/*.py)))) libraries
+BENCHMARKS := $(filter-out arrays distance measure functions forked_functions docker_engine feedback_loop peer_calls queue_replay,$(basename $(notdir $(wildcard benchmarks/*.py)))) libraries
 FORMATTED := hostd tests benchmarks scripts examples
 # The two excluded modules do their work in containers.
 MYPY_CLIENT := $(VENV)/bin/mypy hostd/cli hostd/sdk --follow-imports silent --exclude 'sdk/(job|copy_tree)\.py'

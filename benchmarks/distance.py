@@ -21,11 +21,11 @@ PIECE = 1 << 20
 
 
 @contextmanager
-def distant(port: int, round_trip_s: float) -> Iterator[int]:
+def distant(port: int, round_trip_s: float, host: str = "127.0.0.1") -> Iterator[int]:
     """A port on the loopback that leads to this one."""
     with socket.create_server(("127.0.0.1", 0)) as listener:
         context = multiprocessing.get_context("spawn")
-        process = context.Process(target=_relay, args=(listener, port, round_trip_s))
+        process = context.Process(target=_relay, args=(listener, (host, port), round_trip_s))
         process.start()
         try:
             yield listener.getsockname()[1]
@@ -34,16 +34,16 @@ def distant(port: int, round_trip_s: float) -> Iterator[int]:
             process.join()
 
 
-def _relay(listener: socket.socket, port: int, round_trip_s: float) -> None:
+def _relay(listener: socket.socket, address: tuple[str, int], round_trip_s: float) -> None:
     while True:
         client, _ = listener.accept()
-        threading.Thread(target=_converse, args=(client, port, round_trip_s)).start()
+        threading.Thread(target=_converse, args=(client, address, round_trip_s)).start()
 
 
-def _converse(client: socket.socket, port: int, round_trip_s: float) -> None:
+def _converse(client: socket.socket, address: tuple[str, int], round_trip_s: float) -> None:
     time.sleep(round_trip_s)  # TCP's handshake.
     held: queue.SimpleQueue[tuple[float, bytes]] = queue.SimpleQueue()
-    with client, socket.create_connection(("127.0.0.1", port)) as server:
+    with client, socket.create_connection(address) as server:
         for end in (client, server):
             end.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         threading.Thread(target=_deliver, args=(held, server)).start()
