@@ -238,7 +238,7 @@ class Installation:
             case "add":
                 return {"wheels": await self._add(request)}
             case "give_up":
-                self.why_not = request.why[:500]
+                self.why_not = self.why_not or request.why[:500]
                 return {}
 
     async def _find(self, key: str) -> tuple[ImageId, Tree] | None:

@@ -94,7 +94,10 @@ class WheelStore:
         words = [python, "-I", "-B", "-c", _HAND_OVER]
         if self._step.plan["tool"] == "poetry":
             words += [str(self._step.cache / "poetry"), "poetry.lock"]
-        self._lend(words, os.environ, "take the wheels from the store")
+        try:
+            self._lend(words, os.environ, "take the wheels from the store")
+        except Exception as error:  # noqa: BLE001 - whatever it is, the plain step can run
+            self._daemon.give_up(str(error))
 
     def _lend(self, words: Sequence[str], env: Mapping[str, str], title: str) -> None:
         assert self._daemon is not None

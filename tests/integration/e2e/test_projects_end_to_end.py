@@ -61,6 +61,7 @@ def test_an_edit_reaches_the_job_and_builds_nothing(submit):
     files |= {**package("labutil", at="libs/util"), ".env": "TOKEN=private"}
     first = submit("labfold", files=files)
     assert first.stdout == "own\n"
+    assert "without the wheel store" not in first.stderr
     train = "import labfold, labutil; print(labfold.ORIGIN, labutil.ORIGIN)"
     second = submit("train.py", at="runs", files={**EDITED, "runs/train.py": train})
     assert second.stdout == "edited own\n"
@@ -394,6 +395,7 @@ def test_an_outdated_lock_is_named_each_time(submit):
 def test_a_script_has_its_inline_dependencies_and_its_python(submit):
     head = '# /// script\n# requires-python = ">=3.12"\n# dependencies = ["six"]\n# ///\n'
     first = submit("--project", "a.py", files={"a.py": head})
+    assert "without the wheel store" not in first.stderr
     code = "import six, sys; print(sys.version_info[:2])"
     second = submit("--project", "a.py", files={"a.py": head + code})
     assert second.stdout == "(3, 12)\n"
