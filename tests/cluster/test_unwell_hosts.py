@@ -110,7 +110,7 @@ def test_host_joins_with_its_state_in_a_directory_of_its_own(lab):
 def test_hung_mount_bars_only_the_work_that_uses_it(lab):
     with hung_mount(lab.nas):
         assert_succeeds(lab, submit(lab, "--host-dir", f"{lab.shared}:/shared"))
-        wait_for("each host's condition", lambda: len(conditions(lab)) == 3)
+        wait_for("each host's condition", lambda: len({e["host"] for e in conditions(lab)}) == 3)
         user = submit(lab, "--host-dir", f"{lab.nas}:/nas")
         wait_for_reason(lab, user, f"the host directory {lab.nas} does not answer")
     assert_succeeds(lab, user)
@@ -145,7 +145,7 @@ def test_tasks_that_went_to_a_host_just_as_it_stalled_run_elsewhere(lab):
 def test_lab_that_is_slow_everywhere_keeps_its_leader_and_runs_jobs(lab):
     before = lab.api("GET", "/cluster/leader")
     with lab.syncs.taking(9, *lab.hosts):
-        wait_for("each host's condition", lambda: len(conditions(lab)) == 3)
+        wait_for("each host's condition", lambda: len({e["host"] for e in conditions(lab)}) == 3)
         job = lab.ctl(
             *("submit", "--no-files", "--image", "box", "--host-dir", f"{lab.shared}:/s"),
             *("touch", "/s/ran"),
