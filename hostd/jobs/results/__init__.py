@@ -1,0 +1,1 @@
+"""Reads curves and final values from what a job prints and writes."""

@@ -1,0 +1,132 @@
+"""Reads what is new in one file of metrics, and starts over if the file was rewritten."""
+
+from __future__ import annotations
+
+import codecs
+import os
+import re
+from typing import Final
+
+import msgspec
+
+from hostd.jobs.results import records
+from hostd.jobs.results.events import UnreadableError, read_events
+from hostd.jobs.results.printed import PrintedLines
+from hostd.jobs.results.series import SeriesSet
+from hostd.jobs.results.tables import Table
+from hostd.model.job_results import SourceKind
+
+PIECE_BYTES: Final = 256 << 10
+"""So much is read at a time. A longer line is passed over, and so is a larger JSON document."""
+MARK_BYTES: Final = 256
+_KINDS: Final[dict[SourceKind, re.Pattern[str]]] = {
+    "events": re.compile(r"tfevents"),
+    "csv": re.compile(r"(?i)\.[ct]sv$"),
+    "jsonl": re.compile(r"(?i)\.(?:jsonl|ndjson)$"),
+    "json": re.compile(r"(?i)\.json$"),
+    "text": re.compile(r"(?i)\.(?:log|out)$|(?<![a-z])(?:log|loss|metric).*\.txt$"),
+}
+_ANY_KIND = re.compile(r"(?i)tfevents|\.(?:[ct]sv|jsonl?|ndjson|log|out|txt)$")
+_ENCODINGS: Final = {codecs.BOM_UTF16_LE: "utf-16-le", codecs.BOM_UTF16_BE: "utf-16-be"}
+
+
+def kind_of(name: str) -> SourceKind | None:
+    """Return how a file of this name is read, or None if it is not."""
+    if not _ANY_KIND.search(name):
+        return None
+    kind = next((kind for kind, pattern in _KINDS.items() if pattern.search(name)), None)
+    return None if kind == "json" and records.holds_settings(name) else kind
+
+
+class FollowedFile(msgspec.Struct):
+    """How far a file was read, and what it has given. Methods block and raise OSError."""
+
+    name: str
+    kind: SourceKind
+    series: SeriesSet = msgspec.field(default_factory=SeriesSet)
+    lines: PrintedLines = msgspec.field(default_factory=PrintedLines)
+    table: Table = msgspec.field(default_factory=Table)
+    offset: int = 0
+    marks: bytes = b""
+    """The first and the last bytes before the offset, by which a rewritten file is noticed."""
+    stamp: tuple[int, int] = (0, 0)
+    """The size and the time of the file when all of it had been read."""
+    is_in_line: bool = False
+    """The offset lies within a line that is passed over."""
+    is_given_up: bool = False
+    problem: str = ""
+
+    def is_rewritten(self, fd: int) -> bool:
+        """Return whether what was read is no longer the beginning of the file."""
+        return self.kind == "json" or self.marks != self._marks(fd)
+
+    def _marks(self, fd: int) -> bytes:
+        size = min(self.offset, MARK_BYTES)
+        return os.pread(fd, size, 0) + os.pread(fd, size, self.offset - size)
+
+    def skip_to(self, fd: int, offset: int) -> None:
+        """Leave out all before an offset, except for the header of a table."""
+        if self.kind == "csv" and not self.table.columns:
+            start = FollowedFile(self.name, self.kind)
+            start.read(fd, min(offset, PIECE_BYTES // 16), is_complete=False)
+            self.table = Table(columns=start.table.columns, delimiter=start.table.delimiter)
+        self.offset = offset
+        self.marks = self._marks(fd)
+        self.is_in_line = not self.marks.endswith((b"\n", b"\r"))
+
+    def read(self, fd: int, size_bytes: int, *, is_complete: bool) -> bool:
+        """Read one piece, and return whether there may be more.
+
+        Args:
+            is_complete: the writer has finished, so a last line counts without its newline.
+        """
+        left_bytes = size_bytes - self.offset
+        if self.is_given_up or left_bytes <= 0:
+            return False
+        data = os.pread(fd, min(PIECE_BYTES, left_bytes), self.offset)
+        try:
+            if self.kind == "json" and self._read_document(data):
+                return False
+            if self.kind == "events":
+                used = read_events(self.series, data, left_bytes)
+            else:
+                encoding = _ENCODINGS.get((self.marks or data)[:2], "utf-8")
+                used = self._read_lines(data, encoding, is_complete and len(data) == left_bytes)
+        except UnreadableError as error:
+            self.is_given_up = True
+            self.problem = str(error)
+            used = len(data)
+        self.offset += used
+        self.marks = self._marks(fd)
+        if self.kind in ("csv", "jsonl") and left_bytes > PIECE_BYTES and not self.series.by_name:
+            self.is_given_up = True  # It is a data set.
+        return 0 < used < left_bytes
+
+    def _read_document(self, data: bytes) -> bool:
+        """Return False if the file has JSON lines, although its name ends in ``.json``."""
+        document = None if self.offset else records.decoded(data)
+        if document is None and isinstance(records.decoded(data.partition(b"\n")[0]), dict):
+            self.kind = "jsonl"
+            return False
+        records.add_document(self.series, self.name, document)
+        return True
+
+    def _read_lines(self, data: bytes, encoding: str, is_all: bool) -> int:
+        ends = (b"".join(data.rpartition(mark.encode(encoding))[:2]) for mark in "\n\r")
+        whole = data if is_all else max(ends, key=len)
+        if not whole and len(data) == PIECE_BYTES:
+            self.is_in_line = True
+            return len(data)
+        text = whole.decode(encoding, errors="replace").removeprefix("\ufeff")
+        lines = re.split(r"[\r\n]+", text)
+        if whole and self.is_in_line:
+            self.is_in_line = False
+            del lines[0]
+        for line in lines:
+            if self.kind == "csv":
+                self.table.read(self.series, line)
+            elif self.kind == "text":
+                self.lines.read(self.series, line)
+            elif isinstance(record := records.decoded(line), dict):
+                records.add_record(self.lines.rows, self.series, record)
+        return len(whole)

@@ -1,0 +1,96 @@
+"""Tells from its name whether a number is a metric, a step or a setting. Pure."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+from functools import lru_cache
+from typing import Final, Literal
+
+NAME_CHARS_MAX: Final = 120
+_WORD = re.compile(r"mAP|m?IoU|[A-Z]+(?![a-z])|[A-Z]?[a-z]+")
+_LOWER_IS_BETTER = re.compile(
+    r"loss|\b(?:nll|ppl|perplexity|bpc|bpb|bpd|xent|r?mse|mae|mape|wer|cer|fid|lpips"
+    r"|cross ?entropy|(?:train|val|valid|test|eval|top) m?err(?:or)?)\b"
+)
+_HIGHER_IS_BETTER = re.compile(
+    r"\b(?:acc|accuracy|auc|auroc|bleu|rouge|psnr|ssim|m?iou|dice|precision|prec|recall|ndcg|mrr"
+    r"|rewards?|rew|(?:episod\w+|ep|mean|average|avg) returns?|exact match|success rate)\b"
+)
+_HIGHER_AS_WRITTEN = re.compile(r"(?<![A-Za-z])(?:[fF]1|[rR]2|[tT]op[-_]?[15])(?![a-z\d])|mAP")
+_NO_METRIC = re.compile(
+    r"\b(?:scale|scaler|scaling|weights?|coeff?|coefficient|factor|lambda|threshold|interval|every"
+    r"|freq|frequency|type|fn|patience|size|steps|num|time|packets?|ping|gamma|margin|grad"
+    r"|lossless|lossy)\b|[a-fh-z]loss[a-z]|gloss(?:ary|y)"
+)
+_STEPS: Final = (
+    r"(?:trainer )?global steps?|num updates|total (?:time)?steps",
+    r"(?:(?:train|training|trainer|current|env) )?(?:steps?|iters?|iterations?|itr)(?: num)?",
+    r"timesteps?|updates?|batch(?:es| idx)?|it",
+    r"(?:(?:train|training|current) )?(?:epochs?|ep|episode|round)",
+)
+"""The names of counters, the finest first. The last entry counts epochs."""
+EPOCH: Final = len(_STEPS) - 1
+_SPLITS: Final = {
+    **dict.fromkeys(("train", "training"), "train"),
+    **dict.fromkeys(("val", "valid", "validation", "validating", "validate", "dev"), "val"),
+    **dict.fromkeys(("eval", "evaluation", "evaluating", "evaluate"), "eval"),
+    **dict.fromkeys(("test", "testing"), "test"),
+}
+
+
+def words_of(name: str) -> list[str]:
+    """Return the words of a name such as ``trainLoss`` or ``val/acc_top1``, in lower case."""
+    return [word.lower() for word in _WORD.findall(name)]
+
+
+@lru_cache(4_096)
+def goal_of(name: str) -> Literal["min", "max"] | None:
+    """Return which values of a well-known metric are the best, or None for any other name."""
+    text = " ".join(words_of(name))
+    if _NO_METRIC.search(text):
+        return None
+    # The last part decides, because some tools file all their numbers under "losses/".
+    group, _, last = name.rpartition("/")
+    if group and (goal_of(last) or not (split_of(last) or last.lower() == "total")):
+        return goal_of(last)
+    if _LOWER_IS_BETTER.search(text):
+        return "min"
+    if _HIGHER_IS_BETTER.search(text) or _HIGHER_AS_WRITTEN.search(name):
+        return "max"
+    return None
+
+
+@lru_cache(4_096)
+def counter_rank(name: str) -> int | None:
+    """Return the place of a name among the counters of steps, or None if it is no counter."""
+    group, _, last = name.rpartition("/")
+    if group and group.lower() not in (*_SPLITS, "trainer", "time", "charts"):
+        return None  # It is a rate, such as ms/batch.
+    text = " ".join(words_of(last))
+    return next((at for at, each in enumerate(_STEPS) if re.fullmatch(each, text)), None)
+
+
+def finest_counter(names: Iterable[str]) -> str | None:
+    """Return the name that counts the smallest steps, if any is a counter."""
+    counters = [name for name in names if counter_rank(name) is not None]
+    return min(counters, key=lambda name: counter_rank(name) or 0, default=None)
+
+
+def split_of(text: str) -> str:
+    """Return the last of train, val, eval and test that a text mentions, or nothing."""
+    return next((_SPLITS[word] for word in reversed(words_of(text)) if word in _SPLITS), "")
+
+
+def with_split(split: str, name: str) -> str:
+    """Return a name that cannot be taken for a training metric, unless it is one."""
+    if split in ("", "train") or split_of(name):
+        return name
+    return f"{split}_{name}"
+
+
+def importance(name: str) -> tuple[int, int, str]:
+    """Return a key that sorts the main losses first, then scores, and then all else."""
+    words = [word for word in words_of(name) if word not in (*_SPLITS, "total", "epoch")]
+    rank = {"max": 1, "min": 2, None: 3}[goal_of(name)]
+    return 0 if words == ["loss"] else rank, split_of(name) not in ("", "train"), name

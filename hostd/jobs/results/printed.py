@@ -1,0 +1,228 @@
+"""Finds metrics in printed lines: named numbers, dictionaries, progress bars and tables. Pure.
+
+A wrong point is worse than a missing one. So a line counts only if it names a well-known metric or
+consists of nothing but a step and named numbers, and the more prose it has, the less it is trusted.
+"""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass, field
+from typing import Final
+
+import msgspec
+
+from hostd.jobs.results import names, records
+from hostd.jobs.results.records import NUMBER
+from hostd.jobs.results.series import Rows, SeriesSet
+
+LINE_CHARS_MAX: Final = 4_000
+PROSE_WORDS_MAX: Final = 8
+"""A line with a step may have so many words that name no number."""
+STEPLESS_WORDS_MAX: Final = 3
+_WORTH_READING = re.compile(
+    r"loss|step|epo|iter|epis|acc|rew|ppl|perpl|mse|auc|nll|psnr|bleu|f1|iou|wer\b|%\|"
+)
+_COLOURS = re.compile(r"\x1b\[[0-9;?]*[A-Za-z]|\x08+")
+_NO_REPORT = re.compile(
+    r"Namespace\(|Arguments\(|Config\(|\b(?:error|warning|note): |(?:Error|Warning|Exception):"
+    r"|HTTP/\d|^\s*\d+ \|\s.*[;{]|\s--[a-z]|^\s*(?:assert|if|return|def|#|//|\+|>>>) "
+    r"|^\s+[\w.]+ = \S+$|^[\w.-]+ {2,}[\d.]+\s*$"
+)
+"""These mark settings, command lines, source code, lists of packages, and other tools' messages."""
+_NOISE = re.compile(
+    r"(?<!\S)\S*?(?:://|\?\w+=|\.(?:ckpt|pth?|h5|keras|safetensors|bin|png|py|json|whl)\b)\S*"
+    r"|(?<!\d)(?:\d{4}[-/])?\d\d[-/]\d\d(?:/\d{4})?[ T]\d\d:\d\d:\d\d(?:[.,]\d+)?"
+    r"|(?<![\d.])\d+:\d\d(?::\d\d)?(?:\.\d+)?(?!\d)"
+    r"|(?<![\d.])[\d.]+ ?(?:[a-z]+/s|[mun]?s/(?:it|step|epoch|batch))\b(?!:)"
+    r"|\b(?:device|grad_fn|dtype)=[^,)]*|(?<!\d)\d+%\|[^|]*\|"
+)
+"""Addresses, files, times, rates, the details of a tensor, and the drawing of a bar."""
+_COUNT = r"\d{1,3}(?:,\d{3})+(?![\d.])|\d+"
+_PAIR = re.compile(
+    r"(?<![\w./@-])(?P<name>[A-Za-z][\w/@.-]{0,60}(?: ?\([A-Za-z%/ ]{1,12}\))?)['\"]?"
+    r"(?: ?[:=] ?| |(?=\[))(?P<opening>[\[('\"#] ?|(?:tensor|Array|np\.float\d+)\(\[?)?"
+    rf"(?P<number>\d{{1,3}}(?:,\d{{3}})+(?![\d.])|(?>{NUMBER}))"
+    rf"(?:(?: ?/ ?| of )(?P<total>{_COUNT}))?(?P<unit>%|[mun]?s\b|[KMG]i?B\b|[kKM]\b)?"
+    r"(?![\w/]|[.,-]\d)"
+)
+_FRACTION = re.compile(r"(?<![\w./])(\d+) ?/ ?(\d+)(?![\w./])")
+_BARE_COUNTERS = re.compile(r"\[ ?(\d+), ?(\d+)\]|^\[(\d+)\]|^(\d+) \||(?<![\w.])(\d+)it \[")
+_NUMBERED = re.compile(r"(?<=[a-z] )\d+:? (?=[-+]?\d+\.\d|nan)")
+"""In "loss 200 0.43", the first number is not the loss."""
+_FACTORS: Final = {"k": 1e3, "K": 1e3, "M": 1e6}
+_BOX = re.compile(r"^\| ([\w/]+) \| (\S+) \|$")
+_QUALIFIERS = re.compile(r"(?<![\w./@-])(?:[A-Za-z]+\.? ){1,2}$")
+_FILLERS = re.compile(
+    r"(?i)info|debug|with|and|the|an?|at|of|is|in|on|for|to|after|done|finished|completed?|end"
+    r"|m?s|sec|seconds|batches|steps|eta|root|main|wandb|rank"
+)
+_PROSE = re.compile(r"(?<![\w.])[A-Za-z]{2,}(?![\w.])")
+_NUMBER = re.compile(NUMBER)
+_TIMING = re.compile(r"(?i)time|took|elapsed|duration|latency|sec|eta|progress|version|done")
+
+
+@dataclass
+class _Line:
+    """What one line says."""
+
+    values: dict[str, float] = field(default_factory=dict)
+    counters: dict[str, tuple[float, float]] = field(default_factory=dict)
+    """The count and the total of each named counter. A total of 0 is unknown."""
+    doubtful: set[str] = field(default_factory=set)
+    rest: str = ""
+    """The text between the named numbers."""
+    split: str = ""
+
+
+class PrintedLines(msgspec.Struct):
+    """Reads the lines of one log in their order."""
+
+    rows: Rows = msgspec.field(default_factory=Rows)
+    epoch: float | None = None
+    """The epoch that a heading such as ``Epoch 2/10`` has announced."""
+    columns: list[str] = []
+    """The titles of a printed table."""
+
+    def read(self, into: SeriesSet, text: str) -> None:
+        """Add the points of a line, or of each state of a line that was redrawn."""
+        for state in text.split("\r"):
+            if len(state) > LINE_CHARS_MAX:
+                continue
+            if self.columns and self._read_table_row(into, state):
+                continue
+            if _WORTH_READING.search(state.lower()):
+                self._read_state(into, _COLOURS.sub("", state), is_redrawn="\r" in text.strip())
+
+    def _read_state(self, into: SeriesSet, text: str, *, is_redrawn: bool) -> None:
+        before, brace, after = text.partition('{"')
+        record = records.decoded(brace + after) if brace else None
+        if isinstance(record, dict) and not _PAIR.search(before):
+            records.add_record(self.rows, into, record, names.split_of(before))
+            return
+        is_bar = "%|" in text
+        if _NO_REPORT.search(text) or (is_bar and "]" not in text):
+            return
+        plain = _BOX.sub(r"\1: \2", " ".join(text.split()))
+        line = _parse(_NOISE.sub(";", plain))
+        if not line.values:
+            self._read_heading(line, plain)
+            return
+        counters, total = _position(line)
+        if _is_report(line, has_counter=bool(counters)):
+            if self.epoch is not None:
+                counters.setdefault("epoch", self.epoch)
+            row = {name: value for name, value in line.values.items() if name not in line.doubtful}
+            self.rows.add(into, row | counters, total=total, corrects=is_bar or is_redrawn)
+
+    def _read_heading(self, line: _Line, text: str) -> None:
+        if list(map(str.lower, line.counters)) == ["epoch"]:
+            ((self.epoch, _),) = line.counters.values()
+        titles = text.replace("|", " ").split()
+        is_text = all(each[0].isalpha() and len(each) < 40 for each in titles)
+        if titles and is_text and names.finest_counter(titles[:1]):
+            is_unique = len(set(titles)) == len(titles)
+            self.columns = titles if is_unique and any(map(names.goal_of, titles)) else []
+
+    def _read_table_row(self, into: SeriesSet, text: str) -> bool:
+        cells = _COLOURS.sub("", text).replace("|", " ").split()
+        if len(cells) != len(self.columns) or any(each[0].isalpha() for each in _not_nan(cells)):
+            return False
+        cells[0] = cells[0].partition("/")[0]
+        if not cells[0].isdecimal():
+            return False
+        pairs = zip(self.columns, cells, strict=True)
+        self.rows.add(into, {name: float(cell) for name, cell in pairs if _NUMBER.fullmatch(cell)})
+        return True
+
+
+def _not_nan(cells: list[str]) -> list[str]:
+    return [each for each in cells if each.lower() not in ("nan", "inf")]
+
+
+def _parse(text: str) -> _Line:
+    line = _Line()
+    end = 0
+    for pair in _PAIR.finditer(text):
+        gap = text[end : pair.start()]
+        end = pair.end()
+        name = pair["name"]
+        value = float(pair["number"].replace(",", "")) * _FACTORS.get(pair["unit"], 1)
+        rank = names.counter_rank(name.partition("(")[0])
+        if rank is not None:
+            line.rest += gap + ";"
+            line.split = names.split_of(f"{gap} {name}") or line.split
+            is_count = value >= 0 and (rank == names.EPOCH or value.is_integer())
+            if is_count and pair["unit"] in (None, *_FACTORS) and not gap.endswith("per "):
+                total = float((pair["total"] or "0").replace(",", ""))
+                line.counters.setdefault(name.partition("(")[0], (value, total))
+        elif _is_no_value(pair):
+            # "Test: [10/100]" counts steps, but "Accuracy: 98/100" does not.
+            line.rest += gap + (";" if names.goal_of(name) else pair[0])
+            line.split = names.split_of(f"{gap} {name}") or line.split
+        else:
+            is_doubtful = "," in pair["number"] or bool(_NUMBERED.match(text, pair.start("number")))
+            _add_value(line, gap, name, value, is_doubtful=is_doubtful)
+    line.rest += text[end:]
+    return line
+
+
+def _is_no_value(pair: re.Match[str]) -> bool:
+    name = pair["name"]
+    is_heading = name.isalpha() and names.split_of(name) and pair["number"].isdecimal()
+    is_list = (pair["opening"] or "").startswith("[")
+    return bool(pair["total"] or is_list or is_heading or _FILLERS.fullmatch(name))
+
+
+def _add_value(line: _Line, gap: str, name: str, value: float, *, is_doubtful: bool) -> None:
+    """Name a number together with the words before it, as in ``val loss`` or ``learning rate``."""
+    found = _QUALIFIERS.search(gap[-40:])
+    words = [name]
+    for word in reversed(found[0].split() if found else []):
+        if _FILLERS.fullmatch(word):
+            break
+        words.insert(0, word.rstrip("."))
+        gap = gap[: -len(word) - 1]
+    line.rest += gap + ";"
+    line.split = names.split_of(gap) or line.split
+    name = names.with_split(line.split, "_".join(words))
+    if len(words) > 1:  # In "val loss 0.5 acc 0.8", the first word is about both.
+        line.split = names.split_of(words[0]) or line.split
+    if is_doubtful or name in line.values:
+        line.doubtful.add(name)
+    line.values[name] = value
+
+
+def _position(line: _Line) -> tuple[dict[str, float], float]:
+    """Return a line's step and epoch as far as it has them, and the total of the steps."""
+    found = {}
+    total = 0.0
+    fractions = _FRACTION.findall(line.rest)
+    bare = _BARE_COUNTERS.search(line.rest)
+    finest = names.finest_counter(line.counters)
+    if finest is not None and names.counter_rank(finest) != names.EPOCH:
+        found["step"], total = line.counters[finest]
+    elif fractions:
+        found["step"], total = map(float, fractions[-1])
+    elif bare:
+        found["step"] = float(bare[bare.lastindex or 0])
+        if bare[1]:
+            found["epoch"] = float(bare[1])
+    for name, (count, _) in line.counters.items():
+        if names.counter_rank(name) == names.EPOCH:
+            found["epoch"] = count
+    return found, total
+
+
+def _is_report(line: _Line, *, has_counter: bool) -> bool:
+    prose = sum(not _FILLERS.fullmatch(word) for word in _PROSE.findall(line.rest))
+    if "epochs" in line.counters:  # This is the number of epochs among the settings.
+        return False
+    metrics = [value for name, value in line.values.items() if names.goal_of(name)]
+    if metrics and has_counter:
+        return prose <= PROSE_WORDS_MAX
+    if metrics:  # A whole number alone is more often a setting, such as "precision: 16".
+        is_measured = not all(value.is_integer() and value > 1 for value in metrics)
+        return is_measured and prose <= STEPLESS_WORDS_MAX
+    measured = (value for name, value in line.values.items() if not _TIMING.search(name))
+    return bool(line.counters) and not prose and not all(map(float.is_integer, measured))

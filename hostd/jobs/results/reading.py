@@ -1,0 +1,189 @@
+"""All that has been read of one attempt's log and files, and the steps that read on.
+
+Methods block, and are for one thread at a time. Their limits are processor times of that thread,
+so a busy host reads later but not less.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import time
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from hostd.errors import Error
+from hostd.jobs.results.followed_file import PIECE_BYTES, FollowedFile, kind_of
+from hostd.jobs.results.places import Place
+from hostd.jobs.results.printed import PrintedLines
+from hostd.jobs.results.series import SERIES_MAX, Point, SeriesSet
+from hostd.jobs.results.stored import FILES, LOG, Results, StoredCurve, curve_of
+from hostd.model import LogLine
+from hostd.model.job_results import SourceKind
+from hostd.runtime.logs.logread import Cursor
+
+FILES_MAX: Final = 300
+SEARCH_S: Final = 0.01
+READ_S: Final = 0.3
+LAST_SEARCH_S: Final = 0.2
+LAST_READ_S: Final = 5.0
+TOO_FAST: Final = "it grew faster than hostd reads"
+
+
+class _Source(msgspec.Struct):
+    shown: str
+    access: str
+    file: FollowedFile
+
+
+class _State(msgspec.Struct):
+    cursor: Cursor = Cursor()
+    printed: PrintedLines = msgspec.field(default_factory=PrintedLines)
+    of_log: SeriesSet = msgspec.field(default_factory=SeriesSet)
+    files: dict[tuple[int, bytes], _Source] = {}
+    """By the number of the place and the path."""
+    notes: set[tuple[str, str]] = set()
+
+
+class Reading:
+    """The reader of one attempt."""
+
+    def __init__(self, places: Sequence[Place]) -> None:
+        self.places = places
+        self.results = Results()
+        """Other threads may read this, because it is replaced and never changed."""
+        self.state = _State()
+        self._curves: dict[tuple[str, str], tuple[Point, StoredCurve]] = {}
+
+    def write_checkpoint(self, path: Path) -> None:
+        """Let the next daemon go on from here. Without the file, it reads everything again."""
+        with contextlib.suppress(OSError):
+            path.with_suffix(".new").write_bytes(msgspec.msgpack.encode(self.state))
+            path.with_suffix(".new").replace(path)
+
+    def restore(self, path: Path) -> None:
+        """Go on from an earlier daemon's checkpoint, if there is one."""
+        with contextlib.suppress(OSError, msgspec.DecodeError):
+            self.state = msgspec.msgpack.decode(path.read_bytes(), type=_State)
+        self._publish()
+
+    def read_lines(self, lines: Sequence[LogLine], cursor: Cursor) -> float:
+        """Read lines of the log that end at a cursor, and return the processor time of that."""
+        started_s = time.thread_time()
+        state = self.state
+        state.of_log.room = self._room()
+        for line in lines:
+            if line.stream != "system":
+                state.printed.read(state.of_log, line.text)
+        state.cursor = cursor
+        self._publish()
+        return time.thread_time() - started_s
+
+    def read_files(self, *, is_last: bool = False, is_complete: bool = False) -> None:
+        """Look for new files, and read what is new in all.
+
+        Args:
+            is_complete: the job has succeeded, so no file ends in the middle of a line.
+        """
+        until_s = time.thread_time() + (LAST_READ_S if is_last else READ_S)
+        for number, place in enumerate(self.places):
+            search_s = LAST_SEARCH_S if is_last else SEARCH_S
+            for path in place.search(time.thread_time() + search_s, from_top=is_last):
+                self._add_file(number, path)
+            behind = [key for key in self.state.files if key[0] == number]
+            # The files take turns, so that a large one does not hold up the others.
+            until_s = max(until_s, time.thread_time() + search_s)
+            while behind and time.thread_time() < until_s:
+                key = behind.pop(0)
+                self.state.files[key] = self.state.files.pop(key)
+                if self._read_piece(key, is_complete=is_complete):
+                    behind.append(key)
+            for key in behind if is_last else ():
+                self._read_piece(key, is_complete=is_complete, only_end=True)
+            self._publish()  # The next place may be a live volume whose host is away.
+
+    def _add_file(self, number: int, path: str) -> None:
+        files = self.state.files
+        key = (number, os.fsencode(path))
+        kind = None if key in files else kind_of(os.path.basename(path))
+        if kind is None:
+            return
+        # Data sets often consist of JSON files, which must leave room for the other kinds.
+        if len(files) >= (FILES_MAX // 2 if kind == "json" else FILES_MAX):
+            self.state.notes.add((FILES, "it has too many CSV, JSON or log files to read them all"))
+            return
+        place = self.places[number]
+        shown = place.shown(path)
+        with contextlib.suppress(OSError), place.file(path):
+            files[key] = _Source(shown, place.access, FollowedFile(os.path.basename(shown), kind))
+
+    def _read_piece(
+        self, key: tuple[int, bytes], *, is_complete: bool, only_end: bool = False
+    ) -> bool:
+        """Return whether the file has more."""
+        place = self.places[key[0]]
+        path = os.fsdecode(key[1])
+        source = self.state.files[key]
+        try:
+            with place.file(path) as fd:
+                status = os.fstat(fd)
+                stamp = (status.st_size, status.st_mtime_ns)
+                if stamp == source.file.stamp and not is_complete:
+                    return False
+                if source.file.is_rewritten(fd):
+                    name = source.file.name
+                    source.file = FollowedFile(name, kind_of(name) or source.file.kind)
+                file = source.file
+                if not file.offset and (inherited := place.inherited_bytes(path, fd)):
+                    file.skip_to(fd, inherited)
+                if only_end and not _skip_to_end(file, fd, status.st_size):
+                    return False
+                file.series.room = self._room()
+                if file.read(fd, status.st_size, is_complete=is_complete):
+                    return True
+                file.stamp = stamp
+        except FileNotFoundError:  # A renamed file is found again under its new name.
+            del self.state.files[key]
+        except (Error, OSError) as error:
+            source.file.problem = f"it cannot be read: {error}"
+        return False
+
+    def _sources(self) -> Iterator[tuple[SeriesSet, str, SourceKind, str]]:
+        yield self.state.of_log, "the log", "log", LOG
+        for each in self.state.files.values():
+            yield each.file.series, each.shown, each.file.kind, each.access
+
+    def _room(self) -> int:
+        return SERIES_MAX - sum(len(each.by_name) for each, *_ in self._sources())
+
+    def _publish(self) -> None:
+        curves = {}
+        notes = set(self.state.notes)
+        for found, source, kind, access in self._sources():
+            if found.is_cut:
+                notes.add((access, f"{source} has more metrics than hostd keeps"))
+            for name, series in found.by_name.items():
+                known = self._curves.get((source, name))
+                if known is None or known[0] is not series.last:
+                    known = (series.last, curve_of(name, series, source, kind, access))
+                curves[source, name] = known
+        for each in self.state.files.values():
+            if problem := each.file.problem or each.file.table.unclear:
+                notes.add((each.access, f"points of {each.shown} are left out: {problem}"))
+        self._curves = curves
+        self.results = Results([curves[key][1] for key in sorted(curves)], sorted(notes))
+
+
+def _skip_to_end(file: FollowedFile, fd: int, size_bytes: int) -> bool:
+    """Leave only a file's last lines to be read. Return False if it does not consist of lines."""
+    start = size_bytes - PIECE_BYTES // 16
+    if start <= file.offset or file.is_given_up:
+        return True
+    file.problem = TOO_FAST
+    if file.kind in ("events", "json"):
+        return False
+    file.skip_to(fd, start)
+    return True

@@ -1,0 +1,106 @@
+"""The results of one attempt, as hosts send and store them.
+
+They are stored as an image with one file, so that copies, backups, quotas and cloud instances
+treat them like a job's other files.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import struct
+from typing import Annotated, Final
+
+import msgspec
+
+from hostd.errors import InvalidError
+from hostd.fs import FileSystem, ImageStore, Tree
+from hostd.fs.tree import blob_file, directory, small_file
+from hostd.ids import ImageId
+from hostd.jobs.results.series import SERIES_MAX, Series
+from hostd.model import ImageConfig
+from hostd.model.job_results import SourceKind
+
+BYTES_MAX: Final = 4 << 20
+INLINE_BYTES_MAX: Final = 1_024
+LOG: Final = "log"
+FILES: Final = "files"
+HOME: Final = "home"
+_FILE: Final = b"results"
+_POINT = struct.Struct("<dd")
+
+
+class StoredCurve(msgspec.Struct, frozen=True, kw_only=True):
+    """One thinned series."""
+
+    name: str
+    source: str
+    kind: SourceKind
+    access: str
+    """Whose readers may see it: those of ``LOG``, ``FILES``, ``HOME``, or the volume of this id."""
+    axis: str
+    count: int
+    first_step: float
+    last: tuple[float, float]
+    lowest: tuple[float, float] | None
+    highest: tuple[float, float] | None
+    nan_step: float | None
+    packed: bytes
+    """The points stay packed, so that a table does not pay for them."""
+
+    def points(self) -> list[tuple[float, float]]:
+        """Return the step and the value of each point."""
+        whole = len(self.packed) - len(self.packed) % _POINT.size
+        return list(_POINT.iter_unpack(self.packed[:whole]))
+
+
+class Results(msgspec.Struct, frozen=True):
+    """All that was read of one attempt."""
+
+    curves: Annotated[list[StoredCurve], msgspec.Meta(max_length=SERIES_MAX)] = []
+    notes: list[tuple[str, str]] = []
+    """Sentences about what was left out, each after the ``access`` of its source."""
+
+
+def curve_of(name: str, series: Series, source: str, kind: SourceKind, access: str) -> StoredCurve:
+    """Return the present state of a series."""
+    points = [each[1:] for each in series.points()]
+    return StoredCurve(
+        name=name,
+        source=source,
+        kind=kind,
+        access=access,
+        axis=series.axis,
+        count=series.last[0] + 1,
+        first_step=series.first[1],
+        last=series.last[1:],
+        lowest=min(points, key=lambda each: each[1], default=None),
+        highest=max(points, key=lambda each: each[1], default=None),
+        nan_step=series.nan_step,
+        packed=b"".join(_POINT.pack(*each) for each in points),
+    )
+
+
+def save(images: ImageStore, results: Results) -> ImageId:
+    """Store results on this host. Blocks."""
+    data = msgspec.msgpack.encode(results)
+    if len(data) <= INLINE_BYTES_MAX:
+        node = small_file(data)
+    else:
+        node = blob_file(images.cas.put_bytes(data), len(data))
+    return images.save(Tree(directory(children={_FILE: node})), ImageConfig())
+
+
+async def load(fs: FileSystem, images: ImageStore, image: ImageId) -> Results:
+    """Return stored results, which any host may have. Raises Error or OSError."""
+    await fs.have_index(image)
+    node = await asyncio.to_thread(lambda: images.open_index(image).to_tree().lookup(b"/" + _FILE))
+    if node is None or node.size > BYTES_MAX:
+        raise InvalidError(f"{image} holds no results")
+    data = node.inline or b""
+    if node.digest is not None:
+        await fs.have_blob(node.digest)
+        data = await asyncio.to_thread(images.cas.read, node.digest)
+    try:
+        return msgspec.msgpack.decode(data, type=Results)
+    except msgspec.DecodeError as error:
+        raise InvalidError(f"the results in {image} are damaged: {error}") from None
