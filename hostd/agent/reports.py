@@ -45,6 +45,7 @@ class _Pending(msgspec.Struct):
     """Each list is sent with its attempt's beginning."""
     import_times: dict[ContainerId, ImportTime] = {}
     """Each is sent with its attempt's end."""
+    results: dict[ContainerId, ImageId] = {}
 
 
 class Reports:
@@ -84,7 +85,7 @@ class Reports:
     @property
     def layers(self) -> frozenset[ImageId]:
         """Files that the state does not name yet."""
-        return frozenset(self._pending.files.values())
+        return frozenset((*self._pending.files.values(), *self._pending.results.values()))
 
     @property
     def blobs(self) -> frozenset[Digest]:
@@ -111,6 +112,11 @@ class Reports:
         if has_checkpoint:
             self._checkpoints.add(container_id)
         self._due.set()
+
+    def results(self, container_id: ContainerId, image: ImageId) -> None:
+        """An attempt has new curves."""
+        self._pending.results[container_id] = image
+        asyncio.get_running_loop().call_later(BEGUN_WAIT_S, self._due.set)
 
     def has_files(self, container_id: ContainerId) -> bool:
         """Return whether files of an attempt wait here."""
@@ -163,13 +169,14 @@ class Reports:
             except (Error, TimeoutError):  # There is no leader.
                 return False
             sent.ends = {each.container_id: each for each in ends}
-        if not (sent.begun or sent.files or sent.ends):
+        if not (sent.begun or sent.files or sent.ends or sent.results):
             return True
         command = ReportJobAttempts(
             at_us=self._clock.wall_us(),
             begun=tuple(sent.begun.items()),
             files=tuple(sent.files.items()),
             ends=tuple(sent.ends.values()),
+            results=tuple(sent.results.items()),
             checkpoints=tuple(self._checkpoints.intersection(sent.files)),
         )
         if sent.volumes and self._store.all_hosts_know(SCHEMA):
@@ -192,6 +199,7 @@ class Reports:
             {key: saved for key, saved in pending.logs.items() if key not in sent.ends},
             {key: own for key, own in pending.volumes.items() if key not in sent.volumes},
             {key: each for key, each in pending.import_times.items() if key not in sent.ends},
+            {key: each for key, each in pending.results.items() if sent.results.get(key) != each},
         )
         self._checkpoints.intersection_update(self._pending.files)
         self._stored()
@@ -201,6 +209,7 @@ class Reports:
         pending = _copy(self._pending)
         # Files that are reported again after a restart would replace newer ones.
         pending.files = {key: each for key, each in pending.files.items() if key in pending.ends}
+        pending.results = {key: e for key, e in pending.results.items() if key in pending.ends}
         if (pending.ends, pending.files) == (self._written.ends, self._written.files):
             return
         try:
@@ -219,4 +228,5 @@ def _copy(pending: _Pending) -> _Pending:
         dict(pending.logs),
         dict(pending.volumes),
         dict(pending.import_times),
+        dict(pending.results),
     )

@@ -19,6 +19,8 @@ from hostd.cloud.bootstrap.instance import MachineEnd
 from hostd.cloud.buckets.bucket_mounts import BucketMounts
 from hostd.control.hosts.host_directories import offer_directories
 from hostd.control.objects.volume_users import offer_volume_users
+from hostd.control.results.jobs_directory import JobsDirectory
+from hostd.control.work.job_files import JobFiles
 from hostd.control.work.slurm_hosts import offer_slurm
 from hostd.ids import new_id
 from hostd.model import EventInfo
@@ -124,6 +126,7 @@ class Host:
         kept = [Path(path) for each in mounts.values() for path in each.buckets]
         await asyncio.to_thread(buckets.start, kept)
         state.stack.push_async_callback(buckets.close)
+        job_files = JobFiles(state.store, content.images, content.fs, self.live_requests)
         self.attachments = Attachments(
             store=state.store,
             sealer=state.sealer,
@@ -139,6 +142,7 @@ class Host:
             host_directories=state.config.runtime.host_directories,
             run_dir=state.run,
             buckets=buckets,
+            jobs_directory=partial(JobsDirectory, job_files),
             tokens=TokenFiles(state.issuer, state.run),
             ask_leader=state.lab.variables if state.lab is not None else None,
         )

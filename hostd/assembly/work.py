@@ -51,6 +51,7 @@ from hostd.functions.durable import DurableCalls
 from hostd.ids import Digest
 from hostd.jobs.attempt import Jobs
 from hostd.jobs.controller import JobController
+from hostd.jobs.results.collector import HostResults
 from hostd.jobs.saved_state import KeptAttempt
 from hostd.jobs.saving import JobLayer, JobOrigin, SavingParts
 from hostd.model.allocations import AllocationKind, HeldAllocation
@@ -166,6 +167,7 @@ class Work:
             RemoteWeb(self.launcher.web, cluster).offer,
             self.job_wakeups.offer,
             self.job_log_copies.offer,
+            self.job_results.offer,
         ):
             cluster.offer(register)
 
@@ -274,6 +276,7 @@ class Work:
             secure=content.secure,
             reports=parts.reports,
         )
+        self.job_results = HostResults(saving, state.logs, host.attachments)
         jobs = Jobs(
             parts=parts,
             store=state.store,
@@ -281,6 +284,7 @@ class Work:
             credentials=self.credentials,
             templates=self.launcher.templates,
             saving=saving,
+            results=self.job_results,
             on_ended=self._scheduling.allocator.release,
         )
         self.sandboxes = rowless_work.AllSandboxes(

@@ -15,7 +15,7 @@ from hostd.cli.colleagues import confirm_change, confirmed_job, own_name
 from hostd.cli.failures import report
 from hostd.cli.group import CommandGroup
 from hostd.cli.job_get import get
-from hostd.cli.jobs import share
+from hostd.cli.jobs import compare, share
 from hostd.cli.output import print_list, print_record
 from hostd.cli.settings import Settings, is_terminal
 from hostd.cli.units import plain
@@ -43,7 +43,7 @@ _JOBS = click.argument("jobs", nargs=-1, required=True, metavar="JOB...")
 def command() -> None:
     """Look at the queue of batch jobs; cancel them, fetch their files.
 
-    JOB is an id, its beginning, ID_INDEX for one task of an array, or a name. A name means your
+    JOB is an id, its beginning, or a name. JOB_INDEX is one task of an array. A name means your
     own job first, and OWNER/NAME means a colleague's.
     """
 
@@ -365,5 +365,12 @@ def keep(settings: Settings, jobs: tuple[str, ...], undo: bool) -> int:
     return _for_each(settings, jobs, change, lambda _: "no longer kept" if undo else "kept", notes)
 
 
-for _each in (get, job_open.command, job_provenance.diff, job_provenance.replay, share.command):
+for _each in (
+    get,
+    compare.command,
+    job_open.command,
+    job_provenance.diff,
+    job_provenance.replay,
+    share.command,
+):
     command.add_command(_each)

@@ -157,6 +157,7 @@ def facts(job: JobDetails) -> list[tuple[str, object]]:
         ("name", job["name"]),
         ("owner", job["owner"]),
         ("command", shlex.join(job["command"])),
+        ("values", shlex.join(map("=".join, job["values"].items()))),
         ("state", state(job)),
         ("reason", job["reason"]),
         *(("warning", text) for text in job["warnings"]),

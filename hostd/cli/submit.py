@@ -251,6 +251,8 @@ def _show(settings: Settings, job: JobDraft) -> None:
     for option in OPTIONS:
         given = shown[option.key] if option.kind is list else [shown[option.key]]
         lines += [(option.flag, each) for each in given if each]
+    if values["each"]:
+        lines.append(("tasks", f"{len(values['each']['rows']):,}"))
     lines.append(("files", f"{len(sizes):,}, {size(sum(sizes.values()))}"))
     largest = sorted(sizes, key=lambda path: -sizes[path])[:LARGEST_SHOWN]
     print_record(settings, record, [*lines, *(("", f"{size(sizes[p]):>9}  {p}") for p in largest)])

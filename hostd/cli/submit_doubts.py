@@ -44,6 +44,12 @@ def doubts(job: JobDraft, script: Script | None, *, is_separated: bool) -> Itera
         yield f"a job has no terminal, so {job.command[0]} ends at once; hostctl shell has one"
     yield from _odd_variables(job)
     yield from _odd_shell_line(job)
+    yield from _unexpanded(job)
+    yield from _odd_sweep(job, script)
+    if job.options["workspace"] or job.options["each"] or job.options["array"]:
+        from hostd.cli.workspaces.differences import differences
+
+        yield from differences(job, script)
     if not job.options.get("slurm"):
         yield from _bare_numbers(job)
         yield from _missing_packages(job, script)
@@ -94,6 +100,41 @@ def _odd_shell_line(job: JobDraft) -> Iterator[str]:
     found = re.match(r"(?:python[\d.]*(?: -u)?|bash|sh) +(\w[\w./-]*\.(?:py|sh))\s", line)
     if found and not job.options["no_files"] and not os.path.lexists(found[1]):
         yield f"{found[1]} is not a file in {os.getcwd()}"
+
+
+def _unexpanded(job: JobDraft) -> Iterator[str]:
+    """Warn of words that mean something only to a shell, or only in a workspace."""
+    has_shell = any(re.fullmatch(r"-[a-z]*c", word) for word in job.command) and any(
+        os.path.basename(word) in ("sh", "bash", "dash", "zsh") for word in job.command
+    )
+    words = [*job.values["env"].values(), *(() if has_shell else job.command)]
+    if found := re.search(r"\$\{?((?:HOSTD|SLURM)_\w+)", " ".join(words)):
+        yield (
+            f"no shell replaces ${found[1]} here, so the program gets that text; put the whole"
+            " command in single quotes, or give each task its values with --each"
+        )
+    found = re.search(r"[ =](/jobs/([\w.-]+))", " ".join(job.command))
+    is_shown = found and "HOSTD_WORKSPACE" in os.environ and os.path.ismount("/jobs")
+    if found and is_shown and not job.files.is_mounted(found[1]):
+        yield f"a job does not see other jobs at /jobs; add --input {found[2]}:{found[1]}"
+
+
+def _odd_sweep(job: JobDraft, script: Script | None) -> Iterator[str]:
+    sweep = job.values["each"]
+    if sweep is None:
+        return
+    text = " ".join([*job.command, *job.values["env"].values(), *job.values["resume_args"]])
+    used = re.findall(r"(?<!\$)\{([^{}]+)\}", text)
+    reads_variables = "HOSTD_EACH_" in text + (script.text if script else "")
+    for column, name in enumerate(sweep["names"]):
+        values = [row[column] for row in sweep["rows"]]
+        if name not in used and not reads_variables:
+            yield f"the command has no {{{name}}}, so tasks get it only in a variable HOSTD_EACH_…"
+        if odd := next((e for e in values if re.fullmatch(r"-?\d+,\d+(?:[eE]-?\d+)?", e)), None):
+            yield f"{{{name}}} is replaced by {odd} with its comma; a decimal number needs a point"
+    for name in dict.fromkeys(used):
+        if name.isidentifier() and name not in sweep["names"]:
+            yield f"{{{name}}} stays as it is, because --each has only {', '.join(sweep['names'])}"
 
 
 def _names_script(words: Sequence[str]) -> bool:

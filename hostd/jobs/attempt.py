@@ -45,10 +45,12 @@ from hostd.jobs.container_spec import container_spec, prepare_root
 from hostd.jobs.earlier_attempts import may_have_checkpoint, wait_for_late_files
 from hostd.jobs.error_line import LINES_READ
 from hostd.jobs.not_results import not_kept_of_home, not_results
+from hostd.jobs.results.collector import Collector, HostResults
 from hostd.jobs.resuming import resumed_command
 from hostd.jobs.saved_state import KeptAttempt, SavedPaths, Stop
 from hostd.jobs.saving import JobLayer, JobOrigin, SavingParts, scope_of, subject_of
-from hostd.jobs.unkept_files import describe_unkept
+from hostd.jobs.sweeps import program_of_task
+from hostd.jobs.unkept_files import describe_scratch, describe_unkept
 from hostd.jobs.warm import import_time
 from hostd.jobs.warm.python_command import is_python
 from hostd.jobs.warm.start import WarmStart, objection
@@ -98,6 +100,7 @@ class Jobs:
     credentials: ContainerCredentials
     templates: Templates
     saving: SavingParts
+    results: HostResults
     on_ended: Callable[[str], None]
     """The processes of this container have ended."""
 
@@ -134,7 +137,7 @@ class JobAttempt(Attempt, Workload):
         self.allocation.requeue = self._requeue
         self.logged_until_us = self.log.inherited_until_us
         self._jobs = jobs
-        self._job = job
+        self._job = job._replace(program=program_of_task(job.program, row.position))
         self._row = row
         self._kept = kept
         self._is_adopted = kept is not None
@@ -215,9 +218,12 @@ class JobAttempt(Attempt, Workload):
         saves = AttemptSaves(
             self._jobs.saving, parts.pending, layer, self._job, self._row, self.say
         )
+        results = Collector(self._jobs.results, self._job, self._row, root, paths)
+        self.allocation.stack.callback(results.close)
         async with asyncio.TaskGroup() as tasks:
             has_ended = asyncio.Event()
             tasks.create_task(saves.run_until(has_ended))
+            tasks.create_task(results.run_until(has_ended, is_adopted=self._is_adopted))
             kept.end = end = end or await self._watch(kept)
             has_ended.set()
             self._keep()
@@ -225,13 +231,25 @@ class JobAttempt(Attempt, Workload):
             self._release()
         await self._report_import_time(kept, end)
         await self.allocation.wait_evicted()
-        unkept = await finish_in_thread(partial(describe_unkept, root.upper, paths))
+        await results.read_rest(has_succeeded=end.outcome == "succeeded")
+        unkept = await self._describe_dropped(root, paths)
         attachments = parts.allocations.attachments
         uncommitted = await attachments.detach(self.id) if attachments is not None else []
         if await saves.finish() is None:
             self._saved_layer = layer
+        if problem := await results.save():
+            self.say(problem)
         await self.allocation.wait_evicted()
         return self._with_losses(kept, end, unkept, uncommitted)
+
+    async def _describe_dropped(self, root: RootFS, paths: SavedPaths) -> str:
+        """Name the files that end with the container, also those over its inputs."""
+        texts = [await finish_in_thread(partial(describe_unkept, root.upper, paths))]
+        attachments = self._parts.allocations.attachments
+        for path, volume_id in self._job.program.input_volumes().items():
+            uppers = attachments.uppers_of(self.id, volume_id) if attachments else []
+            texts += [await finish_in_thread(partial(describe_scratch, e, path)) for e in uppers]
+        return "; ".join(filter(None, texts))
 
     def _with_losses(
         self, kept: KeptAttempt, end: AttemptEnd, unkept: str, uncommitted: Sequence[str]

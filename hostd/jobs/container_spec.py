@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Mapping
+from dataclasses import replace
 from pathlib import Path
 
 from hostd.agent.functions.function_spec import API_TARGET, OUTPUT_TARGET, allow_source
@@ -70,6 +71,8 @@ def container_spec(
         defaults |= gang_defaults(attempt.gang, attempt.container_id, gpus=len(attempt.gpus))
         own |= gang_variables(attempt.gang, attempt.container_id)
     env = {**defaults, **attached.env, **job.program.env, **own}
+    # The job may write to the overlay of an input, because a read-only volume is never committed.
+    inputs = job.program.input_volumes()
     return ContainerSpec(
         id=attempt.container_id,
         rootfs=root,
@@ -80,7 +83,7 @@ def container_spec(
         mounts=[
             BindMount(source=lib, target=LIB_TARGET),
             BindMount(source=api, target=API_TARGET),
-            *attached.mounts,
+            *(replace(e, read_only=False) if e.target in inputs else e for e in attached.mounts),
         ],
         cpu=job.terms.cpu,
         outlives=True,

@@ -46,7 +46,7 @@ def check_resume_args(program: JobProgram) -> None:
 
 
 def _with_arguments(command: Sequence[str], arguments: Sequence[str]) -> tuple[str, ...]:
-    position = _line_position(command)
+    position = line_position(command)
     if position is None:
         return (*command, *arguments)
     shell = command[:position]
@@ -65,7 +65,7 @@ def _with_arguments(command: Sequence[str], arguments: Sequence[str]) -> tuple[s
     return (*shell, f"{line} {shlex.join(arguments)}", *rest)
 
 
-def _line_position(command: Sequence[str]) -> int | None:
+def line_position(command: Sequence[str]) -> int | None:
     """Return the position of the first word that a shell runs because of its ``-c``."""
     is_in_options = False
     has_flag = False
@@ -85,6 +85,6 @@ def _ends_with_only_program(line: str) -> bool:
     """Return whether words at the end of a shell line reach the one program that it runs."""
     plain = re.sub(r">&|&>", ">", _QUOTED.sub("_", line))
     *earlier, last = re.split(r"&&|;|\n", plain)
-    if re.search(r"[|&()`#\\]|<<", last) or _line_position(last.split()) is not None:
+    if re.search(r"[|&()`#\\]|<<", last) or line_position(last.split()) is not None:
         return False
     return bool(last.strip()) and all(_PREPARATION.fullmatch(each) for each in earlier)

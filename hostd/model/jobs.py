@@ -93,6 +93,15 @@ class JobInput(Record, frozen=True, kw_only=True):
     """The cluster fills in the job's name."""
 
 
+class Sweep(Record, frozen=True, kw_only=True):
+    """The values of an array's tasks. Task N has row N, with one value for each name."""
+
+    names: Annotated[
+        list[Annotated[str, Meta(min_length=1, max_length=100)]], Meta(min_length=1, max_length=100)
+    ]
+    rows: Annotated[list[list[_Short]], Meta(min_length=1, max_length=10_000)]
+
+
 class NewJob(Record, frozen=True, kw_only=True):
     """Queue a command. Texts are those of the options of ``hostctl submit``."""
 
@@ -145,6 +154,8 @@ class NewJob(Record, frozen=True, kw_only=True):
     """Later attempts get these arguments too. They imply ``is_resumable``."""
     array: _Short = ""
     """``0-99%8``, ``0,6,16-32``, ``0-15:4``."""
+    each: Sweep | None = None
+    """The job is an array, whose tasks get these values in place of ``{NAME}``."""
     dependency: _Short = ""
     """``afterok:ID:ID,afterany:ID``."""
     inputs: Annotated[list[JobInput], Meta(max_length=100)] = []
@@ -255,6 +266,8 @@ class JobProgram(Struct, frozen=True, kw_only=True, omit_defaults=True):
     git: GitState | None = None
     workspace: str = ""
     """The name of the workspace whose private files lie between the job's code and its image."""
+    each: Sweep | None = None
+    """The command and the variables still have its placeholders (``jobs/sweeps.py``)."""
     replay_of: str = ""
     """The job or task that it repeats."""
     is_warm: bool = False
@@ -342,6 +355,8 @@ class JobInfo(Reply, frozen=True, kw_only=True):
     An array is stalled if all of its running tasks are."""
     warnings: list[str] = []
     """A sentence for each volume in which it has conflicts."""
+    schedule: Schedule | None = None
+    """The job is the template of this schedule. It is held, and only its copies run."""
 
 
 class JobDetails(JobInfo, frozen=True, kw_only=True):
@@ -363,7 +378,8 @@ class JobDetails(JobInfo, frozen=True, kw_only=True):
     network: GangNetwork = "own"
     rdma: bool = False
     is_warm: bool = False
-    schedule: Schedule | None = None
+    values: dict[str, str] = {}
+    """Those that ``--each`` has given this task."""
     allow_submit: bool = False
     is_shared_by_name: bool = False
     """Its owner has named the caller as a reader, which lets a viewer open it too."""

@@ -10,8 +10,11 @@ from hostd.model.apps import GPUWish
 from hostd.model.base import AbsolutePath, Name, Record, Reply
 from hostd.model.hosts import LabelMap
 from hostd.model.job_files import JobFile
-from hostd.model.objects import Mount
+from hostd.model.objects import Mount, VolumeMount
 
+JOBS_VOLUME = "jobs"
+JOBS_MOUNT = VolumeMount(path="/jobs", volume_id=JOBS_VOLUME, read_only=True)
+"""A workspace's host adds this mount for the owner's jobs. The state has no such volume."""
 CONTAINER_PREFIX, GPU_RUN_PREFIX = "ct-w", "ct-wg"
 """The prefixes for the ids of a workspace's containers, and of commands that borrow GPUs in one."""
 IDLE_DEFAULT_S = 4 * 3_600.0
@@ -126,6 +129,8 @@ class WorkspaceInfo(Reply, frozen=True, kw_only=True):
     deleted_at_us: int = 0
     warnings: list[str] = []
     """Sentences about what it or its saved copy lacks, and about its conflicts in volumes."""
+    notices: list[str] = []
+    """Those of the warnings that are about its options, and not about unsaved files."""
     is_used_for_jobs: bool = False
     gpu_waits: list[str] = []
     """The place in the queue and the reason of each command or notebook that waits for a GPU."""

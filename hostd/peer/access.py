@@ -63,6 +63,7 @@ SERVICES: Mapping[str, Caller] = {
     "disk.owners": _LAB,
     "host.report": _LAB,
     "jobs.lines": _LAB,
+    "jobs.results": _LAB,
     "jobs.wake": _LAB,
     "meter.curves": _LAB,
     "models.answer": _LAB,

@@ -34,7 +34,7 @@ from hostd.log import get_logger
 from hostd.model import BucketMount, FunctionDefinition, HostMount, Mount, VolumeMount
 from hostd.model.conflicts import VolumeAuthor
 from hostd.model.users import Mounter
-from hostd.model.workspaces import has_workspace_files
+from hostd.model.workspaces import JOBS_MOUNT, has_workspace_files
 from hostd.runtime.accounts import Account
 from hostd.runtime.notes import read_notes, write_note
 from hostd.runtime.spec import BindMount, ContainerSpec
@@ -173,9 +173,11 @@ class Attachments:
         buckets: BucketMounter | None = None,
         tokens: TokenFiles | None = None,
         ask_leader: Callable[[str], Awaitable[dict[str, str]]] | None = None,
+        jobs_directory: Callable[..., AttachedVolume] = FollowedVolume,
     ) -> None:
         """``ask_leader`` opens secrets for a guest, which has no key to them."""
         self._ask_leader = ask_leader
+        self._jobs_directory = jobs_directory
         self._store = store
         self._sealer = sealer
         self._parts = volumes
@@ -252,10 +254,11 @@ class Attachments:
             if each.first_version is not None
         ]
 
-    def uppers_of(self, container_id: str) -> list[Path]:
-        """The writable layers of a container's volumes."""
+    def uppers_of(self, container_id: str, volume_id: str = "") -> list[Path]:
+        """The writable layers of a container's volumes, or of one of them."""
         held = self._held.get(container_id) or self._closing.get(container_id, _Held())
-        return [upper for volume in held.volumes for upper in volume.uppers]
+        volumes = (each for each in held.volumes if volume_id in ("", each.mount.volume_id))
+        return [upper for volume in volumes for upper in volume.uppers]
 
     def _note(self, container_id: str, held: _Held, is_shifted: bool) -> None:
         kept = KeptMounts(
@@ -528,7 +531,8 @@ class Attachments:
         name = f"{container_id}-v{len(held.volumes)}"
         kind = FollowedVolume if has_workspace_files(container_id) else AttachedVolume
         held.user.shows_conflicts = kind.follows
-        volume = kind(
+        make = self._jobs_directory if kind.follows and mount == JOBS_MOUNT else kind
+        volume = make(
             held.user, name, mount, self._parts, is_shifted=is_shifted, owner=held.access.owner
         )
         held.volumes.append(volume)

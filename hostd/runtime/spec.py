@@ -194,7 +194,7 @@ class ContainerSpec:
     @property
     def node_name(self) -> str:
         """What ``hostname`` prints in it."""
-        return self.hostname or self.id[-12:]
+        return self.hostname or default_hostname(self.id)
 
 
 class OutputSink(Protocol):
@@ -272,3 +272,8 @@ class ContainerExit:
         except ValueError:
             return f"exited with status {self.status}"
         return f"killed by {name} (status {self.status})"
+
+
+def default_hostname(container_id: str) -> str:
+    """Return the host name of a container that was given none."""
+    return container_id[-12:]

@@ -124,6 +124,8 @@ class JobDraft:
         path = "" if position is None else self.command[position]
         if not path.endswith(SUFFIXES) or os.path.isabs(path) or path.startswith(("..", "/")):
             return
+        if self.values["each"] and "{" in path:
+            return
         adds_programs = any(self.options[key] for key in (*KEYS, "image", "env", "workspace"))
         may_be_on_path = position == 0 and "/" not in path and adds_programs
         parts = os.path.normpath(path).split(os.sep)

@@ -322,7 +322,10 @@ def inputs(texts: Sequence[str]) -> list[dict[str, str]]:
     found = []
     for text in dict.fromkeys(texts):
         if text.endswith(":rw"):
-            raise InvalidError(f"--input {text}: the files of another job are always read-only")
+            raise InvalidError(
+                f"--input {text}: the files of another job are always read-only",
+                hint="without :rw, the job can write there, and that is dropped at its end",
+            )
         owner, slash, name = text.partition(":")[0].partition("/")
         if slash and not (owner[:1].isalnum() and is_name(name)):
             raise InvalidError(
@@ -343,6 +346,21 @@ def _input_texts(given: Any) -> list[str]:
     if isinstance(given, Mapping):
         return [f"{getattr(job, 'object_id', job)}:{path}" for path, job in given.items()]
     return [getattr(job, "object_id", job) for job in given]
+
+
+def sweep(texts: Sequence[str]) -> dict[str, Any] | None:
+    """``--each``."""
+    if not texts:
+        return None
+    from hostd.sdk.job_sweep import sweep_of
+
+    return sweep_of(texts)
+
+
+def _sweep_texts(given: Any) -> list[str]:
+    from hostd.sdk.job_sweep import texts_of
+
+    return texts_of(given)
 
 
 def schedule(text: str | None) -> dict[str, str] | None:
@@ -621,6 +639,14 @@ OPTIONS = (
         read=partial(_not_empty, "--array"),
     ),
     Option(
+        "each",
+        "NAME=A,B|FILE",
+        help="Run a task for each value or row of a CSV file, and replace {NAME}; repeatable.",
+        kind=list,
+        read=sweep,
+        from_keyword=_sweep_texts,
+    ),
+    Option(
         "dependency",
         "KIND:ID",
         help="Start only after other jobs, for example afterok:ID.",
@@ -629,7 +655,7 @@ OPTIONS = (
     Option(
         "input",
         "JOB[:PATH]",
-        help="Wait for this job, and mount its files read-only, by default at /mnt/NAME.",
+        help="Wait for this job, and mount a copy of its files, by default at /mnt/NAME.",
         kind=list,
         read=inputs,
         keyword="inputs",

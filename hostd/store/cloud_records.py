@@ -120,6 +120,11 @@ class CloudRecords:
         found = await self._launches("id = ?", launch_id)
         return found[0] if found else None
 
+    async def launch_of_host(self, host_id: HostId) -> LaunchRow | None:
+        """Return the launch of an instance, if that is still on record."""
+        found = await self._launches("json_extract(record, '$.host_id') = ?", host_id)
+        return next(iter(found), None)
+
     async def live(self) -> list[LaunchRow]:
         """The launches that are not gone, oldest first."""
         return await self._launches("gone_at_us = 0 ORDER BY id")

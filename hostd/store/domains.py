@@ -64,6 +64,7 @@ from hostd.store.access import id_blocks, image_owners, uploaders, user_names, w
 from hostd.store.change import Apply, Change, Domain
 from hostd.store.files import (
     attempt_files,
+    attempt_results,
     conflicts,
     external_store,
     left_homes,
@@ -151,6 +152,7 @@ DOMAINS: tuple[Domain, ...] = (
     served_weights.DOMAIN,
     saves.DOMAIN,
     attempt_files.DOMAIN,
+    attempt_results.DOMAIN,
     once.domain(lambda db, index, data: apply(db, index, decode(data))),
 )
 

@@ -44,6 +44,7 @@ _QUERIES = (
     "SELECT t.value, 'job ' || job_id FROM attempt_files JOIN job_attempts USING (container_id),"
     " json_each(json_array(files, saved, image_id)) t WHERE t.value != ''",
     "SELECT DISTINCT image_id, 'job ' || job_id FROM job_volumes WHERE is_kept AND NOT is_empty",
+    "SELECT image_id, 'job ' || job_id FROM attempt_results JOIN job_attempts USING (container_id)",
     "SELECT blob, 'job ' || job_id FROM job_logs JOIN job_attempts USING (container_id)"
     " WHERE blob NOT NULL",
     "SELECT t.atom, 'snapshot ' || m.id FROM memory_snapshots m, json_tree(snapshot) t"

@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+import json
+from collections.abc import Sequence
+from typing import NamedTuple
+
 from hostd.ids import ImageId
 from hostd.store.origins import Source
 from hostd.store.reading import Reader
@@ -36,6 +40,16 @@ Cursor = tuple[int, int]
 """The end and the number of a job."""
 
 
+class LiveWriter(NamedTuple):
+    """A container that could write to a live volume."""
+
+    container_id: str
+    is_own: bool
+    """It belongs to the task that is asked about."""
+    started_at_us: int
+    ended_at_us: int
+
+
 class JobOutputs:
     """Lists the layers of tasks, and the versions of volumes that their attempts committed."""
 
@@ -64,26 +78,28 @@ class JobOutputs:
         """Return the layers of one job."""
         return await self._sources(_LAYERS.format(jobs="id = ?"), job_id)
 
+    async def of_jobs(self, job_ids: Sequence[str], limit: int) -> list[Source]:
+        """Return the layers of some jobs, beginning with those of the latest."""
+        sql = _LAYERS.format(jobs="id IN (SELECT value FROM json_each(?))")
+        order = "ORDER BY number DESC, position, 3 LIMIT ?"
+        return await self._sources(f"{sql} {order}", json.dumps(job_ids), limit)
+
     async def in_volumes(self, *, with_drafts: bool) -> list[Source]:
         """Return the versions that jobs wrote. A draft that is newest is replaced in seconds."""
         live = await self._sources(_LIVE_VERSIONS, with_drafts)
         return [*await self._sources(_VERSIONS, with_drafts), *live]
 
-    async def writers_times(self, source: Source) -> list[tuple[bool, int, int]]:
-        """Return when the possible writers of a live volume's version ran.
-
-        Each item says whether it is the source's task, its start, and its end. The times are in
-        microseconds. A job's shared directory has none.
-        """
+    async def live_writers(self, source: Source) -> list[LiveWriter]:
+        """Return who could write a version of a live volume. A job's shared directory has none."""
         rows = await self._reader.rows(
-            "SELECT (job_id, position) = (?1, ?2), started_at_us,"
+            "SELECT container_id, (job_id, position) IS (?1, ?2), coalesce(started_at_us, 0),"
             " coalesce(nullif(ended_at_us, 0), 1 << 62)"
-            " FROM live_writers JOIN job_attempts USING (container_id)"
+            " FROM live_writers LEFT JOIN job_attempts USING (container_id)"
             " WHERE (volume_id, version) = (?3, ?4)"
             " AND NOT EXISTS (SELECT 1 FROM live_volumes WHERE (volume_id, job_id) = (?3, ?1))",
             (source.job_id, source.position, source.volume_id, source.version),
         )
-        return [(bool(is_own), start, end) for is_own, start, end in rows]
+        return list(map(LiveWriter._make, rows))
 
     async def before(self, source: Source) -> tuple[int, ImageId | None] | None:
         """Return the version that a source has changed; None if that is no longer stored.

@@ -290,6 +290,18 @@ class JobRecords:
         found = [await self._jobs(where, each, text.lower(), before_us, limit) for each in states]
         return sorted(itertools.chain(*found), key=lambda row: -row.number)[:limit]
 
+    async def with_files(self, owner: str, *, limit: int) -> list[JobRow]:
+        """Return an owner's latest jobs that have saved files. A program has only its places."""
+        program = "json_remove(program, '$.command', '$.env', '$.each', '$.slurm')"
+        rows = await self._reader.rows(
+            f"SELECT {_OUTLINE.replace(repr('{}'), program)} FROM jobs WHERE owner = ? AND ("  # noqa: S608
+            " EXISTS (SELECT 1 FROM job_tasks WHERE job_id = jobs.id AND files != '')"
+            " OR id IN (SELECT job_id FROM job_rank_files UNION SELECT job_id FROM live_volumes))"
+            " ORDER BY number DESC LIMIT ?",
+            (owner, limit),
+        )
+        return [_job(row) for row in rows]
+
     async def count_ended_before(self, at_us: int) -> int:
         """Return how many jobs have ended before a time, and are not kept."""
         sql = "SELECT count(*) FROM jobs WHERE ended_at_us BETWEEN 1 AND ? AND id NOT IN kept_jobs"

@@ -19,6 +19,7 @@ from hostd.model.gangs import Gang
 from hostd.model.jobs import JobEvent, JobOutcome, JobProgram, JobState, JobTerms, StopCause
 from hostd.store.change import Change, Domain, Reject
 from hostd.store.files.attempt_files import record_ends, record_files
+from hostd.store.files.attempt_results import record_results
 from hostd.store.job_import_times import ImportTime, record_import_times
 from hostd.store.job_volumes import MountedVersion, record_versions
 
@@ -224,6 +225,8 @@ class ReportJobAttempts(Change, frozen=True, kw_only=True):
     """Needs schema 4."""
     checkpoints: tuple[ContainerId, ...] = ()
     """Their new files include a checkpoint. A state below schema 6 ignores this."""
+    results: tuple[tuple[ContainerId, ImageId], ...] = ()
+    """The image with the curves of each attempt. It needs schema 6."""
 
 
 class ExpireJobs(Change, frozen=True, kw_only=True):
@@ -314,6 +317,7 @@ def _report(db: sqlite3.Connection, _index: int, command: ReportJobAttempts) -> 
     db.executemany(f"UPDATE job_attempts SET began_at_us = ?2 WHERE {_OPEN}", command.begun)  # noqa: S608
     record_versions(db, command.volumes)
     record_import_times(db, command.import_times)
+    record_results(db, command.results)
     record_files(db, command.files, command.checkpoints, command.at_us)
     db.executemany(
         "UPDATE job_tasks SET files = ?2 WHERE (job_id, position) IN"  # noqa: S608

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import sqlite3
 import threading
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple, TypeVar
 
@@ -40,13 +40,22 @@ CREATE TABLE IF NOT EXISTS files (
     in_volume   INTEGER NOT NULL,
     PRIMARY KEY (source, path)
 ) STRICT, WITHOUT ROWID;
+CREATE TABLE IF NOT EXISTS doubtful_files (   -- in a live volume; others may have written them
+    source  INTEGER NOT NULL,
+    path    TEXT NOT NULL,
+    PRIMARY KEY (source, path)
+) STRICT, WITHOUT ROWID;
+CREATE TRIGGER IF NOT EXISTS doubts_go_with_source AFTER DELETE ON sources BEGIN
+    DELETE FROM doubtful_files WHERE source = old.id;
+END;
 CREATE INDEX IF NOT EXISTS files_by_digest ON files (digest, number);
 CREATE INDEX IF NOT EXISTS files_by_owner ON files (digest, owner, number);
 CREATE INDEX IF NOT EXISTS files_in_volumes ON files (digest, number) WHERE in_volume;
 """
 _KEY = "(job_id, position, rank, volume_id, version) = (?, ?, ?, ?, ?)"
 _SELECT = (
-    "SELECT job_id, position, rank, volume_id, path, digest, size_bytes"
+    "SELECT job_id, position, rank, volume_id, path, digest, size_bytes,"
+    " (source, path) IN doubtful_files"
     " FROM files {} JOIN sources ON sources.id = source WHERE {}"
 )
 
@@ -75,6 +84,8 @@ class WrittenFile(NamedTuple):
     path: str
     digest: bytes
     size_bytes: int
+    is_doubtful: bool = False
+    """Another writer of its live volume may have written it."""
 
 
 Files = Iterable[tuple[str, bytes, int]]
@@ -105,8 +116,16 @@ class OriginIndex:
             lambda db: [each for each in sources if not db.execute(sql, each[:6]).fetchone()]
         )
 
-    async def put(self, read: Sequence[tuple[Source, Files]]) -> None:
-        """Store the files of sources, in the place of those that they had."""
+    async def put(
+        self,
+        read: Sequence[tuple[Source, Files]],
+        doubtful: Mapping[Source, list[str]] | None = None,
+    ) -> None:
+        """Store the files of sources, in the place of those that they had.
+
+        Args:
+            doubtful: the paths that a source may not have written itself.
+        """
 
         def write(db: sqlite3.Connection) -> None:
             for source, files in read:
@@ -118,6 +137,8 @@ class OriginIndex:
                     "INSERT OR IGNORE INTO files VALUES (?, ?, ?, ?, ?, ?, ?)",
                     ((key, *each, *same) for each in files),
                 )
+                paths = ((key, path) for path in (doubtful or {}).get(source, ()))
+                db.executemany("INSERT OR IGNORE INTO doubtful_files VALUES (?, ?)", paths)
 
         await self._run(write)
 

@@ -58,6 +58,7 @@ from hostd.store.deleted_volumes import DeletedVolumes
 from hostd.store.dicts import Dicts
 from hostd.store.disk import BALLAST_BYTES, Disk, Outcome
 from hostd.store.files.attempt_files import AttemptFiles
+from hostd.store.files.attempt_results import AttemptResults
 from hostd.store.files.conflicts import Conflicts
 from hostd.store.files.external_store import ExternalStoreState
 from hostd.store.files.left_homes import LeftHomes
@@ -210,6 +211,7 @@ class Store:
         self.left_homes = LeftHomes(reader)
         self.saves = Saves(reader)
         self.attempt_files = AttemptFiles(reader)
+        self.attempt_results = AttemptResults(reader)
         self.job_outputs = JobOutputs(reader)
         self.job_workspaces = JobWorkspaces(reader)
         self.certificates = Certificates(reader)

@@ -25,6 +25,11 @@ from hostd.workspace.homes import Home
 HOME_EVERY_S = scaled(300.0)
 """The home is safe on its host's disk, so it is copied less often than the changes to the image."""
 NOT_SAVED, NOT_SAVED_OF_HOME = ("/tmp", "/run"), ("/.cache",)
+SETTINGS_IN_CACHE = (
+    "/.cache/huggingface/accelerate",
+    "/.cache/huggingface/lerobot/calibration",
+)
+"""These tools keep settings below ~/.cache, which a job needs. None of the paths holds a login."""
 
 
 class WorkspaceSaver:
@@ -59,6 +64,7 @@ class WorkspaceSaver:
             saved=self._saved.home,
             cache_file=home.stat_cache,
             dropped=NOT_SAVED_OF_HOME,
+            spared=SETTINGS_IN_CACHE,
             locate=check.locate,
         )
         self._home_saver.reader.allows_partial = True

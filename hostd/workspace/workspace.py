@@ -62,6 +62,7 @@ from hostd.workspace import furnishing
 from hostd.workspace.file_warnings import TerminalNotices, restart_warning
 from hostd.workspace.homes import Homes
 from hostd.workspace.idleness import Activity
+from hostd.workspace.jobs_mount import with_jobs
 from hostd.workspace.last_save import WorkspaceFiles, WorkspaceOrigin
 from hostd.workspace.lost_mounts import lost_mounts
 from hostd.workspace.quota_watch import wait_for_excess
@@ -369,13 +370,14 @@ class Workspace(InteractiveAttempt, Workload):
             self.notify(warning)
         await finish_in_thread(partial(self._home.note, saved))
         changes = [await fs.plain_image(saved.root)] if saved.root else []
+        layers = [*changes, ImageId(request.image_id)]
         setup = Setup(
-            layers=[*changes, ImageId(request.image_id)],
+            layers=layers,
             function="all workspaces",
             records="never",
             environment=request.environment,
             secrets=request.secrets,
-            mounts=request.mounts,
+            mounts=await with_jobs(fs, self._kind.images, layers, request.mounts, self.notify),
             lends_root=True,
             is_durable=True,
         )

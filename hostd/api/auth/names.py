@@ -28,6 +28,8 @@ def note_owner(request: web.Request, kind: str, ref: str, *, name: str, owner: s
 async def requested_job(store: Store, request: web.Request, ref: str) -> Found:
     """Return the job that an id or a name means to the sender. This checks no rights."""
     found = await resolve_job(store, ref, owner_of(request))
+    if found.position is not None:
+        ref = ref.rpartition("_")[0]
     note_owner(request, "job", ref, name=found.row.name, owner=found.row.owner)
     return found
 

@@ -37,6 +37,7 @@ from hostd.errors import InvalidError, NotFoundError
 from hostd.fs.streaming.reader import ContentReader
 from hostd.ids import Digest, digest
 from hostd.jobs.revisions import as_run
+from hostd.jobs.sweeps import program_of_task
 from hostd.model import VolumeMount
 from hostd.model.job_provenance import (
     EventFileList,
@@ -51,6 +52,11 @@ from hostd.model.job_provenance import (
 )
 from hostd.model.jobs import JobDetails, JobList
 from hostd.store import Store
+
+
+def _with_values(found: Found) -> Found:
+    program = program_of_task(found.row.program, found.position)
+    return found._replace(row=found.row._replace(program=program))
 
 
 async def _owned(store: Store, request: web.Request, ref: str) -> Found:
@@ -96,7 +102,9 @@ async def diff_jobs(store: Store, diffs: JobDiffs, request: web.Request, ref: st
     first, second = [e._replace(row=await as_run(store, *e)) for e in (first, second)]
     for each in (first, second):
         check_home_owner(request, each.row)
-    return await diffs.between(first, second, partial(may_use, request), who=owner_of(request))
+    return await diffs.between(
+        _with_values(first), _with_values(second), partial(may_use, request), who=owner_of(request)
+    )
 
 
 @route(

@@ -45,7 +45,8 @@ async def _report(store: Store, clock: Clock, meter: Meter, request: web.Request
     return await accounting.report(store, clock, meter, **_filters(request))
 
 
-def _csv_file(name: str, text: str) -> web.Response:
+def csv_file(name: str, text: str) -> web.Response:
+    """Return a table as a download."""
     headers = {
         "Content-Disposition": f'attachment; filename="{name}.csv"',
         "X-Content-Type-Options": "nosniff",
@@ -65,7 +66,7 @@ async def download_usage(
 ) -> web.Response:
     """Usage as CSV."""
     usage = await _report(store, clock, meter, request)
-    return _csv_file(f"usage-{usage.since}-{usage.until}", accounting.as_csv(usage))
+    return csv_file(f"usage-{usage.since}-{usage.until}", accounting.as_csv(usage))
 
 
 @route("GET /model-usage", query=_MODEL_QUERY)
@@ -78,7 +79,7 @@ async def show_model_usage(model_usage: ModelUsage, request: web.Request) -> Mod
 async def download_model_usage(model_usage: ModelUsage, request: web.Request) -> web.Response:
     """The use of served models as CSV."""
     usage = await model_usage.report(**_filters(request))
-    return _csv_file(f"model-usage-{usage.since}-{usage.until}", accounting.as_csv(usage, COUNTS))
+    return csv_file(f"model-usage-{usage.since}-{usage.until}", accounting.as_csv(usage, COUNTS))
 
 
 @route("GET /jobs/{id}/curves")

@@ -148,7 +148,7 @@ class _Guest:
         return await self._store.accounting.curves([request.key])
 
     async def report_attempts(self, command: ReportJobAttempts) -> Change:
-        named = {key for key, _ in (*command.begun, *command.files)}
+        named = {key for key, _ in (*command.begun, *command.files, *command.results)}
         named.update(each.container_id for each in command.ends)
         named.update(each.container_id for each in command.volumes)
         rows = {each.container_id: each for each in await self._store.jobs.attempts_among(named)}
@@ -166,12 +166,14 @@ class _Guest:
             for key, layer in command.files
             if key in rows and not rows[key].ended_at_us
         )
-        for _, layer in files:
+        results = tuple(e for e in command.results if e[0] in rows and not rows[e[0]].ended_at_us)
+        for _, layer in (*files, *results):
             await self._take(layer)
         return replace(
             command,
             begun=tuple((key, within(key, at_us)) for key, at_us in command.begun if key in rows),
             files=files,
+            results=results,
             checkpoints=tuple(key for key, _ in files if key in command.checkpoints),
             volumes=await self._own_versions(command.volumes),
             import_times=tuple(

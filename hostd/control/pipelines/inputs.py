@@ -7,19 +7,17 @@ an input is a volume like any other, so it is fetched ahead, recorded, compared 
 from __future__ import annotations
 
 import asyncio
-import os
-from collections.abc import Sequence
 from dataclasses import dataclass
 
 from hostd.backoff import backoff_s
 from hostd.clock import Clock, scaled
+from hostd.control.results.file_tree import tree_of
 from hostd.control.storage.saves import lacks_last_files, unsaved_of_job, unsaved_text
-from hostd.control.work.job_files import Entry, JobFiles
+from hostd.control.work.job_files import JobFiles
 from hostd.control.work.job_views import resolve_job
 from hostd.errors import ConflictError, Error, NotFoundError
 from hostd.fs import ImageStore, Tree
 from hostd.fs.patching import save_with_pieces
-from hostd.fs.tree import directory
 from hostd.jobs.controller import JobController
 from hostd.jobs.job import Job
 from hostd.jobs.open_jobs import OpenJobs
@@ -82,7 +80,7 @@ class JobInputs:
             if lacks_last_files(unsaved := await unsaved_of_job(self.store, source.id, index)):
                 raise ConflictError(unsaved_text(unsaved))
             entries = await self.job_files.entries(source, index)
-            tree = await asyncio.to_thread(_tree_of, entries)
+            tree = Tree(await asyncio.to_thread(tree_of, source, index, entries))
             image = await asyncio.to_thread(save_with_pieces, self.images, tree, ImageConfig())
             await self.copies.secure(images=[image])
             manifest = self.images.manifest(image)
@@ -95,20 +93,6 @@ class JobInputs:
                     size_bytes=manifest.size_bytes,
                 )
             )
-
-
-def _tree_of(entries: Sequence[Entry]) -> Tree:
-    """Return the files as ``hostctl job get`` lays them out."""
-    root = directory()
-    for each in entries:
-        *above, name = os.fsencode(each.path).split(b"/")
-        parent, node = root, each.node
-        for step in above:
-            parent = parent.children.get(step) or parent.children.setdefault(step, directory())
-        if node.is_dir:
-            node = node.replace(children={}, opaque=False, implicit=False, packed=None)
-        parent.children.setdefault(name, node)
-    return Tree(root)
 
 
 async def outdated_inputs(store: Store, row: JobRow) -> list[str]:

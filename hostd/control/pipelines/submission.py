@@ -214,6 +214,24 @@ def pipeline_notes(job: AddJob, wanted: NewJob) -> list[str]:
     return notes
 
 
+async def input_notes(store: Store, job: AddJob) -> list[str]:
+    """Return a note for each volume in which an input's job may leave results that are missed."""
+    notes = []
+    own = {each.volume_id for each in job.program.mounts if isinstance(each, VolumeMount)}
+    for each in job.program.inputs:
+        source = (await resolve_job(store, each.job)).row.program
+        for mount in source.mounts:
+            if not isinstance(mount, VolumeMount) or mount.read_only or mount.volume_id in own:
+                continue
+            volume = await store.objects.find(mount.volume_id)
+            if volume is not None and mount.path != source.directory:
+                notes.append(
+                    f"what job {each.name} writes to its volume at {mount.path} is not part of"
+                    f" --input; --volume {volume.name}:{mount.path}:ro mounts that"
+                )
+    return notes
+
+
 def refuse_template(found: Found, what: str) -> None:
     """Refuse what would run the template of a schedule itself, or wait for its end."""
     if found.row.terms.schedule is not None:

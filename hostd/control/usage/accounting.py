@@ -104,6 +104,11 @@ def _day(name: str, text: str) -> date:
         ) from None
 
 
+def as_text_cell(text: str) -> str:
+    """Return a text that no spreadsheet takes for a formula."""
+    return "'" + text if _FORMULA.match(text) else text
+
+
 def as_csv(usage: UsageReport | ModelUsageReport, columns: Sequence[str] = HOURS) -> str:
     """RFC 4180. A name that a spreadsheet would take for a formula gets a ``'`` before it."""
     text = io.StringIO()
@@ -112,7 +117,7 @@ def as_csv(usage: UsageReport | ModelUsageReport, columns: Sequence[str] = HOURS
     writer.writerow([*usage.by, *columns])
     for row in usage.items:
         names = (getattr(row, key) for key in usage.by)
-        safe = ("'" + name if _FORMULA.match(name) else name for name in names)
+        safe = map(as_text_cell, names)
         values = (getattr(row, name) for name in columns)
         writer.writerow([*safe, *(Decimal(f"{e:.6f}") if columns is HOURS else e for e in values)])
     return text.getvalue()

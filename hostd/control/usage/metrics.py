@@ -50,6 +50,8 @@ class Sample:
     containers: float
     gpus_busy: float
     """GPUs times how busy each is."""
+    gpus_held: float = 0
+    """GPUs that work holds, wholly or in part."""
 
 
 SERIES = tuple(field.name for field in fields(Sample))
@@ -129,6 +131,7 @@ class Metrics:
             inputs_queued=work.inputs_queued,
             containers=sum(SLOTS[each.held.kind] == "containers" for each in allocations),
             gpus_busy=sum(use.busy_pct for each in reports for use in each.gpu_use.values()) / 100,
+            gpus_held=len({(each.host_id, gpu) for each in allocations for gpu in each.held.gpus}),
         )
         at_us = self._clock.wall_us()
         self._recent.append((at_us, now))

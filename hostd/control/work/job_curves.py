@@ -64,6 +64,7 @@ class JobCurves:
         """List the event files as they were last saved."""
         items: dict[str, EventFile] = {}
         notes = []
+        seen: set[tuple[str, str]] = set()
         for found in jobs:
             row = found.row
             files = await self.origins.named_like(row.id, found.position, MARK)
@@ -75,7 +76,11 @@ class JobCurves:
                 readable.add(shared.id)  # Whoever may read the job may read its directory.
             files = [each for each in files if each.volume_id in readable]
             for each in files:
-                shown = _event_file(found, each)
+                if each.is_doubtful and (each.volume_id, each.path) in seen:
+                    continue
+                seen.add((each.volume_id, each.path))
+                is_of_all = each.is_doubtful or (shared is not None and shared.id == each.volume_id)
+                shown = _event_file(found, each, names_task=not is_of_all)
                 items[shown.name] = shown
             if not files:
                 notes.append(_without_files(found))
@@ -114,11 +119,11 @@ def _without_files(found: Found) -> str:
     return f"{found.title} has saved no event files of TensorBoard{yet}{but}"
 
 
-def _event_file(found: Found, file: WrittenFile) -> EventFile:
+def _event_file(found: Found, file: WrittenFile, *, names_task: bool) -> EventFile:
     row = found.row
     # Without the id, TensorBoard would join a job's curve to that of an earlier one of its name.
     label = f"{row.name}-{row.id[-6:]}"
-    task = [str(file.position)] if row.terms.array else []
+    task = [str(file.position)] if row.terms.array and names_task else []
     rank = [f"rank-{file.rank}"] if file.rank else []
     return EventFile(
         id=row.task_id(file.position),

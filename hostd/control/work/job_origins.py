@@ -28,9 +28,10 @@ from hostd.ids import Digest, ImageId, hex_of
 from hostd.jobs.saving import shared_scope
 from hostd.log import get_logger
 from hostd.model.job_provenance import Origin, OriginList
+from hostd.runtime.spec import default_hostname
 from hostd.runtime.volumes.live.requests import LiveRequests
 from hostd.store import ObjectRow, Store
-from hostd.store.job_outputs import Cursor
+from hostd.store.job_outputs import Cursor, LiveWriter
 from hostd.store.job_records import JobRow
 from hostd.store.origins import Files, OriginIndex, Source, WrittenFile
 
@@ -87,9 +88,13 @@ class JobOrigins:
             for volume_id in {each.volume_id for each in (*found, *shared)} - {""}
         }
         readable = [e for e in shared if (row := volumes[e.volume_id]) is not None and may_use(row)]
-        found = list(dict.fromkeys(found + readable[: 2 * SHOWN_MAX]))
+        found += readable[: 2 * SHOWN_MAX]
+        # A file that several tasks may have written counts once, for their whole job.
+        found = [each._replace(position=0, rank=0) if each.is_doubtful else each for each in found]
+        found = list(dict.fromkeys(found))
         jobs = {job.id: job for job in await self.store.jobs.by_ids({e.job_id for e in found})}
         found = sorted((e for e in found if e.job_id in jobs), key=lambda e: jobs[e.job_id].number)
+        found.sort(key=lambda each: each.is_doubtful)
         items = [
             await self._origin(jobs[each.job_id], each, volumes.get(each.volume_id))
             for each in found[:SHOWN_MAX]
@@ -149,7 +154,7 @@ class JobOrigins:
             own = file._replace(volume_id="")
             origin = await self._origin(job, own, None)
             return replace(origin, id=job.id, state=job.status.state, rank=None)
-        return Origin(
+        origin = Origin(
             id=job.task_id(file.position),
             name=job.name,
             owner=job.owner,
@@ -161,6 +166,9 @@ class JobOrigins:
             is_in_live_volume=is_live,
             attempt=await self._writer_of(file),
         )
+        if file.is_doubtful:
+            return replace(origin, id=job.id, state=job.status.state, attempt=None)
+        return origin
 
     async def named_like(self, job_id: str, position: int | None, text: str) -> list[WrittenFile]:
         """Return what a job or task has written so far under a name that has a text."""
@@ -168,7 +176,11 @@ class JobOrigins:
         drafts = [e for e in await outputs.in_volumes(with_drafts=True) if e.job_id == job_id]
         await self._add([*await outputs.of_job(job_id), *drafts])
         found = await self.index.named_like(job_id, position, text)
-        latest = {each[:5]: each for each in found if text in os.path.basename(each.path)}
+        latest: dict[object, WrittenFile] = {}
+        for each in found:
+            if text in os.path.basename(each.path):
+                # A volume has one file at a path, whichever tasks may have written it.
+                latest[(each.volume_id, each.path) if each.volume_id else each[:5]] = each
         return list(latest.values())
 
     async def run(self) -> None:
@@ -225,42 +237,43 @@ class JobOrigins:
         unknown = [each for each in unknown if each.image not in self._progress.unreadable]
         for start in range(0, len(unknown), SOURCES_AT_ONCE):
             read = []
+            doubtful = {}
             for source in unknown[start : start + SOURCES_AT_ONCE]:
                 try:
-                    read.append((source, await self._read(source)))
+                    files, doubtful[source] = await self._read(source)
+                    read.append((source, files))
                 except StorageFullError:
                     raise
                 except Error as error:
                     self._progress.unreadable.add(source.image)
                     log.info("a job's files are not indexed", job=source.job_id, why=str(error))
-            await self.index.put(read)
+            await self.index.put(read, doubtful)
 
-    async def _read(self, source: Source) -> Files:
+    async def _read(self, source: Source) -> tuple[Files, list[str]]:
+        """Return a source's files, and the paths of those that others may have written."""
         old, new = None, ImageId(source.image)
         if source.volume_id:
             if (before := await self.store.job_outputs.before(source)) is None:
-                return []  # Its own changes can no longer be told from those of others.
+                return [], []  # Its own changes can no longer be told from those of others.
             old = before[1]
         for image in filter(None, (old, new)):
             await self.fs.have_index(image)
-        writers = await self.store.job_outputs.writers_times(source) if source.volume_id else []
+        writers = await self.store.job_outputs.live_writers(source) if source.volume_id else []
 
-        def may_be_own(time_us: int) -> bool:
-            """A file that is dated while only other writers ran is theirs."""
-            running = [is_own for is_own, start, end in writers if start <= time_us <= end]
-            return any(running) or not running
-
-        def read() -> Files:
+        def read() -> tuple[Files, list[str]]:
             shown = Scope() if source.volume_id else shared_scope(self.images.manifest(new).config)
-            return [
-                (_text(path), bytes.fromhex(hex_of(content_digest(node))), node.size)
-                for path, _, node in changed_between(self.images, old, new)
-                if node is not None
-                and stat.S_ISREG(node.mode)
-                and node.size
-                and shown.contains(path)
-                and may_be_own(node.mtime_ns // 1_000)
-            ]
+            files = []
+            doubtful = []
+            for path, _, node in changed_between(self.images, old, new):
+                if not (node and stat.S_ISREG(node.mode) and node.size and shown.contains(path)):
+                    continue
+                text = _text(path)
+                are_own = [e.is_own for e in _possible_writers(writers, text, node.mtime_ns)]
+                if any(are_own) or not writers:
+                    files.append((text, bytes.fromhex(hex_of(content_digest(node))), node.size))
+                    if not all(are_own):
+                        doubtful.append(text)
+            return files, doubtful
 
         return await asyncio.to_thread(read)
 
@@ -270,6 +283,15 @@ class JobOrigins:
             if gone := set(ids) - (await self.store.jobs.owners_of(ids)).keys():
                 await self.index.drop(gone)
             after = ids[-1]
+
+
+def _possible_writers(
+    writers: Sequence[LiveWriter], path: str, mtime_ns: int
+) -> Sequence[LiveWriter]:
+    """TensorBoard puts its writer's host name into a file's name. Otherwise only the time helps."""
+    named = [each for each in writers if default_hostname(each.container_id) in path]
+    running = [e for e in writers if e.started_at_us <= mtime_ns // 1_000 <= e.ended_at_us]
+    return named or running or writers
 
 
 def _text(path: bytes) -> str:

@@ -20,10 +20,11 @@ from hostd.ids import new_id
 from hostd.jobs.controller import DAY_US, JobController
 from hostd.jobs.options import index_text, parse_array, signal_text
 from hostd.jobs.revisions import as_run, form_at
+from hostd.jobs.sweeps import program_of_task
 from hostd.jobs.waiting import request_of
 from hostd.model import BucketMount, HostMount, Identity, Mount, VolumeMount
 from hostd.model.job_provenance import JobChange, JobProvenance, JobRun, VolumeRead
-from hostd.model.jobs import GitState, JobProgram
+from hostd.model.jobs import GitState, JobProgram, Sweep
 from hostd.store import Store
 from hostd.store.job_records import JobAttemptRow, JobRow
 from hostd.store.job_replays import AddReplay, VolumeCopy
@@ -61,12 +62,17 @@ def options_of(row: JobRow) -> dict[str, str]:
         "--resumable": terms.is_resumable and "yes",
         "--resume-args": shlex.join(program.resume_args),
         "--array": terms.array,
+        "--each": program.each and _sweep_text(program.each),
         "--allow-submit": program.allow_submit and "yes",
         "--class": terms.work_class,
         "--environment": row.environment,
         "--slurm": program.slurm and "yes",
     }
     return {name: str(value) for name, value in options.items() if value}
+
+
+def _sweep_text(sweep: Sweep) -> str:
+    return "; ".join(", ".join(row) for row in (sweep.names, *sweep.rows))
 
 
 def git_text(git: GitState | None) -> str | None:
@@ -145,7 +151,7 @@ class Provenance:
             replay_of=row.program.replay_of,
             is_kept=is_kept,
             expires_at_us=expires_at_us if row.status.ended_at_us and not is_kept else None,
-            command=list(row.program.command),
+            command=list(program_of_task(row.program, found.position).command),
             runs=await self._runs(found, row),
             inputs=list(row.program.inputs),
             submitted_by=f"the schedule of job {template}"
@@ -194,7 +200,7 @@ class Provenance:
                 attempts=sorted({each.number for each in group}),
                 git=form.program.git,
                 image_id=form.terms.image_id,
-                command=list(form.program.command),
+                command=list(program_of_task(form.program, found.position).command),
             )
             for form, group in groups.values()
         ]

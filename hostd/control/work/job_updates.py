@@ -13,7 +13,14 @@ from hostd.clock import Clock
 from hostd.control.pipelines.inputs import outdated_inputs
 from hostd.control.work.job_views import Found
 from hostd.control.work.job_workspaces import JobWorkspaces, check_volumes_exist
-from hostd.control.work.jobs import Jobs, check_program, refuse_call, require_0_3, require_0_5
+from hostd.control.work.jobs import (
+    Jobs,
+    check_arguments,
+    check_program,
+    refuse_call,
+    require_0_3,
+    require_0_5,
+)
 from hostd.control.work.slurm_site import site_of
 from hostd.errors import ConflictError, InvalidError, NotFoundError
 from hostd.fs.compare import changed_between
@@ -23,7 +30,6 @@ from hostd.jobs.controller import JobController
 from hostd.jobs.job import Job
 from hostd.jobs.mending import with_new_code
 from hostd.jobs.open_jobs import OpenJobs
-from hostd.jobs.resuming import check_resume_args
 from hostd.jobs.waiting import request_of
 from hostd.model.jobs import TIME_S_MAX, JobProgram, JobTerms, JobUpdate, NewJob
 from hostd.scheduler.bound_to_lab import cloud_mode
@@ -332,5 +338,5 @@ def _program(row: JobRow, wanted: JobUpdate, terms: JobTerms) -> JobProgram:
         time_text=old.time_text if terms.time_s == row.terms.time_s else "",
     )
     check_program([*program.command, *program.resume_args], program.env)
-    check_resume_args(program)
+    check_arguments(program)
     return program

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from functools import cached_property
@@ -20,6 +21,7 @@ from hostd.jobs.job import ENDED, Job
 from hostd.jobs.open_jobs import OpenJobs, Running
 from hostd.jobs.options import index_text, parse_array, signal_text
 from hostd.jobs.revisions import as_run
+from hostd.jobs.sweeps import program_of_task, values_of
 from hostd.model.allocations import StartRange
 from hostd.model.hosts import GPUHold
 from hostd.model.job_causes import FailureCause
@@ -62,6 +64,18 @@ async def jobs_named(store: Store, ref: str, who: str) -> list[JobRow]:
     return []
 
 
+async def _named_with_task(store: Store, ref: str, who: str) -> tuple[list[JobRow], int | None]:
+    """``sweep_1`` is a task of the array ``sweep``, unless a job has that whole name."""
+    named = await jobs_named(store, ref, who)
+    task = re.fullmatch(r"(.+)_([0-9]{1,9})", ref)
+    if task is None or (named and named[0].owner == who):
+        return named, None
+    arrays = [row for row in await jobs_named(store, task[1], who) if row.terms.array]
+    if arrays and (not named or arrays[0].owner == who):
+        return arrays, int(task[2])
+    return named, None
+
+
 async def resolve_job(store: Store, ref: str, who: str = "") -> Found:
     """A job or task by its id or the beginning of that, or a job by its name or number.
 
@@ -76,7 +90,7 @@ async def resolve_job(store: Store, ref: str, who: str = "") -> Found:
     try:
         row, position = await records.find(ref)
     except NotFoundError:
-        named = await jobs_named(store, ref, who)
+        named, position = await _named_with_task(store, ref, who)
         if not named:
             is_number = ref.isascii() and ref.isdigit() and len(ref) < 16
             last = await records.at_or_before(int(ref)) if is_number else None
@@ -85,7 +99,7 @@ async def resolve_job(store: Store, ref: str, who: str = "") -> Found:
             raise
         if len(named) > 1 and not named[0].status.ended_at_us:
             raise _ambiguous(ref, named) from None
-        return Found(named[0])
+        row = named[0]
     if position is not None and not (
         row.terms.array and parse_array(row.terms.array).has(position)
     ):
@@ -132,7 +146,7 @@ class _Present:
             name=row.name,
             owner=row.owner,
             environment=row.environment,
-            command=list(row.program.command),
+            command=list(program_of_task(row.program, found.position).command),
             state=status.state,
             reason=status.reason,
             cpu=terms.cores,
@@ -150,6 +164,7 @@ class _Present:
             array=terms.array,
             tasks=status.counts,
             dependency=row.dependency,
+            schedule=terms.schedule,
             begin_at_us=terms.begin_at_us or None,
         )
         if found.position is not None:
@@ -294,13 +309,14 @@ def _some(names: Sequence[str]) -> str:
     return ", ".join(names[:HOSTS_NAMED]) + more
 
 
-def _task_state(job: Job, position: int) -> JobState:
+def task_state(job: Job, position: int) -> JobState:
+    """Return the state of an array's task as people see it."""
     state = job.task(position).state
     return state if state not in ("held", "queued") else "held" if job.status.is_held else "queued"
 
 
 def _of_task(info: JobInfo, job: Job, position: int) -> JobInfo:
-    task, state = job.task(position), _task_state(job, position)
+    task, state = job.task(position), task_state(job, position)
     has_ended = state in ENDED
     return replace(
         info,
@@ -396,7 +412,7 @@ class JobViews:
             is_warm=row.program.is_warm,
             is_resumable=row.terms.is_resumable,
             resume_args=list(row.program.resume_args),
-            schedule=row.terms.schedule,
+            values=values_of(row.program, position),
             allow_submit=row.program.allow_submit,
             attempts=shown,
             task_states=_task_states(Job(row, tasks)) if is_whole_array else [],
@@ -456,7 +472,7 @@ def _causes(row: JobRow, info: JobInfo, tasks: Sequence[TaskRow]) -> list[Failur
 def _task_states(job: Job) -> list[tuple[JobState, str]]:
     by_state: dict[JobState, list[int]] = {}
     for index in job.array.indexes:
-        by_state.setdefault(_task_state(job, index), []).append(index)
+        by_state.setdefault(task_state(job, index), []).append(index)
     return [(state, index_text(indexes)) for state, indexes in by_state.items()]
 
 

@@ -45,6 +45,7 @@ from hostd.jobs.mending import (
 )
 from hostd.jobs.not_results import not_kept_of_home, not_results
 from hostd.jobs.rescue_editor import with_editor
+from hostd.jobs.sweeps import program_of_task
 from hostd.model import HostMount, Identity, ImageConfig, VolumeMount
 from hostd.model.jobs import GIT_PATHS_MAX, GitState
 from hostd.model.workspaces import WorkspaceInfo, WorkspaceRequest
@@ -154,7 +155,7 @@ class JobWorkspaces:
     def _request(self, found: Found, position: int, attempts: int) -> WorkspaceRequest:
         row = found.row
         env = {
-            **row.program.env,
+            **program_of_task(row.program, position).env,
             "HOSTD_OUTPUT": OUTPUT_IN_WORKSPACE,
             "HOSTD_JOB_ID": row.id,
             "HOSTD_JOB_NAME": row.name,

@@ -14,7 +14,12 @@ from hostd.clock import Clock
 from hostd.config import Config
 from hostd.control.apps.registration import Registration
 from hostd.control.gpus.cuda_reader import CUDAReader
-from hostd.control.pipelines.submission import pipeline_notes, refuse_template, with_pipeline
+from hostd.control.pipelines.submission import (
+    input_notes,
+    pipeline_notes,
+    refuse_template,
+    with_pipeline,
+)
 from hostd.control.storage.accounts.accounts import require_0_4
 from hostd.control.work.homes.jobs import WorkspaceJobs
 from hostd.control.work.job_entrypoint import job_entrypoint
@@ -37,6 +42,7 @@ from hostd.jobs.job import ENDED, Job, overlay_of
 from hostd.jobs.open_jobs import OpenJobs
 from hostd.jobs.options import Condition, parse_array, parse_dependency, parse_signal
 from hostd.jobs.resuming import check_resume_args
+from hostd.jobs.sweeps import array_of, check_sweep
 from hostd.jobs.waiting import request_of
 from hostd.model.jobs import TIME_S, JobDetails, JobProgram, JobTerms, NewJob
 from hostd.model.slurm import SlurmJob
@@ -104,8 +110,9 @@ class Jobs:
                 raise InvalidError("a job from sbatch runs on its host's system, in no workspace")
             workspace = await self.workspaces.find(owner, wanted.workspace)
             wanted, notes = await self.workspaces.completed(workspace, wanted)
+        wanted = self._with_sweep(wanted, slurm)
         command = await self._checked(wanted, owner, slurm)
-        check_resume_args(command.program)
+        check_arguments(command.program)
         command = await with_pipeline(store, command, wanted)
         self.check_count(jobs, owner)
         request = _request(command)
@@ -115,16 +122,17 @@ class Jobs:
         self.check_possible(request)
         place = shared.place_for(request) if wanted.has_shared_directory else None
         notes += await self._queue_notes(request, wanted) + pipeline_notes(command, wanted)
+        notes += await input_notes(store, command)
         if not is_dry:
             layers = await self._layers(wanted, owner, is_as_user=command.terms.is_as_user)
             before, said = job_entrypoint(wanted, self.images.manifest(layers[-1]).config)
             program = replace(command.program, command=(*before, *wanted.command))
-            check_resume_args(program)
+            check_arguments(program)
             command, notes = replace(command, program=program), notes + said
             if workspace is not None:
                 snapshot = await self.workspaces.snapshot(workspace)
                 layers, notes = (layers[0], *snapshot.layers, layers[-1]), notes + snapshot.notes
-            elif checks_program and not before:
+            elif checks_program and not before and not (wanted.each and "{" in wanted.command[0]):
                 await self.job_layers.check_program(layers[-1], wanted)
             command = replace(
                 command, layers=layers, terms=replace(command.terms, image_id=layers[-1])
@@ -140,6 +148,15 @@ class Jobs:
         )
         details = await self.job_views.details_of(Found(row), forecasts=False)
         return replace(details, notes=notes, code_id="" if is_dry else command.layers[0])
+
+    def _with_sweep(self, wanted: NewJob, slurm: SlurmJob | None) -> NewJob:
+        """Return a job with the array that its ``--each`` needs."""
+        if wanted.each is None:
+            return wanted
+        require_0_5(self.store, "--each")
+        if slurm is not None and slurm.user is not None:
+            raise InvalidError("--each is not for a job of sbatch", hint="use hostctl submit")
+        return replace(wanted, array=array_of(wanted.each, wanted.array))
 
     async def _queue_notes(self, request: AllocationRequest, wanted: NewJob) -> list[str]:
         """Return the scheduler's notes on all tasks of a new job that may run at once."""
@@ -243,6 +260,7 @@ class Jobs:
                 slurm=slurm,
                 workspace=wanted.workspace,
                 is_warm=wanted.is_warm,
+                each=wanted.each,
                 git=wanted.git if self.store.all_hosts_know(job_actions.SCHEMA) else None,
             ),
             layers=(),
@@ -504,6 +522,12 @@ def check_program(command: Sequence[str], env: Mapping[str, str]) -> None:
         raise InvalidError("the command is empty, or it or a variable has a NUL character")
     if sum(map(len, texts)) > PROGRAM_BYTES_MAX:
         raise InvalidError("the command and variables have more than 1 MB", hint="use a file")
+
+
+def check_arguments(program: JobProgram) -> None:
+    """Refuse ``--resume-args`` and values of ``--each`` that would not reach the program."""
+    check_resume_args(program)
+    check_sweep(program)
 
 
 def require_0_3(store: Store, what: str) -> None:

@@ -115,6 +115,9 @@ class WorkspaceControl:
         """Return a workspace as the API shows it."""
         row = await self._row(workspace_id)
         state, reason = self.state_of(row, await self._attempt(row))
+        _, notices = await usable(self.store, row)
+        if state == "running":
+            notices += await self.store.workspaces.notices(row.container_id)
         return WorkspaceInfo(
             id=row.id,
             name=row.name,
@@ -129,21 +132,17 @@ class WorkspaceControl:
             saved_at_us=row.saved.as_of_us,
             created_at_us=row.created_at_us,
             deleted_at_us=row.deleted_at_us,
-            warnings=await self._warnings(row, is_running=state == "running"),
+            warnings=notices + await self._warnings(row),
+            notices=notices,
             is_used_for_jobs=row.request.use_for_jobs is True,
             gpu_waits=self.placer.gpu_waits(row.owner, row.name, row.host_id),
         )
 
-    async def _warnings(self, row: WorkspaceRow, *, is_running: bool) -> list[str]:
-        _, lacks = await usable(self.store, row)
-        if is_running:
-            lacks += await self.store.workspaces.notices(row.container_id)
+    async def _warnings(self, row: WorkspaceRow) -> list[str]:
         alerts = await copy_alerts(self.store, row, self.clock.wall_us())
         groups = await self.store.conflicts.of_work([row.id])
         conflicts = (conflicts_text(each.latest, each.files) for each in groups)
-        return list(
-            filter(None, (*lacks, *alerts.values(), changing_warning(row.saved), *conflicts))
-        )
+        return list(filter(None, (*alerts.values(), changing_warning(row.saved), *conflicts)))
 
     async def create(self, who: Identity, wanted: WorkspaceRequest) -> WorkspaceInfo:
         """Record a new workspace, unless no host could ever run it."""

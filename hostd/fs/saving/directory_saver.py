@@ -44,6 +44,7 @@ class DirectorySaver:
         saved: ImageId | None,
         cache_file: Path,
         dropped: Collection[str] = (),
+        spared: Collection[str] = (),
         locate: Callable[[Collection[Digest]], Collection[Digest]] = lambda _: (),
         volume: str = "",
     ) -> None:
@@ -55,7 +56,9 @@ class DirectorySaver:
         self._locate, self._volume = locate, volume
         self.last_update: Node | None = None
         """What the last save of a live volume has read."""
-        self.reader = ChangeReader(directory, images.cas, scope=Scope(dropped=dropped))
+        self.reader = ChangeReader(
+            directory, images.cas, scope=Scope(dropped=dropped, spared=spared)
+        )
         self.reader.waits_for_leases = bool(volume)
         self._images, self._saved = images, saved
         self._journal, self._number = Journal(cache_file), 0

@@ -42,6 +42,7 @@ class Scope:
         *,
         is_plain: bool = False,
         optional: Collection[str] = (),
+        spared: Collection[str] = (),
     ) -> None:
         """Describe the part.
 
@@ -49,11 +50,19 @@ class Scope:
             is_plain: extended attributes, devices, pipes and sockets are left out.
             optional: further directories, which are saved without their bytecode and as far as
                 there is room. Kept directories within them have the usual rules.
+            spared: paths below dropped directories that are saved all the same.
         """
         self._required = _prefixes(kept)
         self._optional = _prefixes(optional)
         self._kept = self._required + self._optional
-        self.dropped = frozenset(map(os.fsencode, dropped))
+        self._only: dict[bytes, set[bytes]] = {}
+        """The names that are saved of each directory between a dropped and a spared path."""
+        for path in map(os.fsencode, spared):
+            above, name = os.path.split(path)
+            while (above + b"/").startswith(_prefixes(dropped)):
+                self._only.setdefault(above, set()).add(name)
+                above, name = os.path.split(above)
+        self.dropped = frozenset(map(os.fsencode, dropped)).difference(self._only)
         self.is_plain = is_plain
 
     def contains(self, directory: bytes) -> bool:
@@ -70,6 +79,8 @@ class Scope:
         prefix = directory + b"/"
         if not self.contains(directory):
             names = (n for n in names if any(k.startswith(prefix + n + b"/") for k in self._kept))
+        elif directory in self._only:
+            names = (name for name in names if name in self._only[directory])
         elif self.is_optional(directory):
             names = (name for name in names if name != b"__pycache__")
         return [name for name in names if prefix + name not in self.dropped]

@@ -26,6 +26,7 @@ from hostd.agent.functions.templates import Templates
 from hostd.errors import ContainerStartError
 from hostd.ids import ContainerId, ImageId, now_us
 from hostd.jobs.container_spec import PATH_FILE, PATH_FILE_TEXT, prepare_root
+from hostd.jobs.sweeps import VARIABLE_PREFIX
 from hostd.jobs.warm.container_files import ContainerFiles
 from hostd.jobs.warm.fitness import Fitness, ImportReport
 from hostd.jobs.warm.plan import Plan, make_plan
@@ -180,7 +181,7 @@ class WarmStart(Blueprint):
             "script": plan.script,
             "imports": [each[:3] for each in plan.imports],
             "own_directories": plan.own_directories,
-            "own_variables": [*OWN_VARIABLES, *[GPU_VARIABLE] * self.has_gpu],
+            "own_variables": [*_own_variables(program.env), *[GPU_VARIABLE] * self.has_gpu],
             "kept_directories": [
                 program.directory,
                 OUTPUT_TARGET,
@@ -293,5 +294,10 @@ def objection(job: JobRow) -> str:
     return "a forked job cannot have its host's network" if job.terms.needs else ""
 
 
+def _own_variables(env: Mapping[str, str]) -> list[str]:
+    return [*OWN_VARIABLES, *(name for name in env if name.startswith(VARIABLE_PREFIX))]
+
+
 def _shared(env: Mapping[str, str]) -> dict[str, str]:
-    return {name: value for name, value in env.items() if name not in OWN_VARIABLES}
+    own = _own_variables(env)
+    return {name: value for name, value in env.items() if name not in own}

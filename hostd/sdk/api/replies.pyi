@@ -286,6 +286,20 @@ class CollectReply(TypedDict):
     young: int
     dry_run: bool
 
+class ComparedRun(TypedDict):
+    id: str
+    name: str
+    state: Literal["cancelled", "failed", "held", "queued", "running", "succeeded"]
+    is_finished: bool
+    attempts: int
+    arguments: dict[str, str]
+    metrics: dict[str, RunMetric]
+    run_s: float
+    gpu_hours: float
+    core_hours: float
+    dollars: float | None
+    warnings: list[str]
+
 class ConditionInfo(TypedDict):
     host_id: str
     host: str
@@ -873,6 +887,7 @@ class JobDetails(TypedDict):
     begin_at_us: int | None
     stalled_s: float | None
     warnings: list[str]
+    schedule: Schedule | None
     image_id: str
     directory: str
     env: list[str]
@@ -888,7 +903,7 @@ class JobDetails(TypedDict):
     network: Literal["host", "own"]
     rdma: bool
     is_warm: bool
-    schedule: Schedule | None
+    values: dict[str, str]
     allow_submit: bool
     is_shared_by_name: bool
     is_shared_with_you: bool
@@ -961,6 +976,7 @@ class JobInfo(TypedDict):
     begin_at_us: int | None
     stalled_s: float | None
     warnings: list[str]
+    schedule: Schedule | None
 
 class JobInput(TypedDict):
     job: str
@@ -1116,6 +1132,19 @@ class MethodSpec(TypedDict):
     name: str
     is_generator: bool
     web: WebSpec | None
+
+class MetricCurve(TypedDict):
+    attempt: int
+    source: str
+    axis: str
+    count: int
+    steps: list[float]
+    values: list[float]
+
+class MetricInfo(TypedDict):
+    name: str
+    goal: Literal["max", "min"] | None
+    has_curve: bool
 
 class MetricsHistory(TypedDict):
     at_us: list[int]
@@ -1338,6 +1367,21 @@ class Rest(TypedDict):
     zone: str
     until_us: int
     reason: str
+
+class RunComparison(TypedDict):
+    items: list[ComparedRun]
+    total: int
+    arguments: list[str]
+    metrics: list[MetricInfo]
+    notes: list[str]
+
+class RunMetric(TypedDict):
+    source: str
+    last: float | None
+    last_step: float | None
+    best: float | None
+    best_step: float | None
+    curves: list[MetricCurve]
 
 class SandboxInfo(TypedDict):
     id: str
@@ -1830,6 +1874,7 @@ class WorkspaceInfo(TypedDict):
     created_at_us: int
     deleted_at_us: int
     warnings: list[str]
+    notices: list[str]
     is_used_for_jobs: bool
     gpu_waits: list[str]
 

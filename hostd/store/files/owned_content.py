@@ -32,6 +32,8 @@ _QUERIES: Final = {
         f"'', owner, files, 0 FROM job_rank_files {_OF_JOB}",
         "'', owner, t.value, 0 FROM attempt_files JOIN job_attempts USING (container_id)"
         f" {_OF_JOB}, json_each(json_array(files, saved, image_id)) t",
+        "'', owner, image_id, 0 FROM attempt_results JOIN job_attempts USING (container_id)"
+        f" {_OF_JOB}",
         "'', owner, blob, size_bytes FROM job_logs JOIN job_attempts USING (container_id)"
         f" {_OF_JOB}",
     ],

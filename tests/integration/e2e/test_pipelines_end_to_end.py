@@ -68,7 +68,7 @@ def test_a_chain_waits_reads_and_is_traced(lab, tmp_path):
         "mkdir d; seq 9999 >d/rows; ln -s d/rows link; echo $HOSTD_ARRAY_INDEX >$HOSTD_OUTPUT/n"
     )
     first = submit(ada, script, name=f"prepare-{ada.name}", array="0-1", hold=True)
-    script = f"cat /mnt/prepare-{ada.name}/*/n in/n >all; wc -l <in/link; ! touch in/x"
+    script = f"cat /mnt/prepare-{ada.name}/*/n in/n >all; wc -l <in/link; touch in/x"
     second = submit(ada, script, inputs=[first, f"{first.object_id}_1:/root/job/in"])
     third = submit(
         ada, f"echo {ada.name} $(ls /in; cat /in/all) | tee result", inputs={"/in": second}

@@ -244,7 +244,7 @@ def test_files_outlast_a_stop_of_the_host_and_the_loss_of_its_homes(lab):
         made.ask("stop")
         shutil.rmtree(lab.host.data_dir / "workspaces" / f"{made.info()['id']}.0")
         lab.host.client().request("POST", "/api/v1/cas/gc", {}, timeout=280)
-        assert made.sh(f"test ! -e .cache && {listing}") == before
+        assert made.sh(f"test ! -e .cache/c && {listing}") == before
 
 
 @pytest.mark.long

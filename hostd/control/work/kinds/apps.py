@@ -200,13 +200,14 @@ class AppKind(KeepsNoFiles):
         containers = defaultdict[str, list[WorkContainer]](list)
         for each in self.dispatcher.containers():
             containers[each.app_id].append(_container(each))
+        asleep = models.keys() - containers.keys()
         return [
             WorkInfo(
                 kind="model" if app.id in models else "app",
                 id=app.id,
                 name=models.get(app.id, app.name),
                 owner=app.owner,
-                state=app.state,
+                state="asleep" if app.id in asleep else app.state,
                 reason=app.reason,
                 has_ended=app.state == "stopped",
                 created_at_us=app.created_at_us,

@@ -79,6 +79,11 @@ class AttachedLiveVolume:
         path, read_only = self.mount.path, self.mount.read_only
         return BindMount(source=self._shown, target=path, read_only=read_only, may_block=True)
 
+    @property
+    def directory(self) -> Path:
+        """The host's path of what the container sees. Using it may wait for the volume's host."""
+        return self._shown
+
     def adopt(self) -> bool:
         """Go on with what an earlier daemon has mounted. Return False if that is lost."""
         self._parts.claims.add((self.mount.volume_id, self.container_id))

@@ -1,0 +1,271 @@
+"""Reads an attempt's results on its host while it runs, and saves them in the cluster.
+
+The leader asks the host for the results of a running attempt. They are saved now and then, in
+case the host is lost, and before the attempt's end is reported. No failure here fails a job.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import threading
+import time
+from collections.abc import Callable, Sequence
+from concurrent.futures import Future
+from dataclasses import dataclass, field
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from hostd.clock import scaled
+from hostd.errors import Error
+from hostd.fs import Node, RootFS
+from hostd.fs.patching import view_of
+from hostd.ids import HostId, ImageId, is_guest
+from hostd.jobs.results import stored
+from hostd.jobs.results.places import Place
+from hostd.jobs.results.reading import LAST_READ_S, READ_S, TOO_FAST, Reading
+from hostd.jobs.results.stored import FILES, HOME, LOG, Results
+from hostd.jobs.saved_state import SavedPaths
+from hostd.jobs.saving import SavingParts
+from hostd.log import get_logger
+from hostd.model import VolumeMount
+from hostd.peer import Peers
+from hostd.runtime.attachments import Attachments
+from hostd.runtime.logs.logread import Lines
+from hostd.runtime.logs.logstore import LogStore
+from hostd.runtime.spec import default_hostname
+from hostd.runtime.volumes.attached_volume import AttachedVolume
+from hostd.store.files.attempt_results import SCHEMA
+from hostd.store.job_records import JobAttemptRow, JobRow
+
+log = get_logger(__name__)
+
+SERVICE: Final = "jobs.results"
+READ_EVERY_S: Final = 3.0
+SAVE_EVERY_S: Final = scaled(60.0)
+SAVE_EVERY_S_MAX: Final = 600.0
+"""The pause between saves grows to a tenth of the attempt's age, up to this."""
+WAIT_S: Final = 30.0
+"""The end of an attempt waits so long for a hung mount, and as long for the copies of a save."""
+LAST_LINES: Final = 500
+CLOCK_ERROR_US: Final = 2_000_000
+
+
+class ResultsOf(msgspec.Struct, frozen=True):
+    """Asks a host for the present results of an attempt."""
+
+    container_id: str
+
+
+@dataclass(frozen=True)
+class HostResults:
+    """The results of the attempts that run on this host, and the parts that read them."""
+
+    saving: SavingParts
+    logs: LogStore
+    attachments: Attachments
+    running: dict[str, Reading] = field(default_factory=dict)
+
+    def offer(self, peers: Peers) -> None:
+        """Let the leader ask this host."""
+        peers.answer(SERVICE, ResultsOf, self.answer)
+
+    async def answer(self, _: HostId, wanted: ResultsOf) -> Results:
+        """Return what has been read so far, which is nothing for an attempt that is not here."""
+        reading = self.running.get(wanted.container_id)
+        return Results() if reading is None else reading.results
+
+
+class Collector:
+    """Collects the results of one attempt. Methods run on the event loop."""
+
+    def __init__(
+        self, host: HostResults, job: JobRow, row: JobAttemptRow, root: RootFS, paths: SavedPaths
+    ) -> None:
+        self._host = host
+        self._job = job
+        self._row = row
+        self._id = row.container_id
+        self._first_versions: dict[str, ImageId] = {}
+        self._reading = Reading([*self._own_places(root, paths), *self._volume_places()])
+        self._checkpoint = root.upper.with_name("results")
+        self._saved = Results()
+        self._file_step: asyncio.Future[None] | None = None
+        host.running[self._id] = self._reading
+
+    def close(self) -> None:
+        """Stop answering for the attempt."""
+        del self._host.running[self._id]
+
+    async def run_until(self, has_ended: asyncio.Event, *, is_adopted: bool) -> None:
+        """Read every few seconds until the attempt's processes have ended."""
+        started_s = time.monotonic()
+        save_at_s = started_s + SAVE_EVERY_S
+        if is_adopted:
+            await asyncio.to_thread(self._reading.restore, self._checkpoint)
+        while True:
+            with contextlib.suppress(TimeoutError):
+                await asyncio.wait_for(has_ended.wait(), READ_EVERY_S)
+                return
+            is_idle = await self._read(is_last=False)
+            if time.monotonic() >= save_at_s and self._reading.results != self._saved:
+                if is_idle:
+                    await asyncio.to_thread(self._reading.write_checkpoint, self._checkpoint)
+                await self.save()
+                pause_s = max(SAVE_EVERY_S, (time.monotonic() - started_s) / 10)
+                save_at_s = time.monotonic() + min(pause_s, SAVE_EVERY_S_MAX)
+
+    async def read_rest(self, *, has_succeeded: bool) -> None:
+        """Read for the last time. The attempt's volumes must still be mounted."""
+        if self._file_step is not None:
+            await asyncio.wait([self._file_step], timeout=READ_EVERY_S)
+        await self._read(is_last=True, is_complete=has_succeeded)
+
+    async def save(self) -> str:
+        """Store the results for the host's next report. Return why that has failed, if it has."""
+        parts = self._host.saving
+        results = self._reading.results
+        if results == self._saved or not parts.store.all_hosts_know(SCHEMA):
+            return ""
+        image = None
+        try:
+            async with asyncio.timeout(WAIT_S):
+                image = await asyncio.to_thread(stored.save, parts.images, results)
+                await parts.secure(image)
+        except (Error, OSError) as error:
+            # The leader repairs the copies later. It would refuse a cloud instance's whole report.
+            if image is not None and not is_guest(self._row.host_id):
+                parts.reports.results(self._id, image)
+            return f"its latest curves may not be saved: {str(error) or 'the cluster is slow'}"
+        parts.reports.results(self._id, image)
+        self._saved = results
+        return ""
+
+    async def _read(self, *, is_last: bool, is_complete: bool = False) -> bool:
+        """Return False if a thread still reads, and may change the reader's state."""
+        if self._file_step is not None and not self._file_step.done():
+            return False
+        try:
+            await self._read_log(is_last=is_last)
+            await self._look_at_live_volumes()
+            step = partial(self._reading.read_files, is_last=is_last, is_complete=is_complete)
+            self._file_step = _in_own_thread(step)
+            await asyncio.wait([self._file_step], timeout=WAIT_S if is_last else READ_EVERY_S)
+            if not self._file_step.done():
+                return False
+            self._file_step.result()
+        except (Error, OSError) as error:
+            log.warning("a job's results are not read now", container=self._id, why=repr(error))
+        except Exception:  # A fault in a reader must not end the job.
+            log.exception("a job's results cannot be read", container=self._id)
+        return True
+
+    async def _read_log(self, *, is_last: bool) -> None:
+        logs = self._host.logs
+        reading = self._reading
+        left_s = LAST_READ_S if is_last else READ_S
+        end = logs.cursor_at_end(self._id)
+        while left_s > 0 and logs.has_more(self._id, reading.state.cursor):
+            before = reading.state.cursor
+            lines, cursor = await asyncio.wait_for(logs.read_on(self._id, before), WAIT_S)
+            # Decoding the lines has cost about as much as passing over them does.
+            left_s -= await asyncio.to_thread(reading.read_lines, lines, cursor) + len(lines) * 2e-6
+            if cursor == before or cursor.at_us >= end.at_us:
+                return
+        if is_last and left_s <= 0:
+            wanted = Lines(count=LAST_LINES, since_us=reading.state.cursor.at_us + 1)
+            lines = await asyncio.wait_for(logs.last_of([self._id], wanted), WAIT_S)
+            if reading.state.of_log.by_name:
+                reading.state.notes.add((LOG, f"points of the log are left out: {TOO_FAST}"))
+            await asyncio.to_thread(reading.read_lines, lines, end)
+
+    async def _look_at_live_volumes(self) -> None:
+        """Once another task may write to a volume, only a file's name can show whose it is."""
+        parts = self._host.saving
+        for place in self._reading.places:
+            if not place.live_volume_id:
+                continue
+            row = await parts.store.live_volumes.get(place.live_volume_id)
+            if row is not None and row.job_id == self._job.id:
+                place.label = ""
+                place.access = FILES
+                is_alone = not (self._job.terms.array or self._row.rank)
+            else:
+                writers = {e.container_id for e in row.claims if e.writes} if row else set()
+                is_alone = writers <= {self._id} and not self._job.terms.array
+            if not is_alone:
+                place.only_named = default_hostname(self._id)
+            if image := self._first_versions.pop(place.live_volume_id, None):
+                with contextlib.suppress(Error, OSError):
+                    await asyncio.wait_for(parts.fs.have_index(image), READ_EVERY_S)
+
+    def _own_places(self, root: RootFS, paths: SavedPaths) -> list[Place]:
+        tops = {paths.directory: ("", FILES), paths.output: ("$HOSTD_OUTPUT/", FILES)}
+        if paths.home:
+            tops[paths.home] = ("~/", HOME)
+        earlier = partial(self._earlier, root.images, "")
+        skipped = {*paths.dropped, *tops}
+        return [
+            Place(
+                root=root.upper,
+                top=top,
+                label=label,
+                access=access,
+                earlier=earlier,
+                skipped=skipped,
+            )
+            for top, (label, access) in tops.items()
+        ]
+
+    def _volume_places(self) -> list[Place]:
+        places = []
+        for mount in self._job.program.mounts:
+            if isinstance(mount, VolumeMount) and not mount.read_only:
+                with contextlib.suppress(Error, IndexError):  # It was lost while hostd was away.
+                    places.append(self._volume_place(mount))
+        return sorted(places, key=lambda each: bool(each.live_volume_id))
+
+    def _volume_place(self, mount: VolumeMount) -> Place:
+        volume = self._host.attachments.volume(self._id, mount.volume_id)
+        place = partial(Place, label=f"{mount.path.rstrip('/')}/", access=mount.volume_id)
+        top = str(Path("/", mount.sub_path))
+        if isinstance(volume, AttachedVolume):
+            earlier = partial(self._earlier, volume.images[-1:], "")
+            return place(root=volume.uppers[-1], top=top, earlier=earlier)
+        first = volume.first_version[1:] if volume.first_version else ()
+        if first:
+            self._first_versions[mount.volume_id] = first[0]
+        return place(
+            root=volume.directory,
+            top="/",
+            earlier=partial(self._earlier, first, top),
+            live_volume_id=mount.volume_id,
+            since_ns=(self._row.started_at_us - CLOCK_ERROR_US) * 1_000,
+        )
+
+    def _earlier(self, layers: Sequence[ImageId], top: str, path: str) -> Node | None:
+        for image in layers:
+            node = view_of(self._host.saving.images, image).tree.lookup(os.fsencode(top + path))
+            if node is not None:
+                return node
+        return None
+
+
+def _in_own_thread(step: Callable[[], None]) -> asyncio.Future[None]:
+    """A hung mount must neither take one of the loop's threads nor keep the daemon from ending."""
+    done: Future[None] = Future()
+
+    def run() -> None:
+        try:
+            step()
+        except Exception as error:  # noqa: BLE001 - the future's reader gets it
+            done.set_exception(error)
+        else:
+            done.set_result(None)
+
+    threading.Thread(target=run, name="job-results", daemon=True).start()
+    return asyncio.wrap_future(done)

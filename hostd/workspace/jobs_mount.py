@@ -1,0 +1,41 @@
+"""Decides whether a workspace gets its owner's jobs at /jobs."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Sequence
+from pathlib import PurePosixPath
+
+from hostd.errors import StorageFullError
+from hostd.fs import FileSystem, ImageStore, Tree
+from hostd.fs.patching import view_of
+from hostd.fs.tree import directory
+from hostd.ids import ImageId
+from hostd.model import ImageConfig, Mount
+from hostd.model.workspaces import JOBS_MOUNT
+
+
+async def with_jobs(
+    fs: FileSystem,
+    images: ImageStore,
+    layers: Sequence[ImageId],
+    mounts: Sequence[Mount],
+    notify: Callable[[str], None],
+) -> Sequence[Mount]:
+    """Return the mounts with /jobs, unless one of them or the workspace's root has that path."""
+    if any(PurePosixPath(each.path).is_relative_to(JOBS_MOUNT.path) for each in mounts):
+        return mounts
+    for layer in layers:
+        await fs.have_index(layer)
+        view = await asyncio.to_thread(view_of, images, layer)
+        node = view.tree.lookup(JOBS_MOUNT.path.encode())
+        if node is not None:
+            if node.is_whiteout:
+                break
+            return mounts
+    try:  # The directory starts with this image.
+        await asyncio.to_thread(images.save, Tree(directory()), ImageConfig())
+    except StorageFullError:  # The owner may start the workspace to make room.
+        notify("/jobs is missing until the next start, because the host's disk is full")
+        return mounts
+    return [*mounts, JOBS_MOUNT]

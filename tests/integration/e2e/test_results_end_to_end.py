@@ -1,0 +1,197 @@
+"""A sweep from its submission to its table, and its files in later jobs and in a workspace."""
+
+import csv
+import io
+import json
+
+import pytest
+
+from tests.cluster.lab import wait_for
+from tests.support.job_users import User
+from tests.support.workspaces import created, workspace_lab
+
+TRAIN = """
+echo "step 1 loss 0.5"; echo "step 2 loss $1"
+printf 'epoch,=acc\\n1,0.75\\n2,0.5\\n' >metrics.csv
+printf 'step,psnr\\n1,20\\n' >~/private.csv
+echo '{"bleu": 31.5}' >$HOSTD_OUTPUT/results.json
+printf %s "$2" >note; ln -s $PWD/note latest; head -c 100000 /dev/zero >weights
+[ $1 != nan ]
+"""
+NOTE = "=$(id) *"
+
+
+@pytest.fixture(scope="module")
+def lab(tmp_path_factory):
+    with workspace_lab(tmp_path_factory) as made:
+        yield made
+
+
+@pytest.fixture(scope="module")
+def ada(lab, tmp_path_factory):
+    made = User(lab.host, "ada", tmp_path_factory.mktemp("results") / "ada")
+    yield made
+    made.client.close()
+
+
+@pytest.fixture(scope="module")
+def sweep(ada):
+    (ada.directory / "train.sh").write_text(TRAIN)
+    each = ("--each", "lr=0.25,nan", "--each", f"note=plain,{NOTE}")
+    return ada.finish("--name", "rates", *each, "train.sh", "{lr}", "{note}", state="failed")
+
+
+def runs_of(who, job):
+    return who.client.request("GET", f"/api/v1/jobs/{job}/results?curves=9")["items"]
+
+
+def test_the_table_has_each_tasks_values_and_metrics(ada, sweep):
+    run = ada.json("job", "compare", "rates")["items"][1]
+    assert run["arguments"] == {"lr": "0.25", "note": NOTE}
+    assert {name: (e["last"], e["best"], e["source"]) for name, e in run["metrics"].items()} == {
+        "loss": (0.25, 0.25, "the log"),
+        "=acc": (0.5, 0.75, "metrics.csv"),
+        "psnr": (20, 20, "~/private.csv"),
+        "bleu": (31.5, 31.5, "$HOSTD_OUTPUT/results.json"),
+    }
+    assert run["core_hours"] > 0
+
+
+def test_a_run_that_has_diverged_is_marked(ada, sweep):
+    done = ada.run("job", "compare", "rates_2", "rates_0", "--metric", "loss")
+    assert [line.split()[:6] for line in done.stdout.splitlines()][2] == [
+        *("rates_2", "nan", "NaN", "0.5", "failed", "*")
+    ]
+    assert "rates_2: loss turned NaN or infinite at step 2" in done.stderr
+
+
+def test_a_spreadsheet_gets_no_formula(ada, sweep):
+    rows = list(csv.DictReader(io.StringIO(ada.run("job", "compare", "rates", "--csv").stdout)))
+    assert (rows[1]["note"], rows[1]["best =acc"]) == (f"'{NOTE}", "0.75")
+
+
+def test_a_curve_is_as_private_as_its_source(lab, ada, sweep):
+    assert set(runs_of(lab.bob, sweep.object_id)[0]["metrics"]) == {"loss"}
+    ada.run("job", "share", "rates", "--with", "bob")
+    assert set(runs_of(lab.bob, sweep.object_id)[0]["metrics"]) == {"loss", "=acc", "bleu"}
+
+
+def test_curves_appear_while_a_job_runs_and_attempts_are_told_apart(lab, ada):
+    line = """echo "{\\"step\\": $HOSTD_ATTEMPT, \\"loss\\": 0.5}" | tee -a m.jsonl | sed s/loss/nll/ \
+        >>/v/m.jsonl; [ $HOSTD_ATTEMPT = 2 ] && sleep 600"""
+    options = ("--cpu", "0.1", "--retries", "1", "--volume", f"{ada.volume('--private')}:/v")
+    job = ada.run("-q", "submit", *options, "sh", "-c", line).stdout.strip()
+
+    def curves():
+        metrics = runs_of(ada, job)[0]["metrics"].values()
+        return [[(each["attempt"], each["steps"]) for each in e["curves"]] for e in metrics]
+
+    try:
+        wait_for("both attempts", lambda: curves() == [[(1, [1]), (2, [2])]] * 2)
+        ada.run("job", "share", job)
+        assert set(runs_of(lab.bob, job)[0]["metrics"]) == {"loss"}
+    finally:
+        ada.run("job", "cancel", job)
+
+
+def test_scratch_files_over_an_input_are_dropped_and_named(ada, sweep):
+    line = 'test "$(cat /in/latest)" = plain -a ! -e /in/cache && echo 1 | tee /in/cache /in/note'
+    job = ada.finish("--input", "rates_0:/in", "--array", "0-1%1", "sh", "-c", line)
+    reason = ada.json("job", "show", f"{job.object_id}_1")["reason"]
+    assert "--input are dropped: /in/cache" in reason
+
+
+def test_a_live_volumes_file_names_its_task_only_where_that_is_certain(ada):
+    line = """n=$HOSTD_ARRAY_INDEX; mkdir /v/$n; until [ -d /v/0 -a -d /v/1 ]; do sleep 0.1; done
+        echo named $n >/v/$n/tfevents.$HOSTNAME; echo unnamed $n >/v/$n/tfevents
+        printf 'step,loss\\n1,%s\\n' $n | tee /v/$n/$HOSTNAME.csv | sed s/loss/acc/ >/v/$n/m.csv
+        until [ -e /v/0/m.csv -a -e /v/1/m.csv ]; do sleep 0.1; done"""
+    volume = ada.volume("--live")
+    job = ada.finish("--array", "0-1", "--volume", f"{volume}:/v", "bash", "-c", line).object_id
+    assert [each[0] for each in ada.origins("named 1\n")] == [f"{job}_1"]
+    assert [each[0] for each in ada.origins("unnamed 1\n")] == [job]
+    assert len(ada.client.request("PUT", "/api/v1/tensorboard", {"jobs": [job]})["items"]) == 4
+    lasts = [{name: e["last"] for name, e in run["metrics"].items()} for run in runs_of(ada, job)]
+    assert lasts == [{"loss": 0}, {"loss": 1}]
+    assert f"--volume {volume}:/v:ro" in ada.run("submit", "--dry-run", "--input", job, "ls").stderr
+
+
+@pytest.fixture(scope="module")
+def desk(lab, sweep):
+    with created(lab, lab.ada, "results", "--use-for-jobs") as made:
+        yield made
+
+
+def wait_in(workspace, test):
+    workspace.sh(
+        f"for i in $(seq 600); do test {test} && exit; sleep 0.1; done; find /jobs; exit 1"
+    )
+
+
+def test_a_workspace_shows_its_owners_jobs_read_only(lab, desk):
+    words = ("submit", "--name", "bobs", "--cpu", "0.1", "--no-files", "--wait", "touch", "f")
+    lab.bob.run(*words).check_returncode()
+    wait_in(desk, "-e /jobs/rates/1/latest -a -e /jobs/rates/3/weights")
+    assert desk.sh("cat /jobs/rates/1/latest; cat /jobs/rates/3/weights | wc -c") == f"{NOTE}100000"
+    assert "bobs" not in desk.sh("ls /jobs")
+    assert "Read-only" in desk.run("touch /jobs/rates/1/new").stderr
+
+
+def test_a_name_in_jobs_means_the_latest_job_that_is_left(ada, desk):
+    first = ada.finish("--name", "again", "touch", "old").object_id
+    wait_in(desk, "-e /jobs/again/old")
+    second = ada.finish("--name", "again", "--array", "0-0", "touch", "new").object_id
+    wait_in(
+        desk, f"-e /jobs/again/0/new -a ! -e /jobs/again/old -a -e /jobs/again-{first[-6:]}/old"
+    )
+    ada.run("-y", "job", "purge", second)
+    wait_in(desk, "-e /jobs/again/old -a ! -e /jobs/again/0")
+
+
+def test_a_job_gets_settings_from_the_cache_and_no_login_or_variable(desk):
+    done = desk.run(
+        "h=~/.cache/huggingface; mkdir -p p $h/accelerate $h/hub; cd p;"
+        " touch $h/accelerate/default_config.yaml $h/token $h/hub/model;"
+        " SEED=7 hostctl submit --cpu 0.1 --wait find $h -type f -printf '%P\\n'"
+    )
+    assert done.stdout.split() == ["accelerate/default_config.yaml"]
+    assert "variables of your shell: SEED;" in done.stderr
+
+
+@pytest.mark.long
+def test_a_mount_or_an_image_with_jobs_wins(lab, ada, sweep, tmp_path):
+    with created(lab, lab.ada, "own", "--volume", f"{ada.volume(mine='1')}:/jobs") as made:
+        assert made.sh("ls /jobs") == "mine"
+    (tmp_path / "Dockerfile").write_text(f"FROM {lab.image}\nRUN mkdir -p /jobs/built\n")
+    image = ada.json("build", str(tmp_path))["id"]
+    with created(lab, lab.ada, "built", "--image", image) as made:
+        assert made.sh("ls /jobs") == "built"
+
+
+@pytest.mark.long
+def test_a_warm_sweep_gets_its_values_and_its_own_scratch_files(ada, sweep):
+    program = "import json, os, sys\nopen('/in/new', 'x')\n"
+    program += "print('step 1 loss', sys.argv[1], 'acc', os.environ['HOSTD_EACH_X'])\n"
+    (ada.directory / "warm.py").write_text(program)
+    job = ada.finish("--warm", "--input", "rates_0:/in", "--each", "x=1,2", "warm.py", "{x}")
+    runs = runs_of(ada, job.object_id)
+    assert [[e["last"] for e in run["metrics"].values()] for run in runs] == [[1, 1], [2, 2]]
+
+
+@pytest.mark.long
+def test_curves_and_jobs_outlast_a_killed_daemon_and_a_collection(lab, ada, desk):
+    line = (
+        "seq -f 'step %g loss 0.5' 500; until [ -e go ]; do sleep 0.1; done; echo step 501 loss 1"
+    )
+    ada.run("submit", "--cpu", "0.1", "--name", "lasting", "sh", "-c", line)
+    wait_for("a curve", lambda: runs_of(ada, "lasting")[0]["metrics"])
+    before = json.dumps(runs_of(ada, "rates"))
+    lab.host.kill9()
+    lab.host.start()
+    ada.run("exec", "lasting", "--", "sh", "-c", "(sleep 1; touch go) >/dev/null 2>&1 &")
+    wait_in(desk, "-e /jobs/lasting/go")
+    ada.run("attach", "lasting")
+    lab.host.client().request("POST", "/api/v1/cas/gc", {}, timeout=280)
+    assert runs_of(ada, "lasting")[0]["metrics"]["loss"]["curves"][0]["count"] == 501
+    assert json.dumps(runs_of(ada, "rates")) == before
+    assert desk.sh("cat /jobs/rates/0/weights | wc -c") == "100000"
