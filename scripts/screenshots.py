@@ -24,6 +24,7 @@ from tests.browser import Tab, open_browser
 from tests.cluster.lab import give_base_image
 from tests.daemon_process import CACHE, DaemonProcess, free_port
 from tests.gpu_lab import Users, give_gpus
+from tests.support.sweep import run_sweep
 
 ROOT = Path(__file__).resolve().parent.parent
 BYTES_MAX = 60_000
@@ -106,6 +107,7 @@ def pages(host: DaemonProcess) -> dict[str, str]:
         "host": f"/hosts/{first('hosts')}?tab=containers",
         "gpus": "/gpus",
         "curves": f"/jobs/{job}?tab=curves",
+        "sweep": f"/jobs/{first('jobs?name=rates&all=1')}",
         "usage": "/usage",
         "events": "/events",
         "admin": "/admin",
@@ -123,6 +125,7 @@ def work(host: DaemonProcess, seconds: float) -> Iterator[None]:
         first = host.hostctl("run", f"{program}::fit", "1", timeout_s=600)
         assert first.returncode == 0, first.stderr
         host.hostctl("run", f"{program}::report", "results.csv")
+        run_sweep(host, Path(directory) / "sweep")
         Users(host, Path(directory) / "lab").fill_queue()
         site = Path(directory) / "pages.py"
         site.write_text(PAGES)

@@ -17,6 +17,7 @@ const ROUTES = /** @type {[string, Load][]} */ ([
   ["/queue", () => import("./pages/queue.js")],
   ["/jobs", () => import("./pages/queue.js")],
   ["/jobs/:id", () => import("./pages/job.js")],
+  ["/compare", () => import("./pages/results/compare.js")],
   ["/workspaces", () => import("./pages/workspaces.js")],
   ["/workspaces/:id", () => import("./pages/workspace.js")],
   ["/models", () => import("./pages/models/index.js")],

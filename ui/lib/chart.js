@@ -1,10 +1,11 @@
-// Lines over time. uPlot draws; colours come from the tokens, so a chart follows the theme. A sentence and a table say the same.
+// Lines over time, or over the steps of a training. uPlot draws; colours come from the tokens, so a chart follows the theme. A sentence and a table say the same.
 import { html, useEffect, useRef, useState } from "../vendor/preact.js";
 import { clock, moment } from "./fmt.js";
 
-/** @typedef {{name: string, values: number[], color: string, figure?: string}} Line color: name of a token; figure: shown in place of the last value */
+/** @typedef {{name: string, values: number[], color: string, figure?: string, isDashed?: boolean}} Line color: name of a token; figure: shown in place of the last value */
 
 const HEIGHT = 170;
+const NAMED_MAX = 3;
 /** Between two times on the axis, in seconds. */
 const STEPS_S = [1, 2, 5, 10, 15, 30, 60, 120, 300, 600, 1_200, 1_800, 3_600, 7_200, 14_400, 21_600, 43_200, 86_400, 172_800, 604_800, 2_592_000];
 const DARK = matchMedia("(prefers-color-scheme: dark)");
@@ -31,12 +32,28 @@ export function useTheme() {
   return theme;
 }
 
-/** @param {{title: string, at: number[], lines: Line[], format: (value: number) => string, top?: number}} props at: microseconds since the epoch; top: the axis reaches at least so far */
-export function Chart({ title, at, lines, format, top = 1 }) {
+/** Return the options for lines that have gaps, any sign, and steps in place of times. @param {any} options @param {Line[]} lines @param {(series: number | null) => void} point */
+function overSteps(options, lines, point) {
+  const series = lines.map((line, order) => ({
+    ...options.series[order + 1], fill: undefined, spanGaps: true, dash: line.isDashed ? [5, 4] : undefined,
+    points: { show: (/** @type {any} */ made) => made.data[order + 1].filter((/** @type {number | null} */ value) => value != null).length < 2 },
+  }));
+  const { stroke, grid, ticks, font } = options.axes[0];
+  return {
+    ...options, series: [{}, ...series], scales: { x: { time: false } }, axes: [{ stroke, grid, ticks, font, size: 30, space: 70 }, { ...options.axes[1], size: 56 }],
+    cursor: { y: false, focus: { prox: 24 } }, hooks: { setSeries: [(/** @type {any} */ _, /** @type {number | null} */ order) => point(order)] },
+  };
+}
+
+/** @param {{title: string, at: number[], lines: Line[], format: (value: number) => string, top?: number, steps?: string, note?: string}} props
+ * at: microseconds since the epoch, unless `steps` names what it counts; top: the axis reaches at least so far */
+export function Chart({ title, at, lines, format, top = 1, steps, note }) {
   const place = useRef(/** @type {HTMLElement | null} */ (null));
   const plot = useRef(/** @type {any} */ (null));
   const theme = useTheme();
-  const data = [at.map((us) => us / 1e6), ...lines.map((line) => line.values)];
+  const [pointed, setPointed] = useState(/** @type {number | null} */ (null));
+  const data = useRef(/** @type {number[][]} */ ([]));
+  data.current = [steps ? at : at.map((us) => us / 1e6), ...lines.map((line) => line.values)];
   useEffect(() => {
     const frame = /** @type {HTMLElement} */ (place.current);
     let gone = false;
@@ -51,15 +68,18 @@ export function Chart({ title, at, lines, format, top = 1 }) {
         axes: [{ ...axis, values: times, space: 80, size: 30, incrs: STEPS_S }, { ...axis, size: 48, values: (/** @type {any} */ _, /** @type {number[]} */ ticks) => ticks.map(format) }],
         scales: { y: { range: (/** @type {any} */ _, /** @type {number} */ low, /** @type {number} */ high) => [0, Math.max(high * 1.1, top)] } },
       };
-      plot.current = new UPlot(options, data, frame);
+      plot.current = new UPlot(steps ? overSteps(options, lines, setPointed) : options, data.current, frame);
       resize.observe(frame);
     });
     return () => ((gone = true), resize.disconnect(), plot.current?.destroy(), (plot.current = null));
-  }, [theme, lines.length]);
-  useEffect(() => plot.current?.setData(data), [at.at(-1), at.length]);
+  }, [theme, lines.map((line) => `${line.color} ${line.isDashed}`).join()]);
+  useEffect(() => plot.current?.setData(data.current), [at.at(-1), at.length, steps && at]);
   const words = (/** @type {Line} */ line) => `${line.name} ${line.figure ?? format(line.values.at(-1) ?? 0)}`;
+  // Among many lines, the caption names the one under the pointer.
+  const named = lines.length > NAMED_MAX ? lines.filter((_, order) => order + 1 === pointed) : lines;
   return html`<figure class="chart panel">
-    <figcaption><strong>${title}</strong> ${lines.map((line) => html`<span><i style=${{ background: `var(${line.color})` }}></i>${words(line)}</span>`)}</figcaption>
+    <figcaption><strong>${title}</strong> ${named.map((line) => html`<span><i style=${{ background: `var(${line.color})` }}></i>${words(line)}</span>`)}</figcaption>
     <div ref=${place} role="img" aria-label=${`${title}: ${lines.map(words).join(", ")}`}></div>
+    ${note ? html`<small class="muted whole">${note}</small>` : null}
   </figure>`;
 }

@@ -9,9 +9,11 @@ import { Table } from "./table.js";
 const CAUSES = { replaced: "replaced by", deleted: "deleted by", late: "committed after a newer file of", over_quota: "over the quota" };
 const COMMAND = /(hostctl volume conflicts [\w.-]+)/;
 
-/** Shows what a job or a workspace has lost. @param {{of: {warnings?: string[]}}} props */
+/** Shows what a job or a workspace has lost, and what a workspace's options lack. @param {{of: {warnings?: string[], notices?: string[]}}} props */
 export function Warnings({ of }) {
-  return (of.warnings ?? []).map((text) => html`<div class="explain failed" role="note"><strong>Some changes were not saved</strong>
+  const isNotice = (/** @type {string} */ text) => of.notices?.includes(text);
+  return (of.warnings ?? []).map((text) => html`<div class=${isNotice(text) ? "explain" : "explain failed"} role="note">
+    <strong>${isNotice(text) ? "Not all of its options are in effect" : "Some changes were not saved"}</strong>
     <p class="whole">${`${text[0].toUpperCase()}${text.slice(1)}.`.split(COMMAND).map((part, at) => (at % 2 ? html`<code>${part}</code>` : part))}</p></div>`);
 }
 

@@ -70,7 +70,7 @@ export function Preview({ name, path, close }) {
 }
 
 /** @param {string} name @param {string} path @param {AbortSignal} signal */
-async function look(name, path, signal) {
+export async function look(name, path, signal) {
   const response = await fetch(`/api/v1${path}`, { signal });
   if (!response.ok) throw new Error((await problemOf(response)).detail);
   const media = PICTURES[ending(name)];

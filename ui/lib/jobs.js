@@ -19,7 +19,7 @@ export const useJobPage = (id) => useEffect(() => void (id && go(`/jobs/${id}`, 
 export const commandLine = (words) => words.map((word) => (/^[\w@%+=:,./-]+$/.test(word) ? word : `'${word.replaceAll("'", `'\\''`)}'`)).join(" ");
 
 /** Its state for people: one that runs and does nothing is stalled. @param {any} job */
-export const stateOfJob = (job) => (job.stalled_s ? "stalled" : job.state);
+export const stateOfJob = (job) => (job.stalled_s ? "stalled" : job.schedule && !job.ended_at_us ? "scheduled" : job.state);
 
 /** Shows what the answer to a change has to say. @param {any} job */
 export const tellNotes = (job) => job.notes?.forEach((/** @type {string} */ note) => toast(note));
@@ -56,6 +56,10 @@ export function JobActions({ job }) {
   const thing = whose(job.owner, isTask ? `task ${job.id.split("_")[1]} of ${job.name}` : `job ${job.name}`);
   const action = (/** @type {string} */ verb) => ({ key: verb, path: `/jobs/${job.id}/${verb}`, command: `hostctl job ${verb} ${job.id}`, disabled: notYours(job.owner) });
   const has = (/** @type {string} */ state) => !isTask && (job.state === state || job.tasks[state] > 0);
+  if (job.schedule) {
+    return job.ended_at_us ? null : html`<${Action} text="Run now" path=${`/schedules/${job.id}/run`} disabled=${notYours(job.owner)} done=${`A run of ${job.name} is due`} />
+      <${Action} text="Cancel" danger ...${action("cancel")} what=${`End the schedule of ${thing}?`} done=${`The schedule of ${job.name} has ended`} consequence="No further run is queued." />`;
+  }
   if (job.ended_at_us) {
     return job.array && job.state === "succeeded" ? null : html`<${Action} text="Rerun" ...${action("rerun")} what=${`Run ${thing} again?`} done=${`${job.name} is queued`} after=${tellNotes}
       consequence=${job.array && !isTask ? "The tasks that did not succeed run again, with the files that they have written." : "It keeps its id, and begins with the files that it has written."} />`;

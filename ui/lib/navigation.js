@@ -47,7 +47,9 @@ const SECTIONS = [
 export const PLACES = SECTIONS.flatMap((section) => section.places);
 
 /** The places of the pages that no menu lists. */
-const BELONGS_TO = new Map([["/jobs", "/queue"], ["/builds", "/images"], ["/welcome", "/"]]);
+const BELONGS_TO = new Map([
+  ["/jobs", "/queue"], ["/compare", "/queue"], ["/builds", "/images"], ["/welcome", "/"],
+]);
 const LOGO = new URL("../icon.svg", import.meta.url).href;
 
 export function Navigation() {

@@ -81,7 +81,7 @@ const SHAPES = /** @type {Record<string, [string, string]>} */ ({
   // state: what it means, a shape that tells without colour
   open: ["good", "●"], running: ["good", "●"], busy: ["good", "●"], deployed: ["good", "●"], ready: ["good", "●"], live: ["good", "●"], active: ["good", "●"], on: ["good", "●"],
   leader: ["good", "★"], voter: ["good", "●"], learner: ["calm", "○"], disabled: ["bad", "✕"], ok: ["good", "✓"], done: ["good", "✓"], "to do": ["calm", "○"], warn: ["wait", "!"], fail: ["bad", "✕"], info: ["calm", "i"],
-  idle: ["calm", "○"], cold: ["calm", "○"], asleep: ["calm", "○"], succeeded: ["calm", "✓"], completed: ["calm", "✓"], cached: ["calm", "✓"],
+  idle: ["calm", "○"], cold: ["calm", "○"], asleep: ["calm", "○"], scheduled: ["calm", "◷"], succeeded: ["calm", "✓"], completed: ["calm", "✓"], cached: ["calm", "✓"],
   queued: ["wait", "◔"], pulling: ["wait", "◔"], creating: ["wait", "◔"], starting: ["wait", "◔"], warming: ["wait", "◔"], building: ["wait", "◔"],
   joining: ["wait", "◔"], stopping: ["wait", "◔"], draining: ["wait", "◔"], leaving: ["wait", "◔"], cordoned: ["wait", "◑"], paused: ["wait", "◑"], held: ["wait", "◑"], stalled: ["wait", "!"], unwell: ["wait", "!"], preempted: ["wait", "◑"], interrupted: ["wait", "◑"],
   failed: ["bad", "✕"], failing: ["bad", "✕"], error: ["bad", "✕"], unreachable: ["bad", "✕"], "timed-out": ["bad", "✕"], lost: ["bad", "✕"], "out-of-memory": ["bad", "✕"],

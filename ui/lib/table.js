@@ -48,7 +48,7 @@ export function List({ resource, columns, name, empty, filters, id, rows = (data
 
 /** @param {{rows: any[], columns: Column<any>[], name: string, id?: (row: any) => string, search?: string, rowPx?: number}} props rowPx: what the style sheet makes the height of a row */
 export function Table({ rows, columns, name, id = (row) => row.id, search = "", rowPx = ROW_PX }) {
-  const [by, direction] = query(`${name}.sort`).split(":");
+  const [by, direction] = query(`${name}.sort`).split(/:(?=[^:]*$)/);
   const shown = useMemo(() => {
     const words = search.toLowerCase().split(/\s+/).filter(Boolean);
     const text = (/** @type {any} */ row) => columns.map((each) => each.by?.(row) ?? "").join(" ").toLowerCase();
@@ -57,7 +57,9 @@ export function Table({ rows, columns, name, id = (row) => row.id, search = "", 
     if (!column?.by) return left;
     const sign = direction === "down" ? -1 : 1;
     const value = column.by;
-    return [...left].sort((a, b) => (value(a) < value(b) ? -sign : value(a) > value(b) ? sign : 0));
+    // A row without a number comes last in both directions.
+    const lacks = (/** @type {any} */ row) => Number(Number.isNaN(value(row)));
+    return [...left].sort((a, b) => lacks(a) - lacks(b) || (value(a) < value(b) ? -sign : value(a) > value(b) ? sign : 0));
   }, [rows, search, by, direction]);
   const body = useRef(/** @type {HTMLElement | null} */ (null));
   const isStacked = columns.some((each) => each.below);

@@ -1,4 +1,4 @@
-// A job, or one task of an array: its log first, then curves, attempts, tasks and files.
+// A job, or one task of an array: its results first, then its log, resources, attempts, tasks and files.
 import { html, useRef } from "../vendor/preact.js";
 import { Chart } from "../lib/chart.js";
 import { Warnings } from "../lib/conflicts.js";
@@ -13,6 +13,7 @@ import { Ago, Empty, Facts, Loaded, Page, State, Tabs } from "../lib/page.js";
 import { query, setQuery } from "../lib/router.js";
 import { List, Table } from "../lib/table.js";
 import { TensorBoard } from "../lib/tensorboard.js";
+import { expiryOf, JobResults, ResultActions } from "./results/of_job.js";
 
 const FILES_MAX = 2_000;
 const TASK_LINKS_MAX = 200;
@@ -21,9 +22,10 @@ const TASK_LINKS_MAX = 200;
 export default function Job({ id }) {
   const shown = useResource(`/jobs/${encodeURIComponent(id)}`, "state", "metrics");
   const job = shown.data;
+  const record = useResource(job && !notOpen(job) ? `/jobs/${job.id}/provenance` : null, "state").data;
   const [whole, index] = (job?.id ?? "").split("_");
   const isArray = job?.array && !index;
-  const tabs = [["log", "Log"], ["curves", "Curves"], ["attempts", "Attempts"], ...(isArray ? [["tasks", "Tasks"]] : []), ["files", "Files"], ["about", "About"]];
+  const tabs = [["log", "Log"], ["curves", "Resources"], ["attempts", "Attempts"], ...(isArray ? [["tasks", "Tasks"]] : []), ["files", "Files"], ["about", "About"]];
   const tab = tabs.find(([name]) => name === query("tab"))?.[0] ?? "log";
   // A log is followed until its job ends: after a rerun it is asked for anew.
   const run = useRef({ number: 0, hasEnded: false });
@@ -31,7 +33,7 @@ export default function Job({ id }) {
   const commands = /** @type {Record<string, string>} */ ({ log: `hostctl logs -f ${id}`, files: `hostctl job get ${id} --to .` });
   const parts = /** @type {Record<string, any>} */ ({ curves: Curves, attempts: Attempts, tasks: Tasks, files: Files, about: About });
   return html`<${Page} title=${job ? (index ? `${job.name}, task ${index}` : job.name) : id} badge=${job && html`<${State} state=${stateOfJob(job)} />`} crumbs=${[["Queue", "/queue"], ...(index ? [[job.name, `/jobs/${whole}?tab=tasks`]] : [])]}
-    actions=${job && html`<${TensorBoard} job=${job} /><${ChangeJob} key=${job.id} job=${job} /><${JobActions} job=${job} />`} command=${commands[tab] ?? `hostctl job show ${id}`}>
+    actions=${job && html`<${ResultActions} job=${job} record=${record} /><${TensorBoard} job=${job} /><${ChangeJob} key=${job.id} job=${job} /><${JobActions} job=${job} />`} command=${commands[tab] ?? `hostctl job show ${id}`}>
     <${Loaded} of=${shown}>${() => html`
       <${Why} job=${job} />
       <${Warnings} of=${job} />
@@ -40,7 +42,9 @@ export default function Job({ id }) {
         ["Owner", job.owner || "everybody"], ["Needs", [gpusOf(job), coresOf(job)].filter(Boolean).join(job.nodes > 1 ? ": " : ", ")], ["Place in the queue", job.place],
         ["Starts", [startOf(job.start), job.start?.cause].filter(Boolean).join(", ")], ["Runs on", job.hosts.join(", ")], ["Tasks", isArray ? tasksOf(job) : ""],
         ["Time", job.run_s == null ? `at most ${span(job.time_s)}` : `${span(job.run_s)}${job.left_s == null ? "" : `, ${span(job.left_s)} left`}`], ["Ended", job.ended_at_us && html`<${Ago} at=${job.ended_at_us} />`],
+        ["Expires", expiryOf(record)], ["Values", Object.entries(job.values).map((pair) => pair.join("=")).join(", ")],
       ]} />
+      <${JobResults} job=${job} />
       <${Tabs} tabs=${tabs} chosen=${tab} choose=${(/** @type {string} */ to) => setQuery({ tab: to })} />
       ${tab === "log" ? html`<${LogView} key=${run.current.number} of=${job.id} ofTasks=${isArray} ranks=${job.nodes} />` : html`<${parts[tab]} job=${job} />`}`}<//>
   <//>`;
@@ -81,7 +85,7 @@ function Curves({ job }) {
   const shown = useResource(`/jobs/${job.id}/curves`, job.ended_at_us ? "state" : "metrics");
   return html`<${Loaded} of=${shown}>${(/** @type {any} */ { items }) => {
     const one = items.find((/** @type {any} */ each) => each.container_id === query("attempt")) ?? items.at(-1);
-    if (!one) return html`<${Empty} title="No curves">A job is measured every two seconds while it runs. Attempts has the CPU time and the most memory of shorter ones.<//>`;
+    if (!one) return html`<${Empty} title="No measurements">A job is measured every two seconds while it runs. Attempts has the CPU time and the most memory of shorter ones.<//>`;
     return html`${items.length > 1 ? html`<div class="toolbar"><select aria-label="Attempt" onChange=${(/** @type {any} */ e) => setQuery({ attempt: e.target.value })}>
         ${items.map((/** @type {any} */ each) => html`<option value=${each.container_id} selected=${each === one}>${nameOf(each)}</option>`)}</select></div>` : null}
       <div class="charts" key=${one.container_id}>

@@ -105,10 +105,12 @@ const SPANS = [["15m", "15 minutes"], ["24h", "A day"]];
 function History() {
   const span = query("span", "15m");
   const { data } = useResource(`/metrics${span === "15m" ? "" : `?span=${span}`}`, "metrics");
+  const gpus = sum(useResource("/hosts", "metrics", "state").data?.items ?? [], (host) => host.usage?.gpus.length ?? 0);
   const choice = html`<span class="choice" role="group" aria-label="Time">${SPANS.map(([id, text]) => html`<button class="quiet" aria-pressed=${id === span} onClick=${() => setQuery({ span: id === "15m" ? null : id })}>${text}</button>`)}</span>`;
   if (!data || data.at_us.length < 2) return span === "15m" ? null : html`<p class="muted">The first minutes are not over yet. ${choice}</p>`;
   return html`<h2 class="with">Load ${choice}</h2><div class="charts">
-    <${Chart} title="Inputs" at=${data.at_us} format=${digits} lines=${[{ name: "running", values: data.series.inputs_running, color: "--phase-run" }, { name: "waiting", values: data.series.inputs_queued, color: "--phase-code" }]} />
+    ${gpus ? html`<${Chart} key=${gpus} title="GPUs" at=${data.at_us} top=${gpus} format=${digits} lines=${[{ name: "held", values: data.series.gpus_held ?? [], color: "--phase-code" }, { name: "busy", values: data.series.gpus_busy, color: "--phase-run" }]} />`
+      : html`<${Chart} title="Containers" at=${data.at_us} format=${digits} lines=${[{ name: "running", values: data.series.containers, color: "--phase-run" }]} />`}
     <${Chart} title="Busy CPUs" at=${data.at_us} format=${(/** @type {number} */ value) => value.toFixed(1)} lines=${[{ name: "all hosts", values: data.series.cpu_used, color: "--phase-start" }]} />
   </div>`;
 }

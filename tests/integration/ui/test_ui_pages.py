@@ -27,6 +27,7 @@ def pages(host):
         "welcome": "/welcome",
         "queue": "/queue",
         "usage": "/usage",
+        "compare": "/compare",
         "apps": "/apps",
         "app": f"/apps/{call['app_id']}",
         "calls": "/calls",
