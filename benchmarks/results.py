@@ -1,0 +1,131 @@
+"""The processor time of reading a job's curves, and of comparing runs.
+
+A real daemon runs a job that prints 100 lines a second. The floor is a job whose lines have no
+metrics. The reader alone is timed too: in a job's first minute, and with the series of ten hours.
+
+The daemon then compares 100 runs of 100,000 points. The floor has runs of 1,000 points. Their
+results are thinned and stored as a host does it, while the daemon is stopped.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import copy
+import math
+import random
+import sqlite3
+import tempfile
+import time
+from contextlib import closing
+from pathlib import Path
+
+import psutil
+
+from benchmarks.measure import ratio, report
+from hostd.fs import CAS, ImageStore
+from hostd.jobs.results import stored
+from hostd.jobs.results.collector import READ_EVERY_S
+from hostd.jobs.results.reading import Reading
+from hostd.jobs.results.series import Series, SeriesSet
+from hostd.runtime.logs.logread import Cursor
+from hostd.runtime.logs.logstore import log_line
+from tests.cluster.lab import give_base_image, wait_for
+from tests.daemon_process import CACHE, DaemonProcess
+
+LINES_PER_S = 100
+MEASURED_S = 18
+METRICS = ("loss", "acc", "lr")
+LINE = "step {} loss {:.4f} acc 0.9012 lr 3.0e-04"
+OTHER_LINE = "file {} size {:.4f} has been copied again"
+PRINTER = """
+import random, sys, time
+start = time.monotonic()
+for step in range(100_000):
+    print(sys.argv[1].format(step, random.random()))
+    time.sleep(max(0, start + step / 100 - time.monotonic()))
+"""
+SUBMIT = ("-q", "submit", "--no-files", "--cpu", "0.2")
+
+
+def series_of(points: int) -> Series:
+    found = SeriesSet()
+    for step in range(points):
+        found.add("loss", "step", float(step), math.exp(-step / points) + random.random() / 10)
+    return found.by_name["loss"]
+
+
+def reader_pct(earlier_lines: int) -> float:
+    """Return the part of a core that the reader takes for the next minute of a job."""
+    reading = Reading([])
+    reading.read_lines([log_line("ct", "stdout", LINE.format(0, 1).encode(), 0)], Cursor())
+    earlier = series_of(earlier_lines)
+    reading.state.of_log.by_name = {name: copy.deepcopy(earlier) for name in METRICS}
+    texts = (LINE.format(earlier_lines + n, random.random()) for n in range(60 * LINES_PER_S))
+    lines = [log_line("ct", "stdout", text.encode(), 0) for text in texts]
+    size = round(READ_EVERY_S * LINES_PER_S)
+    rounds = (lines[at : at + size] for at in range(0, len(lines), size))
+    return round(sum(reading.read_lines(each, Cursor()) for each in rounds) / 60 * 100, 2)
+
+
+def cpu_s(host: DaemonProcess) -> float:
+    assert host.process is not None
+    return float(sum(psutil.Process(host.process.pid).cpu_times()[:2]))
+
+
+def daemon_pct(host: DaemonProcess, line: str) -> float:
+    job = host.hostctl(*SUBMIT, "python", "-c", PRINTER, line, timeout_s=600).stdout.strip()
+    wait_for("its first line", lambda: host.hostctl("logs", job).stdout)
+    before_s = cpu_s(host)
+    time.sleep(MEASURED_S)
+    used_s = cpu_s(host) - before_s
+    host.hostctl("job", "cancel", job).check_returncode()
+    return round(used_s / MEASURED_S * 100, 2)
+
+
+def give_results(data: Path, points: int) -> None:
+    series = series_of(points)
+    with closing(CAS(data / "cas")) as cas, closing(sqlite3.connect(data / "state.db")) as db, db:
+        images = ImageStore(cas, data / "images")
+        sql = "SELECT container_id FROM job_attempts JOIN jobs ON id = job_id WHERE name = ?"
+        for (attempt,) in db.execute(sql, (f"points-{points}",)).fetchall():
+            curves = [stored.curve_of(e, series, attempt, "csv", stored.FILES) for e in METRICS]
+            image = stored.save(images, stored.Results(curves))
+            db.execute("INSERT INTO attempt_results VALUES (?, ?)", (attempt, image))
+
+
+def answer_ms(host: DaemonProcess, points: int, curves: int, times: int) -> float:
+    path = f"/api/v1/jobs/points-{points}/results?curves={curves}"
+    client = host.client()
+    before_s = cpu_s(host)
+    for _ in range(times):
+        runs = client.request("GET", path)["items"]
+        assert [run["metrics"]["loss"]["last_step"] for run in runs] == [points - 1] * 100
+    return round((cpu_s(host) - before_s) / times * 1_000, 1)
+
+
+def main() -> None:
+    figures: dict[str, object] = {
+        "reader_first_minute_pct": reader_pct(1),
+        "reader_tenth_hour_pct": reader_pct(10 * 3_600 * LINES_PER_S),
+    }
+    sizes = (1_000, 100_000)
+    with tempfile.TemporaryDirectory(prefix="hostd-bench-", dir=CACHE) as data:
+        asyncio.run(give_base_image(Path(data)))
+        with DaemonProcess(Path(data)) as host:
+            for points in sizes:
+                array = ("--wait", "--array", "0-99", "--name", f"points-{points}", "true")
+                host.hostctl(*SUBMIT, *array, timeout_s=600).check_returncode()
+            host.stop()
+            for points in sizes:
+                give_results(Path(data), points)
+            host.start()
+            figures["daemon_with_metrics_pct"] = daemon_pct(host, LINE)
+            figures["daemon_without_metrics_pct"] = daemon_pct(host, OTHER_LINE)
+            for name, curves, times in (("first_table", 0, 1), ("table", 0, 15), ("curves", 3, 15)):
+                short, long = (answer_ms(host, points, curves, times) for points in sizes)
+                figures[name] = {"short_ms": short, "long_ms": long, "ratio": ratio(long, short)}
+    report("results", figures)
+
+
+if __name__ == "__main__":
+    main()
