@@ -298,8 +298,6 @@ def secrets(names: Sequence[str]) -> list[str]:
 
 def volumes(texts: Sequence[str]) -> list[Mount]:
     """``--volume NAME[:PATH][:ro]``; without a path it is at ``/mnt/NAME``."""
-    from hostd.sdk.arguments import is_name
-
     found = [_mount("--volume", "NAME:PATH[:ro]", text, "/mnt/") for text in dict.fromkeys(texts)]
     for number, mount in enumerate(found):
         if not is_name(mount.source):
