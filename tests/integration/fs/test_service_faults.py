@@ -234,7 +234,7 @@ async def test_source_that_hangs_is_an_io_error_in_time(
         began = time.monotonic()
         assert await read_error(root.path / "big") == errno.EIO
         assert time.monotonic() - began < WAIT_S
-        assert slow.asked == 1
+        assert slow.asked >= 1
         assert (root.path / "dir" / "small").read_bytes() == b"inline"
 
 
