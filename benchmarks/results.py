@@ -16,8 +16,10 @@ import random
 import sqlite3
 import tempfile
 import time
+from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
+from statistics import mean
 
 import psutil
 
@@ -54,17 +56,31 @@ def series_of(points: int) -> Series:
     return found.by_name["loss"]
 
 
-def reader_pct(earlier_lines: int) -> float:
-    """Return the part of a core that the reader takes for the next minute of a job."""
+def reader_rounds(earlier_lines: int) -> Iterator[float]:
+    """Yield the percent of a core that each round of the reader takes in a job's next minute."""
     reading = Reading([])
     reading.read_lines([log_line("ct", "stdout", LINE.format(0, 1).encode(), 0)], Cursor())
-    earlier = series_of(earlier_lines)
+    # A series with 256 times the points has the same buckets, each 256 times as large.
+    factor = min(256, earlier_lines)
+    earlier = series_of(earlier_lines // factor)
+    earlier.bucket_size *= factor
+    earlier.filled *= factor
     reading.state.of_log.by_name = {name: copy.deepcopy(earlier) for name in METRICS}
     texts = (LINE.format(earlier_lines + n, random.random()) for n in range(60 * LINES_PER_S))
     lines = [log_line("ct", "stdout", text.encode(), 0) for text in texts]
     size = round(READ_EVERY_S * LINES_PER_S)
     rounds = (lines[at : at + size] for at in range(0, len(lines), size))
-    return round(sum(reading.read_lines(each, Cursor()) for each in rounds) / 60 * 100, 2)
+    for each in rounds:
+        yield reading.read_lines(each, Cursor()) / READ_EVERY_S * 100
+
+
+def reader_figures() -> dict[str, object]:
+    """The two readers take turns, so that the machine's other load meets both alike."""
+    pairs = list(zip(reader_rounds(1), reader_rounds(10 * 3_600 * LINES_PER_S), strict=True))
+    return {
+        "reader_first_minute_pct": round(mean(first for first, _ in pairs), 2),
+        "reader_tenth_hour_pct": round(mean(tenth for _, tenth in pairs), 2),
+    }
 
 
 def cpu_s(host: DaemonProcess) -> float:
@@ -104,10 +120,7 @@ def answer_ms(host: DaemonProcess, points: int, curves: int, times: int) -> floa
 
 
 def main() -> None:
-    figures: dict[str, object] = {
-        "reader_first_minute_pct": reader_pct(1),
-        "reader_tenth_hour_pct": reader_pct(10 * 3_600 * LINES_PER_S),
-    }
+    figures = reader_figures()
     sizes = (1_000, 100_000)
     with tempfile.TemporaryDirectory(prefix="hostd-bench-", dir=CACHE) as data:
         asyncio.run(give_base_image(Path(data)))

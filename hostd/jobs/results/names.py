@@ -77,6 +77,7 @@ def finest_counter(names: Iterable[str]) -> str | None:
     return min(counters, key=lambda name: counter_rank(name) or 0, default=None)
 
 
+@lru_cache(1_024)
 def split_of(text: str) -> str:
     """Return the last of train, val, eval and test that a text mentions, or nothing."""
     return next((_SPLITS[word] for word in reversed(words_of(text)) if word in _SPLITS), "")

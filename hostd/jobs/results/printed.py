@@ -38,6 +38,7 @@ _NOISE = re.compile(
     r"|\b(?:device|grad_fn|dtype)=[^,)]*|(?<!\d)\d+%\|[^|]*\|"
 )
 """Addresses, files, times, rates, the details of a tensor, and the drawing of a bar."""
+_MAY_HAVE_NOISE = re.compile(r"\d:\d|[/=|]|\.[a-z]")
 _COUNT = r"\d{1,3}(?:,\d{3})+(?![\d.])|\d+"
 _PAIR = re.compile(
     r"(?<![\w./@-])(?P<name>[A-Za-z][\w/@.-]{0,60}(?: ?\([A-Za-z%/ ]{1,12}\))?)['\"]?"
@@ -104,7 +105,7 @@ class PrintedLines(msgspec.Struct):
         if _NO_REPORT.search(text) or (is_bar and "]" not in text):
             return
         plain = _BOX.sub(r"\1: \2", " ".join(text.split()))
-        line = _parse(_NOISE.sub(";", plain))
+        line = _parse(_NOISE.sub(";", plain) if _MAY_HAVE_NOISE.search(plain) else plain)
         if not line.values:
             self._read_heading(line, plain)
             return
