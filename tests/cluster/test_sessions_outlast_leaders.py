@@ -222,8 +222,14 @@ def test_a_host_serves_its_own_work_when_the_leader_dies_and_none_follows(lab, s
     sessions = open_sessions(lab, start, 1)
     kept = start(3, "-q", "exec", "dev", "--", "cat")
     kept.echo("before")
+    start(3, "exec", "dev", "--", "nc", "-l", "-p", "7000", "-e", "cat")
+    path = f"/api/v1/containers/{lab.api('GET', '/workspaces/dev')['container_id']}/ports/7000"
+    port = wait_for("the port", lambda: lab.host(1).client().websocket(path))
     lab.host(2).kill9()
     try:
+        with closing(port):
+            port.send([b"forwarded"])
+            assert bytes(wait_for("the echo", port.receive)[1]) == b"forwarded"
         check_unbroken(sessions)
         wait_for("a leader", lambda: open_work(lab, "job"))
         lab.host(1).kill9()
