@@ -9,6 +9,7 @@ import pytest
 
 from hostd import kernel
 from hostd.fs import CAS, ImageStore
+from hostd.fs.disks import disk_calls
 from tests.integration.fs.fs_host import Host
 
 
@@ -50,3 +51,9 @@ def mode(request: pytest.FixtureRequest) -> str:
 def way(request: pytest.FixtureRequest) -> str:
     """Every way of serving an image."""
     return str(request.param)
+
+
+@pytest.fixture(autouse=True)
+def _busy_disks_answer(monkeypatch):
+    """A busy test machine must not make an added disk seem to hang."""
+    monkeypatch.setattr(disk_calls, "LOOP_WAIT_S", 60)

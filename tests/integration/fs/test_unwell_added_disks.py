@@ -9,7 +9,7 @@ import pytest
 
 from hostd.fs import CAS, Fetcher
 from hostd.fs.batch import Batch
-from hostd.fs.disks import disk_set
+from hostd.fs.disks import disk_calls, disk_set
 from hostd.fs.disks.roster import attach
 from hostd.fs.fetching.away import HolderAwayError
 from hostd.model.health import Condition
@@ -53,10 +53,11 @@ def test_a_dead_disk_gets_no_blobs_and_its_own_are_stored_again(cas, added):
     assert cas.read(cas.put_bytes(OLD)) == OLD
 
 
-async def test_a_hung_disk_blocks_nothing_and_its_blobs_are_away(cas, added):
+async def test_a_hung_disk_blocks_nothing_and_its_blobs_are_away(cas, added, monkeypatch):
     old = cas.put_bytes(OLD)
     fetcher = Fetcher(cas, [], 60)
-    with hung_mount(added):
+    with hung_mount(added), monkeypatch.context() as patch:
+        patch.setattr(disk_calls, "LOOP_WAIT_S", 0.2)
         with pytest.raises(HolderAwayError, match=f"disk {added} does not answer"):
             await fetcher.fetch(old)
         assert save_many(cas) == {cas.disks.home}
