@@ -154,7 +154,8 @@ class HandUses:
         for uid in {uid for uses in self._uses.values() for uid in uses}:
             try:
                 if uid not in self._accounts:
-                    self._accounts[uid] = await asyncio.to_thread(name_of_uid, uid) or f"uid {uid}"
+                    name = await asyncio.to_thread(name_of_uid, uid)
+                    self._accounts[uid] = name or f"uid {uid}"
                 self._owners[uid] = await self._owner_of(self._accounts[uid])
             except (Error, OSError) as error:
                 log.debug("the owner of a process is looked up again", uid=uid, why=str(error))
