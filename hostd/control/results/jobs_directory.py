@@ -39,7 +39,7 @@ READ_TIMEOUT_S: Final = 10.0
 RETRY_S: Final = 30.0
 LOOK_SHARE: Final = 50
 """Looking for changes in the state takes at most one part in so many of the time."""
-FETCHED_BYTES_MAX: Final = 16 << 20
+MOVED_BYTES_MAX: Final = 16 << 20
 NOTE: Final = b"NOT SHOWN.txt"
 """No job can have this name."""
 Folder = tuple[bytes, ...]
@@ -234,10 +234,17 @@ class JobsDirectory(FollowedVolume):
         return dict(await super()._catch_up(pid)) if self._is_new or self._index.is_whole else {}
 
     async def _plan(self, follower: Follower, image: ImageId) -> list[Step] | None:
-        """Older kernels need a new mount to show large files without copying them."""
+        """Only a new mount shows files without fetching or copying them."""
         steps = await follower.plan(image)
-        if steps and not follower.has_lazy_files:
-            size_bytes = sum(sum(follower.delivery.blobs_for(each).values()) for each in steps)
-            if size_bytes > FETCHED_BYTES_MAX:
-                return None
+        if steps and await asyncio.to_thread(self._moved_bytes, follower, steps) > MOVED_BYTES_MAX:
+            return None
         return steps
+
+    def _moved_bytes(self, follower: Follower, steps: list[Step]) -> int:
+        """The kernel fetches a file that is put into a mounted overlay. Older ones need a copy."""
+        cas = self._parts.images.cas
+        return sum(
+            node.size
+            for node in (each.new for each in steps)
+            if node and node.digest and not (follower.has_lazy_files and cas.has(node.digest))
+        )

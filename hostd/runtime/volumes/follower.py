@@ -39,7 +39,7 @@ class Follower:
         self._overlay, self._images, self._fs = overlay, images, fs
         self._added_names = 0
         self.has_lazy_files = stubs_of(overlay.root.upper).is_dir()
-        """Whether new files appear without their content, which is then fetched when read."""
+        """Whether new files point to their blobs, and need no copy."""
         remove_attached(overlay.root)
         self.delivery = Delivery(overlay.root, images.cas, overlay.lower)
         for steps in self.delivery.noted_steps():
