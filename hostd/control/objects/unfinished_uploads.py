@@ -9,6 +9,7 @@ from functools import partial
 
 from hostd.errors import BlobCorruptError, ConflictError, ConnectionError, Error
 from hostd.fs import CAS
+from hostd.fs.disks.write_wait import wait_writable
 from hostd.ids import Digest
 from hostd.runtime.finishing import finish_in_thread
 
@@ -73,6 +74,7 @@ class UnfinishedUploads:
             BlobCorruptError: the content does not hash to its name.
             ConflictError: the bytes before the offset are not here, or a later request took over.
         """
+        await wait_writable(self._cas.root)
         key, sender = (owner, name), object()
         if offset and (whole := self._whole_of(owner, name)) is not None and offset <= whole[1]:
             async for _ in chunks:

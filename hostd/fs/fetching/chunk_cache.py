@@ -25,6 +25,7 @@ from hostd.errors import BlobMissingError, StorageFullError
 from hostd.fs.cas import CAS
 from hostd.fs.chunks import CHUNK_BYTES, ChunkStore
 from hostd.fs.disks.directory import StoreDirectory
+from hostd.fs.disks.write_wait import wait_writable
 from hostd.fs.durable import storage_errors
 from hostd.fs.fetching.drop_counters import DropCounters
 from hostd.fs.fetching.partial_blob import PartialBlob
@@ -104,6 +105,8 @@ class ChunkCache:
     @contextlib.asynccontextmanager
     async def filling(self, blob: PartialBlob, number: int) -> AsyncIterator[int]:
         """Yield the file's descriptor. Meanwhile no hole is punched at this chunk."""
+        if not blob.exists():
+            await wait_writable(self._cas.root)
         async with self._dropping:
             self._dequeue((blob, number))
         try:
@@ -118,6 +121,7 @@ class ChunkCache:
     async def kept_whole(self, blob: PartialBlob) -> AsyncIterator[None]:
         """Make room for all of a blob, and drop none of its chunks meanwhile; StorageFullError."""
         cas = self._cas
+        await wait_writable(cas.root)
         is_misplaced = blob.exists() and cas.room(blob.directory) < blob.lacking_bytes
         if is_misplaced and cas.room(cas.directory_for(blob.chunks.size)) >= blob.chunks.size:
             blob.path.unlink(missing_ok=True)
