@@ -26,9 +26,10 @@ from hostd.log import get_logger
 
 log = get_logger(__name__)
 
-REPLY_MARGIN_S: Final = 2.0
-"""A living daemon pings at this interval, and itself ends a fetch that makes no progress. So a
-reader gives up only when the daemon has been silent for this long and the fetch timeout."""
+REPLY_MARGIN_S: Final = 300.0
+"""A living daemon pings, and itself ends a fetch that makes no progress. So a reader gives up only
+when no daemon has spoken for this long and the fetch timeout. A start on a busy disk takes minutes.
+"""
 
 DAEMONS_MAX: Final = 5
 """A read fails when so many daemons in a row have ended without answering it."""

@@ -124,7 +124,7 @@ def test_reader_waits_for_as_long_as_the_daemon_lives(tmp_path: Path) -> None:
             tasks.start_soon(own.fetch, BLOB)
             asked = await daemon.hear()
             for value in range(100):
-                clock.jump(2.0)
+                clock.jump(120.0)
                 await daemon.say(control.Ping(value=value))
                 assert await daemon.hear() == control.Pong(value=value)
             await daemon.say(control.FetchDone(token=asked.token))
