@@ -41,7 +41,8 @@ GUEST_DRAIN_GRACE_S = 10.0
 """The longest grace when an instance's daemon stops. GCE takes a spot instance back by shutting it
 down, and cuts the power 30 s later; the daemon may have read no notice by then."""
 DRAIN_TIMEOUT_S = 600.0
-BARRIER_TIMEOUT_S = 1.0
+FRESH_S = 10.0
+"""An attempt that reaches this host later than this starts only once the leader confirms it."""
 ARRIVAL_TIMEOUT_S = 30.0
 """How long a client waits for the agent to read a row that the leader has just written."""
 ENDED_KEPT = 32
@@ -210,7 +211,7 @@ class Agent:
         self._parts.saved.remove(container_id)
         self._discarded.add(container_id)
 
-    async def _reconcile(self) -> None:
+    async def _reconcile(self, *, is_confirmed: bool = False) -> None:
         store = self._store
         rows = {str(row.container_id): row for row in await store.jobs.open_on(self._host_id)}
         self._taken.intersection_update(rows)
@@ -220,10 +221,13 @@ class Agent:
             elif attempt.has_row:
                 attempt.give_up()
         new = [row for key, row in rows.items() if key not in self._taken]
-        if new and not self._is_current:
-            await store.barrier(timeout_s=BARRIER_TIMEOUT_S)
+        # After a stall this state is behind, and the leader may have given these to another host.
+        fresh_us = self._parts.clock.wall_us() - FRESH_S * 1e6
+        is_late = store.identity in store.unwell_s or any(e.started_at_us < fresh_us for e in new)
+        if new and not is_confirmed and (is_late or not self._is_current):
+            await store.barrier()
             self._is_current = True
-            await self._reconcile()
+            await self._reconcile(is_confirmed=True)
             return
         for name, kind in self._kinds.items():
             if its := [row for row in new if row.kind == name]:

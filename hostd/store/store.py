@@ -368,9 +368,10 @@ class Store:
         self.unwell_s = unwell_s
         self._replica.core.is_unwell = self.identity in unwell_s
 
-    def note_disk_delay(self, delay_s: float) -> None:
-        """Note how long a probe of the state's disk has taken, or has been waiting."""
+    def note_disk_delay(self, delay_s: float, *, at_most_s: float) -> None:
+        """Note how long a probe of the state's disk has waited, and how slow that disk can be."""
         self._replica.note_delay(delay_s)
+        self._replica.core.own_delay_s = min(self._replica.core.own_delay_s, at_most_s)
 
     async def close(self) -> None:
         """Hand the leadership over, write what is queued, close the file. Idempotent."""

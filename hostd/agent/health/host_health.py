@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
-from hostd.agent.health.probe import RECOVERY_PROBES, Probe
+from hostd.agent.health.probe import RECOVERY_PROBES, STALL_S, Probe
 from hostd.clock import Clock
 from hostd.config import Config
 from hostd.errors import VersionMismatchError
@@ -72,7 +73,9 @@ class HostHealth:
         logged = set[str]()
         while True:
             await asyncio.sleep(LOOK_S)
-            self._store.note_disk_delay(self._state_probe.waited_s())
+            # A disk that has recovered is no reason to wait long for a stalled leader.
+            slowest_s = math.inf if self._state_probe.condition() else STALL_S
+            self._store.note_disk_delay(self._state_probe.waited_s(), at_most_s=slowest_s)
             if self._needs_restart():
                 log.error("hostd restarts to open its state again", why=str(self._store.failure))
                 restart()

@@ -39,7 +39,7 @@ async def main():
     cas = CAS(top / "data" / "cas")
     fs = FileSystem(cas=cas, images=ImageStore(cas, top / "data" / "images"), data_dir=top / "data",
                     run_dir=top / "run", mode=mode.partition("+")[0], may_hide="+" in mode,
-                    fetcher=Fetcher(cas, [], 60.0))
+                    fetcher=Fetcher(cas, [], 5.0))
     await fs.start()
     for number in range(3):
         root = await fs.mount_rootfs(f"root{number}", [image])
