@@ -71,7 +71,9 @@ class ClusterOfOne:
         self.launcher = FakeLauncher()
         self.sink = RecordingSink()
         self.logs = RecordingLogs()
-        cluster: Any = SimpleNamespace(host_id=HostId("ho-1"), peers=None, hosts={}, leads=True)
+        cluster: Any = SimpleNamespace(
+            host_id=HostId("ho-1"), peers=None, hosts={}, leads=True, conditions={}
+        )
         self.cluster = cluster
         self._report = HostReport(0, 0.0, 0, 0, 2**50, 2**50)
         self.allocator = Allocator(self.clock, self.timers)
