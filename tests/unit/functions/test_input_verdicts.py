@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
 from typing import Any, cast
 
 import pytest
@@ -14,7 +15,7 @@ THREE = Retries(max_retries=3, initial_delay_s=1.0, backoff_coefficient=2.0, max
 
 
 def entry() -> Input:
-    return Input(cast("Any", None), 0, b"", 0)
+    return Input(cast("Any", SimpleNamespace(yielded_before=0)), 0, b"", 0)
 
 
 def test_retries_wait_longer_each_time_up_to_the_maximum() -> None:
