@@ -75,7 +75,7 @@ class ClusterOfOne:
             host_id=HostId("ho-1"), peers=None, hosts={}, leads=True, conditions={}
         )
         self.cluster = cluster
-        self._report = HostReport(0, 0.0, 0, 0, 2**50, 2**50)
+        self._report = HostReport(0, 0.0, 2**60, 2**60, 2**50, 2**50)
         self.allocator = Allocator(self.clock, self.timers)
         self.monitor = SizedMonitor(
             self.allocator,

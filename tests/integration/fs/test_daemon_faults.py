@@ -91,9 +91,7 @@ async def test_next_daemon_goes_on_with_the_server_and_the_roots_that_are_needed
         # Nobody can bring this one until there is a daemon again.
         host.cas.delete(host.blob_of(image, b"/dir/other"))
         waiting = asyncio.create_task(asyncio.to_thread((root / "link").read_bytes))
-        async with host.running(
-            mode, sources=[other], keep=["root0", "gone"], timeout_s=60.0
-        ) as fs:
+        async with host.running(mode, sources=[other], keep=["root0", "gone"]) as fs:
             assert fs.statistics().server.pid == pid
             assert await waiting == (source / "dir/other").read_bytes()
             points = {"fs", "rootfs/root0"} | ({f"images/{image}"} if mode == "erofs" else set())
@@ -151,7 +149,7 @@ async def test_without_resend_an_outdated_server_serves_until_it_is_idle(
         attach(host.cas.root, [added])
         with contextlib.closing(CAS(host.cas.root)) as host.cas:
             waiting = asyncio.create_task(bytes_of(root / "link"))
-            async with host.running(mode, sources=[other], keep=["root0"], timeout_s=60) as fs:
+            async with host.running(mode, sources=[other], keep=["root0"]) as fs:
                 assert fs.statistics().server.pid == pid
                 assert host.cas.disks.writable() == [host.cas.disks.home]
                 other.may_answer.set()
