@@ -57,7 +57,7 @@ export const Failure = ({ error }) => html`<div class="failure" role="alert">
 export const Empty = ({ title, children, command }) => html`<div class="empty">
   <h2>${title}</h2>
   ${children ? html`<p>${children}</p>` : null}
-  ${command ? html`<pre><code>${command}</code></pre>` : null}
+  ${command ? html`<pre tabindex="0"><code>${command}</code></pre>` : null}
 </div>`;
 
 /** One clock for all times that are shown. */
