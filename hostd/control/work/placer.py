@@ -101,11 +101,15 @@ class Placer:
         asking = AllocationRequest(
             id="", kind="sandbox", owner=owner, name="", submitted_at_us=0, cloud=cloud
         )
-        sizes = [
-            (min(memory_mib, host.capacity.memory_mib), min(cpu, host.capacity.cpu))
+        hosts = [
+            host
             for host in self.allocator.possible_hosts(asking)
             if matches(constraints, host) and (not gpu or choose_first(gpu, host.capacity.gpus))
         ]
+        # Nobody gets all of a host's memory while other programs hold a part of it.
+        is_oversized = all(memory_mib > host.capacity.memory_mib for host in hosts)
+        rooms = [host.usable if is_oversized else host.capacity for host in hosts]
+        sizes = [(min(memory_mib, room.memory_mib), min(cpu, room.cpu)) for room in rooms]
         memory_mib, cpu = max(sizes, default=(memory_mib, cpu))
         return Demand(cpu=cpu, memory_mib=memory_mib, gpu=gpu)
 
