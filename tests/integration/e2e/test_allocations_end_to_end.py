@@ -4,6 +4,8 @@ import os
 import pwd
 from concurrent.futures import ThreadPoolExecutor
 
+import psutil
+
 import hostd
 from tests.cluster.lab import wait_for
 
@@ -36,7 +38,9 @@ def test_a_sandbox_holds_what_it_asks_for_up_to_a_whole_host_and_not_its_limit(d
         assert hostd.Sandbox.create("true", memory=64, isolation="runc").wait() == 0
     with ThreadPoolExecutor(1) as pool:
         with hostd.Sandbox.create(cpu=CORES + 1, memory=8_000_000, isolation="runc"):
-            small = pool.submit(hostd.Sandbox.create, "true", memory=64, isolation="runc")
+            # It must not fit into what other programs happen to free meanwhile.
+            quarter_mib = psutil.virtual_memory().total // 4 >> 20
+            small = pool.submit(hostd.Sandbox.create, "true", memory=quarter_mib, isolation="runc")
             (entry,) = wait_for("it waits", lambda: waiting(daemon))
-            assert "it needs 64 MiB of memory" in entry["reason"]
+            assert "of memory" in entry["reason"]
         assert small.result().wait() == 0
