@@ -5,7 +5,11 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+
+# The shared threads may all be reading files whose fetches wait here.
+_threads = ThreadPoolExecutor(4, "hostd-write-wait")
 
 
 async def wait_writable(directory: Path) -> None:
@@ -15,4 +19,4 @@ async def wait_writable(directory: Path) -> None:
     The loop still blocks if the disk stops in the moment between this call and their own write.
     """
     with contextlib.suppress(OSError):  # The caller's own write reports the error.
-        await asyncio.to_thread(os.utime, directory)
+        await asyncio.get_running_loop().run_in_executor(_threads, os.utime, directory)
