@@ -469,6 +469,16 @@ def is_disk_full(error: BaseException) -> bool:
     return isinstance(error, OSError) and error.errno in (errno.ENOSPC, errno.EDQUOT)
 
 
+def disk_failure(error: BaseException) -> Error | None:
+    """Return an error that clients retry if a disk has failed, since another host may take over."""
+    if not (isinstance(error, OSError) and error.errno == errno.EIO):
+        return None
+    return ConnectionError(
+        "a disk of the host has failed: Input/output error",
+        hint="try again; hostctl status names the disk",
+    )
+
+
 def unforeseen(error: BaseException, text: str, **fields: Any) -> Error:
     """What to tell of an exception that reached the root of a task.
 

@@ -15,6 +15,7 @@ from hostd.errors import (
     InvalidError,
     NotFoundError,
     PayloadTooLargeError,
+    disk_failure,
     to_problem,
     unforeseen,
 )
@@ -79,7 +80,9 @@ def _expected(error: BaseException) -> Error:
         return ConnectionError("the other side has hung up")
     trace_id = new_id("ev")
     log.error("request failed", trace_id=trace_id, exc_info=error)
-    return unforeseen(error, f"unexpected {type(error).__name__}", trace_id=trace_id)
+    return disk_failure(error) or unforeseen(
+        error, f"unexpected {type(error).__name__}", trace_id=trace_id
+    )
 
 
 def _check_address(request: web.Request) -> None:

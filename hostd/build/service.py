@@ -46,6 +46,7 @@ from hostd.errors import (
     DaemonStoppedError,
     Error,
     NotFoundError,
+    disk_failure,
     to_problem,
     unforeseen,
 )
@@ -403,7 +404,9 @@ class Builder:
             problem = error
         except Exception as error:  # a build's root: one bug must not end the others
             log.exception("build failed by a bug", build=build.id)
-            problem = unforeseen(error, f"build failed: {type(error).__name__}: {error}")
+            problem = disk_failure(error) or unforeseen(
+                error, f"build failed: {type(error).__name__}: {error}"
+            )
         finally:
             self._close(build, problem)
 

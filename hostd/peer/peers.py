@@ -40,6 +40,7 @@ from hostd.errors import (
     NotFoundError,
     TimeoutError,
     VersionMismatchError,
+    disk_failure,
     unforeseen,
 )
 from hostd.ids import HostId, is_guest, new_id
@@ -626,7 +627,8 @@ class Peers:
             channel.on_reset = None
             log.exception("service failed", service=channel.service, host=channel.host_id)
             channel.reset(
-                unforeseen(error, f"unexpected {type(error).__name__} in {channel.service}")
+                disk_failure(error)
+                or unforeseen(error, f"unexpected {type(error).__name__} in {channel.service}")
             )
 
     def closed(self, connection: Connection) -> None:

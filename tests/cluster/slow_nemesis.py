@@ -2,8 +2,10 @@
 
 import contextlib
 import itertools
+import math
 import os
 import random
+import re
 import subprocess
 import sys
 import threading
@@ -20,6 +22,7 @@ from tests.support.small_lab import SmallLab
 FRAIL = 3
 """Only this host's disk fails. Its daemon then restarts, so no session runs on it or through it."""
 COMMAND_S = 900
+DISK_ERROR = re.compile("Input/output error|disk I/O error")
 LASTING = "echo start >>/s/{0}; until [ -e /s/end ]; do date | tee now; sleep 2; done"
 
 
@@ -31,6 +34,7 @@ class SlowLab(SmallLab):
         self.syncs = SlowSyncs(self.work, self.hosts)
         self.nas = self.work / "nas"
         self.nas.mkdir()
+        self.failing_until_s = 0
         self._services = contextlib.ExitStack()
         for host in self.hosts:
             host.time_scale = 1
@@ -90,10 +94,12 @@ class SlowNemesis:
             return host.client().request("GET", "/api/v1/status")["started_at_us"]
 
         before = wait_for("the host answers", started_at_us)
+        self._lab.failing_until_s = math.inf
         with self._lab.syncs.taking(FAILING, host):
             yield
             wait_for("the state fails", partial(self._has_failed_state, host))
         wait_for("the daemon's restart", lambda: started_at_us() != before)
+        self._lab.failing_until_s = time.monotonic()
 
     def _has_failed_state(self, host):
         self._lab.api("PATCH", f"/hosts/{self._lab.id(1)}", {"labels": {"written": "yes"}})
@@ -109,6 +115,7 @@ class People:
         self._is_over = threading.Event()
         self._sessions = {}
         self._jobs = {}
+        self._acknowledged = []
         self._mount = ("--host-dir", f"{lab.shared}:/s")
         self._env = {"HOME": str(lab.work)}
         self.counts = Counter()
@@ -158,10 +165,15 @@ class People:
     def _repeat(self, step):
         for turn in itertools.count():
             began = time.strftime("%X")
+            began_s = time.monotonic()
             try:
                 step(turn)
             except (AssertionError, subprocess.TimeoutExpired) as error:
-                self.problems.append(f"{began} to {time.strftime('%X')}: {error}")
+                # Work that writes to the failing disk itself may fail, if it says so.
+                if began_s < self._lab.failing_until_s and DISK_ERROR.search(str(error)):
+                    self.counts["failed on the failing disk"] += 1
+                else:
+                    self.problems.append(f"{began} to {time.strftime('%X')}: {error}")
             self.counts[step.__name__[1:]] += 1
             if self._is_over.wait(self._pause_s):
                 return
@@ -186,6 +198,7 @@ class People:
         sent = self._lab.work / f"file-{turn}"
         sent.write_bytes(os.urandom(300_000))
         self._ctl(turn, "volume", "put", "data", sent.name)
+        self._acknowledged.append(sent)
 
     def _build(self, turn):
         context = self._lab.work / f"context-{turn}"
@@ -207,6 +220,6 @@ class People:
                 self.problems.append(f"{starts.name} ran more than once")
         lab.ctl("volume", "get", "data", "/", "back")
         back = {each.name: each.read_bytes() for each in (lab.work / "back").rglob("file-*")}
-        for sent in lab.work.glob("file-*"):
+        for sent in self._acknowledged:
             if back.get(sent.name) != sent.read_bytes():
                 self.problems.append(f"{sent.name} is not in the volume")
