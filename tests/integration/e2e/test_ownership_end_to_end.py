@@ -144,6 +144,7 @@ def hers(daemon, people, tmp_path_factory):
 OPEN_TO_ALL = (
     *("/artifacts", "/graph", "/inputs", "/result", "/curves", "/fires", "/stats"),
     "/versions",
+    *("/results", "/results.csv"),  # They leave out what comes from files that one may not read.
 )
 
 
