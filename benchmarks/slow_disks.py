@@ -11,6 +11,8 @@ import argparse
 import contextlib
 import os
 import statistics
+import subprocess
+import sys
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -103,8 +105,13 @@ def main() -> None:
         lab.wait_safe()
         if THROTTLE.exists():
             figures["checkpoints"] = under_checkpoints(lab, options.minutes)
-        figures["hung_disk"] = with_hung_disk(lab)
-    report("slow_disks", figures)
+        try:
+            figures["hung_disk"] = with_hung_disk(lab)
+        except subprocess.SubprocessError:
+            print(*(host.log() for host in lab.hosts), sep="\n", file=sys.stderr)
+            raise
+        finally:
+            report("slow_disks", figures)
 
 
 if __name__ == "__main__":
