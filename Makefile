@@ -62,7 +62,7 @@ test: $(TEST_READY) ## The unit tests, and the main paths with real containers, 
 	$(STRICT) $(PYTEST) $(SIDE_BY_SIDE) -m "not extended and $(QUICK)"
 
 test-extended: $(TEST_READY) ## The other tests of CI: faults, lost hosts, earlier releases, NFS, other Pythons
-	$(STRICT) $(PYTEST) $(SIDE_BY_SIDE) -m "extended and $(QUICK)"
+	$(STRICT) $(PYTEST) $(SIDE_BY_SIDE) -m "extended and $(QUICK)" $(ARGS)
 
 test-slice: $(TEST_READY) ## The few long tests whose turn it is on this commit; CI runs them
 	modules=$$($(PYTHON) -m tests.support.slices) && echo "$$modules" && \

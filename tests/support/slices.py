@@ -1,9 +1,14 @@
-"""Chooses the slice of the long tests that CI runs on a commit, and prints its modules."""
+"""Chooses the slow tests whose turn it is in CI on a commit.
+
+It prints the modules of the long tests' slice. With ``--resting``, it prints the options with which
+``make test-extended`` leaves out the modules whose turn it is not.
+"""
 
 import random
 import subprocess
+import sys
 
-BUDGET_S = 480
+BUDGET_S = 350
 """The sum of the durations in a slice. Its modules run side by side."""
 POOL = {
     "tests/cluster/test_access_ends_everywhere.py": 70,
@@ -21,21 +26,67 @@ POOL = {
 
 A module belongs here if it needs only the packages of ``make test``, and passes under load.
 """
+TURN_BUDGET_S = 500
+TAKING_TURNS = {
+    "tests/cluster/test_caches_give_way.py": 150,
+    "tests/cluster/test_lacking_copies.py": 130,
+    "tests/cluster/test_settings_on_all_hosts.py": 60,
+    "tests/cluster/test_steps_and_shells.py": 60,
+    "tests/integration/e2e/test_cache_settings_end_to_end.py": 170,
+    "tests/integration/e2e/test_daemon_faults_end_to_end.py": 220,
+    "tests/integration/e2e/test_examples.py": 60,
+    "tests/integration/e2e/test_executor_end_to_end.py": 70,
+    "tests/integration/e2e/test_failed_copies_of_job_files.py": 60,
+    "tests/integration/e2e/test_failures_end_to_end.py": 50,
+    "tests/integration/e2e/test_json_calls_end_to_end.py": 70,
+    "tests/integration/e2e/test_kept_and_freed_end_to_end.py": 220,
+    "tests/integration/e2e/test_links_end_to_end.py": 50,
+    "tests/integration/e2e/test_models_on_gpus_end_to_end.py": 40,
+    "tests/integration/e2e/test_one_version_end_to_end.py": 190,
+    "tests/integration/e2e/test_owners_end_to_end.py": 70,
+    "tests/integration/e2e/test_reaching_a_home.py": 60,
+    "tests/integration/e2e/test_sandbox_gpus_end_to_end.py": 90,
+    "tests/integration/e2e/test_shared_volumes_end_to_end.py": 230,
+    "tests/integration/e2e/test_site_network_end_to_end.py": 60,
+    "tests/integration/e2e/test_transfers_end_to_end.py": 100,
+    "tests/integration/e2e/test_user_faults_end_to_end.py": 70,
+    "tests/integration/e2e/test_watched_servers_end_to_end.py": 40,
+    "tests/integration/e2e/test_web_domains_end_to_end.py": 30,
+    "tests/integration/e2e/test_web_names_end_to_end.py": 80,
+    "tests/integration/test_resumable_suites.py": 150,
+    "tests/integration/ui/test_ui_conflicts.py": 40,
+    "tests/integration/ui/test_ui_joining.py": 80,
+    "tests/integration/ui/test_ui_live_volumes.py": 30,
+    "tests/integration/ui/test_ui_manual.py": 50,
+    "tests/integration/ui/test_ui_workspaces.py": 60,
+}
+"""The modules of ``make test-extended`` that take turns in CI, with their rough seconds.
+
+The tests of earlier releases, of rights, and the last test of any promise do not belong here.
+"""
 
 
-def slice_of(commit):
+def slice_of(commit, pool=POOL, budget_s=BUDGET_S):
     """Return modules that fit into the budget together. A commit always gets the same ones."""
-    modules = sorted(POOL)
+    modules = sorted(pool)
     random.Random(commit).shuffle(modules)
     chosen = []
-    left_s = BUDGET_S
+    left_s = budget_s
     for module in modules:
-        if POOL[module] <= left_s:
+        if pool[module] <= left_s:
             chosen.append(module)
-            left_s -= POOL[module]
+            left_s -= pool[module]
     return chosen
+
+
+def resting(commit):
+    """Return the modules that take turns, and that CI leaves out on a commit."""
+    return sorted(TAKING_TURNS.keys() - slice_of(commit, TAKING_TURNS, TURN_BUDGET_S))
 
 
 if __name__ == "__main__":
     head = subprocess.check_output(["git", "rev-parse", "HEAD"], text=True, timeout=60)
-    print(*slice_of(head.strip()))
+    if sys.argv[1:] == ["--resting"]:
+        print(*(f"--ignore={module}" for module in resting(head.strip())))
+    else:
+        print(*slice_of(head.strip()))

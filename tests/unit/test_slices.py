@@ -3,7 +3,7 @@
 import pytest
 
 from tests.daemon_process import ROOT
-from tests.support.slices import BUDGET_S, POOL, slice_of
+from tests.support.slices import BUDGET_S, POOL, TAKING_TURNS, resting, slice_of
 
 COMMITS = [f"{number:040x}" for number in range(200)]
 
@@ -24,3 +24,11 @@ def test_every_module_gets_its_turn():
 @pytest.mark.parametrize("module", POOL)
 def test_module_of_the_pool_has_long_tests(module):
     assert "mark.long" in (ROOT / module).read_text()
+
+
+def test_no_module_rests_on_every_commit():
+    assert set.intersection(*(set(resting(commit)) for commit in COMMITS)) == set()
+
+
+def test_modules_that_take_turns_exist():
+    assert [module for module in TAKING_TURNS if not (ROOT / module).exists()] == []
