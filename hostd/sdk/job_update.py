@@ -6,7 +6,7 @@ import os
 import time
 from typing import TYPE_CHECKING, Any, TypedDict
 
-from hostd.errors import InvalidError, TimeoutError
+from hostd.errors import ConflictError, InvalidError, TimeoutError
 from hostd.sdk.api import API, routes
 from hostd.sdk.api.jobs import details
 from hostd.sdk.api.replies import JobDetails
@@ -89,7 +89,11 @@ def typed_options(keywords: Mapping[str, Any]) -> dict[str, Any]:
 def wait_while_stopping(client: Client, ref: str, warn: Warn) -> Steps[None]:
     """Wait for a job that was told to end and still saves its files, for at most ``WAIT_S``."""
     until_s, is_first = time.monotonic() + WAIT_S, True
-    while API(client).call(routes.list_job_files(ref, limit=1))["is_stopping"]:
+    while (files := API(client).call(routes.list_job_files(ref, limit=1)))["is_stopping"]:
+        if files["lacks_last_files"] and files["state"] == "failed":
+            # The job's own wait for its files is over, so they are unlikely to come soon.
+            hint = "try again when they are saved; hostctl disk shows what fills a host"
+            raise ConflictError(files["unsaved"], hint=hint)
         if is_first:
             warn(f"job {ref} is still ending, so this waits until it has saved its files")
         if time.monotonic() > until_s:
