@@ -4,7 +4,8 @@ Nobody keeps lists of who has what: a host asks all others at once, for up to 64
 urgent request, which takes one round trip. The answer also says how much the other one is sending
 already, and the least busy holder is asked for the content. So when many hosts need a fresh image
 at the same time, those that have its first blobs serve them to the next, and the host that built it
-sends most blobs only once or twice.
+sends most blobs only once or twice. While answers are fresh, further small blobs are asked of
+their likely holders without that question (``likely_holders.py``).
 
 Answers are remembered for a few seconds: readers of one image ask for its blobs in a row. Large
 parts and batches travel on connections of their own (``bulk.py``), single small blobs on the
@@ -25,7 +26,15 @@ import os
 import threading
 import time
 from collections import OrderedDict
-from collections.abc import AsyncIterator, Callable, Collection, Iterable, Iterator, Sequence
+from collections.abc import (
+    AsyncIterator,
+    Callable,
+    Collection,
+    Iterable,
+    Iterator,
+    Mapping,
+    Sequence,
+)
 from contextvars import ContextVar
 from dataclasses import dataclass
 from pathlib import Path
@@ -44,6 +53,7 @@ from hostd.log import get_logger
 from hostd.peer.bulk import Part
 from hostd.peer.channel import Channel, Priority
 from hostd.peer.holder_speeds import HolderSpeeds
+from hostd.peer.likely_holders import LikelyHolders
 
 if TYPE_CHECKING:
     from hostd.fs import CAS, Fetcher, ImageStore, StoreKeeper
@@ -72,9 +82,6 @@ GUEST_RETURN_S = 3600.0
 
 LATEST_S = 1.0
 """For so long a holder is asked for further blobs at once, which saves each a round trip."""
-ALIKE_S = 0.25
-"""When all blobs of a batch had the same holders, further batches go to these for so long without
-a question. It is short, so that hosts which fetch the same image soon serve each other."""
 SENDERS_MAX = 1_000
 """Fetches whose senders are remembered; far more than are under way."""
 
@@ -243,7 +250,9 @@ class PeerSource:
         """Bytes that each host shall send to us, counted from when they are asked for."""
         self._latest: tuple[HostId | None, float] = None, 0.0
         """The holder that was chosen last, and until when it is tried without asking the others."""
-        self._alike = _Alike(0.0, [], 0)
+        self._likely = LikelyHolders(placements)
+        self._blob_bytes = 0
+        """The mean size of the blobs of the last batch, and so probably of the next."""
         self._senders: OrderedDict[tuple[Digest, int], set[HostId]] = OrderedDict()
         """Of the latest fetches, by blob and offset."""
         self._damaged: OrderedDict[Digest, set[HostId]] = OrderedDict()
@@ -266,7 +275,7 @@ class PeerSource:
         """Read it from the best holder; when that one is lost, go on with the next."""
         tally = _Tally(sink)
         senders = _remember(self._senders, (d, offset), set[HostId](), SENDERS_MAX)
-        if length is None and not offset and await self._read_from_latest(d, tally, senders):
+        if length is None and not offset and await self._read_from_likely(d, tally, senders):
             return
         asked = self._hosts()
         await self._learn([d])
@@ -357,11 +366,13 @@ class PeerSource:
             return HolderAwayError.of(what, away)
         return BlobMissingError(f"no other host has {what}")
 
-    async def _read_from_latest(self, d: Digest, tally: _Tally, senders: set[HostId]) -> bool:
-        """Read a blob's beginning from the host that had the last one; whether that was all."""
+    async def _read_from_likely(self, d: Digest, tally: _Tally, senders: set[HostId]) -> bool:
+        """Read a blob's beginning from an owner or the last holder; whether that was all."""
         host_id, until_s = self._latest
         if host_id is None or until_s < asyncio.get_running_loop().time() or d in self._known:
             return False
+        owners = self._responsive().intersection(self._likely.owners(d))
+        host_id = min(owners, key=self._load, default=host_id)
         if is_guest(host_id) and host_id not in self._hosts():
             return False
         try:
@@ -410,7 +421,7 @@ class PeerSource:
         self, digests: Sequence[Digest], deliver: Callable[[Digest, bytes], None]
     ) -> None:
         """Share the blobs among their holders and ask all of them at once."""
-        if not (digests := await self._fetch_from_alike(digests, deliver)):
+        if not (digests := await self._fetch_from_likely(digests, deliver)):
             return
         await self._learn(digests)
         parts: dict[HostId, list[Digest]] = {}
@@ -427,25 +438,48 @@ class PeerSource:
                 best = min(near, key=lambda each: self._load(each) + shares.get(each, 0))
                 parts.setdefault(best, []).append(d)
                 shares[best] = shares.get(best, 0) + known.size
-        if len(choices) == 1 and sum(map(len, parts.values())) == len(digests) == BATCH_BLOBS_MAX:
-            until_s = asyncio.get_running_loop().time() + ALIKE_S
-            self._alike = _Alike(until_s, next(iter(choices.values())), sum(shares.values()))
-        async with asyncio.TaskGroup() as tasks:
-            for host_id, part in parts.items():
-                tasks.create_task(self._fetch_part(host_id, part, shares[host_id], deliver))
+        found = sum(map(len, parts.values()))
+        if found:
+            self._blob_bytes = sum(shares.values()) // found
+        if len(choices) == 1 and found == len(digests) == BATCH_BLOBS_MAX:
+            self._likely.note_alike(next(iter(choices.values())))
+        await self._fetch_parts(parts, shares, deliver)
 
-    async def _fetch_from_alike(
+    async def _fetch_from_likely(
         self, digests: Sequence[Digest], deliver: Callable[[Digest, bytes], None]
     ) -> Sequence[Digest]:
-        """Ask a holder of the last batch for this one too; return the blobs that did not come."""
-        alike, asked = self._alike, self._hosts()
-        holders = [each for each in alike.holders if each in asked]
-        if not holders or alike.until_s < asyncio.get_running_loop().time():
-            return digests
-        came = await self._fetch_part(min(holders, key=self._load), digests, alike.size, deliver)
-        if rest := [d for number, d in enumerate(digests) if number not in came]:
-            self._alike = _Alike(0.0, [], 0)
+        """Ask the likely holders without a question, and return the blobs that did not come."""
+        usable = set(filter(self._peers.bulk.can_dial, self._responsive()))
+        groups: dict[frozenset[HostId], list[Digest]] = {}
+        for d in digests:
+            holders = usable.intersection(self._likely.in_batch(d))
+            if holders and d not in self._damaged:
+                groups.setdefault(frozenset(holders), []).append(d)
+        parts: dict[HostId, list[Digest]] = {}
+        shares: dict[HostId, int] = {}
+        for hosts, group in groups.items():
+            best = min(hosts, key=lambda each: self._load(each) + shares.get(each, 0))
+            parts.setdefault(best, []).extend(group)
+            shares[best] = len(parts[best]) * self._blob_bytes
+        came = await self._fetch_parts(parts, shares, deliver)
+        rest = [d for d in digests if d not in came]
+        if rest and parts:
+            self._likely.note_alike(())
         return rest
+
+    async def _fetch_parts(
+        self,
+        parts: Mapping[HostId, Sequence[Digest]],
+        shares: Mapping[HostId, int],
+        deliver: Callable[[Digest, bytes], None],
+    ) -> set[Digest]:
+        """Ask each host for its part at once, and return the blobs that were delivered."""
+        async with asyncio.TaskGroup() as tasks:
+            fetches = [
+                tasks.create_task(self._fetch_part(host_id, part, shares[host_id], deliver))
+                for host_id, part in parts.items()
+            ]
+        return {d for each in fetches for d in each.result()}
 
     async def _fetch_part(
         self,
@@ -453,8 +487,8 @@ class PeerSource:
         digests: Sequence[Digest],
         size: int,
         deliver: Callable[[Digest, bytes], None],
-    ) -> set[int]:
-        """Return the positions of the blobs that were delivered."""
+    ) -> list[Digest]:
+        """Return the blobs that were delivered."""
         came: dict[int, _Pieces] = {}
         try:
             with _counted(self._asked, host_id, size):
@@ -467,7 +501,7 @@ class PeerSource:
             whole = set(list(came)[:-1])
         for number in whole:
             deliver(digests[number], b"".join(came[number].pieces))
-        return whole
+        return [digests[number] for number in whole]
 
     async def fetch_manifest(self, image: ImageId) -> bytes:
         """Ask all hosts; the first that has it answers."""
@@ -482,6 +516,15 @@ class PeerSource:
 
     def _unwell(self) -> Collection[HostId]:
         return self._placements.unwell() if self._placements is not None else ()
+
+    def _stalled(self) -> set[HostId]:
+        """Return the hosts that are unwell, or have lately fallen silent in a transfer."""
+        now_s = time.monotonic()
+        silent = {each for each, until_s in self._stalled_until_s.items() if until_s > now_s}
+        return silent.union(self._unwell())
+
+    def _responsive(self) -> set[HostId]:
+        return set(self._hosts()) - self._stalled()
 
     # --- who has what ---------------------------------------------------------------------------
 
@@ -498,9 +541,7 @@ class PeerSource:
             and (chunks == _ALL or (chunk is not None and chunks >> chunk & 1))
         ]
         damaged = self._damaged.get(d, ())
-        now_s = time.monotonic()
-        stalled = {each for each, until_s in self._stalled_until_s.items() if until_s > now_s}
-        stalled.update(self._unwell())
+        stalled = self._stalled()
         slowness = self._speeds.slowness()
 
         def rank(each: HostId) -> tuple[bool, bool, bool, float]:
@@ -544,11 +585,13 @@ class PeerSource:
 
         async with asyncio.TaskGroup() as tasks:
             asking = [tasks.create_task(ask(host_id)) for host_id in hosts]
+            reading = tasks.create_task(self._likely.read_layout())
             await enough.wait()
             if silent:
                 await asyncio.wait(asking, timeout=LATECOMERS_S)
-            for task in asking:
+            for task in (*asking, reading):
                 task.cancel()
+        self._likely.note_answers(answers)
         self._note_holdings(names, answers, now_s)
 
     def _note_holdings(
@@ -619,16 +662,6 @@ class _Known:
     """And which chunks each has, as bits."""
     size: int
     """0 when nobody has all of it."""
-
-
-@dataclass(frozen=True, slots=True)
-class _Alike:
-    """The hosts that had every blob of the last full batch."""
-
-    until_s: float
-    holders: Sequence[HostId]
-    size: int
-    """Of that batch, and so probably of the next."""
 
 
 _ALL = -1

@@ -93,10 +93,12 @@ class StorageHost:
         self.cas = CAS(directory / self.id / "cas")
         self.images = ImageStore(self.cas, directory / self.id / "images")
         self.bucket = external and external(self.images)
-        self.fetcher = Fetcher(self.cas, [*sources_of(peers), *filter(None, [self.bucket])], 60.0)
+        self.fetcher = Fetcher(self.cas, [], 60.0)
         self.storage = storage_of(
             self.images, self.fetcher, peers=peers, external=self.bucket, **shared
         )
+        hosts = sources_of(peers, self.storage.holders.placements)
+        self.fetcher.sources = [*hosts, *filter(None, [self.bucket])]
         self.keeper, self.copies = self.storage.keeper, self.storage.copies
         BlobServer(self.cas, self.images, self.fetcher, self.keeper).offer(peers)
         self.set_free(10**9)

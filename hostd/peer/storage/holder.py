@@ -28,6 +28,7 @@ from hostd.fs.reclaim.partitions import PARTITIONS, is_image, paced, partition_o
 from hostd.fs.reclaim.rules import REPLACED_BYTES_MIN
 from hostd.ids import Digest, HostId, ImageId
 from hostd.log import get_logger
+from hostd.peer.likely_holders import written_by
 from hostd.peer.storage import messages
 from hostd.peer.storage.external import ExternalStore
 from hostd.peer.storage.messages import (
@@ -52,6 +53,8 @@ log = get_logger(__name__)
 PROGRESS_EVERY_S: Final = 5.0
 RESENT_BYTES_MAX: Final = 1 << 20
 """Now and then sending a blob of this size twice costs less than a request for every blob."""
+SHORT_ORDER_BYTES_MAX: Final = 32 << 20
+"""So much is fetched straight from its writer. With more, the owners also serve each other."""
 MEASURE_EVERY_S: Final = scaled(900.0)
 """Measuring the capacity looks at every file of the partitions that have changed."""
 
@@ -92,7 +95,9 @@ class Holder:
     async def _serve_order(self, channel: Channel) -> None:
         """Send an empty message now and then while bytes arrive, and then the answer."""
         order = msgspec.msgpack.decode(await channel.receive() or b"", type=Order)
-        taking = asyncio.get_running_loop().create_task(self.take(order))
+        is_short = order.writer is not None and sum(order.sizes.values()) <= SHORT_ORDER_BYTES_MAX
+        with written_by(channel.host_id if is_short else None):
+            taking = asyncio.get_running_loop().create_task(self.take(order))
         progress = self._fetcher.statistics()
         try:
             while (await asyncio.wait([taking], timeout=PROGRESS_EVERY_S))[1]:

@@ -19,7 +19,7 @@ from hostd.fs.chunks import BIG_BLOB_MIN, CHUNK_BYTES, ChunkStore
 from hostd.fs.fetching.away import HolderAwayError
 from hostd.fs.sources import Bytes
 from hostd.ids import Digest, HostId, digest
-from hostd.peer import exchange
+from hostd.peer import exchange, likely_holders
 from hostd.peer.bulk import GREETING, Part
 from hostd.peer.exchange import BULK_MIN, BlobServer, PeerSource
 from hostd.peer.peers import Peers
@@ -90,7 +90,7 @@ async def test_parts_and_batches_arrive_as_they_are(tmp_path: Path) -> None:
 async def test_a_batch_goes_to_the_last_holder_unasked_and_finds_what_that_one_lacks(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(exchange, "ALIKE_S", 600.0)
+    monkeypatch.setattr(likely_holders, "ALIKE_S", 600.0)
     monkeypatch.setattr(exchange, "ASK_TIMEOUT_S", 600.0)
     async with asker_and_holders(tmp_path, 2) as (asker, _, (one, other)):
         source, found = PeerSource(asker), dict[Digest, bytes]()
