@@ -55,7 +55,6 @@ bundle: $(READY) ## One archive that runs on any host, and its install.sh: URL=w
 	$(PYTHON) -m scripts.bundle $(if $(URL),--url '$(URL)')
 
 lock: $(READY) ## Pin the newest libraries for the bundle, with their hashes
-	$(PYTHON) -m pip install -q uv
 	$(PYTHON) -m scripts.bundle.lock
 
 test: $(TEST_READY) ## The unit tests, and the main paths with real containers, a browser and a cluster: WORKERS=4

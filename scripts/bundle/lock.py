@@ -18,6 +18,7 @@ from collections.abc import Iterable, Mapping
 from pathlib import Path
 
 from hostd.errors import ConfigError
+from hostd.runner.project.tool_versions import TESTED
 
 HERE = Path(__file__).parent
 REQUIREMENTS = HERE / "requirements.lock"
@@ -74,11 +75,13 @@ def _output(*command: str | Path) -> str:
 
 def main() -> None:
     """Pin the newest Python libraries that pyproject.toml allows, and this machine's conda lock."""
+    # Newer releases of uv rename their options.
+    _output(sys.executable, "-m", "pip", "install", "--quiet", f"uv=={TESTED['uv']}")
     target = f"x86_64-manylinux_{GLIBC.replace('.', '_')}"
     pins = _output(
         *(sys.executable, "-m", "uv", "pip", "compile", HERE.parents[1] / "pyproject.toml"),
         *("--extra", "host", "--generate-hashes", "--no-header", "--no-annotate", "--quiet"),
-        *("--python-version", PYTHON, "--python-platform", target, "--native-tls"),
+        *("--python-version", PYTHON, "--python-platform", target, "--system-certs"),
         *("--only-binary", ":all:", "--no-binary", "pyfuse3"),
     )
     REQUIREMENTS.write_text(_HEADER + pins)
