@@ -69,7 +69,8 @@ _PIP_OPTIONS = frozenset(
 )
 """Where packages come from, and how. Others (user, target, cache-dir) are about the host itself."""
 _UV_VARIABLE = re.compile(
-    r"UV_(INDEX.*|DEFAULT_INDEX|EXTRA_INDEX_URL|FIND_LINKS|NO_INDEX|INSECURE_HOST|HTTP_TIMEOUT|NATIVE_TLS)"
+    r"UV_(INDEX.*|DEFAULT_INDEX|EXTRA_INDEX_URL|FIND_LINKS|NO_INDEX|INSECURE_HOST|HTTP_TIMEOUT|NATIVE_TLS"
+    r"|SYSTEM_CERTS|TLS_CA_STORE)"
 )
 _LOCATIONS = frozenset({"index-url", "extra-index-url", "find-links"})
 _APT_OPTION = re.compile(

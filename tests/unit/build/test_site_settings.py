@@ -72,6 +72,7 @@ def test_only_variables_about_packages_and_the_network_are_taken(host):
         "PIP_TARGET": "t",
         "PIP_USER": "1",
         "UV_INDEX_LAB_PASSWORD": "p",
+        "UV_SYSTEM_CERTS": "1",
         "UV_CACHE_DIR": "c",
         "HTTPS_PROXY": "x",
         "no_proxy": "y",
@@ -82,6 +83,7 @@ def test_only_variables_about_packages_and_the_network_are_taken(host):
         "PIP_INDEX_URL",
         "UV_INDEX_URL",
         "UV_INDEX_LAB_PASSWORD",
+        "UV_SYSTEM_CERTS",
         "HTTPS_PROXY",
         "no_proxy",
     }
