@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import contextlib
 import math
-import sqlite3
 import time
 from collections.abc import Iterable, Iterator, Sequence
 from contextvars import ContextVar
@@ -17,9 +16,12 @@ from typing import TYPE_CHECKING, Final
 
 from hostd.fs.reclaim.partitions import partition_of
 from hostd.ids import Digest, HostId
+from hostd.log import get_logger
 
 if TYPE_CHECKING:
     from hostd.peer.storage.placement import Placements
+
+log = get_logger(__name__)
 
 ANSWERED_S: Final = 1.0
 """A host counts as present for so long after it has said what it has."""
@@ -54,9 +56,12 @@ class LikelyHolders:
 
     async def read_layout(self) -> None:
         """Learn who owns what. If the state cannot be read, the last layout is good enough."""
-        if self._placements is not None:
-            with contextlib.suppress(sqlite3.Error):
-                await self._placements.current()
+        if self._placements is None:
+            return
+        try:
+            await self._placements.current()
+        except Exception as error:  # noqa: BLE001 - a fetch must not depend on the state
+            log.debug("the layout cannot be read", why=repr(error))
 
     def note_answers(self, hosts: Iterable[HostId]) -> None:
         """Record that these hosts have just said what they have."""

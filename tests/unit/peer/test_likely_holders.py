@@ -1,5 +1,7 @@
 """Small blobs come from their writer or their owners, without a question to every host."""
 
+import sqlite3
+
 import pytest
 
 from hostd.fs.sources import BATCH_BLOBS_MAX
@@ -110,3 +112,15 @@ async def test_a_reader_asks_all_hosts_again_when_their_answers_are_old(
         asked.clear()
         await reader.fetcher.fetch_all(dict.fromkeys(blobs, 2_000))
         assert asked == set(blobs)
+
+
+async def test_a_reader_fetches_while_its_state_cannot_be_read(tmp_path, asked, monkeypatch):
+    async def broken():
+        raise sqlite3.OperationalError("disk I/O error")
+
+    async with storage_lab(tmp_path, 2) as lab:
+        writer, reader = lab.hosts
+        (blob,) = writer.write(1)
+        monkeypatch.setattr(reader.storage.holders.placements, "current", broken)
+        await reader.fetcher.fetch(blob)
+        assert reader.cas.invalid([blob]) == []
