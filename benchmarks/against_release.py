@@ -2,8 +2,8 @@
 
 Each side runs its own ``warm_call`` and ``cold_start``, and this checkout's ``work_starts``. The
 sides take turns, so that both meet the same load: in ``work_starts``, after every single start.
-Both have this checkout's base image. Both use all that this machine's kernel offers, because the
-releases up to 0.4.0 cannot imitate an older one.
+Both run from a new directory with new data, and have this checkout's base image. Both use all that
+this machine's kernel offers, because the releases up to 0.4.0 cannot imitate an older one.
 """
 
 from __future__ import annotations
@@ -43,6 +43,7 @@ def _kept():
 def prepare(tree: Path, commit: str) -> None:
     """Unpack a commit, and give it this checkout's ``work_starts`` and base image."""
     files = subprocess.check_output(["git", "archive", commit], cwd=ROOT)
+    tree.mkdir()
     subprocess.run(["tar", "-x", "-C", tree], input=files, check=True)
     shutil.copy(ROOT / "benchmarks/work_starts.py", tree / "benchmarks")
     _, image = copy_base_image(tree / "base")
@@ -51,13 +52,19 @@ def prepare(tree: Path, commit: str) -> None:
         module.write(BASE_IMAGE)
 
 
+def commit_of_checkout() -> str:
+    """Return a commit with this checkout's tracked files, including their uncommitted changes."""
+    stash = subprocess.check_output(["git", "stash", "create"], cwd=ROOT, text=True)
+    return stash.strip() or "HEAD"
+
+
 def environment(tree: Path) -> dict[str, str]:
-    """Return the variables of one side. The other commit keeps its data in its own tree."""
-    cache = {} if tree == ROOT else {"HOSTD_TEST_CACHE": str(tree)}
-    return {**os.environ, **cache, "PYTHONPATH": str(tree), SWITCH_VARIABLE: OWN_KERNEL}
+    """Return the variables of one side, which keeps its data in its own tree."""
+    own = {"HOSTD_TEST_CACHE": str(tree), "PYTHONPATH": str(tree)}
+    return {**os.environ, **own, SWITCH_VARIABLE: OWN_KERNEL}
 
 
-def starts_in_turns(other: Path, count: int) -> dict[str, dict[str, float]]:
+def starts_in_turns(other: Path, own: Path, count: int) -> dict[str, dict[str, float]]:
     """Run the daemons of both sides at once, and compare the medians of their starts."""
 
     def ask(side: subprocess.Popen[str], name: str) -> float:
@@ -69,7 +76,7 @@ def starts_in_turns(other: Path, count: int) -> dict[str, dict[str, float]]:
     figures = {}
     with contextlib.ExitStack() as stack:
         sides = []
-        for tree in (other, ROOT):
+        for tree in (other, own):
             side = subprocess.Popen(
                 [sys.executable, "-m", "benchmarks.work_starts", "--in-turns"],
                 cwd=tree,
@@ -122,10 +129,12 @@ def main() -> None:
     parser.add_argument("--starts", type=int, default=30)
     options = parser.parse_args()
     CACHE.mkdir(parents=True, exist_ok=True)
-    with tempfile.TemporaryDirectory(dir=CACHE) as other:  # The base image's files are linked.
-        prepare(Path(other), options.commit)
-        starts = starts_in_turns(Path(other), options.starts)
-        rounds = [(measure(Path(other)), measure(ROOT)) for _ in range(options.rounds)]
+    with tempfile.TemporaryDirectory(dir=CACHE) as top:  # The base image's files are linked.
+        other, own = Path(top, "other"), Path(top, "own")
+        prepare(other, options.commit)
+        prepare(own, commit_of_checkout())
+        starts = starts_in_turns(other, own, options.starts)
+        rounds = [(measure(other), measure(own)) for _ in range(options.rounds)]
     figures: dict[str, Any] = {"commit": options.commit, **starts}
     for name in rounds[0][0] if rounds else ():
         there, here = ([each[side][name] for each in rounds] for side in (0, 1))
