@@ -130,6 +130,7 @@ def test_the_usage_of_a_day_of_short_hours_adds_up_to_the_held_time(lab):
     wait_for("a free GPU", lambda: not (lab.gpu()["holders"] or lab.gpu()["by_hand"]))
     before = lab.held_s()
     held_s = 0
+    was_held = False
     sampled_s = time.monotonic()
     with ExitStack() as cleo:
         plan = {
@@ -140,11 +141,13 @@ def test_the_usage_of_a_day_of_short_hours_adds_up_to_the_held_time(lab):
         }
         for tenth in range(240):
             plan.get(tenth / 10, lambda: None)()
-            time.sleep(hour_s / 10)
             gpu = lab.gpu()
             now_s = time.monotonic()
-            held_s += now_s - sampled_s if gpu["holders"] or gpu["by_hand"] else 0
+            # An interval counts as it began, because the GPU is free during the first submission.
+            held_s += now_s - sampled_s if was_held else 0
+            was_held = bool(gpu["holders"] or gpu["by_hand"])
             sampled_s = now_s
+            time.sleep(hour_s / 10)
     counted = {name: seconds - before.get(name, 0) for name, seconds in lab.held_s().items()}
     assert min(counted[name] for name in ("ada", "bob", "cleo")) > 4 * hour_s
     assert sum(counted.values()) == pytest.approx(held_s, rel=0.05)
