@@ -307,7 +307,9 @@ class AttachedVolume:
             self.due_at = time.monotonic() + COMMIT_EVERY_S
             self._reading_due_at = _after_pause(started) - COMMIT_EVERY_S / 2
         version = seen = overlay.committed.seen
-        if overlay.reader.changing or (reading is not None and reading.own is not None):
+        has_changes = reading is not None and reading.own is not None
+        # Each of these may lead to a notice, which needs the volume's name.
+        if has_changes or overlay.reader.changing or not overlay.reader.is_complete:
             await self._look_up_volume()
         if reading is not None and reading.own is not None:
             merge = Merge(reading.own, reading.seen.root, trusts_times=not self.follows)

@@ -244,7 +244,7 @@ def test_a_job_is_told_which_volume_has_no_room_for_a_background_commit():
         script = "head -c 100000000 /dev/urandom > /kept/file; sleep 600"
         words = ("--no-files", "--volume", "kept:/kept", "sh", "-c", script)
         job = daemon.hostctl("-q", "submit", *words).stdout.strip()
-        notice = "volume kept: the last changes cannot be committed: no space is left"
+        notice = "volume kept: the last changes cannot be committed: the disk has no space"
         wait_for("the notice", lambda: notice in "".join(log_of(daemon, job)))
 
 
