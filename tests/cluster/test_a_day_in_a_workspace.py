@@ -129,12 +129,16 @@ def test_a_backup_has_the_home_and_what_was_installed(day, tmp_path):
 
 
 def test_a_full_disk_is_named_and_loses_nothing(day):
-    day.ssh("echo before > ~/kept")
+    day.ssh(r"printf 'before\n%4000000s' '' > ~/draft")
+    (draft,) = day.host.data_dir.glob("workspaces/*/home/draft")
     day.lab.fill_disk()
     try:
+        # A save may have come while the disk was filling. A change in place needs no room.
+        with draft.open("r+") as file:
+            file.write("during")
         said = day.laptop.hostctl("workspace", "stop", "dev")
         assert "no space" in said.partition("not saved in the cluster: ")[2]
         day.laptop.hostctl("workspace", "start", "dev")
     finally:
         (day.host.data_dir / "filler").unlink()
-    assert wait_for("its start", lambda: day.ssh("cat ~/kept")) == "before\n"
+    assert wait_for("its start", lambda: day.ssh("cat ~/draft")).split() == ["during"]
