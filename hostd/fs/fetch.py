@@ -51,9 +51,9 @@ from hostd.fs.fetching.source_list import SourceList, WatchedSink
 from hostd.fs.fetching.streaming import BlobReader
 from hostd.fs.fetching.threads import run_to_end
 from hostd.fs.fetching.unlisted import UnlistedBlob
-from hostd.fs.fetching.waiting_reads import WaitingRead, WaitingReads
+from hostd.fs.fetching.waiting_reads import WaitingRead, WaitingReads, is_worth_waiting
 from hostd.fs.readahead import ReadAhead
-from hostd.fs.sources import BATCH_BLOBS_MAX, BATCH_BYTES_MAX, BlobSource, may_return
+from hostd.fs.sources import BATCH_BLOBS_MAX, BATCH_BYTES_MAX, BlobSource
 from hostd.ids import Digest, ImageId, digest, image_id
 from hostd.log import get_logger
 
@@ -217,12 +217,12 @@ class Fetcher:
     async def _for_reader(
         self, d: Digest, thread_id: int, fetch: Callable[[], Awaitable[None]]
     ) -> None:
-        """Fetch for a program, wait for holders that are away, and remember a failure."""
+        """Fetch for a program, wait for absent holders or for room, and remember a failure."""
         try:
             try:
                 await fetch()
             except Error as error:
-                if not may_return(error):
+                if not is_worth_waiting(error):
                     raise
                 await self.waiting.wait(WaitingRead(d, thread_id, error), fetch)
         except Error as error:

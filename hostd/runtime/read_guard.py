@@ -1,8 +1,11 @@
-"""Looks after the containers whose reads wait for a holder that is away.
+"""Looks after the containers whose reads wait for a holder that is away, or for room on the disk.
 
 The guard says in a container's log what it waits for. After ``limits.read_wait_s`` it ends jobs and
 functions' containers, which run again without using a retry. Other containers hold somebody's
 session, so they stay, and only their read fails.
+
+Only jobs wait for room, because the owner of a session may have come to delete files. When that
+wait ends, the read fails. A job that has filled the disk itself would otherwise run again for ever.
 
 A request to hostd-fs names at most one thread. Other readers of the same file wait inside the
 kernel. The guard takes a container for such a reader if it mounts the blob, and one of its threads
@@ -21,7 +24,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
-from hostd.errors import ConnectionError, Error
+from hostd.errors import ConnectionError, Error, StorageFullError
 from hostd.fs import ImageStore
 from hostd.fs.fetching.away import HolderAwayError, not_answering
 from hostd.fs.fetching.waiting_reads import WaitingRead
@@ -33,8 +36,11 @@ from hostd.units import spell_limit
 CHECK_EVERY_S: Final = 1.0
 BLOCKED_S: Final = 3.0
 """A shorter wait is no news, and may be one for the disk."""
+READERS_KNOWN_S: Final = 3 * BLOCKED_S
+"""By this time the guard has also found the readers that wait inside the kernel."""
 GRACE_MAX_S: Final = 60.0
 STOPPING_S: Final = 20.0
+_WATCHED_ERRORS: Final = (HolderAwayError, StorageFullError)
 _SWITCHES: Final = re.compile(rb"^voluntary_ctxt_switches:\t(\d+)", re.MULTILINE)
 
 
@@ -44,6 +50,7 @@ class _Reader:
 
     allocation: Allocation
     container: Container
+    threads: Collection[int] = ()
     blocked_since_s: dict[tuple[int, bytes], float] = field(default_factory=dict)
     """By a thread's id and its count of context switches, which stands still while it sleeps."""
     has_blob: dict[Digest, bool] = field(default_factory=dict)
@@ -77,7 +84,7 @@ class ReadGuard:
             while True:
                 self._waiting.limit_s = self._limit_s() + 2 * GRACE_MAX_S
                 await asyncio.sleep(CHECK_EVERY_S)
-                reads = [e for e in self._waiting.reads if isinstance(e.error, HolderAwayError)]
+                reads = [e for e in self._waiting.reads if isinstance(e.error, _WATCHED_ERRORS)]
                 if reads:
                     await self._check(reads)
                 else:
@@ -100,8 +107,12 @@ class ReadGuard:
             for read in await asyncio.to_thread(self._awaited, reader, images, reads):
                 waiters[read].append(reader)
         for read, readers in waiters.items():
-            if read in self._waiting.reads and isinstance(read.error, HolderAwayError):
+            if read not in self._waiting.reads:
+                continue
+            if isinstance(read.error, HolderAwayError):
                 self._decide(read, readers, read.error.holders)
+            elif isinstance(read.error, StorageFullError):
+                self._decide_on_full_disk(read, readers)
 
     def _images_of(self, allocation: Allocation) -> set[ImageId]:
         """A workspace also reads versions that are no layers of its roots, as in /jobs."""
@@ -116,7 +127,7 @@ class ReadGuard:
     ) -> list[WaitingRead]:
         """Return the reads for which a container waits. Blocks."""
         now_s = time.monotonic()
-        threads = _threads_of(reader.container)
+        threads = reader.threads = _threads_of(reader.container)
         blocked = filter(None, map(_blocked_state, threads))
         reader.blocked_since_s = {key: reader.blocked_since_s.get(key, now_s) for key in blocked}
         if now_s - min(reader.blocked_since_s.values(), default=now_s) < BLOCKED_S:
@@ -150,6 +161,24 @@ class ReadGuard:
         for reader in running:
             _requeue(reader, away, 0 if is_urgent else GRACE_MAX_S)
         read.is_given_up = not running
+
+    def _decide_on_full_disk(self, read: WaitingRead, readers: Collection[_Reader]) -> None:
+        waited_s = time.monotonic() - read.since_s
+        if waited_s < READERS_KNOWN_S:
+            return
+        # A job that waits for another file of the same image must not hold up a session's read.
+        requesters = [each for each in readers if read.thread_id in each.threads] or readers
+        has_job = any(each.allocation.held.kind == "job" for each in requesters)
+        outcome = f"waits for up to {spell_limit(self._limit_s())}" if has_job else "fails"
+        for reader in requesters:
+            if not reader.is_notified:
+                reader.is_notified = True
+                reader.container.note(
+                    f"a read {outcome}, because its file must be fetched and the host's disk is"
+                    " full; hostctl disk shows what takes the space"
+                )
+        is_urgent = any(each.outlives_kill for each in readers)
+        read.is_given_up = not has_job or is_urgent or waited_s >= self._limit_s()
 
 
 def _requeue(reader: _Reader, away: list[str], grace_s: float) -> None:

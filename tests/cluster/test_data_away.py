@@ -71,6 +71,17 @@ def second_host_away(lab, files):
     lab.host(2).start()
 
 
+@contextlib.contextmanager
+def first_disk_full(lab, files):
+    """Let the readers go on when the host has lost its copies, and has no room for new ones."""
+    with lab.full_disk(1):
+        # Files that are set aside free no space, so that no repair can bring them back.
+        for name, content in files.items():
+            lab.blob_path(1, content).rename(lab.host(1).data_dir / f"set-aside-{name}")
+        (lab.shared / "go").touch()
+        yield
+
+
 @pytest.mark.parametrize("mode", ["auto", pytest.param("fuse", marks=pytest.mark.long)])
 def test_work_waits_for_a_host_that_is_away(mode):
     settings = {"fs.mode": mode, "fs.fetch_timeout_s": 3, "limits.data_wait_s": 0}
@@ -105,6 +116,45 @@ def test_work_waits_for_a_host_that_is_away(mode):
         for name, job in readers.items():
             wait_state(lab, job, "succeeded")
             wait_log(lab, job, hashlib.md5(files[name]).hexdigest())
+
+
+@pytest.mark.parametrize("mode", ["auto", pytest.param("fuse", marks=pytest.mark.long)])
+def test_jobs_wait_for_room_when_another_program_has_filled_the_disk(mode):
+    settings = {"fs.mode": mode, "limits.data_wait_s": 0}
+    with SmallLab(2, disks={1: 1_000}, settings=settings) as lab:
+        files = put_data(lab)
+        readers = {name: submit_reader(lab, name) for name in files}
+        for job in readers.values():
+            wait_log(lab, job, "begun")
+        with first_disk_full(lab, files):
+            for job in readers.values():
+                wait_log(lab, job, "a read waits for up to ")
+            cancelled = readers.pop("other")
+            lab.ctl("-y", "job", "cancel", cancelled)
+            wait_state(lab, cancelled, "cancelled")
+        for name, job in readers.items():
+            wait_state(lab, job, "succeeded")
+            wait_log(lab, job, hashlib.md5(files[name]).hexdigest())
+
+
+@pytest.mark.long
+def test_a_read_on_a_full_disk_fails_soon_in_a_workspace_and_at_the_limit_in_a_job():
+    with SmallLab(2, disks={1: 1_000}, settings={"limits.data_wait_s": 0}) as lab:
+        files = put_data(lab)
+        place = "--image", "box", "--host", lab.id(1), "--volume", "data:/data"
+        lab.ctl("workspace", "create", "dev", *place)
+        lab.ctl("workspace", "start", "dev")
+        job = submit_reader(lab, "small")
+        wait_log(lab, job, "begun")
+        with first_disk_full(lab, files):
+            done = lab.try_ctl("exec", "dev", "--", "md5sum", "/data/set/other")
+            assert "Input/output error" in done.stderr
+            wait_log(lab, "dev", "a read fails, because its file must be fetched")
+            assert job_of(lab, job)["state"] == "running"
+
+            lab.ctl("cluster", "set", "limits.read_wait_s", "10")
+            wait_log(lab, job, "Input/output error")
+        wait_state(lab, job, "failed")
 
 
 @pytest.mark.long

@@ -1,4 +1,4 @@
-"""Keeps the reads of containers waiting while the holders of their content are away.
+"""Keeps the reads of containers waiting while their content is away, or has no room on this host.
 
 A program knows a failed read only as EIO or SIGBUS, and does not ask again. So hostd asks again in
 its place. The kernel lets no signal end a request that hostd-fs has taken, not even SIGKILL, so a
@@ -18,7 +18,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
-from hostd.errors import Error
+from hostd.errors import Error, StorageFullError
 from hostd.fs.sources import may_return
 from hostd.ids import Digest
 
@@ -68,6 +68,11 @@ class WaitingReads:
             await asyncio.gather(fetching, return_exceptions=True)
 
 
+def is_worth_waiting(error: Error) -> bool:
+    """Return whether the cause of a failed fetch may end: a holder is away, or the disk is full."""
+    return may_return(error) or isinstance(error, StorageFullError)
+
+
 async def _repeat(read: WaitingRead, fetch: Callable[[], Awaitable[None]]) -> None:
     while True:
         waited_s = time.monotonic() - read.since_s
@@ -75,7 +80,7 @@ async def _repeat(read: WaitingRead, fetch: Callable[[], Awaitable[None]]) -> No
         try:
             return await fetch()
         except Error as error:
-            if not may_return(error):
+            if not is_worth_waiting(error):
                 raise
             read.error = error
 
