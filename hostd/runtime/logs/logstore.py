@@ -69,7 +69,8 @@ _STREAMS: dict[str, Literal["stdout", "stderr", "system"]] = {
     "stdout": "stdout",
     "stderr": "stderr",
 }
-_ID = re.compile(r"[a-z]{2}-[0-9a-z]{1,40}")
+_ID = re.compile(r"[a-z]{2}-([a-z]{1,8}-)?[0-9a-z]{1,40}")
+"""The ids that may become file names. Those of workspaces have a second prefix, as in ``ct-w-``."""
 
 
 @dataclass(slots=True)

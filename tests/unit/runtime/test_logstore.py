@@ -11,7 +11,9 @@ from pathlib import Path
 import pytest
 
 from hostd.errors import ConflictError, NotFoundError
+from hostd.ids import new_id
 from hostd.model import LogLine
+from hostd.model.workspaces import CONTAINER_PREFIX, GPU_RUN_PREFIX
 from hostd.runtime.logs import logread, logstore
 from hostd.runtime.logs.logstore import LogStore
 from tests.fakes.virtual_clock import VirtualClock
@@ -130,6 +132,18 @@ async def test_lines_survive_a_restart(opened: Opener, times: Iterator[int]) -> 
     assert await texts(second, ONE) == ["a"]
     assert await texts(second, CALL) == ["a"]
     assert await texts(second, APP, follow=True) == ["a"]
+
+
+@pytest.mark.parametrize("prefix", [CONTAINER_PREFIX, GPU_RUN_PREFIX])
+async def test_the_containers_of_workspaces_have_logs_that_last(opened, prefix):
+    container = new_id(prefix)
+    first = opened()
+    first.append(line("it stops soon", NOW_US, source=container), container)
+    first.close()
+    second = opened()
+    assert await texts(second, container) == ["it stops soon"]
+    with pytest.raises(NotFoundError):  # The API lets everybody ask for this beginning.
+        await texts(second, "ct-")
 
 
 async def test_unknown_ids_are_not_found_and_never_become_paths(opened: Opener) -> None:
