@@ -37,7 +37,7 @@ CHECK_EVERY_S: Final = 1.0
 BLOCKED_S: Final = 3.0
 """A shorter wait is no news, and may be one for the disk."""
 READERS_KNOWN_S: Final = 3 * BLOCKED_S
-"""By this time the guard has also found the readers that wait inside the kernel."""
+"""The seconds that the guard needs to find all readers of a file, also those in the kernel."""
 GRACE_MAX_S: Final = 60.0
 STOPPING_S: Final = 20.0
 _WATCHED_ERRORS: Final = (HolderAwayError, StorageFullError)
