@@ -175,7 +175,7 @@ class Control:
         self.volume_users = VolumeUsers(
             self.work_index, cluster, host.attachments, scheduling.allocator, work.dispatcher
         )
-        self.live_places = LivePlaces(store, scheduling.allocator)
+        self.live_places = LivePlaces(store, scheduling.allocator, scheduling.monitor)
         self.live_requests = host.live_requests
         self.live_volumes = LiveVolumeControl(
             store, clock, self.live_places, host.live_requests, self.volume_users

@@ -37,6 +37,8 @@ STARTS_PER_CORE = 8
 """Enough to keep every core busy. The launcher bounds the heavy part; imports come on top."""
 FIRST_REPORT_TIMEOUT_S = 1.0
 """For hosts to say what they run before a new leader begins; a late one takes work later."""
+NEW_HOST_TIMEOUT_S = 15.0
+"""How long a lasting decision waits for the first report of a host that has just connected."""
 _CLOSED = {"cordoned": "cordoned", "draining": "being drained", "leaving": "leaving the cluster"}
 
 
@@ -102,6 +104,15 @@ class HostMonitor:
             self.refresh_here()
         elif (peers := self._cluster.peers) is not None:
             await self._ask(peers, host_id, EVERY_S)
+
+    async def hear_from_new_hosts(self) -> None:
+        """Wait for the reports of the lab's connected hosts that this leader has not heard from."""
+        if (peers := self._cluster.peers) is None:
+            return
+        async with asyncio.TaskGroup() as asking:
+            for host_id in peers.connected:
+                if host_id not in self._counted and not is_guest(host_id):
+                    asking.create_task(self._ask(peers, host_id, NEW_HOST_TIMEOUT_S))
 
     def refused(self, host_id: HostId) -> None:
         """A host refused a container, as it stops; it gets the next one after its next report."""

@@ -42,8 +42,6 @@ def _leaves_nothing():
 @pytest.fixture(scope="module")
 def lab():
     with SmallLab(2, disks={2: 320}) as made:
-        # A new member takes live volumes only once the scheduler knows it. A job waits for that.
-        made.job(2, "true", "--wait")
         yield made
 
 

@@ -10,6 +10,7 @@ from hostd.ids import is_guest
 from hostd.model.live_volumes import NFS, LiveSettings
 from hostd.scheduler.ledger import Host
 from hostd.scheduler.loop import Allocator
+from hostd.scheduler.monitor import HostMonitor
 from hostd.scheduler.request import LiveTie
 from hostd.scheduler.resources import NOTHING
 from hostd.store import Store
@@ -25,6 +26,7 @@ class LivePlaces:
 
     store: Store
     allocator: Allocator
+    monitor: HostMonitor
 
     def hosts(self) -> list[Host]:
         """Return the lab's own hosts that have reported to this leader."""
@@ -44,6 +46,8 @@ class LivePlaces:
         Raises:
             Error: that host is unknown or away, or no host has the room.
         """
+        # A host that has just joined or restarted would count as away, and as unable to mount.
+        await self.monitor.hear_from_new_hosts()
         leaving = {each.id for each in await self.store.hosts.all() if each.state == "leaving"}
         hosts = [e for e in self.hosts() if e.is_reachable and e.id not in (*avoided, *leaving)]
         if wanted.host:
@@ -54,7 +58,11 @@ class LivePlaces:
                     hint="name a host of the lab",
                 )
             if not (hosts := [each for each in hosts if each.id == named.id]):
-                raise ConflictError(f"host {named.name} is away or leaving", hint="name another")
+                state = "leaving the cluster" if named.id in leaving else "away"
+                raise ConflictError(
+                    f"host {named.name} is {state}",
+                    hint="name another host; hostctl host list shows their states",
+                )
         if not hosts:
             raise NoCapacityError("no other host is there", hint="hostctl host list shows them")
 

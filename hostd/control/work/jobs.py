@@ -120,7 +120,7 @@ class Jobs:
         if wanted.has_shared_directory:
             shared.check(command)
         self.check_possible(request)
-        place = shared.place_for(request) if wanted.has_shared_directory else None
+        place = await shared.place_for(request) if wanted.has_shared_directory else None
         notes += await self._queue_notes(request, wanted) + pipeline_notes(command, wanted)
         notes += await input_notes(store, command)
         if not is_dry:

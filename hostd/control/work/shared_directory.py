@@ -65,8 +65,9 @@ class SharedDirectories:
                 option="shared-dir",
             )
 
-    def place_for(self, request: AllocationRequest) -> Place:
+    async def place_for(self, request: AllocationRequest) -> Place:
         """Choose the host of a job's directory. Raises NoCapacityError."""
+        await self.places.monitor.hear_from_new_hosts()
         hosts = sorted(
             self.places.hosts(), key=lambda e: self._suitability(e, request), reverse=True
         )
