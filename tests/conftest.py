@@ -31,6 +31,9 @@ pytest_plugins = ["tests.support.resume.plugin"]
 
 # A shell that starts the suite in the background makes it ignore Ctrl-C, and programs inherit that.
 signal.signal(signal.SIGINT, signal.default_int_handler)
+# nohup does the same with SIGHUP. This handler ignores it too, but programs do not inherit a handler.
+if signal.getsignal(signal.SIGHUP) == signal.SIG_IGN:
+    signal.signal(signal.SIGHUP, lambda *_: None)
 
 # Whoever runs the tests may be logged in to a real cluster.
 os.environ["HOSTD_CONFIG"] = os.devnull

@@ -106,7 +106,7 @@ class Workspace:
             yield SimpleNamespace(type=lambda keys: os.write(master, keys), expect=expect)
         finally:
             client.send_signal(signal.SIGHUP)  # The terminal is closed.
-            client.wait()
+            client.wait(60)
             os.close(master)
             os.close(slave)
 
