@@ -20,6 +20,8 @@ from tests.kept import kept
 
 REBOOT = 75
 TIMEOUT_S = 7_200
+KERNEL_OPTIONS = "root=/dev/vda rw console=ttyS0 net.ifnames=0 mitigations=off norandmaps quiet"
+"""With random addresses, qemu would translate the code of each program anew at every start."""
 PACKAGES = (
     *("linux-image-amd64", "systemd-sysv", "dbus", "udev", "python3", "sudo", "curl"),
     "nfs-kernel-server",
@@ -89,7 +91,7 @@ def booted(
         "-cpu", "host" if is_kvm else "Nehalem", "-nodefaults", "-display", "none",
         "-serial", f"file:{directory}/console.log", "-device", "virtio-rng-pci",
         "-kernel", stock / "vmlinuz", "-initrd", stock / "initrd.img",
-        "-append", "root=/dev/vda rw console=ttyS0 net.ifnames=0 mitigations=off quiet",
+        "-append", KERNEL_OPTIONS,
         "-drive", f"file={disk},if=virtio,cache=unsafe",
         "-nic", f"user,model=virtio-net-pci,restrict=on{network}",
         "-virtfs", f"local,path={share},mount_tag=share,security_model=none", *options,
