@@ -39,7 +39,8 @@ as() {
     HOSTD_URL=http://127.0.0.1:7900 HOSTD_TOKEN=$token "$@"
 }
 
-on_nfs() { as "$1" hostctl -q submit --no-files --wait --host-dir /nfs -- sh -c "$2" 2>&1; }
+# Prints only what the job has printed. A slow guest also causes notices of hostd, on standard error.
+on_nfs() { as "$1" hostctl -q submit --no-files --wait --host-dir /nfs -- sh -c "exec 2>&1; $2"; }
 
 use_nfs() {
     said=$(on_nfs ada 'id -un; echo mine >/nfs/ada/result; touch /nfs/shared/ada; cat /nfs/bob/notes; true')
