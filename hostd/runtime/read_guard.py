@@ -54,7 +54,13 @@ class _Reader:
     blocked_since_s: dict[tuple[int, bytes], float] = field(default_factory=dict)
     """By a thread's id and its count of context switches, which stands still while it sleeps."""
     has_blob: dict[Digest, bool] = field(default_factory=dict)
-    is_notified: bool = False
+    notified_causes: set[type[Error]] = field(default_factory=set)
+
+    def notify_once(self, cause: Error, text: str) -> None:
+        """Write a line to the container's log, unless it has one about this kind of error."""
+        if type(cause) not in self.notified_causes:
+            self.notified_causes.add(type(cause))
+            self.container.note(text)
 
     @property
     def runs_again(self) -> bool:
@@ -145,13 +151,12 @@ class ReadGuard:
         if waited_s < BLOCKED_S:
             return
         for reader in readers:
-            if not reader.is_notified:
-                reader.is_notified = True
-                then = "the work is queued again" if reader.runs_again else "the read fails"
-                reader.container.note(
-                    f"a read waits for its data: {not_answering(away)};"
-                    f" after {spell_limit(self._limit_s())} {then}"
-                )
+            then = "the work is queued again" if reader.runs_again else "the read fails"
+            reader.notify_once(
+                read.error,
+                f"a read waits for its data: {not_answering(away)};"
+                f" after {spell_limit(self._limit_s())} {then}",
+            )
         # A container that waits behind another one's request cannot die before that is answered.
         is_urgent = any(each.outlives_kill for each in readers)
         if waited_s < self._limit_s() and not is_urgent:
@@ -171,12 +176,11 @@ class ReadGuard:
         has_job = any(each.allocation.held.kind == "job" for each in requesters)
         outcome = f"waits for up to {spell_limit(self._limit_s())}" if has_job else "fails"
         for reader in requesters:
-            if not reader.is_notified:
-                reader.is_notified = True
-                reader.container.note(
-                    f"a read {outcome}, because its file must be fetched and the host's disk is"
-                    " full; hostctl disk shows what takes the space"
-                )
+            reader.notify_once(
+                read.error,
+                f"a read {outcome}, because its file must be fetched and the host's disk is"
+                " full; hostctl disk shows what takes the space",
+            )
         is_urgent = any(each.outlives_kill for each in readers)
         read.is_given_up = not has_job or is_urgent or waited_s >= self._limit_s()
 
