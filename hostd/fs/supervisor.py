@@ -43,7 +43,7 @@ import hostd
 from hostd import libc
 from hostd.backoff import backoff_s
 from hostd.errors import BlobMissingError, ContainerStartError, Error
-from hostd.fs import control, draining, leftover
+from hostd.fs import control, draining, leftover, progress
 from hostd.fs.changing import notes
 from hostd.fs.fusemount import FuseMount
 from hostd.fs.leftover import Leftover
@@ -56,9 +56,12 @@ log = get_logger(__name__)
 READY_TIMEOUT_S = 60.0
 """From spawn to Ready: 0.2 s, nearly all of it imports; much longer on a loaded host."""
 
+READY_MAX_S = 600.0
+"""One that keeps working on its start gets this long instead."""
+
 PING_INTERVAL_S = 2.0
 PONG_TIMEOUT_S = 10.0
-"""A hostd-fs that does not answer for this long hangs."""
+"""A hostd-fs that does not answer for this long hangs, unless its host starves it."""
 
 STALL_MAX_S = 120.0
 """One that hangs for so long is killed, even if the reads that it has begun fail by that."""
@@ -156,6 +159,14 @@ class _Server:
     """asyncio made this task, and ``_bury`` waits for it."""
     replies: dict[int, asyncio.Future[str]] = field(default_factory=dict)
     served: set[ImageId] = field(default_factory=set)
+
+    def timeout(
+        self, timeout_s: float, *, at_most_s: float
+    ) -> contextlib.AbstractAsyncContextManager[None]:
+        """Limit a wait for its answer. The limit is extended while its host starves it."""
+        return progress.timeout(
+            self.pid, timeout_s, unless=progress.is_starved, at_most_s=at_most_s
+        )
 
     def reap(self) -> None:
         """Collect it after its death, if it is a child of this process."""
@@ -297,11 +308,14 @@ class Supervisor:
         command = self._command(self._mount.descriptor)
         server = self._supervise(child.pid, libc.pidfd_open(child.pid), command, child)
         try:
-            async with asyncio.timeout(READY_TIMEOUT_S):
+            async with progress.timeout(
+                server.pid, READY_TIMEOUT_S, unless=progress.is_working, at_most_s=READY_MAX_S
+            ):
                 await self._prepare(server)
         except builtins.TimeoutError:
+            waited_s = asyncio.get_running_loop().time() - server.started_s
             await self._bury(server, keep_mount=keep_mount)
-            text = f"hostd-fs was not ready within {READY_TIMEOUT_S} s"
+            text = f"hostd-fs was not ready within {waited_s:.0f} s"
             raise ContainerStartError(text, hint="the daemon's log has its output") from None
         except Error:
             await self._bury(server, keep_mount=keep_mount)
@@ -409,7 +423,7 @@ class Supervisor:
         until_s = loop.time() + STALL_MAX_S
         while not (answer.is_set() or server.ended.is_set()):
             try:
-                async with asyncio.timeout(timeout_s):
+                async with server.timeout(timeout_s, at_most_s=until_s - loop.time()):
                     await answer.wait()
             except builtins.TimeoutError:
                 if await self._drain(server) or (loop.time() > until_s and not answer.is_set()):
@@ -592,7 +606,7 @@ class Supervisor:
         reply = server.replies[token] = asyncio.get_running_loop().create_future()
         try:
             self._send(server, message(token))
-            async with asyncio.timeout(REPLY_TIMEOUT_S):
+            async with server.timeout(REPLY_TIMEOUT_S, at_most_s=STALL_MAX_S):
                 problem = await reply
         except builtins.TimeoutError:
             problem = f"it did not answer within {REPLY_TIMEOUT_S} s"
