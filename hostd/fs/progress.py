@@ -80,6 +80,7 @@ async def timeout(
     """Work like ``asyncio.timeout``, but wait longer while ``unless`` holds for a process."""
     loop = asyncio.get_running_loop()
     until_s = loop.time() + at_most_s
+    timer: asyncio.TimerHandle
 
     def check(before: Activity | None) -> None:
         nonlocal timer
