@@ -77,22 +77,29 @@ def is_starved(before: Activity, after: Activity) -> bool:
 async def timeout(
     pid: int, timeout_s: float, *, unless: Callable[[Activity, Activity], bool], at_most_s: float
 ) -> AsyncIterator[None]:
-    """Work like ``asyncio.timeout``, but wait longer while ``unless`` holds for a process."""
+    """Work like ``asyncio.timeout``, but wait longer while ``unless`` holds for a process.
+
+    If the counters of the process cannot be read, the wait lasts ``timeout_s``.
+    """
     loop = asyncio.get_running_loop()
     until_s = loop.time() + at_most_s
     timer: asyncio.TimerHandle
 
+    def begin_to_watch() -> None:
+        """Read the counters at half time, so that a prompt answer costs no read at all."""
+        nonlocal timer
+        timer = loop.call_later(timeout_s / 2, check, activity_of(pid))
+
     def check(before: Activity | None) -> None:
         nonlocal timer
         after = activity_of(pid)
-        # The first check only reads the counters, so that a prompt answer costs no read at all.
-        if after and (before is None or (unless(before, after) and loop.time() < until_s)):
+        if before and after and unless(before, after) and loop.time() < until_s:
             timer = loop.call_later(timeout_s / 2, check, after)
         else:
             deadline.reschedule(loop.time())
 
     async with asyncio.timeout(None) as deadline:
-        timer = loop.call_later(timeout_s / 2, check, None)
+        timer = loop.call_later(timeout_s / 2, begin_to_watch)
         try:
             yield
         finally:

@@ -1,5 +1,6 @@
 """The supervisor waits for a hostd-fs that makes progress, and gives up on one that makes none."""
 
+import asyncio
 import contextlib
 import os
 import signal
@@ -87,13 +88,22 @@ async def test_a_start_that_does_not_end_fails(host, run_at_start, monkeypatch, 
     assert host.mounts() == []
 
 
+async def test_counters_that_cannot_be_read_do_not_shorten_the_wait(monkeypatch):
+    monkeypatch.setattr(progress, "activity_of", lambda _: None)
+    events = []
+    asyncio.get_running_loop().call_later(0.15, events.append, "three quarters have passed")
+    with pytest.raises(TimeoutError):
+        async with progress.timeout(1, 0.2, unless=progress.is_working, at_most_s=600):
+            await asyncio.Event().wait()
+    assert events == ["three quarters have passed"]
+
+
 @pytest.mark.parametrize(
     ("processor_s", "switches", "is_contending", "expected"),
     [(0.1, 9, True, True), (4.9, 9, True, False), (0.0, 0, True, False), (0.1, 9, False, False)],
     ids=["starved", "in an endless loop", "on a hung disk", "asleep between its timers"],
 )
 def test_which_process_counts_as_starved(processor_s, switches, is_contending, expected):
-
     before = progress.Activity(at_s=0, processor_s=0, switches=0, is_contending=False)
     after = progress.Activity(
         at_s=5, processor_s=processor_s, switches=switches, is_contending=is_contending
