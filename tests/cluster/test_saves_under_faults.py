@@ -175,12 +175,25 @@ def power_cut(trial):
         pass
 
 
+def lose_store(lab, number):
+    """Let a host lose every blob and manifest, also those below its writable layers."""
+    lab.wait_for_copies()
+    lab.host(number).kill9()
+    lab.wipe_store(lab.host(number))
+    lab.host(number).start()
+
+
+def lost_store(trial):
+    lose_store(trial.lab, 2)
+    trial.end()
+
+
 FAULTS = [power_cut, killed_daemon, absent_leader, full_disk]
 
 
-@pytest.fixture(scope="module", params=FAULTS)
+@pytest.fixture(scope="module", params=[*FAULTS, pytest.param(lost_store, marks=pytest.mark.long)])
 def trial(lab, request):
-    made = Trial(lab, FAULTS.index(request.param) + 1)
+    made = Trial(lab, request.param_index + 1)
     made.fault = request.param
     with contextlib.ExitStack() as stack:
         stack.callback(lab.try_ctl, "-y", "workspace", "delete", made.workspace)
@@ -214,3 +227,31 @@ def test_a_live_volume_without_room_for_a_second_copy_is_saved_and_moves(lab):
     written = lab.job(2, f"cd /v; {writes}; md5sum *", *mount)
     lab.ctl("-y", "volume", "move", "runs", lab.id(1))
     assert lab.job(1, "cd /v; md5sum *", *mount) == written
+
+
+def test_commits_go_on_when_no_host_has_the_mounted_version_any_more(lab):
+    volume = lab.api("POST", "/objects", {"kind": "volume", "name": "old", "create": "new"})
+    lab.ctl("volume", "put", "old", first := lab.data_set("first", [100] * 3), "/first")
+    # A volume retains the version that a job reads, but not that of a sandbox.
+    mounts = [{"kind": "volume", "path": "/old", "volume_id": volume["id"]}]
+    wanted = {"image_id": lab.api("GET", "/images/box")["id"], "mounts": mounts, "timeout_s": 900}
+    box = lab.api("POST", "/sandboxes", wanted | {"cpu": 0.1, "isolation": "runc"})["id"]
+    lab.ctl("exec", box, "--", "true")
+    lab.ctl("volume", "put", "old", lab.data_set("second", [100]), "/second")
+    lab.ctl("-y", "volume", "prune", "old")
+
+    lose_store(lab, 1 if lab.api("GET", f"/sandboxes/{box}")["host_id"] == lab.id(1) else 2)
+    wait_for("the adoption", lambda: not lab.try_ctl("exec", box, "--", "true").returncode)
+    changes = "cd /old/first; echo changed >shard-0000; rm shard-0001; echo new >late"
+    lab.ctl("exec", box, "--", "sh", "-ec", changes)
+
+    wait_for("the commit", lambda: "late" in lab.ctl("volume", "ls", "old", "first"))
+    lab.ctl("volume", "get", "old", "first", after := lab.work / "after")
+    expected = {each.name: each.read_bytes() for each in first.iterdir()}
+    expected |= {"shard-0000": b"changed\n", "late": b"new\n"}
+    assert {each.name: each.read_bytes() for each in after.rglob("*") if each.is_file()} == expected
+    assert "first/shard-0000" in lab.ctl("volume", "conflicts", "old")
+    assert "shard-0000" in lab.ctl("volume", "ls", "old", "second")
+    assert "has been lost from this host's disk" in lab.ctl("logs", box)
+    lab.ctl("sandbox", "stop", box)
+    lab.wait_for_copies()

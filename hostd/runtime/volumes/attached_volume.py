@@ -26,6 +26,7 @@ from typing import TYPE_CHECKING, Final, TypeVar
 
 from hostd.clock import Clock, scaled
 from hostd.errors import (
+    BlobError,
     ConflictError,
     ContainerStartError,
     Error,
@@ -49,7 +50,7 @@ from hostd.runtime.spec import BindMount
 from hostd.runtime.volumes.committed import Committed
 from hostd.runtime.volumes.live_mount import LiveMount, change_inside
 from hostd.runtime.volumes.notices import VolumeNotices, VolumeUser
-from hostd.runtime.volumes.volume_overlay import VolumeOverlay
+from hostd.runtime.volumes.volume_overlay import Reading, VolumeOverlay
 from hostd.runtime.volumes.volumes import VolumeWriter
 
 if TYPE_CHECKING:
@@ -274,7 +275,7 @@ class AttachedVolume:
         writer, started = self._parts.writer, time.monotonic()
         try:
             for overlay in self._overlays if await writer.has_quota(self.mount.volume_id) else ():
-                reading = await asyncio.to_thread(overlay.read, is_dry=True)
+                reading = await self._read(overlay, is_dry=True)
                 if reading is not None and reading.own is not None:
                     self._uncommitted = [reading.own]
                     await self._look_up_volume()
@@ -296,8 +297,8 @@ class AttachedVolume:
     async def _commit_overlay(self, overlay: VolumeOverlay, *, is_draft: bool) -> int:
         writer, started = self._parts.writer, time.monotonic()
         try:
-            reading = await asyncio.to_thread(
-                overlay.read, is_background=is_draft, allows_partial=is_draft or self._is_closing
+            reading = await self._read(
+                overlay, is_background=is_draft, allows_partial=is_draft or self._is_closing
             )
         except (Error, OSError):
             with suppress(Error):  # Without a leader, the notice gives the volume's id.
@@ -338,6 +339,23 @@ class AttachedVolume:
         self._parts.pending.note_saved(overlay.root.name)
         self._notices.committed(overlay.reader.changing, is_draft=is_draft)
         return version
+
+    async def _read(self, overlay: VolumeOverlay, **options: bool) -> Reading | None:
+        """Call ``overlay.read``, also if this host has lost the version below the overlay.
+
+        The repair of copies brings back only the versions that the volume still lists.
+        """
+        try:
+            return await asyncio.to_thread(overlay.read, **options)
+        except (NotFoundError, BlobError):
+            base = await self._parts.writer.fetch_base(overlay.image)
+            if base != overlay.image:
+                if self.follows and not self._is_closing:
+                    raise  # Others' changes can be delivered only into a known tree.
+                overlay.image = base
+                await self._look_up_volume()
+                self._notices.base_lost()
+        return await asyncio.to_thread(overlay.read, **options)
 
     async def _look_up_volume(self) -> None:
         """Let notices know the volume's present name, and whether it is private."""

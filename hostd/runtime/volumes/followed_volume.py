@@ -147,7 +147,7 @@ class FollowedVolume(AttachedVolume):
 
     async def _check_committed(self) -> None:
         for overlay in () if self.mount.read_only else self._overlays:
-            reading = await asyncio.to_thread(overlay.read)
+            reading = await self._read(overlay)
             if overlay.reader.changing or (reading is not None and reading.own is not None):
                 raise ConflictError("it has changes that are not committed")
 

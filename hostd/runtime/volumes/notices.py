@@ -84,6 +84,14 @@ class VolumeNotices:
         retry = "" if state.is_lasting else "; hostd keeps trying"
         self._say(f"the last changes are not saved yet: {state.problem}{retry}")
 
+    def base_lost(self) -> None:
+        """Tell what it costs that commits cannot compare with the mounted version."""
+        self.tell(
+            "the version that is mounted here has been lost from this host's disk; new and changed"
+            " files are still committed, but files of that version that are deleted or moved here"
+            " stay in the volume, and changed ones count as conflicts"
+        )
+
     def not_followed(self, obstacles: Mapping[bytes, str]) -> None:
         """Tell which files keep an earlier content than the volume has."""
         for why in set(obstacles.values()):

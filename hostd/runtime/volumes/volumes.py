@@ -11,7 +11,7 @@ from msgspec import UNSET
 from msgspec.structs import replace
 
 from hostd.clock import Clock
-from hostd.errors import ConflictError
+from hostd.errors import BlobMissingError, ConflictError, NotFoundError
 from hostd.fs import Node, Tree
 from hostd.fs.garbage import Secure
 from hostd.fs.patching import (
@@ -24,9 +24,11 @@ from hostd.fs.patching import (
     view_of,
 )
 from hostd.fs.saving.merging import Loss, Merge, files_in
+from hostd.fs.sources import may_return
 from hostd.fs.volume_space import Space, measure
 from hostd.fs.volumes import empty_volume
 from hostd.ids import ImageId
+from hostd.log import get_logger
 from hostd.model import ImageConfig
 from hostd.model.conflicts import VolumeAuthor
 from hostd.model.saves import SaveState
@@ -40,6 +42,8 @@ from hostd.store.volumes import Limit
 
 if TYPE_CHECKING:
     from hostd.fs import FileSystem, ImageStore
+
+log = get_logger(__name__)
 
 UNKNOWN_AUTHOR = VolumeAuthor()
 TRIES = 50
@@ -89,7 +93,28 @@ class VolumeWriter:
             return row.version, row.image_id
         if not await self.exists(volume_id):
             raise missing("volume", volume_id)
-        return 0, await asyncio.to_thread(self._images.save, empty_volume(), ImageConfig())
+        return 0, await self._empty_image()
+
+    async def _empty_image(self) -> ImageId:
+        return await asyncio.to_thread(self._images.save, empty_volume(), ImageConfig())
+
+    async def fetch_base(self, image: ImageId) -> ImageId:
+        """Fetch the version below a writable layer, and return what its commits compare with.
+
+        That is the empty version if no host has this one any more. Such a commit loses nothing:
+        it deletes no file of the lost version, and keeps what it replaces among the conflicts.
+
+        Raises:
+            HolderAwayError, BlobError: a host that may have the version cannot deliver it now.
+        """
+        try:
+            await self._have(image)
+        except (NotFoundError, BlobMissingError) as error:
+            if may_return(error):
+                raise
+            log.warning("the version below a container's changes is lost", image=image)
+            return await self._empty_image()
+        return image
 
     async def exists(self, volume_id: str) -> bool:
         """Whether there is such a volume."""

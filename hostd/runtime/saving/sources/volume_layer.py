@@ -58,6 +58,7 @@ class VolumeLayer(LayerSource):
         if not await self._writer.exists(subject.id):
             return
         overlay = self.overlay = self.overlay or await self._open()
+        overlay.image = await self._writer.fetch_base(overlay.image)
         reading = await asyncio.to_thread(overlay.read, allows_partial=True)
         if reading is not None and reading.own is not None:
             if self.is_recovered and not self.root.is_durable:
@@ -73,7 +74,6 @@ class VolumeLayer(LayerSource):
 
     async def _open(self) -> VolumeOverlay:
         (image,) = self._origin.images
-        await self._fs.have_index(image)
         committed = await asyncio.to_thread(Committed.read, self.root.upper)
         root = replace(self.root, owner=self._origin.account)
         overlay = VolumeOverlay(self._image_store, root, image, committed)
