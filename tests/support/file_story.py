@@ -79,8 +79,10 @@ class Story:
         self.submit(tasks=2)
         return self
 
-    def __exit__(self, *_):
+    def __exit__(self, _kind, error, _traceback):
         print("\n".join(self.log))
+        if isinstance(error, KeyboardInterrupt):
+            return  # A host may be down, and its error would hide Ctrl-C. The lab ends all work.
         for task in self.tasks:
             self.host.hostctl("job", "cancel", task)
         for workspace in self.workspaces:
