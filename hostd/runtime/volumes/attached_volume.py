@@ -45,7 +45,7 @@ from hostd.runtime.finishing import finish_in_thread
 from hostd.runtime.oci import rootfs as roots
 from hostd.runtime.saving.pending import NO_LEADER, PendingSaves
 from hostd.runtime.saving.source import record_layer
-from hostd.runtime.saving.sources.volume_layer import VolumeLayer, VolumeOrigin
+from hostd.runtime.saving.sources.volume_layer import VolumeLayer, VolumeOrigin, version_below
 from hostd.runtime.spec import BindMount
 from hostd.runtime.volumes.committed import Committed
 from hostd.runtime.volumes.live_mount import LiveMount, change_inside
@@ -150,7 +150,8 @@ class AttachedVolume:
             if (root := self._parts.fs.adopt_rootfs(f"{prefix}{serial}")) is not None:
                 self._owner = root.owner
                 committed = await asyncio.to_thread(Committed.read, root.upper)
-                self._overlays.append(await self._overlay(root, root.images[0], committed))
+                image = await asyncio.to_thread(version_below, root)
+                self._overlays.append(await self._overlay(root, image, committed))
                 with suppress(Error, OSError):  # An earlier release has written no record.
                     await self._record(self._overlays[-1])
         self._may_repeat = True

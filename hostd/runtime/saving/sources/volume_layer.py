@@ -10,10 +10,14 @@ import asyncio
 from dataclasses import replace
 from typing import Final
 
+import msgspec
+
 from hostd.errors import InvalidError, NotFoundError, QuotaExceededError
 from hostd.fs import FileSystem, ImageStore, RootFS
 from hostd.fs.ownership import Owner
+from hostd.fs.saving.layer_record import LayerRecord
 from hostd.fs.saving.merging import Merge
+from hostd.ids import ImageId
 from hostd.model.conflicts import VolumeAuthor
 from hostd.runtime.saving.source import LayerOrigin, LayerSource
 from hostd.runtime.volumes.committed import Committed
@@ -32,6 +36,19 @@ class VolumeOrigin(LayerOrigin, frozen=True, kw_only=True):
     """The account to which the container's files appeared to belong."""
     trusts_times: bool = True
     """See ``Merge``."""
+
+
+def version_below(root: RootFS) -> ImageId:
+    """Return the version of the volume that an earlier daemon has mounted. This blocks.
+
+    The root itself may name a plain copy of that version, which no other host has. The copy has
+    the same files, so it serves for a layer without a readable record, such as a read-only one.
+    """
+    try:
+        origin = msgspec.msgpack.decode(LayerRecord(root.upper).read(), type=VolumeOrigin)
+    except (OSError, msgspec.DecodeError):
+        return root.images[0]
+    return origin.images[0]
 
 
 class VolumeLayer(LayerSource):
