@@ -7,6 +7,7 @@ from the first host.
 
 import contextlib
 import json
+import sqlite3
 import subprocess
 
 import pytest
@@ -229,27 +230,64 @@ def test_a_live_volume_without_room_for_a_second_copy_is_saved_and_moves(lab):
     assert lab.job(1, "cd /v; md5sum *", *mount) == written
 
 
-def test_commits_go_on_when_no_host_has_the_mounted_version_any_more(lab):
-    volume = lab.api("POST", "/objects", {"kind": "volume", "name": "old", "create": "new"})
-    lab.ctl("volume", "put", "old", first := lab.data_set("first", [100] * 3), "/first")
-    # A volume retains the version that a job reads, but not that of a sandbox.
-    mounts = [{"kind": "volume", "path": "/old", "volume_id": volume["id"]}]
+def sandbox_with(lab, volume):
+    """A volume retains the version that a job reads, but not that of a sandbox."""
+    mounts = [{"kind": "volume", "path": "/v", "volume_id": volume["id"]}]
     wanted = {"image_id": lab.api("GET", "/images/box")["id"], "mounts": mounts, "timeout_s": 900}
     box = lab.api("POST", "/sandboxes", wanted | {"cpu": 0.1, "isolation": "runc"})["id"]
     lab.ctl("exec", box, "--", "true")
-    lab.ctl("volume", "put", "old", lab.data_set("second", [100]), "/second")
-    lab.ctl("-y", "volume", "prune", "old")
+    return box
 
+
+def change_after_a_lost_store(lab, box, volume):
+    """Change, delete and add a file in /first, and return what the volume then has there."""
     lose_store(lab, 1 if lab.api("GET", f"/sandboxes/{box}")["host_id"] == lab.id(1) else 2)
     wait_for("the adoption", lambda: not lab.try_ctl("exec", box, "--", "true").returncode)
-    changes = "cd /old/first; echo changed >shard-0000; rm shard-0001; echo new >late"
+    changes = "cd /v/first; echo changed >shard-0000; rm shard-0001; echo new >late"
     lab.ctl("exec", box, "--", "sh", "-ec", changes)
+    wait_for("the commit", lambda: "late" in lab.ctl("volume", "ls", volume, "first"))
+    target = lab.work / f"{volume} afterwards"
+    lab.ctl("volume", "get", volume, "first", target)
+    return files_in(target)
 
-    wait_for("the commit", lambda: "late" in lab.ctl("volume", "ls", "old", "first"))
-    lab.ctl("volume", "get", "old", "first", after := lab.work / "after")
-    expected = {each.name: each.read_bytes() for each in first.iterdir()}
-    expected |= {"shard-0000": b"changed\n", "late": b"new\n"}
-    assert {each.name: each.read_bytes() for each in after.rglob("*") if each.is_file()} == expected
+
+def files_in(directory):
+    return {each.name: each.read_bytes() for each in directory.rglob("*") if each.is_file()}
+
+
+def test_a_commit_fetches_the_mounted_version_from_another_host(lab):
+    volume = lab.api("POST", "/objects", {"kind": "volume", "name": "kept", "create": "new"})
+    first = lab.data_set("kept", [100] * 3)
+    lab.ctl("volume", "put", "kept", first, "/first")
+    # This version is a patch, so the host mounts a plain copy of its own.
+    lab.ctl("volume", "put", "kept", lab.data_set("patch", [100]), "/second")
+    box = sandbox_with(lab, volume)
+
+    after = change_after_a_lost_store(lab, box, "kept")
+
+    untouched = files_in(first)["shard-0002"]
+    assert after == {"shard-0000": b"changed\n", "shard-0002": untouched, "late": b"new\n"}
+    assert lab.api("GET", f"/volumes/{volume['id']}/conflicts")["items"] == []
+    lab.ctl("sandbox", "stop", box)
+    lab.wait_for_copies()
+
+
+def test_commits_go_on_when_no_host_has_the_mounted_version_any_more(lab):
+    volume = lab.api("POST", "/objects", {"kind": "volume", "name": "old", "create": "new"})
+    first = lab.data_set("first", [100] * 3)
+    lab.ctl("volume", "put", "old", first, "/first")
+    box = sandbox_with(lab, volume)
+    with contextlib.closing(sqlite3.connect(lab.host(1).data_dir / "state.db")) as state:
+        query = "SELECT image_id FROM volume_versions WHERE volume_id = ?"
+        (mounted,) = state.execute(query, [volume["id"]]).fetchone()
+    lab.ctl("volume", "put", "old", lab.data_set("second", [100]), "/second")
+    lab.ctl("-y", "volume", "prune", "old")
+    for host in lab.hosts:  # The garbage collection does this after its grace period.
+        (host.data_dir / "images" / f"{mounted}.json").unlink(missing_ok=True)
+
+    after = change_after_a_lost_store(lab, box, "old")
+
+    assert after == files_in(first) | {"shard-0000": b"changed\n", "late": b"new\n"}
     assert "first/shard-0000" in lab.ctl("volume", "conflicts", "old")
     assert "shard-0000" in lab.ctl("volume", "ls", "old", "second")
     assert "has been lost from this host's disk" in lab.ctl("logs", box)
