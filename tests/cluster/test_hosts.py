@@ -165,6 +165,7 @@ server.accept()[0].send(b"!")
 """
 
 
+@pytest.mark.extended
 def test_sandboxes_run_on_several_hosts_and_outlive_a_leader(lab, use, tmp_path):
     """All is asked of one host, about a sandbox that is neither there nor on the leader."""
     import sharing
@@ -205,6 +206,7 @@ def test_sandboxes_run_on_several_hosts_and_outlive_a_leader(lab, use, tmp_path)
 
 
 @pytest.mark.parametrize("end", ENDS)
+@pytest.mark.extended
 def test_inputs_of_a_lost_host_run_elsewhere_without_a_retry(lab, use, end):
     import spread
 
@@ -234,6 +236,7 @@ def test_inputs_of_a_lost_host_run_elsewhere_without_a_retry(lab, use, end):
 
 
 @pytest.mark.parametrize("restarted", ["reader", pytest.param("holder", marks=pytest.mark.long)])
+@pytest.mark.extended
 def test_reader_of_absent_content_only_waits_while_a_daemon_restarts(lab, use, restarted):
     lab.wait_safe()
     use(lab.leader())
@@ -268,6 +271,7 @@ def test_reader_of_absent_content_only_waits_while_a_daemon_restarts(lab, use, r
         sandbox.terminate()
 
 
+@pytest.mark.extended
 def test_imported_image_and_snapshot_outlive_the_leader_that_took_them(lab, use, tmp_path):
     leader = lab.leader()
     other = next(host for host in lab.hosts if host is not leader)
@@ -290,6 +294,7 @@ def test_imported_image_and_snapshot_outlive_the_leader_that_took_them(lab, use,
         wait_for("the host is back", lambda: lab.is_whole(other))
 
 
+@pytest.mark.extended
 def test_map_goes_on_when_the_leader_is_killed(lab, use):
     import spread
 
@@ -342,6 +347,7 @@ def numbers_in(text):
 
 
 @pytest.mark.parametrize("end", ENDS)
+@pytest.mark.extended
 def test_work_on_a_chosen_host_and_its_followers_outlive_the_leader(lab, tmp_path, end):
     lab.wait_safe()
     leader = lab.leader()
@@ -387,6 +393,7 @@ def test_work_on_a_chosen_host_and_its_followers_outlive_the_leader(lab, tmp_pat
 
 
 @pytest.mark.parametrize("end", ENDS)
+@pytest.mark.extended
 def test_a_run_outlives_the_host_that_it_asked_and_ends_with_its_client(lab, tmp_path, end):
     lab.wait_safe()
     leader = lab.leader()
@@ -564,6 +571,7 @@ def host_id_of(host):
     return host.client().request("GET", "/api/v1/status")["host_id"]
 
 
+@pytest.mark.extended
 def test_a_leader_that_was_stopped_does_not_answer_with_the_past(lab):
     """It wakes up with a request, and does not know that another one has taken over."""
     lab.wait_safe()

@@ -2,7 +2,7 @@
 
 ``make test`` must take less than ten minutes on two slow cores, including its set-up in a fresh
 clone. So it has the quick unit tests, and one module for each main path through real containers,
-a browser and a cluster.
+a browser and a cluster. Single tests of those modules may have the mark ``extended``.
 """
 
 MAIN = (
@@ -25,6 +25,7 @@ EXCEPT = (
     "tests/unit/cloud/test_bucket_requests.py",
     "tests/unit/fs/test_hash_table.py",
     "tests/unit/fs/test_saved_directories.py",
+    "tests/unit/jobs/test_job_layers.py",
     "tests/unit/peer/test_bulk.py",
     "tests/unit/peer/test_copies.py",
     "tests/unit/peer/test_likely_holders.py",
