@@ -41,6 +41,12 @@ def _leaves_nothing():
     """Daemons restart within tests; the lab ends them all, and what they started."""
 
 
+@pytest.fixture(scope="module", autouse=True)
+def _all_hosts_vote(lab):
+    """Each suite begins with another test of this module, and most of them end a host."""
+    lab.wait_safe()
+
+
 @pytest.fixture
 def use(monkeypatch):
     """Point the SDK of this process at a host."""
