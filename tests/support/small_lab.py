@@ -142,8 +142,7 @@ class SmallLab(Lab):
                 with contextlib.suppress(psutil.Error):
                     each.kill()
             host.kill9()
-            sweep = ["sh", ROOT / "install.sh", "--quiet", "--sweep", host.run_dir]
-            subprocess.run([*host.prefix, *sweep], check=True, timeout=120)
+            _remove_leftovers(host)
             shutil.rmtree(host.run_dir, ignore_errors=True)
             host.run_dir.mkdir()
             if is_power_cut:
@@ -166,9 +165,19 @@ class SmallLab(Lab):
         """Let a host die with its disk, remove it, and let an empty one join in its place."""
         host, gone = self.host(number), self.id(number)
         host.kill9()
-        sweep = ["sh", ROOT / "install.sh", "--quiet", "--sweep", host.run_dir]
-        subprocess.run([*host.prefix, *sweep], check=True, timeout=120)
+        _remove_leftovers(host)
         shutil.rmtree(host.data_dir)
         wait_for("the removal", lambda: self.api("DELETE", f"/hosts/{gone}"))
         self.join(host)
         wait_for("all hosts are members", lambda: all(map(self.is_whole, self.hosts)))
+
+
+def _remove_leftovers(host):
+    """End the containers, mounts and helpers of a killed daemon, as its machine's end would."""
+    sweep = ["sh", ROOT / "install.sh", "--quiet", "--sweep", host.run_dir]
+    subprocess.run([*host.prefix, *sweep], check=True, timeout=120)
+    # An earlier daemon's shim is no child of the last daemon, but it writes to the same log.
+    for process in psutil.process_iter():
+        with contextlib.suppress(OSError, psutil.Error):
+            if os.readlink(f"/proc/{process.pid}/fd/2") == str(host.log_path):
+                process.kill()
