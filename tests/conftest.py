@@ -57,6 +57,7 @@ LONGEST = (
     "tests/integration/install/test_bundle.py",
     # These need no base image, so they fill the time in which it is made.
     *(f"tests/unit/{name}/" for name in ("api", "build", "cloud", "fs", "peer", "state")),
+    *(f"tests/unit/{name}/" for name in ("cli", "functions", "project", "runner", "store")),
     "tests/sim/",
     "tests/property/",
     "tests/integration/fs/",

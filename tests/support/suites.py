@@ -1,8 +1,8 @@
 """Says which tests ``make test`` runs. CI runs the others too, through ``make test-extended``.
 
 ``make test`` must take less than ten minutes on two slow cores, including its set-up in a fresh
-clone. So it has the quick unit tests, and one module for each main path through real containers,
-a browser and a cluster. Single tests of those modules may have the mark ``extended``.
+clone. So it has the quick unit tests, and one module each for functions, jobs and workspaces in
+real containers, for a browser and for a cluster. Single tests there may have the mark ``extended``.
 """
 
 MAIN = (
@@ -10,9 +10,7 @@ MAIN = (
     "tests/cluster/test_hosts.py",
     "tests/integration/ui/test_ui_actions.py",
     "tests/integration/e2e/test_calls_end_to_end.py",
-    "tests/integration/e2e/test_sandboxes_end_to_end.py",
     "tests/integration/e2e/test_submit_end_to_end.py",
-    "tests/integration/e2e/test_web_end_to_end.py",
     "tests/integration/e2e/test_workspaces_end_to_end.py",
 )
 """The beginnings of paths."""
@@ -31,6 +29,8 @@ EXCEPT = (
     "tests/unit/peer/test_likely_holders.py",
     "tests/unit/peer/test_two_hosts.py",
     "tests/unit/runner/test_runner_versions.py",
+    "tests/unit/runtime/test_output_through_kills.py",
+    "tests/unit/runtime/test_seccomp_search.py",
     "tests/unit/sdk/test_sdk_typing.py",
     "tests/unit/state/test_conflicts.py",
     "tests/unit/state/test_deferred_commits.py",
