@@ -5,6 +5,7 @@
 - With ``HOSTD_TEST_STRICT=1`` (``make test``, CI) a skip is a failure, unless its reason begins
   with ``not here:``: the test says that this machine cannot run it, and why.
 - A test may leave no mount below its own folder and no process behind.
+- A test may not change the permissions of the machine's system directories.
 - Modules run side by side, each whole in one worker, in any order. So a test takes nothing that the
   machine has once: ports come from ``free_port``, and names of links and namespaces hold the pid.
 """
@@ -51,6 +52,8 @@ ALLOWED_SKIP = "not here:"
 LEAK_WAIT_S = 20.0
 """Ending processes may need a moment; one that still lives after this was forgotten."""
 PR_GET_CHILD_SUBREAPER = 37
+SYSTEM_PATHS = ("/", "/etc", "/etc/passwd", "/usr", "/bin/sh", "/dev/null")
+"""Tests run as root and make links to these paths, so a chmod that follows one breaks the machine."""
 LONGEST = (
     "tests/cluster/test_hosts.py",
     "tests/integration/build/test_base_hosts.py",
@@ -175,6 +178,19 @@ def _leaves_nothing(request: pytest.FixtureRequest) -> Iterator[None]:
         if _is_subreaper():
             orphans.look()
         time.sleep(0.02)
+
+
+@pytest.fixture(autouse=True)
+def _keeps_system_permissions() -> Iterator[None]:
+    """Fail the tests during which the mode or owner of one of ``SYSTEM_PATHS`` changes."""
+    before = _system_permissions()
+    yield
+    assert _system_permissions() == before, "this test, or one beside it, has damaged the machine"
+
+
+def _system_permissions() -> dict[str, str]:
+    found = {path: Path(path).stat() for path in SYSTEM_PATHS}
+    return {path: f"{one.st_mode:o} {one.st_uid}:{one.st_gid}" for path, one in found.items()}
 
 
 def _is_subreaper() -> bool:

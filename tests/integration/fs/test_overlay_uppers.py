@@ -386,7 +386,9 @@ class Chaos:
         os.link(self.old(), self.new(), follow_symlinks=False)
 
     def symlink(self) -> None:
-        self.new().symlink_to(self.rng.choice(["a", "../b", "/etc"]))
+        # No chroot confines the other operations, so they follow an absolute link on this machine.
+        absolute = self.root.parent / "outside"
+        self.new().symlink_to(self.rng.choice(["a", "../b", absolute]))
 
     def rename(self) -> None:
         self.old().rename(self.new())
