@@ -13,7 +13,7 @@ import time
 import psutil
 
 from benchmarks.functions import app, noop
-from benchmarks.measure import daemon, report
+from benchmarks.measure import new_daemon, report
 
 
 def family(pid: int) -> dict[int, psutil.Process]:
@@ -54,7 +54,7 @@ def main() -> None:
     parser.add_argument("--seconds", type=float, default=30.0)
     parser.add_argument("--settle", type=float, default=5.0)
     options = parser.parse_args()
-    with daemon() as process:
+    with new_daemon() as process:
         assert process.process is not None
         pid = process.process.pid
         time.sleep(options.settle)

@@ -9,7 +9,6 @@ timed inside the first job that mounts a new volume. The page cache is warm on b
 from __future__ import annotations
 
 import argparse
-import asyncio
 import json
 import os
 import shutil
@@ -20,11 +19,11 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 
-from benchmarks.measure import ratio, report, timed, touch_memory
+from benchmarks.measure import new_daemon, ratio, report, timed, touch_memory
 from benchmarks.transfers import FILE_BYTES, make_files
 from hostd.fs.rootfs import TRASH
 from hostd.ids import new_id
-from tests.cluster.lab import give_base_image, wait_for
+from tests.cluster.lab import wait_for
 from tests.daemon_process import CACHE, DaemonProcess
 
 PYTHON = "/usr/bin/python3"
@@ -158,17 +157,14 @@ def main() -> None:
     if unknown := set(options.rows) - set(ROWS):
         parser.error(f"there is no row {min(unknown)}; choose among {', '.join(ROWS)}")
     found: dict[str, list[tuple[float, float]]] = {}
-    # The data directory is its own, so that the gigabytes which the jobs save go with it.
-    with tempfile.TemporaryDirectory(dir=CACHE) as data_dir:
-        asyncio.run(give_base_image(Path(data_dir)))
-        with DaemonProcess(Path(data_dir)) as daemon:
-            daemon.hostctl("submit", "--wait", "--no-files", "python", "-V").check_returncode()
-            for row in options.rows or ROWS:
-                for _ in range(options.rounds):
-                    with tempfile.TemporaryDirectory(dir=CACHE) as top:
-                        one = Round(daemon, Path(top), options.files, options.checkpoint_mib)
-                        for name, pair in ROWS[row](one).items():
-                            found.setdefault(name, []).append(pair)
+    with new_daemon() as daemon:
+        daemon.hostctl("submit", "--wait", "--no-files", "python", "-V").check_returncode()
+        for row in options.rows or ROWS:
+            for _ in range(options.rounds):
+                with tempfile.TemporaryDirectory(dir=CACHE) as top:
+                    one = Round(daemon, Path(top), options.files, options.checkpoint_mib)
+                    for name, pair in ROWS[row](one).items():
+                        found.setdefault(name, []).append(pair)
     figures = {}
     for name, pairs in found.items():
         ours, floor = (statistics.median(side) for side in zip(*pairs, strict=True))

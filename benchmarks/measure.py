@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import mmap
 import os
 import platform
 import statistics
 import sys
+import tempfile
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
@@ -20,6 +22,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
 from hostd.kernel import SWITCH_VARIABLE
 from hostd.log import configure
+from tests.cluster.lab import give_base_image
 from tests.daemon_process import CACHE, DaemonProcess, shared_data_dir
 
 configure("warning")  # Parts of hostd that run in this process would log among the figures.
@@ -65,9 +68,9 @@ def ratio(value: float, baseline: float) -> float:
 
 
 @contextmanager
-def daemon(**settings: Any) -> Iterator[DaemonProcess]:
-    """A daemon on the data directory that keeps images between runs; the SDK of this process uses it."""
-    with DaemonProcess(shared_data_dir(), **settings) as process:
+def daemon(data_dir: Path | None = None, /, **settings: Any) -> Iterator[DaemonProcess]:
+    """Run a daemon for this process's SDK, by default on the data that keeps images between runs."""
+    with DaemonProcess(data_dir or shared_data_dir(), **settings) as process:
         before = os.environ.get("HOSTD_SOCKET")
         os.environ["HOSTD_SOCKET"] = str(process.socket)
         try:
@@ -76,6 +79,19 @@ def daemon(**settings: Any) -> Iterator[DaemonProcess]:
             os.environ.pop("HOSTD_SOCKET")
             if before is not None:
                 os.environ["HOSTD_SOCKET"] = before
+
+
+@contextmanager
+def new_daemon(**settings: Any) -> Iterator[DaemonProcess]:
+    """Run a daemon that has only the base image, and delete its data afterwards.
+
+    Use it to store much data. In the shared directory, the daemons of all later benchmarks would
+    check those blobs in the background.
+    """
+    with tempfile.TemporaryDirectory(dir=CACHE) as data_dir:
+        asyncio.run(give_base_image(Path(data_dir)))
+        with daemon(Path(data_dir), **settings) as process:
+            yield process
 
 
 def report(name: str, figures: dict[str, Any]) -> None:

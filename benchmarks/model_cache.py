@@ -15,9 +15,9 @@ import tempfile
 from contextlib import ExitStack
 from pathlib import Path
 
-from benchmarks.measure import ratio, report, touch_memory
+from benchmarks.measure import new_daemon, ratio, report, touch_memory
 from hostd.ids import new_id
-from tests.daemon_process import CACHE, DaemonProcess, free_port, shared_data_dir
+from tests.daemon_process import CACHE, free_port
 from tests.fakes.model_hub import ModelHub
 from tests.model_loading import told
 from tests.unix_accounts import Person, person
@@ -64,7 +64,7 @@ def main() -> None:
             "cache.keep_free_bytes": 1,
             "runtime.host_directories": f"{plain}:ro:root",
         }
-        daemon = stack.enter_context(DaemonProcess(shared_data_dir(), **settings))
+        daemon = stack.enter_context(new_daemon(**settings))
         first, second = (stack.enter_context(person(daemon, new_id("us"))) for _ in range(2))
         first_s = load_s(first, size, "lab/model")[0]
         os.sync()

@@ -16,9 +16,9 @@ from functools import partial
 from pathlib import Path
 
 from benchmarks.distance import distant
-from benchmarks.measure import ratio, report, timed, touch_memory
+from benchmarks.measure import new_daemon, ratio, report, timed, touch_memory
 from hostd.ids import new_id
-from tests.daemon_process import CACHE, DaemonProcess, free_port, shared_data_dir
+from tests.daemon_process import CACHE, DaemonProcess, free_port
 
 FILE_BYTES, DIRECTORIES = 20_000, 200
 ROUND_TRIP_S = 0.03
@@ -89,7 +89,7 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=3)
     options = parser.parse_args()
     rounds = []
-    with DaemonProcess(shared_data_dir(), **{"api.listen": f"127.0.0.1:{free_port()}"}) as daemon:
+    with new_daemon(**{"api.listen": f"127.0.0.1:{free_port()}"}) as daemon:
         daemon.client().request("POST", "/api/v1/users", {"name": USER, "role": "user"})
         daemon.hostctl("submit", "--wait", "--no-files", "true").check_returncode()
         for _ in range(options.rounds):

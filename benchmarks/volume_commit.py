@@ -20,6 +20,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 import hostd
+from benchmarks.measure import new_daemon
 from hostd.fs import CAS, ImageStore, Node, directory, patching
 from hostd.fs.saving.reader import ChangeReader
 from hostd.fs.saving.updates import changes_of, updated
@@ -27,7 +28,7 @@ from hostd.fs.tree import place, small_file
 from hostd.fs.volumes import empty_volume
 from hostd.model import ImageConfig
 from hostd.runtime.disk_use import used_bytes
-from tests.daemon_process import DaemonProcess, shared_data_dir
+from tests.daemon_process import DaemonProcess
 from tests.state_host import StateHost
 
 COMMITS = 30
@@ -125,8 +126,7 @@ def main() -> None:
     elif options.way == "api":
         found = {files: through_api(files, options.per_directory) for files in options.files}
     else:
-        with DaemonProcess(shared_data_dir()) as daemon:
-            os.environ["HOSTD_SOCKET"] = str(daemon.socket)
+        with new_daemon() as daemon:
             found = {n: from_container(daemon, n, options.per_directory) for n in options.files}
     print(json.dumps(found))
 
