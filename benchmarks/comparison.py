@@ -65,14 +65,14 @@ def hostd_figures(calls: int, inputs: int) -> dict[str, float]:
         return peer_calls.measure(Hostd(), calls, inputs, hostd_rate)
 
 
-def peers_python(missing: dict[str, str]) -> Path:
+def peers_python(missing: dict[str, str], packages: dict[str, str] = PACKAGES) -> Path:
     """The interpreter of the peers; what pip cannot install becomes missing."""
     default = Path(tempfile.gettempdir(), "hostd-bench-peers")
     folder = Path(os.environ.get("HOSTD_BENCH_PEERS", default))
     python = folder / "bin" / "python"
     if not python.exists():
         subprocess.run([sys.executable, "-m", "venv", folder], check=True)
-    for name, package in PACKAGES.items():
+    for name, package in packages.items():
         install = [python, "-m", "pip", "install", "-q", "--disable-pip-version-check", package]
         done = subprocess.run(install, capture_output=True, text=True, check=False)
         if done.returncode:

@@ -1,7 +1,7 @@
 """100 MB into a function and out of it again: an array that the function returns.
 
-Beside it, when the interpreter of an environment with Ray is given, a Ray task and an actor do the
-same, each after warm-up, in turns with hostd. Processor time is that of all processes involved.
+Beside it, a Ray task and an actor do the same, each after warm-up, in turns with hostd. Ray is
+installed into the environment of ``comparison``, unless ``--ray-python`` names another.
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any
 
 from benchmarks.arrays import app, echo
+from benchmarks.comparison import peers_python
 from benchmarks.measure import daemon, ratio, report, summary
 
 RAY = """
@@ -73,7 +74,9 @@ def main() -> None:
     import numpy
 
     array = numpy.random.default_rng(0).random(options.megabytes * 125_000)
-    ray = Ray(options.ray_python, options.megabytes) if options.ray_python else None
+    missing: dict[str, str] = {}
+    python = options.ray_python or peers_python(missing, {"ray": "ray", "numpy": "numpy"})
+    ray = None if missing else Ray(python, options.megabytes)
     times: dict[str, list[float]] = {"hostd": [], "task": [], "actor": []}
     with daemon(), app.run():
         for _ in range(2):
@@ -93,7 +96,7 @@ def main() -> None:
         figures[f"hostd_vs_ray_{kind}"] = ratio(
             figures["hostd"]["median_ms"], figures[kind]["median_ms"]
         )
-    report("large_values", {**figures, "bars": {"hostd_vs_ray_task": "<= 1"}})
+    report("large_values", {**figures, "missing": missing, "bars": {"hostd_vs_ray_task": "<= 1"}})
 
 
 if __name__ == "__main__":
