@@ -52,7 +52,7 @@ def idle_cost(pid: int, seconds: float) -> dict[str, object]:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--seconds", type=float, default=30.0)
-    parser.add_argument("--settle", type=float, default=5.0)
+    parser.add_argument("--settle", type=float, default=45.0, help="a new daemon checks its store")
     options = parser.parse_args()
     with new_daemon() as process:
         assert process.process is not None
