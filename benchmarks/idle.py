@@ -61,7 +61,7 @@ def main() -> None:
         fresh = idle_cost(pid, options.seconds)
         with app.run():
             noop.remote(0)
-            time.sleep(options.settle)
+            time.sleep(5)  # The container ends after a minute without calls.
             waiting = idle_cost(pid, options.seconds)
     bars = {"cpu_percent": "< 1", "rss_mb": "< 150"}
     report("idle", {"idle": fresh, "with_a_waiting_container": waiting, "bars": bars})
