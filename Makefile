@@ -18,7 +18,6 @@ STRICT := HOSTD_TEST_STRICT=1
 # Tests start hundreds of daemons and clients; without bytecode each would compile all of hostd.
 unexport PYTHONDONTWRITEBYTECODE
 SHELL_FILES := install.sh .ci/run $(shell find hostd scripts tests benchmarks examples -name '*.sh')
-BENCHMARKS := $(filter-out arrays distance measure functions forked_functions docker_engine feedback_loop peer_calls queue_replay,$(basename $(notdir $(wildcard benchmarks/*.py)))) libraries
 FORMATTED := hostd tests benchmarks scripts examples
 # The two excluded modules do their work in containers.
 MYPY_CLIENT := $(VENV)/bin/mypy hostd/cli hostd/sdk --follow-imports silent --exclude 'sdk/(job|copy_tree)\.py'
@@ -113,9 +112,9 @@ sim-cloud: $(READY) ## The laws of cloud pools under virtual time: SEEDS=10000 s
 mutants: $(READY) ## Deliberate bugs in the core of the store, each of which the tests must catch (weekly)
 	$(PYTHON) -m tests.sim.mutants
 
-bench: $(TEST_READY) ## Benchmarks, as JSON; docs/benchmarks.md names the peers to install
+bench: $(TEST_READY) ## Benchmarks, as JSON. It goes on where it stopped; docs/benchmarks.md names the peers to install
 	$(PYTHON) -m pip install -q numpy uvicorn jsonschema pyroute2 dnspython
-	@for name in $(BENCHMARKS); do echo "== benchmarks/$$name.py"; $(PYTHON) -m benchmarks.$$name || exit 1; done
+	$(PYTHON) -m benchmarks $(ARGS)
 
 screenshots: $(READY) ## Pictures of the web UI in docs/ui, from a real host
 	$(PYTHON) -m scripts.screenshots
