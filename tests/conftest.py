@@ -52,8 +52,9 @@ ALLOWED_SKIP = "not here:"
 LEAK_WAIT_S = 20.0
 """Ending processes may need a moment; one that still lives after this was forgotten."""
 PR_GET_CHILD_SUBREAPER = 37
-SYSTEM_PATHS = ("/", "/etc", "/etc/passwd", "/usr", "/bin/sh", "/dev/null")
-"""Tests run as root and make links to these paths, so a chmod that follows one breaks the machine."""
+SYSTEM_PATHS = ("/", "/etc", "/etc/passwd", "/usr", "/bin/sh")
+"""Tests run as root and make links to these paths, so a chmod that follows one breaks the machine.
+/dev/null is not among them, because the daemons of earlier releases change its owner."""
 LONGEST = (
     "tests/cluster/test_hosts.py",
     "tests/integration/build/test_base_hosts.py",

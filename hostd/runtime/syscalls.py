@@ -11,7 +11,7 @@ import errno
 import os
 import platform
 import struct
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 
 from hostd import libc
 
@@ -27,6 +27,11 @@ MS_SLAVE = 1 << 19
 MS_SHARED = 1 << 20
 MNT_DETACH = 2
 UMOUNT_NOFOLLOW = 8
+
+# linux/mount.h and asm-generic/unistd.h: the same numbers on x86-64 and arm64
+_FSOPEN, _FSCONFIG, _FSMOUNT = 430, 431, 432
+_FSOPEN_CLOEXEC = _FSMOUNT_CLOEXEC = 1
+_SET_STRING, _CREATE = 1, 6
 
 CLONE_NEWNS = 0x0002_0000
 CLONE_NEWNET = 0x4000_0000
@@ -62,6 +67,18 @@ def mount(
         data.encode() or None,
     )
     libc.checked(result, os.fsdecode(where))
+
+
+def detached_tmpfs(options: Mapping[str, str], attributes: int = 0) -> int:
+    """Return a descriptor of a new tmpfs that is mounted nowhere, and ends with its last user."""
+    context = libc.syscall(_FSOPEN, b"tmpfs", _FSOPEN_CLOEXEC)
+    try:
+        for key, value in options.items():
+            libc.syscall(_FSCONFIG, context, _SET_STRING, key.encode(), value.encode(), 0)
+        libc.syscall(_FSCONFIG, context, _CREATE, None, None, 0)
+        return libc.syscall(_FSMOUNT, context, _FSMOUNT_CLOEXEC, attributes)
+    finally:
+        os.close(context)
 
 
 def unmount(target: str | os.PathLike[str]) -> None:

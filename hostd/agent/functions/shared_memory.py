@@ -27,12 +27,12 @@ import struct
 from contextlib import suppress
 from pathlib import Path
 
-from hostd import libc
 from hostd.errors import InvalidError
 from hostd.log import get_logger
 from hostd.model import PAYLOAD_BYTES_MAX
 from hostd.runner.shared import MESSAGE, is_reference
 from hostd.runner.wire import MEMORY_MAGIC, REFERENCE
+from hostd.runtime import syscalls
 
 log = get_logger(__name__)
 
@@ -42,10 +42,6 @@ HELD_MAX = 64
 """Files that one client may have asked for and not yet sent."""
 _UCRED = struct.Struct("3i")
 
-# linux/mount.h and asm-generic/unistd.h: the same numbers on x86-64 and arm64
-_FSOPEN, _FSCONFIG, _FSMOUNT = 430, 431, 432
-_FSOPEN_CLOEXEC = _FSMOUNT_CLOEXEC = 1
-_SET_STRING, _CREATE = 1, 6
 _ATTRIBUTES = 0x2 | 0x4 | 0x8
 """MOUNT_ATTR_NOSUID, NODEV, NOEXEC."""
 _FS_IOC_SETFLAGS, _FS_APPEND_FL = 0x40086602, 0x20
@@ -246,15 +242,8 @@ def _process_of(peer: socket.socket) -> int:
 
 def _huge_files() -> int:
     """A descriptor of the root of a new tmpfs that is gone with it."""
-    context = libc.syscall(_FSOPEN, b"tmpfs", _FSOPEN_CLOEXEC)
-    try:
-        # No limit of its own: a hole that cannot be filled would kill whoever reads it.
-        for key, value in ((b"huge", b"always"), (b"size", b"0"), (b"mode", b"0700")):
-            libc.syscall(_FSCONFIG, context, _SET_STRING, key, value, 0)
-        libc.syscall(_FSCONFIG, context, _CREATE, None, None, 0)
-        return libc.syscall(_FSMOUNT, context, _FSMOUNT_CLOEXEC, _ATTRIBUTES)
-    finally:
-        os.close(context)
+    # No limit of its own: a hole that cannot be filled would kill whoever reads it.
+    return syscalls.detached_tmpfs({"huge": "always", "size": "0", "mode": "0700"}, _ATTRIBUTES)
 
 
 def _new_file(directory: int, size: int) -> int:

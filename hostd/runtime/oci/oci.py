@@ -27,6 +27,7 @@ from hostd.log import get_logger
 from hostd.runtime import small_files
 from hostd.runtime.cgroup import CgroupTree
 from hostd.runtime.oci.crun import CrunShortcuts
+from hostd.runtime.oci.null_device import with_private_null
 from hostd.runtime.shim import HIDING
 from hostd.runtime.shim_program import hiding
 from hostd.runtime.spawn import Process, Stdio, end_group, spawn
@@ -360,6 +361,7 @@ class OCIRuntime:
 
     async def _spawn(self, command: Sequence[str], stdio: Stdio, parent: Parent | None) -> Process:
         try:
+            stdio = with_private_null(stdio)
             if parent is not None:
                 return await parent(command, self._environment, stdio, self._hidden or "")
             path = shutil.which(command[0], path=_ENVIRONMENT["PATH"])
