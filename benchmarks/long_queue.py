@@ -17,7 +17,7 @@ from concurrent.futures import ThreadPoolExecutor
 import psutil
 
 import hostd
-from benchmarks.measure import daemon, ratio, report, summary
+from benchmarks.measure import new_daemon, ratio, report, summary
 from hostd.clock import SystemClock
 from hostd.ids import HostId
 from hostd.model import GPU
@@ -35,6 +35,8 @@ SHAPES = [
 
 USERS = 10
 JOBS = 900
+SETTLE_S = 45
+"""A new daemon checks its store, and that work must not count as the cost of an empty queue."""
 
 app = hostd.App("long-queue")
 
@@ -112,11 +114,11 @@ def share_of_a_core(process: psutil.Process, seconds: float) -> float:
 
 def idle_cost(requests: int, seconds: float) -> dict[str, object]:
     """Behind a call that holds all cores wait jobs, and spawned calls of a variant each."""
-    with daemon() as host, app.run():
+    with new_daemon() as host, app.run():
         assert host.process is not None
         process, client = psutil.Process(host.process.pid), host.client()
         hold.spawn()
-        time.sleep(10)
+        time.sleep(SETTLE_S)
         empty = share_of_a_core(process, seconds)
         jobs = min(requests, JOBS)
         for number in range(jobs):
