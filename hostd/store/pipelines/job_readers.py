@@ -67,8 +67,9 @@ class JobReaders:
 
     async def owners_sharing_with(self, name: str) -> list[str]:
         """Return the users who have shared a job with this one."""
+        # With a plain JOIN, SQLite walks all jobs, because their index has them sorted by owner.
         rows = await self._reader.rows(
-            "SELECT DISTINCT owner FROM job_readers JOIN jobs ON jobs.id = job_id"
+            "SELECT DISTINCT owner FROM job_readers CROSS JOIN jobs ON jobs.id = job_id"
             " WHERE user_id = '*' OR user_id IN (SELECT id FROM users WHERE name = ?)",
             (name,),
         )

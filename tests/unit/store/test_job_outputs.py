@@ -5,17 +5,23 @@ import asyncio
 from hostd.model.jobs import JobProgram, JobTerms
 from hostd.store.job_outputs import JobOutputs
 from hostd.store.jobs import AddJob, JobStatus
+from hostd.store.pipelines.job_readers import EVERYBODY, JobReaders, ShareJob
 from tests.fakes.job_lab import JobLab
 
 
-def steps_of_a_question(count):
-    """Return how many instructions SQLite needs to find the one job that has ended last."""
-    lab, steps = JobLab(), []
+def lab_with_ended_jobs(count):
+    lab = JobLab()
     fixed = {"name": "train", "owner": "ada", "environment": "main", "layers": ()}
     fixed |= {"at_us": 1, "terms": JobTerms(), "program": JobProgram()}
     for number in range(1, count + 1):
         status = JobStatus("succeeded", ended_at_us=number)
         lab.apply(AddJob(id=f"fc-{number}", status=status, **fixed))
+    return lab
+
+
+def steps_of_a_question(count):
+    """Return how many instructions SQLite needs to find the one job that has ended last."""
+    lab, steps = lab_with_ended_jobs(count), []
     outputs = JobOutputs(lab)
 
     async def ask():
@@ -32,3 +38,15 @@ def steps_of_a_question(count):
 
 def test_catching_up_does_not_walk_the_jobs_that_ended_earlier():
     assert steps_of_a_question(500) == steps_of_a_question(10)
+
+
+def steps_to_find_who_shares(count):
+    lab, steps = lab_with_ended_jobs(count), []
+    lab.apply(ShareJob(at_us=1, job_id="fc-1", user_ids=(EVERYBODY,), is_shared=True))
+    lab.db.set_progress_handler(lambda: steps.append(1), 1)
+    assert asyncio.run(JobReaders(lab).owners_sharing_with("bob")) == ["ada"]
+    return len(steps)
+
+
+def test_finding_shared_jobs_does_not_walk_those_that_are_not_shared():
+    assert steps_to_find_who_shares(500) == steps_to_find_who_shares(10)
