@@ -57,7 +57,10 @@ RETRY_DELAY_S = 1.0
 
 @dataclass(slots=True)
 class _Lane:
-    """The calls of one function."""
+    """The calls of one function.
+
+    Only the feeder deletes an idle lane, so it alone may keep one across an ``await``.
+    """
 
     active: int = 0
     after: int = 0
@@ -225,7 +228,7 @@ class DurableCalls:
                 running.created_at_us = batch.at_us
                 self._begin(running, list(enumerate(payloads)), last=True)
             else:
-                lane.has_more = True
+                self._lane(function_id).has_more = True
                 self._wake.set()
 
         # Not after the wait below: whoever spawns may go while the call is written.
@@ -337,10 +340,8 @@ class DurableCalls:
         self._hungry.discard(running)
         lane = self._lane(running.function_id)
         lane.active -= 1
-        if lane.has_more and lane.active <= ACTIVE_MAX // 2:
+        if lane.active == 0 or (lane.has_more and lane.active <= ACTIVE_MAX // 2):
             self._wake.set()
-        elif lane.active == 0 and not lane.has_more:
-            del self._lanes[running.function_id]
         self._tell([running.id])
 
     def _tell(self, call_ids: Iterable[CallId]) -> None:
@@ -400,6 +401,8 @@ class DurableCalls:
             for function_id, lane in list(self._lanes.items()):
                 if lane.has_more and lane.active <= ACTIVE_MAX // 2:
                     await self._feed_lane(function_id, lane)
+                if lane.active == 0 and not lane.has_more:
+                    del self._lanes[function_id]
             while self._hungry:
                 await self._feed_call(self._hungry.pop())
 

@@ -181,3 +181,51 @@ async def test_missed_schedule_runs_once_and_a_running_call_is_not_overtaken(sto
             clock.advance(3_600_000_000)
             await host.schedules.fire_due()
         assert await outcomes() == ["skipped", "started", "started"]
+
+
+@pytest.fixture
+async def busy(store):
+    """A host and its function, whose only call runs until the test lets its container answer."""
+    app_id, functions = await publish(store)
+    host = Host(store, Blobs())
+    host.run_app(app_id, functions)
+    host.answers = False
+    async with host.running():
+        call_id = await host.durable.spawn(functions["report"], [b"first"])
+        await asyncio.wait_for(host.holds.wait(), 30)
+        host.answers = True
+        yield host, functions["report"], call_id
+
+
+async def run_through_the_store(host, function_id):
+    """A map that gets its inputs later always waits in the store until the feeder brings it."""
+    async with asyncio.timeout(30):
+        call_id = await host.durable.spawn(function_id, [], is_map=True, last=False)
+        await host.durable.add_inputs(call_id, 0, [b"next"], last=True)
+        assert await host.results(call_id) == [(0, b"next")]
+
+
+async def test_a_call_runs_that_is_stored_while_the_last_running_one_ends(busy):
+    host, function_id, _ = busy
+    host.cluster.launcher.containers[0].answer()
+    await run_through_the_store(host, function_id)
+
+
+async def test_a_backlog_runs_although_the_last_running_call_ends_while_it_is_read(
+    busy, store, monkeypatch
+):
+    host, function_id, first = busy
+    read = store.calls.open
+
+    async def read_slowly(*args, **options):
+        monkeypatch.setattr(store.calls, "open", read)
+        host.cluster.launcher.containers[0].answer()
+        await host.results(first)
+        return await read(*args, **options)
+
+    monkeypatch.setattr(durable_module, "ACTIVE_MAX", 2)
+    monkeypatch.setattr(store.calls, "open", read_slowly)
+    await asyncio.gather(*(run_through_the_store(host, function_id) for _ in range(5)))
+    async with asyncio.timeout(30):
+        while host.durable._lanes:  # noqa: ASYNC110  # Nothing announces that memory is freed.
+            await asyncio.sleep(0.01)
