@@ -24,7 +24,6 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack, suppress
 from functools import partial
 from pathlib import Path
-from typing import NoReturn
 
 import uvloop
 
@@ -74,6 +73,7 @@ AFTER_DRAIN_S = 120.0
 """A stop needs this time besides the drain, mostly to unmount on a busy disk."""
 SHUTDOWN_MARK = Path("/run/nologin")
 """systemd-user-sessions(8) creates this file when the machine begins to shut down."""
+ENDING_SIGNALS = (signal.SIGINT, signal.SIGTERM)
 
 
 class Orders:
@@ -87,6 +87,24 @@ class Orders:
         self.begins_anew = False
         self.is_told_to_end = False
         """Counts also while the daemon is about to begin anew for reasons of its own."""
+
+    def listen(self, loop: asyncio.AbstractEventLoop) -> None:
+        """Install the signal handlers.
+
+        The loop's own handlers would drop a signal that arrives while the loop closes, which takes
+        as long as the slowest DNS lookup. The daemon would then start again in spite of SIGTERM.
+        """
+
+        def end(number: int, _frame: object) -> None:
+            self.is_told_to_end = True
+            order = self.interrupt if number == signal.SIGINT else self.terminate
+            if not loop.is_closed():
+                loop.call_soon_threadsafe(order)
+
+        for number in ENDING_SIGNALS:
+            signal.signal(number, end)
+            signal.siginterrupt(number, False)
+        loop.add_signal_handler(signal.SIGHUP, self.restart)
 
     def interrupt(self) -> None:
         """SIGINT."""
@@ -114,6 +132,9 @@ class Orders:
 
     def begin_anew(self) -> None:
         """Start again at once; functions and sandboxes go on."""
+        if self.is_told_to_end:
+            log.info("hostd does not restart itself, because it is stopping")
+            return
         self.begins_anew = True
         self.leave.set()
 
@@ -162,17 +183,23 @@ async def leave(daemon: Assembly, orders: Orders) -> None:
     state.history.close()
     gate.remove_before_downgrade(state.config.run_dir)
     if orders.begins_anew:
-        begin_anew()
+        begin_anew(orders)
+        log.warning("hostd was stopped during a restart; containers may still run")
     os._exit(0)
 
 
-def begin_anew() -> NoReturn:
+def begin_anew(orders: Orders) -> None:
     """Start again as the same process, for systemd and for whoever waits for it.
 
-    An installed hostd starts the version that was installed last.
+    An installed hostd starts the version that was installed last. This function returns only if
+    the daemon was told to end.
     """
     command = [*program(), *sys.argv[1:]]
-    os.execv(command[0], command)  # noqa: S606
+    # A signal between the check and the exec must end the process, since nothing would recall it.
+    for number in ENDING_SIGNALS:
+        signal.signal(number, signal.SIG_DFL)
+    if not orders.is_told_to_end:
+        os.execv(command[0], command)  # noqa: S606
 
 
 async def lead(daemon: Assembly, ready: asyncio.Event) -> None:
@@ -521,11 +548,9 @@ def agent(config: Config) -> int:
         loop = asyncio.get_running_loop()
         # Threads that read a container's files may wait for blobs to arrive.
         loop.set_default_executor(ThreadPoolExecutor(THREADS, "hostd"))
-        loop.add_signal_handler(signal.SIGINT, orders.interrupt)
-        loop.add_signal_handler(signal.SIGTERM, orders.terminate)
-        loop.add_signal_handler(signal.SIGHUP, orders.restart)
+        orders.listen(loop)
         return await run_daemon(config, orders, notify_ready)
 
-    if uvloop.run(main()) and not orders.is_told_to_end:
-        begin_anew()
+    if uvloop.run(main()):
+        begin_anew(orders)
     return 0
