@@ -10,7 +10,8 @@ from tests.support.small_lab import SmallLab
 
 @pytest.mark.long
 def test_a_cold_host_gets_what_the_same_job_has_read_of_an_earlier_image():
-    with SmallLab(4) as lab:
+    # With two copies, the hosts can form two pairs, so that host 4 owns all that host 3 misses.
+    with SmallLab(4, settings={"peer.replicas": 1}) as lab:
         root = lab.work / "box"
         lab.data_set("box/lib", [2_000] * 200)
         lab.ctl("image", "import", root, "--name", "box")
