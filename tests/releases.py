@@ -5,8 +5,14 @@ from pathlib import Path
 
 from tests.daemon_process import ROOT
 
-COMMITS = {"0.1.0": "4e35cd1", "0.2.0": "0b5babb", "0.3.0": "8f7409b", "0.4.0": "a2e313b"}
-SCHEMAS = {"0.1.0": 2, "0.2.0": 3, "0.3.0": 4, "0.4.0": 5}
+COMMITS = {
+    "0.1.0": "4e35cd1",
+    "0.2.0": "0b5babb",
+    "0.3.0": "8f7409b",
+    "0.4.0": "a2e313b",
+    "0.5.0": "f1d1db2",
+}
+SCHEMAS = {"0.1.0": 2, "0.2.0": 3, "0.3.0": 4, "0.4.0": 5, "0.5.0": 6}
 """The schema of each release's state."""
 
 
