@@ -74,12 +74,14 @@ class State:
         if not joins:
             await begin_policy(self.store, clock)
             await finish_restore(self.store, data, self.host_id, clock)
-        self.sealer = Sealer(self._shared_key("secret-key", lambda: secrets.token_hex(32)))
-        self.settings = SettingsFollower(self.config, self.store, clock, self.sealer, self.host_id)
-        await self.settings.start(joins=joins)
         self.cluster = Cluster(
             config=self.config, store=self.store, host_id=self.host_id, clock=clock
         )
+        if self.lab is None:
+            await self.cluster.schema_upgrade.begin()
+        self.sealer = Sealer(self._shared_key("secret-key", lambda: secrets.token_hex(32)))
+        self.settings = SettingsFollower(self.config, self.store, clock, self.sealer, self.host_id)
+        await self.settings.start(joins=joins)
         self.stack.push_async_callback(self.cluster.close)
         # What follows takes seconds on a busy machine, and the others may need this host's vote.
         self.cluster.begin()

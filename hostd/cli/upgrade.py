@@ -17,7 +17,10 @@ import click
 from hostd.cli.group import CommandGroup
 from hostd.cli.output import Columns, Item, print_list, print_record
 from hostd.cli.settings import Settings
+from hostd.cli.units import plain
 from hostd.errors import ConflictError, ConnectionError, InvalidError, NotFoundError, TimeoutError
+from hostd.sdk.api import older
+from hostd.units import spell_moment
 
 T = TypeVar("T")
 
@@ -34,6 +37,10 @@ IMPATIENT_VERSION = "0.1.0"
 """Its leader waits for a restarting host only as long as the work there had run."""
 WORK_AGE_S = 30.0
 """Longer than a host takes to restart."""
+WAY_BACK = (
+    "hostd keeps a copy of the state, and its content for a week while there is room;"
+    " going back loses all later changes (docs/guides/upgrades.md)"
+)
 COLUMNS: Columns = (
     ("HOST", lambda item: item["id"]),
     ("NAME", lambda item: item["name"]),
@@ -61,7 +68,28 @@ def command() -> None:
 @click.pass_obj
 def show_status(settings: Settings) -> None:
     """Show which version each host runs, and what is installed next to it."""
-    print_list(settings, settings.request("GET", UPGRADE), COLUMNS)
+    hosts = settings.request("GET", UPGRADE)
+    print_list(settings, hosts, COLUMNS)
+    for host in hosts["items"] if settings.output == "table" else ():
+        if copy := host.get("rollback_copy"):
+            _print_rollback_copy(host["name"], copy)
+
+
+def _print_rollback_copy(host: str, copy: Item) -> None:
+    made, until = (spell_moment(copy[key] / 1e6) for key in ("made_at_us", "kept_until_us"))
+    print(f"\nrollback copy of {made}, on host {plain(host)}: {plain(copy['path'])}")
+    if copy["why_released"]:
+        print(f"its content is not kept any more, because {plain(copy['why_released'])}")
+    else:
+        print(f"its content is kept until {until}, while there is room")
+
+
+def _schema_lines(plan: Item) -> list[tuple[str, str]]:
+    """Return what an admin must know if the upgrade raises the schema of the state."""
+    if not (change := older.schema_change(plan)):
+        return []
+    effect = f"{change} once all hosts are upgraded; older releases cannot open the state then"
+    return [("schema", effect), ("way back", WAY_BACK)]
 
 
 @command.command("plan")
@@ -73,6 +101,7 @@ def show_plan(settings: Settings, bundle: str) -> None:
     lines = [("version", plan["version"])]
     lines += [(f"step {number}", host) for number, host in enumerate(plan["hosts"], 1)]
     lines += [("unreachable", host) for host in plan["away"]]
+    lines += _schema_lines(plan)
     print_record(settings, {"id": plan["version"], **plan}, lines)
 
 
@@ -87,6 +116,8 @@ def apply(settings: Settings, bundle: str) -> None:
     """
     plan = _plan(settings, bundle, sends_archive=True)
     version = plan["version"]
+    for name, text in _schema_lines(plan):
+        _say(settings, f"{name}: {text}")
     for host in plan["away"]:
         _say(settings, f"{host} cannot be reached; upgrade it when it is back")
     if plan["hosts"]:

@@ -28,6 +28,23 @@ class UpgradePlan(Reply, frozen=True, kw_only=True):
     """Ids of those that run another version, in the order in which they change; the leader last."""
     away: list[str] = []
     """Ids of those that cannot be reached now."""
+    schema: int = 0
+    """The present schema of the state. Releases before 0.6.0 state neither schema."""
+    new_schema: int = 0
+    """The schema once all hosts run that version."""
+
+
+class RollbackCopy(Reply, frozen=True, kw_only=True):
+    """A copy of the state from before its schema rose, which the earlier release can restore."""
+
+    path: str
+    host_id: str
+    schema: int
+    made_at_us: int
+    kept_until_us: int
+    """The content that the copy refers to is kept until then, unless a disk runs short."""
+    why_released: str = ""
+    """Why that content is not kept any more. This is empty while it is kept."""
 
 
 class HostUpgrade(Reply, frozen=True, kw_only=True):
@@ -42,6 +59,8 @@ class HostUpgrade(Reply, frozen=True, kw_only=True):
     """The version that ``state`` is about."""
     why: str = ""
     """It failed."""
+    rollback_copy: RollbackCopy | None = None
+    """The copy from before the last rise of the schema, if it is on this host."""
 
 
 class HostVersionChange(BundleRef, frozen=True, kw_only=True):

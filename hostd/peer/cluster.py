@@ -68,8 +68,8 @@ from hostd.store import (
     SetHostState,
 )
 from hostd.store.keeping import keep_members
+from hostd.store.rollback.schema_upgrade import SchemaUpgrade
 from hostd.store.stalls import STALL_WAIT_S
-from hostd.store.versions import RaiseSchema
 
 if TYPE_CHECKING:
     from hostd.clock import Clock
@@ -130,6 +130,7 @@ class Cluster:
         )
         self._alone_since_us = clock.monotonic_us()
         self.contact = LeaderContact(config.data_dir, clock)
+        self.schema_upgrade = SchemaUpgrade(store, config.data_dir, host_id, clock)
         self._pki = config.data_dir / PKI
         self.trust: Trust | None = None
         """None while this host has always been alone."""
@@ -205,6 +206,7 @@ class Cluster:
                 if Trust.exists(self._pki):
                     await self.found()
                 self._tasks.create_task(keep_members(self._store, self._members, self._workers))
+                self._tasks.create_task(self._keep_schema())
                 while True:
                     await self.refresh()
                     self._compare_clocks()
@@ -212,7 +214,6 @@ class Cluster:
                     if self.is_elected:
                         with contextlib.suppress(Error):  # The disk is full, or the majority lost.
                             await self._record_hosts()
-                        await self._raise_schema()
                     await asyncio.sleep(REFRESH_S)
         finally:
             self._tasks = None
@@ -332,13 +333,13 @@ class Cluster:
         # A host that is older than the state cannot follow it, and must not turn any rule off.
         return max(connected, self._store.schema)
 
-    async def _raise_schema(self) -> None:
-        """Record in the state that all hosts know a newer schema version. Leader only."""
-        if (version := self._store.common_schema()) > self._store.schema:
-            try:
-                await self._store.propose(RaiseSchema(at_us=self._clock.wall_us(), version=version))
-            except Error as error:  # Full disk, lost majority: the next round tries again.
-                log.debug("the state keeps its schema for now", error=str(error))
+    async def _keep_schema(self) -> None:
+        """This has a task of its own, because copying a large state takes a while."""
+        while True:
+            if self.is_elected:
+                await self.schema_upgrade.raise_schema()
+            await self.schema_upgrade.record_copies()
+            await asyncio.sleep(REFRESH_S)
 
     async def _members(self) -> list[str]:
         """Names in the replicated log of all hosts, oldest first."""

@@ -114,8 +114,8 @@ def use_bundled_programs() -> None:
     os.environ["PATH"] = os.pathsep.join([str(own), *others] if own.is_dir() else others)
 
 
-def check_bundle(bundle: bytes | Path, state_schema: int = SCHEMA_VERSION) -> str:
-    """The version in a bundle, given as its content or its file. Nothing of it is run.
+def check_bundle(bundle: bytes | Path, state_schema: int = SCHEMA_VERSION) -> tuple[str, int]:
+    """The version and the schema of a bundle, given as its content or its file. Nothing is run.
 
     Raises:
         InvalidError: it is no wheel of hostd.
@@ -142,9 +142,10 @@ def check_bundle(bundle: bytes | Path, state_schema: int = SCHEMA_VERSION) -> st
         raise VersionMismatchError(
             f"hostd {version} reads states up to schema {schema}, this cluster's has"
             f" {state_schema}",
-            hint="there is no way back but a backup from before: hostctl backup restore",
+            hint="to go back, restore the copy of the state that hostctl upgrade status names"
+            " (docs/guides/upgrades.md)",
         )
-    return version
+    return version, schema
 
 
 def _number_in(archive: zipfile.ZipFile, module: str, name: str) -> int:

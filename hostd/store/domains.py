@@ -80,6 +80,7 @@ from hostd.store.files import (
 )
 from hostd.store.lab import settings
 from hostd.store.pipelines import job_readers, pipeline_jobs
+from hostd.store.rollback import records as rollback_records
 
 DOMAINS: tuple[Domain, ...] = (
     images.DOMAIN,
@@ -102,6 +103,7 @@ DOMAINS: tuple[Domain, ...] = (
     proxy_tokens.DOMAIN,
     memory_snapshots.DOMAIN,
     versions.DOMAIN,
+    rollback_records.DOMAIN,
     owners.DOMAIN,
     attempts.DOMAIN,
     usage.DOMAIN,

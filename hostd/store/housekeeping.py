@@ -20,6 +20,7 @@ from hostd.store.former_workers import ExpireWorkers
 from hostd.store.memory_snapshots import DropExpiredMemorySnapshots
 from hostd.store.objects import DropExpiredObjects
 from hostd.store.queues import DropExpiredPartitions
+from hostd.store.rollback.records import ReleaseRollbackContent
 
 if TYPE_CHECKING:
     from hostd.store.store import Store
@@ -66,3 +67,7 @@ class Housekeeper:
             await store.propose(DropExpiredReadLeases(at_us=now_us))
         if await store.retired_versions.has_unread(now_us):
             await store.propose(DropUnreadVersions(at_us=now_us))
+        for copy in await store.rollback.kept():
+            if copy.kept_until_us < now_us:
+                why = "a week has passed"
+                await store.propose(ReleaseRollbackContent(at_us=now_us, path=copy.path, why=why))

@@ -68,9 +68,9 @@ def _copy(source: Path, target: Path) -> None:
     for name in _COPIED:
         if (source / name).exists():
             shutil.copy(source / name, target / name)
-            _sync(target / name)
-    _sync(target)
-    _sync(target.parent)
+            sync_path(target / name)
+    sync_path(target)
+    sync_path(target.parent)
 
 
 def _link(data_dir: Path, target: Path) -> None:
@@ -81,7 +81,7 @@ def _link(data_dir: Path, target: Path) -> None:
         new.unlink(missing_ok=True)
         new.symlink_to(target)
         new.replace(data_dir / LINK)
-    _sync(data_dir)
+    sync_path(data_dir)
 
 
 def _delete(directory: Path) -> None:
@@ -90,7 +90,8 @@ def _delete(directory: Path) -> None:
             (directory / name).unlink()
 
 
-def _sync(path: Path) -> None:
+def sync_path(path: Path) -> None:
+    """Write a file, or the entries of a directory, to the disk."""
     descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     try:
         os.fsync(descriptor)

@@ -32,9 +32,10 @@ _APART: Final = (
     "backups",
     "job_volumes",
     "retired_versions",
+    "rollback_content",
 )
 """Caches; and the log, kept answers, reports of backups and the versions that jobs have read, which
-name what is long gone."""
+name what is long gone. The content of a rollback copy belongs to no object, and in no backup."""
 WHEEL_KEYS: Final = "wheel-"
 """Begins the keys of ``layers`` that are entries of the wheel store; they count for some days."""
 _PREFIXES: Final = ("blake3:", "sha256:", "im-")

@@ -97,6 +97,7 @@ from hostd.store.queues import Queues
 from hostd.store.raft import Membership, RefusedError
 from hostd.store.reading import Reader
 from hostd.store.replica import ClusterView, MemberState, Proposal, Replica
+from hostd.store.rollback.records import RollbackRecords
 from hostd.store.sandboxes import SandboxRecords
 from hostd.store.schedules import Schedules
 from hostd.store.schema import SCHEMA_VERSION
@@ -108,6 +109,7 @@ from hostd.store.transport import Transport
 from hostd.store.unix_accounts import UnixAccounts
 from hostd.store.usage import UsageRecords
 from hostd.store.users import Users
+from hostd.store.versions import RaiseSchema
 from hostd.store.volumes import Volumes
 from hostd.store.workspaces import WorkspaceRows
 
@@ -183,6 +185,7 @@ class Store:
         self.mentions = Mentions(reader)
         self.holders = Holders(reader)
         self.backups = Backups(reader)
+        self.rollback = RollbackRecords(reader)
         self.volumes = Volumes(reader)
         self.deleted_volumes = DeletedVolumes(reader)
         self.hosts = Hosts(reader)
@@ -220,6 +223,8 @@ class Store:
         self.answers = Answers(reader)
         self.common_schema: Callable[[], int] = lambda: SCHEMA_VERSION
         """The newest schema version that all members know; a command of a later one stops them."""
+        self.is_schema_held = False
+        """Nothing of a newer schema is proposed until the state has it (``rollback/``)."""
         self._loop = asyncio.get_running_loop()
         self._transport: Transport | None = None
         self._failure: Error | None = None
@@ -314,6 +319,8 @@ class Store:
 
     def all_hosts_know(self, version: int) -> bool:
         """Whether commands and fields that are new in this schema version may be proposed."""
+        if self.is_schema_held and version > self.schema:
+            return False
         return self.common_schema() >= version
 
     def storable_owner(self, owner: str) -> str:
@@ -452,7 +459,9 @@ class Store:
             raise ResourceExhaustedError(
                 f"{self._outstanding} commands wait for the disk, at most {QUEUE_MAX} may"
             )
-        if (since := domains.SINCE[type(command)]) > 1 and since > self.common_schema():
+        since = domains.SINCE[type(command)]
+        ends_hold = isinstance(command, RaiseSchema) and since <= self.common_schema()
+        if since > 1 and not (ends_hold or self.all_hosts_know(since)):
             raise VersionMismatchError(
                 f"some host has a version of hostd that does not know {type(command).__name__}",
                 hint="finish the upgrade: hostctl upgrade status",

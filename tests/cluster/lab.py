@@ -271,8 +271,11 @@ class Lab:
         if not host.is_running:
             host.start()
 
-    def hostd(self, host: DaemonProcess, command: str, *arguments: str) -> str:
-        """What ``hostd`` prints on a host, for its administrator."""
+    def hostd(
+        self, host: DaemonProcess, command: str, *arguments: str, installed: bool = False
+    ) -> str:
+        """What ``hostd`` prints on a host: this checkout's, or the ``installed`` version's."""
+        program = host.program if installed else [sys.executable, "-m", "hostd.daemon"]
         settings = [
             f"--data-dir={host.data_dir}",
             f"--run-dir={host.run_dir}",
@@ -284,7 +287,7 @@ class Lab:
             ),
         ]
         done = subprocess.run(
-            [*host.prefix, sys.executable, "-m", "hostd.daemon", command, *settings, *arguments],
+            [*host.prefix, *program, command, *settings, *arguments],
             cwd=ROOT,
             env={k: v for k, v in os.environ.items() if not k.startswith("HOSTD_")},
             capture_output=True,

@@ -22,7 +22,7 @@ from hostd.peer.upgrade import (
     Progress,
     check_bundle,
 )
-from hostd.store import Store
+from hostd.store import SCHEMA_VERSION, Store
 
 if TYPE_CHECKING:
     from hostd.store import HostRow
@@ -48,12 +48,12 @@ class ClusterUpgrades:
     async def plan(self, data: bytes) -> UpgradePlan:
         """The hosts that lack the version of a wheel, or the newest one here; the leader last."""
         if data:
-            version = await asyncio.to_thread(check_bundle, data, self.store.schema)
+            version, schema = await asyncio.to_thread(check_bundle, data, self.store.schema)
             bundle = Bundle(version, await self.copies.put(data))
         else:
             bundle = await self._newest()
             path = await self.host_upgrades.have(bundle)
-            await asyncio.to_thread(check_bundle, path, self.store.schema)
+            _, schema = await asyncio.to_thread(check_bundle, path, self.store.schema)
         versions = self.cluster.versions()
         hosts = await self._upgradable()
         old = [row.id for row in hosts if versions.get(row.id, bundle.version) != bundle.version]
@@ -62,6 +62,8 @@ class ClusterUpgrades:
             digest=bundle.digest,
             hosts=sorted(old, key=lambda host_id: host_id == self.host_id),
             away=[row.id for row in hosts if row.id not in versions],
+            schema=self.store.schema,
+            new_schema=schema,
         )
 
     async def _upgradable(self) -> list[HostRow]:
@@ -93,13 +95,16 @@ class ClusterUpgrades:
                 progress = await self.cluster.peers.request(row.id, TELL, Nothing(), Progress)
             except Error as error:
                 progress = Progress(why=str(error))
+        is_held_here = row.id == self.host_id and self.store.schema < SCHEMA_VERSION
+        newest = (await self.store.rollback.all())[-1:]
         return HostUpgrade(
             id=row.id,
             name=row.name,
             version=version,
             state=progress.state,
             wanted=progress.version,
-            why=progress.why,
+            why=progress.why or (self.cluster.schema_upgrade.problem if is_held_here else ""),
+            rollback_copy=next((each for each in newest if each.host_id == row.id), None),
         )
 
     async def install(self, wanted: BundleRef) -> None:

@@ -62,8 +62,13 @@ class StateRoots:
         found = await self._store.mentions.all(
             uploads_since_us=None, wheels_since_us=now_us - WHEELS_KEPT_US
         )
+        # What only a rollback copy needs counts as a guess: it is kept, but nothing waits for it.
+        images, blobs = await self._store.rollback.content()
         return NeededWithGuesses(
-            found.images, found.blobs, found.cached_images, guessed_images=found.guessed_images
+            found.images | images,
+            found.blobs | blobs,
+            found.cached_images,
+            guessed_images=found.guessed_images | (images - found.images),
         )
 
 

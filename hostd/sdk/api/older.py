@@ -58,6 +58,15 @@ def streams_volume_files(release: Release) -> bool:
     return release >= (0, 3)
 
 
+def schema_change(plan: Mapping[str, Any]) -> str:
+    """Return a phrase if an upgrade raises the schema. A leader before 0.6.0 states no schemas."""
+    if not plan.get("schema"):
+        return "rises" if parse_release(plan["version"]) >= (0, 6) else ""
+    if plan["new_schema"] > plan["schema"]:
+        return f"rises from {plan['schema']} to {plan['new_schema']}"
+    return ""
+
+
 def complete(value: Any, records: Sequence[str]) -> None:
     """Give an older daemon's reply the default value of each field that it lacks, in place.
 

@@ -749,6 +749,7 @@ class HostUpgrade(TypedDict):
     state: Literal["", "failed", "installed", "installing"]
     wanted: str
     why: str
+    rollback_copy: RollbackCopy | None
 
 class HostUsage(TypedDict):
     cpu_count: int
@@ -1369,6 +1370,14 @@ class Rest(TypedDict):
     until_us: int
     reason: str
 
+class RollbackCopy(TypedDict):
+    path: str
+    host_id: str
+    schema: int
+    made_at_us: int
+    kept_until_us: int
+    why_released: str
+
 class RunComparison(TypedDict):
     items: list[ComparedRun]
     total: int
@@ -1668,6 +1677,8 @@ class UpgradePlan(TypedDict):
     digest: str
     hosts: list[str]
     away: list[str]
+    schema: int
+    new_schema: int
 
 class UploadLimits(TypedDict):
     file_bytes: int

@@ -1,5 +1,7 @@
 """hostctl upgrade apply against a leader that is slow to hash the archive."""
 
+import pytest
+
 from hostd.cli.group import run_command_line
 from hostd.cli.settings import Settings
 from hostd.errors import TimeoutError
@@ -30,3 +32,23 @@ def test_an_upgrade_waits_for_a_leader_with_a_busy_disk(monkeypatch):
 
     assert run_command_line(["upgrade", "apply"]) == 0
     assert leader.host["version"] == "2.0.0"
+
+
+@pytest.mark.parametrize(
+    ("planned", "rises"),
+    [
+        ({"schema": 7, "new_schema": 8}, True),
+        ({"schema": 7, "new_schema": 7}, False),
+        ({"version": "0.6.0"}, True),  # A leader of 0.5.0 states no schemas.
+        ({"version": "0.5.1"}, False),
+    ],
+)
+@pytest.mark.parametrize("verb", ["plan", "apply"])
+def test_the_admin_is_told_when_the_schema_will_rise(monkeypatch, capsys, verb, planned, rises):
+    leader = SlowLeader()
+    plan = leader.upload("", ()) | planned
+    leader.upload = lambda *_: plan
+    monkeypatch.setattr(Settings, "client", lambda _: leader)
+
+    assert run_command_line(["upgrade", verb]) == 0
+    assert ("copy of the state" in "".join(capsys.readouterr())) == rises

@@ -8,11 +8,12 @@ from contextlib import asynccontextmanager
 import pytest
 
 from hostd.errors import AuthError, VersionMismatchError
-from hostd.peer import Cluster, apply_pending, request_join, save_pending
+from hostd.peer import apply_pending, request_join, save_pending
 from hostd.peer.late_renewal import renew_late
 from hostd.peer.trust import new_key, signing_request
 from hostd.store import SCHEMA_VERSION, SetHostState
 from hostd.store.memory_snapshots import DropExpiredMemorySnapshots
+from hostd.store.rollback.schema_upgrade import SchemaUpgrade
 from hostd.store.versions import RaiseSchema
 from tests.daemon_process import free_port
 from tests.unit.peer.hosts_on_loopback import NOW, trusts
@@ -87,7 +88,7 @@ async def test_only_a_host_of_the_cluster_gets_a_late_renewal(host, tmp_path, fl
 
 
 async def test_commands_that_an_older_host_does_not_know_are_refused(tmp_path, monkeypatch):
-    monkeypatch.setattr(Cluster, "_raise_schema", lambda _: asyncio.sleep(0))
+    monkeypatch.setattr(SchemaUpgrade, "raise_schema", lambda _: asyncio.sleep(0))
     async with one_host(tmp_path / "leader") as host:  # Upgraded: its state has schema 2.
         await host.token()
         monkeypatch.setattr("hostd.peer.peers.SCHEMA_VERSION", 2)
@@ -124,18 +125,18 @@ async def test_schema_is_raised_when_every_host_has_been_seen_with_it(tmp_path, 
             while not is_true():  # noqa: ASYNC110 - the cluster's loop decides
                 await asyncio.sleep(0.01)
 
-    raise_schema = Cluster._raise_schema
-    monkeypatch.setattr(Cluster, "_raise_schema", lambda _: asyncio.sleep(0))
+    raise_schema = SchemaUpgrade.raise_schema
+    monkeypatch.setattr(SchemaUpgrade, "raise_schema", lambda _: asyncio.sleep(0))
     async with one_host(tmp_path / "leader") as leader:  # Upgraded: its state has schema 2.
         await leader.token()
         monkeypatch.setattr("hostd.peer.peers.SCHEMA_VERSION", 2)
         async with worker_of(leader, tmp_path / "worker") as older:
             joined = (older.cluster.host_id, older.config.peer.listen)
             await until(lambda: leader.cluster.peers.connected)
-            await raise_schema(leader.cluster)
+            await raise_schema(leader.cluster.schema_upgrade)
             assert not leader.store.all_hosts_know(3)
         await until(lambda: not leader.cluster.peers.connected)
-        await raise_schema(leader.cluster)
+        await raise_schema(leader.cluster.schema_upgrade)
         assert (leader.store.schema, leader.store.storable_owner("ada")) == (2, "")
         await leader.store.propose_once(DropExpiredMemorySnapshots(at_us=1), "a request")
         assert await leader.store.answers.find("a request", 1) is None

@@ -13,7 +13,7 @@ from tests.bundle import bundle_of
 
 def test_bundle_tells_its_version() -> None:
     newer = (f"SCHEMA_VERSION = {SCHEMA_VERSION}", f"SCHEMA_VERSION = {SCHEMA_VERSION + 1}")
-    assert check_bundle(bundle_of("9.9.9", store_schema=newer)) == "9.9.9"
+    assert check_bundle(bundle_of("9.9.9", store_schema=newer)) == ("9.9.9", SCHEMA_VERSION + 1)
 
 
 def test_versions_that_do_not_fit_are_refused() -> None:

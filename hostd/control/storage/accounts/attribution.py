@@ -21,6 +21,7 @@ from hostd.build.expiry import BuildCache
 from hostd.clock import Clock
 from hostd.control.storage.accounts.labels import (
     IMAGES_IN_USE,
+    ROLLBACK,
     UNUSED_IMAGES,
     UNUSED_UPLOADS,
     USED_UPLOADS,
@@ -140,6 +141,9 @@ class Attribution:
                 for name in sorted(rest):
                     kind, _, title = holders.get(name, ["other"])[0].partition(" ")
                     claims.setdefault(Label(kind, "" if kind == "job" else title), {})[name] = 0
+                images, blobs = await self._store.rollback.content()
+                if kept := (images - mentioned.images) | (blobs - mentioned.blobs):
+                    claims[Label(ROLLBACK)] = dict.fromkeys(sorted(kept), 0)
                 await asyncio.to_thread(self.add_claims, found, claims)
             return found
 

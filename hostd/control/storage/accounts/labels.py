@@ -8,6 +8,7 @@ from hostd.model.disk import DiskItem
 
 UNUSED_UPLOADS, USED_UPLOADS = "unused uploads", "uploads in use"
 IMAGES_IN_USE, UNUSED_IMAGES = "unnamed images in use", "unused images and build steps"
+ROLLBACK = "content from before the upgrade"
 UNKNOWN = "content that only the leader can name"
 _CHARGED: Final = {
     "volume": "hostctl volume rm and prune, or delete",
@@ -28,6 +29,7 @@ _FREED_BY: Final = {
     "versions for kept jobs": "hostctl job keep --undo",
     "versions for replays": "hostctl volume prune, or when the disk is short",
     "conflicts": "hostctl volume conflicts --discard",
+    ROLLBACK: "within 7 days, or when the disk is short",
     "results of calls": "limits.results_days",
     "image": "hostctl image delete",
     IMAGES_IN_USE: "hostctl image prune, after their apps and jobs",
