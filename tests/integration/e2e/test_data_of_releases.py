@@ -17,7 +17,7 @@ from hostd.store import SCHEMA_VERSION
 from tests.base_image import copy_base_image, key_of_releases
 from tests.cluster.jobs import host_id_of
 from tests.cluster.lab import wait_for
-from tests.daemon_process import CACHE, DaemonProcess
+from tests.daemon_process import CACHE, DaemonProcess, free_port
 from tests.releases import SCHEMAS, unpack_release
 from tests.support.backups import back_up, restored
 
@@ -53,6 +53,8 @@ find kept /opt/tool -type f -printf '%p %Ts\\n' -exec cksum {} + | sort
 ls /etc/issue*; cat /results/from-workspace
 """
 TRAIN = "cat /results/rows /results/rows | tee model > /results/model"
+SWEEP = "for n in 1 2 3; do echo epoch $n loss 0.{rate}$n; done"
+FAILS_ONCE = "if test -e model; then echo second > model; else echo first > model; exit 1; fi"
 PASSPHRASE = "a passphrase of the lab"
 
 
@@ -61,7 +63,7 @@ def _leaves_nothing():
     """Each test starts and ends its own daemons."""
 
 
-@pytest.fixture(scope="module", params=["0.4.0", "0.3.0", "0.2.0"])
+@pytest.fixture(scope="module", params=["0.5.0", "0.4.0", "0.3.0", "0.2.0"])
 def release(request):
     version = request.param
     with tempfile.TemporaryDirectory(dir=CACHE) as name:
@@ -77,7 +79,7 @@ def release(request):
         subprocess.run(
             [*python, "-c", record, top / "data", image, key, key_of_releases()], check=True
         )
-        daemon = DaemonProcess(top / "data")
+        daemon = DaemonProcess(top / "data", **{"api.listen": f"127.0.0.1:{free_port()}"})
         daemon.program = [*python, "-m", "hostd.daemon"]
         with daemon:
             said = subprocess.check_output([*python, "-c", FILL], env=daemon.environ, text=True)
@@ -89,10 +91,16 @@ def release(request):
             has_live_volume = SCHEMAS[version] >= 5
             if has_live_volume:
                 fill_live_volume(daemon, python)
+            since_0_5 = fill_since_0_5(daemon, python, image) if SCHEMAS[version] >= 6 else None
             back_up(daemon, top, "old-backup")
         assert read(top / "data", "PRAGMA user_version") == SCHEMAS[version]
         yield SimpleNamespace(
-            top=top, job=job, image=image, since_0_3=since_0_3, has_live_volume=has_live_volume
+            top=top,
+            job=job,
+            image=image,
+            since_0_3=since_0_3,
+            since_0_5=since_0_5,
+            has_live_volume=has_live_volume,
         )
 
 
@@ -101,6 +109,31 @@ def fill_live_volume(daemon, python):
     for words in (("volume", "create", "runs", "--live"), write):
         command = [*python, "-m", "hostd.cli", "-q", *words]
         subprocess.run(command, env=daemon.environ, check=True, timeout=300)
+
+
+def fill_since_0_5(daemon, python, image):
+    """Add a sweep's curves, an earlier attempt's files, and two users' secrets and image names."""
+
+    def old(*words, **variables):
+        command = [*python, "-m", "hostd.cli", "-qy", *words]
+        environ = daemon.environ | variables
+        return subprocess.check_output(command, env=environ, text=True, timeout=300)
+
+    submit = ("submit", "--no-files", "--wait", "--cpu", "0.1", "--name")
+    old(*submit, "sweep", "--each", "rate=1,2", "sh", "-c", SWEEP)
+    old(*submit, "retried", "--resumable", "--retries", "1", "sh", "-c", FAILS_ONCE)
+    tokens = {}
+    for user in ("ada", "bob"):
+        daemon.client().request("POST", "/api/v1/users", {"name": user})
+        tokens[user] = daemon.client().request("POST", "/api/v1/tokens", {"user": user})["token"]
+        access = {
+            "HOSTD_URL": f"http://{daemon.settings['api.listen']}",
+            "HOSTD_TOKEN": tokens[user],
+        }
+        old("secret", "create", "wandb", f"KEY=of-{user}", **access)
+        old("image", "name", image, "mine", **access)
+    wait_for("the curves", lambda: "0.23" in old("job", "compare", "sweep"))
+    return SimpleNamespace(tokens=tokens)
 
 
 def fill_since_0_3(daemon, python, top, image):
@@ -165,8 +198,8 @@ def assert_whole(daemon, release):
         assert output(daemon, *job) == "900\n"
 
 
-def output(daemon, *words):
-    done = daemon.hostctl("-qy", *words, stdin=subprocess.DEVNULL)
+def output(daemon, *words, **variables):
+    done = daemon.hostctl("-qy", *words, env=variables, stdin=subprocess.DEVNULL)
     assert done.returncode == 0, done.stderr
     return done.stdout
 
@@ -231,7 +264,7 @@ def test_a_backup_after_the_upgrade_has_its_jobs_logs(release):
         assert last_line(daemon, release) == "done"
 
 
-@pytest.mark.parametrize("release", ["0.4.0", "0.3.0"], indirect=True)
+@pytest.mark.parametrize("release", ["0.5.0", "0.4.0", "0.3.0"], indirect=True)
 @pytest.mark.parametrize("source", [pytest.param("home", marks=pytest.mark.long), "saved-copy"])
 def test_its_workspace_starts_and_is_saved_again(release, source):
     data = copy_of_data(release, source)
@@ -247,3 +280,17 @@ def test_its_workspace_starts_and_is_saved_again(release, source):
     shutil.rmtree(data / "workspaces")
     with DaemonProcess(data) as daemon:
         assert output(daemon, "ssh", "dev", DESCRIBE) == changed
+
+
+@pytest.mark.parametrize("release", ["0.5.0"], indirect=True)
+def test_its_curves_earlier_attempts_and_users_own_names_open(release, tmp_path):
+    data, address = copy_of_data(release, "results"), f"127.0.0.1:{free_port()}"
+    with DaemonProcess(data, **{"api.listen": address}) as daemon:
+        table = output(daemon, "job", "compare", "sweep")
+        assert {"0.13", "0.23"} <= set(table.split())
+        output(daemon, "job", "get", "retried", "--attempt", "1", "--to", str(tmp_path))
+        assert [each.read_text() for each in tmp_path.rglob("model")] == ["first\n"]
+        job = ("submit", "--no-files", "--wait", "--image", "mine", "--secret", "wandb")
+        for user, token in release.since_0_5.tokens.items():
+            access = {"HOSTD_URL": f"http://{address}", "HOSTD_TOKEN": token}
+            assert output(daemon, *job, "cat /built; echo $KEY", **access) == f"built\nof-{user}\n"
