@@ -27,7 +27,14 @@ from hostd import __version__, restore
 from hostd.assembly.directories import lock_directory
 from hostd.config import Config, known_keys, load
 from hostd.control.hosts.doctor import all_checks
-from hostd.errors import ConflictError, ConnectionError, Error, from_problem
+from hostd.errors import (
+    ConflictError,
+    ConnectionError,
+    Error,
+    StorageFullError,
+    from_problem,
+    is_disk_full,
+)
 from hostd.log import configure
 from hostd.model import DoctorCheck
 from hostd.peer import JoinToken, request_join, save_pending
@@ -326,6 +333,18 @@ def main(argv: Sequence[str] | None = None) -> int:
     return error.exit_status
 
 
+def _run_agent(config: Config) -> int:
+    try:
+        return agent(config)
+    except (OSError, ExceptionGroup) as error:
+        if ExceptionGroup("", [error]).split(is_disk_full)[1] is not None:
+            raise
+        raise StorageFullError(
+            f"the disk of {config.data_dir} or of {config.run_dir} is full",
+            hint="stop the program that fills it, free 2 MiB there, and start hostd again",
+        ) from error
+
+
 def _run(config: Config, arguments: dict[str, Any]) -> int:
     command = arguments["command"]
     if command == "agent":
@@ -333,7 +352,7 @@ def _run(config: Config, arguments: dict[str, Any]) -> int:
         # Full collections would walk through all modules again and again during a large upload.
         gc.freeze()
         gc.set_threshold(10_000)
-        return agent(config)
+        return _run_agent(config)
     if command == "doctor":
         return show_doctor(config, as_json=arguments["json"])
     if command == "recover":

@@ -155,8 +155,8 @@ class APIServer:
         if not config.api.listen:
             return
         assert self._runner.server is not None
+        context = await self._tls.context(config.api.listen)
         try:
-            context = await self._tls.context(config.api.listen)
             self._listener = Listener(self._runner.server, context)
             await self._listener.start(config.api.listen)
         except OSError as error:

@@ -29,8 +29,9 @@ from hostd.runtime.logs.logstore import TOTAL_BYTES_MAX, LogStore
 from hostd.runtime.volumes.late_mounts import missing_mounts
 from hostd.store import History, Sealer, Store, recovery
 from hostd.store.etcd import EtcdStore
+from hostd.store.files.ballast import Ballast, balance_spare_inodes
 from hostd.store.identity import Issuer
-from hostd.store.location import place_state, state_path
+from hostd.store.location import NAME, place_state, state_path
 
 log = get_logger(__name__)
 
@@ -58,6 +59,7 @@ class State:
             self.stack.callback(os.close, lock_directory(path))
         data, clock = self.data, self.clock
         self._place_state()
+        self._make_room_for_start()
         apply_restore(data)
         if apply_leaving(data):
             log.info("this host left its cluster")
@@ -108,6 +110,16 @@ class State:
         self.certificates = DomainCertificates(
             self.config.web, store=self.store, sealer=self.sealer, clock=clock
         )
+
+    def _make_room_for_start(self) -> None:
+        """The data directory has a ballast also if the state lies on another disk."""
+        balance_spare_inodes(self.data / "spare-inodes")
+        for database in {self.data / NAME, state_path(self.data)}:
+            ballast = Ballast(database)
+            ballast.make_room_for_start()
+            ballast.refill()
+            # This runs after all parts have closed, and takes the space that they have freed.
+            self.stack.callback(ballast.refill, is_stopping=True)
 
     def _place_state(self) -> None:
         directory = self.config.store.directory

@@ -19,7 +19,7 @@ def storage_errors() -> Iterator[None]:
         if is_disk_full(error):
             raise StorageFullError(
                 "the data directory has no space left; nothing was changed",
-                hint="remove images, or give the data directory more space",
+                hint="hostctl disk shows what takes the space, and how to free it",
             ) from error
         raise
 

@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING
 import psutil
 from cryptography import x509
 
-from hostd.errors import ConfigError
+from hostd.errors import ConfigError, is_disk_full
 from hostd.log import get_logger
 from hostd.peer.joining import PKI
 from hostd.peer.trust import (
@@ -206,8 +206,16 @@ class PeopleTLS:
             names = self._names = list(dict.fromkeys([*names, socket.getfqdn()]))
             kept_key = key.read_bytes() if key.exists() else b""
             text, secret = trust.certificate_for_people(names, now, kept_key)
-            write_secret(key, secret)
-            write_secret(certificate, text)
+            try:
+                if secret.encode() != kept_key:
+                    write_secret(key, secret)
+                write_secret(certificate, text)
+            except OSError as error:
+                is_usable = secret.encode() == kept_key and certificate.exists()
+                if not (is_disk_full(error) and is_usable):
+                    raise
+                log.warning("the disk is full, so the API keeps its old certificate")
+                self._names = []  # The next look tries again.
         return certificate, key
 
 

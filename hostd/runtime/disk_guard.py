@@ -114,7 +114,9 @@ class DiskGuard:
     def _allocate_ahead(self) -> None:
         # Of SQLite's files only this one has no locks, which closing it here would drop.
         with contextlib.suppress(OSError), (self._data_dir / "state.db-wal").open("r+b") as file:
-            size = min(AHEAD_BYTES_MAX, self._reserve_bytes)
+            # On a full disk, the rest of the daemon needs some of the last blocks too.
+            free_bytes = self._reserve_bytes - self._lacking()[0]
+            size = min(AHEAD_BYTES_MAX, self._reserve_bytes, free_bytes // 4)
             if os.fstat(file.fileno()).st_blocks * disk_use.BLOCK_BYTES < size:
                 libc.allocate_ahead(file.fileno(), size)
 

@@ -35,6 +35,7 @@ from hostd.log import get_logger
 from hostd.model.policy import Policy
 from hostd.store import domains, schema, snapshot
 from hostd.store.change import Change, Reject
+from hostd.store.files.ballast import BALLAST_BYTES, START_BYTES, Ballast
 from hostd.store.policy import policy_of
 from hostd.store.raft import Entry, Kind, Membership, Ready
 from hostd.store.versions import version_of
@@ -50,8 +51,6 @@ TRUNCATE_EVERY = 1_000
 CHECKPOINT_COMMITS = 256
 CHECKPOINT_BYTES = 4 * 2**20
 """Checkpoint after so many commits or command bytes: keeps the WAL at some MB."""
-BALLAST_BYTES = 16 * 2**20
-"""More than one WAL of that size and its shared-memory index."""
 BUSY_MS = 5_000
 """Readers never block the writer in WAL mode; this covers a person's sqlite3 shell."""
 
@@ -105,8 +104,9 @@ class Disk:
         self._joins = joins
         self._chain = bytes(16)  # of the last log row
         self._is_synced = True
-        self._ballast = path.with_name(path.name + ".ballast")
+        self._ballast = Ballast(path, ballast_bytes)
         self._ballast_bytes = ballast_bytes
+        self._is_checkpoint_stuck = False
         self._commits = 0
         self._bytes = 0
         self._applied_fd = -1
@@ -124,13 +124,10 @@ class Disk:
         try:
             self._open_once()
         except StorageFullError:
-            if not self._ballast.exists():
+            if not self._ballast.release(BALLAST_BYTES):
                 raise
-            log.warning("disk is full: ballast of the state database is given up")
-            os.truncate(self._ballast, 0)  # Removing it frees nothing while a program has it open.
-            self._ballast.unlink()
             self._open_once()
-        self._keep_ballast()
+        self._ballast.refill()
 
     def _open_once(self) -> None:
         try:
@@ -330,6 +327,16 @@ class Disk:
 
     def _transact(self, write: Callable[[bool], T]) -> T:
         try:
+            return self._transact_once(write)
+        except StorageFullError:
+            # This command may be the one that frees space. After a checkpoint, the write-ahead log
+            # uses its blocks again. Half of the ballast stays for the next start.
+            self._ballast.release(START_BYTES // 2, kept_bytes=self._ballast_bytes // 2)
+            self._checkpoint()
+            return self._transact_once(write)
+
+    def _transact_once(self, write: Callable[[bool], T]) -> T:
+        try:
             try:
                 return write(False)
             except (sqlite3.OperationalError, VersionMismatchError):
@@ -462,6 +469,7 @@ class Disk:
         self._bytes += size
         if self._commits >= CHECKPOINT_COMMITS or self._bytes >= CHECKPOINT_BYTES:
             self._checkpoint()
+            self._ballast.refill()
 
     def _note_applied(self) -> None:
         index = self.applied.to_bytes(8, "big")
@@ -476,7 +484,11 @@ class Disk:
         except sqlite3.OperationalError as error:
             if error.sqlite_errorname not in _FULL:
                 raise self._translated(error) from error
-            log.warning("disk is full: the write-ahead log cannot be folded in yet")
+            if not self._is_checkpoint_stuck:
+                log.warning("disk is full: the write-ahead log cannot be folded in yet")
+            self._is_checkpoint_stuck = True
+        else:
+            self._is_checkpoint_stuck = False
 
     def _rollback(self) -> None:
         db = self._open_db()
@@ -492,15 +504,6 @@ class Disk:
                 f"{self.path.name} cannot grow: {error} ({name})", hint="free space in data_dir"
             )
         return InternalError(f"{self.path.name} stopped working: {error} ({name})")
-
-    def _keep_ballast(self) -> None:
-        if not self._ballast_bytes or self._ballast.exists():
-            return
-        space = os.statvfs(self.path.parent)
-        if space.f_bavail * space.f_frsize < 4 * self._ballast_bytes:
-            return
-        with contextlib.suppress(OSError), self._ballast.open("wb") as file:
-            os.posix_fallocate(file.fileno(), 0, self._ballast_bytes)
 
     def _open_db(self) -> sqlite3.Connection:
         assert self._db is not None, "state database is not open"

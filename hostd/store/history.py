@@ -8,6 +8,7 @@ refuses them. Recording costs the event loop one append. Retention is bounded by
 from __future__ import annotations
 
 import asyncio
+import errno
 import sqlite3
 import threading
 from collections import deque
@@ -176,6 +177,8 @@ class History:
         try:
             return _connect(self._path)
         except sqlite3.DatabaseError as error:
+            if error.sqlite_errorname in ("SQLITE_FULL", "SQLITE_IOERR_SHMSIZE"):
+                raise OSError(errno.ENOSPC, str(error), str(self._path)) from error
             # Telemetry must not keep a host from starting: a damaged file is put aside.
             log.warning("history is put aside and begun anew", error=str(error))
             for suffix in ("", "-wal", "-shm"):

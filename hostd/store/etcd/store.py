@@ -21,10 +21,11 @@ from hostd.errors import (
 )
 from hostd.log import get_logger
 from hostd.store.change import Change
-from hostd.store.disk import BALLAST_BYTES, Disk
+from hostd.store.disk import Disk
 from hostd.store.etcd.following import RECOVER, Follower
 from hostd.store.etcd.gateway import Gateway
 from hostd.store.etcd.replica import EtcdReplica
+from hostd.store.files.ballast import BALLAST_BYTES
 from hostd.store.raft import Entry
 from hostd.store.replica import Proposal
 from hostd.store.store import MOVE_HINT, Store
