@@ -99,6 +99,7 @@ class Assembly:
         self.control = Control(
             state, content, host, scheduling, work, self.keeper, self.metrics, self.upgrades
         )
+        host.caches.release_attempts = self.control.attempt_release.make_room
         content.offer(self.keeper, host.machine_end)
         work.offer()
         host.offer()

@@ -65,6 +65,7 @@ from hostd.control.settings.retention import Retention
 from hostd.control.storage.accounts.accounts import StorageAccounts
 from hostd.control.storage.accounts.attribution import Attribution
 from hostd.control.storage.accounts.upload_quotas import UploadQuotas
+from hostd.control.storage.attempt_release import AttemptRelease
 from hostd.control.storage.backups import Backups
 from hostd.control.storage.content_check import ContentCheck
 from hostd.control.storage.copy_reports import CopyReports
@@ -508,7 +509,11 @@ class Control:
         store, clock = state.store, state.clock
         attribution = Attribution(store, clock, content.images, content.storage.inventory)
         self.storage_accounts = StorageAccounts(
-            store, clock, attribution, lambda: scheduling.monitor.reports
+            store, clock, attribution, lambda: scheduling.monitor.reports, self.shares.load_rules
+        )
+        storage = content.storage
+        self.attempt_release = AttemptRelease(
+            store, clock, state.history, content.fs, storage.local, storage.keeper, storage.holders
         )
         self.upload_quotas = UploadQuotas(store, self.storage_accounts, host.volumes)
         self.disk_report = DiskReport(

@@ -103,6 +103,8 @@ class Caches:
         self.delete_blobs: Callable[[Collection[Digest]], Awaitable[object]] | None = None
         """Deletes those of the blobs that nothing else needs."""
         self.free_store: Callable[[int], Awaitable[None]] | None = None
+        self.release_attempts: Callable[[int], Awaitable[None]] | None = None
+        """Is called before ``release_versions``, with the bytes that should be free."""
         self.release_versions: Callable[[int, bool], Awaitable[None]] | None = None
         """Is called after the caches have given way, with the bytes that should be free, and
         whether that is urgent."""
@@ -288,8 +290,7 @@ class Caches:
                 lacking = wanted - disk.free
                 if lacking > 0 or check % TIDY_EVERY == 0:
                     await self._trim(lacking, is_urgent=False)
-                if self.release_versions is not None:
-                    await self.release_versions(wanted, False)
+                await self._release(wanted, is_urgent=False)
                 if check % TIDY_EVERY == 0:
                     await asyncio.to_thread(self._remove_leftovers, self._pids())
             except (Error, OSError) as error:
@@ -310,8 +311,21 @@ class Caches:
             if self.free_store is not None:  # Other hosts give these back faster than the hub.
                 await self.free_store(wanted)
             await self._trim(wanted - shutil.disk_usage(self._directory).free, is_urgent=True)
-            if self.release_versions is not None:
-                await self.release_versions(wanted, True)
+            await self._release(wanted, is_urgent=True)
+
+    async def make_room_ahead(self, free_bytes: int) -> None:
+        """Try to have so many bytes free for a job that is about to write them."""
+        with contextlib.suppress(Error, OSError):  # The job may well need less.
+            disk = await asyncio.to_thread(shutil.disk_usage, self._directory)
+            if disk.free < free_bytes and self.release_attempts is not None:
+                await self._trim(free_bytes - disk.free, is_urgent=False)
+                await self.release_attempts(free_bytes)
+
+    async def _release(self, free_bytes: int, *, is_urgent: bool) -> None:
+        if self.release_attempts is not None:
+            await self.release_attempts(free_bytes)
+        if self.release_versions is not None:
+            await self.release_versions(free_bytes, is_urgent)
 
     async def _trim(self, lacking_bytes: int, *, is_urgent: bool) -> None:
         async with self._trimming:

@@ -327,11 +327,24 @@ def set_priority(settings: Settings, jobs: tuple[str, ...], priority: int) -> in
 
 @command.command("purge")
 @_JOBS
+@click.option(
+    "--earlier-attempts",
+    is_flag=True,
+    help="Delete only the files of earlier attempts, also of a job that still runs.",
+)
 @click.pass_obj
-def purge(settings: Settings, jobs: tuple[str, ...]) -> int:
+def purge(settings: Settings, jobs: tuple[str, ...], earlier_attempts: bool) -> int:
     """Delete jobs that have ended, with their files and logs. That cannot be undone."""
     if is_terminal(sys.stdin) and not settings.yes:
-        click.confirm(f"Delete {', '.join(jobs)} with all files and logs?", abort=True, err=True)
+        what = (
+            "the earlier attempts' files of {}"
+            if earlier_attempts
+            else "{} with all files and logs"
+        )
+        click.confirm(f"Delete {what.format(', '.join(jobs))}?", abort=True, err=True)
+    if earlier_attempts:
+        route = routes.purge_earlier_attempts
+        return _change(settings, jobs, route, lambda _: "earlier attempts purged")
     return _change(settings, jobs, routes.purge_job, lambda _: "purged")
 
 

@@ -42,7 +42,11 @@ from hostd.ids import ImageId, is_guest
 from hostd.jobs import causes, ends, slurm_spec
 from hostd.jobs.attempt_saves import AttemptSaves
 from hostd.jobs.container_spec import container_spec, prepare_root
-from hostd.jobs.earlier_attempts import may_have_checkpoint, wait_for_late_files
+from hostd.jobs.earlier_attempts import (
+    make_room_for_checkpoint,
+    may_have_checkpoint,
+    wait_for_late_files,
+)
 from hostd.jobs.error_line import LINES_READ
 from hostd.jobs.not_results import not_kept_of_home, not_results
 from hostd.jobs.results.collector import Collector, HostResults
@@ -409,7 +413,16 @@ class JobAttempt(Attempt, Workload):
         elif (task := await records.task(row.job_id, row.position)) is not None:
             self._saved_images = (task.files,) if task.files else ()
             self._earlier = task.files and await plain(task.files)
+        await self._make_room()
         return list(dict.fromkeys(filter(None, (self._earlier, *self._of_other_ranks))))
+
+    async def _make_room(self) -> None:
+        caches, row = self._parts.allocations.caches, self._row
+        if row.number > 1 and caches is not None and not is_guest(row.host_id):
+            own = [self._earlier] if self._earlier else []
+            saving = self._jobs.saving
+            for text in await make_room_for_checkpoint(saving, row, own, caches.make_room_ahead):
+                self.say(text)
 
     async def _add_resume_args(self) -> None:
         program = self._job.program

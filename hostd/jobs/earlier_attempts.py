@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+from typing import Final
 
 from hostd.agent.held_ends import RESTART_WAIT_S
 from hostd.fs.patching import view_of
@@ -14,6 +16,10 @@ from hostd.model import VolumeMount
 from hostd.runtime.saving.pending import PendingSaves
 from hostd.store import Store
 from hostd.store.job_records import JobAttemptRow, JobRow
+
+ROOM_AHEAD_BYTES_MAX: Final = 20 << 30
+"""Writing more takes so long that the host's regular check of its disk comes in time."""
+ROOM_WAIT_S: Final = 30.0
 
 
 async def wait_for_late_files(store: Store, pending: PendingSaves, row: JobAttemptRow) -> list[str]:
@@ -28,6 +34,29 @@ async def wait_for_late_files(store: Store, pending: PendingSaves, row: JobAttem
         for each in await store.saves.all(row.job_id)
         if each.is_of(row.job_id, row.position)
     ]
+
+
+async def make_room_for_checkpoint(
+    parts: SavingParts,
+    row: JobAttemptRow,
+    layers: Sequence[ImageId],
+    make_room: Callable[[int], Awaitable[None]],
+) -> list[str]:
+    """Make room to write the task's files once more, and to save them.
+
+    Return a notice of the earlier files that were deleted since the attempt before has begun.
+    """
+    store = parts.store
+    size = sum(parts.images.manifest(layer).size_bytes for layer in layers)
+    shared = await store.live_volumes.of_job(row.job_id)
+    if shared is not None and (newest := await store.volumes.latest(shared.id)) is not None:
+        size += newest.size_bytes
+    with suppress(TimeoutError):
+        async with asyncio.timeout(ROOM_WAIT_S):
+            await make_room(parts.images.cas.reserve_bytes + min(2 * size, ROOM_AHEAD_BYTES_MAX))
+    attempts = await store.jobs.attempts(row.job_id, row.position)
+    since_us = max((e.began_at_us for e in attempts if e.number < row.number), default=0)
+    return await store.earlier_attempts.notices(row.job_id, row.position, since_us=since_us)
 
 
 async def may_have_checkpoint(

@@ -155,6 +155,9 @@ class ContainerCaches(Protocol):
     async def make_room(self, size_bytes: int) -> None:
         """Free so many bytes of the disk, as far as the caches have them."""
 
+    async def make_room_ahead(self, free_bytes: int) -> None:
+        """Try to have so many bytes free for a job that is about to write them."""
+
 
 @dataclass(kw_only=True)
 class Allocations:

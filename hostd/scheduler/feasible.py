@@ -35,7 +35,10 @@ def matches(constraints: Constraints, host: Host) -> bool:
         and host.id not in constraints.unfit
         and not constraints.data_away
         and (
-            not constraints.hosts or host.name in constraints.hosts or host.id in constraints.hosts
+            not constraints.hosts
+            or host.name in constraints.hosts
+            or host.id in constraints.hosts
+            or any(name in constraints.hosts for name in host.former_names)
         )
         and all(host.labels.get(key) == value for key, value in constraints.labels)
         and (not constraints.needs or all(each in host.offers for each in constraints.needs))

@@ -74,6 +74,8 @@ class Host:
     """The part of its capacity that programs outside hostd hold."""
     conditions: tuple[Condition, ...] = ()
     """Its disks and mounts that stall or fail."""
+    former_names: tuple[str, ...] = ()
+    """Work that asks for one of these still runs here."""
 
     @property
     def usable(self) -> Resources:

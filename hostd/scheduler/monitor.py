@@ -192,6 +192,7 @@ class HostMonitor:
         host = Host(
             id=host_id,
             name=row.name if row is not None else "this host" if is_here else host_id,
+            former_names=row.former_names if row is not None else (),
             labels=row.labels if row is not None else {},
             offers=report.offers if report is not None else (HOST_NETWORK, RDMA),  # It may.
             capacity=self._capacity(report) if report is not None else NOTHING,

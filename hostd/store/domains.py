@@ -66,6 +66,7 @@ from hostd.store.files import (
     attempt_files,
     attempt_results,
     conflicts,
+    earlier_attempts,
     external_store,
     left_homes,
     live_volumes,
@@ -78,7 +79,7 @@ from hostd.store.files import (
     storage_quotas,
     workspace_options,
 )
-from hostd.store.lab import settings
+from hostd.store.lab import former_names, settings
 from hostd.store.pipelines import job_readers, pipeline_jobs
 from hostd.store.rollback import records as rollback_records
 
@@ -148,12 +149,14 @@ DOMAINS: tuple[Domain, ...] = (
     workspace_options.DOMAIN,
     job_workspaces.DOMAIN,
     joining.DOMAIN,
+    former_names.DOMAIN,
     model_usage.DOMAIN,
     read_leases.DOMAIN,
     retired_versions.DOMAIN,
     served_weights.DOMAIN,
     saves.DOMAIN,
     attempt_files.DOMAIN,
+    earlier_attempts.DOMAIN,
     attempt_results.DOMAIN,
     once.domain(lambda db, index, data: apply(db, index, decode(data))),
 )

@@ -12,6 +12,7 @@ import msgspec
 from hostd.errors import AuthError, ConflictError, NotFoundError
 from hostd.ids import HostId
 from hostd.store.change import Change, Domain, Reject
+from hostd.store.lab.former_names import record_name
 from hostd.store.reading import Reader
 
 TABLES = """
@@ -133,6 +134,7 @@ def _found_cluster(db: sqlite3.Connection, _index: int, command: FoundCluster) -
 
 def _record_host(db: sqlite3.Connection, _index: int, command: RecordHost) -> object:
     _refuse_removed(db, command.id)
+    record_name(db, command.id, command.name)
     db.execute(
         "INSERT INTO hosts VALUES (?, ?, ?, 'member', 'active', '', '{}', 0, ?, ?)"
         " ON CONFLICT (id) DO UPDATE SET"
@@ -277,6 +279,8 @@ class HostRow:
     site: str = ""
     private_address: str = ""
     """Both of a guest, as in ``guests.TABLES``."""
+    former_names: tuple[str, ...] = ()
+    """The names that it has had, and that no host has taken since."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -304,6 +308,7 @@ def _host_row(row: Any) -> HostRow:
         member=row[9],
         site=row[10] or "",
         private_address=row[11] or "",
+        former_names=tuple(msgspec.json.decode(row[12])),
     )
 
 
@@ -321,7 +326,10 @@ class Hosts:
     async def all(self, *, removed: bool = False) -> list[HostRow]:
         """All hosts in the order they joined; with ``removed`` those that may not come back too."""
         rows = await self._reader.rows(
-            "SELECT hosts.*, site, private_address FROM hosts LEFT JOIN guests USING (id)"
+            "SELECT hosts.*, site, private_address, (SELECT json_group_array(f.name)"
+            " FROM former_host_names f WHERE f.host_id = hosts.id"
+            " AND f.name NOT IN (SELECT name FROM hosts WHERE state != 'removed'))"
+            " FROM hosts LEFT JOIN guests USING (id)"
             " ORDER BY joined_at_us, id"
         )
         return [host for host in map(_host_row, rows) if removed or host.state != "removed"]

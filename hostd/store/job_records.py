@@ -302,6 +302,20 @@ class JobRecords:
         )
         return [_job(row) for row in rows]
 
+    async def meant_by_names(self, owner: str, names: Collection[str]) -> set[str]:
+        """Return the id of the first job that ``named`` gives for each of an owner's names."""
+        first = (
+            "SELECT id FROM jobs INDEXED BY jobs_by_name WHERE name = value AND owner = ?1"
+            " AND ended_at_us {} 0 ORDER BY ended_at_us DESC, number DESC LIMIT 1"
+        )
+        sql = f"SELECT coalesce(({first.format('=')}), ({first.format('>')})) FROM json_each(?2)"  # noqa: S608
+        return {row[0] for row in await self._reader.rows(sql, (owner, _json(names)))}
+
+    async def last_end_us(self, owner: str) -> int:
+        """Return when a job of an owner has last ended, or 0."""
+        sql = "SELECT max(ended_at_us) FROM jobs WHERE owner = ?"
+        return (await self._reader.rows(sql, (owner,)))[0][0] or 0
+
     async def count_ended_before(self, at_us: int) -> int:
         """Return how many jobs have ended before a time, and are not kept."""
         sql = "SELECT count(*) FROM jobs WHERE ended_at_us BETWEEN 1 AND ? AND id NOT IN kept_jobs"

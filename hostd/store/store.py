@@ -56,10 +56,12 @@ from hostd.store.change import Change
 from hostd.store.cloud_records import CloudRecords
 from hostd.store.deleted_volumes import DeletedVolumes
 from hostd.store.dicts import Dicts
-from hostd.store.disk import BALLAST_BYTES, Disk, Outcome
+from hostd.store.disk import Disk, Outcome
 from hostd.store.files.attempt_files import AttemptFiles
 from hostd.store.files.attempt_results import AttemptResults
+from hostd.store.files.ballast import BALLAST_BYTES
 from hostd.store.files.conflicts import Conflicts
+from hostd.store.files.earlier_attempts import EarlierAttempts
 from hostd.store.files.external_store import ExternalStoreState
 from hostd.store.files.left_homes import LeftHomes
 from hostd.store.files.live_volumes import LiveVolumes
@@ -214,6 +216,7 @@ class Store:
         self.left_homes = LeftHomes(reader)
         self.saves = Saves(reader)
         self.attempt_files = AttemptFiles(reader)
+        self.earlier_attempts = EarlierAttempts(reader)
         self.attempt_results = AttemptResults(reader)
         self.job_outputs = JobOutputs(reader)
         self.job_workspaces = JobWorkspaces(reader)

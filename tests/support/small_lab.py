@@ -20,6 +20,17 @@ MIB = 2**20
 EXT4_IOC_SHUTDOWN, WITHOUT_FLUSH = 0x8004587D, 2
 
 
+def busybox_root(root):
+    """Write the files of a tiny image into a new directory, and return that."""
+    for name in ("bin", "etc", "root", "tmp"):
+        (root / name).mkdir(parents=True)
+    shutil.copy(shutil.which("busybox"), root / "bin")
+    for name in subprocess.check_output(["busybox", "--list"], text=True).split():
+        if name != "busybox":
+            (root / "bin" / name).symlink_to("busybox")
+    return root
+
+
 class SmallLab(Lab):
     """Hosts are numbered from 1. ``disks`` gives some of them a file system of so many MiB."""
 
@@ -63,14 +74,7 @@ class SmallLab(Lab):
         subprocess.run(["mount", "-o", "loop", image, place], check=True, timeout=60)
 
     def _busybox(self):
-        root = self.work / "box"
-        for name in ("bin", "etc", "root", "tmp"):
-            (root / name).mkdir(parents=True)
-        shutil.copy(shutil.which("busybox"), root / "bin")
-        for name in subprocess.check_output(["busybox", "--list"], text=True).split():
-            if name != "busybox":
-                (root / "bin" / name).symlink_to("busybox")
-        return root
+        return busybox_root(self.work / "box")
 
     def host(self, number):
         return self.hosts[number - 1]

@@ -26,6 +26,8 @@ from hostd.api.routes.volume_conflicts import with_conflicts
 from hostd.config import Config
 from hostd.control.notify.notifier import notes_on
 from hostd.control.notify.notify_targets import check_notify
+from hostd.control.storage.accounts.accounts import StorageAccounts
+from hostd.control.storage.attempt_release import AttemptRelease
 from hostd.control.work.job_updates import JobUpdates, changes_program
 from hostd.control.work.job_views import Found, JobFilter, JobViews
 from hostd.control.work.job_workspaces import JobWorkspaces
@@ -67,6 +69,7 @@ async def submit_job(
     jobs: Jobs,
     slurm_jobs: SlurmJobs,
     schedules: Schedules,
+    accounts: StorageAccounts,
     request: web.Request,
     wanted: NewJob,
 ) -> web.Response:
@@ -74,6 +77,7 @@ async def submit_job(
     if wanted.slurm is None:  # Else mail that cannot be sent is a note.
         check_notify(config, wanted.notify)
     wanted = await admitted(request, wanted)
+    await accounts.count_ended_jobs(owner_of(request))
     is_dry = request.query.get("dry_run") == "1"
     if wanted.slurm is None:
         checks = request.query.get("check_program") == "1"
@@ -148,6 +152,8 @@ async def show_job(
     elif not wait_s and await store.job_readers.has(found.row, owner_of(request)):
         is_by_name = owner_of(request) in await store.job_readers.of(found.row)
         details = replace(details, is_shared_with_you=True, is_shared_by_name=is_by_name)
+    if deleted := await store.earlier_attempts.notices(found.row.id, found.position):
+        details = replace(details, notes=[*details.notes, *deleted])
     return details
 
 
@@ -174,6 +180,17 @@ async def purge_job(
     details = await job_views.details_of(found := await _own(store, request), forecasts=False)
     await jobs.purge(found)
     return details
+
+
+@route("POST /jobs/{id}/purge-attempts", grows=True, event="purged the earlier attempts of job {}")
+async def purge_earlier_attempts(
+    store: Store, job_views: JobViews, release: AttemptRelease, request: web.Request
+) -> JobDetails:
+    """Delete the files of a job's earlier attempts. Its newest files and its log stay."""
+    found = await _own(store, request)
+    had_files = await release.purge(found.row.id, found.position, owner_of(request) or "an admin")
+    details = await job_views.details_of(found, forecasts=False)
+    return replace(details, notes=[] if had_files else ["it had no files of earlier attempts"])
 
 
 @route("POST /jobs/{id}/hold", event="held job {}")

@@ -21,6 +21,7 @@ VERBS = {
     "preempted": "was preempted",
     "idle": "leaves a GPU unused",
     "unsaved": "has changes that were not saved",
+    "trimmed": "has lost the files of earlier attempts",
 }
 
 

@@ -128,10 +128,11 @@ class JobsIndex(VolumeWriter):
             ranks = layers.setdefault(each.job_id, {}).setdefault(each.position, {})
             ranks[each.rank] = ImageId(each.image)
         wanted: dict[Folder, _Files] = {}
-        names = set()
+        # A plain name means the same job as in ``job get``, even if that has no files yet.
+        names = {job.name for job in jobs}
+        meant = await self._store.jobs.meant_by_names(self._user.author.owner, names)
         for job in jobs[:JOBS_MAX]:
-            name = (f"{job.name}-{job.id[-6:]}" if job.name in names else job.name).encode()
-            names.add(job.name)
+            name = (job.name if job.id in meant else f"{job.name}-{job.id[-6:]}").encode()
             saved = layers.get(job.id, {}) | await self._shared_directory(job)
             if job.terms.array and SHARED not in saved:
                 for at, ranks in saved.items():

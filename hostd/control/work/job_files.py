@@ -120,8 +120,9 @@ class JobFiles:
             return await self.saved_layers(job, index) | saved
         if not saved:
             numbers = ", ".join(map(str, sorted({each.number for each in kept})))
+            why = await self.store.earlier_attempts.notices(job.id, index, number=number)
             raise NotFoundError(
-                f"no files of attempt {number} of job {job.id} are kept",
+                "; ".join(why) or f"no files of attempt {number} of job {job.id} are kept",
                 hint=f"these attempts have files: {numbers or 'none'}; hostd keeps those of the"
                 f" last {ATTEMPTS_KEPT} earlier attempts and of the longest, for {KEPT_DAYS} days",
             )

@@ -6,6 +6,7 @@ from collections.abc import AsyncIterator
 from typing import Final
 
 from hostd.store.files import served_weights
+from hostd.store.files.earlier_attempts import ATTEMPTS, IS_EARLIER, IS_EXPENDABLE
 from hostd.store.files.retired_versions import RETAINED
 from hostd.store.reading import Reader
 
@@ -21,6 +22,9 @@ _VALUES = f"""{_NAME}, coalesce((SELECT name FROM users WHERE id = o.owner), w.o
     blob, u.size_bytes FROM {{}} JOIN objects o ON o.id = {{}} JOIN uploads u ON u.digest = blob
     LEFT JOIN owners w ON subject = o.id"""  # noqa: S608
 _OF_JOB = "JOIN jobs ON jobs.id = job_id"
+_OF_ATTEMPTS = (
+    f"owner, t.value, 0 FROM {ATTEMPTS}, json_each(json_array(f.files, saved, image_id)) t"
+)
 _QUERIES: Final = {
     "volume": [f"{_VERSIONS} AND version = {_NEWEST}"],
     "home": [_WORKSPACE.format("home", "= 0")],
@@ -30,8 +34,7 @@ _QUERIES: Final = {
         " WHERE t.key < json_array_length(layers) - 1",
         f"'', owner, files, 0 FROM job_tasks {_OF_JOB}",
         f"'', owner, files, 0 FROM job_rank_files {_OF_JOB}",
-        "'', owner, t.value, 0 FROM attempt_files JOIN job_attempts USING (container_id)"
-        f" {_OF_JOB}, json_each(json_array(files, saved, image_id)) t",
+        f"'', {_OF_ATTEMPTS} WHERE NOT {IS_EARLIER}",
         "'', owner, image_id, 0 FROM attempt_results JOIN job_attempts USING (container_id)"
         f" {_OF_JOB}",
         "'', owner, blob, size_bytes FROM job_logs JOIN job_attempts USING (container_id)"
@@ -40,6 +43,7 @@ _QUERIES: Final = {
     "dict": [_VALUES.format("dict_entries", "dict_id")],
     "queue": [_VALUES.format("queue_items", "queue_id")],
     "old versions": [f"{_VERSIONS} AND version < {_NEWEST}"],
+    "earlier attempts": [f"jobs.id, {_OF_ATTEMPTS} WHERE {IS_EARLIER} AND NOT {IS_EXPENDABLE}"],
     "deleted volume": [
         f"{_NAME}, coalesce((SELECT name FROM users WHERE users.id = user_id), owner),"  # noqa: S608
         " json_extract(t.value, '$[2]'), 0 FROM deleted_volumes o, json_each(versions) t"
@@ -57,6 +61,9 @@ _QUERIES: Final = {
     "results of calls": [
         f"'', coalesce(owner, ''), blob, {size} FROM {table} LEFT JOIN owners ON subject = call_id"
         for table, size in (("artifacts", "size_bytes"), ("call_inputs", "0"))
+    ],
+    "earlier attempts (resumed)": [
+        f"jobs.id, {_OF_ATTEMPTS} WHERE {IS_EARLIER} AND {IS_EXPENDABLE}"
     ],
 }
 """Each selects a name, an owner, an image or a blob, and a blob's size if the state knows it.

@@ -155,6 +155,16 @@ def test_a_name_in_jobs_means_the_latest_job_that_is_left(ada, desk):
     wait_in(desk, "-e /jobs/again/old -a ! -e /jobs/again/0")
 
 
+def test_a_name_in_jobs_means_the_same_run_as_in_job_get(ada, desk):
+    first = ada.finish("--name", "twice", "touch", "old").object_id
+    wait_in(desk, "-e /jobs/twice/old")
+    ada.finish("--name", "twice", "true")
+    wait_in(desk, f"! -e /jobs/twice/old -a -e /jobs/twice-{first[-6:]}/old")
+    third = ada.finish("--name", "twice", "touch", "new").object_id
+    ada.run("job", "rerun", first)
+    wait_in(desk, f"-e /jobs/twice/old -a -e /jobs/twice-{third[-6:]}/new")
+
+
 def test_a_job_gets_settings_from_the_cache_and_no_login_or_variable(desk):
     done = desk.run(
         "h=~/.cache/huggingface; mkdir -p p $h/accelerate $h/hub; cd p;"

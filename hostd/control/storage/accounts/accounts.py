@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 import time
 from collections import Counter
-from collections.abc import AsyncIterator, Callable, Iterator, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping
 from typing import Final
 
 from hostd.clock import Clock, scaled
@@ -28,6 +28,8 @@ log = get_logger(__name__)
 EVERY_S: Final = scaled(10.0)
 REST_FACTOR: Final = 30
 """The pause between measurements is at least so many times as long as the last one took."""
+QUICK_S: Final = 2.0
+"""A submission waits for a measurement only if the last one took less than this."""
 QUIET_US: Final = 86_400 * 1_000_000
 FORGOTTEN_AT_ONCE: Final = 5_000
 
@@ -48,7 +50,11 @@ class StorageAccounts:
         clock: Clock,
         attribution: Attribution,
         reports: Callable[[], Mapping[HostId, HostReport]],
+        notify_scheduler: Callable[[], Awaitable[None]],
     ) -> None:
+        self._notify_scheduler = notify_scheduler
+        self._measured_at_us = 0
+        self._took_s = 0.0
         self._store, self._clock = store, clock
         self._attribution, self._reports = attribution, reports
         self.unmeasured = Counter[str]()
@@ -80,13 +86,27 @@ class StorageAccounts:
             source = self._store.statistics().applied, homes
             if source == self._measured_from and not uploaded:
                 return
-            used = _charged(_with_homes(await self._attribution.measure(), homes))
-            quotas = (await self._store.storage_quotas.all()).values()
-            if changed := {e.user_id: used[e.user] for e in quotas if e.used_bytes != used[e.user]}:
-                at_us = self._clock.wall_us()
-                await self._store.propose(RecordStorageUse(at_us=at_us, used_bytes=changed))
+            began_us, began_s = self._clock.wall_us(), time.monotonic()
+            await self._record(_charged(_with_homes(await self._attribution.measure(), homes)))
             self.unmeasured -= uploaded
             self._measured_from = source
+            self._measured_at_us = began_us
+            self._took_s = time.monotonic() - began_s
+
+    async def _record(self, used: Counter[str]) -> None:
+        quotas = (await self._store.storage_quotas.all()).values()
+        if changed := {e.user_id: used[e.user] for e in quotas if e.used_bytes != used[e.user]}:
+            at_us = self._clock.wall_us()
+            await self._store.propose(RecordStorageUse(at_us=at_us, used_bytes=changed))
+        await self._notify_scheduler()
+
+    async def count_ended_jobs(self, owner: str) -> None:
+        """Measure before a user's next job is queued, if one of theirs has ended meanwhile."""
+        if self._took_s > QUICK_S or owner not in await self._store.storage_quotas.all():
+            return
+        if await self._store.jobs.last_end_us(owner) > self._measured_at_us:
+            with unless_it_fails():
+                await self.refresh()
 
     async def _homes(self) -> dict[Label, int]:
         """Return the homes as their hosts see them, with all that the saved copies lack."""
@@ -124,9 +144,12 @@ class StorageAccounts:
             SetStorageQuota(at_us=at_us, user_id=user_id, size_bytes=size_bytes)
         )
         await self.refresh()
+        await self._notify_scheduler()  # Without any quota left, nothing was measured.
 
     async def report(self, only_of: str | None) -> LabDisk:
         """Return the items and sums of one user, or of the whole lab."""
+        with unless_it_fails():  # The queue must act on the figure that people see.
+            await self.refresh()
         sizes = _with_homes(await self._attribution.measure(with_images=True), await self._homes())
         used, quotas = _charged(sizes), await self._store.storage_quotas.all()
         totals = Counter(dict.fromkeys(quotas if only_of is None else [only_of], 0))
@@ -179,7 +202,7 @@ def unless_it_fails() -> Iterator[None]:
     try:
         yield
     except (Error, OSError) as error:
-        log.warning("unused uploads are not discarded", why=str(error))
+        log.warning("the users' storage is not measured", why=str(error))
 
 
 def _with_homes(found: Measurement, homes: Mapping[Label, int]) -> Counter[Label]:

@@ -18,6 +18,7 @@ _CHARGED: Final = {
     "workspace": "deleting files in the workspace",
     "deleted workspace": "hostctl workspace purge",
     "jobs' files and logs": "hostctl job purge, or limits.job_days",
+    "earlier attempts": "hostctl job purge --earlier-attempts",
     "dict": "hostctl dict clear or delete",
     "queue": "hostctl queue clear or delete",
     UNUSED_UPLOADS: "hostctl cas discard-uploads",
@@ -25,6 +26,7 @@ _CHARGED: Final = {
 """A quota counts only what its owner can free at once."""
 _FREED_BY: Final = {
     **_CHARGED,
+    "earlier attempts (resumed)": "hostctl job purge --earlier-attempts, or when the disk is short",
     "served weights": "hostctl model stop",
     "versions for kept jobs": "hostctl job keep --undo",
     "versions for replays": "hostctl volume prune, or when the disk is short",

@@ -170,6 +170,7 @@ OPERATIONS = {
     "pop_entry": "POST /api/v1/dicts/{}/pop DictFound",
     "prune_images": "POST /api/v1/images/prune PruneReply",
     "prune_volume": "POST /api/v1/volumes/{}/prune Done",
+    "purge_earlier_attempts": "POST /api/v1/jobs/{}/purge-attempts JobDetails",
     "purge_job": "POST /api/v1/jobs/{}/purge JobDetails",
     "purge_volume": "DELETE /api/v1/deleted-volumes/{} DeletedVolume",
     "purge_workspace": "POST /api/v1/workspaces/{}/purge WorkspaceInfo",
