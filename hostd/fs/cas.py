@@ -28,9 +28,11 @@ from __future__ import annotations
 import errno
 import itertools
 import os
+import threading
 import time
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
-from contextlib import suppress
+from contextlib import contextmanager, suppress
+from contextvars import ContextVar
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -57,6 +59,20 @@ SMALL_BYTES: Final = 64 << 10
 """Content up to this size may use half of the reserve: removing files stores a patch."""
 WANTED_S: Final = 3600.0
 """A build step, or an upload, names its blobs well within this time after it stored them."""
+_removal: ContextVar[threading.Event | None] = ContextVar("removal", default=None)
+
+
+@contextmanager
+def removing_files() -> Iterator[None]:
+    """Let the block store its patch or index in the reserve, so that a full disk can be mended."""
+    is_under_way = threading.Event()
+    is_under_way.set()
+    token = _removal.set(is_under_way)
+    try:
+        yield
+    finally:
+        is_under_way.clear()  # Tasks that the block has started keep a copy of its context.
+        _removal.reset(token)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -234,6 +250,9 @@ class CAS:
             return 0
         is_small = so_far + size <= SMALL_BYTES
         directory = within or self.directory_for(size)
+        removal = _removal.get()
+        if removal is not None and removal.is_set() and 2 * size < directory.disk().free_bytes:
+            return 0
         if directory is self._home and (within is not None or is_small):
             return self.reserve_bytes // (2 if is_small else 1) + size - directory.disk().free_bytes
         return size - max(map(self.room, [within] if within else self.disks.writable()))

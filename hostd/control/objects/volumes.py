@@ -15,6 +15,7 @@ from hostd.control.objects.repeats import repeatable
 from hostd.control.objects.values import Uploads
 from hostd.errors import AlreadyExistsError, NotFoundError, ResourceExhaustedError
 from hostd.fs import ImageStore, Node, Tree
+from hostd.fs.cas import removing_files
 from hostd.fs.image import Described, SourceEntry
 from hostd.fs.volumes import (
     ENTRIES_MAX,
@@ -146,7 +147,8 @@ class Volumes:
             )
             return await live.send(row, removal)
         edit = functools.partial(without, path=wanted.path, recursive=wanted.recursive)
-        return (await self.volume_writer.change(volume_id, edit, request_id=request_id)).version
+        with removing_files():
+            return (await self.volume_writer.change(volume_id, edit, request_id=request_id)).version
 
     @repeatable
     async def copy(self, request_id: str, volume_id: str, wanted: VolumeCopy, *, user: str) -> int:
