@@ -35,6 +35,7 @@ from hostd.errors import (
     from_problem,
     is_disk_full,
 )
+from hostd.export import command as export
 from hostd.log import configure
 from hostd.model import DoctorCheck
 from hostd.peer import JoinToken, request_join, save_pending
@@ -310,6 +311,7 @@ def _parser() -> argparse.ArgumentParser:
                 action="store_true",
                 help="although this host has images or apps of its own; they are put aside",
             )
+    export.add_options(commands.add_parser("export", help=export.HELP, description=export.HELP))
     return parser
 
 
@@ -319,6 +321,8 @@ def main(argv: Sequence[str] | None = None) -> int:
     flags = {key: value for key, value in arguments.items() if key in known_keys()}
     use_bundled_programs()
     try:
+        if arguments["command"] == "export":  # It needs no configuration of a host.
+            return export.export(argparse.Namespace(**arguments))
         return _run(load(flags=flags, environ=os.environ, path=arguments["config"]), arguments)
     except Error as raised:
         error = raised

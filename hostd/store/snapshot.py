@@ -13,7 +13,7 @@ from urllib.parse import quote
 
 import msgspec
 
-from hostd.errors import InternalError, StorageFullError, VersionMismatchError
+from hostd.errors import BlobCorruptError, InternalError, StorageFullError, VersionMismatchError
 from hostd.store import schema
 from hostd.store.raft import Membership
 
@@ -90,6 +90,29 @@ def inspect(path: Path) -> StateCopy:
         membership=msgspec.json.decode(row[2], type=Membership),
         membership_index=row[3],
     )
+
+
+def prepare_for_reading(path: Path) -> None:
+    """Check a private copy of any release's state, and make it one file with all present tables.
+
+    Raises:
+        BlobCorruptError: it is damaged.
+        StorageFullError: there is no space for it.
+        VersionMismatchError: a newer hostd made it.
+    """
+    try:
+        with contextlib.closing(sqlite3.connect(path, isolation_level=None)) as db:
+            db.execute("PRAGMA synchronous = OFF")
+            db.execute("PRAGMA journal_mode = DELETE").fetchall()
+            db.execute("SELECT applied FROM meta").fetchall()  # An emptied file is no empty lab.
+            schema.migrate(db, identity="")
+            (result,) = db.execute("PRAGMA quick_check(1)").fetchone()
+    except sqlite3.DatabaseError as error:
+        if error.sqlite_errorname in ("SQLITE_FULL", "SQLITE_IOERR_SHMSIZE"):
+            raise StorageFullError(f"there is no space for {path}") from error
+        result = str(error)
+    if result != "ok":
+        raise BlobCorruptError(f"the state is damaged: {result}")
 
 
 def give_identity(path: Path, *, identity: str, term: int, vote: str) -> None:

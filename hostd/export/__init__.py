@@ -1,0 +1,1 @@
+"""``hostd export``: plain files from a backup or a stopped host's data, without a daemon."""
