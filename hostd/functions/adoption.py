@@ -120,6 +120,10 @@ class Adoption:
                 self._occupy(container, held)
             if pool.limits.single_use and not survivor.inputs:
                 self._fleet.stop(container, "single use: it may have run its input")
+            elif pool.function.spec.mounts and self._attempts.is_fenced(container.id):
+                # Its commits yield to all others from now on, so it must get no new inputs.
+                end = self._fleet.drain if survivor.inputs else self._fleet.stop
+                end(container, "an input in it was given up")
             log.info("container goes on", container=container.id, inputs=len(survivor.inputs))
 
     def _settle_retired(self, pool: Pool, survivor: Survivor) -> None:

@@ -30,6 +30,7 @@ from hostd.model import AttemptInfo
 from hostd.runtime.patience import Patience
 from hostd.store import Store
 from hostd.store.attempts import AttemptRow, EndAttempts, HostPatienceRow
+from hostd.store.files.fences import Fence
 
 if TYPE_CHECKING:
     from hostd.functions.service import Scheduler
@@ -82,6 +83,7 @@ class AttemptLog:
         """The latest state of attempts that the store does not have so, by token."""
         self._due: dict[int, AttemptRow] = {}
         """Those of them that the journal does not have either."""
+        self._fences_due: list[Fence] = []
         self._callbacks: list[Callable[[], None]] = []
         self._is_writing = False
         self._is_flush_due = False
@@ -102,6 +104,7 @@ class AttemptLog:
         await self._cluster.refresh()
         self._hosts = {row.host_id: row for row in await self._store.attempts.hosts()}
         rows = await self._store.attempts.of_unfinished()
+        self._attempts.write_fence = self._put_fence
         self._attempts.start(self, rows, self._cluster.hosts.keys() - self._hosts.keys())
         await self._claims.begin(self._heard)
 
@@ -126,6 +129,7 @@ class AttemptLog:
         self._is_writing = False
         for kept in (self._unwritten, self._due, self._hosts_due, self._declared_lost):
             kept.clear()
+        self._fences_due = []
         self._callbacks = []
 
     async def finish_writing(self) -> None:
@@ -175,6 +179,8 @@ class AttemptLog:
             if position.isdigit()
         }
         rows = await self._rows_of(inputs) if inputs else []
+        for fence in await self._store.fences.among([each.id for each in found.containers]):
+            self._attempts.note_fence(fence)
         return partial(self._settle, host_id, found, rows)
 
     def _settle(self, host_id: HostId, found: Claimed, rows: list[AttemptRow]) -> None:
@@ -248,6 +254,10 @@ class AttemptLog:
         self._unwritten[row.token] = self._due[row.token] = row
         self._flush_soon()
 
+    def _put_fence(self, fence: Fence) -> None:
+        self._fences_due.append(fence)
+        self._flush_soon()
+
     def when_written(self, then: Callable[[], None]) -> None:
         """As ``attempts.Recorder.when_written``."""
         self._callbacks.append(then)
@@ -262,6 +272,9 @@ class AttemptLog:
         self._is_flush_due = False
         if not self._is_writing:
             return
+        if self._fences_due:
+            self._journal.batch().fences.extend(self._fences_due)
+            self._fences_due = []
         if self._store.all_hosts_know(SCHEMA):
             due, self._due = self._due, {}
             for row in due.values():

@@ -26,12 +26,14 @@ from hostd.compat.v0_1 import patience as patience_of_0_1
 from hostd.functions.calls import Input, InputPhase
 from hostd.functions.container import Container
 from hostd.functions.explain import clock_time
+from hostd.functions.gangs import Ranks
 from hostd.functions.ports import Survivor
 from hostd.ids import ContainerId, HostId, is_guest
 from hostd.log import get_logger
 from hostd.model import AttemptOutcome, OutputStatus
 from hostd.runtime.patience import FENCE_S, GUEST_FENCE_S, Patience
 from hostd.store.attempts import AttemptRow
+from hostd.store.files.fences import Fence
 from hostd.units import spell_microseconds as span
 
 log = get_logger(__name__)
@@ -84,6 +86,8 @@ class _Open:
     """Since when nothing is heard of its host."""
     is_told: bool = False
     """The input's log says that it waits."""
+    ranks: Sequence[ContainerId] = ()
+    """All containers of an absent attempt, if this leader has followed it."""
 
 
 class Attempts:
@@ -108,6 +112,10 @@ class Attempts:
         self._tell = tell
         self._run_again = run_again
         self.recorder: Recorder | None = None
+        self.write_fence: Callable[[Fence], None] = lambda _: None
+        """Brings a fence into the state."""
+        self._fenced: dict[str, set[int]] = {}
+        """The tokens of the attempts that were given up, by container."""
         self.open: dict[int, _Open] = {}
         """By token."""
         self._absent: dict[str, _Open] = {}
@@ -278,7 +286,33 @@ class Attempts:
         """Let an input wait for its attempt, which is absent."""
         self._hold(self.open[token], entry)
 
+    def fence(self, container_ids: Iterable[ContainerId], token: int) -> None:
+        """Keep the containers of an attempt that is given up from replacing newer files."""
+        for container_id in container_ids:
+            fence = Fence(container_id, token)
+            self.note_fence(fence)
+            self.write_fence(fence)
+
+    def note_fence(self, fence: Fence) -> None:
+        """Remember a fence, which an earlier leader may have set."""
+        self._fenced.setdefault(fence.container_id, set()).add(fence.token)
+
+    def is_fenced(self, container_id: ContainerId) -> bool:
+        """Return whether an attempt in a container was given up."""
+        return bool(self._fenced.get(container_id))
+
+    def _lift_fences(self, token: int) -> None:
+        for container_id, tokens in self._fenced.items():
+            if token in tokens:
+                tokens.remove(token)
+                self.write_fence(Fence(container_id, token, is_lifted=True))
+
+    def _fence_absent(self, attempt: _Open) -> None:
+        self.fence(attempt.ranks or [attempt.row.container_id], attempt.row.token)
+
     def _await(self, attempt: _Open) -> None:
+        if attempt.container is not None:
+            attempt.ranks = rank_ids(attempt.container)
         attempt.container, attempt.absent_us = None, self._clock.monotonic_us()
         if attempt.silent_us is None:
             attempt.silent_us = attempt.absent_us
@@ -347,6 +381,7 @@ class Attempts:
             attempt.entry = None
             if reason is not None:
                 del self._absent[entry.id]
+                self._fence_absent(attempt)
                 self._close(attempt, None, "cancelled", reason)
 
     def follow(self, container: Container, token: int) -> None:
@@ -417,6 +452,7 @@ class Attempts:
         attempt = self._reopen(replace(row, ended_at_us=0, outcome="running", reason=""))
         self._await(attempt)
         self.recorder.put(attempt.row)
+        self._lift_fences(row.token)
         if entry is not None:
             entry.call.pool.line.remove(entry)
             entry.attempts, entry.losses = max(entry.attempts - 1, 0), max(entry.losses - 1, 0)
@@ -547,6 +583,7 @@ class Attempts:
 
     def _give_up(self, attempt: _Open, outcome: AttemptOutcome, reason: str) -> None:
         del self._absent[attempt.row.input_id]
+        self._fence_absent(attempt)
         entry = attempt.entry
         row = self._close(attempt, entry, outcome, reason)
         if entry is None:
@@ -564,6 +601,11 @@ class Attempts:
     def heard(self, host_id: HostId) -> None:
         """A host has told what it runs, or will never."""
         self._unrecorded.discard(host_id)
+
+
+def rank_ids(container: Container) -> Sequence[ContainerId]:
+    """Return the id of a container, or those of all ranks if it stands for a gang."""
+    return container.handle.ids if isinstance(container.handle, Ranks) else [container.id]
 
 
 def outcome_of(status: OutputStatus, fields: Sequence[bytes]) -> tuple[AttemptOutcome, str]:

@@ -34,7 +34,7 @@ from hostd.functions.adoption import Adoption, Unclaimed
 from hostd.functions.allocation import LAUNCHING, Advanced, BecameReady, Phase
 from hostd.functions.answers import Answers
 from hostd.functions.apps import Apps
-from hostd.functions.attempts import Attempts, outcome_of
+from hostd.functions.attempts import Attempts, outcome_of, rank_ids
 from hostd.functions.calls import Call, Cause, Input, InputPhase
 from hostd.functions.container import Container
 from hostd.functions.deadlines import KEPT_ANSWER_US, Deadlines, timeout_error
@@ -566,7 +566,11 @@ class Engine:
             if may_wait and not entry.yielded and self.attempts.lose(token):
                 if entry.token == token:
                     absent[entry] = token
-            elif token in running or token in self.attempts.open:
+                continue
+            # Even an input that had not begun may run on a host that is only cut off.
+            if isinstance(error, ConnectionError) and container.pool.function.spec.mounts:
+                self.attempts.fence(rank_ids(container), token)
+            if token in running or token in self.attempts.open:
                 self._end_attempt(container, token, *outcome)
         return absent
 

@@ -33,6 +33,7 @@ from hostd.store.calls import (
     Payload,
     Result,
 )
+from hostd.store.files.fences import Fence
 
 log = get_logger(__name__)
 
@@ -62,8 +63,9 @@ class Batch:
         self.results: list[Result] = []
         self.endings: list[Ending] = []
         self.attempts: list[AttemptRow] = []
+        self.fences: list[Fence] = []
         self.hosts: list[HostPatienceRow] = []
-        """These two are a second command, which hosts of hostd 0.1.0 do not know."""
+        """These three are a second command, which hosts of hostd 0.1.0 do not know."""
         self.at_us = 0
         """Wall clock of the command: when its calls were created."""
         self.size = 0
@@ -144,14 +146,19 @@ class Journal:
     async def _propose(self, batch: Batch) -> object:
         batch.at_us = batch.at_us or self._clock.wall_us()
         known: object = {}
-        has_records = bool(batch.attempts or batch.hosts)
+        has_records = bool(batch.attempts or batch.fences or batch.hosts)
         if batch.calls or batch.inputs or batch.results or batch.endings or not has_records:
             known = await self._store.propose(await self._command(batch))
         if has_records:
             attempts, hosts = tuple(batch.attempts), tuple(batch.hosts)
             with suppress(VersionMismatchError):  # Results must not wait for an upgrade.
                 await self._store.propose(
-                    RecordAttempts(at_us=batch.at_us, attempts=attempts, hosts=hosts)
+                    RecordAttempts(
+                        at_us=batch.at_us,
+                        attempts=attempts,
+                        hosts=hosts,
+                        fences=tuple(batch.fences),
+                    )
                 )
         return known
 

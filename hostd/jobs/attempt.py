@@ -45,6 +45,7 @@ from hostd.jobs.container_spec import container_spec, prepare_root
 from hostd.jobs.earlier_attempts import (
     make_room_for_checkpoint,
     may_have_checkpoint,
+    shrunk_notices,
     wait_for_late_files,
 )
 from hostd.jobs.error_line import LINES_READ
@@ -424,6 +425,13 @@ class JobAttempt(Attempt, Workload):
             for text in await make_room_for_checkpoint(saving, row, own, caches.make_room_ahead):
                 self.say(text)
 
+    async def _tell_shrunk(self) -> None:
+        try:
+            for text in await shrunk_notices(self._jobs.saving, self._job, self._row):
+                self.say(text)
+        except (Error, OSError) as error:
+            self.say(f"the files of the last attempt were not checked for damage: {error}")
+
     async def _add_resume_args(self) -> None:
         program = self._job.program
         if self._row.number == 1 or not program.resume_args:
@@ -499,6 +507,8 @@ class JobAttempt(Attempt, Workload):
     async def run(self, container: Container) -> None:
         """Let the command run, and the next daemon find it."""
         parts, allocation = self._parts, self.allocation
+        if self._row.number > 1:
+            await self._tell_shrunk()
         assert self._paths is not None, self.id
         assert allocation.spec is not None, self.id
         assert self._starting is not None, self.id

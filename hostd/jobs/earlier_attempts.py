@@ -9,10 +9,12 @@ from typing import Final
 
 from hostd.agent.held_ends import RESTART_WAIT_S
 from hostd.fs.patching import view_of
+from hostd.fs.saving.merging import shrunk_files
 from hostd.ids import ImageId
-from hostd.jobs.checkpoints import has_checkpoint
-from hostd.jobs.saving import SavingParts
+from hostd.jobs.checkpoints import has_checkpoint, may_be_checkpoint
+from hostd.jobs.saving import SavingParts, shared_scope
 from hostd.model import VolumeMount
+from hostd.model.conflicts import conflicts_text, files_text
 from hostd.runtime.saving.pending import PendingSaves
 from hostd.store import Store
 from hostd.store.job_records import JobAttemptRow, JobRow
@@ -57,6 +59,61 @@ async def make_room_for_checkpoint(
     attempts = await store.jobs.attempts(row.job_id, row.position)
     since_us = max((e.began_at_us for e in attempts if e.number < row.number), default=0)
     return await store.earlier_attempts.notices(row.job_id, row.position, since_us=since_us)
+
+
+async def shrunk_notices(parts: SavingParts, job: JobRow, row: JobAttemptRow) -> list[str]:
+    """Name the recovered files with which an attempt starts and which have shrunk."""
+    store = parts.store
+    attempts = await store.jobs.attempts(job.id, row.position)
+    earlier = [e for e in attempts if e.number < row.number and e.rank == row.rank]
+    have_run = [each for each in earlier if each.began_at_us or each.saved_at_us]
+    last = max(have_run, key=lambda each: each.number, default=None)
+    if last is None or last.outcome != "lost":
+        return []
+    await store.barrier()  # A live volume's host may just have recorded its files.
+    shared = await store.live_volumes.of_job(job.id)
+    notices = []
+    for mount in job.program.mounts:
+        if not isinstance(mount, VolumeMount):
+            continue
+        kept = await store.conflicts.of_recovery(mount.volume_id, since_us=last.started_at_us)
+        volume = await store.objects.find(mount.volume_id)
+        if kept and volume is not None:
+            # Colleagues read the log, so it names no file of a private volume.
+            is_named = not volume.is_private or (shared is not None and shared.id == volume.id)
+            notices.append(conflicts_text(kept, names_files=is_named))
+    if notice := await _shrunk_in_directory(parts, job, last):
+        notices.append(notice)
+    return notices
+
+
+async def _shrunk_in_directory(parts: SavingParts, job: JobRow, lost: JobAttemptRow) -> str:
+    kept = await parts.store.attempt_files.of(job.id, lost.position)
+    left = [each for each in kept if each.rank == lost.rank and each.layer]
+    if not left or left[-1].number != lost.number:
+        return ""
+    if left[-1].before_reboot:
+        good, number, place = left[-1].before_reboot, lost.number, " into hostd-before-reboot/"
+    elif len(left) > 1:  # The lost attempt had not come to its first save.
+        good, number, place = left[-2].layer, left[-2].number, ""
+    else:
+        return ""
+    images, recovered = parts.images, left[-1].layer
+    for image in (good, recovered):
+        await parts.fs.have_index(image)
+    shrunk = await asyncio.to_thread(
+        lambda: shrunk_files(view_of(images, good).tree, view_of(images, recovered).tree.root)
+    )
+    if not shrunk:
+        return ""
+    scope = shared_scope(images.manifest(recovered).config)
+    named = [path for path, _ in shrunk if scope.contains(path)]
+    named.sort(key=lambda path: (not may_be_checkpoint(path), path))
+    return (
+        f"{files_text(named, len(shrunk))} had shrunk when attempt {lost.number} was lost, and may"
+        f" be incomplete; hostctl job get {job.task_id(lost.position)} --attempt {number} fetches"
+        f" the earlier copies{place}"
+    )
 
 
 async def may_have_checkpoint(

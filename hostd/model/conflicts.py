@@ -37,6 +37,10 @@ class VolumeAuthor(Reply, frozen=True, kw_only=True):
         return cls(container_id=held.id, title=title, owner=held.owner)
 
 
+RECOVERY = VolumeAuthor(title="the recovery after a reboot")
+"""Stands as the winner of a conflict that keeps the saved copy of a file which has shrunk."""
+
+
 class VolumeConflict(Reply, frozen=True, kw_only=True):
     """A kept copy of a file."""
 
@@ -79,6 +83,11 @@ def live_text(volume: str) -> str:
     return f"writers see each other in a live volume: hostctl volume convert {volume} --live"
 
 
+def shrunk_text(files: str) -> str:
+    """Return the clause that warns of recovered files which may be torn."""
+    return f"{files} had shrunk when recovered after a reboot, and may be incomplete"
+
+
 def conflicts_text(
     conflicts: Sequence[VolumeConflict], count: int | None = None, *, names_files: bool = True
 ) -> str:
@@ -89,13 +98,18 @@ def conflicts_text(
     )
     if first.kind == "over_quota":
         what = f"{files} of {_title(first.written_by)} did not fit into its quota"
+    elif all(each.lost_to == RECOVERY for each in conflicts):
+        what = shrunk_text(files)
     else:
         pairs = ((each.written_by, each.lost_to) for each in conflicts)
         titles = list(dict.fromkeys(_title(author) for pair in pairs for author in pair))
         who = " and ".join(titles[:PATHS_NAMED])
         who = who if len(titles) > 1 else f"several containers of {who}"
-        what = f"{who} changed {files} without seeing each other's changes, and the last one won"
-        what += f" ({live_text(first.volume)})"
+        what = f"{who} changed {files} without seeing each other's changes"
+        if all(each.kind == "late" for each in conflicts):
+            what += ", and the commit that came late has replaced nothing"
+        else:
+            what += f", and the last one won ({live_text(first.volume)})"
     return f"in volume {first.volume}, {what}; {kept_text(first.volume)}"
 
 

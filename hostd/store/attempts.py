@@ -16,6 +16,7 @@ import msgspec
 from hostd.ids import ContainerId, HostId
 from hostd.model.calls import AttemptOutcome
 from hostd.store.change import Change, Domain
+from hostd.store.files.fences import Fence, record_fences
 from hostd.store.reading import Reader
 
 TABLES = """
@@ -83,6 +84,8 @@ class RecordAttempts(Change, frozen=True, kw_only=True):
 
     attempts: tuple[AttemptRow, ...] = ()
     hosts: tuple[HostPatienceRow, ...] = ()
+    fences: tuple[Fence, ...] = ()
+    """A state below schema 7 ignores these."""
 
 
 class EndAttempts(Change, frozen=True, kw_only=True):
@@ -102,6 +105,7 @@ SET ended_at_us = excluded.ended_at_us, outcome = excluded.outcome, reason = exc
 
 
 def _record(db: sqlite3.Connection, _index: int, command: RecordAttempts) -> None:
+    record_fences(db, command.fences)
     db.executemany(_UPSERT, map(msgspec.structs.astuple, command.attempts))
     db.executemany(
         "INSERT OR REPLACE INTO host_patience VALUES (?, ?, ?, ?)",
@@ -110,6 +114,10 @@ def _record(db: sqlite3.Connection, _index: int, command: RecordAttempts) -> Non
 
 
 def _end(db: sqlite3.Connection, _index: int, command: EndAttempts) -> None:
+    if command.outcome == "lost":
+        sql = "SELECT container_id, token FROM attempts WHERE ended_at_us = 0 AND host_id = ?"
+        rows = db.execute(f"{sql} ORDER BY number", (command.host_id,)).fetchall()
+        record_fences(db, [Fence(*row) for row in rows])
     db.execute(
         "UPDATE attempts SET ended_at_us = ?, outcome = ?, reason = ?"
         " WHERE ended_at_us = 0 AND host_id = ?",

@@ -20,6 +20,7 @@ from hostd.model.jobs import JobEvent, JobOutcome, JobProgram, JobState, JobTerm
 from hostd.store.change import Change, Domain, Reject
 from hostd.store.files.attempt_files import record_ends, record_files
 from hostd.store.files.attempt_results import record_results
+from hostd.store.files.fences import fence_lost_attempts
 from hostd.store.job_import_times import ImportTime, record_import_times
 from hostd.store.job_volumes import MountedVersion, record_versions
 
@@ -305,6 +306,7 @@ def _change(db: sqlite3.Connection, _index: int, command: ChangeJobs) -> None:
 
 
 def _end(db: sqlite3.Connection, ends: tuple[AttemptEnd, ...]) -> None:
+    fence_lost_attempts(db, [each.container_id for each in ends if each.outcome == "lost"])
     record_ends(db, [each.container_id for each in ends if each.outcome != "succeeded"])
     db.executemany(
         "UPDATE job_attempts SET ended_at_us = ?2, outcome = ?3, reason = ?4, exit_status = ?5,"  # noqa: S608

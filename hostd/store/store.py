@@ -63,6 +63,7 @@ from hostd.store.files.ballast import BALLAST_BYTES
 from hostd.store.files.conflicts import Conflicts
 from hostd.store.files.earlier_attempts import EarlierAttempts
 from hostd.store.files.external_store import ExternalStoreState
+from hostd.store.files.fences import Fences
 from hostd.store.files.left_homes import LeftHomes
 from hostd.store.files.live_volumes import LiveVolumes
 from hostd.store.files.owned_content import OwnedContent
@@ -218,6 +219,7 @@ class Store:
         self.attempt_files = AttemptFiles(reader)
         self.earlier_attempts = EarlierAttempts(reader)
         self.attempt_results = AttemptResults(reader)
+        self.fences = Fences(reader)
         self.job_outputs = JobOutputs(reader)
         self.job_workspaces = JobWorkspaces(reader)
         self.certificates = Certificates(reader)

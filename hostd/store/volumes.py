@@ -20,10 +20,12 @@ from hostd.errors import ConflictError, QuotaExceededError
 from hostd.ids import ImageId
 from hostd.store import objects
 from hostd.store.change import Change, Domain, Reject
+from hostd.store.files import fences
 from hostd.store.files.conflicts import CommitRecord, record_commit
 from hostd.store.files.retired_versions import RETAINED, prune, retire
 from hostd.store.files.storage_quotas import OF_VOLUME, StorageQuota, charge_commit
 from hostd.store.reading import Reader
+from hostd.store.versions import version_of
 
 VERSIONS_MAX = 100
 """Of a volume; older ones stay only for jobs that read them (``files/retired_versions.py``)."""
@@ -52,7 +54,7 @@ END;
 
 
 class CommitVolume(Change, frozen=True, kw_only=True):
-    """Append a version; its proposer learns the number. Rejected when taken, or over a quota."""
+    """Append a version; its proposer learns the number. Rejected if taken, fenced or too large."""
 
     volume_id: str
     version: int
@@ -164,6 +166,8 @@ def _commit(db: sqlite3.Connection, _index: int, command: CommitVolume) -> int:
         "SELECT 1 FROM live_volumes WHERE volume_id = ?", (command.volume_id,)
     ).fetchone():
         raise Reject(ConflictError(f"volume {command.volume_id} has become a live volume"))
+    if command.writer and not (command.record and command.record.is_late):
+        fences.require_unfenced(db, command.writer)
     _check_quotas(db, command)
     if command.writer:  # A client's bytes were counted when they were uploaded.
         charge_commit(db, command.volume_id, command.size_bytes - _used(db, command.volume_id))
@@ -171,6 +175,9 @@ def _commit(db: sqlite3.Connection, _index: int, command: CommitVolume) -> int:
         record_commit(
             db, command.volume_id, command.record, version=command.version, at_us=command.at_us
         )
+        if command.record.keeps_previous and version_of(db) >= fences.SCHEMA:
+            sql = "UPDATE volume_versions SET is_draft = 0 WHERE volume_id = ? AND version = ?"
+            db.execute(sql, (command.volume_id, last[0]))
     return append_version(db, command)
 
 

@@ -10,9 +10,11 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 
 from hostd.log import get_logger
+from tests.cluster.jobs import only_open
 from tests.cluster.lab import Lab, wait_for
 from tests.daemon_process import DaemonProcess
 from tests.etcd import Etcd, EtcdMember
+from tests.support.returning_hosts import given_up, wait_for_last_saves
 
 log = get_logger(__name__)
 
@@ -20,6 +22,8 @@ HURT_S = (1.0, 6.0)
 QUIET_S = (0.5, 3.0)
 """Between two faults: hosts need not have caught up, so that some faults hit weak clusters."""
 SKEW_S = 3_600
+TRAINER = """write() { echo $1 | tee model.tmp >/v/model.tmp; mv model.tmp model; mv /v/model.tmp /v/model; }
+if [ $HOSTD_ATTEMPT = 1 ]; then while sleep 1; do write stale-$((n += 1)); done; else write final; fi"""
 
 
 class Nemesis:
@@ -59,6 +63,31 @@ class Nemesis:
             with fault(victim), self._second_fault(victim):
                 time.sleep(hurt_s)
             time.sleep(quiet_s)
+
+    def give_up_and_bring_back(self) -> dict[str, str]:
+        """Let a job finish elsewhere while its first attempt runs on, and return its models."""
+        lab, victim = self._lab, self._choose(self._chance.random())
+        host = self._host(victim)
+        self.done.append(f"{time.monotonic():.1f}: give up host {victim}")
+
+        def ask(asked: DaemonProcess, *words: str) -> str:
+            return asked.hostctl("-q", *words).stdout.strip()
+
+        ask(host, "volume", "create", "returns")
+        with only_open(lab, host):
+            options = "--no-files", "--cpu", "0.01", "--volume", "returns:/v"
+            job = ask(host, "submit", *options, "--", "sh", "-c", TRAINER)
+            wait_for("a first model", lambda: ask(host, "volume", "get", "returns", "model", "-"))
+        route = f"/api/v1/jobs/{job}"
+        (first,) = host.client().request("GET", route)["attempts"]
+        with given_up(lab, victim) as other:
+            wait_for("the job's end", lambda: other.client().request("GET", route)["ended_at_us"])
+        wait_for_last_saves(host, first["container_id"])
+        own = b"".join(other.client().chunks("GET", f"{route}/files/content?path=model"))
+        return {
+            "volume": ask(other, "volume", "get", "returns", "model", "-"),
+            "directory": own.decode().strip(),
+        }
 
     def _second_fault(self, victim: int) -> AbstractContextManager[None]:
         """Five hosts bear two at once: the next host is cut off meanwhile."""

@@ -49,6 +49,15 @@ def new_story():
         yield make
 
 
+def test_no_write_is_lost_when_a_host_that_was_given_up_returns(new_story):
+    with new_story(-3) as story:
+        assert story.lab.leader() is story.host
+        story.change_in_workspace()
+        story.change_in_job()
+        story.tell(1, {"give_up_host": 1})
+        assert story.lost_in_silence() == set()
+
+
 @pytest.mark.parametrize("seed", SEEDS)
 def test_no_write_is_lost_in_silence(new_story, seed):
     with new_story(seed) as story:

@@ -84,6 +84,7 @@ def history_under_faults(lab: Lab, seed: int, tmp_path: Path) -> tuple[list[Even
         assert load.stdout.readline() == b"ready\n"
         nemesis.run(seconds)
         settle(lab)
+        assert nemesis.give_up_and_bring_back() == {"volume": "final", "directory": "final"}
         # Not all of them need have come through while hosts were away, on a slow machine least.
         wait_for(
             "an answer to each kind of question",
@@ -117,13 +118,19 @@ def problems(events: Sequence[Event]) -> dict[str, list[str]]:
     """What no faultless cluster would have answered, by its kind."""
     takes = Counter(each.answer for each in events if each.op == "take" and each.answer is not None)
     runs = [each for each in events if each.subject == "runs"]
+    # A job runs once more if it was on the host that was given up. An unacknowledged one may have.
+    allowed = defaultdict(lambda: 2)
+    for each in events:
+        if each.subject == "job" and each.answer:
+            reasons = (reason for _, _, reason in each.answer["attempts"])
+            allowed[each.key] = 1 + any("declared lost" in reason for reason in reasons)
     return {
         "lost": [f"{each}" for each in events if is_lost(each)],
         "doubled": [f"{value} was taken twice" for value, count in takes.items() if count > 1]
-        + [f"{each}" for each in runs if each.answer.count("end") > 1],
-        # No fault lasts as long as a host's patience.
+        + [f"{each}" for each in runs if each.answer.count("end") > allowed[each.key]],
+        # No other fault lasts as long as a host's patience.
         "jobs restarted without need": [
-            f"{each}" for each in runs if each.answer.count("start") > 1
+            f"{each}" for each in runs if each.answer.count("start") > allowed[each.key]
         ],
         "otherwise wrong": list(wrong_answers(events)),
     }

@@ -15,9 +15,11 @@ from urllib.parse import quote
 
 import hostd
 from hostd.errors import NotFoundError, QuotaExceededError
+from hostd.model.conflicts import RECOVERY
 from tests.cluster.jobs import host_id_of
 from tests.cluster.lab import wait_for
 from tests.daemon_process import ROOT
+from tests.support.returning_hosts import given_up, wait_for_last_saves
 
 WRITER = (ROOT / "tests/cluster/programs/file_writer.py").read_text()
 FILES = ("table", "runs/model", "runs/log", "runs/plots/loss", "data/labels")
@@ -39,7 +41,7 @@ STEPS = {
 }
 STORE_STEPS = {"collect_garbage": 1, "lose_copies": 1}
 """Release 0.3.0 counts no copies."""
-FAULTS = {"fill_disk": 1, "lose_leader": 1, "cut_power": 1}
+FAULTS = {"fill_disk": 1, "lose_leader": 1, "cut_power": 1, "give_up_host": 1}
 """These need a ``SmallLab`` whose second host has a disk of its own."""
 
 
@@ -222,6 +224,28 @@ class Story:
                 wait_for("its end", lambda at=path: self.ask("GET", at)["state"] == "stopped")
         self.lab.wait_for_copies()
 
+    def give_up_host(self):
+        """A job writes while its host is cut off, and a client's later file outlasts its return."""
+        if self.is_live or self.lab.leader() is not self.host:
+            return  # The volume, or the lab's only vote, may be on the second host.
+        if self.has_quota:
+            self.switch_quota()
+        self.submit(tasks=1, host_id=self.host_ids[1])
+        container = self.ask("GET", f"/jobs/{self.tasks[-1]}")["attempts"][-1]["container_id"]
+        (mounted,) = self.lab.host(2).run_dir.glob(f"rootfs/{container}-v0-*")
+        stale, final = next(self.lines), next(self.lines)
+        with given_up(self.lab, 2):
+            with self.volume.batch_upload() as batch:
+                batch.put_file(io.BytesIO(f"{final}\n".encode()), final)
+            (mounted / final).write_text(f"{stale}\n")
+            layers = [each.name for each in self.lab.host(2).data_dir.glob("rootfs/ct-*")]
+        self.written |= {stale, final}
+        for layer in layers:
+            wait_for_last_saves(self.lab.host(2), layer)
+        self.wait_for_work(self.tasks)
+        self.lab.wait_for_copies()
+        assert self.lines_of(final, "") == {final}
+
     def running(self):
         shown = (self.ask("GET", f"/workspaces/{each}") for each in self.workspaces)
         return [*self.tasks, *(e["container_id"] for e in shown if e["state"] == "running")]
@@ -270,6 +294,8 @@ class Story:
         return lines
 
     def is_warned(self, author):
+        if author["title"] == RECOVERY.title:
+            return True
         if not (work := author["work_id"]):
             return bool(author["owner"])  # A client's user gets a notification.
         shown = self.ask("GET", f"/{'workspaces' if work.startswith('ws-') else 'jobs'}/{work}")
@@ -292,9 +318,11 @@ class Story:
     def enter(self, workspace):
         return self.ask("POST", f"/workspaces/{workspace}/start")["container_id"]
 
-    def submit(self, *, tasks):
+    def submit(self, *, tasks, host_id=None):
         options = (
-            ("--array", f"1-{tasks}") if tasks > 1 else ("--host", self.dice.choice(self.places()))
+            ("--array", f"1-{tasks}")
+            if tasks > 1
+            else ("--host", host_id or self.dice.choice(self.places()))
         )
         job = self.run(
             "submit",

@@ -93,6 +93,16 @@ def touched_part(seen: Node, own: Node) -> Node:
     )
 
 
+def shrunk_files(before: Tree, layer: Node) -> list[tuple[bytes, Node]]:
+    """Return the files of a tree that a layer replaces with smaller ones, with their paths."""
+    found = []
+    for path, new in files_in(layer):
+        old = before.lookup(path) if stat.S_ISREG(new.mode) else None
+        if old is not None and stat.S_ISREG(old.mode) and new.size < old.size:
+            found.append((path, old))
+    return found
+
+
 @dataclass
 class Merge:
     """An edit of a volume's newest version, which also records what that edit has cost."""
@@ -105,6 +115,8 @@ class Merge:
     trusts_times: bool = True
     """A new time shows a write, even of the same content. That does not hold in an overlay with
     ``metacopy``, where merely opening a file for writing can change its time."""
+    is_late: bool = False
+    """The changes yield to all that the writer has not seen, whatever the files' times say."""
     losses: list[Loss] = field(default_factory=list)
     spared: list[bytes] = field(default_factory=list)
     """The paths of others' files that have stayed in a deleted directory."""
@@ -126,6 +138,9 @@ class Merge:
         if newest is not None and own.is_dir:
             layer = self._directory(own, seen, None, path)
             return layer and self._replacement(layer, seen, newest, path)
+        if self.is_late and newest is None and seen is not None and not seen.is_dir:
+            self.losses.append(Loss("late", path, own, 0))  # Another writer has deleted it.
+            return None
         return own if newest is None else self._replacement(own, seen, newest, path)
 
     def _directory(
@@ -170,22 +185,29 @@ class Merge:
         unseen = [
             (path + inner, node)
             for inner, node in files_in(newest)
-            if content_key(node) != content_key(seen and Tree(seen).lookup(inner))
+            if self._is_unseen(node, seen and Tree(seen).lookup(inner))
         ]
         # Two writers that create equal files lose nothing. Two that change a file alike may have
         # counted from the same number.
         is_equal = content_key(own) == content_key(newest)
+        if unseen and is_equal and self.is_late:
+            return None  # The file stays the other writer's, so the next late commit yields too.
         if not unseen or (
             is_equal and (seen is None or not own.size or _is_same_write(own, newest))
         ):
             return own
         latest_ns = max(node.mtime_ns for _, node in unseen)
-        if self.written_at_ns is not None and latest_ns > self.written_at_ns:
+        if self.is_late or (self.written_at_ns is not None and latest_ns > self.written_at_ns):
             self.losses += (Loss("late", *each, latest_ns) for each in files_in(own, path))
             return None
         kind: ConflictKind = "deleted" if own.is_whiteout else "replaced"
         self.losses += (Loss(kind, at, node, node.mtime_ns, seen) for at, node in unseen)
         return own
+
+    def _is_unseen(self, newest: Node, seen: Node | None) -> bool:
+        if self.is_late and self.trusts_times:
+            return not _is_same_write(newest, seen)
+        return content_key(newest) != content_key(seen)
 
 
 def _is_same_write(one: Node | None, other: Node | None) -> bool:

@@ -36,7 +36,7 @@ from hostd.errors import (
 )
 from hostd.fs.ownership import Owner
 from hostd.fs.saving.layer_record import LayerRecord
-from hostd.fs.saving.merging import Merge, files_in
+from hostd.fs.saving.merging import Merge, files_in, shrunk_files
 from hostd.ids import ImageId
 from hostd.log import get_logger
 from hostd.model import VolumeMount
@@ -162,8 +162,12 @@ class AttachedVolume:
         """The version that the container sees; -1: none exactly."""
         return self._overlays[0].committed.seen if len(self._overlays) == 1 else -1
 
+    async def _newest(self) -> tuple[int, ImageId]:
+        container_id = self._user.author.container_id
+        return await self._parts.writer.newest_for(container_id, self.mount.volume_id)
+
     async def _mounted(self) -> VolumeOverlay:
-        version, image = await self._parts.writer.newest(self.mount.volume_id)
+        version, image = await self._newest()
         self._roots_made += 1
         name = f"{self._name}-{self._roots_made}"
         plain = await self._parts.fs.plain_image(image)
@@ -316,6 +320,10 @@ class AttachedVolume:
         if reading is not None and reading.own is not None:
             merge = Merge(reading.own, reading.seen.root, trusts_times=not self.follows)
             self._uncommitted = [reading.own]
+            # The container may have been killed while it rewrote a checkpoint.
+            may_be_torn = self._is_closing and bool(
+                await asyncio.to_thread(shrunk_files, reading.seen, reading.own)
+            )
             may_repeat, self._may_repeat = self._may_repeat, True
             done = await writer.change(
                 self.mount.volume_id,
@@ -323,10 +331,13 @@ class AttachedVolume:
                 author=self._user.author,
                 is_draft=is_draft,
                 may_repeat=may_repeat,
+                keeps_previous=may_be_torn,
             )
             self._uncommitted, self._may_repeat = [], False
             self._is_in_doubt = False
             version, seen = done.version, done.version if done.base == seen else -1
+            if merge.is_late:
+                seen = -1
             self._on_committed(overlay, reading.own)
             if not (
                 may_repeat and writer.records_conflicts

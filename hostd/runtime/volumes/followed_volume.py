@@ -97,7 +97,7 @@ class FollowedVolume(AttachedVolume):
 
     async def _catch_up(self, pid: int) -> Mapping[bytes, str]:
         """Bring the newest version into the container, and return what stands in the way."""
-        version, image = await self._parts.writer.newest(self.mount.volume_id)
+        version, image = await self._newest()
         obstacles: dict[bytes, str] = {}
         for overlay in list(self._overlays):
             follower = await self._follower_of(overlay)

@@ -42,7 +42,12 @@ class VolumeNotices:
 
     def merged(self, merge: Merge, *, base: int, is_recorded: bool) -> None:
         """Tell what a commit has replaced, and what it has spared."""
-        if merge.losses and not (is_recorded and self._user.shows_conflicts):
+        if merge.losses and merge.is_late:
+            self.tell(
+                f"this work was given up, so {self._changes([each.path for each in merge.losses])}"
+                f" have not replaced another writer's; {kept_text(self._name)}"
+            )
+        elif merge.losses and not (is_recorded and self._user.shows_conflicts):
             way_back = kept_text(self._name) if is_recorded else f"version {base} has their copies"
             self.tell(
                 f"another writer had changed {self._files([each.path for each in merge.losses])}"

@@ -23,14 +23,14 @@ from hostd.fs.patching import (
     save_plain,
     view_of,
 )
-from hostd.fs.saving.merging import Loss, Merge, files_in
+from hostd.fs.saving.merging import Loss, Merge, files_in, shrunk_files
 from hostd.fs.sources import may_return
 from hostd.fs.volume_space import Space, measure
 from hostd.fs.volumes import empty_volume
 from hostd.ids import ImageId
 from hostd.log import get_logger
 from hostd.model import ImageConfig
-from hostd.model.conflicts import VolumeAuthor
+from hostd.model.conflicts import RECOVERY, VolumeAuthor, kept_text
 from hostd.model.saves import SaveState
 from hostd.runtime.volumes.commit_record import lost_files, save_lost, written_paths
 from hostd.runtime.volumes.live.requests import LiveRequests, Request
@@ -161,6 +161,7 @@ class VolumeWriter:
         author: VolumeAuthor = UNKNOWN_AUTHOR,
         is_draft: bool = False,
         may_repeat: bool = False,
+        keeps_previous: bool = False,
         request_id: str = "",
     ) -> Committed:
         """Append the newest version with a change; durable when this returns.
@@ -169,8 +170,9 @@ class VolumeWriter:
             volume_id: of the volume.
             edit: gives the change as a layer; called again, in a thread, when another was faster.
                 The losses of a ``Merge`` are recorded together with the version.
+                It becomes a late one if the state has fenced its author.
             author: the container that commits, or the user of a client.
-            may_repeat: see ``CommitRecord``.
+            may_repeat, keeps_previous: see ``CommitRecord``.
             is_draft: the same writer's next commit takes the place of this one.
             request_id: of a request that may be repeated; see ``Store.propose_once``.
 
@@ -180,12 +182,58 @@ class VolumeWriter:
 
         async def make(image: ImageId) -> tuple[ImageId, CommitRecord]:
             changed, written = await self._changed(volume_id, edit, image)
-            record = CommitRecord(author=author, written=written, may_repeat=may_repeat)
+            is_late = isinstance(edit, Merge) and edit.is_late
+            record = CommitRecord(
+                author=author,
+                written=written,
+                may_repeat=may_repeat,
+                is_late=is_late,
+                keeps_previous=keeps_previous or is_late,
+            )
             if isinstance(edit, Merge) and edit.losses and self.records_conflicts:
                 record = await self._with_losses(record, edit.losses)
             return changed, record
 
+        if isinstance(edit, Merge) and await self._store.live_volumes.get(volume_id):
+            edit.is_late = True  # It has become live since, and its host asks for no fence.
+        try:
+            return await self._commit(volume_id, make, request_id, is_draft=is_draft)
+        except ConflictError as error:
+            if not (error.fields.get("is_fenced") and isinstance(edit, Merge)):
+                raise
+            edit.is_late = True
         return await self._commit(volume_id, make, request_id, is_draft=is_draft)
+
+    async def newest_for(self, container_id: str, volume_id: str) -> tuple[int, ImageId]:
+        """Return the newest version for a container's view.
+
+        Raises:
+            ConflictError: its work was given up. It could replace the files that it got to see.
+        """
+        newest = await self.newest(volume_id)
+        # The fence is read last: in the log it comes before every version of a successor.
+        if await self._store.fences.is_given_up(container_id):
+            raise ConflictError("this work was given up while its host was away")
+        return newest
+
+    async def keep_shrunk(self, volume_id: str, edit: Callable[[Tree], Node]) -> None:
+        """Keep as conflicts the files that a recovered change is about to make smaller."""
+        if self.live is None or not self.records_conflicts:
+            return  # A cloud instance records conflicts only in the names of its containers.
+        version, image = await self.newest(volume_id)
+        tree = await self.tree(image)
+        shrunk = await asyncio.to_thread(lambda: shrunk_files(tree, edit(tree)))
+        if not shrunk:
+            return
+        losses = [Loss("replaced", path, node, node.mtime_ns) for path, node in shrunk]
+        record = await self._with_losses(CommitRecord(author=RECOVERY), losses)
+        await self._record(volume_id, record)
+        log.warning(
+            "recovered files have shrunk",
+            files=len(shrunk),
+            version_before=version,
+            way_back=kept_text(volume_id),
+        )
 
     async def has_quota(self, volume_id: str) -> bool:
         """Return whether a volume or its owner has a quota. A cloud instance does not know."""
@@ -283,8 +331,9 @@ class VolumeWriter:
                 return await self._append(
                     volume_id, base, changed, record, request_id, is_draft=is_draft
                 )
-            except ConflictError:
-                continue
+            except ConflictError as error:
+                if error.fields.get("is_fenced"):
+                    raise
         raise ConflictError(f"volume {volume_id} is changed by others all the time")
 
     async def _change_live(

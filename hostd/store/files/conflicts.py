@@ -16,10 +16,19 @@ from typing import Any, NamedTuple
 import msgspec
 
 from hostd.ids import ImageId
-from hostd.model.conflicts import KEPT_US, PATHS_NAMED, ConflictKind, VolumeAuthor, VolumeConflict
+from hostd.model.conflicts import (
+    KEPT_US,
+    PATHS_NAMED,
+    RECOVERY,
+    ConflictKind,
+    VolumeAuthor,
+    VolumeConflict,
+)
 from hostd.store import objects
 from hostd.store.change import Change, Domain
+from hostd.store.files import fences
 from hostd.store.reading import Reader
+from hostd.store.versions import version_of
 
 SCHEMA = 5
 AUTHORS_MAX, PRUNED_EVERY = 20_000, 100
@@ -99,6 +108,10 @@ class CommitRecord(msgspec.Struct, frozen=True, kw_only=True):
     lost_image: ImageId | None = None
     may_repeat: bool = False
     """The author's last commit may have been made unknown to it. That causes no conflict."""
+    is_late: bool = False
+    """The commit has yielded to all that its author has not seen, so no fence stops it."""
+    keeps_previous: bool = False
+    """The commit may have torn files, so the version before it stays even if it is a draft."""
 
 
 class RecordConflicts(Change, frozen=True, kw_only=True):
@@ -126,7 +139,9 @@ def record_commit(
     author = msgspec.structs.replace(record.author, work_id=work_id)
     for lost in record.lost:
         other = VolumeAuthor() if lost.kind == "over_quota" else _author_of(db, volume_id, lost)
-        if record.may_repeat and other.container_id == author.container_id:
+        is_repeated = record.may_repeat and other.container_id == author.container_id
+        # A late file that has yielded to its author's own commit has no other copy.
+        if is_repeated and not (lost.kind == "late" and version_of(db) >= fences.SCHEMA):
             continue
         loser, winner = (author, other) if lost.kind in ("late", "over_quota") else (other, author)
         same = "volume_id = ? AND path = ? AND size_bytes = ? AND mtime_ns = ? AND loser = ?"
@@ -225,6 +240,11 @@ class Conflicts:
         """Return the conflicts whose ids are less than ``before``, newest first."""
         where = "volume_id = ? AND c.id < ? ORDER BY c.id DESC LIMIT ?"
         return await self._select(where, volume_id, before, limit)
+
+    async def of_recovery(self, volume_id: str, *, since_us: int) -> list[VolumeConflict]:
+        """Return the copies that were kept since a time because recovered files had shrunk."""
+        where = "volume_id = ? AND winner = ? AND c.at_us >= ? ORDER BY c.id"
+        return await self._select(where, volume_id, _json(RECOVERY), since_us)
 
     async def get(self, volume_id: str, conflict_id: int) -> VolumeConflict | None:
         """Return one conflict of a volume."""

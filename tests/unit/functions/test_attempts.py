@@ -12,9 +12,10 @@ from hostd.agent.functions.remote_wire import LeftContainer
 from hostd.config import RuntimeConfig
 from hostd.errors import ConnectionError
 from hostd.ids import AppId, CallId, FunctionId, new_id
-from hostd.model import FunctionDefinition, FunctionSpec, HeldInput, Retries
+from hostd.model import FunctionDefinition, FunctionSpec, HeldInput, Retries, VolumeMount
 from hostd.runtime.patience import FENCE_S, Patience
 from hostd.store.attempts import AttemptRow
+from hostd.store.files.fences import Fence
 from tests.fakes.cluster_of_one import ClusterOfOne
 from tests.fakes.fake_launcher import FakeContainer
 
@@ -290,3 +291,48 @@ def test_old_calls_wait_for_a_host_without_records_and_new_ones_do_not(spec, pat
     assert (one.sink.results(new), one.sink.results(one.call_id)) == ([(0, "ok")], [])
     one.wait(2)
     assert one.scheduler.statistics().inputs_queued + one.scheduler.statistics().inputs_running == 1
+
+
+def fencing(before: Leader | None = None) -> tuple[Leader, list[Fence]]:
+    one = Leader(before, mounts=[VolumeMount(path="/v", volume_id="vo-1")])
+    fences: list[Fence] = []
+    one.scheduler.attempts.write_fence = fences.append
+    return one, fences
+
+
+@pytest.mark.parametrize("has_new_leader", [False, True])
+def test_a_container_is_fenced_only_when_the_wait_for_its_host_is_over(has_new_leader) -> None:
+    one, fences = fencing()
+    left = one.lose(one.run())
+    if has_new_leader:
+        one, fences = fencing(one)
+    one.wait(50)
+    assert fences == []
+    one.wait(50)
+    assert fences == [Fence(left.id, left.inputs[0].token)]
+
+
+def test_the_fence_of_an_input_that_goes_on_is_lifted() -> None:
+    one, fences = fencing()
+    left = one.lose(one.run())
+    one.wait(100)
+    one.come_back(left)
+    assert [each.is_lifted for each in fences] == [False, True]
+
+
+def test_a_call_that_is_cancelled_on_a_silent_host_is_fenced() -> None:
+    one, fences = fencing()
+    left = one.lose(one.run())
+    one.scheduler.cancel_call(one.call_id, "by request")
+    assert [each.container_id for each in fences] == [left.id]
+
+
+def test_a_short_input_is_fenced_too_and_its_container_gets_no_further_one() -> None:
+    one, fences = fencing()
+    container = one.run()
+    container.answer()
+    one.spawn()
+    left = one.lose(container)
+    assert [each.container_id for each in fences] == [left.id]
+    one.come_back(LeftContainer(left.id, left.function, [], []))
+    assert (one.launcher.last.id, one.launcher.last.is_told_to_end) == (left.id, True)

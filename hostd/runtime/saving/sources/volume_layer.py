@@ -24,8 +24,6 @@ from hostd.runtime.volumes.committed import Committed
 from hostd.runtime.volumes.volume_overlay import VolumeOverlay
 from hostd.runtime.volumes.volumes import VolumeWriter
 
-BEFORE_ALL_NS: Final = -1
-"""A merge with this time yields to every file that its writer has not seen."""
 NOT_SYNCED: Final = "they were written without fsync before a reboot, and may be torn"
 
 
@@ -64,7 +62,7 @@ class VolumeLayer(LayerSource):
     ) -> None:
         super().__init__(fs, root, origin)
         self.overlay: VolumeOverlay | None = None
-        self.written_at_ns = BEFORE_ALL_NS
+        self.written_at_ns: int | None = None
         self._image_store = images
         self._writer = writer
         self._origin = origin
@@ -85,6 +83,9 @@ class VolumeLayer(LayerSource):
             )
             trusts_times = self._origin.trusts_times
             merge = Merge(reading.own, reading.seen.root, self.written_at_ns, trusts_times)
+            merge.is_late = self.written_at_ns is None
+            if self.is_recovered:  # This comes first, so that no crash can skip it.
+                await self._writer.keep_shrunk(subject.id, merge)
             await commit_late(self._writer, subject.id, merge, author)
         await asyncio.to_thread(overlay.confirm, reading, -1)
         overlay.reader.check_complete()
@@ -103,7 +104,7 @@ async def commit_late(
 ) -> None:
     """Make a delayed commit. One that is over a quota is kept among the conflicts."""
     try:
-        await writer.change(volume_id, merge, author=author, may_repeat=True)
+        await writer.change(volume_id, merge, author=author, may_repeat=True, keeps_previous=True)
     except QuotaExceededError:
         await writer.keep_refused(volume_id, merge.own, author)
     except NotFoundError:

@@ -62,6 +62,9 @@ class HostedVolume:
         self._began_s = self._rest_s = 0.0
         self._smallest_bytes = math.inf
         """The volume's least size since it has been over a quota."""
+        self._boot_mark = parts.run_dir / f"live-since-boot-{name}"
+        self.is_recovered = self.directory.unsaved_mark.exists() and not self._boot_mark.exists()
+        """The host went down while the directory had writers, and has not saved it since."""
 
     async def row(self) -> LiveRow:
         """Return the volume as the state has it. Raises ConflictError if it is not here."""
@@ -98,6 +101,10 @@ class HostedVolume:
     async def _serve(self, row: LiveRow) -> None:
         mark = self.directory.unsaved_mark
         if row.is_saved:
+            self.is_recovered = False
+        if not self.is_recovered and not self._boot_mark.exists():
+            await finish_in_thread(self._boot_mark.touch)
+        if row.is_saved:
             await finish_in_thread(lambda: mark.unlink(missing_ok=True))
         elif not mark.exists():
             await finish_in_thread(mark.touch)
@@ -128,6 +135,7 @@ class HostedVolume:
                 return False
             await finish_in_thread(self.server.stop)
             await finish_in_thread(self.directory.delete)
+            await finish_in_thread(partial(self._boot_mark.unlink, missing_ok=True))
             return True
 
     async def change(self, request: Request) -> int:
@@ -218,6 +226,8 @@ class HostedVolume:
             if (found := await finish_in_thread(read)) is None:
                 raise DaemonStoppedError("the volume's host is stopping")
         image, status = found
+        if self.is_recovered and number and image != newest:
+            await self._keep_last_save(row, newest, image)
         if image != newest or action == "hand_over":
             after = newest if number and action != "hand_over" else None
             await parts.secure(image, after=after, writer=self.id)
@@ -245,10 +255,32 @@ class HostedVolume:
             version = await parts.store.propose_once(command, request_id)
         assert isinstance(version, int), version
         reader.check_complete()
+        self.is_recovered = False
         excess = await self._check_quotas(row, manifest.size_bytes)
         await self._report(problem=status.problem, wal_file=status.wal_file, excess=excess)
         await self.keep_serving()
         return version
+
+    async def _keep_last_save(self, row: LiveRow, saved: ImageId, recovered: ImageId) -> None:
+        """Keep the version before a reboot, since the recovered files may be torn."""
+        parts = self._parts
+        await parts.fs.have_index(saved)
+        manifest = parts.images.manifest(saved)
+        await parts.store.propose(
+            SaveLiveVolume(
+                at_us=row.saved_at_us,
+                volume_id=self.id,
+                epoch=row.epoch,
+                image_id=saved,
+                entries=manifest.entries,
+                size_bytes=manifest.size_bytes,
+                is_draft=False,
+                settled=(),
+            )
+        )
+        changes = await asyncio.to_thread(layer_between, parts.images, saved, recovered)
+        if changes is not None:
+            await parts.writer.keep_shrunk(self.id, lambda _: changes)
 
     def _read(
         self, row: LiveRow, blob_losses: int, *, is_last: bool

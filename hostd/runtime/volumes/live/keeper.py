@@ -154,6 +154,9 @@ class LiveKeeper:
         try:
             with storage_errors():
                 if request.action == "prepare":
+                    if volume.is_recovered:  # The new work must learn which files have shrunk.
+                        with contextlib.suppress(Error, OSError):  # The save reports its failure.
+                            await volume.save("save")
                     await volume.prepare()
                     return Answer(0)
                 if request.action in ("apply", "remove"):

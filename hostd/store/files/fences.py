@@ -1,0 +1,103 @@
+"""The containers whose work was given up, and which may therefore replace nothing newer.
+
+Such a container may still run on a host that is cut off, and it cannot know that its work has gone
+on elsewhere. So the state rejects its ordinary commits. Its host then makes the commit again as a
+*late* one, which yields to every change that the container has not seen.
+
+A fence outlasts the attempt's own row, because a host may come back after its job has expired. The
+commands that set and check fences are older than this table, so they use it from its schema on.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Collection, Sequence
+from typing import Final
+
+import msgspec
+
+from hostd.errors import ConflictError
+from hostd.store.change import Domain, Reject
+from hostd.store.reading import Reader
+from hostd.store.versions import version_of
+
+SCHEMA: Final = 7
+FENCES_MAX: Final = 100_000
+"""The oldest fences beyond this number are dropped. A wrong clock can therefore drop none."""
+TABLES = """
+CREATE TABLE fences (
+    number        INTEGER PRIMARY KEY,   -- the order in which they were set
+    container_id  TEXT NOT NULL,
+    token         INTEGER NOT NULL,      -- attempts.token of a function's input; 0 for other work
+    UNIQUE (container_id, token)
+) STRICT;
+"""
+DOMAIN = Domain(tables=TABLES, commands={}, since=SCHEMA)
+
+
+class Fence(msgspec.Struct, frozen=True, array_like=True):
+    """Says that an attempt in a container was given up, or that it counts again."""
+
+    container_id: str
+    token: int = 0
+    is_lifted: bool = False
+
+
+def record_fences(db: sqlite3.Connection, fences: Sequence[Fence]) -> None:
+    """Set and lift fences, in their order."""
+    if not fences or version_of(db) < SCHEMA:
+        return
+    for fence in fences:
+        if fence.is_lifted:
+            sql = "DELETE FROM fences WHERE container_id = ? AND token = ?"
+        else:
+            sql = "INSERT OR IGNORE INTO fences (container_id, token) VALUES (?, ?)"
+        db.execute(sql, (fence.container_id, fence.token))
+    db.execute(
+        "DELETE FROM fences WHERE number <= (SELECT max(number) FROM fences) - ?", (FENCES_MAX,)
+    )
+
+
+def fence_lost_attempts(db: sqlite3.Connection, container_ids: Sequence[str]) -> None:
+    """Fence lost attempts of jobs, sandboxes, shells and workspaces, which never count again."""
+    if not container_ids or version_of(db) < SCHEMA:
+        return
+    record_fences(db, [Fence(each) for each in container_ids])
+    # An NFS server admits only open claims. A claim on the volume's own host stays open, because
+    # that host ends the container itself, and must save the directory afterwards.
+    db.executemany(
+        "UPDATE live_claims SET has_ended = 1 WHERE container_id = ? AND writes AND host_id !="
+        " (SELECT host_id FROM live_volumes WHERE volume_id = live_claims.volume_id)",
+        [(each,) for each in container_ids],
+    )
+
+
+def require_unfenced(db: sqlite3.Connection, container_id: str) -> None:
+    """Reject a command of a fenced container. The error has the field ``is_fenced``."""
+    if db.execute("SELECT 1 FROM fences WHERE container_id = ?", (container_id,)).fetchone():
+        raise Reject(ConflictError(f"the work in {container_id} was given up", is_fenced=True))
+
+
+class Fences:
+    """Reads the table."""
+
+    def __init__(self, reader: Reader) -> None:
+        self._reader = reader
+
+    async def among(self, container_ids: Collection[str]) -> list[Fence]:
+        """Return the fences of these containers."""
+        rows = await self._reader.rows(
+            "SELECT container_id, token FROM fences"
+            " WHERE container_id IN (SELECT value FROM json_each(?))",
+            (msgspec.json.encode(list(container_ids)).decode(),),
+        )
+        return [Fence(*row) for row in rows]
+
+    async def is_given_up(self, container_id: str) -> bool:
+        """Return whether a container is fenced, and has no other input that still counts."""
+        rows = await self._reader.rows(
+            "SELECT 1 FROM fences WHERE container_id = ?1 AND NOT EXISTS"
+            " (SELECT 1 FROM attempts WHERE ended_at_us = 0 AND container_id = ?1)",
+            (container_id,),
+        )
+        return bool(rows)
