@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import time
+from collections.abc import Callable
 from typing import Protocol
 
 TIME_SCALE_VARIABLE = "HOSTD_TEST_TIME_SCALE"
@@ -23,6 +24,24 @@ def scaled(seconds: float) -> float:
     if not 0 < factor <= 1:
         raise ValueError(f"{TIME_SCALE_VARIABLE} is {text!r}, expected a number above 0, at most 1")
     return seconds * factor
+
+
+_retention_lag_us: list[Callable[[], int]] = [lambda: 0]
+
+
+def use_retention_lag(lag_us: Callable[[], int]) -> None:
+    """Let retention in this process leave out the jumps that ``peer/clock_jumps.py`` finds."""
+    _retention_lag_us[0] = lag_us
+
+
+def retention_lag_us() -> int:
+    """Return how far the time of retention is behind the wall clock."""
+    return _retention_lag_us[0]()
+
+
+def retention_time_us(wall_us: int) -> int:
+    """Return the time by which users' data is deleted, given a fresh reading of the wall clock."""
+    return max(wall_us - retention_lag_us(), 0)
 
 
 class Clock(Protocol):

@@ -31,7 +31,7 @@ from hostd import ids
 from hostd.agent.agent import DRAIN_TIMEOUT_S
 from hostd.assembly import Assembly
 from hostd.assembly.api import servers
-from hostd.clock import SystemClock
+from hostd.clock import SystemClock, use_retention_lag
 from hostd.cloud.controller.instance_boot import InstanceBoot
 from hostd.compat.v0_1 import gate
 from hostd.config import Config
@@ -377,6 +377,7 @@ async def hand_over(daemon: Assembly, *, stays_away: bool = False) -> None:
 def _clock_of(config: Config) -> AgreedClock:
     clock = AgreedClock(SystemClock(), config.data_dir)
     ids.use_clock(clock.wall_us)
+    use_retention_lag(clock.jumps.lag_us)
     return clock
 
 
@@ -389,6 +390,7 @@ def _host_loops(daemon: Assembly) -> list[Loop]:
         daemon.content.fs.run,
         host.runtime.watch_network,
         daemon.keeper.run,
+        state.cluster.agreed_clock.jumps.run,
         daemon.spare_space.run,
         daemon.content.storage.repair.notify_leader,
         partial(state.settings.run, daemon.begin_anew),

@@ -11,6 +11,7 @@ from collections.abc import AsyncGenerator, Awaitable, Callable, Collection
 from dataclasses import dataclass, replace
 from typing import Final
 
+from hostd.clock import retention_lag_us
 from hostd.errors import Error
 from hostd.fs.disks.moving import Mover
 from hostd.fs.fetch import Fetcher
@@ -71,7 +72,7 @@ class StoreKeeper:
             tasks.create_task(self._scrubber.run())
 
     async def _tidy(self) -> None:
-        done = await self.collect()
+        done = await self.collect(grace_s=GRACE_S + retention_lag_us() / 1e6)
         if done.blobs:
             log.info("garbage collected", blobs=done.blobs, size_bytes=done.bytes)
 

@@ -17,7 +17,7 @@ from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Literal
 
-from hostd.clock import Clock
+from hostd.clock import Clock, retention_time_us
 from hostd.errors import (
     BlobError,
     CancelledError,
@@ -468,7 +468,7 @@ class DurableCalls:
             if (days := await self._results_days()) is None:
                 await asyncio.sleep(EXPIRE_EVERY_S)
                 continue
-            now_us = self._clock.wall_us()
+            now_us = retention_time_us(self._clock.wall_us())
             command = ExpireCalls(
                 at_us=now_us,
                 results_before_us=now_us - days * DAY_US,

@@ -14,7 +14,7 @@ from itertools import count
 
 from hostd.agent.wakeups import Wakeups
 from hostd.allocations.lost_hosts import HostState
-from hostd.clock import Clock
+from hostd.clock import Clock, retention_time_us
 from hostd.errors import ConnectionError, Error, NotFoundError, VersionMismatchError
 from hostd.ids import HostId
 from hostd.jobs.decisions import Decisions
@@ -283,7 +283,7 @@ class JobController:
 
     async def _expire(self, jobs: OpenJobs) -> None:
         while True:
-            days, now_us = await self._kept_days(), self._clock.wall_us()
+            days, now_us = await self._kept_days(), retention_time_us(self._clock.wall_us())
             before_us = 0 if days is None else now_us - days * DAY_US
             if before_us and await self._store.jobs.count_ended_before(before_us):
                 kept = (*jobs.dependencies.target_ids,)

@@ -22,6 +22,7 @@ from pathlib import Path
 from hostd.clock import Clock
 from hostd.log import get_logger
 from hostd.model import DoctorCheck
+from hostd.peer.clock_jumps import ClockJumps
 
 log = get_logger(__name__)
 
@@ -63,6 +64,7 @@ class AgreedClock:
             recorded_us, now_us = int(self._path.read_text()), machine.wall_us()
             is_plausible = -TOLERANCE_US <= now_us - recorded_us <= DOWNTIME_US
             self._base_us = (now_us if is_plausible else recorded_us) - boot_us()
+        self.jumps = ClockJumps(self, data_dir)
 
     def wall_us(self) -> int:
         """Return the microseconds since the Unix epoch."""

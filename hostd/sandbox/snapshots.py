@@ -19,7 +19,7 @@ from typing import Protocol
 
 from msgspec.structs import asdict, replace
 
-from hostd.clock import Clock, scaled
+from hostd.clock import Clock, retention_time_us, scaled
 from hostd.errors import ConflictError, ContainerStartError, Error, InvalidError
 from hostd.fs import CAS, FileSystem, ImageStore, RootFS, ingest_directory
 from hostd.ids import HostId, ImageId, new_id
@@ -181,7 +181,7 @@ def _gist(error: ContainerStartError) -> str:
 async def expire_snapshots(store: Store, clock: Clock) -> None:
     """Delete the images of snapshots whose time is over, until cancelled. The leader runs this."""
     while True:
-        if await store.images.any_expired(clock.wall_us()):
+        if await store.images.any_expired(retention_time_us(clock.wall_us())):
             with contextlib.suppress(Error):  # No majority or no space: the next round goes on.
-                await store.propose(ExpireImages(at_us=clock.wall_us()))
+                await store.propose(ExpireImages(at_us=retention_time_us(clock.wall_us())))
         await asyncio.sleep(EXPIRE_EVERY_S)

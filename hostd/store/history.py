@@ -22,7 +22,7 @@ from urllib.parse import quote
 
 import msgspec
 
-from hostd.clock import Clock, SystemClock
+from hostd.clock import Clock, SystemClock, retention_time_us
 from hostd.errors import ConflictError, VersionMismatchError
 from hostd.log import get_logger
 from hostd.model import AppInfo, CallInfo, ContainerInfo, EventInfo
@@ -309,7 +309,7 @@ class History:
         if self._since_prune < PRUNE_EVERY:
             return
         self._since_prune = 0
-        oldest_us = self._clock.wall_us() - AGE_MAX_US
+        oldest_us = retention_time_us(self._clock.wall_us()) - AGE_MAX_US
         for delete, times, most in _PRUNE:
             beyond = f"{times} ORDER BY at_us DESC LIMIT 1 OFFSET ?"
             row = self._db.execute(beyond, (most - 1,)).fetchone()

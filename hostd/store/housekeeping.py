@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING
 
-from hostd.clock import Clock
+from hostd.clock import Clock, retention_time_us
 from hostd.errors import Error
 from hostd.log import get_logger
 from hostd.store.deleted_volumes import DropDeletedVolumes
@@ -48,7 +48,7 @@ class Housekeeper:
 
     async def sweep(self) -> None:
         """Drop what has expired by now."""
-        store, now_us = self._store, self._clock.wall_us()
+        store, now_us = self._store, retention_time_us(self._clock.wall_us())
         if await store.objects.has_expired(now_us):
             await store.propose(DropExpiredObjects(at_us=now_us))
         if await store.dicts.has_unused(now_us):
@@ -61,8 +61,9 @@ class Housekeeper:
             await store.propose(DropExpiredMemorySnapshots(at_us=now_us))
         if store.all_hosts_know(3) and await store.deleted_volumes.has_expired(now_us):
             await store.propose(DropDeletedVolumes(at_us=now_us))
-        if store.all_hosts_know(3) and await store.former_workers.is_due(now_us):
-            await store.propose(ExpireWorkers(at_us=now_us))
+        wall_us = self._clock.wall_us()  # These records last as long as certificates do.
+        if store.all_hosts_know(3) and await store.former_workers.is_due(wall_us):
+            await store.propose(ExpireWorkers(at_us=wall_us))
         if await store.read_leases.has_expired(now_us):
             await store.propose(DropExpiredReadLeases(at_us=now_us))
         if await store.retired_versions.has_unread(now_us):

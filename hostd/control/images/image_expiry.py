@@ -13,7 +13,7 @@ from dataclasses import dataclass
 
 from hostd.build import Builder, base
 from hostd.build.expiry import BEGINS_KEY, NO_IMAGE, BuildCache, parent_key
-from hostd.clock import Clock, scaled
+from hostd.clock import Clock, retention_time_us, scaled
 from hostd.control.hosts.host_client import post_to
 from hostd.control.storage.holdings import AppRoots
 from hostd.errors import Error, NotFoundError
@@ -78,7 +78,7 @@ class ImageExpiry:
         return len(await self._expired(await self._read_cache(), days))
 
     async def _expired(self, cache: BuildCache, days: int) -> set[ImageId]:
-        before_us = self.clock.wall_us() - (days + 1) * DAY_US
+        before_us = retention_time_us(self.clock.wall_us()) - (days + 1) * DAY_US
         if not days or cache.begins_us is None or cache.begins_us >= before_us:
             return set()
         return await self._unused(cache, before_us)

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from itertools import repeat
 
 from hostd import libc
-from hostd.clock import Clock
+from hostd.clock import Clock, retention_time_us
 from hostd.control.objects.objects import object_info, required
 from hostd.control.objects.repeats import repeatable
 from hostd.control.objects.values import Uploads
@@ -168,7 +168,9 @@ class Volumes:
 
     async def discard_conflict(self, conflict_id: int) -> None:
         """Give up the kept copy of a lost file."""
-        await self.store.propose(DropConflicts(at_us=self.clock.wall_us(), ids=(conflict_id,)))
+        await self.store.propose(
+            DropConflicts(at_us=retention_time_us(self.clock.wall_us()), ids=(conflict_id,))
+        )
 
     @repeatable
     async def restore(self, request_id: str, volume_id: str, wanted: VolumeRestore) -> int:
@@ -261,6 +263,6 @@ class Volumes:
     async def purge(self, request_id: str, volume_id: str) -> DeletedVolume:
         """Give up a deleted volume before its day is over."""
         found = await self._deleted(volume_id)
-        command = DropDeletedVolumes(at_us=self.clock.wall_us(), id=volume_id)
+        command = DropDeletedVolumes(at_us=retention_time_us(self.clock.wall_us()), id=volume_id)
         await self.store.propose_once(command, request_id, found)
         return found

@@ -10,7 +10,7 @@ from msgspec import UNSET
 from msgspec.structs import replace
 
 from hostd.allocations.single_attempts import SingleAttempts
-from hostd.clock import Clock, scaled
+from hostd.clock import Clock, retention_time_us, scaled
 from hostd.control.access.identities import Identities
 from hostd.control.access.standing import check_can_tie, tie_to_workspace, untie_from_workspace
 from hostd.control.apps.registration import Registration
@@ -292,7 +292,7 @@ class WorkspaceControl:
                 log.warning("the workspaces were not looked after", why=str(error))
 
     async def _tend(self) -> None:
-        rows, now_us = await self.store.workspaces.all(), self.clock.wall_us()
+        rows, now_us = await self.store.workspaces.all(), retention_time_us(self.clock.wall_us())
         if any(0 < row.deleted_at_us <= now_us - UNDO_US for row in rows):
             await self.store.propose(workspaces.PurgeWorkspaces(at_us=now_us))
         for row in rows:

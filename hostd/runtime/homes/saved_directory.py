@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, ClassVar, Final
 
-from hostd.clock import scaled
+from hostd.clock import retention_time_us, scaled
 from hostd.errors import Error
 from hostd.fs import FileSystem, ImageStore
 from hostd.fs.durable import syncfs
@@ -91,7 +91,7 @@ class SavedDirectory:
         """Return whether an orphaned directory may be deleted."""
         status = self.orphan_mark.stat()
         kept_s = KEPT_US / 1e6 if status.st_size else ORPHAN_KEPT_S
-        return now_us() / 1e6 - status.st_mtime > kept_s
+        return retention_time_us(now_us()) / 1e6 - status.st_mtime > kept_s
 
     async def restore(self, fs: FileSystem, images: ImageStore, copy: ImageId) -> None:
         """Create the directory from a copy that may lie on other hosts.

@@ -33,7 +33,7 @@ from typing import Literal
 
 import msgspec
 
-from hostd.clock import Clock, SystemClock
+from hostd.clock import Clock, SystemClock, retention_time_us
 from hostd.errors import ConflictError, NotFoundError
 from hostd.log import get_logger
 from hostd.model import LogLine
@@ -427,7 +427,7 @@ class LogStore:
     def _prune(self) -> None:
         """Give up the oldest ended logs beyond the limits."""
         self._since_prune = 0
-        oldest_us = self._clock.wall_us() - AGE_MAX_US
+        oldest_us = retention_time_us(self._clock.wall_us()) - AGE_MAX_US
         ended = [(key, each) for key, each in self._sources.items() if not each.is_live]
         for container_id, source in ended:
             if container_id in self.spared:

@@ -12,7 +12,7 @@ import shutil
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 
-from hostd.clock import Clock, scaled
+from hostd.clock import Clock, retention_time_us, scaled
 from hostd.config import Config
 from hostd.fs.erofs_format import NAME_MAX
 from hostd.fs.saving.overlay import METACOPY
@@ -66,7 +66,7 @@ def expire_unsaved(data_dir: Path, *, now_us: int, days: int) -> None:
         seen = mark.read_text() if mark.exists() else ""
         if not seen.isdigit():
             mark.write_text(str(now_us))
-        elif now_us - int(seen) > days * DAY_US:
+        elif retention_time_us(now_us) - int(seen) > days * DAY_US:
             log.warning("unsaved files deleted after limits.job_days", path=str(layer))
             shutil.rmtree(layer)
     for mark in (data_dir / DIRECTORY).glob(f"*{SEEN_SUFFIX}"):

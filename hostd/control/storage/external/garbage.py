@@ -20,7 +20,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
 
-from hostd.clock import Clock, scaled
+from hostd.clock import Clock, retention_lag_us, scaled
 from hostd.cloud.buckets.blob_bucket import BlobBucket
 from hostd.cloud.buckets.blob_place import (
     COLLECTOR_MARK,
@@ -80,7 +80,7 @@ class BucketGarbage:
             try:
                 collector = await self.store.external_store.collector()
                 if collector.token and not collector.is_restored:
-                    done = await self.collect(GRACE_S, dry_run=False)
+                    done = await self.collect(GRACE_S + retention_lag_us() / 1e6, dry_run=False)
                     log.info("the bucket's garbage is collected", freed_bytes=done.deleted_bytes)
                 elif not self.bucket.refusal and time.monotonic() >= count_at_s:
                     await self.count()
