@@ -6,13 +6,14 @@ from contextlib import suppress
 
 import click
 
-from hostd.cli.colleagues import can_ask
+from hostd.cli.colleagues import can_ask, own_name
 from hostd.cli.group import CommandGroup
 from hostd.cli.objects import OWNER_COLUMNS, add_shared_commands, environment_option, find_to_change
 from hostd.cli.output import ColumnsOf, print_list, print_record
 from hostd.cli.settings import Settings
 from hostd.cli.units import age
 from hostd.errors import InvalidError, NotFoundError, PermissionDeniedError
+from hostd.names import is_colleagues
 from hostd.sdk.api import routes
 from hostd.sdk.api.replies import SecretInfo
 from hostd.sdk.text_files import read_stdin
@@ -85,7 +86,9 @@ def create(
         )
     if (force or update) and can_ask(settings):
         with suppress(NotFoundError, PermissionDeniedError):  # Then no colleague's is replaced.
-            find_to_change(settings, "secret", name, environment)
+            found = find_to_change(settings, "secret", name, environment)
+            if is_colleagues(name, own_name(settings), name=found["name"], owner=found["owner"]):
+                name = f"{found['owner']}/{name}"  # The person has agreed to change that one.
     mode = "update" if update else "replace" if force else "new"
     wanted = {"name": name, "environment": environment, "env": env, "mode": mode}
     more = {"is_shared": True} if shared else {}

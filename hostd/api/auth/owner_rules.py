@@ -295,7 +295,7 @@ async def deleted_volume_owner(store: Store, clock: Clock, request: web.Request)
 async def secret_owner(store: Store, request: web.Request) -> None:
     """Refuse to replace or change another user's secret."""
     wanted = await body_of(request, SecretPut)
-    row = await secret_to_write(store, wanted, owner_of(request), is_exempt=False)
+    row = await secret_to_write(store, wanted, owner_of(request))
     if row is not None and not acts_for(request, row.owner_name):
         raise (AlreadyExistsError if wanted.mode == "new" else PermissionDeniedError)(
             f"secret {row.name} exists already and belongs to {row.owner_name}",

@@ -8,7 +8,7 @@ from hostd.api.auth import owner_rules
 from hostd.api.auth.admission import RequestId, owner_of, warn
 from hostd.api.auth.border import check_environment, no_code, own_object, unguarded
 from hostd.api.auth.names import note_owner
-from hostd.api.auth.ownership import is_exempt, may_use
+from hostd.api.auth.ownership import may_use
 from hostd.api.route import reply, route
 from hostd.control.objects.objects import Objects, required
 from hostd.control.objects.secrets import Secrets, checked
@@ -56,7 +56,7 @@ async def put_secret(
     wanted: SecretPut,
 ) -> web.Response:
     """Make a secret or change its variables."""
-    secret_id = await secret_store.put(request_id, wanted, owner_of(request), is_exempt(request))
+    secret_id = await secret_store.put(request_id, wanted, owner_of(request))
     row = await required(store, secret_id)
     note_owner(request, "secret", wanted.name, name=row.name, owner=row.owner_name)
     for other in await store.objects.secrets_named(row.name, row.environment):

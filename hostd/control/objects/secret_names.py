@@ -22,18 +22,15 @@ async def find_secret(store: Store, ref: str, environment: str, who: str) -> Obj
     return found[0] if found else None
 
 
-async def secret_to_write(
-    store: Store, wanted: SecretPut, who: str, *, is_exempt: bool
-) -> ObjectRow | None:
+async def secret_to_write(store: Store, wanted: SecretPut, who: str) -> ObjectRow | None:
     """Return the existing secret that a request is about, or None if it makes a new one.
 
-    Args:
-        is_exempt: the person may change what belongs to others.
+    Even an admin replaces another person's private secret only by the name ``OWNER/NAME``.
     """
     row = await find_secret(store, wanted.name, wanted.environment, who)
     if row is None or row.owner_name in ("", who) or "/" in wanted.name:
         return row
-    is_out_of_reach = row.is_private and not is_exempt
+    is_out_of_reach = row.is_private and store.policy.ownership
     if wanted.mode == "new" or (wanted.mode == "replace" and is_out_of_reach):
         return None
     return row

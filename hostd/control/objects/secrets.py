@@ -41,18 +41,18 @@ class Secrets:
     sealer: Sealer
 
     @repeatable
-    async def put(self, request_id: str, wanted: SecretPut, owner: str, is_exempt: bool) -> str:
+    async def put(self, request_id: str, wanted: SecretPut, owner: str) -> str:
         """Make a secret of this owner, or replace or update its variables, and return its id."""
         checked(wanted.env)
         for _ in range(TRIES - 1):
             # A colleague may have taken the stored name between the look-up and the write.
             with suppress(ConflictError, AlreadyExistsError):
-                return await self._write(request_id, wanted, owner, is_exempt)
-        return await self._write(request_id, wanted, owner, is_exempt)
+                return await self._write(request_id, wanted, owner)
+        return await self._write(request_id, wanted, owner)
 
-    async def _write(self, request_id: str, wanted: SecretPut, owner: str, is_exempt: bool) -> str:
+    async def _write(self, request_id: str, wanted: SecretPut, owner: str) -> str:
         store = self.store
-        known = await secret_to_write(store, wanted, owner, is_exempt=is_exempt)
+        known = await secret_to_write(store, wanted, owner)
         row = await store.secrets.named(known.stored_name, known.environment) if known else None
         owner = store.storable_owner(owner)
         env = wanted.env

@@ -296,3 +296,15 @@ def test_the_files_of_a_call_without_history_stay_its_owners(host, ask, owners, 
         ]:
             with pytest.raises(PermissionDeniedError):
                 ask(who, *request)
+
+
+def test_an_operators_script_replaces_a_private_secret_only_by_its_owners_name(hostctl):
+    def variables() -> dict[str, str]:
+        rows = (line.split() for line in hostctl("olga", "secret", "list").splitlines())
+        return {row[-2]: row[1] for row in rows if row[0] == "comet"}
+
+    hostctl("ada", "secret", "create", "comet", "HERS=1")
+    hostctl("olga", "secret", "create", "comet", "LABS=1", "--force")
+    assert variables() == {"ada": "HERS", "olga": "LABS"}
+    hostctl("olga", "secret", "create", "ada/comet", "NEW=1", "--force")
+    assert variables() == {"ada": "NEW", "olga": "LABS"}
