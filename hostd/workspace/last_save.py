@@ -4,15 +4,20 @@ from __future__ import annotations
 
 from functools import partial
 
-from hostd.errors import BlobMissingError, ConflictError, InvalidError
+from hostd.errors import BlobMissingError, ConflictError, Error, InvalidError
 from hostd.fs import FileSystem, ImageStore, RootFS
+from hostd.fs.streaming.blocking import BlockingReader
 from hostd.ids import now_us
+from hostd.log import get_logger
 from hostd.runtime.finishing import finish_in_thread
 from hostd.runtime.saving.source import LayerOrigin, LayerSource
 from hostd.runtime.saving.sources.volume_layer import NOT_SYNCED
 from hostd.store import Store
 from hostd.workspace.homes import Homes
 from hostd.workspace.saving import WorkspaceSaver
+from hostd.workspace.torn_files import keep_shrunk
+
+log = get_logger(__name__)
 
 
 class WorkspaceOrigin(LayerOrigin, frozen=True, kw_only=True):
@@ -90,11 +95,25 @@ class WorkspaceFiles(LayerSource):
             self._home.note(row.saved)
         return True
 
+    async def _keep_shrunk(self) -> None:
+        if (saved := self._home.saved().home) is None:
+            return
+        reader, run = BlockingReader(self._fs.reader), self.subject.container_id
+        try:
+            await self._fs.have_index(saved)
+            await finish_in_thread(
+                partial(keep_shrunk, self._home, self._image_store, saved, reader, run=run)
+            )
+        except (Error, OSError) as error:  # The workspace must start all the same.
+            log.warning("a home is not checked for torn files", id=self.subject.id, why=str(error))
+
     async def _saver(self) -> WorkspaceSaver:
         if self.saver is None:
             root, home = await self.readable_root(), self._home
             if len(root.images) < len(self._origin.images):
                 raise BlobMissingError("no host that answers has the workspace's image")
+            if self.is_recovered:  # This must come before any save replaces the home's copy.
+                await self._keep_shrunk()
             check = self._homes.checks[home]
             self.saver = await finish_in_thread(
                 partial(WorkspaceSaver, self._image_store, root, home, self._origin.placed, check)

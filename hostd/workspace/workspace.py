@@ -67,6 +67,7 @@ from hostd.workspace.last_save import WorkspaceFiles, WorkspaceOrigin
 from hostd.workspace.lost_mounts import lost_mounts
 from hostd.workspace.quota_watch import wait_for_excess
 from hostd.workspace.subordinate_ids import first_id_of, move_into_block
+from hostd.workspace.torn_files import take_notice
 
 LOOK_EVERY_S, WARNING_S = scaled(30.0), 600.0
 """How often idleness is checked, and how long before the stop the warning comes, at most."""
@@ -366,6 +367,8 @@ class Workspace(InteractiveAttempt, Workload):
         await self._kind.homes.make_room_for_start()
         has_kept_home = self._home.path.is_dir()
         is_complete = await self._take_over_last_run()
+        if notice := await asyncio.to_thread(take_notice, self._home):
+            self.notify(notice)
         saved = await self._kind.homes.prepare(self._home, self._order.saved)
         if not is_complete and (warning := restart_warning(saved, has_kept_home=has_kept_home)):
             self.notify(warning)

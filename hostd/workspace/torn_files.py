@@ -1,0 +1,78 @@
+"""Keeps the saved copies of the files in a home that have shrunk when its host went down.
+
+A home has no versions, so its next save would replace the only good copy of a torn file.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+import stat
+from typing import Final
+
+from hostd.errors import Error
+from hostd.fs import ImageStore, Node, Tree
+from hostd.fs.patching import tree_with_pieces
+from hostd.fs.saving.file_reader import O_DIRECTORY, status_of
+from hostd.fs.saving.merging import files_in
+from hostd.fs.saving.restoring import restore_tree
+from hostd.fs.streaming.blocking import BlockingReader
+from hostd.ids import ImageId
+from hostd.model.conflicts import files_text, shrunk_text
+from hostd.workspace.homes import Home
+
+NOTICE: Final = "shrunk"
+"""The file beside a home with the notice for the workspace's next run."""
+
+
+def keep_shrunk(
+    home: Home, images: ImageStore, saved: ImageId, reader: BlockingReader, *, run: str
+) -> None:
+    """Put those copies into a new directory of the home, once for each run. This blocks."""
+    target = home.path / f"hostd-before-reboot-{run[-6:]}"
+    if os.path.lexists(target):
+        return
+    shrunk = _shrunk_in(os.fsencode(home.path), None, tree_with_pieces(images, saved).root)
+    if shrunk is None:
+        return
+    partial, tree = home.directory / "partial", Tree(shrunk)
+    shutil.rmtree(partial, ignore_errors=True)
+    try:
+        restore_tree(images.cas, tree, partial, reader.files_in(tree))
+        home.sync()
+        partial.rename(target)
+        way_back = f"~/{target.name} has the saved copies"
+    except (Error, OSError) as error:
+        shutil.rmtree(partial, ignore_errors=True)
+        way_back = f"the saved copies could not be kept: {error}"
+    files = files_text([path for path, _ in files_in(shrunk, b"~")])
+    (home.directory / NOTICE).write_text(f"{shrunk_text(files)}; {way_back}")
+
+
+def take_notice(home: Home) -> str:
+    """Return what ``keep_shrunk`` has noted since the last call. This blocks."""
+    path = home.directory / NOTICE
+    try:
+        text = path.read_text()
+    except FileNotFoundError:
+        return ""
+    path.unlink()
+    return text
+
+
+def _shrunk_in(name: bytes, parent: int | None, saved: Node) -> Node | None:
+    """Return the part of a saved directory whose files are smaller on the disk. Follow no link."""
+    children = {}
+    fd = os.open(name, O_DIRECTORY, dir_fd=parent)
+    try:
+        for inner, node in saved.children.items():
+            status = status_of(fd, inner)
+            if status is None or stat.S_IFMT(status.st_mode) != stat.S_IFMT(node.mode):
+                continue
+            if node.is_dir and (part := _shrunk_in(inner, fd, node)) is not None:
+                children[inner] = part
+            elif stat.S_ISREG(node.mode) and status.st_size < node.size:
+                children[inner] = node
+    finally:
+        os.close(fd)
+    return saved.replace(children=children) if children else None
