@@ -9,7 +9,7 @@ from __future__ import annotations
 import contextlib
 import os
 import stat
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
@@ -45,6 +45,7 @@ def shed(
     *,
     for_inodes: bool = False,
     since_ns: int = 0,
+    prefixes: Mapping[Path, str] | None = None,
 ) -> list[str]:
     """Drop files to free so much plus the size of the rest; return those that would be saved.
 
@@ -56,6 +57,7 @@ def shed(
         for_inodes: the smallest go first, and each counts as one block.
         since_ns: when the disk last had enough room. Files that would be saved stay if they are
             older, as they would on a plain disk. All of them stay if others have filled the disk.
+        prefixes: what stands before the returned paths of some layers.
     """
     found = []
     for upper, saved in layers:
@@ -77,7 +79,7 @@ def shed(
         lacking_bytes -= 2 * size if is_saved else size
         if is_saved:
             _dropped.setdefault(upper, set()).add(path)
-            lost.append(os.fsdecode(path))
+            lost.append((prefixes or {}).get(upper, "") + os.fsdecode(path))
         with contextlib.suppress(OSError):
             fd = os.open(os.fsencode(upper) + path, os.O_WRONLY | os.O_NOFOLLOW | os.O_CLOEXEC)
             try:

@@ -49,13 +49,14 @@ from hostd.jobs.earlier_attempts import (
     wait_for_late_files,
 )
 from hostd.jobs.error_line import LINES_READ
+from hostd.jobs.input_changes import KEPT_AT
 from hostd.jobs.not_results import not_kept_of_home, not_results
 from hostd.jobs.results.collector import Collector, HostResults
 from hostd.jobs.resuming import resumed_command
 from hostd.jobs.saved_state import KeptAttempt, SavedPaths, Stop
 from hostd.jobs.saving import JobLayer, JobOrigin, SavingParts, scope_of, subject_of
 from hostd.jobs.sweeps import program_of_task
-from hostd.jobs.unkept_files import describe_scratch, describe_unkept
+from hostd.jobs.unkept_files import describe_unkept
 from hostd.jobs.warm import import_time
 from hostd.jobs.warm.python_command import is_python
 from hostd.jobs.warm.start import WarmStart, objection
@@ -76,6 +77,7 @@ from hostd.runtime.saving.source import record_layer
 from hostd.runtime.spec import ContainerSpec
 from hostd.runtime.volumes.host_directories import DirectoryRefusedError
 from hostd.runtime.volumes.late_mounts import wait_mounted
+from hostd.runtime.volumes.volume_overlay import VolumeOverlay
 from hostd.store import Store
 from hostd.store.job_import_times import ImportTime
 from hostd.store.job_records import JobAttemptRow, JobRow
@@ -220,6 +222,9 @@ class JobAttempt(Attempt, Workload):
             with contextlib.suppress(Error, OSError):
                 await record_layer(root, origin)
         layer = JobLayer(self._jobs.saving, root, origin, is_adopted=self._is_adopted)
+        inputs = self._input_overlays()
+        layer.inputs.watch(inputs)
+        self.allocation.saved_below = {e.root.upper: KEPT_AT for e in inputs.values()}
         saves = AttemptSaves(
             self._jobs.saving, parts.pending, layer, self._job, self._row, self.say
         )
@@ -237,7 +242,10 @@ class JobAttempt(Attempt, Workload):
         await self._report_import_time(kept, end)
         await self.allocation.wait_evicted()
         await results.read_rest(has_succeeded=end.outcome == "succeeded")
-        unkept = await self._describe_dropped(root, paths)
+        unkept = await finish_in_thread(partial(describe_unkept, root.upper, paths))
+        if inputs:  # Their layers end with the detachment.
+            await finish_in_thread(layer.inputs.finish)
+        unkept = "; ".join(filter(None, (unkept, layer.inputs.describe())))
         attachments = parts.allocations.attachments
         uncommitted = await attachments.detach(self.id) if attachments is not None else []
         if await saves.finish() is None:
@@ -247,14 +255,13 @@ class JobAttempt(Attempt, Workload):
         await self.allocation.wait_evicted()
         return self._with_losses(kept, end, unkept, uncommitted)
 
-    async def _describe_dropped(self, root: RootFS, paths: SavedPaths) -> str:
-        """Name the files that end with the container, also those over its inputs."""
-        texts = [await finish_in_thread(partial(describe_unkept, root.upper, paths))]
+    def _input_overlays(self) -> dict[str, VolumeOverlay]:
         attachments = self._parts.allocations.attachments
-        for path, volume_id in self._job.program.input_volumes().items():
-            uppers = attachments.uppers_of(self.id, volume_id) if attachments else []
-            texts += [await finish_in_thread(partial(describe_scratch, e, path)) for e in uppers]
-        return "; ".join(filter(None, texts))
+        return {
+            path: overlay
+            for path, volume_id in self._job.program.input_volumes().items()
+            for overlay in (attachments.overlays_of(self.id, volume_id) if attachments else ())
+        }
 
     def _with_losses(
         self, kept: KeptAttempt, end: AttemptEnd, unkept: str, uncommitted: Sequence[str]
@@ -268,7 +275,8 @@ class JobAttempt(Attempt, Workload):
             problems.append(dropped)
         notes = [unkept] if unkept else []
         if count := self.allocation.dropped_optional:
-            notes.append(f"its host had no space to keep {files_text((), count)} of its home")
+            place = "home and inputs" if self._job.program.inputs else "home"
+            notes.append(f"its host had no space to keep {files_text((), count)} of its {place}")
         for text in filter(None, (*notes, "; ".join(problems))):
             self.say(text)
         if problem := "; ".join((*problems, *uncommitted)):

@@ -44,6 +44,7 @@ class AttemptSaves:
         self._changing: set[bytes] = set()
         self._replaced: set[bytes] = set()
         self._replaced_notices = 0
+        self._input_problem = ""
 
     async def run_until(self, has_ended: asyncio.Event) -> None:
         """Save in the background, and finish a save that is under way when the job ends."""
@@ -65,6 +66,7 @@ class AttemptSaves:
             else:
                 self._pending.note_saved(layer.subject.key)
             self._tell_changing()
+            self._tell_unsaved_inputs()
             await self._tell_replaced()
 
     async def finish(self) -> SaveState | None:
@@ -74,6 +76,12 @@ class AttemptSaves:
             self._say(state.text if state.is_lasting else f"{state.text}; hostd keeps trying")
         await self._tell_replaced()
         return state
+
+    def _tell_unsaved_inputs(self) -> None:
+        problem = self._layer.inputs.problem
+        if problem and problem != self._input_problem:
+            self._say(f"changes to an --input cannot be saved at present: {problem}")
+        self._input_problem = problem
 
     def _tell_changing(self) -> None:
         saver = self._layer.saver

@@ -13,6 +13,7 @@ from typing import Final
 
 from hostd.fs.saving.merging import content_key, files_in
 from hostd.fs.tree import Node, Tree
+from hostd.jobs.input_changes import KEPT_AT
 
 _LOG: Final = re.compile(
     rb"\.(log(\.\d+)?|out|err|csv|tsv|jsonl|ndjson|wandb|pyc|lock|pid)$"
@@ -32,7 +33,7 @@ _OF_PROGRESS: Final = re.compile(
 
 def may_be_checkpoint(path: bytes) -> bool:
     """Return whether a program could continue from the file at an absolute path."""
-    if _LOG.search(path) or _NO_STATE.search(path):
+    if _LOG.search(path) or _NO_STATE.search(path) or path.startswith(KEPT_AT.encode()):
         return False
     return not _TEXT.search(path) or bool(_OF_PROGRESS.search(path))
 

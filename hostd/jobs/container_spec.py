@@ -118,8 +118,11 @@ def prepare_root(spec: ContainerSpec) -> SavedPaths:
         paths = (spec.cwd, OUTPUT_TARGET, *(mount.target for mount in spec.mounts))
         directory, output, *dropped = (_resolved(root_fd, top, path) for path in paths)
         home = "" if spec.has_host_system else spec.env.get("HOME", user.home)
-        home = _home_outside(directory, _resolved_home(root_fd, top, home))
-        return SavedPaths(directory, output, tuple(dropped), home)
+        home = _resolved_home(root_fd, top, home)
+        login_homes = tuple(filter(None, (home, _resolved_home(root_fd, top, user.home))))
+        return SavedPaths(
+            directory, output, tuple(dropped), _home_outside(directory, home), login_homes
+        )
 
 
 def _resolved_home(root_fd: int, top: str, home: str) -> str:

@@ -1,13 +1,14 @@
 """Names the caches and logins that libraries write below a job's home, which are not saved. Pure.
 
 All of ``~/.cache`` cannot be left out, because some projects keep their checkpoints or recordings
-there. Within the working directory, only the two short lists apply.
+there. Within the working directory, only the two short lists apply. The other logins are saved
+there, and only the job's owner sees them.
 """
 
 from __future__ import annotations
 
 import posixpath
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Final
 
 CACHES: Final = (
@@ -45,13 +46,19 @@ _HOME_LOGINS: Final = """
     .local/share/keyrings .local/share/python_keyring .local/share/jupyter/runtime
     .vault-token .terraform.d .pgpass .my.cnf .Xauthority .bash_history .python_history
 """
+ALL_LOGINS: Final = (*LOGINS, *_HOME_LOGINS.split())
+CACHES_AND_LOGINS: Final = (*CACHES, *_HOME_CACHES.split(), *ALL_LOGINS)
+
+
+def logins_in(homes: Iterable[str]) -> list[bytes]:
+    """Return the absolute paths of the known logins in these homes."""
+    return [posixpath.join(home, name).encode() for home in set(homes) for name in ALL_LOGINS]
 
 
 def not_kept_of_home(home: str, directory: str) -> list[str]:
     """Return the absolute paths that are not saved of a home outside the working directory."""
-    names = (*CACHES, *LOGINS, *_HOME_CACHES.split(), *_HOME_LOGINS.split())
     inside = f"{directory}/"
-    paths = (f"{home}/{name}" for name in names) if home else ()
+    paths = (f"{home}/{name}" for name in CACHES_AND_LOGINS) if home else ()
     return [e for e in paths if not (inside.startswith(f"{e}/") or e.startswith(inside))]
 
 

@@ -30,6 +30,8 @@ class SavedPaths(msgspec.Struct, frozen=True):
     dropped: tuple[str, ...]
     home: str = ""
     """The job's home. The path is empty if the home lies in the working directory."""
+    login_homes: tuple[str, ...] = ()
+    """Where tools keep logins: ``$HOME``, and the home in the image's list of users."""
 
 
 class KeptAttempt(SavedContainer, kw_only=True):

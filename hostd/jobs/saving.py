@@ -2,21 +2,26 @@
 
 The layer holds the changes of all attempts of a task, deletions included. Its configuration names
 the directories: ``workdir``, and the variables ``HOSTD_OUTPUT`` and ``HOME``. What lies in the home
-and outside the other two is the owner's alone.
+and outside the other two is the owner's alone, and so are the logins below the directories in
+``HOSTD_HOMES`` and the changes to inputs (``input_changes.py``).
 """
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+import os
+from dataclasses import dataclass, replace
 
 from hostd.agent.reports import Reports
 from hostd.errors import StorageFullError, TimeoutError
 from hostd.fs import FileSystem, ImageStore, RootFS
-from hostd.fs.garbage import Secure
+from hostd.fs.garbage import Needed, Secure
+from hostd.fs.pieces import pieces_of
 from hostd.fs.saving.layer_saver import LayerSaver
 from hostd.fs.saving.walk import Scope
 from hostd.ids import ContainerId, ImageId, is_guest, now_us
 from hostd.jobs.checkpoints import has_checkpoint
+from hostd.jobs.input_changes import KEPT_AT, InputChanges
+from hostd.jobs.not_results import logins_in
 from hostd.jobs.saved_state import SavedPaths
 from hostd.model import ImageConfig
 from hostd.model.saves import SaveSubject
@@ -54,13 +59,23 @@ def subject_of(job: JobRow, row: JobAttemptRow) -> SaveSubject:
 
 def scope_of(paths: SavedPaths) -> Scope:
     """Return the part of a job's root that is saved."""
-    home = [paths.home] if paths.home else []
-    return Scope((paths.directory, paths.output), paths.dropped, is_plain=True, optional=home)
+    optional = [KEPT_AT, paths.home] if paths.home else [KEPT_AT]
+    return Scope((paths.directory, paths.output), paths.dropped, is_plain=True, optional=optional)
 
 
 def shared_scope(config: ImageConfig) -> Scope:
     """Return the part of a saved layer that is shown to those with whom its job is shared."""
     return Scope((config.workdir, config.env.get("HOSTD_OUTPUT", config.workdir)))
+
+
+def private_paths(config: ImageConfig) -> list[bytes]:
+    """Return the paths that only a job's owner sees, even where they lie in its shared scope."""
+    # Earlier releases have not recorded a home within the working directory.
+    likely = f"{config.env.get('HOME', config.workdir)}:/root"
+    homes = config.env.get("HOSTD_HOMES", likely).split(":")
+    inside = os.fsencode(config.workdir) + b"/"
+    logins = [path for path in logins_in(homes) if not inside.startswith(path + b"/")]
+    return [*logins, KEPT_AT.encode()]
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -83,12 +98,22 @@ class JobLayer(LayerSource):
         super().__init__(parts.fs, root, origin)
         self.origin = origin
         self.saver: LayerSaver | None = None
+        self.inputs = InputChanges(root.upper, parts.images)
+        if not self.is_recovered:  # Otherwise their files may be torn.
+            self.inputs.find_unsaved()
+        self._has_failed = False
         self._parts = parts
         self._id = ContainerId(origin.subject.container_id)
         self._is_adopted = is_adopted
         self._reported: ImageId | None = None
         """The last save that was replicated and reported to the state."""
         self._has_new_checkpoint = False
+
+    def needed(self) -> Needed:
+        """Return the images below the layer, and the files that were written over inputs."""
+        pieces = (piece for node in self.inputs.nodes() for piece in pieces_of(node))
+        blobs = frozenset(piece.digest for piece in pieces if piece.digest)
+        return replace(super().needed(), blobs=blobs)
 
     async def report(self, *, is_last: bool) -> None:
         """Save the files of an open attempt. The host's next report names them in the state."""
@@ -101,6 +126,8 @@ class JobLayer(LayerSource):
             self._reported = layer
             self._has_new_checkpoint = False
         saver.reader.check_complete()
+        if is_last:
+            self.inputs.check_complete()
 
     async def save(self) -> None:
         """Save the files of an attempt whose own last save has failed, or has never been made."""
@@ -116,6 +143,7 @@ class JobLayer(LayerSource):
             await store.propose(self._command(row, layer))
             self._reported = layer
         saver.reader.check_complete()
+        self.inputs.check_complete()
 
     def _was_saved(self, row: JobAttemptRow) -> bool:
         """Return whether only the layer's deletion was interrupted. Its files may be torn then."""
@@ -139,10 +167,15 @@ class JobLayer(LayerSource):
         saver = self.saver = self.saver or self._new_saver(await self.readable_root())
 
         def read() -> None:
+            # After a failed save, no image has protected the blobs of the inputs' files.
+            self.inputs.read(is_last=is_last, checks_content=self._has_failed)
+            saver.add(self.inputs.layer())
+            self._has_failed = True
             # The first reading after an adoption takes old checkpoints for new ones.
             is_news = not is_last and not (self._is_adopted and saver.latest is None)
             if saver.save(is_last=is_last) and is_news and saver.last_update is not None:
                 self._has_new_checkpoint |= has_checkpoint(saver.last_update)
+            self._has_failed = False
 
         try:
             await finish_in_thread(read)
@@ -157,6 +190,8 @@ class JobLayer(LayerSource):
         env = {"HOSTD_OUTPUT": paths.output}
         if paths.home:
             env["HOME"] = paths.home
+        if paths.login_homes:
+            env["HOSTD_HOMES"] = ":".join(paths.login_homes)
         saver = LayerSaver(
             self._parts.images,
             root,

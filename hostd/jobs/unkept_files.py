@@ -58,18 +58,6 @@ def describe_unkept(upper: Path, paths: SavedPaths) -> str:
     )
 
 
-def describe_scratch(upper: Path, path: str) -> str:
-    """Return a sentence that names what a job has changed in an input, or nothing. Blocks."""
-    first: list[str] = []
-    count = 0
-    for directory, _, names in os.walk(upper):
-        if os.path.basename(directory) not in _CACHES:
-            count += len(names)
-            above = path + directory.removeprefix(str(upper))
-            first = heapq.nsmallest(PATHS_NAMED, [*first, *(f"{above}/{name}" for name in names)])
-    return f"its changes to an --input are dropped: {files_text(first, count)}" if count else ""
-
-
 def _unkept(upper: Path, paths: SavedPaths) -> Iterator[tuple[int, str]]:
     skipped = _SOFTWARE | {paths.directory, paths.output, paths.home, *paths.dropped}
     pending = [] if paths.directory == "/" else [""]

@@ -46,6 +46,7 @@ from hostd.runtime.volumes.host_directories import DirectoryUser, allowed_direct
 from hostd.runtime.volumes.late_mounts import wait_mounted
 from hostd.runtime.volumes.notices import VolumeUser
 from hostd.runtime.volumes.token_files import TokenFiles
+from hostd.runtime.volumes.volume_overlay import VolumeOverlay
 from hostd.store import Store
 from hostd.store.job_volumes import MountedVersion
 from hostd.store.objects import missing
@@ -256,9 +257,13 @@ class Attachments:
 
     def uppers_of(self, container_id: str, volume_id: str = "") -> list[Path]:
         """The writable layers of a container's volumes, or of one of them."""
+        return [each.root.upper for each in self.overlays_of(container_id, volume_id)]
+
+    def overlays_of(self, container_id: str, volume_id: str = "") -> list[VolumeOverlay]:
+        """Return the mounted overlays of a container's volumes, or of one of them."""
         held = self._held.get(container_id) or self._closing.get(container_id, _Held())
         volumes = (each for each in held.volumes if volume_id in ("", each.mount.volume_id))
-        return [upper for volume in volumes for upper in volume.uppers]
+        return [overlay for volume in volumes for overlay in volume.overlays]
 
     def _note(self, container_id: str, held: _Held, is_shifted: bool) -> None:
         kept = KeptMounts(

@@ -224,7 +224,12 @@ class DiskGuard:
             lacking -= 0 if allocation.saved_directories else use.root_bytes
             since_ns = 0 if lacks_inodes else max(self._whole_at_ns - FILLING_NS, 0)
             dropped = await asyncio.to_thread(
-                shed, layers, lacking, for_inodes=lacks_inodes, since_ns=since_ns
+                shed,
+                layers,
+                lacking,
+                for_inodes=lacks_inodes,
+                since_ns=since_ns,
+                prefixes=allocation.saved_below,
             )
             lost = [each for each in dropped if not allocation.is_optional(os.fsencode(each))]
             allocation.dropped_optional = len(dropped) - len(lost)

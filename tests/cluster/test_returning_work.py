@@ -178,3 +178,47 @@ def test_a_workspace_gets_the_saved_copy_of_a_torn_file_in_its_home(lab):
     assert kept == WHOLE
     wait_for("the notice", lambda: "~/run/last.pt had shrunk" in lab.ctl("logs", container))
     lab.ctl("workspace", "stop", "torn")
+
+
+@pytest.mark.parametrize("fault", ["killed_daemon", "power_cut", "no_leader", "full_disk"])
+def test_the_changes_to_an_input_outlast_a_fault(lab, fault, tmp_path):
+    host, signals = lab.host(2), lab.shared / fault
+    signals.mkdir()
+    source = lab.job(2, "echo old >model.pt").strip()
+    script = """[ $HOSTD_ATTEMPT = 1 ] || exit 0; seq 9999 >/in/early.pt; echo 1 >log
+        until [ -e /s/end ]; do sleep 0.1; done; seq 9999 >/in/model.pt; touch /s/ended"""
+    job = lab.job(2, script, "--input", f"{source}:/in", "--host-dir", f"{signals}:/s").strip()
+    wait_for("a save", lambda: "early.pt" in saved_checkpoint(lab, "directory", job))
+
+    def end():
+        (signals / "end").touch()
+        wait_for("the last write", (signals / "ended").exists)
+
+    def has_ended():
+        return lab.api("GET", f"/jobs/{job}")["ended_at_us"]
+
+    if fault == "killed_daemon":
+        host.kill9()
+        end()
+        host.start()
+    elif fault == "power_cut":
+        with lab.switched_off(2):
+            pass
+    elif fault == "no_leader":
+        lab.cut(2)
+        end()
+        wait_for("the input's unmount", lambda: not [*host.data_dir.glob("rootfs/ct-*-v0-*")])
+        host.kill9()
+        lab.heal()
+        host.start()
+    else:
+        with lab.full_disk(2):
+            end()
+            wait_for("the end on a full disk", has_ended)
+    wait_for("the job's end", has_ended)
+    assert lab.api("GET", f"/jobs/{job}")["state"] == "succeeded"
+    wait_for("the last save", lambda: not lab.api("GET", f"/jobs/{job}")["warnings"])
+    lab.ctl("job", "get", job, "--to", tmp_path)
+    kept = {each.name: each.read_text() for each in tmp_path.glob("hostd-inputs/in/*")}
+    names = ["early.pt"] if fault == "power_cut" else ["early.pt", "model.pt"]
+    assert kept == dict.fromkeys(names, WHOLE)

@@ -4,6 +4,7 @@ The changes of the working directory and ``$HOSTD_OUTPUT`` both lie at the top. 
 the working directory has too lies in ``hostd-output``. The files of a gang's ranks lie together:
 one that differs from a lower rank's lies in ``hostd-rank-N``. A job that is a call has artifacts.
 What has changed in a shared directory lies at the top, also for an array. The owner also sees the
+logins in the working directory, what was written over inputs in ``hostd-inputs``, and the
 rest of the home, in ``hostd-home``. Among the files of an attempt that were recovered after a
 reboot, ``hostd-before-reboot`` has those in which the save before differs.
 """
@@ -23,13 +24,16 @@ import msgspec
 
 from hostd.control.storage.leases import Lease
 from hostd.errors import NotFoundError
-from hostd.fs import FileSystem, ImageStore, Node
+from hostd.fs import FileSystem, ImageStore, Node, Tree
 from hostd.fs.compare import layer_between
 from hostd.fs.patching import tree_with_pieces
 from hostd.fs.saving.walk import Scope
 from hostd.fs.tree import directory
 from hostd.ids import Digest, ImageId
-from hostd.jobs.saving import shared_scope
+from hostd.jobs.input_changes import KEPT_AT
+from hostd.jobs.mending import without_paths
+from hostd.jobs.not_results import logins_in
+from hostd.jobs.saving import private_paths, shared_scope
 from hostd.model.job_files import JobFile
 from hostd.runtime.volumes.live.requests import LiveRequests
 from hostd.store import Store
@@ -38,6 +42,7 @@ from hostd.store.job_records import JobRow
 
 CLASHING = b"hostd-output"
 HOME = b"hostd-home"
+INPUTS = b"hostd-inputs"
 SavedLayers = dict[int, dict[int, ImageId]]
 """A job's files at one moment: a layer for each task and rank. The save before a rank's
 recovered layer has the key ``~rank``, which is negative."""
@@ -170,7 +175,10 @@ class JobFiles:
             of_tasks = await self.entries(
                 job, index, outputs=outputs, saved=own, with_home=with_home
             )
-            found = of_tasks if outputs else await self._with_shared(saved[SHARED], of_tasks)
+            hidden = [] if with_home else _logins_in_shared(job)
+            found = (
+                of_tasks if outputs else await self._with_shared(saved[SHARED], of_tasks, hidden)
+            )
             return [each for each in found if each.path.split("/")[: len(names)] == names]
         saved = {position: ranks for position, ranks in saved.items() if index in (None, position)}
         if any(set(ranks) != {0} for ranks in saved.values()):
@@ -193,13 +201,15 @@ class JobFiles:
         await self.fs.have_index(layer)
         return layer
 
-    async def _with_shared(self, versions: dict[int, ImageId], outputs: list[Entry]) -> list[Entry]:
+    async def _with_shared(
+        self, versions: dict[int, ImageId], outputs: list[Entry], hidden: Sequence[bytes]
+    ) -> list[Entry]:
         for image in versions.values():
             await self.fs.have_index(image)
 
         def merge() -> list[Entry]:
             changes = layer_between(self.images, versions[0], versions[1]) or directory()
-            top = sorted(changes.children.items())
+            top = sorted(without_paths(changes, hidden).children.items())
             shared = [each for name, node in top for each in _walk(_text(name), node, (), False)]
             return _merged({"": shared, _text(CLASHING): outputs})
 
@@ -230,6 +240,9 @@ class JobFiles:
         self, layer: ImageId, folder: str, names: Sequence[str], outputs: bool, with_home: bool
     ) -> list[Entry]:
         tree, config = tree_with_pieces(self.images, layer), self.images.manifest(layer).config
+        inputs = tree.lookup(KEPT_AT.encode())
+        hidden = [KEPT_AT.encode()] if with_home else private_paths(config)
+        tree = Tree(without_paths(tree.root, hidden))
         work, output = (
             tree.lookup(os.fsencode(path)) or directory()
             for path in (config.workdir, config.env["HOSTD_OUTPUT"])
@@ -239,18 +252,15 @@ class JobFiles:
         clashing = {name: node for name, node in _children(output).items() if name in own}
         top = _children(output) | own
         if clashing:
-            name = CLASHING
-            while name in top:
-                name += b"_"
-            top[name] = output.replace(children=clashing)
+            top[_free_name(CLASHING, top)] = output.replace(children=clashing)
         if with_home and not outputs:
             path = os.fsencode(config.env.get("HOME", ""))
             home = tree.lookup(path) if path else None
-            if home is not None and (rest := _outside(shared_scope(config), home, path)):
-                name = HOME
-                while name in top:
-                    name += b"_"
-                top[name] = own[name] = rest
+            rest = home and _outside(shared_scope(config), home, path)
+            for wanted, part in ((HOME, rest), (INPUTS, inputs)):
+                if part is not None:
+                    name = _free_name(wanted, top)
+                    top[name] = own[name] = part
         found: list[Entry] = []
         if folder:
             if names and names[0] != folder:
@@ -305,6 +315,18 @@ def entries_below(root: Node, path: str) -> Iterator[Entry]:
     names = _names(path)
     for name, node in _chosen(root.children, names):
         yield from _walk(_text(name), node, names[1:], False)
+
+
+def _free_name(name: bytes, taken: Mapping[bytes, Node]) -> bytes:
+    while name in taken:
+        name += b"_"
+    return name
+
+
+def _logins_in_shared(job: JobRow) -> list[bytes]:
+    """Return the logins of a shared directory, which may be the job's home or contain it."""
+    home = os.path.normpath(job.program.env.get("HOME", "/root"))
+    return logins_in(["/", home.removeprefix(job.program.directory)])
 
 
 def _folder_of(rank: int) -> str:

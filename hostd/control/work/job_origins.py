@@ -25,7 +25,7 @@ from hostd.fs.compare import changed_between, content_digest
 from hostd.fs.patching import view_of
 from hostd.fs.saving.walk import Scope
 from hostd.ids import Digest, ImageId, hex_of
-from hostd.jobs.saving import shared_scope
+from hostd.jobs.saving import private_paths, shared_scope
 from hostd.log import get_logger
 from hostd.model.job_provenance import Origin, OriginList
 from hostd.runtime.spec import default_hostname
@@ -261,11 +261,15 @@ class JobOrigins:
         writers = await self.store.job_outputs.live_writers(source) if source.volume_id else []
 
         def read() -> tuple[Files, list[str]]:
-            shown = Scope() if source.volume_id else shared_scope(self.images.manifest(new).config)
+            config = self.images.manifest(new).config
+            shown = Scope() if source.volume_id else shared_scope(config)
+            hidden = () if source.volume_id else tuple(e + b"/" for e in private_paths(config))
             files = []
             doubtful = []
             for path, _, node in changed_between(self.images, old, new):
                 if not (node and stat.S_ISREG(node.mode) and node.size and shown.contains(path)):
+                    continue
+                if (path + b"/").startswith(hidden):
                     continue
                 text = _text(path)
                 are_own = [e.is_own for e in _possible_writers(writers, text, node.mtime_ns)]

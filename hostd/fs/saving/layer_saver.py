@@ -66,6 +66,7 @@ class LayerSaver:
         self._changes = directory()
         """The writable layer as the last reading has found it."""
         self._has_unsaved_changes = False
+        self._added: Node | None = None
         self._saved: tuple[ImageId, Node] | None = None
         self.pause_s = SAVE_EVERY_S
         self.last_update: Node | None = None
@@ -75,6 +76,12 @@ class LayerSaver:
     def latest(self) -> ImageId | None:
         """The newest layer that this saver has stored."""
         return None if self._saved is None else self._saved[0]
+
+    def add(self, files: Node | None) -> None:
+        """Let the next saves include files from elsewhere, in place of those of the last call."""
+        if files is not self._added:
+            self._added = files
+            self._has_unsaved_changes = True
 
     def save(self, *, is_last: bool, is_awaited: bool = False) -> ImageId | None:
         """Store the layer on this host; None: nothing has changed.
@@ -104,6 +111,8 @@ class LayerSaver:
             return None
         earlier = images.tree(self._earlier).root if self._earlier is not None else None
         changes = _without_empty_ways(self._changes, earlier, b"", self._scope)
+        if self._added is not None:
+            changes = _with_added(changes, self._added)
         if self._is_unused and not changes.children:
             return None
         layer = stacked(changes, earlier, [images.open_index(each) for each in self._layers])
@@ -140,6 +149,17 @@ class LayerSaver:
         except (BlobMissingError, BlobCorruptError):
             return None
         return save_patched(self._images, image, change, "") if change.patch else image
+
+
+def _with_added(changes: Node | None, added: Node) -> Node:
+    """Return changes with further files. The directories that lead to them stay as they are."""
+    if not added.is_dir:
+        return added
+    if changes is None or not changes.is_dir:
+        changes = directory()
+    own = changes.children
+    more = {name: _with_added(own.get(name), node) for name, node in added.children.items()}
+    return changes.replace(children=own | more)
 
 
 def _unpatchable(layer: Node) -> set[tuple[bytes, bytes]]:

@@ -237,7 +237,7 @@ class Collector:
         top = str(Path("/", mount.sub_path))
         if isinstance(volume, AttachedVolume):
             earlier = partial(self._earlier, volume.images[-1:], "")
-            return place(root=volume.uppers[-1], top=top, earlier=earlier)
+            return place(root=volume.overlays[-1].root.upper, top=top, earlier=earlier)
         first = volume.first_version[1:] if volume.first_version else ()
         if first:
             self._first_versions[mount.volume_id] = first[0]

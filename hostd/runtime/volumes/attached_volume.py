@@ -222,9 +222,9 @@ class AttachedVolume:
         return [overlay.image for overlay in self._overlays]
 
     @property
-    def uppers(self) -> list[Path]:
-        """Its writable layers."""
-        return [overlay.root.upper for overlay in self._overlays]
+    def overlays(self) -> Sequence[VolumeOverlay]:
+        """Its mounted overlays."""
+        return self._overlays
 
     def _source(self, overlay: VolumeOverlay) -> Path:
         """Prepare the directory of the volume that the container gets; blocking."""

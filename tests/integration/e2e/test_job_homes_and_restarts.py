@@ -79,6 +79,50 @@ def test_a_working_directory_that_is_the_home_keeps_its_rules(users):
     assert paths_of(users[0], job) == {".aws/config", "result"}
 
 
+@pytest.mark.parametrize("options", [(), ("--shared-dir",), ("--env", "HOME=/root/inner")])
+def test_sharing_does_not_expose_the_logins_in_a_working_directory(users, options):
+    ada, bo = users
+    script = "mkdir -p ~/.ssh ~/.aws; echo key | tee ~/.ssh/id ~/.aws/credentials; echo 1 >result"
+    job = ada.finish("--no-files", *options, script)
+    ada.run("job", "share", job.object_id, "--with", "bo")
+    assert len(paths_of(ada, job)) == 3
+    assert paths_of(bo, job) == {"result"}
+    with pytest.raises(NotFoundError):
+        bo.client.request("GET", f"/api/v1/jobs/{job.object_id}/files/content?path=.ssh/id")
+
+
+@pytest.fixture(scope="module")
+def first_run(users):
+    return users[0].finish("--no-files", "seq 1000 | tee model.pt data >old").object_id
+
+
+@pytest.fixture(scope="module", params=["/run1", "/root/run1"])
+def continued(users, first_run, request):
+    """The first attempt trains on, and the second succeeds only if it sees nothing of that."""
+    script = f"""cd {request.param}
+        if [ $HOSTD_ATTEMPT = 2 ]; then cmp model.pt old && [ ! -e /run/hostd/api/inputs ]; exit; fi
+        seq 2000 >model.pt; touch data; rm old; mkdir __pycache__
+        echo 1 | tee __pycache__/a.pyc cache-0123abcd.arrow ~/result; exit 1"""
+    options = "--no-files", "--retries", "1", "--input", f"{first_run}:{request.param}"
+    return users[0].finish(*options, "sh", "-c", script), f"hostd-inputs{request.param}/model.pt"
+
+
+def test_what_is_written_over_an_input_is_kept_without_caches(users, continued, tmp_path):
+    job, model = continued
+    assert paths_of(users[0], job) == {"result", model}
+    job.download(tmp_path)
+    assert (tmp_path / model).read_text().endswith("\n2000\n")
+
+
+def test_neither_colleagues_nor_later_jobs_see_the_changes_to_an_input(users, continued):
+    ada, bo = users
+    job, _ = continued
+    ada.run("job", "share", job.object_id, "--with", "bo")
+    assert paths_of(bo, job) == {"result"}
+    reader = ada.finish("--no-files", "--input", f"{job.object_id}:/in", "find /in -type f")
+    assert log_of(ada, reader).count("/in/") == 1
+
+
 @pytest.mark.parametrize("options", [(), ("--shared-dir",)])
 def test_a_replaced_file_is_named_and_can_be_fetched(users, tmp_path, options):
     ada = users[0]

@@ -101,11 +101,11 @@ def test_curves_appear_while_a_job_runs_and_attempts_are_told_apart(lab, ada):
         ada.run("job", "cancel", job)
 
 
-def test_scratch_files_over_an_input_are_dropped_and_named(ada, sweep):
+def test_files_over_an_input_are_each_tasks_own_and_are_counted(ada, sweep):
     line = 'test "$(cat /in/latest)" = plain -a ! -e /in/cache && echo 1 | tee /in/cache /in/note'
     job = ada.finish("--input", "rates_0:/in", "--array", "0-1%1", "sh", "-c", line)
     reason = ada.json("job", "show", f"{job.object_id}_1")["reason"]
-    assert "--input are dropped: /in/cache" in reason
+    assert "hostd-inputs/ has 2 files" in reason
 
 
 def test_a_live_volumes_file_names_its_task_only_where_that_is_certain(ada):
