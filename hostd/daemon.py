@@ -39,6 +39,7 @@ from hostd.export import command as export
 from hostd.log import configure
 from hostd.model import DoctorCheck
 from hostd.peer import JoinToken, request_join, save_pending
+from hostd.peer.fence import HINT, lift_fence, read_fence
 from hostd.peer.upgrade import use_bundled_programs
 from hostd.running import agent
 from hostd.store import recovery
@@ -218,6 +219,8 @@ def recover(config: Config, *, is_sure: bool) -> int:
     os.close(lock_directory(config.data_dir))
     state = state_path(config.data_dir)
     found = recovery.survey(state)
+    if (fence := read_fence(config.data_dir)) and fence.reason and fence.member == found.member:
+        raise ConflictError(fence.reason, hint=HINT)
     others = [voter for voter in found.membership.voters if voter != found.member]
     print(
         f"member {found.member}: log ends at entry {found.log_last} of term {found.last_term},"
@@ -240,9 +243,8 @@ def recover(config: Config, *, is_sure: bool) -> int:
     if not is_sure:
         print(
             "Take the surviving host whose log has the highest term, then the last entry.\n"
-            "What only the others had is lost, even if it was acknowledged. The others must never"
-            " come back with\ntheir present data: move their data directories aside, and let them"
-            " join again.\n"
+            "What only the others had is lost, even if it was acknowledged. The others are"
+            " fenced when they\nreach this host, and have to join again.\n"
             "hint: hostd recover --i-lost-the-others makes this host a cluster of its own"
         )
         return 1
@@ -250,6 +252,19 @@ def recover(config: Config, *, is_sure: bool) -> int:
     print(
         f"this host is a cluster of its own, epoch {found.epoch}\n"
         "hint: start hostd, then let go of the lost hosts: hostctl host remove"
+    )
+    return 0
+
+
+def unfence(config: Config) -> int:
+    """Let a fenced host lead and vote again."""
+    if not (reason := lift_fence(config.data_dir)):
+        print(f"the host in {config.data_dir} is not fenced: there is nothing to undo")
+        return 0
+    print(
+        f"lifted: {reason}\n"
+        "warning: this host goes on with its own state. While the other lab runs too, both run the"
+        " queued jobs,\nand neither gets the other's changes"
     )
     return 0
 
@@ -269,6 +284,7 @@ def _parser() -> argparse.ArgumentParser:
         "doctor": "Check kernel, cgroups, FUSE, overlay, runc, network and disk; say how to fix.",
         "status": "Show this daemon's health without the network.",
         "recover": "Go on alone when most voters or etcd's data are gone; says first what is lost.",
+        "unfence": "Let this host lead again, although its lab has gone on without it.",
         "restore": "Bring a lab back from its backups, onto this machine.",
         "join": "Make this machine a host of a cluster (hostctl host token shows how).",
         "reconnect": "Find the other hosts of this cluster at their new addresses.",
@@ -361,6 +377,8 @@ def _run(config: Config, arguments: dict[str, Any]) -> int:
         return show_doctor(config, as_json=arguments["json"])
     if command == "recover":
         return recover(config, is_sure=arguments["i_lost_the_others"])
+    if command == "unfence":
+        return unfence(config)
     if command == "restore":
         configure("debug" if config.log_level == "debug" else "error")
         return restore.restore(config, argparse.Namespace(**arguments), partial(ask_daemon, config))

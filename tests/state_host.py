@@ -57,7 +57,7 @@ class Alone:
 
     leads = is_alone = True
     is_guest = False
-    peers = None
+    peers = trust = None
     is_elected = True
     host_id = "ho-alone"
 

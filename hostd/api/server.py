@@ -23,6 +23,7 @@ from hostd.api.binding import Parts, bind, part_of
 from hostd.api.bodies.checks import check_body
 from hostd.api.bodies.upload_quota import keep_quotas
 from hostd.api.heartbeats import send_heartbeats
+from hostd.api.links.epoch import state_epoch
 from hostd.api.links.table import LINKS, Links
 from hostd.api.problems import answer_problems
 from hostd.api.route import (
@@ -101,6 +102,7 @@ def application(parts: Parts) -> web.Application:
     app[OPENID] = OpenID(identities.sealer, identities.clock)
     app.on_response_prepare.append(add_warning)
     app.on_response_prepare.append(_state_version)
+    app.on_response_prepare.append(bind(state_epoch, parts))
     app.on_response_prepare.append(bind(workspace_sync.refresh_before_answer, parts))
     app[SIGN_INS] = part_of(parts, FailedSignIns)
     app[sessions.SESSIONS] = sessions.Sessions(identities.host_token)

@@ -87,6 +87,7 @@ class State:
         self.stack.push_async_callback(self.cluster.close)
         # What follows takes seconds on a busy machine, and the others may need this host's vote.
         self.cluster.begin()
+        await self.cluster.ask_members()
         self.history = History(data / "history.db", clock=clock)
         self.stack.callback(self.history.close)
         self.logs = LogStore(

@@ -51,12 +51,22 @@ Blob = tuple[Digest, int]
 """Name and size."""
 
 
+class Writer(msgspec.Struct, frozen=True):
+    """Tells apart the clusters that recoveries and restores have made of one lab."""
+
+    token: str = ""
+    """A random text that a cluster draws when it takes the place over."""
+    epoch: int = 0
+
+
 class Marker(msgspec.Struct, frozen=True):
     """Content of ``MARKER``."""
 
     format: int
     lab: str
     """Follows from the cluster's secret key, so a restored cluster is the same lab."""
+    writer: Writer = Writer()
+    """The one cluster that may add and delete backups."""
 
 
 class Contents(msgspec.Struct):
@@ -102,6 +112,7 @@ class Repository:
         self._clock = clock
         self._threads = ThreadPoolExecutor(PARALLEL + 1, "hostd-backup")
         self._locked_at_us = 0
+        self._writer: Writer | None = None
 
     def close(self) -> None:
         """Drop the work that has not begun."""
@@ -134,14 +145,36 @@ class Repository:
 
     async def claim(self, lab: str) -> None:
         """Make an empty place this lab's; see that it is, and that it can be written."""
+        writer = Writer()
         if await self._read_small(MARKER):
             await self.require(lab)
+            writer = await self.writer()
         elif found := await self.call(self._place.sizes, ""):
             raise ConflictError(
                 f"{self.name} is not empty: it has {min(found)!r}",
                 hint="backups need a directory or prefix of their own: they delete files in it",
             )
-        await self.call(self._place.write, MARKER, msgspec.json.encode(Marker(FORMAT, lab)))
+        await self.set_writer(lab, writer)
+
+    async def writer(self) -> Writer:
+        """Return the cluster that may write here."""
+        try:
+            return msgspec.json.decode(await self._read_small(MARKER), type=Marker).writer
+        except msgspec.DecodeError:
+            raise BlobCorruptError(f"{MARKER} in {self.name} is missing or damaged") from None
+
+    async def set_writer(self, lab: str, writer: Writer) -> None:
+        """Let only this cluster write here from now on."""
+        await self.call(self._place.write, MARKER, msgspec.json.encode(Marker(FORMAT, lab, writer)))
+
+    async def require_writer(self, writer: Writer) -> None:
+        """See that this cluster may write here, now and again before a commit."""
+        self._writer = writer
+        if await self.writer() != writer:
+            raise ConflictError(
+                f"another copy of this lab, from a recovery or a restore, writes to {self.name}",
+                hint="if this is the real lab, hostctl backup resume takes the destination over",
+            )
 
     async def require(self, lab: str = "") -> None:
         """See that the place has backups that this version reads; with ``lab``, that lab's."""
@@ -323,6 +356,8 @@ class Repository:
         for name, size in (*backup.state, backup.contents, *contents.blobs.items()):
             if there.get(name) != size:
                 raise BlobMissingError(f"{_path(name)} has vanished from {self.name}")
+        if self._writer is not None:
+            await self.require_writer(self._writer)
         self._require_lock()
         text = msgspec.json.encode(manifest.summed())
         await self.call(self._place.write, _manifest_path(backup), text)

@@ -112,7 +112,10 @@ def set_plan(
 @command.command("resume")
 @click.pass_obj
 def resume_backups(settings: Settings) -> None:
-    """Resume backups after a restore has paused them."""
+    """Resume backups after a restore has paused them.
+
+    This lab takes their destination over: any other copy of the lab cannot write there any more.
+    """
     _print_plan(settings, settings.client().request("PATCH", BACKUPS, {}, timeout=TIMEOUT_S))
 
 

@@ -13,7 +13,10 @@ _Text = Annotated[str, Meta(pattern=r"^[^\x00-\x1f]*\Z", max_length=4096)]
 
 
 class BackupSettings(Record, frozen=True, kw_only=True):
-    """A change of the backup plan; None: as it is. Every change ends a pause."""
+    """A change of the backup plan; None: as it is.
+
+    An empty change, or one with a destination, ends a pause and takes the destination over.
+    """
 
     destination: _Text | None = None
     """An absolute directory of the host that is asked, or ``s3://bucket/prefix``."""

@@ -36,7 +36,8 @@ from hostd.log import get_logger
 from hostd.model.health import Condition
 from hostd.peer import installer
 from hostd.peer.agreed_clock import AgreedClock
-from hostd.peer.connection import Hello
+from hostd.peer.connection import UNKNOWN_EPOCH, Hello
+from hostd.peer.fence import Fence
 from hostd.peer.host_names import free_name, unique_names
 from hostd.peer.joining import (
     HOSTS,
@@ -89,6 +90,8 @@ GREET_S = 10.0
 """How often hosts tell each other their address, name and time."""
 ALONE_S = 5.0
 """A host that leads and reaches nobody for so long believes its own clock."""
+ASK_MEMBERS_S = 3.0
+"""A host that could lead alone waits so long at its start for hosts that do not answer."""
 SHARED_BY_MEMBERS = (f"{PKI}/{CA_KEY}",)
 ADMIT, RENEW, LEAVE = "host.admit", "host.renew", "host.leave"
 
@@ -120,6 +123,8 @@ class Cluster:
         """Called when ``hosts`` is different."""
         self.conditions: dict[HostId, tuple[Condition, ...]] = {}
         """What each host, this one included, has last reported about its disks and mounts."""
+        self.may_be_practice = False
+        """Whether the lab was restored, and no admin has resumed its backups since."""
         self.leads = False
         """Whether this host answers as the leader; the daemon sets it when it is ready to."""
         self._config = config
@@ -131,6 +136,7 @@ class Cluster:
         self._alone_since_us = clock.monotonic_us()
         self.contact = LeaderContact(config.data_dir, clock)
         self.schema_upgrade = SchemaUpgrade(store, config.data_dir, host_id, clock)
+        self.fence = Fence(config.data_dir, store)
         self._pki = config.data_dir / PKI
         self.trust: Trust | None = None
         """None while this host has always been alone."""
@@ -179,6 +185,40 @@ class Cluster:
         self._store.only_vote()
         self._running = asyncio.get_running_loop().create_task(self._run())
 
+    async def ask_members(self) -> None:
+        """If this host needs nobody's vote, first ask the others whether the lab has moved on."""
+        voters = self._store.cluster.membership.voters
+        if self._store.identity not in voters or self._store.voters_needed(len(voters)) > 1:
+            return
+        await self.refresh()
+        others = {e for e in self._addresses() if e != self.host_id and not is_guest(e)}
+        # Counting the looks leaves out the time in which a busy machine did not run this process.
+        for _ in range(round(ASK_MEMBERS_S / LOOK_S)):
+            if self.fence.is_up or others <= (self.peers.tried if self.peers else set()):
+                break
+            await asyncio.sleep(LOOK_S)
+        await self.fence.sync()
+
+    def _stated_epoch(self) -> int:
+        """A host that has just joined takes its epoch from the leader, together with the state."""
+        return self._store.epoch if self._store.cluster.membership.everyone else UNKNOWN_EPOCH
+
+    def _hear_witness(self, witness: HostId, epoch: int, is_removed: bool) -> None:
+        assert self.peers is not None
+        if is_guest(witness) or witness == self.host_id or witness not in self._addresses():
+            return
+        own, other = (self.hosts[e].name if e in self.hosts else e for e in (self.host_id, witness))
+        self.fence.judge(witness, epoch, is_removed=is_removed, names=(own, other))
+        if self.fence.is_up:
+            self.peers.disconnect(ConnectionError(f"host {self.host_id} is fenced"))
+
+    async def _keep_fence(self) -> None:
+        """Hosts before 0.6.0 show their epoch only in the frames of the log."""
+        for member, epoch in self._store.other_epochs().items():
+            if self.peers is not None and (witness := self.peers.host_of_member(member)):
+                self._hear_witness(witness, epoch, is_removed=False)
+        await self.fence.sync()
+
     async def run(self) -> None:
         """Keep connections, members and certificates until ``close``; raises what goes wrong."""
         if self._running is None:
@@ -209,6 +249,7 @@ class Cluster:
                 self._tasks.create_task(self._keep_schema())
                 while True:
                     await self.refresh()
+                    await self._keep_fence()
                     self._compare_clocks()
                     self._note_unwell_members()
                     if self.is_elected:
@@ -227,6 +268,9 @@ class Cluster:
         applied = self._store.statistics().applied
         if applied == self._applied:
             return
+        if self._store.epoch:
+            plan = (await self._store.backups.read())[0].plan
+            self.may_be_practice = plan is not None and plan.is_paused
         rows = await self._store.hosts.all(removed=True)
         self._applied = applied
         self._removed = {row.id for row in rows if row.state == "removed"}
@@ -375,6 +419,8 @@ class Cluster:
         )
         if not self.is_guest:
             self.peers.describe, self.peers.heard = self._describe, self._compare_clocks
+            self.peers.epoch, self.peers.witnessed = self._stated_epoch, self._hear_witness
+            self.peers.is_fenced = lambda: self.fence.is_up
             self.peers.answer(ADMIT, JoinRequest, lambda _, request: self.admit(request))
             self.peers.answer(RENEW, Renewal, self._renew_other)
             self.peers.answer(LEAVE, Farewell, self._let_go)
@@ -431,7 +477,13 @@ class Cluster:
     @property
     def was_removed(self) -> bool:
         """Whether the others do not listen to this host any more."""
-        return self.peers is not None and self.peers.are_over
+        return self.fence.is_up or (self.peers is not None and self.peers.are_over)
+
+    @property
+    def is_isolated(self) -> bool:
+        """Whether the lab has other hosts, and this one reaches none of them."""
+        has_others = any(each != self.host_id and not is_guest(each) for each in self.hosts)
+        return has_others and not (self.peers is not None and self.peers.lab)
 
     def leader(self) -> HostId | None:
         """The host that answers for the cluster, if it can be reached from here."""
@@ -468,7 +520,7 @@ class Cluster:
             fails_fast: count the wait from the loss of the leader, and not from this call.
 
         Raises:
-            ConflictError: this host was removed from the cluster.
+            ConflictError: this host is fenced, or was removed from the cluster.
             ConnectionError: nobody took the lead in time, or it cannot be reached from here.
         """
         loop = asyncio.get_running_loop()
@@ -476,12 +528,7 @@ class Cluster:
         deadline_s = began_s + LEADER_WAIT_S
         while (leader := self.leader()) is None:
             if self.was_removed:
-                raise ConflictError(
-                    f"host {self.host_id} was removed from its cluster",
-                    hint="hostd leave makes it a cluster of its own; hostd join, with a token of"
-                    " hostctl host token, a host of another or of the same one",
-                    is_removed=True,
-                )
+                raise self.fence.error()
             if self.waits_for_disks():
                 deadline_s = min(loop.time() + LEADER_WAIT_S, began_s + STALL_WAIT_S)
                 self.contact.search_again()

@@ -39,6 +39,8 @@ SILENCE_S = 5.0
 GUEST_SILENCE_S = 15.0
 """The same with a guest at either end: the internet loses packets for seconds at a time."""
 TCP_NOTSENT_LOWAT = 25
+UNKNOWN_EPOCH = -1
+"""Guests, hosts before 0.6.0, and new hosts that have no state yet state this epoch."""
 
 
 class Hello(msgspec.Struct, frozen=True, array_like=True):
@@ -64,6 +66,8 @@ class Hello(msgspec.Struct, frozen=True, array_like=True):
     """Its machine's wall clock when it said this."""
     others: dict[HostId, str] = {}
     """Where it has found the hosts that it is connected to."""
+    epoch: int = UNKNOWN_EPOCH
+    """The epoch of its state, which every recovery and every restore raises."""
 
 
 class Opening(msgspec.Struct, frozen=True, array_like=True):

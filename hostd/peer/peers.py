@@ -50,7 +50,7 @@ from hostd.peer.access import check_access
 from hostd.peer.agreed_clock import boot_clock_us
 from hostd.peer.bulk import GREETING, BulkClient, BulkServer
 from hostd.peer.channel import Channel, Priority
-from hostd.peer.connection import Connection, Hello
+from hostd.peer.connection import UNKNOWN_EPOCH, Connection, Hello
 from hostd.peer.joining import source_address
 from hostd.peer.trust import Trust, server_name_of
 from hostd.store import SCHEMA_VERSION
@@ -92,7 +92,7 @@ class PeersStatistics:
 class Peers:
     """All connections of this host."""
 
-    def __init__(
+    def __init__(  # noqa: PLR0915 - a line for each attribute
         self,
         trust: Trust,
         *,
@@ -128,6 +128,14 @@ class Peers:
         """Fills in what may change while the daemon runs; it gets the hello's way out (an IP)."""
         self.heard: Callable[[], None] = lambda: None
         """Called after each hello of a host of the lab."""
+        self.epoch: Callable[[], int] = lambda: UNKNOWN_EPOCH
+        """Returns this host's epoch. Hosts of different epochs do not connect."""
+        self.witnessed: Callable[[HostId, int, bool], None] = lambda *_: None
+        """Gets the host, its epoch, and whether it calls this one removed, after a refusal."""
+        self.is_fenced: Callable[[], bool] = lambda: False
+        """A fenced host makes and takes no connection."""
+        self.tried: set[HostId] = set()
+        """The hosts that have connected, or that were dialled in vain."""
         self._clock_bases: dict[HostId, int] = {}
         self._found_at: dict[HostId, str] = {}
         """Addresses that the hosts themselves, other hosts or the admin have named."""
@@ -329,7 +337,8 @@ class Peers:
     def _own_hello(self, to: HostId | None = None, via: str = "") -> Hello:
         is_for_guest = to is not None and is_guest(to)
         others = {} if is_for_guest else {each: hello.address for each, hello in self.hellos()}
-        return self.describe(msgspec.structs.replace(self._hello, others=others), via)
+        hello = msgspec.structs.replace(self._hello, others=others, epoch=self.epoch())
+        return self.describe(hello, via)
 
     def _note(self, host_id: HostId, hello: Hello) -> None:
         connection = self._connections.get(host_id)
@@ -381,6 +390,11 @@ class Peers:
         for host_id in self._banned & self._connections.keys():
             self._connections[host_id].close(ConnectionError(f"host {host_id} left the cluster"))
 
+    def disconnect(self, why: Error) -> None:
+        """End all present connections."""
+        for connection in tuple(self._connections.values()):
+            connection.close(why)
+
     def _is_removed(self, host_id: HostId) -> bool:
         return self._was_removed(host_id) or host_id in self._banned
 
@@ -421,8 +435,7 @@ class Peers:
         finally:
             self._tasks = self._loop = None
             self._dialers.clear()
-            for connection in tuple(self._connections.values()):
-                connection.close(ConnectionError(f"host {self.host_id} stops"))
+            self.disconnect(ConnectionError(f"host {self.host_id} stops"))
             self.bulk.is_over = True
             self.bulk.close()
             self.bulk_server.close()
@@ -451,8 +464,7 @@ class Peers:
             try:
                 await self._dial(host_id, self._found_at.get(host_id) if turn % 2 else None)
             except (Error, OSError, builtins.TimeoutError) as error:
-                if isinstance(error, AuthError) and error.fields.get("is_removed"):
-                    self.are_over |= not is_guest(host_id)
+                self.tried.add(host_id)
                 why = str(error) or type(error).__name__
                 if why != told and host_id not in self._connections:
                     log.info("host cannot be reached", host=host_id, why=why)
@@ -489,6 +501,7 @@ class Peers:
         )
 
     async def _dial(self, host_id: HostId, address: str | None = None) -> None:
+        self._refuse_if_fenced()
         name, _, port = (address or self._addresses[host_id]).rpartition(":")
         if not name:
             raise ConnectionError(f"host {host_id} has no address")
@@ -507,13 +520,28 @@ class Peers:
                 )
                 try:
                     await connection.welcome
+                    self._refuse_if_fenced()  # Another host may have answered meanwhile.
                 except BaseException:
                     connection.close()
                     raise
+        except AuthError as refusal:
+            self._note_refusal(host_id, refusal)
+            raise
         finally:
             self._dialling.discard(host_id)
         self._dialled += 1
         self._adopt(connection)
+
+    def _refuse_if_fenced(self) -> None:
+        if self.is_fenced():
+            raise ConnectionError(f"host {self.host_id} is fenced")
+
+    def _note_refusal(self, host_id: HostId, refusal: AuthError) -> None:
+        stated, is_removed = refusal.fields.get("epoch"), bool(refusal.fields.get("is_removed"))
+        epoch = stated if isinstance(stated, int) else UNKNOWN_EPOCH
+        is_stale = epoch != UNKNOWN_EPOCH and epoch < self.epoch()
+        self.are_over |= is_removed and not is_guest(host_id) and not is_stale
+        self.witnessed(host_id, epoch, is_removed)
 
     def _adopt(self, connection: Connection) -> None:
         if not connection.is_open:
@@ -523,6 +551,7 @@ class Peers:
         if previous is not None:
             previous.close(ConnectionError(f"host {host_id} has connected again"))
         self._connections[host_id] = connection
+        self.tried.add(host_id)
         log.info("host connected", host=host_id, dialled=connection.is_dialler)
         if connection.peer is not None:
             self._note(host_id, connection.peer)
@@ -579,11 +608,21 @@ class Peers:
             raise AuthError(
                 f"host {host_id} is of cluster {hello.cluster_id}, not {self._hello.cluster_id}"
             )
+        self._refuse_if_fenced()
+        epoch = self.epoch()
         if self._is_removed(host_id):
             raise AuthError(
                 f"host {host_id} was removed from the cluster",
                 hint="to take it back: hostctl host token, then hostd join on that host",
                 is_removed=True,
+                epoch=epoch,
+            )
+        if hello.epoch != epoch and UNKNOWN_EPOCH not in (hello.epoch, epoch):
+            self.witnessed(host_id, hello.epoch, False)
+            raise AuthError(
+                f"host {host_id} is of epoch {hello.epoch}, and host {self.host_id} of {epoch}",
+                hint="the host of the earlier epoch has to join again",
+                epoch=epoch,
             )
         if self._is_alien(host_id):
             raise AuthError(f"guest {host_id} is not of the site of host {self.host_id}")

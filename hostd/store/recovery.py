@@ -1,8 +1,8 @@
 """When a majority of the voters is gone for good, and when a backup takes the place of everything.
 
 Both make a new cluster of one member and a new *epoch*. Members of earlier epochs are not listened
-to: they may remember votes and entries that the new cluster lacks. They have to be wiped and
-added again. The new cluster may have either engine; in etcd it begins a new log.
+to: they may remember votes and entries that the new cluster lacks. They are fenced until they
+join again. The new cluster may have either engine; in etcd it begins a new log.
 Everything here works on the files of a stopped daemon.
 """
 

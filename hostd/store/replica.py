@@ -195,7 +195,8 @@ class Replica:
         self._confirmed: list[tuple[int, Future[None]]] = []
         self._changes: list[tuple[int, int, Future[None]]] = []  # of members: (index, term, …)
         self._view: ClusterView | None = None
-        self._strangers: set[str] = set()
+        self.other_epochs: dict[str, int] = {}
+        """The members whose frames were dropped for their epoch."""
         self.is_alone = False
         """The core's ``is_alone`` after the last work; the short way does not change it."""
         self._tick_at_us = 0
@@ -441,10 +442,10 @@ class Replica:
         if not self.core.membership.everyone and epoch > self.disk.epoch:
             self.disk.set_epoch(epoch)
             return True
-        if sender not in self._strangers:
-            self._strangers.add(sender)
+        if self.other_epochs.get(sender) != epoch:
+            self.other_epochs[sender] = epoch
             log.error(
-                "a member of another epoch is not listened to: the older one has to be wiped",
+                "a member of another epoch is not listened to: the older one has to join again",
                 member=sender,
                 its_epoch=epoch,
                 epoch=self.disk.epoch,

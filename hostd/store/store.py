@@ -233,6 +233,7 @@ class Store:
         self._loop = asyncio.get_running_loop()
         self._transport: Transport | None = None
         self._failure: Error | None = None
+        self._abstains = False
         self._outstanding = 0
         self._rejected = 0
         self._commands = self._batches = self._batch_max = self._commit_us = 0
@@ -318,6 +319,15 @@ class Store:
         return self._disk.schema
 
     @property
+    def epoch(self) -> int:
+        """How often this state was recovered or restored."""
+        return self._disk.epoch
+
+    def other_epochs(self) -> dict[str, int]:
+        """Return the members that have sent frames of another epoch, with that epoch."""
+        return self._replica.other_epochs.copy()
+
+    @property
     def policy(self) -> Policy:
         """The cluster's policy as of the last command that was applied here; without I/O."""
         return self._disk.policy
@@ -376,6 +386,12 @@ class Store:
     def stand(self) -> None:
         """Take the lead, too, when there is none."""
         self._replica.call(lambda: self._replica.set_standing(stands=True))
+
+    def set_abstaining(self, *, abstains: bool) -> None:
+        """While it abstains, this member knows no leader, and so commits and confirms nothing."""
+        self._abstains = abstains
+        self._replica.call(lambda: self._replica.core.set_abstaining(abstains=abstains))
+        self._show(self._view)
 
     def note_unwell(self, unwell_s: Mapping[str, float]) -> None:
         """Let elections and transfers of the leadership prefer other members than these."""
@@ -698,6 +714,8 @@ class Store:
     def _show(self, view: ClusterView) -> None:
         if view.term < self._view.term:  # ``receive`` has seen a later leader than the thread.
             view = replace(view, leader=self._view.leader, term=self._view.term)
+        if self._abstains:  # The thread may be waiting for its disk, and know nothing of it yet.
+            view = replace(view, leader="")
         if view.leader != self._view.leader and len(view.membership.everyone) > 1:
             log.info("leader changed", leader=view.leader or None, term=view.term)
         self._view = view

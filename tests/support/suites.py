@@ -26,6 +26,7 @@ EXCEPT = (
     "tests/unit/jobs/test_job_layers.py",
     "tests/unit/peer/test_bulk.py",
     "tests/unit/peer/test_copies.py",
+    "tests/unit/peer/test_fence.py",
     "tests/unit/peer/test_likely_holders.py",
     "tests/unit/peer/test_two_hosts.py",
     "tests/unit/runner/test_runner_versions.py",

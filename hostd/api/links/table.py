@@ -37,10 +37,13 @@ class Links:
         grace_s: float,
         received: int | None,
         first: bytes = b"",
+        *,
+        headers: dict[str, str],
     ) -> None:
         """Make the request's connection the carrier of a link. Without a position, the link is new.
 
         ``first`` begins the stream of a new link. A repeated handshake does not deliver it again.
+        ``headers`` are added to the answer.
 
         Raises:
             ConflictError: the link's grace period is over.
@@ -60,9 +63,10 @@ class Links:
         has_first = known is None and bool(first)
         if has_first:
             link.state.feed(frame_head(DATA, len(first)) + first)
+        more = "".join(f"{name}: {value}\r\n" for name, value in headers.items())
         head = (
             f"HTTP/1.1 101 Switching Protocols\r\nUpgrade: {UPGRADE}\r\nConnection: Upgrade\r\n"
-            f"{RECEIVED_HEADER}: {link.state.received}\r\n\r\n"
+            f"{RECEIVED_HEADER}: {link.state.received}\r\n{more}\r\n"
         )
         self._open[key] = link
         with serve_through(request, link if known is None else None) as transport:

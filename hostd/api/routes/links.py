@@ -9,17 +9,20 @@ from aiohttp import web
 
 from hostd.api.auth.admission import identity_of
 from hostd.api.heartbeats import OF_PROXIES
+from hostd.api.links.epoch import epoch_headers
 from hostd.api.links.grace import stated_grace
 from hostd.api.links.table import LINKS
 from hostd.api.links.transport import LinkTransport
 from hostd.api.route import route, whole_number
 from hostd.errors import InvalidError
 from hostd.link_protocol import DATA_HEADER, ID_HEADER, RECEIVED_HEADER, UPGRADE
+from hostd.peer import Cluster
 from hostd.peer.listener import is_on_port
+from hostd.store import Store
 
 
 @route("GET /link", media="application/octet-stream", here=True)
-async def connect_link(request: web.Request) -> web.StreamResponse:
+async def connect_link(store: Store, cluster: Cluster, request: web.Request) -> web.StreamResponse:
     """Open or resume a connection that outlives a lost network.
 
     The requests inside it need their own credentials, as on any other connection.
@@ -40,5 +43,7 @@ async def connect_link(request: web.Request) -> web.StreamResponse:
     except ValueError:
         raise InvalidError(f"the header {DATA_HEADER} is not in base64", hint=hint) from None
     key = (identity_of(request).name, link_id)
-    request.app[LINKS].connect(request, key, stated_grace(request), received, first)
+    request.app[LINKS].connect(
+        request, key, stated_grace(request), received, first, headers=epoch_headers(store, cluster)
+    )
     return web.Response()  # It is never sent: the connection belongs to the link.

@@ -8,6 +8,7 @@ from hostd.build import base, base_archive
 from hostd.config import Config
 from hostd.control.hosts.store_directories import check_store_directories
 from hostd.model import DoctorCheck
+from hostd.peer.fence import fence_findings
 from hostd.peer.people import OPEN_THE_WEB, is_beyond_loopback
 from hostd.runtime.doctor.checks import check_host
 from hostd.store.etcd import health
@@ -17,6 +18,7 @@ def all_checks(config: Config) -> list[DoctorCheck]:
     """Every finding, in the order in which a person reads them. Blocks."""
     etcd = asyncio.run(health.findings(config.store)) if config.store.engine == "etcd" else []
     return [
+        *fence_findings(config.data_dir),
         *check_host(config),
         *check_store_directories(config),
         check_base_image(config),

@@ -10,7 +10,7 @@ import asyncio
 import os
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, closing, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 
 import msgspec
@@ -18,7 +18,7 @@ from msgspec.structs import replace
 
 from hostd.backup.keys import PassphraseKey
 from hostd.backup.places import BUCKET, open_place
-from hostd.backup.repository import Repository
+from hostd.backup.repository import Repository, Writer
 from hostd.backup.restoring import named
 from hostd.backup.saving import Saver
 from hostd.clock import Clock, scaled
@@ -55,6 +55,8 @@ _SET = "hostctl backup set DIRECTORY, or s3://BUCKET/PREFIX"
 class _Secrets(msgspec.Struct, frozen=True):
     key: PassphraseKey
     bucket_env: dict[str, str]
+    writer_token: str = ""
+    """See ``Writer``."""
 
 
 @dataclass(frozen=True)
@@ -72,6 +74,8 @@ class Backups:
     fetcher: Fetcher
     content_check: ContentCheck
     live: LiveRequests
+    _planning: asyncio.Lock = field(default_factory=asyncio.Lock, init=False)
+    """Held while the plan and the destination's marker may disagree about the writer."""
 
     def _sealer(self) -> Sealer:
         """Not the one of secrets: that opens whatever a function brings."""
@@ -103,6 +107,10 @@ class Backups:
 
     async def set_plan(self, wanted: BackupSettings, owner: str) -> None:
         """Change the plan. A new destination is tried from this host first."""
+        async with self._planning:
+            await self._set_plan(wanted, owner)
+
+    async def _set_plan(self, wanted: BackupSettings, owner: str) -> None:
         await self.store.barrier()
         status, sealed = await self.store.backups.read()
         plan = self._changed(status.plan, wanted, owner)
@@ -117,10 +125,17 @@ class Backups:
             raise InvalidError("backups need a passphrase", hint="give --passphrase-file FILE")
         is_same = wanted.destination is None and old is not None
         secrets = _Secrets(
-            key, old.bucket_env if old is not None and is_same else wanted.bucket_env
+            key,
+            old.bucket_env if old is not None and is_same else wanted.bucket_env,
+            old.writer_token if old is not None else "",
         )
-        if wanted.destination is not None or (status.plan is not None and status.plan.is_paused):
-            plan = await self._try_here(plan, secrets, is_new=wanted.destination is not None)
+        if wanted.destination is not None or wanted == BackupSettings():
+            plan, secrets = await self._try_here(
+                plan, secrets, is_new=wanted.destination is not None
+            )
+        await self._record_plan(plan, secrets)
+
+    async def _record_plan(self, plan: BackupPlan, secrets: _Secrets) -> None:
         sealed = self._sealer().seal({"secrets": msgspec.json.encode(secrets).decode()})
         now_us = self.clock.wall_us()
         await self.store.propose(PlanBackups(at_us=now_us, plan=plan, sealed=sealed))
@@ -139,10 +154,12 @@ class Backups:
         check_notify(self.config, wanted.notify or ())
         given = {name: getattr(wanted, name) for name in ("every_s", "keep", "notify")}
         given = {name: value for name, value in given.items() if value is not None}
-        return replace(plan, **given, owner=owner, is_paused=False)
+        return replace(plan, **given, owner=owner)
 
-    async def _try_here(self, plan: BackupPlan, secrets: _Secrets, *, is_new: bool) -> BackupPlan:
-        """The plan, with this host as the one that has its directory."""
+    async def _try_here(
+        self, plan: BackupPlan, secrets: _Secrets, *, is_new: bool
+    ) -> tuple[BackupPlan, _Secrets]:
+        """Take the destination over, with this host as the one that has its directory."""
         is_directory = not plan.destination.startswith(BUCKET)
         async with self._repository(plan, secrets) as repository:
             if is_directory:
@@ -151,7 +168,38 @@ class Backups:
                 if is_new:
                     await repository.call(self._make_directory, Path(plan.destination))
             await (repository.claim if is_new else repository.require)(self._lab())
-        return replace(plan, host_id=self.host_id if is_directory else "")
+            present = await repository.writer()
+            # Only `backup resume` takes it from a later epoch.
+            is_of_later_lab = is_new and present.epoch > self.store.epoch
+            if present != self._writer(secrets) and not is_of_later_lab:
+                secrets = await self._take_over(repository, secrets)
+        return replace(plan, host_id=self.host_id if is_directory else "", is_paused=False), secrets
+
+    def _writer(self, secrets: _Secrets) -> Writer:
+        return Writer(secrets.writer_token, self.store.epoch)
+
+    async def _take_over(self, repository: Repository, secrets: _Secrets) -> _Secrets:
+        """Name this cluster in the destination. The caller records the returned secrets."""
+        secrets = replace(secrets, writer_token=os.urandom(16).hex())
+        await repository.set_writer(self._lab(), self._writer(secrets))
+        return secrets
+
+    async def _inherit_destination(self) -> None:
+        """After a recovery, take the destination from the cluster that this one has replaced.
+
+        A restored cluster may be only for practice, and its pause keeps it from doing so.
+        """
+        status, sealed = await self.store.backups.read()
+        if not self.store.epoch or (plan := status.plan) is None or plan.is_paused:
+            return
+        secrets = self._open(sealed)
+        async with self._repository(plan, secrets) as repository:
+            await repository.require(self._lab())
+            present = await repository.writer()
+            if present.token == secrets.writer_token and present.epoch < self.store.epoch:
+                async with self._planning:
+                    if (await self.store.backups.read())[1] == sealed:  # Nobody has come first.
+                        await self._record_plan(plan, await self._take_over(repository, secrets))
 
     def _is_member(self) -> bool:
         cluster = self.cluster
@@ -185,6 +233,8 @@ class Backups:
 
     async def schedule_backups(self) -> None:
         """Order backups when they are due, and give up those of lost hosts. Runs on the leader."""
+        with suppress(Error, OSError):  # The next backup tries again, and reports a failure.
+            await self._inherit_destination()
         clock = asyncio.get_running_loop().time
         seen_s = clock()
         while True:
@@ -236,12 +286,14 @@ class Backups:
 
     async def _make(self, run: BackupRun, items: list[BackupSummary]) -> str:
         """Fills ``items`` with what the destination has; says what the backup lacks."""
+        await self._inherit_destination()
         status, sealed = await self.store.backups.read()
         if status.plan is None or status.running != run:
             return ""
         secrets, outdated = self._open(sealed), await self.live.refresh_all()
         async with self._repository(status.plan, secrets) as repository:
             await repository.require(self._lab())
+            await repository.require_writer(self._writer(secrets))
             saver = Saver(
                 repository,
                 run,

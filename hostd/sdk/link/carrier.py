@@ -20,8 +20,16 @@ READ_BYTES, BULK_READ_BYTES = 64 * 1024, 256 * 1024
 class Carrier:
     """A connection after its handshake. Its link's lock guards it."""
 
-    def __init__(self, sock: socket.socket, host: str, headers: dict[str, str]) -> None:
+    def __init__(
+        self,
+        sock: socket.socket,
+        host: str,
+        headers: dict[str, str],
+        check: Callable[[dict[str, str]], None] | None = None,
+    ) -> None:
         """Shake hands within the socket's timeout. A failure closes the socket.
+
+        ``check`` gets the headers of any answer, and may reject the host by raising.
 
         Raises:
             OSError: the connection broke, or the host did not answer.
@@ -33,6 +41,8 @@ class Carrier:
             sock.sendall("\r\n".join((*lines, "\r\n")).encode("latin-1"))
             head, rest = read_head(sock)
             status, fields = parse_head(head)
+            if check is not None:
+                check(fields)
             position = fields.get(RECEIVED_HEADER.lower(), "")
             if status != 101 or not position.isdecimal():
                 raise HandshakeRefused(status, rest)

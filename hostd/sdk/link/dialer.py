@@ -8,6 +8,7 @@ import os
 import threading
 import time
 from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING, cast
 
 from hostd.backoff import backoff_s
@@ -23,6 +24,7 @@ from hostd.link_protocol import (
 )
 from hostd.sdk.link import keeper
 from hostd.sdk.link.carrier import Carrier
+from hostd.sdk.link.epochs import EpochCheck, StaleHostError
 from hostd.sdk.link.link import Link
 from hostd.sdk.link.link_socket import LinkSocket
 from hostd.sdk.websocket import HandshakeRefused
@@ -81,6 +83,7 @@ class Dialer:
         """A host has accepted a link, so a later failure to connect is worth waiting out."""
         self._has_given_up = False
         self._plain_until_s = 0.0
+        self._epochs = EpochCheck(client)
         self._down: dict[Link, None] = {}
         self._lock = threading.RLock()
         self._is_running = False
@@ -195,16 +198,24 @@ class Dialer:
 
     def _attach(self, link: Link, address: Address, timeout_s: float) -> None:
         self._shake_hands(link, self.client._connect_to(address, timeout_s), address)
-        self.client._prefer(address)
 
     def _shake_hands(self, link: Link, sock: socket.socket, address: Address) -> None:
+        """Give the link a carrier. A new link leaves a stale host before it changes anything."""
         headers = {ID_HEADER: link.id, GRACE_HEADER: f"{self.grace_s:g}"}
         carriers = link.carriers
         if link.address is not None:
             headers[RECEIVED_HEADER] = str(link.state.received)
         elif 0 < len(link.first_request) <= FIRST_BYTES_MAX:
             headers[DATA_HEADER] = base64.b64encode(link.first_request).decode()
-        carrier = Carrier(sock, address[0], self.client._headers(headers))
+        headers = self.client._headers(headers)
+        check = partial(self._epochs.check, address) if link.address is None else None
+        try:
+            carrier = Carrier(sock, address[0], headers, check)
+        except StaleHostError as error:
+            address = error.better
+            self.client._prefer(address)  # This also holds if that host has no links.
+            carrier = Carrier(self.client._connect_to(address, SLOW_DIAL_S), address[0], headers)
+        self.client._prefer(address)
         self._is_reached, self._has_given_up = True, False
         if carriers or link in self._down:
             from hostd.sdk.link import messages

@@ -76,7 +76,7 @@ class EtcdReplica(Replica):
             index=core.log.last,
             chain=core.chain,
             term=core.term,
-            is_member=core.member in everyone,
+            is_member=core.member in everyone and not core.abstains,
             is_alone=everyone == (core.member,),
             may_lead=core.may_campaign,
             everywhere=min((each.match for each in core.progress.values()), default=core.log.last),

@@ -117,6 +117,7 @@ class Raft:
         self.commit = commit
         self.role = Role.FOLLOWER
         self.leader = ""
+        self.abstains = False
         self.stands = True
         """Whether this member may lead while others can; without it, it votes and follows."""
         # The caller may set these three at any time. Only the timing of elections depends on them.
@@ -178,6 +179,8 @@ class Raft:
     @property
     def may_campaign(self) -> bool:
         """Voters do; also one whose removal is not committed yet: it may be needed for that."""
+        if self.abstains:
+            return False
         if not self.stands and self.membership.voters != (self.member,):
             return False
         return any(self.member in each.voters for _, each in self._memberships)
@@ -271,6 +274,11 @@ class Raft:
         self._follow("")
         self.role, self.vote = Role.CANDIDATE, self.member
         self._ask_for_votes(is_trial=False, is_transfer=is_transfer)
+
+    def set_abstaining(self, *, abstains: bool) -> None:
+        """Forget the leader, and while ``abstains`` do not lead even as the only voter."""
+        self.abstains = abstains
+        self._follow("")
 
     def _expect_leader(self) -> None:
         if not self.accepts:

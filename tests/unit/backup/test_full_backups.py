@@ -6,6 +6,7 @@ import asyncio
 import io
 import json
 import os
+import shutil
 import threading
 from contextlib import closing, contextmanager
 
@@ -23,7 +24,7 @@ from hostd.cli.group import run_command_line
 from hostd.control.storage import backups
 from hostd.model.backups import BackupPlan, BackupRun, BackupStatus, BackupSummary
 from hostd.sdk.client import Client
-from hostd.store import DeleteObject
+from hostd.store import DeleteObject, recovery, snapshot
 from tests.cluster.lab import wait_for
 from tests.fakes.s3 import empty_s3
 from tests.state_host import StateHost
@@ -170,6 +171,76 @@ def test_backup_restores_onto_an_empty_machine_and_shows_no_key(site):
         assert (status["plan"]["is_paused"], status["running"]) == (True, None)
         with pytest.raises(hostd.errors.ConflictError, match="paused"):
             client.request("POST", "/api/v1/backups", {})
+
+
+def problem_of_a_backup(host):
+    control = host.control.backups
+    run = host.do(control.begin())
+    host.do(control._make_and_tell(run))
+    return host.do(control.show()).last.problem
+
+
+def change_plan(host, **wanted):
+    with closing(Client(socket_path=str(host.socket))) as client:
+        return client.request("PATCH", "/api/v1/backups", wanted)["plan"]
+
+
+@contextmanager
+def later_epoch(site, name, *, is_restored):
+    """Run a copy of the site. It is paused after a restore, but not after a recovery."""
+    data = site.top / name
+    shutil.copytree(site.host.data_dir, data, ignore=shutil.ignore_patterns("*.db*", "*.sock"))
+    snapshot.copy_state(site.host.data_dir / "state.db", data / "copy")
+    recovery.restore(data / "copy", data / "state.db")
+    with StateHost(data, host_id=f"ho-{name}") as host:
+        if is_restored:
+            (data / restoring.RESTORED).touch()
+            host.do(restoring.finish_restore(host.parts.store, data, f"ho-{name}", host.clock))
+        yield host
+
+
+def files_in(place):
+    return {each: each.read_bytes() for each in place.rglob("*") if each.is_file()}
+
+
+def test_a_recovered_lab_takes_the_destination_until_the_old_one_resumes(idle_site):
+    site = idle_site
+    with later_epoch(site, "recovered", is_restored=False) as recovered:
+        before = files_in(site.place)
+        with running(recovered, backups.Backups.schedule_backups):
+            control = recovered.control.backups
+            wait_for("the takeover", lambda: files_in(site.place) != before, deadline_s=30)
+            wait_for("its record", lambda: not control._planning.locked())
+        assert site.set()[0] == 0
+        before = files_in(site.place)
+        assert "backup resume" in problem_of_a_backup(site.host)
+        assert files_in(site.place) == before
+        assert problem_of_a_backup(recovered) == ""
+
+        assert site.hostctl("backup", "resume")[0] == 0
+        assert "backup resume" in problem_of_a_backup(recovered)
+        assert problem_of_a_backup(site.host) == ""
+
+
+def test_of_a_lab_and_two_restores_only_the_last_to_resume_has_the_destination(idle_site):
+    with (
+        later_epoch(idle_site, "first", is_restored=True) as first,
+        later_epoch(idle_site, "second", is_restored=True) as second,
+    ):
+        assert change_plan(first, keep=3)["is_paused"]
+        first.do(first.control.backups._inherit_destination())
+        assert problem_of_a_backup(idle_site.host) == ""
+        change_plan(first)
+        change_plan(second)
+        labs = (idle_site.host, first, second)
+        assert [problem_of_a_backup(each) == "" for each in labs] == [False, False, True]
+
+
+def test_a_backup_does_not_count_if_its_destination_is_taken_meanwhile(idle_site, monkeypatch):
+    with later_epoch(idle_site, "restored", is_restored=True) as restored:
+        monkeypatch.setattr(recovery, "verify", lambda _: change_plan(restored))
+        assert "backup resume" in problem_of_a_backup(idle_site.host)
+    assert not list(idle_site.place.glob("backups/*"))
 
 
 @pytest.mark.long
