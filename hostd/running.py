@@ -52,10 +52,12 @@ from hostd.log import configure, get_logger
 from hostd.peer import program
 from hostd.peer.agreed_clock import AgreedClock
 from hostd.peer.storage.layout_updates import keep_layout
+from hostd.peer.upgrade import next_version
 from hostd.runtime.mount_guard import guard_mounts
 from hostd.runtime.read_guard import ReadGuard
 from hostd.runtime.saving.set_aside import keep_expiring_unsaved
 from hostd.sandbox.snapshots import expire_snapshots
+from hostd.sdk.api.older import parse_release
 from hostd.store import Housekeeper
 
 log = get_logger(__name__)
@@ -74,6 +76,10 @@ AFTER_DRAIN_S = 120.0
 SHUTDOWN_MARK = Path("/run/nologin")
 """systemd-user-sessions(8) creates this file when the machine begins to shut down."""
 ENDING_SIGNALS = (signal.SIGINT, signal.SIGTERM)
+HELD_SIGNALS = (*ENDING_SIGNALS, signal.SIGHUP)
+"""These stay blocked from a restart's exec until the next daemon listens, which takes seconds."""
+FIRST_THAT_UNBLOCKS = (0, 6)
+"""An earlier release would never get the blocked signals."""
 
 
 class Orders:
@@ -105,6 +111,7 @@ class Orders:
             signal.signal(number, end)
             signal.siginterrupt(number, False)
         loop.add_signal_handler(signal.SIGHUP, self.restart)
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, HELD_SIGNALS)
 
     def interrupt(self) -> None:
         """SIGINT."""
@@ -183,23 +190,30 @@ async def leave(daemon: Assembly, orders: Orders) -> None:
     state.history.close()
     gate.remove_before_downgrade(state.config.run_dir)
     if orders.begins_anew:
-        begin_anew(orders)
+        begin_anew(orders, has_containers=True)
         log.warning("hostd was stopped during a restart; containers may still run")
     os._exit(0)
 
 
-def begin_anew(orders: Orders) -> None:
+def begin_anew(orders: Orders, *, has_containers: bool = False) -> None:
     """Start again as the same process, for systemd and for whoever waits for it.
 
     An installed hostd starts the version that was installed last. This function returns only if
-    the daemon was told to end.
+    the daemon was told to end. One that ``has_containers`` has let go of them already, so it passes
+    that order on to the next daemon, which takes them over and stops cleanly.
     """
     command = [*program(), *sys.argv[1:]]
+    holds_signals = has_containers and parse_release(next_version()) >= FIRST_THAT_UNBLOCKS
+    if holds_signals:
+        signal.pthread_sigmask(signal.SIG_BLOCK, HELD_SIGNALS)
     # A signal between the check and the exec must end the process, since nothing would recall it.
     for number in ENDING_SIGNALS:
         signal.signal(number, signal.SIG_DFL)
-    if not orders.is_told_to_end:
-        os.execv(command[0], command)  # noqa: S606
+    if orders.is_told_to_end:
+        if not holds_signals:
+            return
+        signal.raise_signal(signal.SIGTERM)  # A blocked signal stays pending across the exec.
+    os.execv(command[0], command)  # noqa: S606
 
 
 async def lead(daemon: Assembly, ready: asyncio.Event) -> None:
@@ -436,12 +450,11 @@ def _host_loops(daemon: Assembly) -> list[Loop]:
 async def run_daemon(config: Config, orders: Orders, ready: Callable[[], None]) -> bool:
     """Run until it is told to stop or a part fails; whether it shall start again."""
     restarts = False
-    stop = orders.stop
 
     def restart() -> None:
         nonlocal restarts
         restarts = True
-        stop.set()
+        orders.stop.set()
 
     async with AsyncExitStack() as stack:
         daemon = Assembly(config, _clock_of(config), stack, restart, orders.begin_anew)
@@ -466,7 +479,9 @@ async def run_daemon(config: Config, orders: Orders, ready: Callable[[], None]) 
                 await server.start()  # Last: when the API answers, everything listens.
                 log.info("ready", socket=str(config.socket), fs=daemon.content.fs.mode)
                 ready()
-                await stop.wait()
+                await orders.stop.wait()
+                if orders.begins_anew and orders.is_told_to_end:
+                    await running[-1]  # ``leave`` is under way, and passes the stop on.
                 log.info("stopping")
                 state.lifecycle.stopping.set()
                 is_extended = ask_for_time(DRAIN_TIMEOUT_S + AFTER_DRAIN_S)

@@ -1,4 +1,4 @@
-"""A daemon that is told to end does not start again, at whatever moment the signal arrives."""
+"""A daemon that is told to end stops cleanly, at whatever moment the signal arrives."""
 
 import subprocess
 import sys
@@ -11,7 +11,8 @@ import asyncio, signal, sys
 from unittest.mock import AsyncMock, Mock
 from hostd import running
 
-moment, name = sys.argv[1:]
+moment, name, version = sys.argv[-3:]
+is_next_daemon = len(sys.argv) > 4
 run_loop = running.uvloop.run
 
 def reach(point):
@@ -24,6 +25,9 @@ def run_and_close(main):
     return restarts
 
 async def run_daemon(config, orders, ready):
+    if is_next_daemon:
+        print("started again" + " to stop" * orders.is_told_to_end)
+        return False
     if moment == "closed loop":
         return True
     if moment == "clean stop":
@@ -38,24 +42,42 @@ async def run_daemon(config, orders, ready):
 running.uvloop.run, running.run_daemon, running.gate = run_and_close, run_daemon, Mock()
 running.hand_over = AsyncMock(side_effect=lambda _: reach("hand-over"))
 running.own_unit = lambda: ""
-running.program = lambda: ["/bin/sh", "-c", "echo started again"]
+running.program, running.next_version = lambda: sys.orig_argv, lambda: version
+if is_next_daemon:
+    reach("imports")
 sys.exit(running.agent(Mock(log_level="info")))
 """
 
 
-def signal_at(moment, name):
-    command = [sys.executable, "-c", DAEMON, moment, name]
+def signal_at(moment, name, next_version="0.6.0"):
+    command = [sys.executable, "-c", DAEMON, moment, name, next_version]
     done = subprocess.run(command, capture_output=True, text=True, timeout=100, check=False)
     assert done.returncode == 0, done.stderr
     return done.stdout
 
 
-@pytest.mark.parametrize("moment", ["closed loop", "hand-over"])
 @pytest.mark.parametrize(
     ("name", "output"), [("SIGTERM", ""), ("SIGINT", ""), ("SIGWINCH", "started again\n")]
 )
-def test_only_a_signal_to_end_calls_a_restart_off(moment, name, output):
+def test_only_a_signal_to_end_calls_a_restart_off(name, output):
+    assert signal_at("closed loop", name) == output
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize(
+    ("moment", "name", "output"),
+    [
+        ("hand-over", "SIGINT", "started again to stop\n"),
+        ("imports", "SIGTERM", "started again to stop\n"),
+        ("imports", "SIGHUP", "started again\n"),
+    ],
+)
+def test_a_signal_during_a_reload_reaches_the_daemon_that_gets_the_containers(moment, name, output):
     assert signal_at(moment, name) == output
+
+
+def test_no_signal_is_blocked_for_a_release_that_would_not_unblock_it():
+    assert signal_at("hand-over", "SIGTERM", next_version="0.5.0") == ""
 
 
 def test_a_restart_does_not_cut_a_clean_stop_short():
