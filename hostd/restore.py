@@ -171,6 +171,8 @@ def _warn_if_too_large(config: Config, backup: Backup) -> None:
 def _line(summary: BackupSummary) -> str:
     moment = time.strftime("%Y-%m-%d %H:%M:%S %Z", time.localtime(summary.at_us // 1_000_000))
     state = "whole"
+    if summary.outdated_count:
+        state = f"has only earlier saves of {summary.outdated_count} workspaces or live volumes"
     if summary.missing_count:
         state = f"lacks content of {restoring.named(summary.missing, summary.missing_count)}"
     return f"{summary.id}  {moment}  {size(summary.size_bytes)}  hostd {summary.version}  {state}"

@@ -493,6 +493,7 @@ class Control:
             content.fetcher,
             self.content_check,
             self.live_requests,
+            self.home_copies,
         )
         self.bucket_garbage = BucketGarbage(
             store,

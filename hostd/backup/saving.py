@@ -55,9 +55,11 @@ class Saver:
         images: ImageStore,
         fetcher: Fetcher,
         clock: Clock,
+        outdated_count: int = 0,
     ) -> None:
         self._repository = repository
         self._run = run
+        self._outdated_count = outdated_count
         self._data_dir = data_dir
         self._scratch = data_dir / SCRATCH
         self._images = images
@@ -111,6 +113,7 @@ class Saver:
             added_bytes=self._added_bytes,
             missing_count=len(missing),
             missing=tuple(sorted(missing)[:NAMED_MAX]),
+            outdated_count=self._outdated_count,
         )
         number = earlier[0].number + 1 if earlier else 1
         backup = Backup(number=number, summary=summary, state=tuple(state), contents=listed)

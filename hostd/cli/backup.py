@@ -31,12 +31,20 @@ BUCKET_VARIABLES = (
     *("AWS_REGION", "AWS_DEFAULT_REGION"),
 )
 PASSPHRASE_FILE = click.Path(exists=True, dir_okay=False, allow_dash=True)
+
+
+def _state_of(backup: Item) -> str:
+    if backup["missing_count"]:
+        return "incomplete"
+    return "partly outdated" if backup.get("outdated_count") else "whole"
+
+
 COLUMNS: Columns = (
     ("BACKUP", lambda item: item["id"]),
     ("MADE", lambda item: moment(item["at_us"]).partition(".")[0]),
     (">SIZE", lambda item: size(item["size_bytes"])),
     (">ADDED", lambda item: size(item["added_bytes"])),
-    ("STATE", lambda item: "incomplete" if item["missing_count"] else "whole"),
+    ("STATE", _state_of),
 )
 
 

@@ -69,6 +69,8 @@ class BackupSummary(Reply, frozen=True, kw_only=True):
     """Objects whose content no host had; 0: it is whole."""
     missing: tuple[str, ...] = ()
     """The first of them."""
+    outdated_count: int = 0
+    """Workspaces and live volumes of which it has only an earlier save."""
 
 
 class BackupRun(Reply, frozen=True, kw_only=True):

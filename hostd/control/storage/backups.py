@@ -18,13 +18,14 @@ from msgspec.structs import replace
 
 from hostd.backup.keys import PassphraseKey
 from hostd.backup.places import BUCKET, open_place
-from hostd.backup.repository import Repository, Writer
+from hostd.backup.repository import Repository, Writer, for_each
 from hostd.backup.restoring import named
 from hostd.backup.saving import Saver
 from hostd.clock import Clock, scaled
 from hostd.config import Config
 from hostd.control.notify.notify_targets import check_notify, targets_for
 from hostd.control.storage.content_check import ContentCheck
+from hostd.control.work.home_copies import SAVE_S, HomeCopies
 from hostd.errors import ConflictError, Error, FileError, InvalidError, unforeseen
 from hostd.fs import Fetcher, ImageStore
 from hostd.ids import HostId, new_id
@@ -37,7 +38,8 @@ from hostd.store import History, Sealer, Store
 from hostd.store.alerts import RaiseAlert
 from hostd.store.backups import BeginBackup, EndBackup, PlanBackups
 from hostd.store.notifications import Event
-from hostd.units import spell_duration
+from hostd.store.workspaces import WorkspaceRow
+from hostd.units import spell_duration, spell_moment
 
 log = get_logger(__name__)
 
@@ -74,6 +76,7 @@ class Backups:
     fetcher: Fetcher
     content_check: ContentCheck
     live: LiveRequests
+    homes: HomeCopies
     _planning: asyncio.Lock = field(default_factory=asyncio.Lock, init=False)
     """Held while the plan and the destination's marker may disagree about the writer."""
 
@@ -291,6 +294,7 @@ class Backups:
         if status.plan is None or status.running != run:
             return ""
         secrets, outdated = self._open(sealed), await self.live.refresh_all()
+        outdated += await self._save_workspaces()
         async with self._repository(status.plan, secrets) as repository:
             await repository.require(self._lab())
             await repository.require_writer(self._writer(secrets))
@@ -301,6 +305,7 @@ class Backups:
                 images=self.images,
                 fetcher=self.fetcher,
                 clock=self.clock,
+                outdated_count=len(outdated) if self.store.all_hosts_know(7) else 0,
             )
             async with repository.locked(self.host_id):
                 made = await saver.save(secrets.key)
@@ -313,6 +318,29 @@ class Backups:
                 f"it lacks content that no holder gave: {named(made.missing, made.missing_count)}"
             )
         return "; ".join(outdated)
+
+    async def _save_workspaces(self) -> list[str]:
+        """Bring workspaces' present files into the state; return a sentence for each that fails."""
+        outdated = []
+
+        async def save(row: WorkspaceRow) -> None:
+            try:
+                async with asyncio.timeout(SAVE_S):
+                    await self.homes.save_now(row)
+            except (Error, OSError) as error:
+                now = await self.store.workspaces.get(row.id)
+                if now is None or now.deleted_at_us or now.is_saved_whole:
+                    return  # It was stopped or deleted meanwhile.
+                since = spell_moment(now.saved.as_of_us / 1e6) if now.saved.at_us else "its start"
+                why = str(error) or "its save has taken too long"
+                outdated.append(
+                    f"it lacks changes to {row.owner}'s workspace {row.name} after {since}: {why}"
+                )
+
+        rows = await self.store.workspaces.all()
+        await for_each((e for e in rows if not (e.is_saved_whole or e.deleted_at_us)), save)
+        await self.store.barrier()  # The backup copies this host's state, which may be behind.
+        return sorted(outdated)
 
     async def _end(
         self, run: BackupRun, problem: str, items: tuple[BackupSummary, ...] | None
@@ -372,8 +400,12 @@ def is_due(status: BackupStatus, now_us: int) -> bool:
         return False
     if last is None or not (last.problem or any(each.id == last.id for each in status.items)):
         return True  # The first one, or the first after a restore.
+    # A partly outdated one counts toward `keep`, so hourly repeats would push older ones out.
+    is_usable = any(
+        e.id == last.id and e.outdated_count and not e.missing_count for e in status.items
+    )
     # abs: a clock that was set back must not hold up backups until it is there again.
-    if last.problem:
+    if last.problem and not is_usable:
         return abs(now_us - last.ended_at_us) >= min(plan.every_s, RETRY_S) * 1e6
     return abs(now_us - last.begun_at_us) >= plan.every_s * 1e6
 

@@ -120,6 +120,7 @@ class BackupSummary(TypedDict):
     added_bytes: int
     missing_count: int
     missing: list[str]
+    outdated_count: int
 
 class BlobReply(TypedDict):
     digest: str

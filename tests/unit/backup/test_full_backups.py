@@ -25,6 +25,7 @@ from hostd.control.storage import backups
 from hostd.model.backups import BackupPlan, BackupRun, BackupStatus, BackupSummary
 from hostd.sdk.client import Client
 from hostd.store import DeleteObject, recovery, snapshot
+from hostd.store.workspaces import SavedFiles, WorkspaceRow, WorkspaceRows
 from tests.cluster.lab import wait_for
 from tests.fakes.s3 import empty_s3
 from tests.state_host import StateHost
@@ -234,6 +235,18 @@ def test_of_a_lab_and_two_restores_only_the_last_to_resume_has_the_destination(i
         change_plan(second)
         labs = (idle_site.host, first, second)
         assert [problem_of_a_backup(each) == "" for each in labs] == [False, False, True]
+
+
+def test_a_backup_names_a_running_workspace_that_it_could_not_save(idle_site, monkeypatch):
+    row = WorkspaceRow(
+        "ws-1", "ada", "", "dev", None, 1, 0, "ho-away", 0, "ta-1", "ta-1", SavedFiles()
+    )
+    monkeypatch.setattr(WorkspaceRows, "_select", lambda *_: asyncio.sleep(0, [row]))
+    assert "ada's workspace dev" in problem_of_a_backup(idle_site.host)
+    assert "partly outdated" in idle_site.hostctl("backup", "list")[1]
+    change_plan(idle_site.host, every_s=86_400)
+    status = idle_site.host.do(idle_site.host.control.backups.show())
+    assert not backups.is_due(status, status.last.ended_at_us + 2 * HOUR_US)
 
 
 def test_a_backup_does_not_count_if_its_destination_is_taken_meanwhile(idle_site, monkeypatch):

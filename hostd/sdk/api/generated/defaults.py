@@ -9,7 +9,7 @@ DEFAULTS: dict[str, dict[str, object]] = {
     'BackupPlan': {'endpoint': '', 'host_id': '', 'every_s': 86400, 'keep': 14, 'notify': [], 'owner': '', 'is_paused': False},
     'BackupRun': {'verify': False, 'ended_at_us': 0, 'problem': ''},
     'BackupStatus': {'plan': None, 'running': None, 'last': None, 'items': []},
-    'BackupSummary': {'missing_count': 0, 'missing': []},
+    'BackupSummary': {'missing_count': 0, 'missing': [], 'outdated_count': 0},
     'BrowserAccess': {'hint': ''},
     'BucketCollected': {'deleted_bytes': 0, 'trash_bytes': 0, 'kept_bytes': 0, 'young_bytes': 0},
     'BucketCollection': {'takes_over': False},
