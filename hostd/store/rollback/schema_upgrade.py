@@ -138,9 +138,9 @@ class SchemaUpgrade:
                     await store.propose(
                         ReleaseRollbackContent(at_us=at_us, path=copy.path, why=why)
                     )
-            for path, copy in on_disk.items():
-                if path not in self._recorded and copy is not None:
-                    await self._record(copy)
+            for path, own in on_disk.items():
+                if path not in self._recorded and own is not None:
+                    await self._record(own)
                     self._recorded.add(path)
         except (Error, OSError, sqlite3.Error) as error:
             log.warning("the rollback copy is not recorded yet", why=str(error))
