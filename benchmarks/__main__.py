@@ -24,6 +24,7 @@ OPTIONS = {
     "against_release": ["--rounds 3"],
     "comparison": ["--rounds 1"],
     "container_create": ["", "--oci crun"],
+    "export": ["--files 30000"],
     "failover": ["--kills 7"],
     "gangs": ["--rounds 7"],
     "image_import": ["--rounds 1"],
