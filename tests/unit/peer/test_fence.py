@@ -152,6 +152,16 @@ async def test_it_stays_fenced_after_a_restart_without_the_witness(fenced_pair):
         await old.assert_fenced("recovered without it")
 
 
+async def test_it_does_not_connect_to_hosts_of_its_own_epoch_to_vote_for_them(pair):
+    voter, other = pair
+    async with other.running():
+        other.cluster.fence.judge(new_id("ho"), 1, is_removed=False, names=("other", "third"))
+        await other.cluster.found()
+        async with voter.running():
+            assert other.cluster.peers.statistics().refused
+            assert voter.cluster.peers.connected == ()
+
+
 async def test_a_lifted_fence_stays_lifted_and_the_old_lab_cannot_fence_the_new(fenced_pair):
     old, new = fenced_pair
     async with old.running():
