@@ -74,6 +74,14 @@ class RuntimeProgram:
     version: str
 
     @property
+    def is_too_old(self) -> bool:
+        """Whether it is a crun such as Ubuntu 22.04's, under which current images get no threads.
+
+        It answers clone3 with EPERM in place of ENOSYS, so glibc does not fall back to clone.
+        """
+        return self.name == "crun" and version_numbers(self.version)[:1] == (0,)
+
+    @property
     def joins_user_namespaces(self) -> bool:
         """Whether ``exec`` works where a container has a user namespace and a prepared network.
 
@@ -95,7 +103,8 @@ def find_programs(setting: str) -> list[RuntimeProgram]:
     if setting != "auto":
         return [find_program(setting)]
     installed = [name for name in PREFERRED if shutil.which(name, path=_search_path())]
-    return [find_program(name) for name in installed or PREFERRED[-1:]]
+    programs = [find_program(name) for name in installed or PREFERRED[-1:]]
+    return sorted(programs, key=lambda program: program.is_too_old)
 
 
 def _search_path() -> str:

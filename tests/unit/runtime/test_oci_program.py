@@ -13,7 +13,13 @@ import pytest
 
 from hostd.errors import ConfigError
 from hostd.runtime.doctor.checks import is_static
-from hostd.runtime.oci.oci import find_program, is_fixed_runc, parse_version, read_log
+from hostd.runtime.oci.oci import (
+    find_program,
+    find_programs,
+    is_fixed_runc,
+    parse_version,
+    read_log,
+)
 from hostd.runtime.spawn import Stdio, end_group, spawn
 from hostd.runtime.spec import ContainerExit
 from hostd.runtime.sweep import mount_points
@@ -145,3 +151,12 @@ async def test_waiting_is_bounded_and_signals_after_the_end_are_harmless():
     process.signal(signal.SIGKILL)
 
     assert not process.is_running
+
+
+@pytest.mark.parametrize(("crun", "preferred"), [("0.17", "runc"), ("1.8.1", "crun")])
+def test_an_old_crun_comes_after_runc(tmp_path, monkeypatch, crun, preferred):
+    for name, version in (("crun", crun), ("runc", "1.4.1")):
+        (tmp_path / name).write_text(f"#!/bin/sh\necho {name} version {version}\n")
+        (tmp_path / name).chmod(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path))
+    assert find_programs("auto")[0].name == preferred
