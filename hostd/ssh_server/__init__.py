@@ -10,7 +10,7 @@ KIT_TARGET = "/run/hostd/ssh"
 LOADER, INTERPRETER = "hostd-ssh", "interpreter"
 """Names in the kit. Neither says python, so that ``pkill python`` ends no connection."""
 LIBRARIES, MODULES = "lib", "modules"
-LATE_MODULES = ("concurrent.futures.thread", "encodings.idna")
+LATE_MODULES = ("array", "concurrent.futures.thread", "encodings.idna")
 """Python imports these at their first use, which would be in every connection."""
 READY = b"\0"
 """The server sends this when it takes connections. Anything else says why it cannot."""

@@ -39,6 +39,13 @@ def main(working_directory: str) -> None:
             os.dup2(nothing.fileno(), standard)
     gc.freeze()  # A collection would copy every page into each connection's process.
     daemon.sendall(READY)
+    try:
+        _accept(daemon, server, working_directory)
+    except Exception as error:  # noqa: BLE001 - standard error is closed, so the daemon reports it
+        daemon.sendall(f"{type(error).__name__}: {error}".encode(errors="replace"))
+
+
+def _accept(daemon: socket.socket, server: Server, working_directory: str) -> None:
     while descriptors := socket.recv_fds(daemon, 1, 1)[1]:
         # At the container's limit of processes this connection ends, and the next may work.
         with socket.socket(fileno=descriptors[0]) as connection, contextlib.suppress(OSError):

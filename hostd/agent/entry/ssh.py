@@ -26,6 +26,7 @@ BUFFER_BYTES = 2**20
 ERROR_BYTES_MAX = 16 * 1024
 REASON_BYTES_MAX = 300
 HINT = "it needs 60 MB of the container's memory and two of its processes; hostctl exec needs less"
+MODULE_HINT = "hostd's SSH server does not fit this host's Python; the bundle has one that it fits"
 
 
 @dataclass
@@ -49,6 +50,13 @@ class _Server:
             self.timer.cancel()
         self.timer = asyncio.get_running_loop().call_later(LINGER_S, self.close)
         return True
+
+    def last_words(self) -> bytes:
+        """Return the error with which its first process has ended, if it has sent one."""
+        with contextlib.suppress(OSError):
+            if self.link is not None:
+                return self.link.recv(REASON_BYTES_MAX)
+        return b""
 
     def close(self) -> None:
         """Let its first process end. Open connections go on."""
@@ -85,7 +93,8 @@ class SshServers:
                 raise ConflictError(f"container {container.id} has ended") from error
             why = str(error) or f"it did not answer in {ANSWER_TIMEOUT_S:g} s"
             text = f"the SSH server cannot run in {container.id}: {why}"
-            raise ConflictError(text, hint=HINT) from error
+            lacks_module = why.startswith(("ModuleNotFoundError", "ImportError"))
+            raise ConflictError(text, hint=MODULE_HINT if lacks_module else HINT) from error
 
     async def _connect(self, container: Container) -> socket.socket:
         if (server := self._servers.get(container)) is None:
@@ -103,6 +112,7 @@ class SshServers:
             ours.setblocking(False)
             await wait_readable([ours.fileno()], timeout_s=None)
             if not (said := ours.recv(REASON_BYTES_MAX, socket.MSG_PEEK)).startswith(b"SSH-"):
+                said = said or server.last_words()
                 raise OSError(said.decode(errors="replace") or "it ended before it answered")
         except BaseException:
             ours.close()
