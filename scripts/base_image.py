@@ -1,6 +1,6 @@
 """Write the base image as one file, for the bundle: ``python -m scripts.base_image OUT.tar.zst``.
 
-Needs root and mmdebstrap. Packages come from where this machine's apt gets Debian's, else from
+Needs root. Packages come from where this machine's apt gets Debian's, else from
 Debian's own archive; the file names neither this machine's mirror nor its passwords.
 """
 
@@ -9,15 +9,23 @@ from __future__ import annotations
 import argparse
 import asyncio
 import contextlib
+import os
 import sys
 import tempfile
 from collections.abc import Callable
 from pathlib import Path
 
 from hostd.build import base, base_archive
-from hostd.config import BuildConfig
+from hostd.config import BuildConfig, load
 from hostd.errors import Error
 from hostd.fs import CAS
+
+
+def build_settings(mirror: str = "") -> BuildConfig:
+    """Return the settings in variables such as ``HOSTD_BUILD_MIRROR``; the argument wins."""
+    environ = {k: v for k, v in os.environ.items() if k.startswith("HOSTD_BUILD_")}
+    flags = {"build.mirror": mirror or None}
+    return load(flags=flags, environ=environ, path=Path(os.devnull)).build
 
 
 def write_base_image(
@@ -29,12 +37,17 @@ def write_base_image(
         mirror: as the setting ``build.mirror``.
         line: takes what mmdebstrap says.
     """
-    site = base.read_site(BuildConfig(mirror=mirror))
+    config = build_settings(mirror)
+    site, fallback = base.read_site(config), base.official_image_of(config)
     path.parent.mkdir(parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory(prefix=".making-", dir=path.parent) as name:
         work = Path(name).resolve()
         with contextlib.closing(CAS(work / "cas")) as cas:
-            tree = asyncio.run(base.make_tree(site, scratch=work / "scratch", cas=cas, line=line))
+            tree = asyncio.run(
+                base.make_tree(
+                    site, scratch=work / "scratch", cas=cas, line=line, fallback=fallback
+                )
+            )
             base_archive.write(tree, cas, path)
 
 

@@ -1,10 +1,11 @@
-"""The base image: Debian's minimal system with Python and a C compiler, made without a registry.
+"""The base image: Debian's minimal system with Python and a C compiler.
 
 It comes from the bundle (``base_archive.py``). On a host without one, mmdebstrap installs it into a
 directory of the data disk, from the archives that this host's apt uses, else from Debian's own. The
 directory is ingested and then cleaned as a tree: whatever the site or the moment left in it is
 taken out (source list, resolver, host name, options for apt, logs, times), so that the same
-packages give the same image everywhere.
+packages give the same image everywhere. A host on which mmdebstrap cannot work starts from Debian's
+official container image instead (``debian/official_image.py``).
 """
 
 from __future__ import annotations
@@ -23,6 +24,8 @@ from blake3 import blake3
 from hostd.build import aptsources, base_apt, base_archive, mmdebstrap
 from hostd.build import site as site_settings
 from hostd.build.aptsources import AptSource
+from hostd.build.debian import official_image
+from hostd.build.reference import Reference, parse_reference
 from hostd.build.site import Site
 from hostd.build.steps import DEFAULT_PATH
 from hostd.config import BuildConfig
@@ -76,6 +79,8 @@ _DPKG_OPTIONS = (
     # As large as a compiler, and only for those who debug gcc itself.
     "path-exclude=/usr/bin/*lto-dump*",
 )
+_WHILE_INSTALLING = (*_DPKG_OPTIONS, "force-unsafe-io")
+"""dpkg need not sync each file, because the store syncs the finished image."""
 _APT_SLIM = b"""\
 // Packages are installed once and not kept: caches would only make layers larger.
 Dir::Cache::pkgcache "";
@@ -172,51 +177,103 @@ def _obstacle_to_making(site: Site) -> Error | None:
             hint=f"apt-get install mmdebstrap debian-archive-keyring; {way_out}",
         )
     has_own_keys = all(each.is_trusted or each.key or each.signed_by for each in site.sources)
-    if not (site.sources and has_own_keys) and not Path(aptsources.DEBIAN_KEYRING).exists():
+    if site.sources and has_own_keys:
+        return None
+    keyring = Path(aptsources.DEBIAN_KEYRING)
+    if not keyring.exists():
         return ImageBuildError(
-            f"the base image cannot be made: {aptsources.DEBIAN_KEYRING} is missing",
+            f"the base image cannot be made: {keyring} is missing",
             hint=f"apt-get install debian-archive-keyring; {way_out}",
+        )
+    # The name of each of Debian's keys contains its release. A site's own sources bring more keys.
+    if not site.sources and SUITE.encode() not in keyring.read_bytes():
+        return ImageBuildError(
+            f"the base image cannot be made: {keyring} has no key for {SUITE}",
+            hint=f"install a newer debian-archive-keyring; {way_out}",
         )
     return None
 
 
-async def get_tree(site: Site, *, scratch: Path, cas: CAS, line: Callable[[str], None]) -> Tree:
+def official_image_of(config: BuildConfig) -> Reference:
+    """Return where this site gets Debian's official container image."""
+    return parse_reference(f"docker.io/library/debian:{SUITE}-slim", places=config.registries)
+
+
+async def get_tree(
+    site: Site,
+    *,
+    scratch: Path,
+    cas: CAS,
+    line: Callable[[str], None],
+    fallback: Reference | None = None,
+) -> Tree:
     """The tree of the bundle's base image, or else as ``make_tree``; its blobs are stored."""
     archive = base_archive.bundled()
     if archive is None:
-        return await make_tree(site, scratch=scratch, cas=cas, line=line)
+        return await make_tree(site, scratch=scratch, cas=cas, line=line, fallback=fallback)
     line(f"unpacking {archive}")
     return await asyncio.to_thread(base_archive.read, archive, cas)
 
 
-async def make_tree(site: Site, *, scratch: Path, cas: CAS, line: Callable[[str], None]) -> Tree:
+async def make_tree(
+    site: Site,
+    *,
+    scratch: Path,
+    cas: CAS,
+    line: Callable[[str], None],
+    fallback: Reference | None = None,
+) -> Tree:
     """Install the packages and give the cleaned tree; its blobs are stored.
 
     Args:
         scratch: a directory on the disk of the store, for this call alone; it is removed.
         line: takes what mmdebstrap says.
+        fallback: the image to start from where mmdebstrap cannot work.
 
     Raises:
         ImageBuildError: mmdebstrap or Debian's keyring is missing; mmdebstrap ended with an error,
             or took too long.
         StorageFullError: no space is left.
     """
-    if (error := _obstacle_to_making(site)) is not None:
-        raise error
     try:
-        scratch.mkdir(mode=0o711, parents=True)
-        public = await mmdebstrap.default_sources(SUITE, scratch)
-        if not site.sources:
-            site = replace(site, sources=tuple(public), keyrings=((),) * len(public))
-        arguments = await asyncio.to_thread(_prepare, site, scratch)
-        env = {**mmdebstrap.proxies(site.env), "SOURCE_DATE_EPOCH": str(EPOCH_S)}
-        await mmdebstrap.install(arguments, scratch=scratch, env=env, line=line)
+        public = await install_system(site, PACKAGES, scratch=scratch, line=line, fallback=fallback)
         return await asyncio.to_thread(_ingest, scratch, public, cas)
     finally:
         await asyncio.to_thread(shutil.rmtree, scratch, ignore_errors=True)
 
 
-def _prepare(site: Site, scratch: Path) -> list[str]:
+async def install_system(
+    site: Site,
+    packages: Sequence[str],
+    *,
+    scratch: Path,
+    line: Callable[[str], None],
+    fallback: Reference | None,
+) -> list[AptSource]:
+    """Install Debian with these packages into ``scratch/root``, and return its public archives."""
+    scratch.mkdir(mode=0o711, parents=True)
+    if (error := _obstacle_to_making(site)) is not None:
+        if fallback is None:
+            raise error
+        line(f"mmdebstrap cannot be used on this host, so Debian comes from {fallback}")
+        return await official_image.install(
+            fallback,
+            packages,
+            site=site,
+            dpkg_options=_WHILE_INSTALLING,
+            scratch=scratch,
+            line=line,
+        )
+    public = await mmdebstrap.default_sources(SUITE, scratch)
+    if not site.sources:
+        site = replace(site, sources=tuple(public), keyrings=((),) * len(public))
+    arguments = await asyncio.to_thread(_prepare, site, scratch, packages)
+    env = {**mmdebstrap.proxies(site.env), "SOURCE_DATE_EPOCH": str(EPOCH_S)}
+    await mmdebstrap.install(arguments, scratch=scratch, env=env, line=line)
+    return public
+
+
+def _prepare(site: Site, scratch: Path, packages: Sequence[str]) -> list[str]:
     """Write the files that mmdebstrap reads; its arguments."""
     target, sources = scratch / "root", scratch / "sources.list"
     target.mkdir(mode=0o755)
@@ -230,8 +287,8 @@ def _prepare(site: Site, scratch: Path) -> list[str]:
     if site_settings.PASSWORDS_FILE in site.files:
         options.append(("Dir::Etc::netrc", str(staged / site_settings.PASSWORDS_FILE)))
     return [
-        f"--include={','.join(PACKAGES)}",
-        *(f"--dpkgopt={option}" for option in _DPKG_OPTIONS),
+        f"--include={','.join(packages)}",
+        *(f"--dpkgopt={option}" for option in _WHILE_INSTALLING),
         *(f'--aptopt={name} "{value}";' for name, value in options),
         f'--customize-hook=cp -r "$1/{base_apt.LISTS}" {shlex.quote(str(scratch / "lists"))}',
         *(SUITE, str(target), str(sources)),

@@ -80,6 +80,14 @@ async def _run(
     arguments: Sequence[str], *, scratch: Path, env: Mapping[str, str], line: Callable[[str], None]
 ) -> tuple[int, list[str]]:
     """The exit status and the last lines of one run."""
+    command = [shutil.which("mmdebstrap") or "mmdebstrap", *_COMMON, *arguments]
+    return await run_isolated(command, scratch=scratch, env=env, line=line)
+
+
+async def run_isolated(
+    command: Sequence[str], *, scratch: Path, env: Mapping[str, str], line: Callable[[str], None]
+) -> tuple[int, list[str]]:
+    """Run a command that can leave no process or mount, and return its status and last lines."""
     tail: list[str] = []
 
     def keep(text: str) -> None:
@@ -87,14 +95,14 @@ async def _run(
         del tail[:-OUTPUT_TAIL]
         line(text)
 
-    process = await _start(arguments, scratch, env)
+    process = await _start(command, scratch, env)
     try:
         async with asyncio.timeout(TIMEOUT_S):
             await _read_lines(process, keep)
             return await process.wait(), tail
     except TimeoutError:
         raise ImageBuildError(
-            f"mmdebstrap did not end within {TIMEOUT_S:.0f} s", output=tail
+            f"{Path(command[0]).name} did not end within {TIMEOUT_S:.0f} s", output=tail
         ) from None
     finally:
         if process.returncode is None:
@@ -102,7 +110,7 @@ async def _run(
             await process.wait()
 
 
-async def _start(arguments: Sequence[str], scratch: Path, env: Mapping[str, str]) -> Process:
+async def _start(command: Sequence[str], scratch: Path, env: Mapping[str, str]) -> Process:
     # A PID namespace, so that killing this process ends whatever it started; a mount namespace, so
     # that no mount of a half-made system is left.
     isolation = ["unshare", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"]
@@ -110,7 +118,7 @@ async def _start(arguments: Sequence[str], scratch: Path, env: Mapping[str, str]
     isolation += ["sh", "-c", 'umask 022; exec "$@"', "sh"]
     (scratch / "tmp").mkdir(exist_ok=True)
     return await asyncio.create_subprocess_exec(
-        *(*isolation, shutil.which("mmdebstrap") or "mmdebstrap", *_COMMON, *arguments),
+        *(*isolation, *command),
         stdin=DEVNULL,
         stdout=PIPE,
         stderr=STDOUT,

@@ -232,7 +232,10 @@ class Bases:
             if found is not None:
                 return found
             scratch = self._scratch / new_id("base")
-            tree = await base.get_tree(site, scratch=scratch, cas=self._cas, line=line)
+            fallback = base.official_image_of(self._config)
+            tree = await base.get_tree(
+                site, scratch=scratch, cas=self._cas, line=line, fallback=fallback
+            )
             return await self._layers.save(tree, base.CONFIG, [key])
 
 

@@ -33,8 +33,9 @@ def test_old_sqlite_fails_the_check_and_stops_the_daemon_before_it_writes(tmp_pa
     assert list(tmp_path.iterdir()) == []
 
 
-def test_host_that_cannot_make_the_base_image_fails_the_check(monkeypatch, tmp_path):
+def test_host_without_mmdebstrap_is_warned_that_it_needs_a_registry(monkeypatch, tmp_path):
     monkeypatch.setenv("PATH", str(tmp_path))
     found = check_base_image(Config())
-    assert (found.status, "mmdebstrap is not installed" in found.found) == ("fail", True)
+    assert (found.status, "mmdebstrap is not installed" in found.found) == ("warn", True)
+    assert "debian:bookworm-slim" in found.why
     assert "bundle" in found.fix

@@ -39,7 +39,16 @@ def check_web_port(config: Config) -> list[DoctorCheck]:
 
 def check_base_image(config: Config) -> DoctorCheck:
     """Whether ``debian_slim()`` can be had, as far as that shows without the network."""
-    if (obstacle := base.obstacle(config.build)) is not None:
+    obstacle = base.obstacle(config.build)
+    if obstacle is not None and base_archive.bundled() is None:
+        return DoctorCheck(
+            id="base_image",
+            status="warn",
+            found=obstacle.text.removeprefix("the base image cannot be made: "),
+            why=f"the first job needs {base.official_image_of(config.build)} to make the image",
+            fix=obstacle.hint or "",
+        )
+    if obstacle is not None:
         return DoctorCheck(
             id="base_image",
             status="fail",

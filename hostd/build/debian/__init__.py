@@ -1,0 +1,1 @@
+"""Ways to make a Debian system, of which the base image consists."""
