@@ -23,6 +23,17 @@ if __name__ == "__main__":
         del sys.path[0]
     sys.path.insert(0, own)
     gc.disable()
+    try:  # The host provides this file if it has no bytecode for the image's Python.
+        with open(sys.argv[1] + "/bytecode", "rb") as file:
+            magic = sys.modules["_frozen_importlib_external"].MAGIC_NUMBER
+            if file.read(len(magic)) == magic and not sys.flags.optimize:
+                from marshal import loads
+
+                code_by_path, loader = loads(file.read()), {"__name__": "image_bytecode"}
+                exec(loads(code_by_path[here + "/image_bytecode.py"]), loader)
+                loader["install"](own, code_by_path)
+    except FileNotFoundError:
+        pass
     if "functools" not in sys.modules:
         # _pickle wants its ``partial`` alone; with collections it would be a tenth of this start.
         sys.modules["functools"] = __import__("_functools")

@@ -20,6 +20,7 @@ from hostd.agent.functions.credentials import ContainerCredentials
 from hostd.agent.functions.events import ContainerEvents
 from hostd.agent.functions.function_container import FunctionContainer
 from hostd.agent.functions.function_spec import held_by
+from hostd.agent.functions.image_bytecode import ImageBytecode
 from hostd.agent.functions.shared_memory import SharedMemory
 from hostd.agent.functions.staging import stage
 from hostd.agent.functions.survivors import Survivor, remove_others
@@ -109,6 +110,7 @@ class Launcher:
             credentials=credentials,
             web=self.web,
             memory=self.memory,
+            bytecode=ImageBytecode(allocations, images, lib=run_dir / "lib"),
             pythons={},
         )
         self.templates = Templates(self._shop)
@@ -134,6 +136,7 @@ class Launcher:
             try:
                 self.memory.start()
                 await asyncio.to_thread(self._prepare, list(self.survivors.values()))
+                self._tasks.create_task(self._shop.bytecode.run())
                 self._shop.staged.set()
                 self._tasks.create_task(self._keep_ranks())
                 while True:

@@ -2,8 +2,8 @@
 
 It holds what the runner and the SDK need and nothing of the daemon. Each start of the daemon makes
 it anew, beside those that containers of earlier daemons still read; a link names the newest.
-Bytecode is made by interpreters of the host only: what a container says is bytecode must not run in
-another one.
+Its bytecode is made by interpreters of the host only, because all images share it. An image with
+another Python gets bytecode of its own (``image_bytecode.py``).
 """
 
 from __future__ import annotations

@@ -18,6 +18,7 @@ from hostd.agent.functions.function_spec import (
     is_modal,
     memory_limit_bytes,
 )
+from hostd.agent.functions.image_bytecode import ImageBytecode
 from hostd.agent.functions.interpreter import find_python
 from hostd.agent.functions.runner_link import Load
 from hostd.agent.functions.shared_memory import SharedMemory
@@ -94,6 +95,7 @@ class Workshop:
     web: WebHub
     """Where containers take up web requests."""
     memory: SharedMemory
+    bytecode: ImageBytecode
     pythons: dict[ImageId, str]
     """Interpreter of each image, as far as it is known."""
 
@@ -127,15 +129,18 @@ class Workshop:
         allow_source(root, config.user)
         if is_modal(function):
             stage_for_modal(self.lib)
+        if entrypoint_of(function, config):
+            # By name after an entrypoint, which may change PATH to choose another.
+            python = "python3"
+        else:
+            python = self.python(image, root, config.env)
+            self.bytecode.give(image, python, root=root, io=io)
         made = container_spec(
             container_id,
             function,
             config,
             root=root,
-            # By name after an entrypoint, which may change PATH to choose another.
-            python="python3"
-            if entrypoint_of(function, config)
-            else self.python(image, root, config.env),
+            python=python,
             shares=self.shares(container_id, io),
             attached=attached,
             memory_limit_bytes=memory_limit_bytes(function, settings.memory_default_mib),
