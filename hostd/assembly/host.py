@@ -87,7 +87,7 @@ class Host:
         self._content = content
         self.runtime = runtime
         self.machine_end = MachineEnd()
-        self.health = HostHealth(state.config, state.store, state.clock)
+        self.health = HostHealth(state.config, state.store, state.clock, content.cas.disks)
 
     async def start(
         self, mounts: Mapping[str, KeptMounts], live: Collection[str], held_gpus: Sequence[str]
@@ -147,6 +147,7 @@ class Host:
             ask_leader=state.lab.variables if state.lab is not None else None,
         )
         await self.attachments.adopt(mounts, live)
+        self.health.has_directory_users = self.attachments.has_directory_users
         self.gpus = await asyncio.to_thread(
             HostGPUs, Path("/"), ids_file=state.data / "gpu-ids.json", held=held_gpus
         )

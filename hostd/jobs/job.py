@@ -44,6 +44,13 @@ def volumes_of(program: JobProgram) -> tuple[VolumeUse, ...]:
     return tuple(VolumeUse(intern(each.volume_id), each.sub_path) for each in mounts)
 
 
+def host_paths_of(program: JobProgram) -> tuple[str, ...]:
+    """Return the paths of its host without which a job cannot begin."""
+    if program.slurm is not None and program.slurm.user is not None:
+        return (program.directory,)
+    return directories_of(program.mounts)
+
+
 class Job:
     """A job in the leader's memory. ``changed`` has the tasks that the store must still hear of."""
 
@@ -57,7 +64,7 @@ class Job:
         self.owner, self.submitted_at_us = intern(row.owner), row.submitted_at_us
         self.terms, self.dependency, self.status = row.terms, row.dependency, row.status
         self.volumes = volumes_of(row.program)
-        self.directories = directories_of(row.program.mounts)
+        self.directories = host_paths_of(row.program)
         self.overlay = overlay_of(row.layers, row.program)
         self.tasks: dict[int, TaskStatus] = {}
         self.changed: list[int] = []

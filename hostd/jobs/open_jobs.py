@@ -20,14 +20,14 @@ from hostd.ids import ContainerId, HostId, new_id
 from hostd.jobs.decisions import Decisions
 from hostd.jobs.dependencies import Dependencies
 from hostd.jobs.gang_ends import end_of_gang, ends_gang
-from hostd.jobs.job import Job, overlay_of, volumes_of
+from hostd.jobs.job import Job, host_paths_of, overlay_of, volumes_of
 from hostd.jobs.options import parse_dependency
 from hostd.jobs.waiting import WaitingJobs, request_for
 from hostd.model.jobs import JobEvent, StopCause
 from hostd.scheduler.loop import Allocator
 from hostd.scheduler.plan import Placement, Start
 from hostd.scheduler.ranks import form_gang
-from hostd.scheduler.request import AllocationRequest, directories_of
+from hostd.scheduler.request import AllocationRequest
 from hostd.store.job_actions import ALL_TASKS, ActionCode, JobAction, Revision
 from hostd.store.job_records import JobAttemptRow
 from hostd.store.jobs import AttemptEnd, NewAttempt
@@ -239,7 +239,7 @@ class OpenJobs:
             since_us = min(job.queued_at_us, revision.at_us)
             job.status = replace(job.status, queued_at_us=since_us)
         job.terms, job.volumes = revision.terms, volumes_of(revision.program)
-        job.directories = directories_of(revision.program.mounts)
+        job.directories = host_paths_of(revision.program)
         job.overlay = overlay_of(revision.layers, revision.program)
         self._defer(job)
         self.decisions.revisions.append(revision)

@@ -76,7 +76,7 @@ def request_for(job: Job, copies: int = 1) -> AllocationRequest:
 
 
 def _directories(job: Job) -> tuple[str, ...]:
-    return ALL_DIRECTORIES if job.terms.is_as_user else job.directories
+    return (*ALL_DIRECTORIES, *job.directories) if job.terms.is_as_user else job.directories
 
 
 def _volume_ids(job: Job) -> tuple[str, ...]:

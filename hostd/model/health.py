@@ -29,6 +29,8 @@ class Condition(msgspec.Struct, frozen=True, kw_only=True):
     since_us: int
     error: str = ""
     """The system's message if the probe fails. It is empty if the probe gets no answer."""
+    is_inner_mount: bool = False
+    """The mount lies below a host directory, and the settings do not list it themselves."""
 
     @property
     def affects_host(self) -> bool:

@@ -463,6 +463,10 @@ class Attachments:
             await self.reload(container_id, volume.mount.volume_id)
         return len(volumes)
 
+    def has_directory_users(self) -> bool:
+        """Return whether any container has a host directory, or is mounting one. Thread-safe."""
+        return any(each.directories for each in tuple(self._held.values()))
+
     def volume(self, container_id: str, volume_id: str) -> AttachedVolume | AttachedLiveVolume:
         """One of a container's volumes; InvalidError."""
         held = self._held.get(container_id, _Held())

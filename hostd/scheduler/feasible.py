@@ -68,7 +68,9 @@ def hung_directory(constraints: Constraints, host: Host) -> Condition | None:
     wanted = constraints.directories
     for each in host.conditions:
         is_inside = any(PurePosixPath(path).is_relative_to(each.path) for path in wanted)
-        if each.part == "host_directory" and (is_inside or wanted == ALL_DIRECTORIES):
+        # Anybody can mount something in their home, so that holds up only the work inside it.
+        is_mounted = ALL_DIRECTORIES[0] in wanted and not each.is_inner_mount
+        if each.part == "host_directory" and (is_inside or is_mounted):
             return each
     return None
 

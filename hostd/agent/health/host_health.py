@@ -5,17 +5,21 @@ from __future__ import annotations
 import asyncio
 import math
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from typing import Final
 
+from hostd.agent.health.idle_places import DiskActivity, is_automounted
 from hostd.agent.health.probe import RECOVERY_PROBES, STALL_S, Probe
 from hostd.clock import Clock
 from hostd.config import Config
 from hostd.errors import VersionMismatchError
 from hostd.fs import mounting
+from hostd.fs.disks.disk_set import DiskSet
 from hostd.fs.disks.roster import STORE
 from hostd.log import get_logger
 from hostd.model.health import Condition, Part
+from hostd.runtime.block_devices import BlockDevice
 from hostd.runtime.volumes.host_directories import allowed_directories
 from hostd.runtime.volumes.real_paths import real_path
 from hostd.store import Store
@@ -34,7 +38,9 @@ FAILED_STATE_S: Final = 60.0
 class HostHealth:
     """Knows the conditions of this host."""
 
-    def __init__(self, config: Config, store: Store, clock: Clock) -> None:
+    def __init__(self, config: Config, store: Store, clock: Clock, disks: DiskSet) -> None:
+        self.has_directory_users: Callable[[], bool] = lambda: True
+        """Returns whether any work has a host directory, or is about to mount one."""
         self._config = config
         self._store = store
         self._clock = clock
@@ -46,9 +52,18 @@ class HostHealth:
             self._disks.append(Probe("state", self._state_directory, clock))
         self._state_probe = self._disks[-1]
         for path in config.fs.directory_list():
-            self._disks.append(Probe("added_disk", path, clock, inside=STORE))
+            self._disks.append(self._probe_of_added_disk(path, disks))
+        self._real_paths: dict[Path, Path] = {}
+        self._automounted = set[Path]()
         self._mounts: dict[Path, Probe] = {}
         self._failed_state: Condition | None = None
+
+    def _probe_of_added_disk(self, path: Path, disks: DiskSet) -> Probe:
+        directory = disks.added_at(path)
+        if directory is None:
+            return Probe("added_disk", path, self._clock, inside=STORE)
+        activity = DiskActivity(directory, BlockDevice(directory.device), self._clock)
+        return Probe("added_disk", path, self._clock, inside=STORE, may_rest=activity.may_rest)
 
     def conditions(self) -> tuple[Condition, ...]:
         """Return what is wrong at present, without touching any disk."""
@@ -108,26 +123,43 @@ class HostHealth:
     async def _follow_mounts(self) -> None:
         entries = allowed_directories(self._config.runtime.host_directories)
         listed = {Path(each.path) for each in entries}
-        self._probe_mounts(listed)
+        self._probe_mounts(listed, set())
         while listed:
-            self._probe_mounts(listed | await asyncio.to_thread(self._inner_mounts, listed))
+            self._probe_mounts(listed, await asyncio.to_thread(self._inner_mounts, listed))
             await asyncio.sleep(LIST_MOUNTS_S)
 
-    def _probe_mounts(self, paths: set[Path]) -> None:
-        for path in self._mounts.keys() - paths:
+    def _probe_mounts(self, listed: set[Path], inner: set[Path]) -> None:
+        for path in self._mounts.keys() - listed - inner:
             self._mounts.pop(path).stop()
-        for path in sorted(paths - self._mounts.keys()):
-            self._mounts[path] = Probe("host_directory", path, self._clock)
+        for path in sorted((listed | inner) - self._mounts.keys()):
+            self._mounts[path] = Probe(
+                "host_directory",
+                path,
+                self._clock,
+                is_inner_mount=path not in listed,
+                may_rest=partial(self._may_expire, path),
+            )
             self._mounts[path].start()
 
+    def _may_expire(self, path: Path) -> bool:
+        return path in self._automounted and not self.has_directory_users()
+
     def _inner_mounts(self, listed: set[Path]) -> set[Path]:
-        """Return the mounts below the directories, by the paths with which work names them."""
+        """Return the mounts below the directories, by the paths with which work names them.
+
+        It also notes which of them, and of the directories, an automounter has brought.
+        """
         own = self._config.run_dir, self._config.data_dir
-        points = [each.path for each in mounting.mount_entries() if each.fstype != "autofs"]
-        found = set[Path]()
+        mounts = mounting.mount_entries()
+        points = [each.path for each in mounts if each.fstype != "autofs"]
+        found: dict[Path, Path] = {}
         for directory in listed:
-            real = real_path(directory)
+            if not self._may_expire(directory):  # Resolving its links would mount it again.
+                self._real_paths[directory] = Path(real_path(directory))
+            real = self._real_paths[directory]
             for point in points:
                 if point.is_relative_to(real) and not any(map(point.is_relative_to, own)):
-                    found.add(directory / point.relative_to(real))
+                    found[directory / point.relative_to(real)] = point
+        places = (self._real_paths | found).items()
+        self._automounted = {path for path, real in places if is_automounted(real, mounts)}
         return set(sorted(found)[:INNER_MOUNTS_MAX])

@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import os
 import threading
+from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
@@ -23,8 +24,22 @@ _FULL: Final = (errno.ENOSPC, errno.EDQUOT)
 class Probe:
     """Watches one place from ``start`` until ``stop``. No method waits for that place."""
 
-    def __init__(self, part: Part, path: Path, clock: Clock, *, inside: str = "") -> None:
-        """A probe of a disk writes to the subdirectory ``inside``."""
+    def __init__(
+        self,
+        part: Part,
+        path: Path,
+        clock: Clock,
+        *,
+        inside: str = "",
+        is_inner_mount: bool = False,
+        may_rest: Callable[[], bool] = lambda: False,
+    ) -> None:
+        """A probe of a disk writes to the subdirectory ``inside``.
+
+        A place without a condition is left alone while ``may_rest`` returns True.
+        """
+        self._is_inner_mount = is_inner_mount
+        self._may_rest = may_rest
         self._part = part
         self._path = path
         self._file = path / inside / FILE
@@ -59,11 +74,18 @@ class Probe:
         since_us = known.since_us if known else self._clock.wall_us() - round(self.waited_s() * 1e6)
         self.good_probes = 0
         self._condition = Condition(
-            part=self._part, path=str(self._path), since_us=since_us, error=error
+            part=self._part,
+            path=str(self._path),
+            since_us=since_us,
+            error=error,
+            is_inner_mount=self._is_inner_mount,
         )
 
     def _run(self) -> None:
         while not self._stopped.is_set():
+            if self._condition is None and self._may_rest():
+                self._stopped.wait(EVERY_S)
+                continue
             self._began_us = self._clock.monotonic_us()
             error = self._ask_server() if self._part == "host_directory" else self._write()
             if error or self.waited_s() > STALL_S:

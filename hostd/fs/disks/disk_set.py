@@ -88,10 +88,14 @@ class DiskSet:
         """Return whether an added directory hangs, or its probe has stalled or failed."""
         return directory.calls.is_silent or self._condition_of(directory) is not None
 
+    def added_at(self, path: Path) -> StoreDirectory | None:
+        """Return the added directory that a path of the settings names, if it is in use."""
+        path = self._resolved.get(path, path)
+        return next((each for each in self.added if path in (each.root, each.root.parent)), None)
+
     def _condition_of(self, directory: StoreDirectory) -> Condition | None:
         for each in self.conditions():
-            path = self._resolved.get(Path(each.path), Path(each.path))
-            if each.part == "added_disk" and path in (directory.root, directory.root.parent):
+            if each.part == "added_disk" and self.added_at(Path(each.path)) is directory:
                 return each
         return None
 

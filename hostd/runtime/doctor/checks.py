@@ -33,6 +33,7 @@ from hostd.log import get_logger
 from hostd.model import DoctorCheck
 from hostd.runtime import syscalls
 from hostd.runtime.cgroup import CgroupTree
+from hostd.runtime.doctor.disk_checks import check_disk_weight, check_unused_disk
 from hostd.runtime.doctor.firewall_checks import check_firewall, check_host_firewalls
 from hostd.runtime.doctor.selftest import run_container, try_links
 from hostd.runtime.gpu.gpus import check_gpus
@@ -494,6 +495,8 @@ CHECKS: tuple[tuple[str, Callable[[Config], DoctorCheck]], ...] = (
     ("dns", check_dns),
     ("site_network", lambda config: check_site_network(config, os.environ)),
     ("disk", check_disk),
+    ("data_disk", check_unused_disk),
+    ("disk_weight", check_disk_weight),
     ("unsaved", check_unsaved),
     ("memory", check_memory),
     ("gpus", lambda _: check_gpus()),
