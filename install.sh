@@ -15,6 +15,7 @@ install.sh: installs hostd on this machine, as a service where systemd runs.
   sh install.sh --beside          install beside the version that runs, without restarting or replacing it
   sh install.sh --deps-only       system packages only
   sh install.sh --develop DIR     system packages, then an environment in DIR for work on hostd itself
+  sh install.sh --demo DIR        the same, without the tests' and linters' libraries
   sh install.sh --test-packages   system packages, and those that only the tests need
   sh install.sh --slow-test-packages   the same, and those of make test-slow and make test-vm
   sh install.sh --demo-cloud-packages  system packages, and those of make demo-cloud
@@ -31,7 +32,7 @@ Options:
   --base-url URL    where the archive that this script knows is served
   --join ADDRESS    let this machine join the cluster of a host there; needs --token
   --token TOKEN     from hostctl host token, which prints the whole command
-  --python PATH     interpreter to use, 3.11 or newer           (the first suitable one)
+  --python PATH     interpreter to use, 3.11 or newer           (the first suitable one, else the locked one)
   --no-start        install the service, do not start it
   --keep-data       with --uninstall: keep the data directory
   --yes, -y         do not ask
@@ -39,9 +40,10 @@ Options:
   --help, -h        this text
 
 A bundle needs no Python, compiler or package. For other sources, pip and the package manager are
-used as they are configured on the machine. Proxy variables of the environment (http_proxy,
-https_proxy, no_proxy) are kept for the service in /etc/hostd/hostd.env. Safe to run twice: the
-directories of an earlier installation are the defaults.
+used as they are configured on the machine, and no package is ever removed. A machine whose Python
+or SQLite is too old gets the bundle's from conda-forge; CONDA_CHANNEL_ALIAS names a mirror of it.
+Proxy variables of the environment (http_proxy, https_proxy, no_proxy) are kept for the service in
+/etc/hostd/hostd.env. Safe to run twice: the directories of an earlier installation are the defaults.
 
 Exit status: 0 done, 2 usage, 3 this machine is not suitable, 5 a step failed, 6 the service did
 not become ready.
@@ -50,6 +52,10 @@ TEXT
 
 UNIT=/etc/systemd/system/hostd.service
 DROP_IN=$UNIT.d/10-mounts.conf
+NEEDRESTART=/etc/needrestart/conf.d/hostd.conf
+SERVICE_POLICY=/usr/sbin/policy-rc.d
+PODMANS_INIT=/usr/libexec/podman/catatonit # Rocky and Alma have catatonit only there
+TEST_TOOLS=/opt/hostd-tests
 CONFIG_DIR=/etc/hostd
 RUN_DIR=/run/hostd
 LINK_DIR=/usr/local/bin
@@ -120,7 +126,7 @@ write_file() {
 parse() {
     while [ $# -gt 0 ]; do
         case $1 in
-        --prefix | --data-dir | --source | --base-url | --python | --develop | --sweep | --join | --token)
+        --prefix | --data-dir | --source | --base-url | --python | --develop | --demo | --sweep | --join | --token)
             [ $# -ge 2 ] || die 2 "$1 needs a value" "sh install.sh --help"
             case $1 in
             --prefix) prefix=$(absolute "$2") ;;
@@ -131,6 +137,7 @@ parse() {
             --join) join=$2 ;;
             --token) token=$2 ;;
             --develop) action=develop environment=$(absolute "$2") ;;
+            --demo) action=demo environment=$(absolute "$2") ;;
             --sweep) action=sweep run_dir=$(absolute "$2") ;;
             esac
             shift
@@ -205,10 +212,7 @@ absolute() {
 
 check_machine() {
     [ "$(uname -s)" = Linux ] || die 3 "this is $(uname -s), hostd runs on Linux" "a laptop needs only the client: hostctl token create on a host prints the line that installs it"
-    case $(uname -m) in
-    x86_64 | aarch64) ;;
-    *) warn "$(uname -m) is not tested; x86_64 and aarch64 are" ;;
-    esac
+    [ "$(uname -m)" = x86_64 ] || warn "hostd is untested on $(uname -m); it is tested only on x86_64"
     kernel=$(uname -r)
     major=${kernel%%.*}
     minor=${kernel#*.}
@@ -326,22 +330,27 @@ runc_package() {
 wanted_packages() {
     runc_package
     if [ "$packager" = dnf ]; then
-        echo crun catatonit fuse3 fuse3-devel pkgconf-pkg-config gcc redhat-rpm-config python3 python3-devel \
-            mmdebstrap git nftables libseccomp ca-certificates iproute
+        have catatonit || echo "$PODMANS_INIT"
+        echo crun fuse3 fuse3-devel pkgconf-pkg-config gcc redhat-rpm-config python3 python3-devel \
+            git nftables libseccomp ca-certificates iproute
     else
         echo crun catatonit fuse3 libfuse3-dev pkg-config gcc libc6-dev python3-dev python3-venv \
             mmdebstrap debian-archive-keyring git nftables libseccomp2 ca-certificates iproute2
     fi
 }
 
-# What only the tests use: other people's tools to compare with, and a systemd to install under.
-test_packages() {
-    [ "$packager" = apt ] || return 0
+# A system may lack these. The tests use them to compare with, and need a systemd to install under.
+optional_packages() {
+    if [ "$packager" = dnf ]; then
+        [ "$for_tests" = 0 ] || echo chromium openssh-clients rsync busybox procps-ng iptables-nft skopeo npm
+        return 0
+    fi
+    [ "$for_tests" != 0 ] || return 0
     echo systemd systemd-container dbus
     [ "$for_tests" != demo ] || return 0
-    echo chromium-headless-shell fonts-dejavu-core docker-registry skopeo umoci buildah podman runc runsc openssh-client rsync busybox-static pebble curl procps iptables etcd-server etcd-client
-    command -v npm >/dev/null || echo npm
-    [ "$for_tests" != slow ] || echo sudo tmux ufw firewalld qemu-system-x86 qemu-utils e2fsprogs prometheus wine wine64
+    echo chromium-headless-shell fonts-dejavu-core docker-registry skopeo umoci buildah podman runsc openssh-client rsync busybox-static pebble curl procps iptables etcd-server etcd-client
+    have npm || echo npm
+    [ "$for_tests" != slow ] || echo sudo tmux ufw firewalld qemu-system-x86 qemu-utils e2fsprogs prometheus wine wine64 slirp4netns
 }
 
 is_installed() {
@@ -352,10 +361,36 @@ is_installed() {
     fi
 }
 
+# Prints those of the packages on standard input that are not installed.
 missing_packages() {
-    for package in $(wanted_packages) $([ "$for_tests" = 0 ] || test_packages); do
+    tr ' ' '\n' | while read -r package; do
         is_installed "$package" || printf '%s ' "$package"
     done
+}
+
+# Whether the system offers these packages, without a snap and without removing any package.
+can_install() {
+    if [ "$packager" = dnf ]; then
+        # dnf prints this heading only for a transaction that it could carry out.
+        LC_ALL=C dnf --assumeno --setopt=obsoletes=False install "$@" </dev/null 2>&1 | grep -q '^Transaction Summary'
+    else
+        plan=$(LC_ALL=C apt-get --simulate --no-remove install --no-install-recommends "$@" </dev/null 2>&1) || return 1
+        if printf '%s\n' "$plan" | grep -qE '^Inst (snapd |[^(]*\([^ ]*[0-9]snap[0-9])'; then return 1; fi
+    fi
+}
+
+# Adds to the missing packages each optional one that can be installed together with them.
+# shellcheck disable=SC2086  # lists of names on purpose
+add_optional_packages() {
+    if [ -z "$optional" ] || [ "$dry_run" = 1 ] || can_install $missing $optional; then
+        missing=$missing$optional
+        return 0
+    fi
+    left_out=
+    for package in $optional; do
+        if can_install $missing "$package"; then missing="$missing$package "; else left_out="$left_out $package"; fi
+    done
+    warn "these packages are left out, because this system lacks them or they would replace others:$left_out"
 }
 
 install_packages() {
@@ -363,51 +398,86 @@ install_packages() {
         warn "neither apt-get nor dnf is here; install these yourself: runc or crun, catatonit, fuse3 with headers, pkg-config, gcc, python3 with headers and venv, mmdebstrap, git, nftables, libseccomp, iproute2"
         return 0
     fi
-    missing=$(missing_packages)
-    if [ -z "$missing" ]; then
+    missing=$(wanted_packages | missing_packages)
+    optional=$(optional_packages | missing_packages)
+    if [ -z "$missing$optional" ]; then
         say "system packages: all there"
         return 0
     fi
-    say "system packages to install: $missing"
+    say "system packages to install: $missing$optional"
     ask "Install them now? [Y/n]" y "install them" || die 3 "nothing was installed"
-    case " $missing" in *" firewalld "*)
-        # For tests in namespaces of their own: it must not take over this machine's firewall.
-        [ "$has_systemd" = 0 ] || run_as_root systemctl mask --quiet firewalld.service
-        ;;
-    esac
-    case " $missing" in *" prometheus "*)
-        # The tests need its promtool, and no server.
-        [ "$has_systemd" = 0 ] || run_as_root systemctl mask --quiet prometheus.service
-        ;;
-    esac
-    case " $missing" in *" etcd-server "*)
-        # The tests start members of their own.
-        [ "$has_systemd" = 0 ] || run_as_root systemctl mask --quiet etcd.service
-        ;;
-    esac
+    [ "$packager" != apt ] || apt_get update || warn "apt-get update failed; going on with the lists that are there"
+    add_optional_packages
+    [ -n "$missing" ] || return 0
+    hold_services
+    advice="see its message above; hostd never lets it remove a package, so a conflict is yours to settle"
     # shellcheck disable=SC2086  # a list of names on purpose
     case $packager in
-    apt)
-        run_as_root env DEBIAN_FRONTEND=noninteractive apt-get -q -o DPkg::Lock::Timeout=300 update ||
-            warn "apt-get update failed; going on with the lists that are there"
-        run_as_root env DEBIAN_FRONTEND=noninteractive apt-get -q -y -o DPkg::Lock::Timeout=300 \
-            install --no-install-recommends $missing || die 5 "apt-get could not install: $missing"
-        ;;
-    dnf) run_as_root dnf -q -y --setopt=install_weak_deps=False install $missing || die 5 "dnf could not install: $missing" ;;
+    apt) apt_get -y --no-remove install --no-install-recommends $missing || die 5 "apt-get could not install: $missing" "$advice" ;;
+    dnf) run_as_root dnf -q -y --setopt=install_weak_deps=False --setopt=obsoletes=False install $missing || die 5 "dnf could not install: $missing" "$advice" ;;
     esac
+    release_services
+}
+
+# needrestart would restart other people's services, and a site's apt may remove unused packages.
+apt_get() {
+    run_as_root env DEBIAN_FRONTEND=noninteractive NEEDRESTART_SUSPEND=1 HOSTD_HOLDS_SERVICES=1 \
+        apt-get -q -o DPkg::Lock::Timeout=300 -o APT::Get::AutomaticRemove=false "$@"
+}
+
+installed_packages() {
+    if [ "$packager" = dnf ]; then
+        rpm -qa --queryformat '%{NAME}\n'
+    else
+        dpkg-query -W -f '${db:Status-Status} ${binary:Package}\n' | awk '$1 != "not-installed" && $1 != "config-files" {print $2}'
+    fi | sort
+}
+
+# Debian starts the service of each package that it installs, unless a policy forbids that. This
+# policy applies only to this script's apt, so it does no harm if a power cut leaves it behind.
+hold_services() {
+    [ "$dry_run" = 0 ] || return 0
+    make_scratch
+    installed_packages >"$scratch/packages-before"
+    holds_services=1
+    if [ "$packager" != apt ] || [ -e "$SERVICE_POLICY" ] || [ -L "$SERVICE_POLICY" ]; then return 0; fi
+    cat >"$scratch/policy" <<'SCRIPT'
+#!/bin/sh
+[ -z "$HOSTD_HOLDS_SERVICES" ] || exit 101
+SCRIPT
+    run_as_root install -m 755 "$scratch/policy" "$SERVICE_POLICY"
+}
+
+# Disables the services of the new packages, which would otherwise start at the next boot.
+release_services() {
+    [ "$holds_services" = 1 ] || return 0
+    holds_services=0
+    if grep -qs HOSTD_HOLDS_SERVICES "$SERVICE_POLICY"; then run_as_root rm -f "$SERVICE_POLICY"; fi
+    have systemctl || return 0
+    for unit in $(units_of_new_packages); do
+        [ "$(systemctl is-enabled "$unit" 2>/dev/null)" = enabled ] || continue
+        say "disabling $unit, which came with a package and which hostd does not need"
+        run_as_root systemctl disable --quiet "$unit" || warn "$unit is still enabled; run: systemctl disable $unit"
+        # A site's own policy may have let it start.
+        [ "$has_systemd" = 0 ] || run_as_root systemctl stop "$unit" || warn "$unit still runs; run: systemctl stop $unit"
+    done
+}
+
+units_of_new_packages() {
+    # The units of systemd itself are what boots a machine.
+    installed_packages | comm -13 "$scratch/packages-before" - | grep -vx systemd | while read -r package; do
+        if [ "$packager" = dnf ]; then rpm -ql "$package"; else dpkg-query -L "$package"; fi
+    done | sed -nE 's,.*/systemd/system/([^/@]+\.(service|socket|timer|path))$,\1,p'
 }
 
 # The tests of peer.bucket start a real S3 server. Debian has none, so it comes from conda-forge.
 install_s3_server() {
     case $for_tests in 1 | slow) ;; *) return 0 ;; esac
-    if command -v weed >/dev/null || [ -x /opt/hostd-tests/bin/weed ]; then return 0; fi
-    if ! micromamba=$(command -v micromamba); then
-        warn "neither SeaweedFS nor micromamba is here, so the tests with a real S3 server are skipped"
-        return 0
-    fi
-    ask "Install SeaweedFS into /opt/hostd-tests? [Y/n]" y "install it" || return 0
-    run_as_root "$micromamba" create -q -y -p /opt/hostd-tests -c conda-forge 'seaweedfs>=4.18' ||
-        die 5 "micromamba could not install SeaweedFS"
+    if have weed || [ -x "$TEST_TOOLS/bin/weed" ]; then return 0; fi
+    ask "Install SeaweedFS into $TEST_TOOLS? [Y/n]" y "install it" || return 0
+    tree=$(cd "$(dirname "$self")" && pwd)
+    run_as_root "$(any_python)" -IBc "$PYTHON_STEP" "$tree" conda "$TEST_TOOLS" 'seaweedfs>=4.18' ||
+        warn "SeaweedFS could not be installed, so the tests with a real S3 server are left out"
 }
 
 # ask QUESTION DEFAULT WHAT: whether the answer is yes. Enter gives the default, y or n.
@@ -469,6 +539,7 @@ make_scratch() {
 }
 
 clean_up() {
+    release_services
     [ -z "$scratch" ] || rm -rf "$scratch"
     [ -z "$unfinished" ] || rm -rf "$unfinished"
 }
@@ -479,6 +550,7 @@ download() {
     url=$1
     shift
     advice="--base-url URL names another place"
+    case $url in https:*) set -- "$@" --proto-redir =https ;; esac
     case $url in "${SERVED_BY:-none}"/*)
         set -- "$@" -k --pinnedpubkey "$SERVED_PIN"
         advice="this machine must reach ${SERVED_BY#*//}: open that port in the host's firewall, or list the host in no_proxy"
@@ -604,14 +676,22 @@ is_suitable() {
 sys.exit(not os.path.exists(os.path.join(sysconfig.get_path("include"), "Python.h")))' >/dev/null 2>&1
 }
 
+# find_python [CONDITION]: sets python to a suitable interpreter for which a Python expression holds.
 find_python() {
-    if [ -n "$python" ]; then
-        is_suitable "$python" || die 3 "$python is not Python 3.11 or newer with SQLite 3.37 or newer, venv and headers"
-        return 0
-    fi
     for candidate in /usr/bin/python3 python3 python3.11 python3.12 python3.13 python3.14; do
-        if have "$candidate" && is_suitable "$candidate"; then
+        if have "$candidate" && is_suitable "$candidate" && "$candidate" -c "import sys; sys.exit(not (${1:-True}))"; then
             python=$(command -v "$candidate")
+            return 0
+        fi
+    done
+    return 1
+}
+
+# Prints an interpreter that can run the steps in hostd/installation.
+any_python() {
+    for candidate in /usr/bin/python3 python3 python3.9 python3.10 python3.11 python3.12 python3.13 python3.14; do
+        if "$candidate" -c 'import ssl, sys; sys.exit(sys.version_info < (3, 9))' >/dev/null 2>&1; then
+            command -v "$candidate"
             return 0
         fi
     done
@@ -620,27 +700,76 @@ find_python() {
 
 # Before packages are installed: whether there is a Python that will do, or they will bring one.
 check_python() {
-    if [ -x /usr/bin/python3 ] && is_new_enough /usr/bin/python3 && [ -z "$python" ]; then return 0; fi
-    if find_python; then return 0; fi
-    [ ! -x /usr/bin/python3 ] || no_python
-    offered=$(apt-cache policy python3 2>/dev/null | sed -n 's/^ *Candidate: 3\.\([0-9]*\).*/\1/p')
-    [ "${offered:-11}" -ge 11 ] || no_python
+    if [ -n "$python" ]; then
+        is_suitable "$python" || die 3 "$python is not Python 3.11 or newer with SQLite 3.37 or newer, venv and headers" \
+            "without --python, hostd fetches a Python of its own"
+    elif [ -x /usr/bin/python3 ] && ! any_python >/dev/null; then
+        die 3 "this machine has no Python 3.9 or newer" "install one, or install hostd from a bundle, which needs none"
+    fi
+}
+
+# Runs hostd/installation/__main__.py of the directory in the first argument.
+PYTHON_STEP='import runpy, sys; sys.path.insert(0, sys.argv.pop(1)); runpy.run_module("hostd.installation", run_name="__main__")'
+
+# has_locks PYTHON: sets tree to a directory with the source's files. Releases up to 0.5.0 have no locks.
+has_locks() {
+    tree=$source
+    if [ -f "$source" ]; then
+        make_scratch
+        tree=$scratch/wheel
+        [ -d "$tree" ] || "$1" -I -m zipfile -e "$source" "$tree" 2>/dev/null || die 2 "$source is not a whole wheel" "download it again"
+    fi
+    [ -d "$tree/hostd/installation" ]
+}
+
+# fetch_runtime DIRECTORY: sets python to that of the bundle's locked runtime, which it keeps there.
+fetch_runtime() {
+    say "Python 3.11, SQLite, libfuse and runc: the locked ones from conda-forge, in $1"
+    if [ "$dry_run" = 1 ]; then
+        python=$1/python3
+        return 0
+    fi
+    fetcher=$(any_python) && has_locks "$fetcher" || return 1
+    locked_runtime=$("$fetcher" -IBc "$PYTHON_STEP" "$tree" runtime "$1" </dev/null) || return 1
+    python=$locked_runtime/bin/python3
 }
 
 no_python() {
-    die 3 "no Python 3.11 or newer with SQLite 3.37 or newer, venv and headers is here" \
-        "install from a bundle, which has its own (make bundle writes one); or name a Python with --python PATH"
+    die 3 "no Python 3.11 or newer with SQLite 3.37 or newer, venv and headers is here, and none could be fetched from conda-forge" \
+        "set CONDA_CHANNEL_ALIAS to your site's mirror, name a Python with --python PATH, or install a bundle that make bundle has written on another machine"
 }
 
-prepare_python() {
-    check_python
-    install_packages
-    find_python || { [ "$dry_run" = 1 ] && python=python3; } || no_python
+is_environment() {
+    [ ! -d "$1/$KEPT" ] && [ -x "$1/bin/python" ] && "$1/bin/python" -c 'import pip' >/dev/null 2>&1 && is_new_enough "$1/bin/python"
 }
 
 make_environment() {
-    if [ ! -d "$1/$KEPT" ] && [ -x "$1/bin/python" ] && "$1/bin/python" -c 'import pip' >/dev/null 2>&1; then return 0; fi
-    run "$python" -m venv --clear "$1" || die 5 "$python could not make an environment in $1"
+    # A host that is installed again takes the runtime of the new lock, with its security fixes.
+    if [ -n "$locked_runtime" ] && ! grep -qsF "$locked_runtime/" "$1/pyvenv.cfg" || ! is_environment "$1"; then
+        run "$python" -m venv --clear "$1" || die 5 "$python could not make an environment in $1"
+    fi
+    # From 1.3 on, the system's runc can do all that hostd needs, and it gets security updates.
+    if [ -n "$locked_runtime" ] && ! runc --version 2>/dev/null | grep -qE '^runc version (1\.([3-9]|[1-9][0-9])|[2-9])'; then
+        link_program "$locked_runtime/bin/runc" "$1"
+    elif [ -L "$1/libexec/hostd/runc" ] && [ -n "$locked_runtime" ]; then
+        run rm "$1/libexec/hostd/runc"
+    fi
+    if ! have catatonit && [ -x "$PODMANS_INIT" ]; then link_program "$PODMANS_INIT" "$1"; fi
+}
+
+# link_program PROGRAM ENVIRONMENT: the daemon looks there before it searches its PATH.
+link_program() {
+    run mkdir -p "$2/libexec/hostd"
+    run ln -sf "$1" "$2/libexec/hostd/"
+}
+
+install_locked_libraries() {
+    if [ "$dry_run" = 1 ]; then
+        say "would install the locked libraries"
+    elif has_locks "$environment/bin/python"; then
+        "$environment/bin/python" -IBc "$PYTHON_STEP" "$tree" libraries </dev/null ||
+            die 5 "pip could not install the locked libraries into $environment" "see its message above; pip's own settings (pip config list) apply"
+    fi
 }
 
 pip_install() {
@@ -657,12 +786,30 @@ project_version() {
     esac
 }
 
-develop() {
+# A checkout's hostctl and tests send pickled functions to the base image, and the bundle gets this
+# interpreter's bytecode. Both need Python 3.11, so a newer one is only the last choice.
+choose_python_of_checkout() {
+    if is_environment "$environment"; then
+        python=$environment/bin/python
+    elif ! find_python 'sys.version_info[:2] == (3, 11)' && ! fetch_runtime "$environment-runtime"; then
+        find_python || no_python
+        warn "Python 3.11 could not be fetched from conda-forge, so $python is used; make bundle and some tests need 3.11"
+    fi
+}
+
+install_checkout() {
     find_source
-    [ "$kind" = project ] || die 2 "--develop needs a project directory" "run it in a checkout"
-    prepare_python
+    [ "$kind" = project ] || die 2 "--$action needs a project directory" "run it in a checkout"
+    check_python
+    install_packages
+    [ -n "$python" ] || choose_python_of_checkout
     say "environment: $environment ($python)"
     make_environment "$environment"
+    install_locked_libraries
+    pip_install "$environment" -e "${source}[host]"
+}
+
+install_development_tools() {
     requirements=$environment/dev-requirements.txt
     if [ "$dry_run" = 1 ]; then
         say "would write: $requirements"
@@ -672,7 +819,7 @@ develop() {
 with open(sys.argv[1], "rb") as file:
     print(*tomllib.load(file)["dependency-groups"]["dev"], sep="\n")' "$source/pyproject.toml" >"$requirements"
     fi
-    pip_install "$environment" -e "${source}[host]" -r "$requirements"
+    pip_install "$environment" -r "$requirements"
 }
 
 install_with_pip() {
@@ -684,13 +831,13 @@ install_with_pip() {
         say "hostd $version: $environment ($python)"
         make_environment "$environment"
     fi
+    install_locked_libraries
     if [ -f "$source" ]; then
-        pip_install "$environment" "hostd[host] @ file://$source"
-        pip_install "$environment" --force-reinstall --no-deps "$source"
+        pip_install "$environment" --no-compile "hostd[host] @ file://$source"
     else
-        pip_install "$environment" "${source}[host]"
-        pip_install "$environment" --force-reinstall --no-deps "$source"
+        pip_install "$environment" --no-compile "${source}[host]"
     fi
+    pip_install "$environment" --no-compile --force-reinstall --no-deps "$source"
     run "$environment/bin/python" -m compileall -q "$environment/lib" || true
 }
 
@@ -710,7 +857,9 @@ install_program() {
         if [ -z "$python" ] && [ -f "$prefix/current/$KEPT/bundle.tar" ]; then
             runtime=$prefix/current/$KEPT/bundle.tar
         else
-            prepare_python
+            check_python
+            install_packages
+            [ -n "$python" ] || find_python || fetch_runtime "$prefix/runtimes" || no_python
         fi
     fi
     case $version in [!0-9]* | *[!0-9A-Za-z.+!_]* | '') die 2 "$source names no version of hostd" ;; esac
@@ -818,6 +967,7 @@ StartLimitIntervalSec=0
 [Service]
 # Unlike Nice=, these are not inherited by containers, which have a control group of their own.
 CPUWeight=1000
+# The kernel heeds this one only on a disk with the BFQ scheduler or iocost; hostctl doctor tells.
 IOWeight=1000
 # Versions up to 0.2.0 lack the module, and a host may go back to one of them.
 ExecStartPre=$(unit_word "$prefix/current/bin/python3") -I -c "import importlib.util, runpy; name = 'hostd.boot_mounts'; importlib.util.find_spec(name) and runpy.run_module(name, run_name='__main__')"
@@ -826,12 +976,23 @@ UNIT
 
 unit_word() { printf '"%s"' "$1" | sed 's/%/%%/g'; }
 
+# needrestart would restart hostd after each update of a library, on all hosts in the same hour.
+exempt_from_needrestart() {
+    [ -d "${NEEDRESTART%/*}" ] || return 0
+    write_file "$NEEDRESTART" 644 <<'PERL'
+# Written by hostd's install.sh. Restart hostd yourself, on one host at a time.
+$nrconf{override_rc}{qr(^hostd\.service$)} = 0;
+1;
+PERL
+}
+
 # hostctl upgrade runs this script with --beside. It gives the service what a new installation has.
 update_service() {
     grep -qsF "ExecStart=$prefix/current/bin/hostd " "$UNIT" || return 0
     link_for_sudo
     [ "$has_systemd" = 1 ] || return 0
     drop_in_text | write_file "$DROP_IN" 644
+    exempt_from_needrestart
     run systemctl daemon-reload || warn "systemd has not read $DROP_IN; it does at the next boot"
     # The daemon is not started anew by systemd, and the next boot must know its data disk.
     [ ! -e "$data_dir/lock" ] || run "$environment/bin/python3" -I -m hostd.boot_mounts --record "$data_dir" ||
@@ -853,6 +1014,7 @@ install_service() {
     fi
     unit_text | write_file "$UNIT" 644
     drop_in_text | write_file "$DROP_IN" 644
+    exempt_from_needrestart
     run systemctl daemon-reload
     [ "$start" = 1 ] || return 0
     run systemctl enable --quiet hostd.service
@@ -917,8 +1079,8 @@ uninstall() {
         "$prefix"/*) run rm -f "$link" ;;
         esac
     done
-    run rm -rf --one-file-system "$UNIT" "$DROP_IN" "$CONFIG_DIR/hostd.env" "$CONFIG_DIR/data-mount.json" \
-        "$prefix/versions" "$prefix/served" "$prefix/current" "$prefix/install.sh" "$prefix/uninstall.sh"
+    run rm -rf --one-file-system "$UNIT" "$DROP_IN" "$NEEDRESTART" "$CONFIG_DIR/hostd.env" "$CONFIG_DIR/data-mount.json" \
+        "$prefix/versions" "$prefix/runtimes" "$prefix/served" "$prefix/current" "$prefix/install.sh" "$prefix/uninstall.sh"
     for directory in "$prefix" "$CONFIG_DIR" "$UNIT.d"; do
         [ ! -d "$directory" ] || run rmdir "$directory" 2>/dev/null || say "kept: $directory (it has files of yours)"
     done
@@ -1033,7 +1195,7 @@ unmount_all() {
 main() {
     self=$0
     prefix='' data_dir='' kind='' version='' sha256='' scratch='' unfinished='' source='' python='' environment='' run_dir='' join='' token=''
-    action=install for_tests=0 start=1 keep_data=0 dry_run=0 yes=0 quiet=0
+    action=install for_tests=0 start=1 keep_data=0 dry_run=0 yes=0 quiet=0 holds_services=0 locked_runtime=''
     PATH=$PATH:/usr/sbin:/sbin:/usr/local/bin
     umask 022
     trap clean_up EXIT
@@ -1047,9 +1209,10 @@ main() {
         install_packages
         install_s3_server
         ;;
-    develop)
+    demo | develop)
         check_machine
-        develop
+        install_checkout
+        [ "$action" = demo ] || install_development_tools
         ;;
     sweep)
         check_directory "$run_dir"

@@ -1,16 +1,12 @@
 """``make lock``: pins what a bundle contains, with hashes, so that a bundle can be built again.
 
-    requirements.lock     the Python libraries of a host, in pip's format
-    conda-PLATFORM.lock   Python, libfuse, runc and their C libraries: name, version, build, SHA-256
-
-Neither file names a server. Packages come from where pip and micromamba are set up to find them.
+``hostd/installation/locks.py`` describes the files.
 """
 
 from __future__ import annotations
 
 import json
 import os
-import re
 import subprocess
 import sys
 import tempfile
@@ -18,38 +14,30 @@ from collections.abc import Iterable, Mapping
 from pathlib import Path
 
 from hostd.errors import ConfigError
+from hostd.installation.conda import micromamba
+from hostd.installation.locks import (
+    CONDA_PLATFORMS,
+    PYTHON,
+    REQUIREMENTS,
+    RUNTIME_PACKAGES,
+    conda_lock,
+    conda_pins,
+)
 from hostd.runner.project.tool_versions import TESTED
 
 HERE = Path(__file__).parent
-REQUIREMENTS = HERE / "requirements.lock"
-PYTHON = "3.11"
-"""That of the base image: the daemon's bytecode and hostctl's pickles then fit its containers."""
 GLIBC = "2.28"
 """The oldest that a host may have: Debian 10, Ubuntu 20.04, Rocky 8."""
-CONDA_PLATFORMS = {"x86_64": "linux-64", "aarch64": "linux-aarch64"}
 CONDA_OPTIONS = ("--quiet", "--yes", "--override-channels", "--channel", "conda-forge")
-_CONDA_PACKAGES = (f"python={PYTHON}", "pip", "libfuse3", "runc")
 _HEADER = "# Written by make lock (scripts/bundle/lock.py).\n"
 _TIMEOUT_S = 900
-
-
-def python_pins() -> dict[str, str]:
-    """Return the lines of ``requirements.lock`` for each library, by its name."""
-    entries = re.findall(r"(?m)^(([\w.-]+)==.*(?:\n +--hash.*)+)", REQUIREMENTS.read_text())
-    return {name: entry for entry, name in entries}
-
-
-def conda_lock(platform: str) -> Path:
-    """Return the lock file of a conda platform, such as ``linux-64``."""
-    return HERE / f"conda-{platform}.lock"
 
 
 def conda_specs(platform: str) -> dict[str, str]:
     """Return the exact spec of each locked package, by its name; ConfigError without a lock."""
     if not conda_lock(platform).exists():
         raise ConfigError(f"there is no lock file for {platform}", hint="make lock writes one")
-    rows = (line.split() for line in conda_lock(platform).read_text().splitlines()[1:])
-    return {name: f"{name}=={version}={build}" for name, version, build, _ in rows}
+    return {pin.name: f"{pin.name}=={pin.version}={pin.build}" for pin in conda_pins(platform)}
 
 
 def check_conda(prefix: Path, platform: str) -> None:
@@ -87,8 +75,8 @@ def main() -> None:
     REQUIREMENTS.write_text(_HEADER + pins)
     with tempfile.TemporaryDirectory() as scratch:
         plan = _output(
-            *("env", f"CONDA_OVERRIDE_GLIBC={GLIBC}", "micromamba", "create", "--dry-run"),
-            *("--json", *CONDA_OPTIONS, "--prefix", f"{scratch}/none", *_CONDA_PACKAGES),
+            *("env", f"CONDA_OVERRIDE_GLIBC={GLIBC}", micromamba(), "create", "--dry-run"),
+            *("--json", *CONDA_OPTIONS, "--prefix", f"{scratch}/none", *RUNTIME_PACKAGES),
         )
     packages = json.loads(plan)["actions"]["LINK"]
     conda_lock(CONDA_PLATFORMS[os.uname().machine]).write_text(_conda_text(packages))

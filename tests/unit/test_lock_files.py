@@ -8,12 +8,13 @@ from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
 from hostd.errors import ConfigError
+from hostd.installation import locks
 from scripts.bundle import lock
 
 
 def test_every_library_of_a_host_is_pinned_with_a_hash_to_a_version_that_fits():
     project = tomllib.loads((lock.HERE.parents[1] / "pyproject.toml").read_text())["project"]
-    pins = lock.python_pins()
+    pins = locks.python_pins()
     for wanted in map(
         Requirement, project["dependencies"] + project["optional-dependencies"]["host"]
     ):
