@@ -57,7 +57,8 @@ main() {
     trap 'exit 130' INT
     set --
     [ -z "$SERVED_PIN" ] || set -- -k --pinnedpubkey "$SERVED_PIN"
-    curl -fsS --connect-timeout 30 --max-time 600 "$@" -o "$scratch/$WHEEL" "$SERVED_BY/hostd.whl" ||
+    case $SERVED_BY in https:*) set -- "$@" --proto-redir =https ;; esac
+    curl -fsSL --connect-timeout 30 --max-time 600 "$@" -o "$scratch/$WHEEL" "$SERVED_BY/hostd.whl" ||
         die "the client could not be fetched from $SERVED_BY" "is the host reachable from here?"
     install_wheel "$scratch/$WHEEL" || die "the client could not be installed" "see the message above; pip's own settings apply"
     [ -z "$own" ] || link_hostctl

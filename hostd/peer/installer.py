@@ -154,9 +154,24 @@ def client_script(*, url: str, curl_pin: str, urls: Sequence[str], ca: str) -> s
     return filled_in((PACKAGE / CLIENT_SCRIPT).read_text(), values)
 
 
+def curl_for(url: str) -> str:
+    """Return the command that prints a script. It follows redirects, but never from HTTPS to HTTP.
+
+    Without that option, curl prints the body of a redirect and succeeds.
+    """
+    return f"curl {_redirect_options(url)} {shlex.quote(url)}"
+
+
+def _redirect_options(url: str) -> str:
+    # zsh would take an unquoted word that begins with = for the name of a program.
+    return '-fsSL --proto-redir "=https"' if url.startswith("https:") else "-fsSL"
+
+
 def client_command(url: str, curl_pin: str) -> str:
     """What to type on a laptop, before a token. Without a pin, curl checks as it always does."""
-    options = f"-fsSk --pinnedpubkey {shlex.quote(curl_pin)}" if curl_pin else "-fsS"
+    options = (
+        f"-fsSk --pinnedpubkey {shlex.quote(curl_pin)}" if curl_pin else _redirect_options(url)
+    )
     return f"curl {options} {shlex.quote(f'{url}/{CLIENT_SCRIPT}')} | sh -s --"
 
 
@@ -172,7 +187,7 @@ def windows_client_script(*, url: str, urls: Sequence[str], ca: str) -> str:
 
 def windows_client_command(url: str, curl_pin: str) -> str:
     """Return the counterpart of ``client_command`` for PowerShell and the Command Prompt."""
-    options = f'-fsSk --pinnedpubkey "{curl_pin}"' if curl_pin else "-fsS"
+    options = f'-fsSk --pinnedpubkey "{curl_pin}"' if curl_pin else _redirect_options(url)
     return f'curl.exe {options} "{url}/client.py" | python -'
 
 

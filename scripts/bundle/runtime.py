@@ -2,7 +2,7 @@
 
 Python, its C libraries and runc are conda-forge's, which are built for an old glibc. Python
 libraries are wheels for that glibc; pyfuse3 has none and is compiled with conda-forge's compiler.
-catatonit, crun and nft are this machine's, with a copy of their libraries and of the loader:
+catatonit, crun and nft are Debian 12's (``debian_programs.py``):
 conda-forge has only crun, built without the mount API that containers in user namespaces need.
 The versions of all but these three are those of the lock files (``lock.py``).
 What names its own location names ``PLACEHOLDER``, until ``relocate.py`` runs.
@@ -11,7 +11,6 @@ What names its own location names ``PLACEHOLDER``, until ``relocate.py`` runs.
 from __future__ import annotations
 
 import json
-import os
 import platform
 import re
 import shutil
@@ -22,14 +21,15 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 
 from hostd.errors import ConfigError
+from hostd.installation.conda import micromamba
+from hostd.installation.locks import CONDA_PLATFORMS, PYTHON, python_pins
 from hostd.peer.upgrade import PROGRAMS
-from scripts.bundle import lock
-from scripts.bundle.lock import CONDA_OPTIONS, CONDA_PLATFORMS, GLIBC, PYTHON
+from scripts.bundle import debian_programs, lock
+from scripts.bundle.lock import CONDA_OPTIONS, GLIBC
 from scripts.bundle.relocate import LIST, PLACEHOLDER
 
 HERE = Path(__file__).parent
 SITE_PACKAGES = f"lib/python{PYTHON}/site-packages"
-OWN_LIBRARIES = "lib/debian"
 PARTS = "share/hostd/parts.txt"
 """Lists the source, name and version of everything in the runtime."""
 _UNNEEDED = (
@@ -48,17 +48,16 @@ def make(archive: Path) -> None:
     """Write the runtime as a gzipped tar file.
 
     Raises:
-        ConfigError: a program is missing on this machine, or the result would not run on others.
+        ConfigError: this machine does not fit, or the result would not run on others.
         subprocess.CalledProcessError: a step failed.
     """
-    for program in ("micromamba", "catatonit", "crun", "nft", "dpkg-query"):
-        _find(program)
     if platform.machine() not in CONDA_PLATFORMS or sys.version_info[:2] != (3, 11):
         raise ConfigError(
             f"this is Python {platform.python_version()} on {platform.machine()}",
-            hint=f"bundles are made with Python {PYTHON} on {' or '.join(CONDA_PLATFORMS)}",
+            hint=f"bundles are made with Python {PYTHON} on {' or '.join(CONDA_PLATFORMS)};"
+            " after make clean, make bundle fetches that Python",
         )
-    with tempfile.TemporaryDirectory(prefix="hostd-runtime-") as name:
+    with tempfile.TemporaryDirectory(prefix="hostd-runtime-", dir=archive.parent.resolve()) as name:
         tree, tools, wheels = (Path(name, each) for each in ("tree", "tools", "wheels"))
         conda = CONDA_PLATFORMS[platform.machine()]
         compiler = (f"gcc_{conda}", f"sysroot_{conda}=2.17", "pkg-config", "patchelf")
@@ -74,7 +73,8 @@ def make(archive: Path) -> None:
         _trim(tree)
         _ignore_user_packages(tree)
         _check_glibc(tree)
-        from_debian = _copy_own_programs(tree, patchelf=tools / "bin/patchelf")
+        debian = debian_programs.debian_root(Path(name, "debian"))
+        from_debian = debian_programs.copy_programs(debian, tree, patchelf=tools / "bin/patchelf")
         _list_parts(tree, specs.values(), from_debian)
         _run(tree / "bin/python3", "-I", "-m", "compileall", "-qq", "-f", "-s", tree, tree / "lib")
         named = [path for path, data in _files(tree) if PLACEHOLDER.encode() in data]
@@ -92,22 +92,12 @@ def _run(*command: str | Path, env: dict[str, str] | None = None) -> None:
     subprocess.run(command, check=True, env=env, stdin=subprocess.DEVNULL, timeout=_STEP_TIMEOUT_S)
 
 
-def _find(program: str) -> Path:
-    found = shutil.which(program, path=f"{os.environ.get('PATH', '')}:/usr/sbin:/sbin")
-    if found is None:
-        raise ConfigError(
-            f"{program} is not installed",
-            hint="a bundle is made with micromamba, and with the packages of make setup",
-        )
-    return Path(found)
-
-
 def _create_environment(prefix: Path, *arguments: str) -> None:
-    _run("micromamba", "create", *CONDA_OPTIONS, "--no-pyc", "--prefix", prefix, *arguments)
+    _run(micromamba(), "create", *CONDA_OPTIONS, "--no-pyc", "--prefix", prefix, *arguments)
 
 
 def _install_libraries(tree: Path, tools: Path, wheels: Path) -> None:
-    pins, pyfuse3, others = lock.python_pins(), tools / "pyfuse3.txt", tools / "others.txt"
+    pins, pyfuse3, others = python_pins(), tools / "pyfuse3.txt", tools / "others.txt"
     pyfuse3.write_text(pins.pop("pyfuse3"))
     others.write_text("\n".join(pins.values()))
     pip = (tools / "bin/python3", "-m", "pip", "--quiet", "--disable-pip-version-check")
@@ -122,7 +112,7 @@ def _install_libraries(tree: Path, tools: Path, wheels: Path) -> None:
         "-r",
         pyfuse3,
     )
-    _run("micromamba", "run", "--prefix", tools, *pip, *build)
+    _run(micromamba(), "run", "--prefix", tools, *pip, *build)
     machine = platform.machine()
     minors = range(17, int(GLIBC.partition(".")[2]) + 1)
     tags = ["linux", "manylinux2014", *(f"manylinux_2_{minor}" for minor in reversed(minors))]
@@ -205,41 +195,8 @@ def _check_glibc(tree: Path) -> None:
                 )
 
 
-def _copy_own_programs(tree: Path, *, patchelf: Path) -> set[str]:
-    """Take programs of this machine so that they need no library of the host, not even glibc.
-
-    Returns the names of the Debian packages that they come from.
-    """
-    libraries, programs = tree / OWN_LIBRARIES, tree / PROGRAMS
-    libraries.mkdir()
-    sources = [_find("catatonit")]  # It is static.
-    shutil.copy(sources[0], programs)
-    for source, target in ((_find("crun"), programs), (_find("nft"), libraries)):
-        needed = [Path(each) for each in re.findall(r"(/\S+) \(0x", _output("ldd", source))]
-        for library in needed:
-            shutil.copy(library, libraries)
-        loader = next(each.name for each in needed if each.name.startswith("ld-"))
-        place = f"{PLACEHOLDER}/{OWN_LIBRARIES}"
-        changes = ("--set-interpreter", f"{place}/{loader}", "--force-rpath", "--set-rpath", place)
-        _run(patchelf, *changes, shutil.copy(source, target))
-        sources += [source, *needed]
-    shutil.copy(HERE / "nft.sh", programs / "nft")
-    (programs / "nft").chmod(0o755)
-    owners = _output("dpkg-query", "--search", *(f"*/{each.name}" for each in sources))
-    packages = set(re.findall(r"^[\w.+-]+(?=[:,])", owners, re.MULTILINE))
-    for package in packages:
-        if (text := Path("/usr/share/doc", package, "copyright")).exists():
-            shutil.copy(text, tree / f"share/licenses/debian-{package}.txt")
-    return packages
-
-
-def _list_parts(tree: Path, conda_specs: Iterable[str], debian_packages: set[str]) -> None:
+def _list_parts(tree: Path, conda_specs: Iterable[str], from_debian: list[str]) -> None:
     lines = [f"conda-forge {spec.replace('==', ' ').replace('=', ' ')}" for spec in conda_specs]
-    lines += [f"pypi {pin.split()[0].replace('==', ' ')}" for pin in lock.python_pins().values()]
-    form = "--showformat=debian ${Package} ${Version}\n"
-    lines += _output("dpkg-query", "--show", form, *debian_packages).splitlines()
+    lines += [f"pypi {pin.split()[0].replace('==', ' ')}" for pin in python_pins().values()]
+    lines += from_debian
     (tree / PARTS).write_text("".join(f"{line}\n" for line in sorted(lines)))
-
-
-def _output(*command: str | Path) -> str:
-    return subprocess.run(command, check=True, capture_output=True, text=True, timeout=60).stdout

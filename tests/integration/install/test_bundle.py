@@ -1,16 +1,19 @@
 """The bundle on Debian 11 without Python, a compiler, nft or a network: from curl to a job."""
 
 import json
+import os
 import re
 import shlex
 import subprocess
+import zipfile
 
 import pexpect
 import pytest
 
 from hostd.cli.ssh import OPTIONS
+from hostd.installation import locks
 from hostd.runtime.oci.bundle import DEFAULT_PATH
-from scripts.bundle import lock
+from scripts.bundle import release_files
 from scripts.bundle.runtime import PARTS, SITE_PACKAGES
 from tests.bundle import URL, served
 from tests.daemon_process import ROOT
@@ -31,6 +34,7 @@ def host(bundle):
         found = machine.run("for p in python3 cc nft ip runc; do command -v $p || true; done")
         assert found.stdout == ""
         machine.run(f"echo '{SUDOERS_OF_ROCKY}' >/etc/sudoers")
+        machine.run("mkdir -p /etc/needrestart/conf.d")
         with served(bundle.parent, machine):
             done = machine.run(INSTALL)
         assert "warning" not in done.stderr
@@ -39,7 +43,7 @@ def host(bundle):
 
 def test_first_command_of_the_manuals_works_without_a_checkout_under_rockys_sudo(host):
     texts = ((ROOT / name).read_text() for name in ("README.md", "docs/guides/install.md"))
-    (first,) = {re.search(r"install\.sh \| sudo sh.*\n(.*)", text)[1] for text in texts}
+    (first,) = {re.search(r"sudo sh install\.sh.*\n(.*)", text)[1] for text in texts}
     done = host.run(f'sudo() {{ env PATH={SECURE_PATH} "$@"; }}; cd /root\n{first}')
     assert done.stdout == "hello from a container\n"
 
@@ -49,11 +53,28 @@ def test_it_lists_its_parts_which_are_the_locked_ones_and_has_the_manual(host):
     parts = [line.split() for line in host.run(f"cat {runtime}/{PARTS}").stdout.splitlines()]
     installed = host.run(f"ls {runtime}/{SITE_PACKAGES}").stdout.lower().split()
     libraries = {name: version for source, name, version, *_ in parts if source == "pypi"}
-    assert libraries.keys() == lock.python_pins().keys()
+    assert libraries.keys() == locks.python_pins().keys()
     for name, version in libraries.items():
         assert f"{name.replace('-', '_')}-{version}.dist-info" in installed
     assert {"python", "runc", "crun", "nftables"} <= {name for _, name, *_ in parts}
     assert host.run("hostctl manual coding-agents").stdout.startswith("# hostd for coding agents")
+
+
+def test_release_has_checksums_a_wheel_notices_and_the_sources_of_its_parts(bundle):
+    wheel, notices, sources, sums = release_files.write(bundle.parent, url=URL)
+    checked = subprocess.check_output(["sha256sum", "--check", sums], cwd=bundle.parent, text=True)
+    assert set(re.findall(r"(.*): OK", checked)) == {*os.listdir(bundle.parent)} - {sums.name}
+    assert "hostd/installation/requirements.lock" in zipfile.ZipFile(wheel).namelist()
+    for part in ("debian crun", "debian libc6 .* glibc=", "debian gcc-12", "conda-forge readline"):
+        assert re.search(f"(?m)^{part}", sources.read_text())
+    for notice in ("debian-crun.txt", "doc/bash/copyright", "GPL-3", "pyfuse3", "ui/vendor"):
+        assert notice in notices.read_text()
+
+
+def test_needrestart_leaves_the_service_alone(host):
+    rules = "do '/etc/needrestart/conf.d/hostd.conf'; %rules = %{$nrconf{override_rc}};"
+    program = rules + "print map { $rules{$_} } grep { 'hostd.service' =~ $_ } keys %rules"
+    assert host.run(shlex.join(["perl", "-e", program])).stdout == "0"
 
 
 def test_service_starts_after_its_mounts_and_the_fabric_manager(host):
