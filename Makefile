@@ -1,13 +1,17 @@
-# The only door: every task of this project by name. Needs make, root and Python 3.11; `make setup`
+# The only door: every task of this project by name. Needs make, root and Python 3.9 or newer; `make setup`
 # installs the rest (see install.sh). CI calls the same targets.
 
 VENV := .venv
 PYTHON := $(VENV)/bin/python
+# hostd with the libraries of a host, which is all that the demo runs.
+HOST_READY := $(VENV)/.ready-for-demo
+# pytest, the linters and the type checker.
 READY := $(VENV)/.ready
 # Browsers, registries and other people's tools: for the tests alone.
 TEST_READY := $(VENV)/.ready-for-tests
 SLOW_READY := $(VENV)/.ready-for-slow-tests
-PYTEST := $(PYTHON) -m pytest -q --durations=25
+ACTIONLINT := $(VENV)/tools/actionlint/bin/actionlint
+PYTEST := $(PYTHON) -m pytest -q --durations=25 --no-fold-skipped
 # The long suites leave out what has passed on this commit. docs/internals/long-tests.md explains the options in ARGS.
 RESUMABLE = $(PYTEST) --resume $(ARGS)
 # Each module whole in one worker, in the order of tests/conftest.py. More workers than cores, since tests wait much.
@@ -29,9 +33,13 @@ QUICK := not long and not vm
 help: ## This list
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/\1\t\2/p' Makefile | expand -t 16
 
-setup: $(READY) ## System packages and the environment .venv
+setup: $(TEST_READY) ## The environment .venv, with the linters and the tests' tools
 
-$(READY): pyproject.toml install.sh
+$(HOST_READY): pyproject.toml install.sh $(wildcard hostd/installation/*.lock)
+	sh install.sh --demo $(VENV) --yes
+	@touch $@
+
+$(READY): $(HOST_READY)
 	sh install.sh --develop $(VENV) --yes
 	@touch $@
 
@@ -43,14 +51,14 @@ $(SLOW_READY): $(TEST_READY)
 	sh install.sh --slow-test-packages --yes
 	@touch $@
 
-demo: $(READY) ## The main job on this machine: a daemon, an image, a sweep, where the time went
-	sh scripts/demo.sh
+demo: $(HOST_READY) ## The main job on this machine: functions and a sweep of jobs. KEEP=1 keeps the host up, with its web UI
+	sh scripts/demo.sh $(if $(filter-out 0 no,$(KEEP)),--keep)
 
 demo-cloud: $(READY) ## A full lab launches an instance of a fake cloud on this machine, and ends it
 	sh install.sh --demo-cloud-packages --yes
 	$(PYTHON) -m scripts.demo_cloud
 
-bundle: $(READY) ## One archive that runs on any host, and its install.sh: URL=where both will be served
+bundle: $(HOST_READY) ## The files of a release in dist/, with an archive that runs on any host: URL=where they will be served
 	$(PYTHON) -m scripts.bundle $(if $(URL),--url '$(URL)')
 
 lock: $(READY) ## Pin the newest libraries for the bundle, with their hashes
@@ -126,11 +134,15 @@ fmt: $(READY) ## Format the code
 	$(VENV)/bin/ruff check --fix $(FORMATTED)
 	$(VENV)/bin/ruff format $(FORMATTED)
 
-lint: $(READY) ## Style, import ladder, shell scripts
+$(ACTIONLINT): | $(HOST_READY)
+	$(PYTHON) -m hostd.installation conda $(abspath $(VENV))/tools/actionlint actionlint
+
+lint: $(READY) $(ACTIONLINT) ## Style, import ladder, shell scripts, the workflow for GitHub
 	$(VENV)/bin/ruff check $(FORMATTED)
 	$(VENV)/bin/ruff format --check $(FORMATTED)
 	$(VENV)/bin/lint-imports
 	$(VENV)/bin/shellcheck $(SHELL_FILES)
+	$(ACTIONLINT) -shellcheck $(VENV)/bin/shellcheck .github/workflows/*.yml
 
 lint-ui: $(TEST_READY) ## ESLint and the TypeScript compiler on the web UI
 	$(PYTHON) -m scripts.ui_types
@@ -150,5 +162,5 @@ check: fmt lint lint-ui type test-fast ## What a commit must pass
 
 clean: ## Remove what setup, demo and tests made here
 	-sh scripts/demo.sh --sweep
-	rm -rf $(VENV) dist .demo .mypy_cache .ruff_cache .pytest_cache .import_linter_cache .hypothesis
+	rm -rf $(VENV) $(VENV)-runtime dist .demo .mypy_cache .ruff_cache .pytest_cache .import_linter_cache .hypothesis
 	find . -name __pycache__ -type d -prune -exec rm -rf {} +
