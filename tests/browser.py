@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import shutil
 from collections.abc import Iterator
 from contextlib import contextmanager
 from importlib.resources import files
@@ -14,6 +13,7 @@ from urllib.parse import urlsplit
 from playwright.sync_api import Browser, ConsoleMessage, Page, Request, expect, sync_playwright
 
 from tests.daemon_process import DaemonProcess
+from tests.support.programs import require
 
 TIMEOUT_MS = 90_000
 """Slow machines are no failures."""
@@ -22,9 +22,7 @@ AXE = (files("axe_playwright_python") / "axe.min.js").read_text()
 
 def chromium() -> str:
     """The browser's program; the headless shell takes half the processor time of the whole one."""
-    path = shutil.which("chromium-headless-shell") or shutil.which("chromium")
-    assert path, "chromium is not installed: sh install.sh --test-packages"
-    return path
+    return require("chromium-headless-shell", "chromium", "google-chrome")
 
 
 @contextmanager

@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import io
-import os
-import shutil
 import subprocess
 import sys
 import zipfile
@@ -12,13 +10,13 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-import pytest
-
 from hostd import __version__
+from hostd.installation import locks
 from hostd.peer import installer
 from scripts.bundle import archive, runtime
 from tests.base_image import base_image_file
 from tests.kept import kept
+from tests.support.programs import micromamba
 
 URL = "http://127.0.0.1:8000"
 """Where ``served`` serves, in the network of a machine of the tests."""
@@ -26,12 +24,12 @@ URL = "http://127.0.0.1:8000"
 
 def write_bundle(directory: Path, *, wheel: bytes = b"") -> Path:
     """What make bundle writes, from a runtime and a base image that are made once per machine."""
-    if shutil.which("micromamba") is None:
-        pytest.skip(("" if os.environ.get("CI") else "not here: ") + "micromamba is not installed")
+    micromamba()
     sources = [
-        (runtime.HERE / name).read_text() for name in ("runtime.py", "relocate.py", "nft.sh")
+        (runtime.HERE / name).read_text()
+        for name in ("runtime.py", "debian_programs.py", "relocate.py", "nft.sh")
     ]
-    recipe = (sources, [each.read_text() for each in sorted(runtime.HERE.glob("*.lock"))])
+    recipe = (sources, [each.read_text() for each in sorted(locks.HERE.glob("*.lock"))])
     made = kept("runtime", recipe, lambda into: runtime.make(into / archive.RUNTIME))
     path = archive.write(
         directory, runtime=made / archive.RUNTIME, base_image=base_image_file(), wheel=wheel

@@ -5,7 +5,7 @@
 - With ``HOSTD_TEST_STRICT=1`` (``make test``, CI) a skip is a failure, unless its reason begins
   with ``not here:``: the test says that this machine cannot run it, and why.
 - A test may leave no mount below its own folder and no process behind.
-- A test may not change the permissions of the machine's system directories.
+- Tests see /usr read-only and a private copy of /etc, and may not change the permissions of either.
 - Modules run side by side, each whole in one worker, in any order. So a test takes nothing that the
   machine has once: ports come from ``free_port``, and names of links and namespaces hold the pid.
 """
@@ -26,9 +26,12 @@ from hostd import kernel, libc
 from hostd.runtime import syscalls
 from hostd.runtime.orphans import OrphanReaper
 from tests.daemon_process import DaemonProcess, shared_data_dir
+from tests.support import system_directories
 from tests.support.suites import is_extended
 
 pytest_plugins = ["tests.support.resume.plugin"]
+
+system_directories.protect()
 
 # A shell that starts the suite in the background makes it ignore Ctrl-C, and programs inherit that.
 signal.signal(signal.SIGINT, signal.default_int_handler)
@@ -53,7 +56,7 @@ LEAK_WAIT_S = 20.0
 """Ending processes may need a moment; one that still lives after this was forgotten."""
 PR_GET_CHILD_SUBREAPER = 37
 SYSTEM_PATHS = ("/", "/etc", "/etc/passwd", "/usr", "/bin/sh")
-"""Tests run as root and make links to these paths, so a chmod that follows one breaks the machine.
+"""Tests run as root and make links to these paths, so a chmod that follows one breaks other tests.
 /dev/null is not among them, because the daemons of earlier releases change its owner."""
 LONGEST = (
     "tests/cluster/test_hosts.py",

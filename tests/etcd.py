@@ -20,6 +20,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 
 from hostd.config import StoreConfig
 from tests.daemon_process import READY_TIMEOUT_S, free_port
+from tests.support.programs import require
 
 ENVIRON = {
     "PATH": os.environ["PATH"],
@@ -86,7 +87,7 @@ class Etcd:
             places: the address of each member, and what runs a program there. One on the loopback.
             tls: clients need a certificate.
         """
-        assert shutil.which("etcd"), "no etcd: sh install.sh --test-packages"
+        require("etcd")
         folder.mkdir(parents=True, exist_ok=True)
         places = places or {"127.0.0.1": ()}
         self.folder, self._tls = folder, tls

@@ -19,6 +19,7 @@ from hostd.runtime.cgroup import CgroupTree
 from tests import debian
 from tests.daemon_process import ROOT
 from tests.kept import kept
+from tests.support.programs import require
 
 BOOT_TIMEOUT_S = 120
 COMMAND_TIMEOUT_S = 600
@@ -27,7 +28,7 @@ FIREWALLS = ("firewalld", "ufw", "nftables", "netfilter-persistent")
 GONE = """
 for gone in /opt/hostd /run/hostd /etc/systemd/system/hostd.service /etc/hostd \\
     /etc/systemd/system/hostd.service.d /usr/local/bin/hostctl /usr/local/bin/hostd \\
-    /usr/bin/hostctl /usr/bin/hostd; do
+    /usr/bin/hostctl /usr/bin/hostd /etc/needrestart/conf.d/hostd.conf; do
     test ! -e "$gone" -a ! -L "$gone" || { echo "still there: $gone"; exit 1; }
 done
 if getent group hostd || ls /var/lib/hostd/* || grep -al 'hostd.agen[t]' /proc/[0-9]*/cmdline; then
@@ -49,7 +50,14 @@ def bare_debian_11() -> Path:
 class Machine:
     """A booted systemd, as a context manager; ``run`` executes shell scripts in it."""
 
-    def __init__(self, files: Path, *, has_network: bool = False, on_disk: bool = False) -> None:
+    def __init__(
+        self,
+        files: Path,
+        *,
+        has_network: bool = False,
+        on_disk: bool = False,
+        timeout_s: float = COMMAND_TIMEOUT_S,
+    ) -> None:
         """``files`` is its root, and stays as it is. Its network is this machine's, or none.
 
         Its data directory is on disk. Its other changes are in memory, which is quicker and the only
@@ -60,6 +68,8 @@ class Machine:
         self.init = 0
         self._files = files
         self._on_disk = on_disk
+        self._timeout_s = timeout_s
+        self._plain_directories = ("srv", "tmp", "var/tmp") if on_disk else ()
         self._has_network = has_network
         self._groups = [each.mount_point / self.top.name for each in CgroupTree.read().hierarchies]
 
@@ -75,6 +85,9 @@ class Machine:
     def _mount(self) -> None:
         for name in ("files", "root", "data"):
             (self.top / name).mkdir()
+        for name in self._plain_directories:
+            (self.top / name).mkdir(parents=True)
+            shutil.copymode(self._files / name, self.top / name)
         if not self._on_disk:
             _run("mount", "-t", "tmpfs", "tmpfs", self.top / "files")
         for name in ("upper", "work"):
@@ -96,10 +109,12 @@ class Machine:
             self.process = subprocess.Popen(
                 [
                     "sh", "-ec", joins + 'exec "$@"', "sh",
-                    "systemd-nspawn", "--quiet", "--boot", "--register=no", "--keep-unit",
+                    require("systemd-nspawn"), "--quiet", "--boot", "--register=no", "--keep-unit",
                     "--link-journal=no", "--console=pipe", "--capability=all", "--bind=/dev/fuse",
                     f"--machine={self.top.name.replace('_', '0')}", f"--directory={self.top}/root",
                     f"--bind={self.top}/data:/var/lib/hostd", f"--bind-ro={ROOT}:/mnt",
+                    # An overlay cannot have its upper directory on another overlay.
+                    *(f"--bind={self.top}/{name}:/{name}" for name in self._plain_directories),
                     *([] if self._has_network else ["--private-network"]),
                     # None of this machine's services: above all no firewall, in a shared network.
                     "systemd.unit=basic.target", *(f"systemd.mask={name}.service" for name in FIREWALLS),
@@ -144,7 +159,7 @@ class Machine:
             stdin=subprocess.DEVNULL,
             capture_output=True,
             text=True,
-            timeout=COMMAND_TIMEOUT_S,
+            timeout=self._timeout_s,
             check=False,
             start_new_session=True,
         )
@@ -175,16 +190,20 @@ class Machine:
         shutil.rmtree(self.top)
 
 
-def connect(machines: Sequence[Machine]) -> list[str]:
-    """Put a cable between two machines; their addresses."""
+def connect(
+    machines: Sequence[Machine], routes: Sequence[str] = ("default", "default")
+) -> list[str]:
+    """Put a cable between two machines; their addresses. Each reaches its route through it."""
     first, second = machines
     peer = ("peer", "name", "cable", "netns", str(second.init))
     _run(*first.in_network("ip", "link", "add", "cable", "type", "veth", *peer))
     addresses = ["192.0.2.1", "192.0.2.2"]
-    for machine, address, other in zip(machines, addresses, reversed(addresses), strict=True):
+    for machine, address, other, route in zip(
+        machines, addresses, reversed(addresses), routes, strict=True
+    ):
         _run(*machine.in_network("ip", "address", "add", f"{address}/24", "dev", "cable"))
         _run(*machine.in_network("ip", "link", "set", "cable", "up"))
-        _run(*machine.in_network("ip", "route", "add", "default", "via", other))
+        _run(*machine.in_network("ip", "route", "add", route, "via", other))
     return addresses
 
 

@@ -2,15 +2,12 @@
 
 from __future__ import annotations
 
-import os
-import shutil
 import subprocess
 import sys
 from pathlib import Path
 
-import pytest
-
 from tests.kept import kept
+from tests.support.programs import micromamba
 
 OF_THIS_PYTHON = (
     "dagster-modal==0.0.5",
@@ -46,11 +43,9 @@ def libraries() -> Path:
 
 def libraries_of_python_3_12() -> Path:
     """Return the environment with the other libraries, on conda-forge's Python 3.12."""
-    if shutil.which("micromamba") is None:
-        pytest.skip(("" if os.environ.get("CI") else "not here: ") + "micromamba is not installed")
 
     def make(top: Path) -> None:
-        create = ["micromamba", "create", "-qy", "-c", "conda-forge", "-p", str(top / "venv")]
+        create = [micromamba(), "create", "-qy", "-c", "conda-forge", "-p", str(top / "venv")]
         subprocess.run([*create, "python=3.12", "pip"], check=True, timeout=INSTALL_TIMEOUT_S)
         _install(None, top / "venv", OF_PYTHON_3_12)
 

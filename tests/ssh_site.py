@@ -14,6 +14,7 @@ from pathlib import Path
 from hostd.runtime.oci.bundle import INIT_TARGET
 from tests.cluster.lab import wait_for
 from tests.small_rootfs import put_program
+from tests.support.programs import require
 
 TOOLS = ("bash", "rsync", "git", "git-receive-pack", "git-upload-pack", "ssh-add")
 TIMEOUT_S = 120
@@ -39,7 +40,7 @@ def image_files(directory: Path, *, tools: Sequence[str] = (), lines: str = "") 
 
 def image_without_shell(directory: Path) -> Path:
     """Write the Dockerfile of an image whose only file is /sleep."""
-    shutil.copy(shutil.which("busybox") or "", directory / "sleep")
+    shutil.copy(require("busybox"), directory / "sleep")
     (directory / "Dockerfile").write_text("FROM scratch\nCOPY sleep /sleep\n")
     return directory / "Dockerfile"
 

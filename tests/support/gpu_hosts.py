@@ -12,6 +12,7 @@ from tests.cluster.lab import Lab, wait_for
 from tests.daemon_process import free_port, shared_data_dir
 from tests.fakes.nvidia_host import LIBRARIES, set_gpu
 from tests.fakes.simulated_driver import SimulatedDriver
+from tests.support.programs import require
 
 
 def failures(found):
@@ -139,11 +140,11 @@ class GPUHosts(Lab):
         """Run a registry that has busybox, in Docker Hub's place."""
         top = self.work.parent / "registry"
         (top / "root/bin").mkdir(parents=True)
-        shutil.copy(shutil.which("busybox"), top / "root/bin/sh")
+        shutil.copy(require("busybox"), top / "root/bin/sh")
         storage = {"filesystem": {"rootdirectory": str(top / "storage")}}
         config = {"version": "0.1", "storage": storage, "http": {"addr": self._registry}}
         (top / "config.yml").write_text(json.dumps(config))
-        command = [*self._inside(1), "docker-registry", "serve", top / "config.yml"]
+        command = [*self._inside(1), require("docker-registry"), "serve", top / "config.yml"]
         with (
             (top / "log").open("w") as log,
             subprocess.Popen(command, stdout=log, stderr=log) as it,

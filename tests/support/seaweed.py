@@ -2,17 +2,15 @@
 
 import json
 import os
-import shutil
 import subprocess
 import sys
 from contextlib import contextmanager
 from pathlib import Path
 from types import SimpleNamespace
 
-import pytest
-
 from tests.cluster.lab import wait_for
 from tests.daemon_process import free_port
+from tests.support.programs import require
 
 KEYS = {"AWS_ACCESS_KEY_ID": "lab", "AWS_SECRET_ACCESS_KEY": "lab-secret"}
 BUCKET = "lab"
@@ -28,9 +26,7 @@ client.put_object(Bucket="{BUCKET}", Key="ready", Body=bytes(5000))
 @contextmanager
 def seaweed(directory, *, address="127.0.0.1", prefix=()):
     """Yield the URL and process of a service with one bucket. ``prefix`` enters a namespace."""
-    program = shutil.which("weed", path=f"{os.environ['PATH']}:/opt/hostd-tests/bin")
-    if program is None:
-        pytest.skip("SeaweedFS is missing: install micromamba, and run install.sh --test-packages")
+    program = require("weed")
     directory.mkdir(exist_ok=True)
     keys = dict(zip(("accessKey", "secretKey"), KEYS.values(), strict=True))
     identity = {"name": "lab", "credentials": [keys], "actions": ["Admin", "Read", "Write", "List"]}

@@ -15,6 +15,7 @@ from blake3 import blake3
 
 from tests.cluster.lab import Lab, give_base_image, wait_for
 from tests.daemon_process import CACHE, ROOT
+from tests.support.programs import require
 
 MIB = 2**20
 EXT4_IOC_SHUTDOWN, WITHOUT_FLUSH = 0x8004587D, 2
@@ -24,7 +25,7 @@ def busybox_root(root):
     """Write the files of a tiny image into a new directory, and return that."""
     for name in ("bin", "etc", "root", "tmp"):
         (root / name).mkdir(parents=True)
-    shutil.copy(shutil.which("busybox"), root / "bin")
+    shutil.copy(require("busybox"), root / "bin")
     for name in subprocess.check_output(["busybox", "--list"], text=True).split():
         if name != "busybox":
             (root / "bin" / name).symlink_to("busybox")

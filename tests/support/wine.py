@@ -1,17 +1,15 @@
 """A laptop with conda-forge's Python for Windows, under Debian's wine."""
 
-import os
 import shutil
 import subprocess
 import sys
 import tomllib
 from contextlib import ExitStack, contextmanager
 
-import pytest
-
 from scripts.bundle.lock import CONDA_OPTIONS
 from tests.daemon_process import ROOT
 from tests.kept import kept
+from tests.support.programs import micromamba, require
 
 PYTHON = "3.12"
 TIMEOUT_S = 1200
@@ -25,7 +23,7 @@ def _python_and_wheels():
     def make(directory):
         options = (*CONDA_OPTIONS, "--platform", "win-64", "--prefix", directory / "python")
         subprocess.run(
-            ["micromamba", "create", *options, f"python={PYTHON}"], check=True, timeout=TIMEOUT_S
+            [micromamba(), "create", *options, f"python={PYTHON}"], check=True, timeout=TIMEOUT_S
         )
         # It is laid out for Linux, and wine could take it for Lib.
         shutil.rmtree(directory / "python/lib", ignore_errors=True)
@@ -93,10 +91,7 @@ class WindowsLaptop:
 
 @contextmanager
 def windows_laptop(directory):
-    if not (shutil.which("wine") and shutil.which("micromamba")):
-        pytest.skip(
-            ("" if os.environ.get("CI") else "not here: ") + "wine or micromamba is not installed"
-        )
+    require("wine")
     laptop = WindowsLaptop(directory)
     with ExitStack() as stack:
         stack.callback(shutil.rmtree, directory / "prefix")

@@ -12,6 +12,7 @@ import pytest
 
 from tests.daemon_process import DaemonProcess, free_port
 from tests.small_rootfs import put_program
+from tests.support.programs import require
 
 PASSWORDS = "lab:$2b$04$Yau3fc/qxJngEo1jTIJJeetAIt2TUzCeVeNOROhdH5sDJUCQjHGLK\n"
 """User lab, password secret; hashed with the least effort, since each request is checked."""
@@ -59,7 +60,7 @@ auth: {json.dumps(auth)}
 """
         )
         self.process = subprocess.Popen(
-            ["docker-registry", "serve", str(folder / "config.yml")],
+            [require("docker-registry"), "serve", str(folder / "config.yml")],
             stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL,
         )  # fmt: skip
         deadline = time.monotonic() + START_TIMEOUT_S
