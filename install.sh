@@ -342,15 +342,15 @@ wanted_packages() {
 # A system may lack these. The tests use them to compare with, and need a systemd to install under.
 optional_packages() {
     if [ "$packager" = dnf ]; then
-        [ "$for_tests" = 0 ] || echo chromium openssh-clients rsync busybox procps-ng iptables-nft skopeo npm
+        [ "$for_tests" = 0 ] || echo chromium openssh-clients rsync busybox procps-ng e2fsprogs iproute-tc iptables-nft skopeo npm
         return 0
     fi
     [ "$for_tests" != 0 ] || return 0
     echo systemd systemd-container dbus
     [ "$for_tests" != demo ] || return 0
-    echo chromium-headless-shell fonts-dejavu-core docker-registry skopeo umoci buildah podman runsc openssh-client rsync busybox-static pebble curl procps iptables etcd-server etcd-client
+    echo chromium-headless-shell fonts-dejavu-core docker-registry skopeo umoci buildah podman runsc openssh-client rsync busybox-static pebble curl procps e2fsprogs iptables etcd-server etcd-client
     have npm || echo npm
-    [ "$for_tests" != slow ] || echo sudo tmux ufw firewalld qemu-system-x86 qemu-utils e2fsprogs prometheus wine wine64 slirp4netns
+    [ "$for_tests" != slow ] || echo sudo tmux ufw firewalld qemu-system-x86 qemu-utils prometheus wine wine64 slirp4netns
 }
 
 is_installed() {

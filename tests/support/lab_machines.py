@@ -19,6 +19,9 @@ from tests.support.programs import require
 PACKAGES = (*BARE_PACKAGES, "ca-certificates", "git", "make", "sudo", "python3", "openssh-client")
 CLONE = "/srv/hostd"
 STEP_TIMEOUT_S = 3_600
+LOOP_DEVICES = """mknod /dev/loop-control c 10 237
+for number in $(seq 0 255); do mknod /dev/loop$number b 7 $number; done"""
+"""A real machine has these, and systemd-nspawn leaves them out."""
 
 
 def stock_debian(release):
@@ -42,6 +45,7 @@ def lab_machine(release, *, subnet="10.0.2", commit="HEAD"):
                 machine.run(
                     "timeout 60 sh -c 'until grep uplink /proc/net/route; do sleep 1; done'"
                 )
+                machine.run(LOOP_DEVICES)
                 _copy_site_settings(root)
                 machine.run("update-ca-certificates")
                 _clone(commit, machine.top / CLONE.lstrip("/"))
