@@ -54,7 +54,7 @@ def check_main_job(machine):
 
 
 def check_locked_libraries(machine):
-    frozen = machine.run("/opt/hostd/current/bin/python -m pip freeze").stdout
+    frozen = machine.run("/opt/hostd/current/bin/python -m pip list --format=freeze").stdout
     locked = {pin.split()[0] for pin in locks.python_pins().values()}
     assert locked - set(frozen.lower().replace("_", "-").split()) == set()
 
