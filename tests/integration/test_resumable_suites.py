@@ -8,6 +8,7 @@ import sys
 
 import pytest
 
+from hostd import libc
 from tests.daemon_process import ROOT
 from tests.support.resume.journal import PATH, current_revision
 
@@ -84,7 +85,7 @@ def test_next_run_stops_the_processes_of_a_killed_one(suite):
     start = "Path('../pid').write_text(str(subprocess.Popen(['sleep', '600']).pid))"
     suite.run(in_b=f"{start}; os.kill(os.getpid(), 9)")
     pid = int((suite.root.parent / "pid").read_text())
-    with open(os.pidfd_open(pid), "rb", buffering=0) as leftover:
+    with open(libc.pidfd_open(pid), "rb", buffering=0) as leftover:
         assert "an earlier run left behind: 1." in suite.run().stdout
         ended, _, _ = select.select([leftover], [], [], 0)
     assert ended

@@ -7,6 +7,8 @@ import time
 from contextlib import suppress
 from pathlib import Path
 
+from hostd import libc
+
 VARIABLE = "RESUMABLE_TEST_RUN"
 """Holds the checkout and the pid of the run. Tests hide names with ``HOSTD_`` from daemons."""
 GRACE_PERIOD_S = 60
@@ -34,8 +36,8 @@ def _stop(pids, number, deadline):
     handles = []
     for pid in pids:
         with suppress(ProcessLookupError):
-            handles.append(os.pidfd_open(pid))
-            signal.pidfd_send_signal(handles[-1], number)
+            handles.append(libc.pidfd_open(pid))
+            libc.pidfd_send_signal(handles[-1], number)
     for handle in handles:
         select.select([handle], [], [], max(1, deadline - time.monotonic()))
         os.close(handle)

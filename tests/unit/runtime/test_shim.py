@@ -5,6 +5,7 @@ import signal
 
 import pytest
 
+from hostd import libc
 from hostd.agent.entry.journal import Command, Journal
 from hostd.agent.entry.spool import BYTES_MAX
 from hostd.runtime.shim import Shim
@@ -14,7 +15,7 @@ from hostd.runtime.spawn import Stdio, spawn
 async def test_sandboxes_end_when_no_daemon_comes_back(tmp_path) -> None:
     shim = Shim(tmp_path, outlive_s=0)
     init = spawn(["/bin/sleep", "600"], env={}, stdio=Stdio())
-    pidfd = os.pidfd_open(init.pid)
+    pidfd = libc.pidfd_open(init.pid)
     shim.hold("sb-1", [pidfd])
     os.close(pidfd)
     shim._socket.close()
