@@ -360,7 +360,7 @@ class LogStore:
         self._flush_later()
 
     def _flush_later(self) -> None:
-        if self._timer is None:
+        if self._timer is None and not self._is_closed:
             self._timer = asyncio.get_running_loop().call_later(GATHER_S, self._flush_soon)
 
     def _limit(self) -> int:

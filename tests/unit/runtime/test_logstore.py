@@ -15,7 +15,7 @@ from hostd.ids import new_id
 from hostd.model import LogLine
 from hostd.model.workspaces import CONTAINER_PREFIX, GPU_RUN_PREFIX
 from hostd.runtime.logs import logread, logstore
-from hostd.runtime.logs.logstore import LogStore
+from hostd.runtime.logs.logstore import GATHER_S, LogStore
 from tests.fakes.virtual_clock import VirtualClock
 
 APP, OTHER_APP = "ap-00000001", "ap-00000002"
@@ -408,3 +408,16 @@ async def test_appending_costs_the_loop_little(opened: Opener, times: Iterator[i
     # A sanity bound, not a benchmark: 100 us a line would stall the daemon.
     assert (time.thread_time() - begin) / 20_000 < 100e-6
     assert len(await texts(store, ONE, tail=100_000)) == 20_000
+
+
+async def test_a_closed_store_hands_nothing_to_its_ended_thread(tmp_path):
+    happened = []
+    loop = asyncio.get_running_loop()
+    handler = loop.get_exception_handler()
+    loop.set_exception_handler(lambda _, context: happened.append(context))
+    store = LogStore(tmp_path, bytes_max=2**20)
+    store.close()
+    store.when_written(lambda: happened.append("written"))
+    await asyncio.sleep(2 * GATHER_S)  # The loop runs its timers in their order.
+    loop.set_exception_handler(handler)
+    assert happened == []
