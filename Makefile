@@ -12,7 +12,7 @@ TEST_READY := $(VENV)/.ready-for-tests
 SLOW_READY := $(VENV)/.ready-for-slow-tests
 ACTIONLINT := $(VENV)/tools/actionlint/bin/actionlint
 PYTEST := $(PYTHON) -m pytest -q --durations=25 --no-fold-skipped
-# The long suites leave out what has passed on this commit. docs/internals/long-tests.md explains the options in ARGS.
+# The long suites leave out what has passed on this content. docs/internals/long-tests.md explains the options in ARGS.
 RESUMABLE = $(PYTEST) --resume $(ARGS)
 # Each module whole in one worker, in the order of tests/conftest.py. More workers than cores, since tests wait much.
 WORKERS ?= 4

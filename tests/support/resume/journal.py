@@ -3,10 +3,9 @@
 import hashlib
 import json
 import os
-import subprocess
 from contextlib import suppress
 
-import pytest
+from tests.support.resume.content import git
 
 PATH = ".test-data/results.jsonl"
 SETTING_PREFIXES = ("HOSTD_SIM_", "HOSTD_SOAK_", "HOSTD_STORY_", "HOSTD_TEST_")
@@ -16,7 +15,7 @@ HASH_LENGTH = 12
 
 
 class Journal:
-    """Each line is one outcome of one test on one revision. Lines are only ever appended."""
+    """Each line is one outcome of one test on one content. Lines are only ever appended."""
 
     def __init__(self, root):
         self._path = root / PATH
@@ -34,9 +33,19 @@ class Journal:
             # The line break comes first, to end a line that a killed run left unfinished.
             file.write("\n" + json.dumps({**result, "settings": self._settings}))
 
-    def outcomes(self, revisions):
-        """Return the latest outcome of each test that ran on one of these revisions."""
-        results = (each for each in self._read() if each["revision"] in revisions)
+    def outcomes(self, content, commits=()):
+        """Return the latest outcome of each test that ran on this content, or on these commits."""
+        results = (
+            each
+            for each in self._read()
+            if each["revision"] in commits
+            or each.get("content") == content.digest_for(each["test"])
+        )
+        return {each["test"]: each["outcome"] for each in results}
+
+    def last_verdicts(self):
+        """Return whether each test passed or failed when it last ran to its end, on any content."""
+        results = (each for each in self._read() if each["outcome"] in ("passed", "failed"))
         return {each["test"]: each["outcome"] for each in results}
 
     def last_passes(self):
@@ -54,11 +63,11 @@ class Journal:
 
 def current_revision(root):
     """Return the commit, followed by a digest of the uncommitted changes if there are any."""
-    commit = _git(root, "rev-parse", "HEAD")[:HASH_LENGTH]
-    changes = _git(root, "diff", "--binary", "--no-ext-diff", "HEAD")
-    for name in _git(root, "ls-files", "-z", "--others", "--exclude-standard").split("\0"):
+    commit = git(root, "rev-parse", "HEAD")[:HASH_LENGTH]
+    changes = git(root, "diff", "--binary", "--no-ext-diff", "HEAD")
+    for name in git(root, "ls-files", "-z", "--others", "--exclude-standard").split("\0"):
         if (root / name).is_file():
-            changes += name + _git(root, "hash-object", "--", name)
+            changes += name + git(root, "hash-object", "--", name)
     if not changes:
         return commit
     return f"{commit}+{hashlib.sha256(os.fsencode(changes)).hexdigest()[:6]}"
@@ -66,16 +75,6 @@ def current_revision(root):
 
 def commits_since(root, first):
     """Return a commit, and the commits that HEAD has beyond it."""
-    commit = _git(root, "rev-parse", "--verify", f"{first}^{{commit}}").strip()
-    later = _git(root, "rev-list", f"{commit}..HEAD").split()
+    commit = git(root, "rev-parse", "--verify", f"{first}^{{commit}}").strip()
+    later = git(root, "rev-list", f"{commit}..HEAD").split()
     return {each[:HASH_LENGTH] for each in (commit, *later)}
-
-
-def _git(root, *arguments):
-    done = subprocess.run(["git", *arguments], cwd=root, capture_output=True, timeout=60)
-    if done.returncode != 0:
-        raise pytest.UsageError(
-            f"Results are recorded by commit, but `git {' '.join(arguments)}` failed: "
-            + os.fsdecode(done.stderr).strip()
-        )
-    return os.fsdecode(done.stdout)

@@ -1,4 +1,4 @@
-"""``pytest --resume`` records each result, and runs only what has not passed on this commit.
+"""``pytest --resume`` records each result, and runs only what has not passed on this content.
 
 docs/internals/long-tests.md describes its use. With pytest-xdist, the main process reads and writes
 the journal, and the workers select the tests and watch the time budget.
@@ -9,6 +9,7 @@ from collections import Counter, defaultdict
 
 import pytest
 
+from tests.support.resume.content import Content
 from tests.support.resume.journal import Journal, commits_since, current_revision
 from tests.support.resume.leftovers import mark_children, stop_leftovers
 
@@ -18,7 +19,7 @@ SUITE = pytest.StashKey[set]()
 
 def pytest_addoption(parser):
     add = parser.getgroup("resume", "long suites that can stop and go on").addoption
-    add("--resume", action="store_true", help="run only what has not passed on this commit")
+    add("--resume", action="store_true", help="run only what has not passed on this content")
     add("--pending", action="store_true", help="list what has not passed, and run nothing")
     add("--again", action="store_true", help="also run what has passed")
     add("--since", metavar="COMMIT", help="also accept passes on this commit and on later ones")
@@ -86,10 +87,14 @@ class Recorder:
         self._revision = current_revision(self._root)
         self._journal = Journal(self._root)
         self._is_edited = False
-        self._accepted = {self._revision}
+        self._content = Content(self._root)
+        self._edited_paths = set()
+        self._accepted = set()
         if self._option.since:
             self._accepted |= commits_since(self._root, self._option.since)
-        outcomes = {} if self._option.again else self._journal.outcomes(self._accepted)
+        outcomes = (
+            {} if self._option.again else self._journal.outcomes(self._content, self._accepted)
+        )
         self.passed_before = {test for test, outcome in outcomes.items() if outcome == "passed"}
 
     @pytest.hookimpl(tryfirst=True)  # The workers must inherit the mark.
@@ -138,13 +143,20 @@ class Recorder:
 
     def _add(self, test, outcome, **details):
         # Daemons load the checkout's code when they start, so an edit changes what is tested.
-        if outcome != "interrupted" and current_revision(self._root) != self._revision:
+        if outcome != "interrupted":
+            changes = Content(self._root).hashes.items() ^ self._content.hashes.items()
+            self._edited_paths.update(path for path, _ in changes)
+        if any(self._content.affects(path, test) for path in self._edited_paths):
             self._is_edited = True
-        revision = f"{self._revision}+edited" if self._is_edited else self._revision
-        self._journal.add(test, revision, outcome, **details)
+            self._journal.add(test, f"{self._revision}+edited", outcome, **details)
+        else:
+            content = self._content.digest_for(test)
+            self._journal.add(test, self._revision, outcome, content=content, **details)
 
     def _outcomes(self):
-        known = self._journal.outcomes(self._accepted)
+        verdicts = self._journal.last_verdicts()
+        known = {test: f"{verdict} on earlier code" for test, verdict in verdicts.items()}
+        known |= self._journal.outcomes(self._content, self._accepted)
         return {test: known.get(test, "not run") for test in sorted(self._suite)}
 
     def pytest_sessionfinish(self, session, exitstatus):
@@ -164,7 +176,7 @@ class Recorder:
                 terminalreporter.line(f"{outcome}: {test} ({history})")
         if self._is_edited:
             terminalreporter.line(
-                "The checkout changed during the run. Later results do not count."
+                "The checkout changed during the run. The results that this affects do not count."
             )
         counts = sorted(Counter(outcomes.values()).items())
         total = ", ".join(f"{count} {outcome}" for outcome, count in counts)
