@@ -76,12 +76,74 @@ def every_command():
             yield from ((f"{name} {inner}", command.commands[inner]) for inner in command.commands)
 
 
-@pytest.mark.parametrize(("name", "command"), list(every_command()))
-def test_every_command_and_its_own_options_are_in_the_manual(name, command):
-    assert name == "hostctl" or f"`{name}" in CLI or f"`{name.split()[0]} " in CLI
-    for option in command.params:
-        if isinstance(option, click.Option) and not option.hidden:
-            assert any(opt in CLI for opt in option.opts), (name, option.opts)
+def command_index(text):
+    """Yield the commands and the options of each row in the index of the commands' page."""
+    section = text.partition("| subject | commands |")[2].partition("\n\n")[0]
+    for row in section.splitlines()[2:]:
+        _, _, commands, options, _ = row.split("|")
+        names = []
+        for group in commands.split(";"):
+            first, *siblings = re.findall(r"`([^`]+)`", group)
+            names += [first, *(f"{first.split()[0]} {each}" for each in siblings)]
+        yield names, options
+
+
+def flags_in(text):
+    return set(re.findall(r"(?<![\w-])--[a-z][\w-]*", text))
+
+
+def options_below(command):
+    yield from (each for each in command.params if isinstance(each, click.Option))
+    for inner in getattr(command, "commands", {}).values():
+        yield from options_below(inner)
+
+
+def mistakes_of_index(text):
+    """Return what the index invents and what it omits, by hostctl's own parser."""
+    real = dict(every_command())
+    everywhere = flags_in(text.partition("| subject |")[0])
+    unlisted = {
+        name for name, each in real.items() if not (each.hidden or isinstance(each, CommandGroup))
+    }
+    mistakes = []
+    for names, cell in command_index(text):
+        unlisted -= set(names)
+        mistakes += [f"invents {name}" for name in names if name not in real]
+        options = [
+            (name, each) for name in names if name in real for each in options_below(real[name])
+        ]
+        known = {flag for _, each in options for flag in (*each.opts, *each.secondary_opts)}
+        mistakes += [f"invents {flag}" for flag in sorted(flags_in(cell) - known)]
+        # A row may leave its options to the page that it links to.
+        pages = [ROOT / "docs/reference" / page for page in re.findall(r"\]\(([^#)]+)", cell)]
+        listed = everywhere.union(flags_in(cell), *(flags_in(page.read_text()) for page in pages))
+        for name, each in options:
+            if not each.hidden and listed.isdisjoint((*each.opts, *each.secondary_opts)):
+                mistakes.append(f"omits {name} {max(each.opts, key=len)}")
+    return mistakes + [f"omits {name}" for name in sorted(unlisted)]
+
+
+def test_the_index_has_exactly_the_commands_and_options_of_the_parser():
+    assert mistakes_of_index(CLI) == []
+
+
+def test_the_options_of_every_command_are_in_the_manual():
+    listed = flags_in(CLI)
+    options = (each for each in options_below(hostctl()) if not each.hidden)
+    assert [each.opts for each in options if listed.isdisjoint(each.opts)] == []
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "mistake"),
+    [
+        ("`job list`,", "`job list`, `frobnicate`,", "invents job frobnicate"),
+        ("`hold`, ", "", "omits job hold"),
+        ("`--weight`", "`--weight`, `--budget-day`", "invents --budget-day"),
+        ("`--max`, ", "", "omits cloud add --max"),
+    ],
+)
+def test_the_check_of_the_index_finds_a_mistake(old, new, mistake):
+    assert mistake in mistakes_of_index(CLI.replace(old, new))
 
 
 @pytest.mark.parametrize("alias", ["why"])

@@ -56,6 +56,18 @@ def mistake_in(words):
     return None
 
 
+def mistake_for_daemon(words):
+    """Return the first word that the program hostd would not know."""
+    parser = daemon._parser()
+    if words and not words[0].startswith("-"):
+        (commands,) = parser._subparsers._group_actions
+        if (parser := commands.choices.get(words[0])) is None:
+            return words[0]
+    flags = (word.strip("[]").partition("=")[0] for word in words)
+    known = parser._option_string_actions
+    return next((each for each in flags if each.startswith("--") and each not in known), None)
+
+
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
 def test_the_commands_of_a_page_exist(page):
     text = page.read_text()
@@ -63,8 +75,12 @@ def test_the_commands_of_a_page_exist(page):
     assert [(" ".join(each), mistake_in(each)) for each in wrong] == []
     targets = re.findall(r"(?m)^([a-z-]+):", (ROOT / "Makefile").read_text())
     assert {each[0] for each in shown_commands(text, "make") if each} <= {*targets}
-    own = daemon._parser().format_help()
-    assert [each for each in shown_commands(text, "hostd") if each and each[0] not in own] == []
+    assert [each for each in shown_commands(text, "hostd") if mistake_for_daemon(each)] == []
+
+
+def test_the_check_finds_a_wrong_command_or_flag_of_the_daemon():
+    assert mistake_for_daemon(["machine"]) == "machine"
+    assert mistake_for_daemon(["join", "ADDRESS", "--json"]) == "--json"
 
 
 @pytest.mark.parametrize(
