@@ -70,7 +70,7 @@ test: $(TEST_READY) ## The quick unit tests, and the main paths with real contai
 test-extended: $(TEST_READY) ## The other tests of CI: faults, lost hosts, earlier releases, NFS, other Pythons
 	$(STRICT) $(PYTEST) $(SIDE_BY_SIDE) -m "extended and $(QUICK)" $(ARGS)
 
-test-slice: $(TEST_READY) ## The few long tests whose turn it is on this commit; CI runs them
+test-slice: $(TEST_READY) ## The few long tests whose turn it is on this code; CI runs them
 	modules=$$($(PYTHON) -m tests.support.slices) && echo "$$modules" && \
 	$(STRICT) $(PYTEST) $(SIDE_BY_SIDE) -m "long and not vm" $$modules
 
@@ -108,14 +108,14 @@ soak-slow: $(TEST_READY) ## Stalled disks, hung mounts and a rude bucket, on bot
 	HOSTD_SOAK_MINUTES=$(or $(MINUTES),30) HOSTD_SOAK_SEED=$(or $(SEED),1) \
 	$(STRICT) $(RESUMABLE) --timeout=0 -n 2 -rP -m cluster tests/cluster/test_slow_nemesis.py
 
-sim: $(READY) ## Clusters under virtual time: SEEDS=5000 stories from seed FIRST=0
-	HOSTD_SIM_SEEDS=$(or $(SEEDS),5000) HOSTD_SIM_FIRST=$(or $(FIRST),0) $(RESUMABLE) --timeout=0 tests/sim/test_clusters.py -k story
+sim: $(READY) ## Clusters under virtual time: SEEDS=5000 new stories, or from seed FIRST
+	HOSTD_SIM_SEEDS=$(or $(SEEDS),5000) HOSTD_SIM_FIRST=$(FIRST) $(RESUMABLE) --timeout=0 tests/sim/test_clusters.py -k story
 
-sim-storage: $(READY) ## The laws of copies, caches and garbage on 50 hosts: SEEDS=10000 stories from seed FIRST=0
-	HOSTD_SIM_SEEDS=$(or $(SEEDS),10000) HOSTD_SIM_FIRST=$(or $(FIRST),0) $(RESUMABLE) --timeout=0 tests/sim/test_storage_laws.py
+sim-storage: $(READY) ## The laws of copies, caches and garbage on 50 hosts: SEEDS=10000 new stories, or from seed FIRST
+	HOSTD_SIM_SEEDS=$(or $(SEEDS),10000) HOSTD_SIM_FIRST=$(FIRST) $(RESUMABLE) --timeout=0 tests/sim/test_storage_laws.py
 
-sim-cloud: $(READY) ## The laws of cloud pools under virtual time: SEEDS=10000 stories from seed FIRST=0
-	HOSTD_SIM_SEEDS=$(or $(SEEDS),10000) HOSTD_SIM_FIRST=$(or $(FIRST),0) HOSTD_SIM_KILLED=5 $(RESUMABLE) --timeout=0 tests/sim/test_cloud_laws.py
+sim-cloud: $(READY) ## The laws of cloud pools under virtual time: SEEDS=10000 new stories, or from seed FIRST
+	HOSTD_SIM_SEEDS=$(or $(SEEDS),10000) HOSTD_SIM_FIRST=$(FIRST) HOSTD_SIM_KILLED=5 $(RESUMABLE) --timeout=0 tests/sim/test_cloud_laws.py
 
 mutants: $(READY) ## Deliberate bugs in the core of the store, each of which the tests must catch (weekly)
 	$(PYTHON) -m tests.sim.mutants

@@ -13,9 +13,10 @@ from hostd.scheduler.burst import Burst
 from hostd.store import cloud
 from tests.sim.cloud_stories import play
 from tests.sim.cloud_world import ViolationError
+from tests.support.seeds import first_seed
 
 SEEDS = int(os.environ.get("HOSTD_SIM_SEEDS", "300"))
-FIRST = int(os.environ.get("HOSTD_SIM_FIRST", "0"))
+FIRST = first_seed("HOSTD_SIM_FIRST")
 PARTS = 6
 KILLED = int(os.environ.get("HOSTD_SIM_KILLED", "1"))
 """Stories that are played once for each of their steps."""

@@ -8,9 +8,10 @@ import pytest
 
 from tests.sim.mutants import MUTANTS, Mutant
 from tests.sim.world import Mix, ViolationError, World
+from tests.support.seeds import first_seed
 
 SEEDS = int(os.environ.get("HOSTD_SIM_SEEDS", "300"))
-FIRST = int(os.environ.get("HOSTD_SIM_FIRST", "0"))
+FIRST = first_seed("HOSTD_SIM_FIRST")
 PARTS = 10
 
 QUICKLY_CAUGHT = {

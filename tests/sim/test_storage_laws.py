@@ -8,8 +8,9 @@ import pytest
 
 from hostd.fs.reclaim import rules
 from tests.sim.storage_world import World
+from tests.support.seeds import first_seed
 
-FIRST = int(os.environ.get("HOSTD_SIM_FIRST", "0"))
+FIRST = first_seed("HOSTD_SIM_FIRST")
 SEEDS = range(FIRST, FIRST + int(os.environ.get("HOSTD_SIM_SEEDS", "200")))
 BUGS = {
     "confirms what it is dropping": ("name not in self._leaving and name not", "name not"),

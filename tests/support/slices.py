@@ -1,12 +1,13 @@
-"""Chooses the slow tests whose turn it is in CI on a commit.
+"""Chooses the slow tests whose turn it is in CI, by the product's content.
 
 It prints the modules of the long tests' slice. With ``--resting``, it prints the options with which
 ``make test-extended`` leaves out the modules whose turn it is not.
 """
 
 import random
-import subprocess
 import sys
+
+from tests.support.seeds import product_digest
 
 BUDGET_S = 350
 """The sum of the durations in a slice. Its modules run side by side."""
@@ -67,10 +68,10 @@ The tests of earlier releases, of rights, and the last test of any promise do no
 """
 
 
-def slice_of(commit, pool=POOL, budget_s=BUDGET_S):
-    """Return modules that fit into the budget together. A commit always gets the same ones."""
+def slice_of(digest, pool=POOL, budget_s=BUDGET_S):
+    """Return modules that fit into the budget together. A digest always gets the same ones."""
     modules = sorted(pool)
-    random.Random(commit).shuffle(modules)
+    random.Random(digest).shuffle(modules)
     chosen = []
     left_s = budget_s
     for module in modules:
@@ -80,14 +81,13 @@ def slice_of(commit, pool=POOL, budget_s=BUDGET_S):
     return chosen
 
 
-def resting(commit):
-    """Return the modules that take turns, and that CI leaves out on a commit."""
-    return sorted(TAKING_TURNS.keys() - slice_of(commit, TAKING_TURNS, TURN_BUDGET_S))
+def resting(digest):
+    """Return the modules that take turns, and that CI leaves out for a digest."""
+    return sorted(TAKING_TURNS.keys() - slice_of(digest, TAKING_TURNS, TURN_BUDGET_S))
 
 
 if __name__ == "__main__":
-    head = subprocess.check_output(["git", "rev-parse", "HEAD"], text=True, timeout=60)
     if sys.argv[1:] == ["--resting"]:
-        print(*(f"--ignore={module}" for module in resting(head.strip())))
+        print(*(f"--ignore={module}" for module in resting(product_digest())))
     else:
-        print(*slice_of(head.strip()))
+        print(*slice_of(product_digest()))
