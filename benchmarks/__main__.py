@@ -21,7 +21,7 @@ LEFT_OUT = ("__main__", "peer_calls", "feedback_loop", "queue_replay")
 """``peer_calls`` is a part of ``comparison``. The last two need files that the user supplies."""
 OPTIONS = {
     "absent_volume": ["--files 10000"],
-    "against_release": ["--rounds 3"],
+    "against_release": ["--rounds 3 --commit a2e313b"],
     "comparison": ["--rounds 1"],
     "container_create": ["", "--oci crun"],
     "export": ["--files 30000"],
