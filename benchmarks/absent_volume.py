@@ -33,8 +33,8 @@ from benchmarks.file_access import neighbour
 from benchmarks.measure import ratio, report, timed, touch_memory
 from benchmarks.transfers import FILE_BYTES, make_files
 from hostd.fs import CAS, Fetcher, FileSystem, ImageStore, ingest_directory
-from hostd.fs.prefetch import Prefetcher
-from hostd.fs.read_around import ReadAround
+from hostd.fs.fetching.prefetch import Prefetcher
+from hostd.fs.fetching.read_around import ReadAround
 from hostd.ids import ImageId
 from hostd.model import ImageConfig
 from hostd.model.staging import DataSet, StagingOrder

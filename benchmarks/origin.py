@@ -28,7 +28,7 @@ from hostd.model import ImageConfig
 from hostd.model.jobs import JobProgram, JobTerms
 from hostd.sdk.client import Client
 from hostd.store import domains
-from hostd.store.jobs import AddJob, JobStatus
+from hostd.store.work.jobs import AddJob, JobStatus
 from tests.daemon_process import DaemonProcess, free_port
 
 FEW, ROUNDS, USERS = 100, 21, 10

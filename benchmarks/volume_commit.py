@@ -21,10 +21,11 @@ from pathlib import Path
 
 import hostd
 from benchmarks.measure import new_daemon
-from hostd.fs import CAS, ImageStore, Node, directory, patching
+from hostd.fs import CAS, ImageStore, Node, directory
 from hostd.fs.saving.reader import ChangeReader
 from hostd.fs.saving.updates import changes_of, updated
 from hostd.fs.tree import place, small_file
+from hostd.fs.versions import patching
 from hostd.fs.volumes import empty_volume
 from hostd.model import ImageConfig
 from hostd.runtime.disk_use import used_bytes

@@ -31,7 +31,7 @@ from hostd.peer.joining import CLOUD_CREDENTIALS
 from hostd.sdk.client import Client
 from hostd.sdk.units import size
 from hostd.store import recovery
-from hostd.store.holders import is_used
+from hostd.store.files.holders import is_used
 from hostd.store.location import state_path
 
 PROGRESS_EVERY_S = 10.0

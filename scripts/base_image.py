@@ -15,7 +15,8 @@ import tempfile
 from collections.abc import Callable
 from pathlib import Path
 
-from hostd.build import base, base_archive
+from hostd.build import base
+from hostd.build.debian import base_archive
 from hostd.config import BuildConfig, load
 from hostd.errors import Error
 from hostd.fs import CAS

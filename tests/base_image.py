@@ -16,7 +16,8 @@ from pathlib import Path
 
 from blake3 import blake3
 
-from hostd.build import base, base_apt, base_archive
+from hostd.build import base
+from hostd.build.debian import base_apt, base_archive
 from hostd.build.site import Site
 from hostd.config import BuildConfig
 from hostd.fs import CAS, ImageStore, erofs

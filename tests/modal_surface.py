@@ -169,7 +169,8 @@ class Holder:
     """Holds hostd against a description, and notes which rows of its tables were needed."""
 
     def __init__(self) -> None:
-        from hostd.sdk import as_modal, differences
+        from hostd.sdk import as_modal
+        from hostd.sdk.modal_names import differences
 
         as_modal.install()
         self.modal = importlib.import_module("modal")

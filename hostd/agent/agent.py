@@ -25,7 +25,7 @@ from hostd.ids import HostId, is_guest
 from hostd.log import get_logger
 from hostd.model.allocations import AllocationKind
 from hostd.store import Store
-from hostd.store.job_records import JobAttemptRow
+from hostd.store.work.job_records import JobAttemptRow
 
 log = get_logger(__name__)
 

@@ -30,10 +30,10 @@ from hostd.runtime.logs.backlog import Backlogs
 from hostd.runtime.logs.lines import SYSTEM
 from hostd.runtime.logs.logstore import LogStore
 from hostd.runtime.saving.pending import PendingSaves
-from hostd.store.attempt_orders import Order
-from hostd.store.job_logs import SavedLog
-from hostd.store.job_records import JobAttemptRow
-from hostd.store.jobs import CAME_BACK, AttemptEnd
+from hostd.store.work.attempt_orders import Order
+from hostd.store.work.job_logs import SavedLog
+from hostd.store.work.job_records import JobAttemptRow
+from hostd.store.work.jobs import CAME_BACK, AttemptEnd
 
 log = get_logger(__name__)
 

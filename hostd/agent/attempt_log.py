@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from hostd.runtime.logs.backlog import Backlog
 from hostd.runtime.logs.logstore import LogStore, log_line
-from hostd.store.job_records import app_id_of
+from hostd.store.work.job_records import app_id_of
 
 ACKNOWLEDGE_AFTER_S = 0.5
 

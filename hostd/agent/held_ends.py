@@ -16,7 +16,7 @@ from hostd.clock import Clock, scaled
 from hostd.model.saves import SaveState
 from hostd.runtime.saving.pending import PendingSaves
 from hostd.store import Store
-from hostd.store.jobs import AttemptEnd
+from hostd.store.work.jobs import AttemptEnd
 
 SUCCESS_WAIT_S: Final = scaled(86_400.0)
 """A job that has succeeded waits so long for its files, and then fails."""

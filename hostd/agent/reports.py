@@ -19,10 +19,10 @@ from hostd.ids import ContainerId, Digest, ImageId
 from hostd.log import get_logger
 from hostd.peer.trust import write_secret
 from hostd.store import Store
-from hostd.store.job_import_times import ImportTime
-from hostd.store.job_logs import ReportJobLogs, SavedLog
-from hostd.store.job_volumes import SCHEMA, MountedVersion
-from hostd.store.jobs import AttemptEnd, ReportJobAttempts
+from hostd.store.work.job_import_times import ImportTime
+from hostd.store.work.job_logs import ReportJobLogs, SavedLog
+from hostd.store.work.job_volumes import SCHEMA, MountedVersion
+from hostd.store.work.jobs import AttemptEnd, ReportJobAttempts
 
 log = get_logger(__name__)
 

@@ -26,7 +26,7 @@ from hostd.model import LogLine
 from hostd.runtime.logs.logread import Lines, Part, last_lines
 from hostd.runtime.logs.logstore import LogStore
 from hostd.store import Store
-from hostd.store.job_logs import SCHEMA, ReportJobLogs, SavedLog
+from hostd.store.work.job_logs import SCHEMA, ReportJobLogs, SavedLog
 
 log = get_logger(__name__)
 

@@ -31,7 +31,7 @@ from hostd.runtime.container import Container
 from hostd.runtime.oci.bundle import INIT_TARGET
 from hostd.runtime.patience import IRREPLACEABLE_WAIT_S, boot_id
 from hostd.runtime.spec import LIB_TARGET, BindMount, ContainerSpec
-from hostd.store.job_records import JobAttemptRow
+from hostd.store.work.job_records import JobAttemptRow
 from hostd.units import spell_limit
 
 

@@ -20,7 +20,7 @@ from hostd.peer import Cluster, Peers
 from hostd.runtime.logs.logread import PAGE_BYTES, Cursor
 from hostd.runtime.logs.logstore import LogStore
 from hostd.store import Store
-from hostd.store.job_records import JobAttemptRow, app_id_of
+from hostd.store.work.job_records import JobAttemptRow, app_id_of
 
 SERVICE = "jobs.lines"
 BUSY_S, IDLE_S = 0.2, 1.0

@@ -21,11 +21,11 @@ from hostd.log import get_logger
 from hostd.model.jobs import StopCause
 from hostd.runtime.patience import IRREPLACEABLE_WAIT_S
 from hostd.store import RecordSandbox, Sealer, Store
-from hostd.store.attempt_orders import Order, PlaceAttempt, StopAttempt
-from hostd.store.guests import Grant
-from hostd.store.job_records import JobAttemptRow
-from hostd.store.jobs import AttemptEnd, ReportJobAttempts
+from hostd.store.cloud.guests import Grant
 from hostd.store.sealing import ORDER_PURPOSE
+from hostd.store.work.attempt_orders import Order, PlaceAttempt, StopAttempt
+from hostd.store.work.job_records import JobAttemptRow
+from hostd.store.work.jobs import AttemptEnd, ReportJobAttempts
 
 log = get_logger(__name__)
 

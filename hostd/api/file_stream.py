@@ -14,8 +14,8 @@ from hostd.control.hosts.host_client import HEARTBEAT
 from hostd.errors import InvalidError
 from hostd.fs import Node
 from hostd.fs.fetching.window import in_order
-from hostd.fs.pieces import pieces_of
 from hostd.fs.streaming.reader import SMALL_BYTES, ContentReader, blob_sizes, groups
+from hostd.fs.versions.pieces import pieces_of
 from hostd.fs.volumes import content_tag
 
 GROUPS_AT_ONCE = 3

@@ -24,8 +24,8 @@ from hostd.fs import (
     StoreKeeper,
 )
 from hostd.fs.disks.roster import attach
-from hostd.fs.prefetch import Prefetcher
-from hostd.fs.read_around import ReadAround
+from hostd.fs.fetching.prefetch import Prefetcher
+from hostd.fs.fetching.read_around import ReadAround
 from hostd.fs.streaming.blocking import BlockingReader
 from hostd.ids import ImageId, is_guest
 from hostd.peer import Peers

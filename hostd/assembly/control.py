@@ -41,6 +41,17 @@ from hostd.control.hosts.upgrades import ClusterUpgrades
 from hostd.control.images.build_history import BuildHistory
 from hostd.control.images.image_expiry import ImageExpiry
 from hostd.control.images.images import ImageCatalog
+from hostd.control.jobs.job_curves import JobCurves
+from hostd.control.jobs.job_diff import JobDiffs
+from hostd.control.jobs.job_files import JobFiles
+from hostd.control.jobs.job_layer import JobLayers
+from hostd.control.jobs.job_origins import JobOrigins
+from hostd.control.jobs.job_provenance import Provenance
+from hostd.control.jobs.job_updates import JobUpdates
+from hostd.control.jobs.job_views import JobViews
+from hostd.control.jobs.job_workspaces import JobWorkspaces
+from hostd.control.jobs.jobs import Jobs
+from hostd.control.jobs.jobs_as_calls import JobsAsCalls
 from hostd.control.notify.callbacks import Callbacks
 from hostd.control.notify.notifier import Notifier
 from hostd.control.notify.webhook import Webhooks
@@ -85,17 +96,6 @@ from hostd.control.work.homes.files import WorkspaceFiles
 from hostd.control.work.homes.images import WorkspaceImages
 from hostd.control.work.homes.jobs import WorkspaceJobs
 from hostd.control.work.index import WorkIndex
-from hostd.control.work.job_curves import JobCurves
-from hostd.control.work.job_diff import JobDiffs
-from hostd.control.work.job_files import JobFiles
-from hostd.control.work.job_layer import JobLayers
-from hostd.control.work.job_origins import JobOrigins
-from hostd.control.work.job_provenance import Provenance
-from hostd.control.work.job_updates import JobUpdates
-from hostd.control.work.job_views import JobViews
-from hostd.control.work.job_workspaces import JobWorkspaces
-from hostd.control.work.jobs import Jobs
-from hostd.control.work.jobs_as_calls import JobsAsCalls
 from hostd.control.work.logs import LogReader
 from hostd.control.work.sandbox_start import SandboxStarter
 from hostd.control.work.sandboxes import SandboxControl
@@ -110,7 +110,7 @@ from hostd.functions.schedules import Schedules
 from hostd.model.work import WORK_KINDS
 from hostd.peer import Upgrades
 from hostd.peer.storage.lab_view import LabView
-from hostd.store.origins import OriginIndex
+from hostd.store.work.origins import OriginIndex
 
 
 class Control:

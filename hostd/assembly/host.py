@@ -18,9 +18,9 @@ from hostd.caches.service import MIRROR_PORT, Caches
 from hostd.cloud.bootstrap.instance import MachineEnd
 from hostd.cloud.buckets.bucket_mounts import BucketMounts
 from hostd.control.hosts.host_directories import offer_directories
+from hostd.control.jobs.job_files import JobFiles
 from hostd.control.objects.volume_users import offer_volume_users
 from hostd.control.results.jobs_directory import JobsDirectory
-from hostd.control.work.job_files import JobFiles
 from hostd.control.work.slurm_hosts import offer_slurm
 from hostd.ids import new_id
 from hostd.model import EventInfo

@@ -28,7 +28,7 @@ from hostd.peer import joining, trust
 from hostd.peer.joining import CLOUD_CREDENTIALS, PKI
 from hostd.peer.trust import write_secret
 from hostd.store import SetHostState, Store, recovery
-from hostd.store.backups import EndBackup, PlanBackups
+from hostd.store.files.backups import EndBackup, PlanBackups
 
 STATE = "restore.db"
 PENDING = "restore.json"

@@ -23,15 +23,15 @@ from hostd.clock import Clock
 from hostd.errors import BlobError, NotFoundError, TimeoutError
 from hostd.fs import CAS, Fetcher, ImageStore
 from hostd.fs.arrival import have_index
-from hostd.fs.census import Census
 from hostd.fs.fetching.away import HolderAwayError
 from hostd.fs.streaming.blocking import BlockingReader
 from hostd.fs.streaming.reader import SMALL_BYTES, ContentReader, groups
 from hostd.fs.tree import blob_file
+from hostd.fs.versions.census import Census
 from hostd.ids import Digest, ImageId, digest
 from hostd.model.backups import BackupRun, BackupSummary
 from hostd.store import recovery, snapshot
-from hostd.store.holders import Holders
+from hostd.store.files.holders import Holders
 from hostd.store.location import state_path
 from hostd.store.mentions import Mentions
 from hostd.store.reading import Reader

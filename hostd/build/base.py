@@ -21,10 +21,10 @@ from pathlib import Path
 
 from blake3 import blake3
 
-from hostd.build import aptsources, base_apt, base_archive, mmdebstrap
+from hostd.build import aptsources
 from hostd.build import site as site_settings
 from hostd.build.aptsources import AptSource
-from hostd.build.debian import official_image
+from hostd.build.debian import base_apt, base_archive, mmdebstrap, official_image
 from hostd.build.reference import Reference, parse_reference
 from hostd.build.site import Site
 from hostd.build.steps import DEFAULT_PATH

@@ -18,22 +18,22 @@ from pathlib import Path
 
 import msgspec
 
-from hostd.build import base_apt
 from hostd.build.agents import Agents
 from hostd.build.attachments import Attachments, Granted
 from hostd.build.caches import Caches
 from hostd.build.copying import CopyWork, Source
 from hostd.build.credentials import Credentials
+from hostd.build.debian import base_apt
 from hostd.build.layers import Layers
 from hostd.build.lines import problem
 from hostd.build.mounts import Mount
 from hostd.build.order import StepOrder
 from hostd.build.placing import account_blobs, place_copies, place_directory
 from hostd.build.progress import wait_for_step
+from hostd.build.python.wheels import Installation, Wheels, installer_args
 from hostd.build.resolution import Bases
 from hostd.build.site import Site
 from hostd.build.steps import SCRIPT_PATH, DirectoryWork, PlannedStep, RunWork
-from hostd.build.wheels import Installation, Wheels, installer_args
 from hostd.clock import Clock
 from hostd.errors import BlobMissingError, ContainerStartError, Error, ImageBuildError, InvalidError
 from hostd.fs import CAS, ImageStore, IndexReader, RootFS, Tree, apply_upper

@@ -28,7 +28,7 @@ from blake3 import blake3
 
 from hostd.build import aptsources
 from hostd.build.aptsources import AptSource
-from hostd.build.uv_settings import uv_variables
+from hostd.build.python.uv_settings import uv_variables
 from hostd.config import BuildConfig
 from hostd.log import get_logger
 from hostd.runtime import BindMount

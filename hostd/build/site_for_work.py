@@ -15,9 +15,9 @@ from dataclasses import replace
 from pathlib import Path
 from urllib.parse import urlsplit
 
-from hostd.build import base_apt
 from hostd.build import site as site_settings
 from hostd.build.base import read_site
+from hostd.build.debian import base_apt
 from hostd.build.site import CA_FILE, PASSWORDS_FILE, PIP_FILE, Site
 from hostd.config import Config
 from hostd.runtime.network.site_network import CA_VARIABLES, MORE_CA_VARIABLES

@@ -16,7 +16,7 @@ from hostd.caches.hub import HubFile
 from hostd.errors import Error
 from hostd.fs import Fetcher, ImageStore
 from hostd.fs.arrival import have_index
-from hostd.fs.patching import view_of
+from hostd.fs.versions.patching import view_of
 from hostd.ids import Digest, ImageId
 from hostd.log import get_logger
 from hostd.store import Store

@@ -99,7 +99,7 @@ def _follow_job(settings: Settings, job: JobDetails, tail: int) -> int:
 
 
 def _waiting_text(job: JobDetails) -> str:
-    from hostd.cli.job_view import why
+    from hostd.cli.jobs.job_view import why
 
     place = f" at place {job['place']} of the queue" if job["place"] else ""
     return f"{job['name']} waits{place}: {why(job)}"

@@ -42,7 +42,7 @@ def _items(path: str) -> list[Any]:
 
 def _jobs(context: click.Context, begun: str) -> list[str]:
     """Return the names of jobs, and their ids where a name is ambiguous or an id is begun."""
-    from hostd.sdk.job_routes import list_path
+    from hostd.sdk.submission.job_routes import list_path
 
     has_ended = context.command.name not in OF_OPEN_JOBS and context.info_name not in OF_OPEN_JOBS
     query = {"mine": int(not begun), "all": int(has_ended), "text": begun, "limit": JOBS_MAX}

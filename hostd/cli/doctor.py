@@ -83,7 +83,7 @@ def command(settings: Settings, /, gpu: bool, lab: bool, **options: Any) -> int:
 
 
 def _gpus(settings: Settings) -> Iterator[Item]:
-    from hostd.cli.gpu_trial import try_gpus
+    from hostd.cli.trials.gpu_trial import try_gpus
 
     return try_gpus(settings)
 

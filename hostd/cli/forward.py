@@ -5,7 +5,7 @@ from __future__ import annotations
 import click
 
 from hostd.cli.group import Command
-from hostd.cli.port_forward import forwarded_port
+from hostd.cli.ports.port_forward import forwarded_port
 from hostd.cli.settings import Settings
 from hostd.cli.work_refs import running_container
 

@@ -7,11 +7,11 @@ from urllib.parse import quote
 
 import click
 
-from hostd.cli import gpu_run
 from hostd.cli.group import CommandGroup
 from hostd.cli.output import Columns, Item, print_list
 from hostd.cli.settings import Settings
 from hostd.cli.units import duration
+from hostd.cli.workspaces import gpu_run
 from hostd.errors import InvalidError, NotFoundError
 
 

@@ -188,7 +188,7 @@ def _for_extra_word(word: str, context: click.Context) -> str:
     if path == "hostctl volume list":
         return f"for the files of a volume: hostctl volume ls {word}"
     if path == "hostctl job list":
-        from hostd.cli.job import STATES
+        from hostd.cli.jobs.job import STATES
 
         return f"{path} {'--state' if word in STATES else '--name'} {word}"
     return _usage(context)

@@ -11,7 +11,7 @@ import click
 from hostd.cli.amounts import Duration, Size
 from hostd.cli.group import Command
 from hostd.cli.output import print_record
-from hostd.cli.port_forward import LOOPBACK
+from hostd.cli.ports.port_forward import LOOPBACK
 from hostd.cli.settings import Settings, environment_option, is_terminal
 from hostd.cli.units import duration
 from hostd.errors import AlreadyExistsError, InvalidError, SandboxTerminatedError
@@ -73,8 +73,8 @@ def command(settings: Settings, /, volume: str | None, only_print: bool, **optio
     """
     import hashlib
 
-    from hostd.cli.lasting_forward import lasting_port
-    from hostd.sdk import job_options
+    from hostd.cli.ports.lasting_forward import lasting_port
+    from hostd.sdk.submission import job_options
 
     time_text, hours = options.pop("time"), options.pop("hours")
     if time_text is not None and hours is not None:

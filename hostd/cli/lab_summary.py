@@ -7,7 +7,7 @@ from collections import Counter
 from collections.abc import Sequence
 from typing import Any, TypeVar
 
-from hostd.cli import job_view
+from hostd.cli.jobs import job_view
 from hostd.cli.progress import clipped
 from hostd.errors import NotFoundError, PermissionDeniedError
 from hostd.sdk.api import API, routes

@@ -97,7 +97,7 @@ def command(
 
 
 def _get_token(client: Client, browser: bool | None, local_port: int) -> str:
-    from hostd.cli.provider_login import has_provider, token_from_provider
+    from hostd.cli.access.provider_login import has_provider, token_from_provider
 
     if browser or (browser is None and is_terminal(sys.stdin) and has_provider(client)):
         return token_from_provider(client, local_port)

@@ -66,7 +66,7 @@ def command(
     address = address_of_ui(settings)
     starts_browser = not only_print and settings.output == "table" and is_terminal(sys.stdout)
     if local_port is not None or (starts_browser and not user):
-        from hostd.cli.ui_forward import forward_ui, is_forward_needed
+        from hostd.cli.ports.ui_forward import forward_ui, is_forward_needed
 
         if local_port is not None or is_forward_needed(settings, address):
             forward_ui(settings, address, target, local_port or 0, starts_browser=starts_browser)

@@ -15,7 +15,7 @@ from hostd.cli.output import print_record
 from hostd.cli.pickles import shown
 from hostd.cli.settings import Settings
 from hostd.errors import Error
-from hostd.sdk.job_routes import list_path
+from hostd.sdk.submission.job_routes import list_path
 
 
 @click.group(cls=CommandGroup, invoke_without_command=True)
@@ -27,7 +27,7 @@ def command(context: click.Context) -> None:
     hostd.Queue, in which programs pass items.
     """
     if context.invoked_subcommand is None:
-        from hostd.cli.job import list_jobs
+        from hostd.cli.jobs.job import list_jobs
         from hostd.cli.work.listing import print_other_waiting
 
         context.invoke(list_jobs)

@@ -129,9 +129,9 @@ def command() -> None:
 @click.pass_obj
 def create(settings: Settings, /, **options: Any) -> None:
     """Start a sandbox; without COMMAND it waits for exec until its time is over."""
-    from hostd.sdk import job_options
     from hostd.sdk.context import environment_of
     from hostd.sdk.options import check_networks, gpu_wishes, shared_gpus
+    from hostd.sdk.submission import job_options
 
     if options["time"] is not None and options["timeout_s"] is not None:
         raise click.UsageError("give --time or --timeout-s, not both")

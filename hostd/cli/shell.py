@@ -15,12 +15,12 @@ from hostd.cli.projects.images import built_image, options_of_submit
 from hostd.cli.settings import Settings, in_environment
 from hostd.cli.terminal import run_session, terminal_request
 from hostd.errors import InvalidError
-from hostd.sdk import job_options
 from hostd.sdk.context import is_modal
 from hostd.sdk.gpu_names import tell_meanings
 from hostd.sdk.image import SOURCE_ROOT
 from hostd.sdk.options import gpu_wishes, shared_gpus
 from hostd.sdk.projects.options import CREDENTIAL_KEYS, KEYS
+from hostd.sdk.submission import job_options
 
 LIB_ROOT = "/run/hostd/lib"
 """Where every container has the SDK."""
@@ -175,7 +175,7 @@ def resource_fields(options: dict[str, Any]) -> dict[str, Any]:
 def named_fields(settings: Settings, options: dict[str, Any]) -> dict[str, Any]:
     """The secrets and mounts that the options name."""
     from hostd.sdk.attached import resolved
-    from hostd.sdk.job_submit import named_objects
+    from hostd.sdk.submission.job_submit import named_objects
 
     volumes = job_options.volumes(options["volume"])
     directories = job_options.host_directories(options["host_dir"])

@@ -10,17 +10,17 @@ from typing import Any
 import click
 
 from hostd.cli.group import Command
+from hostd.cli.jobs.submit_doubts import doubts
 from hostd.cli.jobs.submit_help import write_options
+from hostd.cli.jobs.submit_words import as_command
 from hostd.cli.settings import Settings, environment_option
-from hostd.cli.submit_doubts import doubts
-from hostd.cli.submit_words import as_command
 from hostd.cli.units import plain, size
 from hostd.cli.workspaces.submitting import default_workspace
 from hostd.errors import ConnectionError, InvalidError, NotFoundError, TimeoutError
-from hostd.sdk.job_arguments import ScriptOptions
-from hostd.sdk.job_draft import JobDraft
-from hostd.sdk.job_options import GRACE_S, OPTIONS
-from hostd.sdk.job_script import directives, find_script
+from hostd.sdk.submission.job_arguments import ScriptOptions
+from hostd.sdk.submission.job_draft import JobDraft
+from hostd.sdk.submission.job_options import GRACE_S, OPTIONS
+from hostd.sdk.submission.job_script import directives, find_script
 from hostd.sdk.waiting import finish
 
 _SCRIPT, _WRITTEN = "hostd.submit.script", "hostd.submit.written"
@@ -58,7 +58,7 @@ class _Submit(Command):
         reads = ctx.params["slurm"]
         lines = []
         if reads:
-            from hostd.cli.submit_slurm import from_sbatch
+            from hostd.cli.jobs.submit_slurm import from_sbatch
 
             words, ctx.meta[_SLURM] = from_sbatch(script, _warn)
             lines.append(("#SBATCH", words))
@@ -160,7 +160,7 @@ def command(
     status, and hostctl job get ID fetches what it wrote.
     """
     from hostd.cli.progress import progress
-    from hostd.sdk.job_submit import submit
+    from hostd.sdk.submission.job_submit import submit
 
     meta = click.get_current_context().meta
     given = {
@@ -218,7 +218,7 @@ def _tell(settings: Settings, notes: list[str]) -> None:
 
 
 def _dry_run(settings: Settings, job: JobDraft) -> None:
-    from hostd.sdk.job_submit import check
+    from hostd.sdk.submission.job_submit import check
 
     try:
         _tell(settings, check(settings.client(), job, timeout_s=settings.timeout_s))

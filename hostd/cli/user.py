@@ -8,7 +8,7 @@ from typing import Any
 
 import click
 
-from hostd.cli import user_invite, user_provider
+from hostd.cli.access import user_invite, user_provider
 from hostd.cli.group import CommandGroup
 from hostd.cli.output import Columns, print_list, print_notes, print_record
 from hostd.cli.settings import Settings, is_terminal

@@ -202,9 +202,9 @@ def get(
     and time are skipped, so the same command resumes an interrupted download.
     """
     from hostd.cli.progress import progress
-    from hostd.sdk.download_target import REFUSED
+    from hostd.sdk.transfer.download_target import REFUSED
+    from hostd.sdk.transfer.volume_download import download
     from hostd.sdk.transfer.volume_reader import VolumeReader
-    from hostd.sdk.volume_download import download
 
     volume = _volume(settings, name, environment)
     if local == "-":

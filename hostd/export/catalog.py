@@ -8,8 +8,8 @@ from typing import Final, NamedTuple
 from urllib.parse import quote
 
 from hostd.errors import NotFoundError
-from hostd.store.job_records import PREFIX_CHARS_MIN
 from hostd.store.reading import Reader
+from hostd.store.work.job_records import PREFIX_CHARS_MIN
 
 NO_OWNER: Final = "@lab"
 """The folder of items that have no owner. No user's folder has this name."""

@@ -15,7 +15,7 @@ from itertools import chain, islice
 from pathlib import Path
 from typing import Final
 
-from hostd.control.work.job_files import entries_below
+from hostd.control.jobs.job_files import entries_below
 from hostd.errors import (
     BlobMissingError,
     Error,

@@ -17,18 +17,18 @@ from typing import BinaryIO
 import msgspec
 import zstandard
 
-from hostd.control.work.job_files import SHARED, SavedLayers
+from hostd.control.jobs.job_files import SHARED, SavedLayers
 from hostd.errors import BlobError, NotFoundError
 from hostd.export.catalog import Item
 from hostd.export.snapshot import Snapshot
 from hostd.fs import Node, Tree
-from hostd.fs.patching import tree_with_pieces
 from hostd.fs.tree import blob_file, directory, merge_layer, small_file
+from hostd.fs.versions.patching import tree_with_pieces
 from hostd.ids import ImageId
 from hostd.model import LogLine
 from hostd.store.files.live_volumes import LiveRow
-from hostd.store.job_logs import SavedLog
-from hostd.store.job_records import JobAttemptRow, JobRow
+from hostd.store.work.job_logs import SavedLog
+from hostd.store.work.job_records import JobAttemptRow, JobRow
 from hostd.units import spell_moment
 
 _decode_line = msgspec.json.Decoder(LogLine).decode

@@ -5,23 +5,23 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any
 
-from hostd.control.work.job_files import JobFiles
+from hostd.control.jobs.job_files import JobFiles
 from hostd.errors import BlobCorruptError
 from hostd.export.sources import Sources
 from hostd.fs import CAS, ImageStore, Node
-from hostd.fs.patching import view_of
+from hostd.fs.versions.patching import view_of
 from hostd.ids import Digest, ImageId
 from hostd.store.artifacts import Artifacts
 from hostd.store.files.attempt_files import AttemptFiles
 from hostd.store.files.earlier_attempts import EarlierAttempts
 from hostd.store.files.live_volumes import LiveVolumes
 from hostd.store.files.saves import Saves
-from hostd.store.job_logs import JobLogs
-from hostd.store.job_records import JobRecords
+from hostd.store.files.workspaces import WorkspaceRows
 from hostd.store.reading import Reader
 from hostd.store.snapshot import prepare_for_reading
 from hostd.store.volumes import Volumes
-from hostd.store.workspaces import WorkspaceRows
+from hostd.store.work.job_logs import JobLogs
+from hostd.store.work.job_records import JobRecords
 
 
 class Snapshot:

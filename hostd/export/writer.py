@@ -22,7 +22,7 @@ from hostd.errors import BlobError, ConflictError, InvalidError
 from hostd.export.folders import Folder
 from hostd.export.sources import Sources
 from hostd.fs import Node
-from hostd.fs.pieces import pieces_of
+from hostd.fs.versions.pieces import pieces_of
 
 BATCH_FILES: Final = 64
 """A thread takes so many small files at once."""

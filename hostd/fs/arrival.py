@@ -9,9 +9,9 @@ import struct
 from hostd.errors import BlobCorruptError, InvalidError, NotFoundError
 from hostd.fs.fetch import Fetcher
 from hostd.fs.image import ImageStore
-from hostd.fs.patches import Patches, composed, pieced
-from hostd.fs.patching import check_patch
 from hostd.fs.tree import Node, directory
+from hostd.fs.versions.patches import Patches, composed, pieced
+from hostd.fs.versions.patching import check_patch
 from hostd.ids import Digest, ImageId
 
 

@@ -28,8 +28,8 @@ from blake3 import blake3
 from hostd import libc
 from hostd.fs.cas import CAS, hash_fd
 from hostd.fs.durable import changed, storage_errors, sync_directory
-from hostd.fs.link_ahead import LinkAhead, blob_time_ns
-from hostd.fs.linking_program import has_spare_blocks, make_plain, prepare_link
+from hostd.fs.saving.link_ahead import LinkAhead, blob_time_ns
+from hostd.fs.saving.linking_program import has_spare_blocks, make_plain, prepare_link
 from hostd.fs.stamps import stamp_of
 from hostd.fs.writer import BLOB_MODE
 from hostd.ids import Digest, digest

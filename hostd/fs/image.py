@@ -30,18 +30,18 @@ from blake3 import blake3
 
 from hostd.errors import BlobCorruptError, InvalidError, NotFoundError, ResourceExhaustedError
 from hostd.fs.cas import CAS, PIECE_BYTES, hash_fd
-from hostd.fs.census import Census
 from hostd.fs.chunks import ChunkList, ChunkStore
 from hostd.fs.durable import storage_errors, sync_directory
 from hostd.fs.erofs import stream_index, write_index
 from hostd.fs.erofs_format import INLINE_MAX, LABEL_OFFSET, BlobFiles, label_field, with_label
 from hostd.fs.index import IndexReader
 from hostd.fs.ownership import Owner
-from hostd.fs.patches import Patches, PatchStore
 from hostd.fs.shifted import WORKSPACE_IDS
-from hostd.fs.summary import Summary
 from hostd.fs.tree import Node, Tree, blob_file, directory, place, small_file, symlink
-from hostd.fs.view import View, unchanged_blob_files
+from hostd.fs.versions.census import Census
+from hostd.fs.versions.patches import Patches, PatchStore
+from hostd.fs.versions.summary import Summary
+from hostd.fs.versions.view import View, unchanged_blob_files
 from hostd.ids import Digest, ImageId, hex_of, image_id
 from hostd.model import ImageConfig
 

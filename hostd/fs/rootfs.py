@@ -46,30 +46,30 @@ from hostd.errors import (
 from hostd.fs import mounting, survivors, whiteouts
 from hostd.fs.arrival import have_index, have_pieces
 from hostd.fs.cas import CAS
-from hostd.fs.census import Census
 from hostd.fs.changing import notes
 from hostd.fs.changing.directory import ChangingDirectory
 from hostd.fs.fetch import Fetcher, FetchStatistics
-from hostd.fs.flats import Flats
+from hostd.fs.fetching.stat_ahead import StatAhead
 from hostd.fs.garbage import Needed
 from hostd.fs.image import ImageStore
 from hostd.fs.index import Attributes
 from hostd.fs.layers import SERVER_TIMEOUT_S, ImageLayers, Layer
-from hostd.fs.linking import separate, unlink_blobs
 from hostd.fs.mount_faults import MountFaults
 from hostd.fs.mounting import OverlayLayers
 from hostd.fs.ownership import Owner
 from hostd.fs.probe import WRITABLE_LAYERS_FIX, Findings, FSMode, probe, problem_with_shift
 from hostd.fs.retired_overlays import RetiredOverlays
 from hostd.fs.saving.layer_record import LayerRecord
+from hostd.fs.saving.linking import separate, unlink_blobs
 from hostd.fs.saving.overlay import STUBS, stubs_of
 from hostd.fs.shifted import FIRST_ID, Shift
-from hostd.fs.stat_ahead import StatAhead
 from hostd.fs.streaming.reader import ContentReader
 from hostd.fs.supervisor import ServerOptions, Supervisor, SupervisorStatistics
 from hostd.fs.survivors import Survivor
 from hostd.fs.tracing import NoTraces, Records, TraceBook, Tracer
 from hostd.fs.tree import Node
+from hostd.fs.versions.census import Census
+from hostd.fs.versions.flats import Flats
 from hostd.ids import Digest, ImageId, new_id
 from hostd.log import get_logger
 

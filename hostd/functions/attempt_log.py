@@ -29,8 +29,8 @@ from hostd.log import get_logger
 from hostd.model import AttemptInfo
 from hostd.runtime.patience import Patience
 from hostd.store import Store
-from hostd.store.attempts import AttemptRow, EndAttempts, HostPatienceRow
 from hostd.store.files.fences import Fence
+from hostd.store.work.attempts import AttemptRow, EndAttempts, HostPatienceRow
 
 if TYPE_CHECKING:
     from hostd.functions.service import Scheduler

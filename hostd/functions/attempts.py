@@ -32,8 +32,8 @@ from hostd.ids import ContainerId, HostId, is_guest
 from hostd.log import get_logger
 from hostd.model import AttemptOutcome, OutputStatus
 from hostd.runtime.patience import FENCE_S, GUEST_FENCE_S, Patience
-from hostd.store.attempts import AttemptRow
 from hostd.store.files.fences import Fence
+from hostd.store.work.attempts import AttemptRow
 from hostd.units import spell_microseconds as span
 
 log = get_logger(__name__)

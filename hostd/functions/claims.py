@@ -21,7 +21,7 @@ from hostd.errors import Error
 from hostd.functions.cluster_launcher import ClusterLauncher
 from hostd.ids import ContainerId, HostId, is_guest
 from hostd.log import get_logger
-from hostd.store.attempts import AttemptRow
+from hostd.store.work.attempts import AttemptRow
 
 if TYPE_CHECKING:
     from hostd.peer import Cluster, Peers

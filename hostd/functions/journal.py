@@ -23,7 +23,6 @@ from hostd.errors import ConnectionError, Error, InternalError, VersionMismatchE
 from hostd.ids import CallId, Digest
 from hostd.log import get_logger
 from hostd.store import Store
-from hostd.store.attempts import AttemptRow, HostPatienceRow, RecordAttempts
 from hostd.store.calls import (
     INLINE_BYTES_MAX,
     ChangeCalls,
@@ -34,6 +33,7 @@ from hostd.store.calls import (
     Result,
 )
 from hostd.store.files.fences import Fence
+from hostd.store.work.attempts import AttemptRow, HostPatienceRow, RecordAttempts
 
 log = get_logger(__name__)
 

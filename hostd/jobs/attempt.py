@@ -79,9 +79,9 @@ from hostd.runtime.volumes.host_directories import DirectoryRefusedError
 from hostd.runtime.volumes.late_mounts import wait_mounted
 from hostd.runtime.volumes.volume_overlay import VolumeOverlay
 from hostd.store import Store
-from hostd.store.job_import_times import ImportTime
-from hostd.store.job_records import JobAttemptRow, JobRow
-from hostd.store.jobs import AttemptEnd
+from hostd.store.work.job_import_times import ImportTime
+from hostd.store.work.job_records import JobAttemptRow, JobRow
+from hostd.store.work.jobs import AttemptEnd
 
 if TYPE_CHECKING:
     from hostd.fs import ImageStore, RootFS

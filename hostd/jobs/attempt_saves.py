@@ -9,8 +9,8 @@ from functools import partial
 from typing import Final
 
 from hostd.errors import Error
-from hostd.fs.patching import view_of
 from hostd.fs.saving.layer_saver import SAVE_EVERY_S
+from hostd.fs.versions.patching import view_of
 from hostd.ids import ImageId
 from hostd.jobs.checkpoints import may_be_checkpoint, replaced_files
 from hostd.jobs.saving import JobLayer, SavingParts, scope_of
@@ -18,7 +18,7 @@ from hostd.model.conflicts import files_text
 from hostd.model.saves import SaveState
 from hostd.runtime.saving.pending import PendingSaves
 from hostd.store.files.attempt_files import KEPT_DAYS, SCHEMA
-from hostd.store.job_records import JobAttemptRow, JobRow
+from hostd.store.work.job_records import JobAttemptRow, JobRow
 
 REPLACED_NOTICES_MAX: Final = 10
 

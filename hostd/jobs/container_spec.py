@@ -16,7 +16,7 @@ from hostd.runtime.attachments import Attached
 from hostd.runtime.network.gang_variables import gang_defaults, gang_variables
 from hostd.runtime.oci import rootfs
 from hostd.runtime.spec import IMPORT_DIRECTORY, LIB_TARGET, BindMount, ContainerSpec
-from hostd.store.job_records import JobAttemptRow, JobRow
+from hostd.store.work.job_records import JobAttemptRow, JobRow
 
 PATH_FILE = "zz-hostd.pth"
 """In the image's site-packages: ``import hostd`` works also where a script sets PYTHONPATH."""

@@ -22,10 +22,11 @@ from hostd.jobs.job import Job
 from hostd.jobs.open_jobs import OpenJobs
 from hostd.log import get_logger
 from hostd.scheduler.loop import Allocator
-from hostd.store import Store, job_actions
+from hostd.store import Store
 from hostd.store.files import attempt_files
-from hostd.store.job_records import JobAttemptRow, JobRow, TaskRow
-from hostd.store.jobs import ExpireJobs, LeadJobs
+from hostd.store.work import job_actions
+from hostd.store.work.job_records import JobAttemptRow, JobRow, TaskRow
+from hostd.store.work.jobs import ExpireJobs, LeadJobs
 
 log = get_logger(__name__)
 

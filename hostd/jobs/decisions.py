@@ -12,8 +12,8 @@ from hostd.errors import Error
 from hostd.ids import ContainerId, HostId
 from hostd.jobs.job import Job
 from hostd.model.jobs import JobEvent, StopCause
-from hostd.store.job_actions import ChangeJobsWithActions, JobAction, Revision
-from hostd.store.jobs import AttemptEnd, ChangeJobs, NewAttempt, TaskStatus
+from hostd.store.work.job_actions import ChangeJobsWithActions, JobAction, Revision
+from hostd.store.work.jobs import AttemptEnd, ChangeJobs, NewAttempt, TaskStatus
 
 ROWS_PER_COMMAND = 2_000
 

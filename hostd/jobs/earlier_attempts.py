@@ -8,8 +8,8 @@ from contextlib import suppress
 from typing import Final
 
 from hostd.agent.held_ends import RESTART_WAIT_S
-from hostd.fs.patching import view_of
 from hostd.fs.saving.merging import shrunk_files
+from hostd.fs.versions.patching import view_of
 from hostd.ids import ImageId
 from hostd.jobs.checkpoints import has_checkpoint, may_be_checkpoint
 from hostd.jobs.saving import SavingParts, shared_scope
@@ -17,7 +17,7 @@ from hostd.model import VolumeMount
 from hostd.model.conflicts import conflicts_text, files_text
 from hostd.runtime.saving.pending import PendingSaves
 from hostd.store import Store
-from hostd.store.job_records import JobAttemptRow, JobRow
+from hostd.store.work.job_records import JobAttemptRow, JobRow
 
 ROOM_AHEAD_BYTES_MAX: Final = 20 << 30
 """Writing more takes so long that the host's regular check of its disk comes in time."""

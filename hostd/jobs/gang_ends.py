@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from hostd.jobs.error_line import tells_of_lost_peer
 from hostd.model.gangs import GangEnd
-from hostd.store.job_records import JobAttemptRow
+from hostd.store.work.job_records import JobAttemptRow
 
 _CAUSES = ("lost", "interrupted", "requeued", "out_of_memory", "timed_out", "failed")
 """Ends in the order in which one explains the next: the peers of a lost rank fail."""

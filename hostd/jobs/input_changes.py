@@ -22,9 +22,9 @@ import msgspec
 
 from hostd.agent.functions.function_spec import API_TARGET
 from hostd.errors import Error, StorageFullError
-from hostd.fs import ImageStore, linking
+from hostd.fs import ImageStore
 from hostd.fs.durable import storage_errors
-from hostd.fs.patching import view_of
+from hostd.fs.saving import linking
 from hostd.fs.saving.journal import Journal
 from hostd.fs.saving.merging import content_key, files_in
 from hostd.fs.saving.overlay import LowerLayers, Origin
@@ -32,6 +32,7 @@ from hostd.fs.saving.reader import ChangeReader
 from hostd.fs.saving.updates import updated
 from hostd.fs.saving.walk import Scope
 from hostd.fs.tree import Node, directory, place
+from hostd.fs.versions.patching import view_of
 from hostd.ids import ImageId
 from hostd.jobs.not_results import CACHES_AND_LOGINS
 from hostd.log import get_logger

@@ -21,8 +21,8 @@ from hostd.jobs.options import Array, parse_array
 from hostd.model.jobs import JobProgram, JobState
 from hostd.model.objects import VolumeMount
 from hostd.scheduler.request import Software, VolumeUse, directories_of
-from hostd.store.job_records import JobAttemptRow, JobRow, TaskRow
-from hostd.store.jobs import JobStatus, TaskStatus
+from hostd.store.work.job_records import JobAttemptRow, JobRow, TaskRow
+from hostd.store.work.jobs import JobStatus, TaskStatus
 
 ENDED: frozenset[JobState] = frozenset(("succeeded", "failed", "cancelled"))
 LOSSES_MAX = 8

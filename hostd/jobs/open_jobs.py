@@ -28,9 +28,9 @@ from hostd.scheduler.loop import Allocator
 from hostd.scheduler.plan import Placement, Start
 from hostd.scheduler.ranks import form_gang
 from hostd.scheduler.request import AllocationRequest
-from hostd.store.job_actions import ALL_TASKS, ActionCode, JobAction, Revision
-from hostd.store.job_records import JobAttemptRow
-from hostd.store.jobs import AttemptEnd, NewAttempt
+from hostd.store.work.job_actions import ALL_TASKS, ActionCode, JobAction, Revision
+from hostd.store.work.job_records import JobAttemptRow
+from hostd.store.work.jobs import AttemptEnd, NewAttempt
 
 PAUSE_S = scaled(1.0)
 """Before a task runs again after a failure or loss; doubles with each loss in a row."""

@@ -7,8 +7,8 @@ from collections.abc import Sequence
 from msgspec.structs import replace
 
 from hostd.store import Store
-from hostd.store.job_actions import Revision
-from hostd.store.job_records import JobRow
+from hostd.store.work.job_actions import Revision
+from hostd.store.work.job_records import JobRow
 
 
 def form_at(row: JobRow, revisions: Sequence[Revision], started_at_us: int) -> JobRow:

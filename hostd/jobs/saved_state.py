@@ -7,7 +7,7 @@ import msgspec
 from hostd.agent.saved_state import SavedContainer
 from hostd.ids import ImageId
 from hostd.model.jobs import JobOutcome
-from hostd.store.jobs import AttemptEnd
+from hostd.store.work.jobs import AttemptEnd
 
 
 class Stop(msgspec.Struct, frozen=True):

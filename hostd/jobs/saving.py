@@ -15,9 +15,9 @@ from hostd.agent.reports import Reports
 from hostd.errors import StorageFullError, TimeoutError
 from hostd.fs import FileSystem, ImageStore, RootFS
 from hostd.fs.garbage import Needed, Secure
-from hostd.fs.pieces import pieces_of
 from hostd.fs.saving.layer_saver import LayerSaver
 from hostd.fs.saving.walk import Scope
+from hostd.fs.versions.pieces import pieces_of
 from hostd.ids import ContainerId, ImageId, is_guest, now_us
 from hostd.jobs.checkpoints import has_checkpoint
 from hostd.jobs.input_changes import KEPT_AT, InputChanges
@@ -30,8 +30,8 @@ from hostd.runtime.saving.source import LayerOrigin, LayerSource
 from hostd.store import Store
 from hostd.store.change import Change
 from hostd.store.files.attempt_files import SCHEMA, SaveLateFiles
-from hostd.store.job_records import JobAttemptRow, JobRow
-from hostd.store.jobs import ReportJobAttempts
+from hostd.store.work.job_records import JobAttemptRow, JobRow
+from hostd.store.work.jobs import ReportJobAttempts
 
 
 class JobOrigin(LayerOrigin, frozen=True, kw_only=True):

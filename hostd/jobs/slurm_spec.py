@@ -43,7 +43,7 @@ from hostd.runtime.oci.bundle import DEFAULT_PATH
 from hostd.runtime.spec import LIB_TARGET, BindMount, ContainerSpec
 from hostd.slurm import IN_JOB, JOB_DIRECTORY, JOB_VARIABLES, layout, notation, stubs
 from hostd.store.hosts import HostRow
-from hostd.store.job_records import JobAttemptRow, JobRow
+from hostd.store.work.job_records import JobAttemptRow, JobRow
 
 ORDERS = f"{IN_JOB}/orders"
 LOOPBACK = "127.0.0.1"

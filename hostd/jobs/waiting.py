@@ -23,7 +23,7 @@ from hostd.scheduler.request import (
     Constraints,
     Demand,
 )
-from hostd.store.job_records import app_id_of
+from hostd.store.work.job_records import app_id_of
 
 WINDOW = 200
 """Jobs of one owner and size that the scheduler knows; backfill chooses among them."""

@@ -29,7 +29,7 @@ from hostd.peer.trust import (
     signing_request,
     write_secret,
 )
-from hostd.store.guests import AdmitGuest
+from hostd.store.cloud.guests import AdmitGuest
 
 if TYPE_CHECKING:
     from hostd.clock import Clock

@@ -19,16 +19,16 @@ import msgspec
 from hostd.errors import ConnectionError, Error, TimeoutError
 from hostd.ids import ImageId
 from hostd.store import ImageRow, SandboxRow, Store, VersionRow, domains
-from hostd.store.accounting import Accounting
-from hostd.store.attempt_orders import Order
 from hostd.store.change import Change
 from hostd.store.identity import Issuer
 from hostd.store.images import Images
-from hostd.store.job_records import JobAttemptRow, JobRecords, JobRow, TaskRow
+from hostd.store.lab.accounting import Accounting
 from hostd.store.objects import ObjectRow, Objects
 from hostd.store.sandboxes import SandboxRecords
 from hostd.store.stalls import WAIT_S
 from hostd.store.volumes import Volumes
+from hostd.store.work.attempt_orders import Order
+from hostd.store.work.job_records import JobAttemptRow, JobRecords, JobRow, TaskRow
 
 if TYPE_CHECKING:
     from hostd.clock import Clock

@@ -48,9 +48,9 @@ from hostd.runtime.volumes.notices import VolumeUser
 from hostd.runtime.volumes.token_files import TokenFiles
 from hostd.runtime.volumes.volume_overlay import VolumeOverlay
 from hostd.store import Store
-from hostd.store.job_volumes import MountedVersion
 from hostd.store.objects import missing
 from hostd.store.sealing import PREFIX, Sealer
+from hostd.store.work.job_volumes import MountedVersion
 
 if TYPE_CHECKING:
     from hostd.runtime.runtime import Runtime

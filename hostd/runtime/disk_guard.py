@@ -21,9 +21,9 @@ from typing import Final
 
 from hostd import libc
 from hostd.errors import StorageFullError
-from hostd.fs.linking import linked_inodes
 from hostd.fs.rootfs import TRASH
-from hostd.fs.shedding import BLOCK_BYTES, shed
+from hostd.fs.saving.linking import linked_inodes
+from hostd.fs.saving.shedding import BLOCK_BYTES, shed
 from hostd.log import get_logger
 from hostd.runtime import disk_use
 from hostd.runtime.allocation import Allocation, Allocations

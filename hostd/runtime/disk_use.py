@@ -14,7 +14,7 @@ import os
 from collections.abc import Collection, Iterable
 from pathlib import Path
 
-from hostd.fs.linking import linked_inodes
+from hostd.fs.saving.linking import linked_inodes
 
 LOOK_S = 1.0
 REST_FACTOR = 20

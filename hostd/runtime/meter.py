@@ -25,7 +25,7 @@ from hostd.log import get_logger
 from hostd.runtime.activity import Activity
 from hostd.runtime.curve import Curve
 from hostd.runtime.gpu.hand_meter import HandMeter
-from hostd.store.accounting import Reading, RecordReadings
+from hostd.store.lab.accounting import Reading, RecordReadings
 
 if TYPE_CHECKING:
     from hostd.ids import HostId

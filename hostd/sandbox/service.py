@@ -25,10 +25,10 @@ from hostd.sandbox.sandbox import Keeper, Sandbox
 from hostd.sandbox.start import SandboxParts, SandboxStart
 from hostd.sandbox.survivors import KeptSandbox
 from hostd.store import RecordSandbox, Store
-from hostd.store.attempt_orders import NoteIsolation
-from hostd.store.guests import Grant
-from hostd.store.job_records import JobAttemptRow
+from hostd.store.cloud.guests import Grant
 from hostd.store.memory_snapshots import MemorySnapshot
+from hostd.store.work.attempt_orders import NoteIsolation
+from hostd.store.work.job_records import JobAttemptRow
 
 
 class SandboxOrder(msgspec.Struct, frozen=True):

@@ -73,7 +73,7 @@ def with_modal_keywords(function: F) -> F:
 def _settled(function: Any, kwargs: dict[str, Any]) -> dict[str, Any]:
     if function.__code__.co_flags & _TAKES_KWARGS:
         return kwargs
-    from hostd.sdk.differences import settled
+    from hostd.sdk.modal_names.differences import settled
 
     name = function.__qualname__.replace(".__init__", "").replace("Installers.", "Image.")
     name = name.replace("._", ".")
@@ -97,7 +97,7 @@ class Refused:
 
     def __call__(self, *_: object, **__: object) -> None:
         """Raises InvalidError with the sentence of ``differences.py``."""
-        from hostd.sdk.differences import refusal
+        from hostd.sdk.modal_names.differences import refusal
 
         raise refusal(self._name)
 

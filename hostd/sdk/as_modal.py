@@ -35,13 +35,13 @@ _SUBMODULES = {
     "cloud_bucket_mount": "",
     "cls": "cls",
     "cluster": "",
-    "config": "modal_config",
+    "config": "modal_names.modal_config",
     "container_process": "sandbox_process",
     "dict": "",
     "environments": "",
     "exception": "",
-    "experimental": "modal_experimental",
-    "file_io": "modal_file sandbox_files",
+    "experimental": "modal_names.modal_experimental",
+    "file_io": "modal_names.modal_file sandbox_files",
     "file_pattern_matcher": "dockerignore",
     "functions": "variation",
     "image": "",
@@ -83,8 +83,8 @@ _OTHER_NAMES = {
     "VolumeInfo": "objects.ObjectInfo",
     "VolumeManager": "objects.ObjectManager",
     "VolumeUploadContextManager": "volume_upload.BatchUpload",
-    "deploy_app": "modal_experimental.deploy_app",
-    "run_app": "modal_experimental.run_app",
+    "deploy_app": "modal_names.modal_experimental.deploy_app",
+    "run_app": "modal_names.modal_experimental.run_app",
 }
 """What ``hostd`` itself does not offer by these names, and its place below ``hostd.sdk``."""
 
@@ -129,7 +129,7 @@ def _module(name: str) -> ModuleType:
 
 
 def _names(submodule: str) -> list[str]:
-    from hostd.sdk.differences import absent_names
+    from hostd.sdk.modal_names.differences import absent_names
 
     names = {name for home in _homes(submodule) or [hostd] for name in dir(home)}
     if not submodule:
@@ -141,7 +141,7 @@ def _find(submodule: str, name: str) -> object:
     """What ``modal.SUBMODULE.NAME`` is."""
     if (submodule, name) == ("__main__", "main"):
         # Modal's own client was installed over ours, and its command imports this.
-        return _module("hostd.cli.modal_command").main
+        return _module("hostd.cli.modal.modal_command").main
     if name == "__all__":
         return _names(submodule)
     if not name.startswith("__"):
@@ -161,7 +161,7 @@ def _find(submodule: str, name: str) -> object:
 
 
 def _absent(submodule: str, name: str) -> type | None:
-    from hostd.sdk.differences import absent_class
+    from hostd.sdk.modal_names.differences import absent_class
 
     return absent_class(submodule, name)
 
@@ -185,7 +185,7 @@ def install(*, for_children: bool = True) -> None:
         return
     sys.meta_path.insert(0, _Finder())  # type: ignore[arg-type]  # a finder needs no base class
     if os.environ.get("HOSTD_IS_REMOTE") == "1":
-        from hostd.sdk import loopback
+        from hostd.sdk.modal_names import loopback
 
         loopback.install()
         if LIBRARIES not in sys.path:

@@ -173,7 +173,7 @@ def failure_of(status: str, fields: Sequence[memoryview], *, is_polled: bool = F
     if status == "failed":
         import json
 
-        from hostd.sdk.timeouts import for_caller
+        from hostd.sdk.modal_names.timeouts import for_caller
 
         return for_caller(from_problem(json.loads(bytes(fields[0]))), is_polled=is_polled)
     return InternalError(f"the host answered a call with status {status!r}")

@@ -242,7 +242,7 @@ class Client:
             InvalidError: these are other credentials.
         """
         from hostd.sdk.as_modal import PLACEHOLDER_TOKEN
-        from hostd.sdk.differences import refusal
+        from hostd.sdk.modal_names.differences import refusal
 
         if {token_id, token_secret} != {PLACEHOLDER_TOKEN}:
             raise refusal("Client.from_credentials")

@@ -12,7 +12,7 @@ from hostd.errors import (
     VersionMismatchError,
 )
 from hostd.sdk.api import older
-from hostd.sdk.differences import warn
+from hostd.sdk.modal_names.differences import warn
 
 if TYPE_CHECKING:
     from typing import Any

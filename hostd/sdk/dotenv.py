@@ -7,7 +7,7 @@ import re
 
 from hostd.errors import InvalidError
 from hostd.sdk.context import is_modal
-from hostd.sdk.differences import warn
+from hostd.sdk.modal_names.differences import warn
 from hostd.sdk.text_files import read_text
 
 _ESCAPES = {

@@ -22,8 +22,8 @@ from hostd.errors import (
 from hostd.sdk.arguments import checked, checked_class
 from hostd.sdk.context import current_input_id
 from hostd.sdk.generic import Generic, R_co
+from hostd.sdk.modal_names.timeouts import for_caller
 from hostd.sdk.options import whole_number
-from hostd.sdk.timeouts import for_caller
 from hostd.sdk.twin import (
     also_awaited,
     both,

@@ -470,7 +470,7 @@ class Imports:
         if not isinstance(error, Exception if is_modal() else ImportError):
             return False
         if not isinstance(error, ImportError):
-            from hostd.sdk.differences import warn
+            from hostd.sdk.modal_names.differences import warn
 
             warn(f"image.imports() let {error!r} pass; it is raised in the image's containers")
         if not is_local():

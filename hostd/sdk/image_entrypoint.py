@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from hostd.errors import Error, PermissionDeniedError
 from hostd.sdk.context import is_modal
-from hostd.sdk.differences import warn
+from hostd.sdk.modal_names.differences import warn
 
 if TYPE_CHECKING:
     from hostd.sdk.client import Client

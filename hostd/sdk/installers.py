@@ -350,7 +350,7 @@ class Installers:
 
         ignore("run_function", cpu=cpu, memory=memory)
         if not include_source or (timeout or 0) > STEP_S_MAX:
-            from hostd.sdk import differences
+            from hostd.sdk.modal_names import differences
 
             differences.ignore("run_function", include_source=include_source)
             if (timeout or 0) > STEP_S_MAX:

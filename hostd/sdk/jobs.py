@@ -24,10 +24,10 @@ if TYPE_CHECKING:
 
     from hostd.sdk.api.request import Call
     from hostd.sdk.image import Image
-    from hostd.sdk.job_files import Downloaded, JobFile
-    from hostd.sdk.job_update import JobChange
     from hostd.sdk.logs import Logs
     from hostd.sdk.secrets import Secret
+    from hostd.sdk.submission.job_files import Downloaded, JobFile
+    from hostd.sdk.submission.job_update import JobChange
     from hostd.sdk.waiting import Steps
 
 T = TypeVar("T")
@@ -131,11 +131,11 @@ class Job:
         """
         keywords = dict(locals())  # The table of options says what becomes of each.
         from hostd.sdk.attached import attached_fields
-        from hostd.sdk.job_arguments import from_keywords, options_of
-        from hostd.sdk.job_draft import JobDraft
-        from hostd.sdk.job_script import find_script
-        from hostd.sdk.job_submit import submit
         from hostd.sdk.output import default_observer
+        from hostd.sdk.submission.job_arguments import from_keywords, options_of
+        from hostd.sdk.submission.job_draft import JobDraft
+        from hostd.sdk.submission.job_script import find_script
+        from hostd.sdk.submission.job_submit import submit
 
         if not command:
             raise InvalidError("Job.submit has no command", hint='Job.submit("python", "train.py")')
@@ -245,7 +245,7 @@ class Job:
     @both
     def files(self, path: str | None = None) -> builtins.list[JobFile]:
         """What it has written so far, or what of that lies at or below a path."""
-        from hostd.sdk.job_files import list_files
+        from hostd.sdk.submission.job_files import list_files
 
         return list_files(self.client, self.object_id, path or "")
 
@@ -266,7 +266,7 @@ class Job:
         Raises:
             ConflictError: the job's host has not saved its last files yet. The others are brought.
         """
-        from hostd.sdk.job_files import download, listing
+        from hostd.sdk.submission.job_files import download, listing
 
         found = listing(self.client, self.object_id, path or "", lease=True, attempt=attempt)
         if found.unsaved:
@@ -318,7 +318,7 @@ class Job:
     @both_static
     def origins(path: PathLike[str] | str, *, client: Client | None = None) -> builtins.list[Job]:
         """The first jobs that have written the content of a local file, as ``hostctl origin``."""
-        from hostd.sdk.job_origin import origins_of
+        from hostd.sdk.submission.job_origin import origins_of
 
         found = origins_of(client or Client.shared(), os.fspath(path))
         if not found["is_complete"]:
@@ -326,8 +326,8 @@ class Job:
         return [Job(each, client=client) for each in dict.fromkeys(e["id"] for e in found["items"])]
 
     def _update(self, options: Mapping[str, Any], *, rerun: bool) -> Steps[None]:
-        from hostd.sdk.job_update import typed_options, update
         from hostd.sdk.output import default_observer
+        from hostd.sdk.submission.job_update import typed_options, update
 
         typed = typed_options(options)
         yield from update(

@@ -82,7 +82,7 @@ class LocalCopy:
         if self._kind == "optional file" and not os.path.exists(self._local):
             return []
         if self._kind == "conda file":
-            from hostd.sdk import conda_files
+            from hostd.sdk.projects import conda_files
 
             return conda_files.entries(self._local, self._remote)
         if self._kind in ("text file", "optional file"):
@@ -91,7 +91,7 @@ class LocalCopy:
             entry = source.one_file(self._local, self._remote)
             return [entry._replace(data=read_text(self._local).encode())]
         if self._kind == "requirements file":
-            from hostd.sdk import requirements
+            from hostd.sdk.projects import requirements
 
             return requirements.entries(self._local, self._remote)
         if self._kind == "directory":
@@ -216,7 +216,7 @@ class ProjectDependencies:
         Raises:
             InvalidError: the file cannot be read, or has no such extra.
         """
-        from hostd.sdk.project_dependencies import project_dependencies
+        from hostd.sdk.projects.project_dependencies import project_dependencies
 
         names = project_dependencies(self._path, self._extras)
         command = ["python3", "-m", "pip", "install", *self._options, *names]

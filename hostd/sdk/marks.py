@@ -249,7 +249,7 @@ def at_most(name: str, count: Any) -> Any:
     """A number of inputs side by side, lowered with a warning to what a container takes."""
     if not isinstance(count, int) or count <= INPUTS_MAX:
         return count
-    from hostd.sdk.differences import warn
+    from hostd.sdk.modal_names.differences import warn
 
     warn(f"{name} is {count}: a container takes {INPUTS_MAX} inputs at a time")
     return INPUTS_MAX

@@ -113,7 +113,7 @@ def _in_our_ranges(given: Mapping[str, Any]) -> dict[str, Any]:
 def ignore(what: str, **given: object) -> None:
     """Warn of those of these keywords that are given; ``differences.py`` has the reasons."""
     if any(given.values()) and is_local():
-        from hostd.sdk import differences
+        from hostd.sdk.modal_names import differences
 
         differences.ignore(what, **given)
 
@@ -170,7 +170,7 @@ _FLAGS = {
 def warn_of_clouds(what: str, names: list[str]) -> None:
     """Say that these keywords are ignored."""
     if names and is_local():
-        from hostd.sdk.differences import warn
+        from hostd.sdk.modal_names.differences import warn
 
         warn(f"{what}: {', '.join(names)} has no meaning on hosts of your own and is ignored")
 
@@ -229,7 +229,7 @@ def refuse_unsupported(what: str, given: dict[str, object]) -> None:
     """
     for name, value in given.items():
         if value is not None and value is not False and value not in ((), [], {}, ""):
-            from hostd.sdk.differences import refusal
+            from hostd.sdk.modal_names.differences import refusal
 
             raise refusal(what, name)
 
@@ -378,7 +378,7 @@ def shared_gpus(wishes: list[str], memory: object, option: str = "gpu_memory") -
     """
     if memory is None:
         return wishes
-    from hostd.sdk.job_options import gpu_memory
+    from hostd.sdk.submission.job_options import gpu_memory
 
     mib = gpu_memory(str(memory), option)
     return [f"{wish.partition('@')[0]}@{mib}" for wish in wishes or ["ANY:1"]]

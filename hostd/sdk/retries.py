@@ -44,7 +44,7 @@ class Retries:
         no_retry_for: Sequence[type[BaseException]] = (),
     ) -> None:
         if is_modal() and isinstance(max_retries, int) and max_retries > RETRIES_MAX:
-            from hostd.sdk.differences import warn
+            from hostd.sdk.modal_names.differences import warn
 
             warn(f"max_retries is {max_retries}: an input is retried {RETRIES_MAX} times at most")
             max_retries = RETRIES_MAX

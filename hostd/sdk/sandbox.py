@@ -29,6 +29,7 @@ from hostd.sdk.context import environment_of, is_modal
 from hostd.sdk.dashboard import page_url
 from hostd.sdk.image import Image
 from hostd.sdk.image_entrypoint import command_in
+from hostd.sdk.modal_names.timeouts import for_caller
 from hostd.sdk.options import (
     check_absolute,
     check_env,
@@ -52,7 +53,6 @@ from hostd.sdk.sandbox_network import (
 )
 from hostd.sdk.sandbox_process import ContainerProcess, StreamReader, StreamType, StreamWriter
 from hostd.sdk.sandbox_snapshot import SandboxSnapshot, path_of
-from hostd.sdk.timeouts import for_caller
 from hostd.sdk.twin import (
     also_awaited,
     also_iterated,
@@ -415,7 +415,7 @@ class Sandbox:
         except ConflictError as error:
             if not is_modal() or self._client.request("GET", self._path)["returncode"] is None:
                 raise
-            from hostd.sdk import modal_errors
+            from hostd.sdk.modal_names import modal_errors
 
             raise modal_errors.NotFoundError(error.text, hint=error.hint) from None
         path = f"{self._path}/processes/{info['id']}"
@@ -564,7 +564,7 @@ class Sandbox:
     @both
     def open(self, path: str, mode: str = "r") -> IO[Any]:
         """Open one of its files, as ``open`` does."""
-        from hostd.sdk.modal_file import FileIO
+        from hostd.sdk.modal_names.modal_file import FileIO
 
         file = self.filesystem.open(path, mode)
         return FileIO(file) if is_modal() else file  # type: ignore[return-value]  # it passes all on

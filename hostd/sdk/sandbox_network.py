@@ -80,7 +80,7 @@ class _NamedTunnel(Tunnel):
 
     @property
     def host(self) -> str:
-        from hostd.sdk.tunnel_names import host_of
+        from hostd.sdk.modal_names.tunnel_names import host_of
 
         return host_of(self)
 

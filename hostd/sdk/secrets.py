@@ -120,8 +120,8 @@ class Secret(StoredObject):
         """
         if not is_local():
             return cls.from_dict({})
-        from hostd.sdk.differences import warn
         from hostd.sdk.dotenv import find, read
+        from hostd.sdk.modal_names.differences import warn
 
         begin = check_path("path", path) if path is not None else os.getcwd()
         check_path("filename", filename)

@@ -172,7 +172,7 @@ def _fields(app: App, given: Mapping[str, Any]) -> dict[str, object]:
     options = given["options"]
     known = {*type(app).cls.__annotations__, *OF_ENDPOINTS, "compute_region"} - OF_CALLS
     if unknown := options.keys() - known:
-        from hostd.sdk.differences import unknown_keyword
+        from hostd.sdk.modal_names.differences import unknown_keyword
 
         raise unknown_keyword("@app.server", min(unknown), sorted(known))
     refuse_unsupported("@app.server", {"h2_enabled": given["h2_enabled"]})

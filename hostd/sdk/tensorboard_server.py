@@ -21,7 +21,7 @@ from urllib.parse import urlencode
 
 from hostd.errors import Error, NotFoundError
 from hostd.sdk.client import Client
-from hostd.sdk.job_routes import job_path
+from hostd.sdk.submission.job_routes import job_path
 
 EVERY_S = 3
 PAGE_WAITS_S = 20

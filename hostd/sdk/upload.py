@@ -9,18 +9,18 @@ from typing import TYPE_CHECKING, Union
 
 from hostd.errors import Error
 from hostd.sdk.asking import ask
-from hostd.sdk.digests import IN_MEMORY, saved_digests
 from hostd.sdk.transfer import Transfer
+from hostd.sdk.transfer.digests import IN_MEMORY, saved_digests
 from hostd.sdk.transfer.recent_edits import RecentEdits
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence
 
     from hostd.sdk.client import Client
-    from hostd.sdk.digests import Digests, Hashed
     from hostd.sdk.output import Observer
     from hostd.sdk.source import Entry
-    from hostd.sdk.upload_streams import Sender
+    from hostd.sdk.transfer.digests import Digests, Hashed
+    from hostd.sdk.transfer.upload_streams import Sender
 
     Source = tuple[str, Union[str, bytes], int]
     """A digest, the content or the path of its file, and its size."""
@@ -224,7 +224,7 @@ class Upload:
 
     def _started(self) -> Sender:
         if self._sender is None:
-            from hostd.sdk.upload_streams import Sender  # Only an upload needs it.
+            from hostd.sdk.transfer.upload_streams import Sender  # Only an upload needs it.
 
             self._sender = Sender(self._client, self._transfer)
             self._observer.transferring(self._transfer)

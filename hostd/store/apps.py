@@ -18,8 +18,8 @@ import msgspec
 from hostd.errors import AlreadyExistsError, ConflictError, NotFoundError
 from hostd.ids import AppId, FunctionId
 from hostd.model import FunctionSpec, SourceFile
+from hostd.store.access.owners import OWNER, set_owner
 from hostd.store.change import Change, Domain, Reject
-from hostd.store.owners import OWNER, set_owner
 from hostd.store.pipelines.pipeline_jobs import INPUT_PREFIX
 from hostd.store.reading import Reader
 from hostd.store.schedules import drop_schedules, replace_schedules

@@ -18,11 +18,11 @@ import msgspec
 
 from hostd.errors import NotFoundError
 from hostd.ids import AppId, CallId, Digest, FunctionId
-from hostd.store.attempts import expire_attempts
+from hostd.store.access.owners import OWNER, set_owner
 from hostd.store.callbacks import Callback, add_callback
 from hostd.store.change import Change, Domain
-from hostd.store.owners import OWNER, set_owner
 from hostd.store.reading import Reader
+from hostd.store.work.attempts import expire_attempts
 
 INLINE_BYTES_MAX = 256 * 1024
 """Larger arguments and results are blobs: every voter writes what is in a command."""

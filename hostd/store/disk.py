@@ -34,9 +34,9 @@ from hostd.errors import Error, InternalError, StorageFullError, VersionMismatch
 from hostd.log import get_logger
 from hostd.model.policy import Policy
 from hostd.store import domains, schema, snapshot
+from hostd.store.access.policy import policy_of
 from hostd.store.change import Change, Reject
 from hostd.store.files.ballast import BALLAST_BYTES, START_BYTES, Ballast
-from hostd.store.policy import policy_of
 from hostd.store.raft import Entry, Kind, Membership, Ready
 from hostd.store.versions import version_of
 

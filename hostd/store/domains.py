@@ -11,61 +11,52 @@ from typing import Any, Union
 import msgspec
 
 from hostd.store import (
-    accounting,
     alerts,
     apps,
     artifacts,
-    attempt_orders,
-    attempts,
-    backups,
     callbacks,
     calls,
     certificates,
-    cloud,
-    deleted_volumes,
     dicts,
-    former_workers,
     gpu_names,
-    guests,
     hosts,
     images,
-    job_actions,
-    job_import_times,
-    job_logs,
-    job_replays,
-    job_volumes,
-    job_workspaces,
-    jobs,
-    joining,
-    lineage,
     memory_snapshots,
-    model_usage,
     notifications,
     objects,
     once,
-    owners,
-    policy,
     proxy_tokens,
     queues,
     replies,
     sandboxes,
     schedules,
     secrets,
-    shares,
     traces,
-    unix_accounts,
-    usage,
     users,
     versions,
     volumes,
-    workspaces,
 )
-from hostd.store.access import id_blocks, image_owners, uploaders, user_names, workspace_ties
+from hostd.store.access import (
+    id_blocks,
+    image_owners,
+    joining,
+    lineage,
+    owners,
+    policy,
+    unix_accounts,
+    uploaders,
+    user_names,
+    workspace_ties,
+)
 from hostd.store.change import Apply, Change, Domain
+from hostd.store.cloud import cloud_state as cloud
+from hostd.store.cloud import former_workers, guests
 from hostd.store.files import (
     attempt_files,
     attempt_results,
+    backups,
     conflicts,
+    deleted_volumes,
     earlier_attempts,
     external_store,
     fences,
@@ -79,10 +70,22 @@ from hostd.store.files import (
     storage_layout,
     storage_quotas,
     workspace_options,
+    workspaces,
 )
-from hostd.store.lab import former_names, settings
+from hostd.store.lab import accounting, former_names, model_usage, settings, shares, usage
 from hostd.store.pipelines import job_readers, pipeline_jobs
 from hostd.store.rollback import records as rollback_records
+from hostd.store.work import (
+    attempt_orders,
+    attempts,
+    job_actions,
+    job_import_times,
+    job_logs,
+    job_replays,
+    job_volumes,
+    job_workspaces,
+    jobs,
+)
 
 DOMAINS: tuple[Domain, ...] = (
     images.DOMAIN,

@@ -11,12 +11,12 @@ from typing import TYPE_CHECKING
 from hostd.clock import Clock, retention_time_us
 from hostd.errors import Error
 from hostd.log import get_logger
-from hostd.store.deleted_volumes import DropDeletedVolumes
+from hostd.store.cloud.former_workers import ExpireWorkers
 from hostd.store.dicts import DropUnusedEntries
 from hostd.store.files.conflicts import DropConflicts
+from hostd.store.files.deleted_volumes import DropDeletedVolumes
 from hostd.store.files.read_leases import DropExpiredReadLeases
 from hostd.store.files.retired_versions import DropUnreadVersions
-from hostd.store.former_workers import ExpireWorkers
 from hostd.store.memory_snapshots import DropExpiredMemorySnapshots
 from hostd.store.objects import DropExpiredObjects
 from hostd.store.queues import DropExpiredPartitions

@@ -20,8 +20,8 @@ import msgspec
 
 from hostd.errors import AlreadyExistsError, NotFoundError
 from hostd.model import ObjectKind
+from hostd.store.access.owners import set_protection, set_sharing
 from hostd.store.change import Change, Domain, Reject
-from hostd.store.owners import set_protection, set_sharing
 from hostd.store.reading import Reader
 
 TABLES = """

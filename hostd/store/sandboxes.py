@@ -11,8 +11,8 @@ import msgspec
 from hostd.errors import AlreadyExistsError, ConflictError, NotFoundError
 from hostd.ids import HostId, ImageId
 from hostd.model.sandboxes import SandboxEnd
+from hostd.store.access.owners import OWNER, set_owner
 from hostd.store.change import Change, Domain, Reject
-from hostd.store.owners import OWNER, set_owner
 from hostd.store.reading import Reader
 
 KEPT_US = 7 * 86_400 * 1_000_000

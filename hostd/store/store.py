@@ -40,30 +40,32 @@ from hostd.model.policy import Policy
 from hostd.model.users import Mounter
 from hostd.store import domains, snapshot
 from hostd.store.access.image_owners import ImageOwners
+from hostd.store.access.joining import Joining
+from hostd.store.access.unix_accounts import UnixAccounts
 from hostd.store.access.uploaders import Uploaders
 from hostd.store.access.user_names import UserNames
 from hostd.store.access.workspace_ties import WorkspaceTies
-from hostd.store.accounting import Accounting
 from hostd.store.apps import Apps
 from hostd.store.artifacts import Artifacts
-from hostd.store.attempt_orders import AttemptOrders
-from hostd.store.attempts import AttemptRecords
-from hostd.store.backups import Backups
 from hostd.store.callbacks import Callbacks
 from hostd.store.calls import Calls
 from hostd.store.certificates import Certificates
 from hostd.store.change import Change
-from hostd.store.cloud_records import CloudRecords
-from hostd.store.deleted_volumes import DeletedVolumes
+from hostd.store.cloud.cloud_records import CloudRecords
+from hostd.store.cloud.former_workers import FormerWorkers
+from hostd.store.cloud.guests import Guests
 from hostd.store.dicts import Dicts
 from hostd.store.disk import Disk, Outcome
 from hostd.store.files.attempt_files import AttemptFiles
 from hostd.store.files.attempt_results import AttemptResults
+from hostd.store.files.backups import Backups
 from hostd.store.files.ballast import BALLAST_BYTES
 from hostd.store.files.conflicts import Conflicts
+from hostd.store.files.deleted_volumes import DeletedVolumes
 from hostd.store.files.earlier_attempts import EarlierAttempts
 from hostd.store.files.external_store import ExternalStoreState
 from hostd.store.files.fences import Fences
+from hostd.store.files.holders import Holders
 from hostd.store.files.left_homes import LeftHomes
 from hostd.store.files.live_volumes import LiveVolumes
 from hostd.store.files.owned_content import OwnedContent
@@ -73,21 +75,14 @@ from hostd.store.files.saves import Saves
 from hostd.store.files.served_weights import ServedWeights
 from hostd.store.files.storage_layout import StorageLayout
 from hostd.store.files.storage_quotas import StorageQuotas
-from hostd.store.former_workers import FormerWorkers
+from hostd.store.files.workspaces import WorkspaceRows
 from hostd.store.gpu_names import GPUNames
-from hostd.store.guests import Guests
-from hostd.store.holders import Holders
 from hostd.store.hosts import Hosts
 from hostd.store.images import Images
-from hostd.store.job_actions import JobActions
-from hostd.store.job_import_times import JobImportTimes
-from hostd.store.job_logs import JobLogs
-from hostd.store.job_outputs import JobOutputs
-from hostd.store.job_records import JobRecords
-from hostd.store.job_volumes import JobVolumes
-from hostd.store.job_workspaces import JobWorkspaces
-from hostd.store.joining import Joining
+from hostd.store.lab.accounting import Accounting
 from hostd.store.lab.settings import SettingRecords
+from hostd.store.lab.shares import Shares
+from hostd.store.lab.usage import UsageRecords
 from hostd.store.leadership_transfer import LeadershipTransfer
 from hostd.store.memory_snapshots import MemorySnapshots
 from hostd.store.mentions import Mentions
@@ -105,16 +100,21 @@ from hostd.store.sandboxes import SandboxRecords
 from hostd.store.schedules import Schedules
 from hostd.store.schema import SCHEMA_VERSION
 from hostd.store.secrets import Secrets
-from hostd.store.shares import Shares
 from hostd.store.stalls import BEAT_S, WAIT_S, StallWatch
 from hostd.store.traces import Traces
 from hostd.store.transport import Transport
-from hostd.store.unix_accounts import UnixAccounts
-from hostd.store.usage import UsageRecords
 from hostd.store.users import Users
 from hostd.store.versions import RaiseSchema
 from hostd.store.volumes import Volumes
-from hostd.store.workspaces import WorkspaceRows
+from hostd.store.work.attempt_orders import AttemptOrders
+from hostd.store.work.attempts import AttemptRecords
+from hostd.store.work.job_actions import JobActions
+from hostd.store.work.job_import_times import JobImportTimes
+from hostd.store.work.job_logs import JobLogs
+from hostd.store.work.job_outputs import JobOutputs
+from hostd.store.work.job_records import JobRecords
+from hostd.store.work.job_volumes import JobVolumes
+from hostd.store.work.job_workspaces import JobWorkspaces
 
 log = get_logger(__name__)
 

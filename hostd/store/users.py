@@ -9,8 +9,8 @@ from typing import cast
 
 from hostd.errors import AlreadyExistsError, NotFoundError
 from hostd.model import Role
+from hostd.store.access.lineage import end_orphans
 from hostd.store.change import Change, Domain, Reject
-from hostd.store.lineage import end_orphans
 from hostd.store.reading import Reader
 
 TABLES = """

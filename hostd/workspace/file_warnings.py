@@ -12,7 +12,7 @@ from hostd.clock import Clock, scaled
 from hostd.model.conflicts import KEPT_US, VolumeConflict, conflicts_text
 from hostd.store import Store
 from hostd.store.files.left_homes import SCHEMA
-from hostd.store.workspaces import SavedFiles, WorkspaceRow
+from hostd.store.files.workspaces import SavedFiles, WorkspaceRow
 from hostd.units import spell_duration, spell_moment
 
 STALE_S: Final = scaled(1_800.0)

@@ -38,7 +38,7 @@ from hostd.runtime.homes.saved_directory import ContentCheck, Locate, SavedDirec
 from hostd.runtime.notes import read_note, write_note
 from hostd.store import Store
 from hostd.store.files.left_homes import SCHEMA, ReportLeftHome
-from hostd.store.workspaces import SavedFiles, SaveWorkspace, WorkspaceRow
+from hostd.store.files.workspaces import SavedFiles, SaveWorkspace, WorkspaceRow
 from hostd.workspace.job_layers import WorkspaceLayers
 
 log = get_logger(__name__)

@@ -16,15 +16,15 @@ from weakref import WeakValueDictionary
 
 from hostd.fs import FileSystem, ImageStore, Node, Tree
 from hostd.fs.garbage import Secure
-from hostd.fs.patches import composed
-from hostd.fs.patching import whole_tree
-from hostd.fs.pieces import joined
 from hostd.fs.saving.updates import stacked
 from hostd.fs.tree import directory, split
+from hostd.fs.versions.patches import composed
+from hostd.fs.versions.patching import whole_tree
+from hostd.fs.versions.pieces import joined
 from hostd.ids import ImageId
 from hostd.model import ImageConfig
 from hostd.store import Store
-from hostd.store.workspaces import SavedFiles
+from hostd.store.files.workspaces import SavedFiles
 
 REMEMBERED_MAX = 1_000
 SECURE_FOR_S = 30.0

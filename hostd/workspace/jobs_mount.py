@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 from pathlib import PurePosixPath
 
 from hostd.fs import FileSystem, ImageStore
-from hostd.fs.patching import view_of
+from hostd.fs.versions.patching import view_of
 from hostd.ids import ImageId
 from hostd.model import Mount
 from hostd.model.workspaces import JOBS_MOUNT

@@ -19,7 +19,7 @@ from hostd.model import ImageConfig
 from hostd.model.conflicts import files_text
 from hostd.runtime.homes.saved_directory import ContentCheck
 from hostd.runtime.oci import linker_cache
-from hostd.store.workspaces import SaveStatus
+from hostd.store.files.workspaces import SaveStatus
 from hostd.workspace.homes import Home
 
 HOME_EVERY_S = scaled(300.0)

@@ -12,11 +12,11 @@ from typing import Final
 
 from hostd.errors import Error
 from hostd.fs import ImageStore, Node, Tree
-from hostd.fs.patching import tree_with_pieces
 from hostd.fs.saving.file_reader import O_DIRECTORY, status_of
 from hostd.fs.saving.merging import files_in
 from hostd.fs.saving.restoring import restore_tree
 from hostd.fs.streaming.blocking import BlockingReader
+from hostd.fs.versions.patching import tree_with_pieces
 from hostd.ids import ImageId
 from hostd.model.conflicts import files_text, shrunk_text
 from hostd.workspace.homes import Home

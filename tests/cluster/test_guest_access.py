@@ -33,10 +33,10 @@ from hostd.peer.reports import Reporter
 from hostd.peer.site import join_site
 from hostd.peer.trust import Trust
 from hostd.store import CommitVolume, EndSandbox, RecordSandbox, domains
-from hostd.store.accounting import Reading, RecordReadings
-from hostd.store.attempt_orders import NoteIsolation
 from hostd.store.files.conflicts import CommitRecord, RecordConflicts
-from hostd.store.jobs import AttemptEnd, ReportJobAttempts
+from hostd.store.lab.accounting import Reading, RecordReadings
+from hostd.store.work.attempt_orders import NoteIsolation
+from hostd.store.work.jobs import AttemptEnd, ReportJobAttempts
 from tests.cluster.guests import holders_of, lab_with_guests
 from tests.cluster.jobs import host_id_of
 from tests.cluster.lab import wait_for

@@ -16,8 +16,8 @@ import pytest
 from playwright.sync_api import expect
 
 import hostd
-from hostd.sdk.job_files import list_files
 from hostd.sdk.logs import read_lines
+from hostd.sdk.submission.job_files import list_files
 from tests.browser import Tab
 from tests.cluster import jobs
 from tests.cluster.jobs import Work, assert_untouched, host_id_of, pids_of

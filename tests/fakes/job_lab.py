@@ -12,8 +12,9 @@ from hostd.jobs.open_jobs import HostState, OpenJobs
 from hostd.jobs.options import parse_array
 from hostd.model.jobs import JobProgram, JobTerms
 from hostd.runtime.patience import Patience
-from hostd.store import domains, job_actions, jobs, schema
-from hostd.store.job_records import JobRecords
+from hostd.store import domains, schema
+from hostd.store.work import job_actions, jobs
+from hostd.store.work.job_records import JobRecords
 from tests.fakes.unlike_hosts import UnlikeHosts
 
 PATIENCE = Patience(60, 1_800)

@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 from hostd.jobs.results.series import BUCKETS_MAX, SeriesSet
 from hostd.jobs.sweeps import program_of_task
 from hostd.model.jobs import JobProgram, Sweep
-from hostd.sdk.job_sweep import sweep_of, texts_of
+from hostd.sdk.submission.job_sweep import sweep_of, texts_of
 from tests.support.results import event, printed, read, reader_of, record
 
 VALUES = st.lists(st.floats(allow_nan=False, allow_infinity=False, width=32), min_size=1)

@@ -7,8 +7,8 @@ from msgspec.structs import replace
 
 from hostd import errors
 from hostd.model.cloud import LaunchRequest
-from hostd.store.cloud import ChangePool
-from hostd.store.cloud_spending import DAY_US
+from hostd.store.cloud.cloud_spending import DAY_US
+from hostd.store.cloud.cloud_state import ChangePool
 from tests.sim.cloud_world import NOON_US, World, offers_of, pool_of, require
 
 TICK_S = 15.0

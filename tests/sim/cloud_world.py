@@ -31,10 +31,11 @@ from hostd.scheduler.loop import Allocator
 from hostd.scheduler.pools import machine_of
 from hostd.scheduler.request import AllocationRequest, CloudWish, Demand
 from hostd.scheduler.resources import Resources
-from hostd.store import cloud, domains
+from hostd.store import domains
 from hostd.store.change import Reject
-from hostd.store.cloud_records import CloudRecords
-from hostd.store.cloud_spending import DAY_US, date_of
+from hostd.store.cloud import cloud_state as cloud
+from hostd.store.cloud.cloud_records import CloudRecords
+from hostd.store.cloud.cloud_spending import DAY_US, date_of
 from tests.fakes.unlike_hosts import host
 from tests.sim.cloud_provider import SimCloud
 from tests.sim.virtual_loop import VirtualLoop

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from hostd.cloud.controller import cloud_controller, cloud_launches, cloud_leases, cloud_listing
 from hostd.scheduler.burst import Burst
-from hostd.store import cloud
+from hostd.store.cloud import cloud_state as cloud
 from tests.sim.cloud_stories import play
 from tests.sim.cloud_world import ViolationError
 from tests.support.seeds import first_seed

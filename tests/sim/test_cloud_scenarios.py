@@ -6,7 +6,7 @@ from msgspec.structs import replace
 from hostd import errors
 from hostd.cloud.controller import cloud_views
 from hostd.model.cloud import Finding
-from hostd.store.cloud import ChangePool, DropPool
+from hostd.store.cloud.cloud_state import ChangePool, DropPool
 from tests.sim.cloud_world import World, pool_of
 
 

@@ -6,11 +6,11 @@ import shutil
 from pathlib import Path
 
 from hostd.fs import CAS, Tree, directory, merge_layer, small_file
-from hostd.fs.pieces import joined
 from hostd.fs.saving.merging import own_changes
 from hostd.fs.saving.reader import ChangeReader
 from hostd.fs.saving.updates import changes_of
 from hostd.fs.tree import facts_of
+from hostd.fs.versions.pieces import joined
 from hostd.runtime.volumes.committed import Committed
 
 

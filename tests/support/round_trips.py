@@ -10,8 +10,9 @@ import sys
 import threading
 
 from hostd.cli import main
-from hostd.sdk import client, steady, tls, upload_streams, websocket
+from hostd.sdk import client, steady, tls, websocket
 from hostd.sdk.link import carrier, keeper
+from hostd.sdk.transfer import upload_streams
 
 waits = []
 

@@ -31,9 +31,9 @@ from hostd.scheduler.ledger import Allocation, Host, Ledger
 from hostd.scheduler.resources import NOTHING
 from hostd.store import CreateObject, Sealer, Store
 from hostd.store.apps import CreateEnvironment
-from hostd.store.attempts import AttemptRow, RecordAttempts
-from hostd.store.guests import AdmitGuest
+from hostd.store.cloud.guests import AdmitGuest
 from hostd.store.identity import Issuer
+from hostd.store.work.attempts import AttemptRow, RecordAttempts
 from tests.state_host import with_parts
 
 GUEST, OTHER = HostId(new_id("hg")), HostId(new_id("hg"))

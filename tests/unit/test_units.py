@@ -19,7 +19,7 @@ from hostd.cli.amounts import Duration, Size
 from hostd.cli.group import hostctl
 from hostd.errors import ConfigError, InvalidError
 from hostd.jobs.options import parse_dependency, parse_signal
-from hostd.sdk import job_options
+from hostd.sdk.submission import job_options
 from hostd.slurm import notation
 from hostd.units import (
     BYTE,

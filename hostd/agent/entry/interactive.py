@@ -35,8 +35,8 @@ from hostd.model.allocations import HeldAllocation
 from hostd.model.jobs import JobOutcome
 from hostd.runtime import Container, ExecProcess
 from hostd.runtime.rules.ending import signal_group
-from hostd.store.job_records import JobAttemptRow
-from hostd.store.jobs import AttemptEnd
+from hostd.store.work.job_records import JobAttemptRow
+from hostd.store.work.jobs import AttemptEnd
 
 T = TypeVar("T")
 

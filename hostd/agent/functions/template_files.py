@@ -20,8 +20,8 @@ from hostd.fs import CAS, ImageStore, IndexReader, Node, RootFS, Tree, whiteout
 from hostd.fs.batch import Batch
 from hostd.fs.erofs_format import INLINE_MAX
 from hostd.fs.ingest import Content, UpperWalk
-from hostd.fs.patching import view_of
 from hostd.fs.saving.overlay import LowerLayers
+from hostd.fs.versions.patching import view_of
 from hostd.ids import ImageId
 from hostd.model import ImageConfig
 from hostd.runtime import syscalls

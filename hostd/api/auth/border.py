@@ -24,8 +24,8 @@ from hostd.api.problems import Handler
 from hostd.api.route import endpoint_of
 from hostd.control.apps.calls import Calls
 from hostd.control.hosts.host_client import HERE
+from hostd.control.jobs.jobs_as_calls import JobsAsCalls, find
 from hostd.control.lifecycle import Lifecycle
-from hostd.control.work.jobs_as_calls import JobsAsCalls, find
 from hostd.errors import NotFoundError, PermissionDeniedError
 from hostd.functions import Scheduler
 from hostd.functions.cluster_launcher import ClusterLauncher

@@ -15,8 +15,8 @@ from hostd.api.auth.parts import auth_parts
 from hostd.api.auth.sandbox_border import check_given
 from hostd.api.auth.unix_identity import author_of
 from hostd.api.route import body_of
+from hostd.control.jobs.job_views import Found
 from hostd.control.pipelines.submission import AdmittedJob
-from hostd.control.work.job_views import Found
 from hostd.errors import ConflictError, InvalidError, NotFoundError, PermissionDeniedError
 from hostd.functions import Scheduler
 from hostd.ids import ContainerId
@@ -24,7 +24,7 @@ from hostd.jobs.options import parse_dependency
 from hostd.model.jobs import JobProgram, JobTerms, NewJob
 from hostd.scheduler.bound_to_lab import wish_of
 from hostd.store import Store
-from hostd.store.job_records import JobRow
+from hostd.store.work.job_records import JobRow
 
 
 async def may_read(request: web.Request, row: JobRow) -> bool:

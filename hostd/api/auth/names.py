@@ -10,8 +10,8 @@ from hostd.api.auth.admission import identity_of, owner_of, warn
 from hostd.api.auth.parts import auth_parts
 from hostd.control.images.image_names import ImageNames
 from hostd.control.images.images import image_row
+from hostd.control.jobs.job_views import Found, resolve_job
 from hostd.control.work.index import WorkIndex
-from hostd.control.work.job_views import Found, resolve_job
 from hostd.fs import FileSystem
 from hostd.ids import ImageId
 from hostd.model.work import WorkInfo, WorkKind

@@ -18,7 +18,7 @@ from hostd.control.hosts.host_client import HERE
 from hostd.errors import PermissionDeniedError
 from hostd.model import FunctionSpec, HostMount, Mount
 from hostd.model.workspaces import has_workspace_files
-from hostd.store.job_records import JobRow
+from hostd.store.work.job_records import JobRow
 
 CODE_OF: Final = "Hostd-Code-Of"
 """In this header the leader tells a container's host whose code sent a request."""

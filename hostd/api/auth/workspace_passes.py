@@ -20,7 +20,7 @@ from hostd.control.access.standing import Standing, end_within
 from hostd.errors import AuthError
 from hostd.model import Identity, may
 from hostd.store import Sealer
-from hostd.store.workspaces import WorkspaceRow
+from hostd.store.files.workspaces import WorkspaceRow
 
 LINK_LIFETIME_S = 15 * 60
 COOKIE_LIFETIME_S = 7 * 86_400

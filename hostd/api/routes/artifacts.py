@@ -18,7 +18,7 @@ from hostd.control.access.identities import Identities
 from hostd.control.access.standing import Standing
 from hostd.control.apps.artifacts import Artifacts
 from hostd.control.apps.calls import Calls
-from hostd.control.work.job_files import JobFiles
+from hostd.control.jobs.job_files import JobFiles
 from hostd.errors import NotFoundError, PermissionDeniedError
 from hostd.fs import Node
 from hostd.fs.streaming.reader import ContentReader
@@ -26,7 +26,7 @@ from hostd.fs.tree import blob_file
 from hostd.model import ArtifactInfo, ArtifactLink, ArtifactLinkRequest, NewArtifacts
 from hostd.peer.listener import welcome
 from hostd.store import Sealer, Store
-from hostd.store.job_records import JobRow
+from hostd.store.work.job_records import JobRow
 
 _PATH = ("path", "as the list has it")
 

@@ -15,9 +15,9 @@ from hostd.api.route import body_of, route, whole_number
 from hostd.control.apps.apps import Apps
 from hostd.control.apps.deployments import Deployments
 from hostd.control.apps.pinned import EarlierVersions
-from hostd.control.work import jobs_as_calls
+from hostd.control.jobs import jobs_as_calls
+from hostd.control.jobs.jobs import Jobs
 from hostd.control.work.guards import WorkGuards
-from hostd.control.work.jobs import Jobs
 from hostd.control.work.kinds.kind import Resource
 from hostd.errors import NotFoundError
 from hostd.ids import AppId

@@ -15,9 +15,9 @@ from hostd.api.auth.ownership import acts_for
 from hostd.api.file_stream import OFFSET_QUERY, StoredFile, send_content, send_files
 from hostd.api.route import route
 from hostd.api.routes.calls import number_of
+from hostd.control.jobs.job_files import JobFiles, lease_of, no_such_file
 from hostd.control.storage.leases import Leases
 from hostd.control.storage.saves import lacks_last_files, unsaved_of_job, unsaved_text
-from hostd.control.work.job_files import JobFiles, lease_of, no_such_file
 from hostd.fs import Node
 from hostd.fs.streaming.reader import ContentReader
 from hostd.model.job_files import JobFileList, JobFileSelection

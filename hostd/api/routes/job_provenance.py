@@ -26,13 +26,13 @@ from hostd.api.auth.unix_identity import check_home_owner
 from hostd.api.file_stream import send_content
 from hostd.api.route import body_of, route, whole_number
 from hostd.api.routes.blobs import READ_BYTES
+from hostd.control.jobs.job_curves import JobCurves
+from hostd.control.jobs.job_diff import JobDiffs
+from hostd.control.jobs.job_origins import JobOrigins
+from hostd.control.jobs.job_provenance import Provenance
+from hostd.control.jobs.job_views import Found, JobViews
 from hostd.control.objects.objects import required
 from hostd.control.pipelines.sharing import SharedJobs
-from hostd.control.work.job_curves import JobCurves
-from hostd.control.work.job_diff import JobDiffs
-from hostd.control.work.job_origins import JobOrigins
-from hostd.control.work.job_provenance import Provenance
-from hostd.control.work.job_views import Found, JobViews
 from hostd.errors import InvalidError, NotFoundError
 from hostd.fs.streaming.reader import ContentReader
 from hostd.ids import Digest, digest

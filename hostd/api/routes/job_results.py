@@ -17,7 +17,7 @@ from hostd.jobs.results.series import SERIES_MAX
 from hostd.jobs.results.stored import FILES, HOME, LOG
 from hostd.model.job_results import RunComparison
 from hostd.store import Store
-from hostd.store.job_records import JobRow
+from hostd.store.work.job_records import JobRow
 
 _QUERY = (
     ("others", "further jobs or tasks, separated by commas"),

@@ -24,14 +24,14 @@ from hostd.api.route import IS_LEADERLESS, body_of, reply, route
 from hostd.api.routes.calls import number_of
 from hostd.api.routes.volume_conflicts import with_conflicts
 from hostd.config import Config
+from hostd.control.jobs.job_updates import JobUpdates, changes_program
+from hostd.control.jobs.job_views import Found, JobFilter, JobViews
+from hostd.control.jobs.job_workspaces import JobWorkspaces
+from hostd.control.jobs.jobs import Jobs
 from hostd.control.notify.notifier import notes_on
 from hostd.control.notify.notify_targets import check_notify
 from hostd.control.storage.accounts.accounts import StorageAccounts
 from hostd.control.storage.attempt_release import AttemptRelease
-from hostd.control.work.job_updates import JobUpdates, changes_program
-from hostd.control.work.job_views import Found, JobFilter, JobViews
-from hostd.control.work.job_workspaces import JobWorkspaces
-from hostd.control.work.jobs import Jobs
 from hostd.control.work.slurm_jobs import SlurmJobs
 from hostd.errors import InvalidError
 from hostd.functions.schedules import Schedules

@@ -9,9 +9,9 @@ from hostd.api.auth.job_access import check_may_queue
 from hostd.api.route import body_of, reply, route, whole_number
 from hostd.clock import Clock
 from hostd.config import Config
-from hostd.control.work.job_updates import JobUpdates
-from hostd.control.work.job_views import Found
-from hostd.control.work.jobs import Jobs
+from hostd.control.jobs.job_updates import JobUpdates
+from hostd.control.jobs.job_views import Found
+from hostd.control.jobs.jobs import Jobs
 from hostd.control.work.slurm_hosts import SlurmHosts
 from hostd.control.work.slurm_jobs import SlurmJobs, find
 from hostd.control.work.slurm_views import SlurmViews

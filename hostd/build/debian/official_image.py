@@ -13,9 +13,10 @@ import shutil
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
-from hostd.build import aptsources, base_apt, mmdebstrap
+from hostd.build import aptsources
 from hostd.build import site as site_settings
 from hostd.build.aptsources import AptSource
+from hostd.build.debian import base_apt, mmdebstrap
 from hostd.build.http import HTTPClient
 from hostd.build.pulling import credentials_for
 from hostd.build.reference import Reference

@@ -6,7 +6,7 @@ import click
 
 from hostd.cli.colleagues import confirmed_job
 from hostd.cli.group import Command
-from hostd.cli.job_provenance import readers_text, tell
+from hostd.cli.jobs.job_provenance import readers_text, tell
 from hostd.cli.output import print_record
 from hostd.cli.settings import Settings
 from hostd.sdk.api import routes

@@ -20,7 +20,7 @@ Command = TypeVar("Command", bound=Callable[..., Any])
 
 def options_of_submit(*flags: str) -> Callable[[Command], Command]:
     """Return a decorator that gives a command these options of submit."""
-    from hostd.sdk.job_options import OPTIONS
+    from hostd.sdk.submission.job_options import OPTIONS
 
     def decorate(command: Command) -> Command:
         for each in reversed([each for each in OPTIONS if each.flag in flags]):

@@ -8,10 +8,10 @@ from typing import Any
 from hostd.cli.projects.images import built, tell
 from hostd.cli.settings import Settings
 from hostd.sdk.image import Image
-from hostd.sdk.job_directory import DIRECTORY, JobFiles
 from hostd.sdk.output import PlainOutput
 from hostd.sdk.projects.environment import Environment
 from hostd.sdk.projects.job_table import OF_IMAGES, with_defaults
+from hostd.sdk.submission.job_directory import DIRECTORY, JobFiles
 from hostd.sdk.upload import Contents
 
 

@@ -15,7 +15,7 @@ from hostd.cli.terminal import BINARY, READ_BYTES, STDIN, TEXT
 from hostd.errors import ConnectionError, InvalidError, from_problem
 from hostd.sdk.api import routes
 from hostd.sdk.api.replies import WorkspaceInfo
-from hostd.sdk.job_directory import DIRECTORY
+from hostd.sdk.submission.job_directory import DIRECTORY
 from hostd.sdk.websocket import WebSocket
 
 LINK = "/project"

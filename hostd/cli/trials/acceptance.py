@@ -13,10 +13,10 @@ from typing import NamedTuple
 import click
 
 from hostd.cli.doctor import print_check
-from hostd.cli.gpu_trial import gpu_steps
-from hostd.cli.model_sources import parse_source
+from hostd.cli.model.model_sources import parse_source
 from hostd.cli.settings import Settings, is_terminal
 from hostd.cli.trials import extension_step, machine_steps, model_step, start_steps, torch_steps
+from hostd.cli.trials.gpu_trial import gpu_steps
 from hostd.cli.trials.lab import PULLED, Lab, Options
 from hostd.cli.trials.report import Report, safe
 from hostd.cli.trials.trial import LOOK_S, SkippedError, Steps, Timer

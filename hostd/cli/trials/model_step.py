@@ -16,7 +16,7 @@ from hostd.sdk.api import routes
 from hostd.sdk.api.replies import ServedModelInfo
 from hostd.sdk.gpus import engine_builds
 from hostd.sdk.logs import Logs
-from hostd.sdk.model_app import stored_name
+from hostd.sdk.serving.model_app import stored_name
 
 QUESTION, ANSWER = "What is the capital of France?", "paris"
 FIX = (

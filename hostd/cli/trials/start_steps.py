@@ -13,7 +13,7 @@ import time
 from collections.abc import Callable
 from functools import partial
 
-from hostd.cli import gpu_trial_program
+from hostd.cli.trials import gpu_trial_program
 from hostd.cli.trials.lab import Lab
 from hostd.cli.trials.trial import FailedError, SkippedError, Steps, Trial, python_command
 from hostd.slurm import stubs

@@ -130,8 +130,8 @@ def _print_copy(settings: Settings, volume_id: str, found: Sequence[VolumeConfli
 
 def _download(settings: Settings, volume_id: str, conflict: VolumeConflict, directory: str) -> None:
     from hostd.cli.progress import progress
-    from hostd.sdk.download import fetch_files
-    from hostd.sdk.download_target import RemoteFile, Target, local_errors
+    from hostd.sdk.transfer.download import fetch_files
+    from hostd.sdk.transfer.download_target import RemoteFile, Target, local_errors
 
     files = [
         RemoteFile(e["path"], e["type"], e["size_bytes"], e["mtime_ns"], e["mode"], e["target"])

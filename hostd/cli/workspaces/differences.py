@@ -9,11 +9,11 @@ from collections.abc import Iterator, Mapping, Sequence
 from itertools import islice
 
 from hostd.errors import InvalidError
-from hostd.sdk import job_ignore
-from hostd.sdk.job_directory import DIRECTORY
-from hostd.sdk.job_draft import JobDraft
-from hostd.sdk.job_script import Script
 from hostd.sdk.projects.workspace import is_inside
+from hostd.sdk.submission import job_ignore
+from hostd.sdk.submission.job_directory import DIRECTORY
+from hostd.sdk.submission.job_draft import JobDraft
+from hostd.sdk.submission.job_script import Script
 
 NAMED_MAX = 20
 DIRECTORIES_MAX = 50

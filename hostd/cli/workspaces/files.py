@@ -33,9 +33,9 @@ def get(settings: Settings, name: str, path: str, to: str, force: bool, only_lis
     With PATH, only that file or directory is downloaded. This works while the workspace is stopped
     or its host is away. An admin names somebody else's workspace as OWNER/NAME or by its id.
     """
-    from hostd.cli.job_get import COLUMNS, print_downloaded
+    from hostd.cli.jobs.job_get import COLUMNS, print_downloaded
     from hostd.cli.progress import progress
-    from hostd.sdk.job_files import download_listed, job_file
+    from hostd.sdk.submission.job_files import download_listed, job_file
 
     workspace = settings.api.call(routes.show_workspace(name))["id"]
     found = settings.api.call(routes.list_workspace_files(workspace, path=path), wait_s=SAVE_S)

@@ -68,7 +68,7 @@ def command(settings: Settings, /, name: str, restart: bool, **options: Any) -> 
     rest at the workspace's next start.
     """
     from hostd.cli.shell import named_fields, resource_fields
-    from hostd.cli.workspace import change, print_state
+    from hostd.cli.workspaces.workspace import change, print_state
     from hostd.sdk.options import shared_gpus
 
     record = settings.api.call(routes.show_workspace(name))

@@ -12,9 +12,9 @@ from hostd.clock import Clock
 from hostd.errors import ConflictError
 from hostd.model.cloud import BudgetUse, Phase, Pool
 from hostd.store.change import Change
-from hostd.store.cloud import ChangeLaunch, PayLaunch
-from hostd.store.cloud_records import CloudRecords, LaunchRow, PoolRow
-from hostd.store.cloud_spending import DAY_US, HOUR_US, Period, periods
+from hostd.store.cloud.cloud_records import CloudRecords, LaunchRow, PoolRow
+from hostd.store.cloud.cloud_spending import DAY_US, HOUR_US, Period, periods
+from hostd.store.cloud.cloud_state import ChangeLaunch, PayLaunch
 
 MONTH_DAYS_MAX = 31
 

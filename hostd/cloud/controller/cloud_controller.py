@@ -27,9 +27,9 @@ from hostd.model.hosts import MEMORY_SHARE
 from hostd.scheduler.ledger import Host
 from hostd.scheduler.pools import Cloud, InstanceState, Machine, PoolState, machine_of
 from hostd.scheduler.resources import Resources
-from hostd.store.cloud import ChangePool
-from hostd.store.cloud_records import LaunchRow, PoolRow
-from hostd.store.cloud_spending import HOUR_US
+from hostd.store.cloud.cloud_records import LaunchRow, PoolRow
+from hostd.store.cloud.cloud_spending import HOUR_US
+from hostd.store.cloud.cloud_state import ChangePool
 
 log = get_logger(__name__)
 

@@ -16,8 +16,8 @@ from hostd.cloud.providers.provider import CloudError
 from hostd.errors import Error
 from hostd.ids import GUEST_PREFIX, HostId, new_id
 from hostd.model.cloud import LaunchRequest, Moment, Offer, Purpose, Rest
-from hostd.store.cloud import AddLaunch, ChangePool
-from hostd.store.cloud_records import LaunchRow
+from hostd.store.cloud.cloud_records import LaunchRow
+from hostd.store.cloud.cloud_state import AddLaunch, ChangePool
 from hostd.units import spell_duration
 
 READY_WITHIN_S: Final = 600

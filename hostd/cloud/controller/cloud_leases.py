@@ -12,8 +12,8 @@ from typing import Final
 from hostd.cloud.controller.cloud_parts import SECOND_US, Parts
 from hostd.errors import Error
 from hostd.scheduler.ledger import Allocation
-from hostd.store.cloud_records import LaunchRow
-from hostd.store.cloud_spending import HOUR_US
+from hostd.store.cloud.cloud_records import LaunchRow
+from hostd.store.cloud.cloud_spending import HOUR_US
 from hostd.units import spell_duration
 
 LEASE_US: Final = 600 * SECOND_US

@@ -11,8 +11,8 @@ from hostd.cloud.controller.cloud_parts import SECOND_US, Parts
 from hostd.cloud.providers.provider import CloudError, Provider
 from hostd.errors import ConflictError, Error
 from hostd.model.cloud import Instance
-from hostd.store.cloud import DropPool
-from hostd.store.cloud_records import LaunchRow
+from hostd.store.cloud.cloud_records import LaunchRow
+from hostd.store.cloud.cloud_state import DropPool
 
 UNLISTED_US: Final = 300 * SECOND_US
 """For so long after a call, a listing may lack the instance that it made."""

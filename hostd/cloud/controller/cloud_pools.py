@@ -21,8 +21,8 @@ from hostd.scheduler.pools import is_meant
 from hostd.scheduler.request import CloudWish
 from hostd.store import Store
 from hostd.store.change import Change
-from hostd.store.cloud import ChangePool, DropPool, PutPool
-from hostd.store.cloud_records import LaunchRow, PoolRow
+from hostd.store.cloud.cloud_records import LaunchRow, PoolRow
+from hostd.store.cloud.cloud_state import ChangePool, DropPool, PutPool
 
 SCHEMA = 3
 RESTORED_S = 30.0

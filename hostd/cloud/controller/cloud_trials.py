@@ -24,7 +24,7 @@ from hostd.ids import HostId
 from hostd.model.cloud import Finding, Instance, LaunchInfo, Phase, Pool, Purpose
 from hostd.model.cloud_setup import CloudEvent
 from hostd.store import Store
-from hostd.store.cloud_records import PHASES
+from hostd.store.cloud.cloud_records import PHASES
 
 T = TypeVar("T")
 Tell = Callable[[CloudEvent], None]

@@ -7,8 +7,8 @@ from hostd.cloud.controller.cloud_parts import SECOND_US
 from hostd.model import DoctorCheck
 from hostd.model.cloud import Costs, DayCost, LaunchInfo, PoolInfo, Spending
 from hostd.scheduler.pools import first_cost
-from hostd.store.cloud_records import CloudRecords, LaunchRow, PoolRow
-from hostd.store.cloud_spending import DAY_US, HOUR_US, date_of
+from hostd.store.cloud.cloud_records import CloudRecords, LaunchRow, PoolRow
+from hostd.store.cloud.cloud_spending import DAY_US, HOUR_US, date_of
 from hostd.units import spell_duration
 
 GONE_SHOWN = 20

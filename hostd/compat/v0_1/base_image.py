@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 
 from hostd.build.aptsources import parse_lines
-from hostd.build.base_apt import EMPTY_SOURCES
+from hostd.build.debian.base_apt import EMPTY_SOURCES
 from hostd.build.site import Site, with_sources
 from hostd.errors import ImageBuildError
 from hostd.fs import Tree

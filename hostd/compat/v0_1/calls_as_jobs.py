@@ -28,8 +28,8 @@ from hostd.model.apps import JOB_MODULE
 from hostd.model.jobs import JobOutcome, JobProgram, JobTerms
 from hostd.store import Store
 from hostd.store.calls import CallRow
-from hostd.store.job_records import JobRow
-from hostd.store.jobs import AddJob, JobStatus, TaskStatus
+from hostd.store.work.job_records import JobRow
+from hostd.store.work.jobs import AddJob, JobStatus, TaskStatus
 
 log = get_logger(__name__)
 

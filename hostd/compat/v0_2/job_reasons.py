@@ -1,4 +1,4 @@
-"""Reads from the sentences in a job's rows what ``store/job_actions.py`` records as data.
+"""Reads from the sentences in a job's rows what ``store/work/job_actions.py`` records as data.
 
 A state has no such records of the time in which one of its hosts ran hostd 0.2.0.
 """

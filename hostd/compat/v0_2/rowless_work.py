@@ -29,9 +29,9 @@ from hostd.sandbox import Sandbox, Sandboxes, SandboxOrder
 from hostd.sandbox.service import saved_part
 from hostd.sandbox.survivors import KeptSandbox
 from hostd.store import EndSandbox, EndSandboxes, SandboxRow
-from hostd.store.job_logs import SavedLog
-from hostd.store.job_records import JobAttemptRow
-from hostd.store.jobs import AttemptEnd
+from hostd.store.work.job_logs import SavedLog
+from hostd.store.work.job_records import JobAttemptRow
+from hostd.store.work.jobs import AttemptEnd
 
 log = get_logger(__name__)
 

@@ -21,14 +21,14 @@ from hostd.ids import ContainerId, HostId, is_guest
 from hostd.log import get_logger
 from hostd.model import FunctionDefinition, HeldInput
 from hostd.runtime.patience import Patience
-from hostd.store.guests import ExpireGuests, Grant, RecordGrants
+from hostd.store.cloud.guests import ExpireGuests, Grant, RecordGrants
 
 if TYPE_CHECKING:
     from hostd.agent.functions.remote_wire import Claimed
     from hostd.peer.reports import HostReport
     from hostd.scheduler.loop import Allocator
     from hostd.store import Store
-    from hostd.store.job_records import JobAttemptRow
+    from hostd.store.work.job_records import JobAttemptRow
 
 log = get_logger(__name__)
 

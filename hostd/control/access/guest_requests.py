@@ -26,22 +26,15 @@ from hostd.peer.guest_store import REQUEST, Answer, Request, Subject
 from hostd.runtime.curve import Curve
 from hostd.runtime.volumes import token_files
 from hostd.runtime.volumes.commit_record import LOST_MAX, WRITTEN_MAX
-from hostd.store import (
-    CommitVolume,
-    EndSandbox,
-    EndSandboxes,
-    RecordImage,
-    RecordSandbox,
-    domains,
-    job_volumes,
-)
-from hostd.store.accounting import RecordReadings
-from hostd.store.attempt_orders import NoteIsolation, Order
+from hostd.store import CommitVolume, EndSandbox, EndSandboxes, RecordImage, RecordSandbox, domains
 from hostd.store.change import Change
+from hostd.store.cloud.guests import Grant
 from hostd.store.files import conflicts
-from hostd.store.guests import Grant
-from hostd.store.job_volumes import MountedVersion
-from hostd.store.jobs import ReportJobAttempts
+from hostd.store.lab.accounting import RecordReadings
+from hostd.store.work import job_volumes
+from hostd.store.work.attempt_orders import NoteIsolation, Order
+from hostd.store.work.job_volumes import MountedVersion
+from hostd.store.work.jobs import ReportJobAttempts
 
 if TYPE_CHECKING:
     from hostd.agent.functions.credentials import ContainerCredentials
@@ -54,8 +47,8 @@ if TYPE_CHECKING:
     from hostd.scheduler.loop import Allocator
     from hostd.store import Sealer, Store
     from hostd.store.identity import Issuer
-    from hostd.store.job_records import JobAttemptRow
     from hostd.store.objects import ObjectRow
+    from hostd.store.work.job_records import JobAttemptRow
 
 DELIVERED_S = 60.0
 """For so long an image that has arrived is not looked through again; unnamed, it may go later."""

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from hostd.clock import Clock
 from hostd.model import Identity, may
 from hostd.store import Sealer, Store
-from hostd.store.workspaces import WorkspaceRow
+from hostd.store.files.workspaces import WorkspaceRow
 
 WORKSPACE_PREFIX = "hw_"
 

@@ -15,7 +15,7 @@ from hostd.ids import new_id
 from hostd.model import Identity
 from hostd.model.joining import InvitationInfo, InvitationRequest, Invitee
 from hostd.store import Store
-from hostd.store.joining import AcceptInvitation, Invite, NewInvitation, no_invitation
+from hostd.store.access.joining import AcceptInvitation, Invite, NewInvitation, no_invitation
 from hostd.store.users import UserRow, hash_of
 
 CODE_PREFIX = "hostd_invite_"

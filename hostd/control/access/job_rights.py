@@ -18,8 +18,8 @@ from hostd.control.access.object_rights import (
     written_volumes,
 )
 from hostd.control.hosts.host_directories import HostDirectories
+from hostd.control.jobs.job_views import resolve_job
 from hostd.control.pipelines.submission import check_input_shared
-from hostd.control.work.job_views import resolve_job
 from hostd.errors import NotFoundError, PermissionDeniedError
 from hostd.model import HostMount, Role, may
 from hostd.model.jobs import JobProgram, JobTerms

@@ -16,7 +16,7 @@ from hostd.model.users import ROOT_NAMES
 from hostd.runtime.accounts import find_account, gid_of_group
 from hostd.store import Store
 from hostd.store.access import user_names
-from hostd.store.unix_accounts import LinkUnixAccount
+from hostd.store.access.unix_accounts import LinkUnixAccount
 
 
 @asynccontextmanager

@@ -20,7 +20,7 @@ from hostd.ids import new_id
 from hostd.model import ROLES, Role, UserChange, UserInfo
 from hostd.model.joining import AccessRequestInfo, Approval, ProviderSettings
 from hostd.store import AddUserToken, ChangeUser, Store
-from hostd.store.joining import (
+from hostd.store.access.joining import (
     AllowRenewal,
     DropAccessRequest,
     LinkProviderAccount,

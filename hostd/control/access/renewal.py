@@ -15,7 +15,7 @@ from hostd.control.access.identities import Identities
 from hostd.errors import Error
 from hostd.log import get_logger
 from hostd.model import Identity
-from hostd.store.joining import RenewToken
+from hostd.store.access.joining import RenewToken
 
 log = get_logger(__name__)
 

@@ -12,7 +12,7 @@ from hostd.errors import AuthError, VersionMismatchError
 from hostd.model import Identity, Role, may
 from hostd.store import Store
 from hostd.store.access import workspace_ties
-from hostd.store.lineage import Derive
+from hostd.store.access.lineage import Derive
 
 
 class Standing(msgspec.Struct, frozen=True, array_like=True):

@@ -13,7 +13,7 @@ from collections.abc import Collection, Mapping
 from hostd.errors import Error
 from hostd.fs import Fetcher, ImageStore
 from hostd.fs.arrival import have_index
-from hostd.fs.compare import changed_between, content_digest
+from hostd.fs.versions.compare import changed_between, content_digest
 from hostd.ids import ImageId
 from hostd.log import get_logger
 

@@ -45,9 +45,9 @@ from hostd.store import (
     Store,
     UserTokenRow,
 )
-from hostd.store.joining import AllowRenewal
+from hostd.store.access.joining import AllowRenewal
+from hostd.store.access.unix_accounts import LinkUnixAccount
 from hostd.store.proxy_tokens import AddProxyToken, DropProxyToken
-from hostd.store.unix_accounts import LinkUnixAccount
 from hostd.store.users import hash_of
 
 TOKEN_PREFIX = "hostd_"  # noqa: S105 - by which people and scanners for leaked secrets know them

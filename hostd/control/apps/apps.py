@@ -8,9 +8,9 @@ import msgspec
 
 from hostd.clock import Clock
 from hostd.control.apps.registration import Registration
+from hostd.control.jobs import jobs_as_calls
+from hostd.control.jobs.jobs_as_calls import JobsAsCalls
 from hostd.control.notify.webhook import check_keys
-from hostd.control.work import jobs_as_calls
-from hostd.control.work.jobs_as_calls import JobsAsCalls
 from hostd.errors import ConflictError, NotFoundError
 from hostd.functions import Scheduler
 from hostd.functions.apps import APPS_STOPPED_MAX

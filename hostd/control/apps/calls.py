@@ -8,9 +8,9 @@ from dataclasses import dataclass
 from msgspec.structs import asdict, replace
 
 from hostd.control.apps.call_states import state_of
-from hostd.control.work import jobs_as_calls
-from hostd.control.work.jobs import Jobs
-from hostd.control.work.jobs_as_calls import JobsAsCalls
+from hostd.control.jobs import jobs_as_calls
+from hostd.control.jobs.jobs import Jobs
+from hostd.control.jobs.jobs_as_calls import JobsAsCalls
 from hostd.errors import NotFoundError
 from hostd.functions import CallFilter, Scheduler
 from hostd.functions.attempt_log import AttemptLog

@@ -19,7 +19,7 @@ from hostd.runtime.volumes.live.requests import LiveRequests
 from hostd.store import Store
 from hostd.store.apps import PublishApp
 from hostd.store.files.served_weights import SCHEMA, PublishModel
-from hostd.store.job_replays import VolumeCopy
+from hostd.store.work.job_replays import VolumeCopy
 
 ENGINE_MODULE = "hostd.sdk.model_engine"
 NAME, VERSION = "HOSTD_MODEL_NAME", "HOSTD_MODEL_VOLUME_VERSION"

@@ -8,9 +8,9 @@ from contextlib import ExitStack
 from dataclasses import dataclass
 
 from hostd.clock import Clock
-from hostd.control.work import jobs_as_calls
-from hostd.control.work.job_views import Found
-from hostd.control.work.jobs_as_calls import JobsAsCalls
+from hostd.control.jobs import jobs_as_calls
+from hostd.control.jobs.job_views import Found
+from hostd.control.jobs.jobs_as_calls import JobsAsCalls
 from hostd.errors import NotFoundError
 from hostd.functions import Scheduler
 from hostd.functions.durable import DurableCalls

@@ -9,7 +9,7 @@ from hostd import cuda
 from hostd.control.gpus.image_cuda import find_build
 from hostd.errors import Error
 from hostd.fs import FileSystem, ImageStore
-from hostd.fs.view import View
+from hostd.fs.versions.view import View
 from hostd.ids import Digest, ImageId
 from hostd.log import get_logger
 from hostd.model import DoctorCheck

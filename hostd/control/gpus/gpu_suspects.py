@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 from hostd.ids import HostId
 from hostd.model.hosts import GPUSuspect
-from hostd.store.job_records import JobAttemptRow
+from hostd.store.work.job_records import JobAttemptRow
 
 
 class Fault(NamedTuple):

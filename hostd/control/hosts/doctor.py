@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import asyncio
 
-from hostd.build import base, base_archive
+from hostd.build import base
+from hostd.build.debian import base_archive
 from hostd.config import Config
 from hostd.control.hosts.store_directories import check_store_directories
 from hostd.model import DoctorCheck

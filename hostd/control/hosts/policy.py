@@ -6,7 +6,7 @@ from hostd.clock import Clock
 from hostd.model import DoctorCheck
 from hostd.model.policy import Policy
 from hostd.store import Store
-from hostd.store.policy import SetPolicy
+from hostd.store.access.policy import SetPolicy
 
 
 async def begin_policy(store: Store, clock: Clock) -> None:

@@ -28,13 +28,13 @@ from hostd.model import EventInfo
 from hostd.model.conflicts import conflicts_text
 from hostd.model.notifications import Undelivered
 from hostd.store import History, Store
-from hostd.store.job_records import JobRow
 from hostd.store.notifications import (
     Event,
     QueueNotifications,
     SetNotifyDefault,
     SettleNotifications,
 )
+from hostd.store.work.job_records import JobRow
 
 log = get_logger(__name__)
 

@@ -27,11 +27,11 @@ from hostd.model import ObjectInfo, ObjectKind, ObjectRequest
 from hostd.model.objects import ObjectSharing
 from hostd.runtime.volumes.live.requests import LiveRequests
 from hostd.store import CreateObject, DeleteObject, KeepObjects, ObjectRow, RenameObject, Store
+from hostd.store.access.owners import ShareObject
 from hostd.store.change import Change
-from hostd.store.deleted_volumes import KEPT_US, DeleteVolume
+from hostd.store.files.deleted_volumes import KEPT_US, DeleteVolume
 from hostd.store.files.live_volumes import CreateLiveVolume
 from hostd.store.objects import missing
-from hostd.store.owners import ShareObject
 
 PREFIXES: Final[dict[ObjectKind, str]] = {
     "dict": "di",

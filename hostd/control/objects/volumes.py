@@ -40,9 +40,9 @@ from hostd.model.objects import DeletedVolume, VolumeUndelete
 from hostd.runtime.volumes.live.requests import Request
 from hostd.runtime.volumes.volumes import VolumeWriter
 from hostd.store import ObjectRow, Store, VersionRow
-from hostd.store.deleted_volumes import DropDeletedVolumes, UndeleteVolume, not_deleted
 from hostd.store.files import served_weights
 from hostd.store.files.conflicts import DropConflicts
+from hostd.store.files.deleted_volumes import DropDeletedVolumes, UndeleteVolume, not_deleted
 from hostd.store.volumes import PruneVolume, SetQuota
 
 MANY_FILES = 50_000

@@ -11,21 +11,21 @@ from dataclasses import dataclass
 
 from hostd.backoff import backoff_s
 from hostd.clock import Clock, scaled
+from hostd.control.jobs.job_files import JobFiles
+from hostd.control.jobs.job_views import resolve_job
 from hostd.control.results.file_tree import tree_of
 from hostd.control.storage.saves import lacks_last_files, unsaved_of_job, unsaved_text
-from hostd.control.work.job_files import JobFiles
-from hostd.control.work.job_views import resolve_job
 from hostd.errors import ConflictError, Error, NotFoundError
 from hostd.fs import ImageStore, Tree
-from hostd.fs.patching import save_with_pieces
+from hostd.fs.versions.patching import save_with_pieces
 from hostd.jobs.controller import JobController
 from hostd.jobs.job import Job
 from hostd.jobs.open_jobs import OpenJobs
 from hostd.model import ImageConfig
 from hostd.peer.storage.copies import Copies
 from hostd.store import Store
-from hostd.store.job_records import JobRow
 from hostd.store.pipelines.pipeline_jobs import FillInput
+from hostd.store.work.job_records import JobRow
 
 AT_ONCE = 4
 TRIES, PAUSE_S, PAUSE_S_MAX = 15, scaled(1.0), scaled(60.0)

@@ -10,9 +10,9 @@ from zoneinfo import ZoneInfo
 from msgspec.structs import replace
 
 from hostd.control.access.job_rights import JobRights
+from hostd.control.jobs.job_views import resolve_job
+from hostd.control.jobs.jobs import Jobs
 from hostd.control.pipelines.submission import with_inputs
-from hostd.control.work.job_views import resolve_job
-from hostd.control.work.jobs import Jobs
 from hostd.errors import (
     ConflictError,
     InvalidError,
@@ -22,10 +22,10 @@ from hostd.errors import (
 )
 from hostd.jobs.options import parse_array
 from hostd.store import Store
-from hostd.store.job_records import JobRow
-from hostd.store.jobs import JobStatus
 from hostd.store.pipelines.pipeline_jobs import AddPipelineJob
 from hostd.store.schedules import RecordFire
+from hostd.store.work.job_records import JobRow
+from hostd.store.work.jobs import JobStatus
 
 _REFUSALS = (ConflictError, InvalidError, NotFoundError, PermissionDeniedError, QuotaExceededError)
 

@@ -8,15 +8,15 @@ from dataclasses import dataclass
 from msgspec.structs import replace
 
 from hostd.clock import Clock
+from hostd.control.jobs.job_views import Found
 from hostd.control.storage.accounts.accounts import require_0_4
-from hostd.control.work.job_views import Found
 from hostd.errors import ConflictError, InvalidError, PermissionDeniedError
 from hostd.model import BucketMount, Mount, VolumeMount
 from hostd.model.job_provenance import JobReaderList, JobReplay, JobSharing
 from hostd.model.jobs import JobProgram
 from hostd.store import ObjectRow, Store
-from hostd.store.job_records import JobRow
 from hostd.store.pipelines.job_readers import EVERYBODY, ShareJob
+from hostd.store.work.job_records import JobRow
 
 MayUse = Callable[[ObjectRow], bool]
 

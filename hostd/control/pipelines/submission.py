@@ -7,8 +7,8 @@ from collections.abc import Sequence
 
 from msgspec.structs import asdict, replace
 
+from hostd.control.jobs.job_views import Found, resolve_job
 from hostd.control.storage.accounts.accounts import require_0_4
-from hostd.control.work.job_views import Found, resolve_job
 from hostd.errors import ConflictError, InvalidError, NotFoundError, PermissionDeniedError
 from hostd.functions import calendar
 from hostd.ids import new_id
@@ -17,8 +17,8 @@ from hostd.jobs.options import Condition, Dependency, parse_array, parse_depende
 from hostd.model import Schedule, VolumeMount
 from hostd.model.jobs import JobInput, NewJob
 from hostd.store import Store
-from hostd.store.jobs import AddJob
 from hostd.store.pipelines.pipeline_jobs import AddPipelineJob
+from hostd.store.work.jobs import AddJob
 from hostd.units import spell_moment
 
 

@@ -10,10 +10,10 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from hostd.clock import Clock
+from hostd.control.jobs.job_views import Found, task_state
 from hostd.control.results.arguments import arguments_of, differing
 from hostd.control.results.metrics import AttemptCurve, by_name, metric_of, nan_warnings
 from hostd.control.usage.accounting import as_text_cell
-from hostd.control.work.job_views import Found, task_state
 from hostd.errors import Error
 from hostd.fs import FileSystem, ImageStore
 from hostd.ids import ImageId, is_guest
@@ -29,7 +29,7 @@ from hostd.model.job_results import ComparedRun, MetricInfo, RunComparison
 from hostd.model.jobs import JobState
 from hostd.peer import Cluster
 from hostd.store import Store
-from hostd.store.job_records import JobAttemptRow, JobRow
+from hostd.store.work.job_records import JobAttemptRow, JobRow
 
 RUNS_MAX: Final = 1_000
 DRAWN_RUNS_MAX: Final = 100

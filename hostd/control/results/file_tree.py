@@ -7,10 +7,10 @@ import posixpath
 from collections.abc import Sequence
 
 from hostd.agent.functions.function_spec import OUTPUT_TARGET
-from hostd.control.work.job_files import CLASHING, Entry
+from hostd.control.jobs.job_files import CLASHING, Entry
 from hostd.fs import Node
 from hostd.fs.tree import directory
-from hostd.store.job_records import JobRow
+from hostd.store.work.job_records import JobRow
 
 
 def tree_of(job: JobRow, index: int | None, entries: Sequence[Entry]) -> Node:

@@ -14,8 +14,8 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from hostd.control.jobs.job_files import SHARED, JobFiles, SavedLayers
 from hostd.control.results.file_tree import tree_of
-from hostd.control.work.job_files import SHARED, JobFiles, SavedLayers
 from hostd.errors import Error
 from hostd.fs import Node, Tree
 from hostd.fs.changing.directory import ChangingDirectory
@@ -30,7 +30,7 @@ from hostd.runtime.volumes.followed_volume import FollowedVolume
 from hostd.runtime.volumes.live_mount import change_inside
 from hostd.runtime.volumes.notices import VolumeUser
 from hostd.runtime.volumes.volumes import VolumeWriter
-from hostd.store.job_records import JobRow
+from hostd.store.work.job_records import JobRow
 
 JOBS_MAX: Final = 200
 TASKS_MAX: Final = 5_000

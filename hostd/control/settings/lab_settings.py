@@ -19,8 +19,8 @@ from hostd.errors import ConflictError, InvalidError, VersionMismatchError
 from hostd.model.lab_settings import LabSetting, SettingEffect
 from hostd.model.policy import PolicyChange
 from hostd.store import Sealer, Store
+from hostd.store.access.policy import SetPolicy
 from hostd.store.lab.settings import SCHEMA, SetLabSetting
-from hostd.store.policy import SetPolicy
 
 _BOOLEANS = ("true", "false")
 

@@ -13,8 +13,8 @@ from typing import Final
 
 from hostd.control.storage.copy_reports import CopyReports
 from hostd.errors import Error
-from hostd.fs.census import Census
 from hostd.fs.fetching.away import not_answering
+from hostd.fs.versions.census import Census
 from hostd.ids import ImageId
 from hostd.log import get_logger
 from hostd.peer.storage.counting import Count

@@ -36,9 +36,9 @@ from hostd.peer import Cluster
 from hostd.runtime.volumes.live.requests import LiveRequests
 from hostd.store import History, Sealer, Store
 from hostd.store.alerts import RaiseAlert
-from hostd.store.backups import BeginBackup, EndBackup, PlanBackups
+from hostd.store.files.backups import BeginBackup, EndBackup, PlanBackups
+from hostd.store.files.workspaces import WorkspaceRow
 from hostd.store.notifications import Event
-from hostd.store.workspaces import WorkspaceRow
 from hostd.units import spell_duration, spell_moment
 
 log = get_logger(__name__)

@@ -7,9 +7,9 @@ from typing import Final
 
 from hostd.errors import Error
 from hostd.fs import ImageStore
-from hostd.fs.patches import hides
 from hostd.fs.reclaim import image_parts
 from hostd.fs.reclaim.partitions import is_image
+from hostd.fs.versions.patches import hides
 from hostd.ids import ImageId
 from hostd.model.copies import LostObject
 

@@ -18,8 +18,8 @@ from hostd.control.storage.holdings import UPLOADS_KEPT_US
 from hostd.errors import BlobError, Error, NotFoundError
 from hostd.fs import ImageStore, StoreKeeper
 from hostd.fs.cas import WANTED_S
-from hostd.fs.census import Census
 from hostd.fs.reclaim.eviction import Pressure
+from hostd.fs.versions.census import Census
 from hostd.ids import Digest, HostId, ImageId
 from hostd.log import get_logger
 from hostd.store import Store

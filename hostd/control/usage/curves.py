@@ -21,7 +21,7 @@ from hostd.store import Store
 
 if TYPE_CHECKING:
     from hostd.ids import HostId
-    from hostd.store.job_records import JobAttemptRow, JobRow
+    from hostd.store.work.job_records import JobAttemptRow, JobRow
 
 ATTEMPTS_MAX = 50
 ASK_TIMEOUT_S = 1.0

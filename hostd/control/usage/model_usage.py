@@ -17,8 +17,8 @@ from hostd.ids import new_id
 from hostd.log import get_logger
 from hostd.model.served_models import ModelUsageReport, ModelUsageRow
 from hostd.store import Store
-from hostd.store.accounting import DAY_US, MODEL_KEYS
-from hostd.store.model_usage import SCHEMA, ModelTotal, RecordModelUsage
+from hostd.store.lab.accounting import DAY_US, MODEL_KEYS
+from hostd.store.lab.model_usage import SCHEMA, ModelTotal, RecordModelUsage
 
 log = get_logger(__name__)
 

@@ -16,7 +16,7 @@ from hostd.scheduler.resources import CPU, Kind, amount
 from hostd.scheduler.rules import DEFAULT, Party
 from hostd.scheduler.shares import Shares as FairShares
 from hostd.store import Store
-from hostd.store.shares import ChangeShare, DeleteShare
+from hostd.store.lab.shares import ChangeShare, DeleteShare
 
 DAY_US = 86_400 * 1_000_000
 _NAMES = {"user": r"[^\s/@][^\s/]{0,127}", "group": r"[A-Za-z0-9_][A-Za-z0-9_.-]{0,63}"}

@@ -13,7 +13,7 @@ from hostd.scheduler.durations import Durations
 from hostd.scheduler.fair_share import Usage
 from hostd.scheduler.loop import Allocator
 from hostd.store import Store
-from hostd.store.usage import RecordUsage
+from hostd.store.lab.usage import RecordUsage
 
 TICK_S = scaled(10.0)
 TICKS_PER_RECORD = 6

@@ -15,7 +15,7 @@ from hostd.agent.saved_logs import read_saved
 from hostd.allocations.log_copies import LogCopies
 from hostd.clock import Clock
 from hostd.config import Config
-from hostd.control.work.job_views import resolve_job
+from hostd.control.jobs.job_views import resolve_job
 from hostd.control.work.sandboxes import row_of
 from hostd.errors import Error, NotFoundError
 from hostd.fs import CAS, Fetcher
@@ -24,7 +24,7 @@ from hostd.model import LogLine
 from hostd.runtime.logs.logread import Cursor, Lines
 from hostd.runtime.logs.logstore import LogStore
 from hostd.store import Store
-from hostd.store.job_logs import EndedLog
+from hostd.store.work.job_logs import EndedLog
 
 LOST_LINES = "this attempt was lost with its host, so its last lines may be missing"
 LOOK_S_MIN, LOOK_S_MAX = 0.02, 1.0

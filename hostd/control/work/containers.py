@@ -6,8 +6,8 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Literal, NamedTuple
 
+from hostd.control.jobs.jobs_as_calls import JobsAsCalls
 from hostd.control.work.index import WorkIndex
-from hostd.control.work.jobs_as_calls import JobsAsCalls
 from hostd.control.work.kinds.kind import WorkQuery
 from hostd.errors import ConflictError, Error, NotFoundError
 from hostd.functions import Scheduler

@@ -12,7 +12,7 @@ from hostd.errors import ConnectionError, Error
 from hostd.ids import HostId, ImageId
 from hostd.log import get_logger
 from hostd.peer import Cluster, Peers
-from hostd.store.workspaces import WorkspaceRow
+from hostd.store.files.workspaces import WorkspaceRow
 from hostd.workspace.file_warnings import changing_warning
 from hostd.workspace.homes import Homes
 

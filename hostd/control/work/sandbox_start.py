@@ -20,7 +20,7 @@ from hostd.runtime.placed import Requester
 from hostd.sandbox import Sandbox, SandboxOrder
 from hostd.scheduler.monitor import HostMonitor
 from hostd.store import Store
-from hostd.store.attempt_orders import SCHEMA
+from hostd.store.work.attempt_orders import SCHEMA
 
 T = TypeVar("T")
 

@@ -21,8 +21,8 @@ from hostd.control.objects.objects import HOLDER_SILENT_US_MAX
 from hostd.control.storage.accounts.accounts import require_0_4
 from hostd.errors import InvalidError, NoCapacityError
 from hostd.fs import FileSystem, ImageStore, Tree
-from hostd.fs.patching import save_with_pieces, tree_with_pieces
 from hostd.fs.tree import merge_layer
+from hostd.fs.versions.patching import save_with_pieces, tree_with_pieces
 from hostd.fs.volumes import empty_volume
 from hostd.ids import ImageId
 from hostd.model import ImageConfig, VolumeMount
@@ -32,7 +32,7 @@ from hostd.scheduler.ledger import Host
 from hostd.scheduler.request import AllocationRequest
 from hostd.store import CommitVolume, Store
 from hostd.store.files.live_volumes import CreateLiveVolume, Place
-from hostd.store.jobs import AddJob
+from hostd.store.work.jobs import AddJob
 
 J = TypeVar("J", bound=AddJob)
 

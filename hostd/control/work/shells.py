@@ -29,9 +29,9 @@ from hostd.model import ImageConfig, ShellRequest
 from hostd.model.containers import ShellPosition, ShellResumption
 from hostd.runtime.placed import Requester
 from hostd.store import Sealer, Store
-from hostd.store.attempt_orders import SCHEMA
-from hostd.store.guests import Grant
-from hostd.store.workspaces import WorkspaceRow
+from hostd.store.cloud.guests import Grant
+from hostd.store.files.workspaces import WorkspaceRow
+from hostd.store.work.attempt_orders import SCHEMA
 
 log = get_logger(__name__)
 

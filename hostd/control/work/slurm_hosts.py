@@ -26,7 +26,7 @@ from hostd.runtime.allocation import Allocations
 from hostd.scheduler.ledger import Account, Host
 from hostd.scheduler.loop import Allocator
 from hostd.store import Store
-from hostd.store.job_records import JobAttemptRow
+from hostd.store.work.job_records import JobAttemptRow
 
 VIEW, SIGNAL, IMAGE = "slurm.view", "slurm.signal", "slurm.image"
 IMAGE_TIMEOUT_S = 55.0

@@ -11,10 +11,10 @@ from dataclasses import dataclass
 from msgspec.structs import replace
 
 from hostd.config import Config
+from hostd.control.jobs import jobs
+from hostd.control.jobs.job_views import Found
+from hostd.control.jobs.jobs import Jobs
 from hostd.control.notify.notify_targets import check_notify
-from hostd.control.work import jobs
-from hostd.control.work.job_views import Found
-from hostd.control.work.jobs import Jobs
 from hostd.control.work.slurm_features import has_features, usable_constraint
 from hostd.control.work.slurm_hosts import SlurmHosts, known_nodes
 from hostd.control.work.slurm_site import site_of

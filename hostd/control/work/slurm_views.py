@@ -14,9 +14,9 @@ from msgspec.structs import replace
 
 from hostd import ids
 from hostd.compat.v0_2 import job_reasons
-from hostd.control.work import jobs
-from hostd.control.work.job_views import Found, JobFilter, JobViews
-from hostd.control.work.jobs import Jobs
+from hostd.control.jobs import jobs
+from hostd.control.jobs.job_views import Found, JobFilter, JobViews
+from hostd.control.jobs.jobs import Jobs
 from hostd.control.work.slurm_hosts import known_nodes
 from hostd.control.work.slurm_jobs import find
 from hostd.errors import NotFoundError
@@ -36,9 +36,9 @@ from hostd.model.slurm import (
 )
 from hostd.peer import Cluster
 from hostd.store import Store
-from hostd.store.job_actions import JobAction, cancelled_by
-from hostd.store.job_records import JobAttemptRow, JobRow, TaskRow
-from hostd.store.jobs import TaskStatus
+from hostd.store.work.job_actions import JobAction, cancelled_by
+from hostd.store.work.job_records import JobAttemptRow, JobRow, TaskRow
+from hostd.store.work.jobs import TaskStatus
 
 FIRST_PRIORITY = 1_000_000
 FORECASTS_MAX = 1_000

@@ -8,9 +8,9 @@ from typing import Final
 from blake3 import blake3
 
 from hostd.fs.chunks import BIG_BLOB_MIN
-from hostd.fs.pieces import pieces_of
 from hostd.fs.tree import Node, Piece
 from hostd.fs.treefs import OpenFile, TreeFS
+from hostd.fs.versions.pieces import pieces_of
 from hostd.ids import Digest, hex_of
 
 HASHED_BYTES: Final = 1 << 20

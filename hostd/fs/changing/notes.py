@@ -13,7 +13,7 @@ from typing import Final
 import msgspec
 
 from hostd.fs.ownership import Owner
-from hostd.fs.patches import Patch
+from hostd.fs.versions.patches import Patch
 from hostd.ids import Digest, ImageId
 
 TOP: Final = "changing"

@@ -32,9 +32,9 @@ from hostd.fs.changing.content import Content
 from hostd.fs.changing.versions import InThread, Versions, hash_of
 from hostd.fs.chunks import ChunkStore
 from hostd.fs.index import Attributes
-from hostd.fs.patches import PatchStore
 from hostd.fs.tree import Node, directory, facts_of
 from hostd.fs.treefs import TreeFS
+from hostd.fs.versions.patches import PatchStore
 
 CHANGING: Final = 7
 """The inode number of /changing."""

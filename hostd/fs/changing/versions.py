@@ -15,9 +15,9 @@ from hostd.fs.cas import CAS
 from hostd.fs.changing import notes
 from hostd.fs.index import IndexReader
 from hostd.fs.ownership import Owner
-from hostd.fs.patches import PatchStore
 from hostd.fs.tree import Node, Tree
-from hostd.fs.view import View
+from hostd.fs.versions.patches import PatchStore
+from hostd.fs.versions.view import View
 
 LISTINGS_MAX: Final = 4
 PARSED_NAMES_MAX: Final = 50_000

@@ -30,13 +30,13 @@ from hostd.fs.cas import CAS
 from hostd.fs.following.local_files import LocalFile, local_file
 from hostd.fs.following.staging import Staging
 from hostd.fs.following.steps import Step
-from hostd.fs.pieces import APPENDED_BYTES_MAX, pieces_of
 from hostd.fs.rootfs import RootFS
 from hostd.fs.saving.file_reader import REPLACED, status_of
 from hostd.fs.saving.merging import content_key
 from hostd.fs.saving.overlay import NO_ORIGIN, LowerLayers
 from hostd.fs.saving.restoring import content_of
 from hostd.fs.tree import Node
+from hostd.fs.versions.pieces import APPENDED_BYTES_MAX, pieces_of
 from hostd.ids import Digest
 
 STAGED_S: Final = 60.0

@@ -8,9 +8,9 @@ import stat
 from collections.abc import Iterator
 from dataclasses import dataclass
 
-from hostd.fs.linking import has_writer
 from hostd.fs.rootfs import RootFS
 from hostd.fs.saving.file_reader import O_DIRECTORY, O_FILE, begins_with, node_of, status_of
+from hostd.fs.saving.linking import has_writer
 from hostd.fs.saving.merging import content_key
 from hostd.fs.saving.overlay import METACOPY, ROOT_ORIGIN, LowerLayers, Origin
 from hostd.fs.saving.stat_cache import UNKNOWN, stamp_of

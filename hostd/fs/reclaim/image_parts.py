@@ -6,11 +6,11 @@ from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
 from hostd.fs.image import ImageStore
-from hostd.fs.patches import Patch, hides
-from hostd.fs.pieces import pieces_of
 from hostd.fs.reclaim.partitions import paced
 from hostd.fs.tree import Node
-from hostd.fs.view import View
+from hostd.fs.versions.patches import Patch, hides
+from hostd.fs.versions.pieces import pieces_of
+from hostd.fs.versions.view import View
 from hostd.ids import Digest, ImageId
 
 Part = ImageId | Patch

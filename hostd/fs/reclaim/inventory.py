@@ -15,10 +15,10 @@ from typing import Final, NamedTuple
 
 from hostd.errors import BlobError, NotFoundError
 from hostd.fs.image import ImageStore
-from hostd.fs.patches import Patch, hides
 from hostd.fs.reclaim import image_parts
 from hostd.fs.reclaim.image_parts import Blob, Part
 from hostd.fs.reclaim.partitions import PARTITIONS, is_image, paced, partition_of
+from hostd.fs.versions.patches import Patch, hides
 from hostd.ids import Digest, ImageId
 
 _RECORD: Final = Struct("<32sQi")

@@ -11,13 +11,13 @@ import msgspec
 from hostd.errors import BlobCorruptError, BlobMissingError, NotFoundError
 from hostd.fs.fetching.away import HolderAwayError
 from hostd.fs.image import ImageStore
-from hostd.fs.patching import change_of, save_patched, save_plain, view_of
 from hostd.fs.saving.journal import Journal
 from hostd.fs.saving.reader import ChangeReader
 from hostd.fs.saving.stat_cache import Listing, with_changes
 from hostd.fs.saving.updates import changes_of
 from hostd.fs.saving.walk import Scope
 from hostd.fs.tree import Node, Tree
+from hostd.fs.versions.patching import change_of, save_patched, save_plain, view_of
 from hostd.ids import Digest, ImageId
 from hostd.log import get_logger
 from hostd.model import ImageConfig

@@ -21,17 +21,17 @@ from blake3 import blake3
 from hostd.errors import StorageFullError
 from hostd.fs.batch import SMALL_MAX, Batch
 from hostd.fs.cas import CAS, PIECE_BYTES
-from hostd.fs.compare import content_digest
 from hostd.fs.erofs_format import INLINE_MAX
 from hostd.fs.ingest import kept_xattrs
-from hostd.fs.linking import Linker, has_writer
-from hostd.fs.pieces import pieces_of
 from hostd.fs.saving.batch_room import BatchRoom
+from hostd.fs.saving.linking import Linker, has_writer
 from hostd.fs.saving.overlay import METACOPY, LowerLayers, Origin
 from hostd.fs.saving.source_sync import SourceSync
 from hostd.fs.saving.stat_cache import SETTLED_NS, UNKNOWN, stamp_of
 from hostd.fs.saving.updates import GONE
 from hostd.fs.tree import Node, Tree, whiteout
+from hostd.fs.versions.compare import content_digest
+from hostd.fs.versions.pieces import pieces_of
 from hostd.ids import Digest, hex_of
 
 REWRITE_NS: Final = 2_000_000_000

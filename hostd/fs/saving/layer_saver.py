@@ -9,13 +9,13 @@ from typing import Final
 from hostd.clock import scaled
 from hostd.errors import BlobCorruptError, BlobMissingError, StorageFullError
 from hostd.fs.image import ImageStore
-from hostd.fs.patching import change_of, save_patched, save_with_pieces, view_of
 from hostd.fs.rootfs import RootFS
 from hostd.fs.saving.overlay import LowerLayers
 from hostd.fs.saving.reader import ChangeReader
 from hostd.fs.saving.updates import stacked, updated
 from hostd.fs.saving.walk import Scope
 from hostd.fs.tree import Node, Tree, directory
+from hostd.fs.versions.patching import change_of, save_patched, save_with_pieces, view_of
 from hostd.fs.volumes import changes_between
 from hostd.ids import ImageId
 from hostd.model import ImageConfig

@@ -18,16 +18,16 @@ from typing import Final
 from hostd.errors import StorageFullError
 from hostd.fs import mounting
 from hostd.fs.cas import CAS
-from hostd.fs.linking import Linker
 from hostd.fs.saving.batch_room import BatchRoom
 from hostd.fs.saving.file_reader import FileReader, Found, has_content
 from hostd.fs.saving.layer_watch import LayerWatch, Named, name_in
+from hostd.fs.saving.linking import Linker
 from hostd.fs.saving.overlay import LowerLayers
+from hostd.fs.saving.shedding import spare_dropped
 from hostd.fs.saving.source_sync import SourceSync
 from hostd.fs.saving.stat_cache import Listing, with_changes
 from hostd.fs.saving.updates import postpone_deletions
 from hostd.fs.saving.walk import Changes, Scope, Walk
-from hostd.fs.shedding import spare_dropped
 from hostd.fs.tree import Node, Tree
 from hostd.ids import Digest
 

@@ -9,9 +9,9 @@ from pathlib import Path
 from typing import Final
 
 from hostd.fs.cas import CAS, PIECE_BYTES
-from hostd.fs.pieces import pieces_of
 from hostd.fs.saving.file_reader import O_DIRECTORY
 from hostd.fs.tree import Node, Tree
+from hostd.fs.versions.pieces import pieces_of
 
 BLOCK_BYTES: Final = 4096
 O_NEW: Final = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC

@@ -20,9 +20,9 @@ from hostd.fs.fetch import Fetcher
 from hostd.fs.fetching.away import HolderAwayError
 from hostd.fs.fetching.waiting_reads import ASK_AGAIN_S
 from hostd.fs.fetching.window import in_order
-from hostd.fs.pieces import pieces_of
 from hostd.fs.sources import BATCH_BLOBS_MAX
 from hostd.fs.tree import Node
+from hostd.fs.versions.pieces import pieces_of
 from hostd.ids import Digest, hex_of
 
 SMALL_BYTES: Final = 1 << 20

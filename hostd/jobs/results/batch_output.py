@@ -21,7 +21,7 @@ from hostd.model.slurm import UnixUser
 from hostd.runtime.accounts import file_rights_of
 from hostd.runtime.oci import rootfs
 from hostd.slurm import OUTPUT_NOTE
-from hostd.store.job_records import JobRow
+from hostd.store.work.job_records import JobRow
 
 NOTE_BYTES_MAX: Final = 8 << 10
 _NAMES_TASK = re.compile(r"%\d{0,3}[ajJS]")

@@ -23,7 +23,7 @@ import msgspec
 from hostd.clock import scaled
 from hostd.errors import Error
 from hostd.fs import Node, RootFS
-from hostd.fs.patching import view_of
+from hostd.fs.versions.patching import view_of
 from hostd.ids import HostId, ImageId, is_guest
 from hostd.jobs.results import stored
 from hostd.jobs.results.batch_output import batch_outputs
@@ -41,7 +41,7 @@ from hostd.runtime.logs.logstore import LogStore
 from hostd.runtime.spec import default_hostname
 from hostd.runtime.volumes.attached_volume import AttachedVolume
 from hostd.store.files.attempt_results import SCHEMA
-from hostd.store.job_records import JobAttemptRow, JobRow
+from hostd.store.work.job_records import JobAttemptRow, JobRow
 
 log = get_logger(__name__)
 

@@ -20,8 +20,8 @@ from typing import Final
 from blake3 import blake3
 
 from hostd.fs import Node
-from hostd.fs.compare import content_digest
 from hostd.fs.saving.overlay import METACOPY
+from hostd.fs.versions.compare import content_digest
 from hostd.ids import hex_of
 from hostd.jobs.results.followed_file import PIECE_BYTES, kind_of
 from hostd.model.job_results import SourceKind

@@ -37,7 +37,7 @@ from hostd.runtime.finishing import finish_in_thread
 from hostd.runtime.oci import rootfs
 from hostd.runtime.oci.account_spec import as_account
 from hostd.runtime.spec import LIB_TARGET, BindMount, ContainerSpec
-from hostd.store.job_records import JobRow
+from hostd.store.work.job_records import JobRow
 
 if TYPE_CHECKING:
     from hostd.fs import ImageStore, IndexReader, RootFS

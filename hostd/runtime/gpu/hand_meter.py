@@ -8,7 +8,7 @@ from typing import Final
 
 from hostd.ids import new_id
 from hostd.model.hosts import GPUHandUse
-from hostd.store.accounting import Reading
+from hostd.store.lab.accounting import Reading
 
 KIND: Final = "by hand"
 

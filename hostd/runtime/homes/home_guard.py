@@ -19,7 +19,7 @@ from typing import Final
 
 from hostd import libc
 from hostd.errors import Error, StorageFullError
-from hostd.fs.shedding import BLOCK_BYTES
+from hostd.fs.saving.shedding import BLOCK_BYTES
 from hostd.log import get_logger
 from hostd.model.disk import headroom_of
 from hostd.runtime.homes.home_sizes import HomeSizes

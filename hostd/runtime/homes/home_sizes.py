@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Final
 
 from hostd.clock import scaled
-from hostd.fs.shedding import BLOCK_BYTES
+from hostd.fs.saving.shedding import BLOCK_BYTES
 from hostd.runtime.allocation import Allocation
 from hostd.runtime.disk_use import used_bytes
 

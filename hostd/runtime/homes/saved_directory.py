@@ -16,10 +16,10 @@ from hostd.errors import Error
 from hostd.fs import FileSystem, ImageStore
 from hostd.fs.durable import syncfs
 from hostd.fs.ownership import Owner
-from hostd.fs.patching import tree_with_pieces
 from hostd.fs.saving.directory_saver import DirectorySaver
 from hostd.fs.saving.restoring import restore_tree
 from hostd.fs.streaming.blocking import BlockingReader
+from hostd.fs.versions.patching import tree_with_pieces
 from hostd.ids import Digest, ImageId, now_us
 from hostd.model.conflicts import KEPT_US
 from hostd.runtime.finishing import finish_in_thread

@@ -8,9 +8,9 @@ from typing import Final
 
 from hostd.fs import ImageStore, Node, Tree
 from hostd.fs.erofs_format import NAME_MAX
-from hostd.fs.patching import save_with_pieces
 from hostd.fs.saving.merging import Loss, files_in
 from hostd.fs.tree import directory, merge_layer, place
+from hostd.fs.versions.patching import save_with_pieces
 from hostd.ids import ImageId
 from hostd.model import ImageConfig
 from hostd.store.files.conflicts import LostFile, WrittenPath

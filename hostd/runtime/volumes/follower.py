@@ -13,10 +13,10 @@ from hostd.fs import FileSystem, ImageStore, Node, Tree
 from hostd.fs.following.delivery import Delivery, Outcome
 from hostd.fs.following.staging import remove_attached
 from hostd.fs.following.steps import Step, hint_of, in_order_of_writing, steps_between
-from hostd.fs.patching import view_of
 from hostd.fs.saving.merging import content_key
 from hostd.fs.saving.stat_cache import UNKNOWN
 from hostd.fs.tree import whiteout
+from hostd.fs.versions.patching import view_of
 from hostd.ids import ImageId
 from hostd.runtime.volumes.volume_overlay import VolumeOverlay
 

@@ -10,7 +10,6 @@ from dataclasses import dataclass
 from hostd.fs import ImageStore, Node, RootFS, Tree
 from hostd.fs.following.steps import Step, update_of
 from hostd.fs.ownership import restore_owners
-from hostd.fs.patching import view_of
 from hostd.fs.saving.file_reader import O_FILE
 from hostd.fs.saving.layer_record import LayerRecord
 from hostd.fs.saving.merging import own_changes
@@ -18,6 +17,7 @@ from hostd.fs.saving.overlay import METACOPY, LowerLayers, stubs_of
 from hostd.fs.saving.reader import ChangeReader
 from hostd.fs.saving.source_sync import SourceSync
 from hostd.fs.saving.updates import changes_of
+from hostd.fs.versions.patching import view_of
 from hostd.ids import ImageId
 from hostd.runtime import syscalls
 from hostd.runtime.oci import rootfs

@@ -14,7 +14,9 @@ from hostd.clock import Clock
 from hostd.errors import BlobMissingError, ConflictError, NotFoundError
 from hostd.fs import Node, Tree
 from hostd.fs.garbage import Secure
-from hostd.fs.patching import (
+from hostd.fs.saving.merging import Loss, Merge, files_in, shrunk_files
+from hostd.fs.sources import may_return
+from hostd.fs.versions.patching import (
     JOINED_BYTES_MAX,
     Change,
     change_of,
@@ -23,9 +25,7 @@ from hostd.fs.patching import (
     save_plain,
     view_of,
 )
-from hostd.fs.saving.merging import Loss, Merge, files_in, shrunk_files
-from hostd.fs.sources import may_return
-from hostd.fs.volume_space import Space, measure
+from hostd.fs.versions.volume_space import Space, measure
 from hostd.fs.volumes import empty_volume
 from hostd.ids import ImageId
 from hostd.log import get_logger

@@ -34,8 +34,8 @@ if TYPE_CHECKING:
     from hostd.sdk.api.replies import GPUInfo, ProjectReport
     from hostd.sdk.client import Client
     from hostd.sdk.image import StepRecord
-    from hostd.sdk.job_script import Warn
     from hostd.sdk.output import Observer
+    from hostd.sdk.submission.job_script import Warn
     from hostd.sdk.waiting import Steps
 
 LOOKUPS_MAX = 50

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 from hostd.errors import InvalidError
 from hostd.sdk.agents import Agents
-from hostd.sdk.job_options import secrets
+from hostd.sdk.submission.job_options import secrets
 
 if TYPE_CHECKING:
     from hostd.sdk.client import Client

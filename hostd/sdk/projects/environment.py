@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING, Any
 from hostd.errors import InvalidError
 from hostd.sdk.image import DEBIAN_PYTHON, Image
 from hostd.sdk.installers import conda_python, python_steps
-from hostd.sdk.job_image import job_image
 from hostd.sdk.projects import finding, lists, plans, python_versions, readme_lines
 from hostd.sdk.projects.credentials import INSTALL_SSH, Credentials
 from hostd.sdk.projects.finding import Choice
@@ -25,11 +24,12 @@ from hostd.sdk.projects.options import (
 from hostd.sdk.projects.packages import Package, name_in
 from hostd.sdk.projects.shortcut import with_shortcut
 from hostd.sdk.projects.steps import ProjectStep, Sources
+from hostd.sdk.submission.job_image import job_image
 
 if TYPE_CHECKING:
     from hostd.sdk.image import StepRecord
-    from hostd.sdk.job_directory import JobFiles
-    from hostd.sdk.job_script import Script, Warn
+    from hostd.sdk.submission.job_directory import JobFiles
+    from hostd.sdk.submission.job_script import Script, Warn
 
 _FOR_JOBS = {
     "uv": {"UV_NO_SYNC": "1"},
@@ -97,7 +97,7 @@ class Environment:
             files: those of ``root``, if they go along.
             remote: where a workspace has them.
         """
-        from hostd.sdk.job_directory import DIRECTORY
+        from hostd.sdk.submission.job_directory import DIRECTORY
 
         options, sources = self._options, None
         if files is not None:

@@ -15,7 +15,7 @@ from hostd.sdk.projects.packages import Package, text_of
 from hostd.sdk.transfer.walk import lies_in
 
 if TYPE_CHECKING:
-    from hostd.sdk.job_script import Script
+    from hostd.sdk.submission.job_script import Script
 
 Tool = Literal["uv", "script", "pip", "poetry", "conda", "pixi"]
 CONDA_FILES = (

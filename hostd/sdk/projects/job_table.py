@@ -12,8 +12,8 @@ from contextlib import suppress
 from typing import Any, NamedTuple
 
 from hostd.errors import InvalidError
-from hostd.sdk.job_options import OPTIONS, Option
 from hostd.sdk.projects.options import KEYS
+from hostd.sdk.submission.job_options import OPTIONS, Option
 from hostd.sdk.transfer.walk import lies_in
 
 OF_IMAGES = (*KEYS, "image")

@@ -15,13 +15,13 @@ from hostd.errors import InvalidError
 from hostd.runner.missing import WELL_KNOWN
 from hostd.runner.project.locks import normalized
 from hostd.sdk.image import Image
-from hostd.sdk.job_image import job_image
 from hostd.sdk.platform.files import shown_path
 from hostd.sdk.projects import finding, lists, plans, python_versions
 from hostd.sdk.projects.finding import Choice
 from hostd.sdk.projects.packages import Package, name_in, own_packages, text_of
 from hostd.sdk.projects.shortcut import with_shortcut
 from hostd.sdk.projects.steps import Sources
+from hostd.sdk.submission.job_image import job_image
 from hostd.sdk.transfer.walk import lies_in
 
 if TYPE_CHECKING:

@@ -217,7 +217,7 @@ def _script_step(choice: Choice, sources: Sources, extras: Sequence[str]) -> Pro
 
 def lone_conda_step(path: str) -> ProjectStep:
     """Return the step for a file of conda that needs no other files but the lists it includes."""
-    from hostd.sdk import conda_files
+    from hostd.sdk.projects import conda_files
 
     remote, name = "/.hostd/conda", re.sub(r"[^\w.-]", "_", os.path.basename(path))
     entries = {

@@ -10,9 +10,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from hostd.errors import ImageBuildError
-from hostd.sdk.job_image import job_image
 from hostd.sdk.local_files import LocalDockerfile
 from hostd.sdk.projects.steps import ProjectStep
+from hostd.sdk.submission.job_image import job_image
 
 CONSTRAINTS = "/.hostd/own-packages.txt"
 NOWHERE = "/.hostd/needs-your-own-package"

@@ -17,7 +17,7 @@ if find_spec("hostd") is None:  # An installer has removed it, as uv sync does.
     sys.stderr.write(f"error: {_GONE}\n")
     raise ImportError(_GONE, name="modal")
 if __name__ == "__main__":
-    sys.exit(import_module("hostd.cli.modal_command").main())
+    sys.exit(import_module("hostd.cli.modal.modal_command").main())
 import_module("hostd.sdk.as_modal").install(for_children=False)
 del sys.modules["modal"]
 import_module("modal")

@@ -7,7 +7,7 @@ import sqlite3
 from hostd.errors import ConflictError
 from hostd.model.workspaces import UNDO_US
 from hostd.store.change import Change, Domain, Reject
-from hostd.store.jobs import delete_jobs
+from hostd.store.work.jobs import delete_jobs
 
 TABLES = """
 CREATE TABLE purged_workspaces (   -- a host keeps any other unknown home for a day

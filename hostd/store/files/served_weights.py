@@ -12,9 +12,9 @@ from typing import NamedTuple
 from hostd.ids import ImageId
 from hostd.store import apps
 from hostd.store.change import Domain
-from hostd.store.job_replays import NEVER_US, VolumeCopy, add_first_version
 from hostd.store.objects import CreateObject, create_object
 from hostd.store.reading import Reader
+from hostd.store.work.job_replays import NEVER_US, VolumeCopy, add_first_version
 
 SCHEMA = 5
 OWNER = "a served model"

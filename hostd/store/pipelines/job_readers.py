@@ -5,8 +5,8 @@ from __future__ import annotations
 import sqlite3
 
 from hostd.store.change import Change, Domain
-from hostd.store.job_records import JobRow
 from hostd.store.reading import Reader
+from hostd.store.work.job_records import JobRow
 
 EVERYBODY = "*"
 TABLES = """

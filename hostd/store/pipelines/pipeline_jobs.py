@@ -11,11 +11,12 @@ import sqlite3
 import msgspec
 
 from hostd.ids import ImageId
-from hostd.store import jobs, schedules
+from hostd.store import schedules
 from hostd.store.change import Change, Domain
-from hostd.store.job_records import app_id_of
-from hostd.store.job_replays import NEVER_US
 from hostd.store.objects import CreateObject, create_object
+from hostd.store.work import jobs
+from hostd.store.work.job_records import app_id_of
+from hostd.store.work.job_replays import NEVER_US
 
 SCHEMA = 5
 INPUT_PREFIX = "input of "

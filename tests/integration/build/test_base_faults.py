@@ -6,8 +6,9 @@ import os
 import pytest
 import zstandard
 
-from hostd.build import aptsources, base, base_archive
-from hostd.build import mmdebstrap as program_module
+from hostd.build import aptsources, base
+from hostd.build.debian import base_archive
+from hostd.build.debian import mmdebstrap as program_module
 from hostd.build.site import gather
 from hostd.config import BuildConfig
 from hostd.errors import ImageBuildError

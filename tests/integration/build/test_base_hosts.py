@@ -100,7 +100,7 @@ async def test_host_with_only_the_bundle_gets_the_same_image_and_installs_withou
         await workshop.builder._layers.forget(workshop.base)
         use_host(monkeypatch, tmp_path / "empty")
         monkeypatch.setattr("sys.prefix", str(tmp_path / "prefix"))
-        monkeypatch.setattr("hostd.build.mmdebstrap.is_installed", lambda: False)
+        monkeypatch.setattr("hostd.build.debian.mmdebstrap.is_installed", lambda: False)
         events = await workshop.events(DEBIAN)
         assert any(str(archive) in (event.text or "") for event in events)
         assert events[-1].image_id == workshop.base

@@ -2,7 +2,7 @@
 
 import pytest
 
-from hostd.build.base_apt import is_unchanged
+from hostd.build.debian.base_apt import is_unchanged
 from hostd.build.resolution import Bases
 from hostd.build.site import gather
 from hostd.config import BuildConfig

@@ -4,7 +4,7 @@ import os
 
 import pytest
 
-from hostd.build.base_apt import is_unchanged
+from hostd.build.debian.base_apt import is_unchanged
 from hostd.config import BuildConfig
 from hostd.model import From, Run
 from hostd.sdk.installers import uv_command

@@ -5,7 +5,7 @@ from contextlib import closing
 
 import pytest
 
-from hostd.cli.port_forward import forwarded_port
+from hostd.cli.ports.port_forward import forwarded_port
 from hostd.errors import ConflictError
 from tests.cluster.lab import DEADLINE_S, wait_for
 from tests.integration.e2e.test_job_routes_end_to_end import Jobs

@@ -10,8 +10,8 @@ import psutil
 import pytest
 
 from hostd.errors import NotFoundError
-from hostd.sdk.job_files import download, list_files
 from hostd.sdk.logs import read_lines
+from hostd.sdk.submission.job_files import download, list_files
 from tests.cluster.lab import wait_for
 
 SETTINGS = {"runtime.log_bytes_max": 2**20}

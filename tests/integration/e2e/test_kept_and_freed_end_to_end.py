@@ -19,7 +19,7 @@ import pytest
 
 import hostd
 from hostd.fs import mounting
-from hostd.fs.linking import NOTED_AT_ONCE
+from hostd.fs.saving.linking import NOTED_AT_ONCE
 from hostd.runtime.disk_guard import reserve_of
 from hostd.sdk.building import build_whole
 from tests.cluster.lab import give_base_image, wait_for

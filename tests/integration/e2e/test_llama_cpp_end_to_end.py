@@ -8,7 +8,7 @@ import openai
 import psutil
 import pytest
 
-from hostd.sdk.model_app import stored_name
+from hostd.sdk.serving.model_app import stored_name
 from tests.cluster.lab import wait_for
 from tests.daemon_process import DaemonProcess, free_port, shared_data_dir
 from tests.model_lab import SMOL, chat, client_of, engines_of, serve, states, under_load

@@ -14,7 +14,8 @@ import pytest
 import hostd
 from hostd.errors import NotFoundError, StorageFullError
 from hostd.ids import new_id
-from hostd.sdk import job_files, volume_download
+from hostd.sdk.submission import job_files
+from hostd.sdk.transfer import volume_download
 from tests.base_image import copy_base_image
 from tests.cluster.lab import wait_for
 from tests.daemon_process import CACHE, DaemonProcess, record_layers

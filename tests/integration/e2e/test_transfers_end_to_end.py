@@ -22,10 +22,12 @@ from hostd.errors import (
     ResourceExhaustedError,
 )
 from hostd.ids import new_id
-from hostd.sdk import digests, job_submit, upload, volume_download, volume_upload
+from hostd.sdk import upload, volume_upload
 from hostd.sdk.output import PlainOutput
 from hostd.sdk.source import Entry
-from hostd.sdk.volume_download import download
+from hostd.sdk.submission import job_submit
+from hostd.sdk.transfer import digests, volume_download
+from hostd.sdk.transfer.volume_download import download
 from hostd.sdk.volume_upload import put_directory
 from tests.cluster.lab import wait_for
 from tests.daemon_process import DaemonProcess, free_port

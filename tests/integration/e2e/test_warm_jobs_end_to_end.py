@@ -15,8 +15,8 @@ import pytest
 import hostd
 from hostd.runtime.cgroup import CgroupTree
 from hostd.runtime.naming import Names
-from hostd.sdk.job_files import list_files
 from hostd.sdk.logs import read_lines
+from hostd.sdk.submission.job_files import list_files
 from tests import census
 from tests.cluster.lab import wait_for
 from tests.daemon_process import CACHE, DaemonProcess

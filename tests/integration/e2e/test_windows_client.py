@@ -211,7 +211,7 @@ def test_a_lost_link_is_a_pause(laptop, host, workspace, fault):
 
 def test_a_forward_outlives_its_command_and_ends_with_its_sandbox(laptop):
     box = laptop.run("hostctl sandbox create -o id").stdout.strip()
-    line = f"""python -c "from hostd.cli.lasting_forward import *; print(lasting_port('{box}', 80))" | head -1"""
+    line = f"""python -c "from hostd.cli.ports.lasting_forward import *; print(lasting_port('{box}', 80))" | head -1"""
     first, second = (
         int(laptop.run(f"exec 2> >(exec cat >/dev/null 2>&1); {line}").stdout) for _ in range(2)
     )

@@ -12,8 +12,8 @@ from blake3 import blake3
 from hostd.fs import CAS, DirectorySource, Tree
 from hostd.fs.chunks import BIG_BLOB_MIN
 from hostd.fs.ownership import Owner
-from hostd.fs.patching import save_with_pieces
 from hostd.fs.tree import Piece, blob_file, directory, small_file
+from hostd.fs.versions.patching import save_with_pieces
 from hostd.ids import digest
 from hostd.model import ImageConfig
 from tests.cluster.lab import wait_for

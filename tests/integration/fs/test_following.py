@@ -12,13 +12,13 @@ import pytest
 
 from hostd.fs import CAS, Tree, ingest_directory, merge_layer
 from hostd.fs.following.delivery import Outcome
-from hostd.fs.patching import change_of, save_patched, save_plain, view_of, whole_tree
 from hostd.fs.saving.layer_saver import PATCHED_ENTRIES_MIN, LayerSaver
 from hostd.fs.saving.merging import Merge
 from hostd.fs.saving.overlay import STUBS
 from hostd.fs.saving.reader import WATCH_FROM
 from hostd.fs.saving.restoring import content_of
 from hostd.fs.saving.walk import Scope
+from hostd.fs.versions.patching import change_of, save_patched, save_plain, view_of, whole_tree
 from hostd.model import ImageConfig
 from hostd.runtime.volumes.committed import Committed
 from hostd.runtime.volumes.follower import Follower

@@ -21,16 +21,17 @@ from blake3 import blake3
 
 from hostd import libc
 from hostd.errors import StorageFullError
-from hostd.fs import CAS, Node, Tree, batch, directory, link_ahead, linking, mounting
+from hostd.fs import CAS, Node, Tree, batch, directory, mounting
 from hostd.fs.chunks import BIG_BLOB_MIN, ChunkStore
 from hostd.fs.garbage import GRACE_MIN_S
 from hostd.fs.ingest import ingest_directory
-from hostd.fs.linking import separate, unlink_blobs
-from hostd.fs.linking_program import link_files
+from hostd.fs.saving import link_ahead, linking
+from hostd.fs.saving.linking import separate, unlink_blobs
+from hostd.fs.saving.linking_program import link_files
 from hostd.fs.saving.overlay import LowerLayers
 from hostd.fs.saving.reader import ChangeReader
+from hostd.fs.saving.shedding import shed
 from hostd.fs.saving.walk import Scope
-from hostd.fs.shedding import shed
 from hostd.fs.tree import facts_of
 from hostd.ids import digest
 from hostd.runtime.disk_use import layer_bytes

@@ -12,7 +12,7 @@ import pytest
 
 from hostd import libc
 from hostd.fs import Tree, directory
-from hostd.fs.stat_ahead import ENTRIES_MIN, StatAhead
+from hostd.fs.fetching.stat_ahead import ENTRIES_MIN, StatAhead
 from hostd.fs.tree import blob_file
 from hostd.model import ImageConfig
 from tests.cluster.lab import wait_for

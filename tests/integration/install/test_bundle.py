@@ -10,7 +10,7 @@ import zipfile
 import pexpect
 import pytest
 
-from hostd.cli.ssh import OPTIONS
+from hostd.cli.workspaces.ssh import OPTIONS
 from hostd.installation import locks
 from hostd.runtime.oci.bundle import DEFAULT_PATH
 from scripts.bundle import release_files

@@ -5,7 +5,7 @@ from playwright.sync_api import expect
 
 import hostd
 from hostd.api.webui import assets
-from hostd.cli.workspace import DEVELOPER_PACKAGES
+from hostd.cli.workspaces.workspace import DEVELOPER_PACKAGES
 from hostd.sdk.recipe import build_request
 from hostd.sdk.upload import Contents
 from tests.browser import act

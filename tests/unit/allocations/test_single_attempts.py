@@ -15,8 +15,8 @@ from hostd.errors import ConnectionError
 from hostd.model.allocations import HeldAllocation
 from hostd.runtime.patience import Patience
 from hostd.store import Sealer, domains, schema
-from hostd.store.guests import Grant
-from hostd.store.job_records import JobRecords
+from hostd.store.cloud.guests import Grant
+from hostd.store.work.job_records import JobRecords
 
 PATIENCE = Patience(60, 1_800)
 

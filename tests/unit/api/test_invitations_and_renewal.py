@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from hostd.cli.user_invite import people_in
+from hostd.cli.access.user_invite import people_in
 from hostd.control.access.expiry import certificate_notices, notify_of_expiries
 from hostd.control.notify.notify_messages import message_of
 from hostd.errors import Error, InvalidError

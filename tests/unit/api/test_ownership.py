@@ -18,8 +18,8 @@ from hostd.model.policy import Policy
 from hostd.model.users import Mounter
 from hostd.runtime.volumes.host_directories import allowed_directories, entry_for
 from hostd.sdk.client import Client
+from hostd.store.access.policy import SetPolicy
 from hostd.store.artifacts import AddArtifacts, record_owners
-from hostd.store.policy import SetPolicy
 from tests.state_host import TOKEN, StateHost
 
 ROLES = {"ada": "user", "bob": "user", "olga": "operator"}

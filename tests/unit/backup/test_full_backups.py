@@ -25,7 +25,7 @@ from hostd.control.storage import backups
 from hostd.model.backups import BackupPlan, BackupRun, BackupStatus, BackupSummary
 from hostd.sdk.client import Client
 from hostd.store import DeleteObject, recovery, snapshot
-from hostd.store.workspaces import SavedFiles, WorkspaceRow, WorkspaceRows
+from hostd.store.files.workspaces import SavedFiles, WorkspaceRow, WorkspaceRows
 from tests.cluster.lab import wait_for
 from tests.fakes.s3 import empty_s3
 from tests.state_host import StateHost

@@ -2,8 +2,9 @@
 
 import pytest
 
-from hostd.build import base, base_apt
+from hostd.build import base
 from hostd.build.aptsources import parse_lines
+from hostd.build.debian import base_apt
 from hostd.build.layers import python_of
 from hostd.errors import InvalidError
 from hostd.fs import Tree, directory, place, small_file, symlink

@@ -7,7 +7,7 @@ import pytest
 
 import hostd
 from hostd import model
-from hostd.build.wheels import installer_args
+from hostd.build.python.wheels import installer_args
 from hostd.sdk.recipe import build_request
 from hostd.sdk.upload import Contents
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from hostd.build.base_apt import EMPTY_SOURCES
+from hostd.build.debian.base_apt import EMPTY_SOURCES
 from hostd.build.site import gather
 from hostd.build.site_for_work import for_work, without_credentials
 from hostd.config import BuildConfig, RuntimeConfig

@@ -1,8 +1,8 @@
 """Images share the directories of stored wheels, and still equal what an installer writes."""
 
-from hostd.build import wheel_entry
-from hostd.build.wheel_entry import Entry, RecentEntries
-from hostd.build.wheel_files import add_wheels, with_plain_directories
+from hostd.build.python import wheel_entry
+from hostd.build.python.wheel_entry import Entry, RecentEntries
+from hostd.build.python.wheel_files import add_wheels, with_plain_directories
 from hostd.fs import Tree, directory, place, small_file
 from hostd.fs.erofs import write_index
 

@@ -5,7 +5,7 @@ import os
 
 import pytest
 
-from hostd.cli import cloud_keys
+from hostd.cli.cloud import cloud_keys
 from hostd.cli.group import run_command_line
 from hostd.errors import InvalidError
 

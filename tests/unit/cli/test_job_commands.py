@@ -5,12 +5,13 @@ import time
 import msgspec
 import pytest
 
-from hostd.cli import job_view, submit
+from hostd.cli import submit
 from hostd.cli.group import run_command_line
+from hostd.cli.jobs import job_view
 from hostd.errors import VersionMismatchError
 from hostd.model.allocations import StartRange
 from hostd.model.jobs import JobInfo, JobList
-from hostd.sdk.job_arguments import options_of
+from hostd.sdk.submission.job_arguments import options_of
 from tests.fakes.fake_records_api import FakeRecordsAPI
 
 NOW_US = time.time_ns() // 1000

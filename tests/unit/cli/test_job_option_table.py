@@ -12,12 +12,12 @@ import pytest
 from hostd.cli.group import run_command_line
 from hostd.errors import InvalidError
 from hostd.model.jobs import NewJob
-from hostd.sdk import job_submit
 from hostd.sdk.client import Client
-from hostd.sdk.job_draft import JobDraft
-from hostd.sdk.job_options import OPTIONS
 from hostd.sdk.jobs import Job
 from hostd.sdk.projects.options import CREDENTIAL_KEYS
+from hostd.sdk.submission import job_submit
+from hostd.sdk.submission.job_draft import JobDraft
+from hostd.sdk.submission.job_options import OPTIONS
 
 EXAMPLES: dict[str, tuple[str | None, object]] = {
     "name": ("train", "train"),

@@ -8,11 +8,11 @@ import subprocess
 import pytest
 
 from hostd.cli.group import run_command_line
-from hostd.sdk import job_directory
-from hostd.sdk.job_directory import DIRECTORY, JobFiles
-from hostd.sdk.job_image import job_image
-from hostd.sdk.job_script import find_script
 from hostd.sdk.recipe import recipe_of
+from hostd.sdk.submission import job_directory
+from hostd.sdk.submission.job_directory import DIRECTORY, JobFiles
+from hostd.sdk.submission.job_image import job_image
+from hostd.sdk.submission.job_script import find_script
 from hostd.sdk.upload import Contents
 
 

@@ -5,7 +5,7 @@ import re
 import pytest
 
 from hostd.cli.group import run_command_line
-from hostd.sdk.job_options import OPTIONS
+from hostd.sdk.submission.job_options import OPTIONS
 
 
 @pytest.fixture

@@ -4,14 +4,14 @@ from pathlib import Path
 
 import pytest
 
-from hostd.cli.submit_doubts import doubts
+from hostd.cli.jobs.submit_doubts import doubts
 from hostd.errors import InvalidError
 from hostd.jobs.sweeps import array_of, check_sweep
 from hostd.model.jobs import JobProgram, Sweep
-from hostd.sdk.job_arguments import options_of
-from hostd.sdk.job_draft import JobDraft
-from hostd.sdk.job_script import find_script
-from hostd.sdk.job_sweep import sweep_of
+from hostd.sdk.submission.job_arguments import options_of
+from hostd.sdk.submission.job_draft import JobDraft
+from hostd.sdk.submission.job_script import find_script
+from hostd.sdk.submission.job_sweep import sweep_of
 
 
 @pytest.fixture(autouse=True)

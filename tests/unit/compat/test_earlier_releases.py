@@ -9,7 +9,7 @@ from types import SimpleNamespace
 import psutil
 import pytest
 
-from hostd.build.base_apt import EMPTY_SOURCES
+from hostd.build.debian.base_apt import EMPTY_SOURCES
 from hostd.build.site import Site
 from hostd.compat.v0_1.base_image import with_missing_sources
 from hostd.compat.v0_2.bridge import add_missing_label

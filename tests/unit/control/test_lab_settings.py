@@ -14,10 +14,10 @@ from hostd.control.settings.lab_view import LabView, ReportedHost
 from hostd.model.jobs import JobProgram, JobTerms
 from hostd.store.artifacts import AddArtifacts, record_owners
 from hostd.store.hosts import RecordHost
-from hostd.store.job_volumes import KeepJob
-from hostd.store.jobs import AddJob, JobStatus
 from hostd.store.lab.settings import HostReport, Override, ReportHostSettings, SetLabSetting
 from hostd.store.raft import Membership
+from hostd.store.work.job_volumes import KeepJob
+from hostd.store.work.jobs import AddJob, JobStatus
 from tests.daemon_process import ROOT
 from tests.state_host import StateHost
 

@@ -4,11 +4,12 @@ import random
 
 import pytest
 
-from hostd.fs import CAS, ImageStore, Tree, patching
+from hostd.fs import CAS, ImageStore, Tree
 from hostd.fs.reclaim.image_parts import difference
 from hostd.fs.reclaim.inventory import Inventory
 from hostd.fs.reclaim.partitions import PARTITIONS
 from hostd.fs.tree import blob_file, directory, whiteout
+from hostd.fs.versions import patching
 from hostd.ids import digest
 from hostd.model import ImageConfig
 

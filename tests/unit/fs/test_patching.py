@@ -11,12 +11,14 @@ import msgspec
 import pytest
 
 from hostd.errors import BlobCorruptError, InvalidError
-from hostd.fs import CAS, ImageStore, Node, Tree, directory, merge_layer, patching
+from hostd.fs import CAS, ImageStore, Node, Tree, directory, merge_layer
 from hostd.fs.batch import Batch
-from hostd.fs.census import Census
 from hostd.fs.index import IndexReader
-from hostd.fs.patches import Patch
-from hostd.fs.patching import (
+from hostd.fs.tree import blob_file, differences, place, small_file, symlink, whiteout
+from hostd.fs.versions import patching
+from hostd.fs.versions.census import Census
+from hostd.fs.versions.patches import Patch
+from hostd.fs.versions.patching import (
     change_of,
     save_patched,
     save_plain,
@@ -24,10 +26,9 @@ from hostd.fs.patching import (
     view_of,
     whole_tree,
 )
-from hostd.fs.pieces import stored_file
-from hostd.fs.tree import blob_file, differences, place, small_file, symlink, whiteout
-from hostd.fs.view import View
-from hostd.fs.volume_space import measure
+from hostd.fs.versions.pieces import stored_file
+from hostd.fs.versions.view import View
+from hostd.fs.versions.volume_space import measure
 from hostd.model import ImageConfig
 
 
@@ -136,7 +137,7 @@ def test_unchanged_directories_of_blobs_are_copied_into_the_same_index(
     images, monkeypatch, place_of_the_odd
 ):
     monkeypatch.setattr("hostd.fs.image.TREE_ENTRIES_MAX", 1)
-    monkeypatch.setattr("hostd.fs.summary.BIG_BLOB_MIN", 1 << 60)
+    monkeypatch.setattr("hostd.fs.versions.summary.BIG_BLOB_MIN", 1 << 60)
     blobs = [(images.cas.put_bytes(bytes([n]) * (2_000 + n)), 2_000 + n) for n in range(9)]
 
     def data_set(odd=None):

@@ -7,10 +7,11 @@ from contextlib import asynccontextmanager
 import pytest
 
 from hostd.errors import BlobMissingError
-from hostd.fs import CAS, DirectorySource, Fetcher, ImageStore, ingest_directory, prefetch
+from hostd.fs import CAS, DirectorySource, Fetcher, ImageStore, ingest_directory
+from hostd.fs.fetching import prefetch
+from hostd.fs.fetching.prefetch import Prefetcher
+from hostd.fs.fetching.read_around import MISSES_MIN, ReadAround
 from hostd.fs.garbage import Needed
-from hostd.fs.prefetch import Prefetcher
-from hostd.fs.read_around import MISSES_MIN, ReadAround
 from hostd.model import ImageConfig
 from hostd.model.staging import DataSet, Presence, StagingOrder
 

@@ -15,13 +15,13 @@ import pytest
 from hostd.errors import StorageFullError
 from hostd.fs import CAS, ImageStore, directory
 from hostd.fs.ingest import ingest_directory
-from hostd.fs.patching import whole_tree
 from hostd.fs.saving.directory_saver import DirectorySaver
 from hostd.fs.saving.file_reader import REWRITE_NS
 from hostd.fs.saving.reader import ChangeReader
 from hostd.fs.saving.restoring import restore_tree
 from hostd.fs.saving.stat_cache import SETTLED_NS
 from hostd.fs.tree import differences
+from hostd.fs.versions.patching import whole_tree
 from tests.support.layers import change_at_random
 
 

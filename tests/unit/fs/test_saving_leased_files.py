@@ -5,8 +5,8 @@ import sys
 from contextlib import closing
 
 from hostd.fs import CAS, ImageStore
-from hostd.fs.patching import view_of
 from hostd.fs.saving.directory_saver import DirectorySaver
+from hostd.fs.versions.patching import view_of
 
 HOLDER = """
 import fcntl, signal, sys

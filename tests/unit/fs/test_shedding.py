@@ -11,7 +11,7 @@ import pytest
 from hostd.errors import StorageFullError
 from hostd.fs import CAS
 from hostd.fs.batch import Batch
-from hostd.fs.shedding import shed
+from hostd.fs.saving.shedding import shed
 from hostd.fs.volumes import empty_volume
 from tests.support.layers import Writer, names
 

@@ -18,11 +18,11 @@ from hostd.clock import SystemClock
 from hostd.errors import BlobCorruptError, BlobMissingError
 from hostd.fs import CAS, DirectorySource, Fetcher, ImageStore, Node, Tree
 from hostd.fs.chunks import BIG_BLOB_MIN, CHUNK_BYTES
-from hostd.fs.patching import change_of, save_around_pieces, save_with_pieces, view_of
 from hostd.fs.saving.restoring import restore_tree
 from hostd.fs.streaming.blocking import BlockingReader
 from hostd.fs.streaming.reader import ContentReader
 from hostd.fs.tree import Piece, blob_file, directory, facts_of
+from hostd.fs.versions.patching import change_of, save_around_pieces, save_with_pieces, view_of
 from hostd.ids import digest
 from hostd.model import ImageConfig
 from tests.fakes.s3 import empty_s3

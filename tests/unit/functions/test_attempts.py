@@ -14,8 +14,8 @@ from hostd.errors import ConnectionError
 from hostd.ids import AppId, CallId, FunctionId, new_id
 from hostd.model import FunctionDefinition, FunctionSpec, HeldInput, Retries, VolumeMount
 from hostd.runtime.patience import FENCE_S, Patience
-from hostd.store.attempts import AttemptRow
 from hostd.store.files.fences import Fence
+from hostd.store.work.attempts import AttemptRow
 from tests.fakes.cluster_of_one import ClusterOfOne
 from tests.fakes.fake_launcher import FakeContainer
 

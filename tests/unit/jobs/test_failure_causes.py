@@ -14,8 +14,8 @@ from hostd.model.objects import HostMount
 from hostd.model.slurm import SlurmJob, SlurmWishes
 from hostd.runtime.activity import Activity
 from hostd.runtime.spec import ContainerExit
-from hostd.store.job_records import JobAttemptRow, JobRow
-from hostd.store.jobs import JobStatus, TaskStatus
+from hostd.store.work.job_records import JobAttemptRow, JobRow
+from hostd.store.work.jobs import JobStatus, TaskStatus
 
 PEER = "RuntimeError: [gloo/transport/tcp/pair.cc:553] Connection closed by peer [10.0.0.2]:43702"
 

@@ -6,8 +6,8 @@ from unittest.mock import AsyncMock
 
 import pytest
 
+from hostd.control.jobs.job_layer import JobLayers
 from hostd.control.objects.values import Uploads
-from hostd.control.work.job_layer import JobLayers
 from hostd.errors import NotFoundError
 from hostd.fs import CAS, Fetcher, ImageStore, Tree
 from hostd.fs.streaming.reader import ContentReader

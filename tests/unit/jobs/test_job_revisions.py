@@ -5,7 +5,7 @@ from types import SimpleNamespace
 from msgspec.structs import replace
 
 from hostd.jobs.saved_state import KeptAttempt
-from hostd.store.job_actions import Revision
+from hostd.store.work.job_actions import Revision
 from tests.fakes.job_lab import JobLab, at_once
 from tests.fakes.unlike_hosts import host
 

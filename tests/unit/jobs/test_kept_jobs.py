@@ -7,10 +7,11 @@ import pytest
 
 from hostd.ids import image_id
 from hostd.model.jobs import JobProgram, JobTerms
-from hostd.store import CommitVolume, CreateObject, DeleteObject, jobs
-from hostd.store.job_volumes import JobVolumes, KeepJob, MountedVersion
+from hostd.store import CommitVolume, CreateObject, DeleteObject
 from hostd.store.mentions import Mentions
 from hostd.store.volumes import PruneVolume
+from hostd.store.work import jobs
+from hostd.store.work.job_volumes import JobVolumes, KeepJob, MountedVersion
 from tests.fakes.job_lab import JobLab
 
 OLD, NEW = image_id(bytes(32)), image_id(bytes([1]) * 32)

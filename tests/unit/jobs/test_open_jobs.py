@@ -5,8 +5,8 @@ import pytest
 from hostd.jobs import decisions, waiting
 from hostd.jobs.job import LOSSES_MAX
 from hostd.store.change import Reject
-from hostd.store.job_actions import cancelled_by
-from hostd.store.jobs import ChangeJobs, ExpireJobs, ReportJobAttempts
+from hostd.store.work.job_actions import cancelled_by
+from hostd.store.work.jobs import ChangeJobs, ExpireJobs, ReportJobAttempts
 from tests.fakes.job_lab import JobLab, at_once
 from tests.fakes.unlike_hosts import host
 

@@ -6,7 +6,7 @@ import pytest
 
 from hostd.agent.reports import Reports
 from hostd.errors import TimeoutError
-from hostd.store.jobs import AttemptEnd
+from hostd.store.work.jobs import AttemptEnd
 from tests.fakes.virtual_clock import VirtualClock
 
 pytestmark = pytest.mark.anyio

@@ -14,7 +14,7 @@ from hostd.ids import GUEST_PREFIX, HostId, new_id
 from hostd.peer import apply_pending
 from hostd.peer.guest_admission import admit_guest, make_request, save_admission
 from hostd.peer.trust import Trust, server_name_of, verify_pinned
-from hostd.store.guests import REMOVED_KEPT_US, ExpireGuests
+from hostd.store.cloud.guests import REMOVED_KEPT_US, ExpireGuests
 
 END_S = int(time.time()) + 7_200
 

@@ -27,8 +27,8 @@ from hostd.runtime.curve import POINTS_MAX, Curve
 from hostd.runtime.meter import Meter
 from hostd.runtime.spec import Usage
 from hostd.store import Store
-from hostd.store.jobs import AddJob, ChangeJobs, ExpireJobs, JobStatus, LeadJobs, NewAttempt
-from hostd.store.shares import ChangeShare
+from hostd.store.lab.shares import ChangeShare
+from hostd.store.work.jobs import AddJob, ChangeJobs, ExpireJobs, JobStatus, LeadJobs, NewAttempt
 
 UNUSED: Any = None
 HOUR_S = 3600

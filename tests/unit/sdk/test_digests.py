@@ -7,7 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from hostd.sdk import digests
+from hostd.sdk.transfer import digests
 
 
 @pytest.fixture

@@ -7,7 +7,7 @@ import pytest
 
 from hostd import __version__
 from hostd.errors import ConnectionError
-from hostd.sdk.job_files import download
+from hostd.sdk.submission.job_files import download
 
 THEN_NS = 1_600_000_000_123_456_789
 

@@ -8,8 +8,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from hostd.sdk.download_target import REFUSED, RemoteFile, Target
 from hostd.sdk.platform.names import WARNINGS_MAX, Disk, LocalNames, probe
+from hostd.sdk.transfer.download_target import REFUSED, RemoteFile, Target
 from tests.daemon_process import ROOT
 
 NTFS = Disk(ignores_case=True, has_windows_rules=True)
@@ -95,7 +95,7 @@ def test_a_refused_name_does_not_stop_the_rest(tmp_path, refused):
 
 WRITER = """
 import sys
-from hostd.sdk.download_target import RemoteFile, Target
+from hostd.sdk.transfer.download_target import RemoteFile, Target
 target, file = Target(sys.argv[1], replaces="all"), RemoteFile("d/a", "file", 1, 0, 0o644, "")
 target.wants(file)
 target.write(file, map(input, ["writing\\n"]))

@@ -15,9 +15,9 @@ import pytest
 
 import hostd
 from hostd import errors, exception
-from hostd.cli.modal_command import translated
+from hostd.cli.modal.modal_command import translated
 from hostd.sdk import dotenv
-from hostd.sdk.timeouts import for_caller
+from hostd.sdk.modal_names.timeouts import for_caller
 from hostd.sdk.twin import also_iterated, both_static
 from tests import modal_surface
 

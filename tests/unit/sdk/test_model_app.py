@@ -6,8 +6,8 @@ import pytest
 
 from hostd.errors import InvalidError
 from hostd.sdk import model_weights
-from hostd.sdk.model_app import LLAMA_CPP, OWN, VLLM, Serving, engine_command, stored_name
 from hostd.sdk.model_weights import wanted_files
+from hostd.sdk.serving.model_app import LLAMA_CPP, OWN, VLLM, Serving, engine_command, stored_name
 
 SERVING = Serving(
     name="lab/chat",

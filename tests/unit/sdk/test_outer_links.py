@@ -3,9 +3,9 @@
 import pytest
 
 from hostd.sdk import source
-from hostd.sdk.job_directory import JobFiles
 from hostd.sdk.local_files import LocalCopy, LocalDockerfile
 from hostd.sdk.projects.packages import text_of
+from hostd.sdk.submission.job_directory import JobFiles
 from hostd.sdk.transfer.volume_tree import VolumeTree
 
 WAYS = {

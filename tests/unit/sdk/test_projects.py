@@ -11,14 +11,14 @@ from hostd.control.images.builds import with_own_cache
 from hostd.errors import InvalidError, VersionMismatchError
 from hostd.model import BuildRequest, ImageConfig
 from hostd.runner.missing import install_hint
-from hostd.sdk.job_arguments import options_of
-from hostd.sdk.job_draft import JobDraft
-from hostd.sdk.job_image import job_image
-from hostd.sdk.job_script import find_script
 from hostd.sdk.projects import lists, python_versions
 from hostd.sdk.projects.building import for_older_cluster
 from hostd.sdk.projects.steps import ProjectStep
 from hostd.sdk.recipe import build_request, recipe_of
+from hostd.sdk.submission.job_arguments import options_of
+from hostd.sdk.submission.job_draft import JobDraft
+from hostd.sdk.submission.job_image import job_image
+from hostd.sdk.submission.job_script import find_script
 from hostd.sdk.upload import Contents
 from tests.support.projects import package, pyproject, write_files
 

@@ -73,7 +73,7 @@ def test_importing_hostd_alone_loads_nothing() -> None:
 @pytest.mark.parametrize(
     "path",
     [ROOT / "hostd/__init__.py", ROOT / "hostd/errors.py", ROOT / "hostd/ids.py", ROOT / "hostd/memory.py",
-     ROOT / "hostd/backoff.py", ROOT / "hostd/units.py", *sorted((ROOT / "hostd/sdk").glob("*.py"))],
+     ROOT / "hostd/backoff.py", ROOT / "hostd/units.py", *sorted((ROOT / "hostd/sdk").rglob("*.py"))],
     ids=lambda path: path.name,
 )  # fmt: skip
 def test_sources_parse_as_python_3_9(path: Path) -> None:

@@ -6,8 +6,9 @@ import pytest
 
 from hostd.cli.call import _values
 from hostd.errors import InvalidError
-from hostd.sdk import contexts, dotenv, requirements
+from hostd.sdk import contexts, dotenv
 from hostd.sdk.dockerignore import FilePatternMatcher
+from hostd.sdk.projects import requirements
 from hostd.sdk.text_files import decode
 
 

@@ -13,16 +13,16 @@ from hostd.fs.saving.merging import Merge
 from hostd.model.conflicts import KEPT_US, VolumeAuthor
 from hostd.model.workspaces import WorkspaceRequest
 from hostd.runtime.volumes.commit_record import LOST_MAX
-from hostd.store.housekeeping import Housekeeper
-from hostd.store.notifications import SetNotifyDefault
-from hostd.store.volumes import VERSIONS_MAX
-from hostd.store.workspaces import (
+from hostd.store.files.workspaces import (
     CreateWorkspace,
     MoveWorkspace,
     SavedFiles,
     SaveStatus,
     SaveWorkspace,
 )
+from hostd.store.housekeeping import Housekeeper
+from hostd.store.notifications import SetNotifyDefault
+from hostd.store.volumes import VERSIONS_MAX
 from hostd.workspace.file_warnings import STALE_S
 from tests.support.layers import file, folder
 

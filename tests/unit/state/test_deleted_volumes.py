@@ -19,8 +19,8 @@ from hostd.errors import (
 )
 from hostd.sdk.client import Client
 from hostd.store import Housekeeper
-from hostd.store.deleted_volumes import KEPT_US
-from hostd.store.policy import SetPolicy
+from hostd.store.access.policy import SetPolicy
+from hostd.store.files.deleted_volumes import KEPT_US
 
 
 def put(volume, name, data):

@@ -7,11 +7,11 @@ from hostd.errors import ConflictError
 from hostd.fs.saving.merging import Merge
 from hostd.fs.tree import whiteout
 from hostd.model.conflicts import VolumeAuthor
-from hostd.store.attempts import AttemptRow, EndAttempts, RecordAttempts
 from hostd.store.files.fences import SCHEMA, Fence
 from hostd.store.files.live_volumes import ClaimLiveVolume, Place, PlaceVolume
-from hostd.store.jobs import AttemptEnd, ReportJobAttempts
 from hostd.store.versions import RaiseSchema
+from hostd.store.work.attempts import AttemptRow, EndAttempts, RecordAttempts
+from hostd.store.work.jobs import AttemptEnd, ReportJobAttempts
 from tests.support.layers import file, folder
 
 LOST = ReportJobAttempts(at_us=1, ends=(AttemptEnd("ct-old", 1, "lost"),))

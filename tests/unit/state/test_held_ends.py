@@ -7,7 +7,7 @@ import pytest
 
 from hostd.agent.held_ends import RESTART_WAIT_S, SUCCESS_WAIT_S, HeldEnds
 from hostd.model.saves import SaveState, SaveSubject
-from hostd.store.jobs import AttemptEnd
+from hostd.store.work.jobs import AttemptEnd
 
 
 @pytest.mark.parametrize(

@@ -27,8 +27,8 @@ from hostd.ids import HostId, new_id
 from hostd.model.jobs import JobProgram, JobTerms
 from hostd.peer.trust import Trust
 from hostd.sdk.client import Client
-from hostd.store.jobs import AddJob, ChangeJobs, JobStatus, LeadJobs
 from hostd.store.notifications import SetNotifyDefault
+from hostd.store.work.jobs import AddJob, ChangeJobs, JobStatus, LeadJobs
 from tests.daemon_process import free_port
 from tests.state_host import Alone, StateHost
 

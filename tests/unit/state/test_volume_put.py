@@ -10,7 +10,7 @@ from hostd.errors import AlreadyExistsError, InvalidError
 from hostd.ids import new_id
 from hostd.sdk import volume_upload
 from hostd.sdk.output import PlainOutput
-from hostd.sdk.volume_download import download
+from hostd.sdk.transfer.volume_download import download
 
 
 @pytest.fixture

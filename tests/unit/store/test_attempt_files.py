@@ -5,8 +5,9 @@ import asyncio
 import pytest
 
 from hostd.store.files.attempt_files import SCHEMA, AttemptFiles, ExpireAttemptFiles, SaveLateFiles
-from hostd.store.job_records import JobRecords
-from hostd.store.jobs import (
+from hostd.store.versions import RaiseSchema
+from hostd.store.work.job_records import JobRecords
+from hostd.store.work.jobs import (
     AttemptEnd,
     ChangeJobs,
     LeadJobs,
@@ -14,7 +15,6 @@ from hostd.store.jobs import (
     ReportJobAttempts,
     TaskStatus,
 )
-from hostd.store.versions import RaiseSchema
 from tests.fakes.job_lab import JobLab
 
 

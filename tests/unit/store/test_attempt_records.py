@@ -10,8 +10,8 @@ from msgspec.structs import replace
 
 from hostd.clock import SystemClock
 from hostd.store import Store
-from hostd.store.attempts import AttemptRow, EndAttempts, RecordAttempts
 from hostd.store.calls import ChangeCalls, ExpireCalls, NewCall, NewInputs, Payload, Result
+from hostd.store.work.attempts import AttemptRow, EndAttempts, RecordAttempts
 
 
 @pytest.fixture

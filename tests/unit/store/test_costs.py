@@ -9,7 +9,7 @@ import pytest
 
 from hostd.store import History, schema
 from hostd.store.dicts import UNUSED_US_MAX, Dicts
-from hostd.store.job_records import JobRecords
+from hostd.store.work.job_records import JobRecords
 
 SIZES = (200, 10_000)
 

@@ -3,9 +3,9 @@
 import asyncio
 
 from hostd.model.jobs import JobProgram, JobTerms
-from hostd.store.job_outputs import JobOutputs
-from hostd.store.jobs import AddJob, JobStatus
 from hostd.store.pipelines.job_readers import EVERYBODY, JobReaders, ShareJob
+from hostd.store.work.job_outputs import JobOutputs
+from hostd.store.work.jobs import AddJob, JobStatus
 from tests.fakes.job_lab import JobLab
 
 

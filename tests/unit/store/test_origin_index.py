@@ -6,7 +6,7 @@ from contextlib import closing
 import pytest
 
 from hostd.errors import StorageFullError
-from hostd.store.origins import OriginIndex, Source
+from hostd.store.work.origins import OriginIndex, Source
 
 FIRST = Source("fc-1", 0, 0, "", 0, "im-a", "ada", 1)
 

@@ -23,8 +23,8 @@ from hostd.store import (
     mentions,
 )
 from hostd.store.calls import ChangeCalls, NewCall, NewInputs, Payload
-from hostd.store.jobs import AddJob, JobStatus
 from hostd.store.traces import TRACES_PER_IMAGE_MAX
+from hostd.store.work.jobs import AddJob, JobStatus
 
 A, B, C = (ImageId("im-" + letter * 26) for letter in "abc")
 

@@ -7,16 +7,16 @@ import posixpath
 import stat
 from dataclasses import dataclass
 
+from hostd.control.jobs.job_files import Entry, entries_below
 from hostd.control.storage.leases import Lease, Leases
-from hostd.control.work.job_files import Entry, entries_below
 from hostd.control.work.workspaces import WorkspaceControl
 from hostd.errors import ConflictError, Error, NotFoundError
 from hostd.fs import FileSystem, ImageStore
-from hostd.fs.patching import view_of
+from hostd.fs.versions.patching import view_of
 from hostd.ids import ImageId
 from hostd.model.workspaces import WorkspaceFileList
 from hostd.store import Store
-from hostd.store.workspaces import WorkspaceRow
+from hostd.store.files.workspaces import WorkspaceRow
 from hostd.units import spell_moment
 from hostd.workspace.file_warnings import changing_warning
 from hostd.workspace.furnishing import home_of

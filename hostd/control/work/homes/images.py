@@ -11,12 +11,12 @@ from dataclasses import dataclass
 from hostd.build import Builder
 from hostd.control.work.homes.files import WorkspaceFiles
 from hostd.fs import Node, Tree
-from hostd.fs.patching import whole_tree
 from hostd.fs.tree import directory, merge_layer, place, small_file
+from hostd.fs.versions.patching import whole_tree
 from hostd.ids import ImageId
 from hostd.model.conflicts import files_text
 from hostd.model.workspaces import WorkspaceImage
-from hostd.store.workspaces import WorkspaceRow
+from hostd.store.files.workspaces import WorkspaceRow
 
 PASSWD = b"/etc/passwd"
 PASSWD_BYTES_MAX = 1 << 20

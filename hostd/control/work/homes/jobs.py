@@ -15,7 +15,7 @@ from hostd.ids import ImageId
 from hostd.model.jobs import NewJob
 from hostd.runtime.oci.bundle import DEFAULT_PATH
 from hostd.store import Store
-from hostd.store.workspaces import WorkspaceRow
+from hostd.store.files.workspaces import WorkspaceRow
 from hostd.workspace.furnishing import has_home_of_host, has_separate_home, home_of
 
 

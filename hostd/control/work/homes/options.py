@@ -9,8 +9,8 @@ from hostd.errors import InvalidError, NotFoundError
 from hostd.model import BucketMount, HostMount, Mount, VolumeMount, may
 from hostd.model.workspaces import ATTACHED_MAX, WorkspaceRequest, WorkspaceUpdate
 from hostd.store import ObjectRow, Store
+from hostd.store.files.workspaces import WorkspaceRow
 from hostd.store.sealing import PREFIX as SEALED
-from hostd.store.workspaces import WorkspaceRow
 
 PLAIN_FIELDS = ("cpu", "memory_mib", "gpu", "idle_s", "use_for_jobs")
 

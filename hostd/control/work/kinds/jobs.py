@@ -9,10 +9,10 @@ from dataclasses import dataclass
 from msgspec.structs import replace
 
 from hostd.control.apps.calls import Calls
-from hostd.control.work import jobs_as_calls
-from hostd.control.work.job_views import Found, JobViews, jobs_named, resolve_job
-from hostd.control.work.jobs import Jobs
-from hostd.control.work.jobs_as_calls import JobsAsCalls
+from hostd.control.jobs import jobs_as_calls
+from hostd.control.jobs.job_views import Found, JobViews, jobs_named, resolve_job
+from hostd.control.jobs.jobs import Jobs
+from hostd.control.jobs.jobs_as_calls import JobsAsCalls
 from hostd.control.work.kinds.kind import (
     KeepsNoFiles,
     NameMatch,
@@ -29,7 +29,7 @@ from hostd.jobs.controller import JobController
 from hostd.model import Explanation, Identity
 from hostd.model.work import WorkContainer, WorkInfo
 from hostd.store import Store
-from hostd.store.job_records import JobRow
+from hostd.store.work.job_records import JobRow
 
 USES_MAX = 1_000
 """A guard names only a few jobs, so it need not read all of a long queue."""

@@ -1,4 +1,4 @@
-"""What the kinds have in common whose runs are single attempts (``store/attempt_orders.py``).
+"""What the kinds have in common whose runs are single attempts (``store/work/attempt_orders.py``).
 
 Such a run is first a request in the queue and then a row of the state, under the same id.
 """
@@ -24,7 +24,7 @@ from hostd.model.workspaces import CONTAINER_PREFIX, GPU_RUN_PREFIX
 from hostd.scheduler.loop import Allocator
 from hostd.scheduler.reasons import ordinal
 from hostd.store import Store
-from hostd.store.job_records import JobAttemptRow
+from hostd.store.work.job_records import JobAttemptRow
 from hostd.units import spell_duration
 
 STOP_WAIT_S, POLL_S = 5.0, 0.05

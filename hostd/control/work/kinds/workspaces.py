@@ -28,7 +28,7 @@ from hostd.ids import HostId
 from hostd.model import Explanation, Identity
 from hostd.model.work import WorkContainer, WorkInfo
 from hostd.store import Store
-from hostd.store.workspaces import MoveWorkspace, WorkspaceRow
+from hostd.store.files.workspaces import MoveWorkspace, WorkspaceRow
 
 
 @dataclass(frozen=True)

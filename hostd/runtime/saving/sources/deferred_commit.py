@@ -13,8 +13,8 @@ import msgspec
 from hostd.fs import Node
 from hostd.fs.durable import sync_directory
 from hostd.fs.garbage import Needed
-from hostd.fs.pieces import pieces_of
 from hostd.fs.saving.merging import Merge, own_changes
+from hostd.fs.versions.pieces import pieces_of
 from hostd.fs.volumes import unflattened
 from hostd.log import get_logger
 from hostd.model.conflicts import VolumeAuthor

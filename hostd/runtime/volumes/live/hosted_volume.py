@@ -15,11 +15,11 @@ from msgspec.structs import replace
 from hostd.clock import scaled
 from hostd.errors import ConflictError, ContainerStartError, DaemonStoppedError, Error
 from hostd.fs import Tree
-from hostd.fs.compare import layer_between
 from hostd.fs.durable import storage_errors
 from hostd.fs.saving.directory_saver import DirectorySaver
 from hostd.fs.saving.layer_saver import SAVE_EVERY_S, SAVE_SHARE
 from hostd.fs.streaming.blocking import BlockingReader
+from hostd.fs.versions.compare import layer_between
 from hostd.ids import ImageId, new_id, now_us
 from hostd.model.conflicts import files_text, path_text
 from hostd.peer.trust import server_name_of

@@ -1,0 +1,1 @@
+"""How build steps install and compile Python packages."""

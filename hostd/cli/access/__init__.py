@@ -1,0 +1,1 @@
+"""The commands by which people are invited and sign in."""

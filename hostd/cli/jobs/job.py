@@ -1,0 +1,388 @@
+"""hostctl job: the commands that list, show and change jobs. Others have files of their own."""
+
+from __future__ import annotations
+
+import shlex
+import sys
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Any, TypeVar
+
+import click
+
+from hostd.cli.colleagues import confirm_change, confirmed_job, own_name
+from hostd.cli.failures import report
+from hostd.cli.group import CommandGroup
+from hostd.cli.jobs import compare, job_open, job_provenance, job_view, share
+from hostd.cli.jobs.job_get import get
+from hostd.cli.output import print_list, print_record
+from hostd.cli.settings import Settings, is_terminal
+from hostd.cli.units import plain
+from hostd.errors import ConflictError, ConnectionError, Error, NotFoundError, VersionMismatchError
+from hostd.names import is_colleagues, meanings, owner_note
+from hostd.sdk.api import routes
+from hostd.sdk.api.jobs import call_queue
+from hostd.sdk.api.replies import JobDetails, JobProvenance
+from hostd.sdk.api.request import Call
+from hostd.sdk.submission import job_update
+from hostd.sdk.submission.job_options import PRIORITY_MAX
+from hostd.sdk.waiting import finish
+from hostd.units import spell_limit
+
+Changed = TypeVar("Changed", JobDetails, JobProvenance)
+
+LIMIT_DEFAULT, LIMIT_MAX = 100, 1_000
+STATES = ("queued", "held", "running", "succeeded", "failed", "cancelled")
+NAMED_MAX = 20
+"""Jobs that the refusal of a name lists."""
+_JOBS = click.argument("jobs", nargs=-1, required=True, metavar="JOB...")
+
+
+@click.group(cls=CommandGroup)
+def command() -> None:
+    """Look at the queue of batch jobs; cancel them, fetch their files.
+
+    JOB is an id, its beginning, or a name. JOB_INDEX is one task of an array. A name means your
+    own job first, and OWNER/NAME means a colleague's.
+    """
+
+
+@command.command("list")
+@click.option("--mine", is_flag=True, help="Only your own.")
+@click.option("--user", metavar="NAME", help="Only those of this user.")
+@click.option("--name", help="Only those with this name.")
+@click.option("--state", type=click.Choice(STATES), help="List only jobs in this state.")
+@click.option("-a", "--all", "is_all", is_flag=True, help="Also those that have ended.")
+@click.option(
+    "--limit",
+    type=click.IntRange(1, LIMIT_MAX),
+    default=LIMIT_DEFAULT,
+    metavar="N",
+    help=f"The maximum number to list (default: {LIMIT_DEFAULT}).",
+)
+@click.pass_obj
+def list_jobs(
+    settings: Settings, /, user: str | None, is_all: bool, mine: bool, **more: Any
+) -> None:
+    """List running jobs, then waiting ones in their order."""
+    _refuse_two_owners(mine, user)
+    has_ended = is_all or more["state"] in STATES[3:]
+    found = call_queue(
+        settings.api, routes.show_queue(mine=mine, owner=user, all=has_ended, **more)
+    )
+    if settings.output == "table":
+        job_view.print_queue(found["items"])
+    else:
+        print_list(settings, found, ())
+    if found["total"] > len(found["items"]):
+        sys.stdout.flush()
+        print(
+            f"the list is cut: {len(found['items']):,} of {found['total']:,} jobs;"
+            " --limit shows more, --mine, --user, --name and --state fewer",
+            file=sys.stderr,
+        )
+
+
+@command.command("show")
+@click.argument("job")
+@click.pass_obj
+def show_job(settings: Settings, job: str) -> None:
+    """Show a job with its options and attempts."""
+    record = call_queue(settings.api, routes.show_job(job))
+    provenance = job_provenance.provenance_of(settings, record["id"])
+    lines = [*job_view.facts(record), *job_provenance.provenance_lines(provenance)]
+    print_record(settings, {**record, "provenance": provenance}, lines)
+
+
+@command.command("cancel")
+@click.argument("jobs", nargs=-1, metavar="[JOB]...")
+@click.option(
+    "--mine",
+    is_flag=True,
+    help="Cancel all your unfinished jobs, or with --name only those of that name.",
+)
+@click.option("--user", metavar="NAME", help="Like --mine, for the jobs of this user.")
+@click.option("--name", help="The job with this name.")
+@click.option(
+    "--all",
+    "is_all",
+    is_flag=True,
+    help="With --name: cancel all jobs of that name, if there are several.",
+)
+@click.pass_obj
+def cancel(
+    settings: Settings,
+    jobs: tuple[str, ...],
+    mine: bool,
+    user: str | None,
+    name: str | None,
+    is_all: bool,
+) -> int:
+    """Cancel jobs. A running job gets SIGTERM and its grace period, and keeps its files."""
+    _refuse_two_owners(mine, user)
+    if bool(jobs) == bool(mine or user or name) or "" in (user, name):
+        raise click.UsageError("name jobs, or choose them by --mine, --user or --name")
+    if name and not (mine or user or is_all):
+        jobs = (_only_one(settings, name),)
+    if jobs:
+        return _change(settings, jobs, routes.cancel_job, _after_cancel)
+    selection = {"mine": mine, "owner": user, "name": name}
+    done = call_queue(settings.api, routes.cancel_jobs(body=selection), retry=True)
+    ids, stopping = done["ids"], set(done["stopping"])
+    if not ids and name:
+        raise _none_named(name)
+    if settings.output != "table":
+        print_list(settings, {"items": [{"id": each} for each in ids]}, ())
+    else:
+        lines = (f"{'stopping ' if each in stopping else 'cancelled'}  {each}" for each in ids)
+        print("\n".join(lines) or "no job is left to cancel")
+    return 0
+
+
+def _refuse_two_owners(mine: bool, user: str | None) -> None:
+    if mine and user:
+        raise click.UsageError("give --mine or --user, not both")
+
+
+def _none_named(name: str) -> NotFoundError:
+    return NotFoundError(
+        f"no such unfinished job has the name {plain(name)}", hint="hostctl job list shows them"
+    )
+
+
+def _only_one(settings: Settings, name: str) -> str:
+    """Return the id of the one unfinished job that ``--name`` means."""
+    who = own_name(settings)
+    for bare, owner in meanings(name, who):
+        # A job that has just ended counts, so that its name does not pass to a colleague's.
+        known = routes.show_queue(name=bare, owner=owner, all=True, limit=1)
+        if call_queue(settings.api, known)["items"]:
+            break
+    found = call_queue(settings.api, routes.show_queue(name=bare, owner=owner, limit=NAMED_MAX))
+    if not found["items"]:
+        raise _none_named(name)
+    if found["total"] > 1:
+        rows = "".join(
+            "\n  " + plain(f"{job['id']}  {job['owner']}  {job['state']}  ")
+            + plain(shlex.join(job["command"]))[:80]
+            for job in found["items"]
+        )  # fmt: skip
+        raise ConflictError(
+            f"{found['total']:,} jobs have the name {name}:{rows}",
+            hint="name one by its id; with --mine all of yours are cancelled, with --all all",
+        )
+    job = found["items"][0]
+    if is_colleagues(name, who, name=job["name"], owner=job["owner"]):
+        print(plain(f"warning: {owner_note('job', name, job['owner'])}"), file=sys.stderr)
+        confirm_change(settings, "job", name, name=name, owner=job["owner"])
+    return job["id"]
+
+
+def _change(
+    settings: Settings,
+    jobs: Sequence[str],
+    route: Callable[[str], Call[JobDetails]],
+    word: Callable[[JobDetails], str],
+) -> int:
+    """Call a route for each job, and return the exit status."""
+
+    def change(job: str) -> JobDetails:
+        return call_queue(settings.api, route(job), retry=True)
+
+    def notes(job: JobDetails) -> list[str]:
+        grace = (
+            f"it still has up to {spell_limit(job['grace_s'])} to end, and then saves"
+            f" its files; hostctl job get {job['id']} --wait waits for them"
+        )
+        return [*job["notes"], grace] if word(job) == "stopping" else job["notes"]
+
+    return _for_each(settings, jobs, change, word, notes)
+
+
+def _after_cancel(job: JobDetails) -> str:
+    """Return the word for a job that was told to end: it may still be saving its files."""
+    if job["state"] in ("succeeded", "failed"):
+        return f"had {job['state']}"
+    return "stopping" if job["state"] == "running" else "cancelled"
+
+
+def _for_each(
+    settings: Settings,
+    jobs: Sequence[str],
+    change: Callable[[str], Changed],
+    word: Callable[[Changed], str],
+    notes_of: Callable[[Changed], list[str]],
+) -> int:
+    """Change each job, also after one was refused; the exit status."""
+    status = 0
+    for job in jobs:
+        try:
+            record = change(confirmed_job(settings, job))
+        except (ConnectionError, VersionMismatchError):
+            raise
+        except Error as error:
+            status = report(error, settings)
+            continue
+        notes = notes_of(record)
+        print_record(settings, {**record, "notes": notes}, [(word(record), record["id"])])
+        job_provenance.tell(settings, notes)
+    return status
+
+
+@command.command("hold")
+@_JOBS
+@click.pass_obj
+def hold(settings: Settings, jobs: tuple[str, ...]) -> int:
+    """Keep waiting jobs from starting."""
+    return _change(settings, jobs, routes.hold_job, lambda _: "held")
+
+
+@command.command("release")
+@_JOBS
+@click.pass_obj
+def release(settings: Settings, jobs: tuple[str, ...]) -> int:
+    """Let held jobs start."""
+    return _change(settings, jobs, routes.release_job, lambda _: "released")
+
+
+def _changes(function: Any) -> Any:
+    """Give a command the flags of the options that can change after the submission."""
+    function = click.option("--command", metavar="TEXT", help="Run this command instead.")(function)
+    code = "Upload the files of the current directory again."
+    function = click.option("--code", is_flag=True, help=code)(function)
+    for each in reversed(job_update.CHANGEABLE):
+        function = click.option(
+            f"--{each.flag}",
+            *(["--gpu"] if each.flag == "gpus" else []),
+            each.key,
+            type=each.kind if each.kind in (int, float) else None,
+            is_flag=each.kind is bool or None,
+            multiple=each.kind is list,
+            metavar=each.metavar,
+            help=job_update.HELP.get(each.key, each.help),
+        )(function)
+    return function
+
+
+def _update(settings: Settings, jobs: Sequence[str], flags: dict[str, Any], *, rerun: bool) -> int:
+    from hostd.cli.progress import progress
+
+    typed = {key: v for key, v in flags.items() if not (v is None or v is False or v == ())}
+    if not (typed or rerun):
+        raise click.UsageError("name what shall change, such as --time 5d")
+
+    def warn(text: str) -> None:
+        if not settings.quiet:
+            print(f"warning: {text}", file=sys.stderr)
+
+    def change(job: str) -> JobDetails:
+        shown = progress(settings)
+        with shown.shown():
+            return finish(
+                job_update.update(settings.client(), job, typed, shown, warn, rerun=rerun)
+            )
+
+    done = "queued" if rerun else "updated"
+    return _for_each(settings, jobs, change, lambda _: done, lambda job: job["notes"])
+
+
+@command.command("update")
+@_JOBS
+@_changes
+@click.pass_obj
+def update(settings: Settings, /, jobs: tuple[str, ...], **flags: Any) -> int:
+    """Change the time limit of a running job, or the options of a waiting one."""
+    return _update(settings, jobs, flags, rerun=False)
+
+
+@command.command("rerun")
+@_JOBS
+@_changes
+@click.option(
+    "--as-code",
+    multiple=True,
+    metavar="PATH",
+    help="After job open: give all tasks this new file or directory; repeatable.",
+)
+@click.pass_obj
+def rerun(settings: Settings, /, jobs: tuple[str, ...], **flags: Any) -> int:
+    """Queue ended jobs again with the files that they wrote; in an array, the unsuccessful tasks.
+
+    Options that you give replace those of the job, and --code replaces its code. The job keeps its
+    id, its log and its checkpoints. It also gets what you have changed in hostctl job open.
+    """
+    return _update(settings, jobs, flags, rerun=True)
+
+
+@command.command("priority", context_settings={"ignore_unknown_options": True})
+@_JOBS
+@click.argument("priority", type=click.IntRange(-PRIORITY_MAX, PRIORITY_MAX))
+@click.pass_obj
+def set_priority(settings: Settings, jobs: tuple[str, ...], priority: int) -> int:
+    """Set the priority of jobs among their owner's queued jobs. A higher number starts first."""
+    route = partial(routes.set_job_priority, body={"priority": priority})
+    return _change(settings, jobs, route, lambda _: f"priority {priority}")
+
+
+@command.command("purge")
+@_JOBS
+@click.option(
+    "--earlier-attempts",
+    is_flag=True,
+    help="Delete only the files of earlier attempts, also of a job that still runs.",
+)
+@click.pass_obj
+def purge(settings: Settings, jobs: tuple[str, ...], earlier_attempts: bool) -> int:
+    """Delete jobs that have ended, with their files and logs. That cannot be undone."""
+    if is_terminal(sys.stdin) and not settings.yes:
+        what = (
+            "the earlier attempts' files of {}"
+            if earlier_attempts
+            else "{} with all files and logs"
+        )
+        click.confirm(f"Delete {what.format(', '.join(jobs))}?", abort=True, err=True)
+    if earlier_attempts:
+        route = routes.purge_earlier_attempts
+        return _change(settings, jobs, route, lambda _: "earlier attempts purged")
+    return _change(settings, jobs, routes.purge_job, lambda _: "purged")
+
+
+@command.command("keep")
+@click.argument("jobs", nargs=-1, metavar="[JOB]...")
+@click.option("--undo", is_flag=True, help="Let them expire again.")
+@click.pass_obj
+def keep(settings: Settings, jobs: tuple[str, ...], undo: bool) -> int:
+    """Protect jobs, their files and their data from expiry; without JOB, list the kept ones."""
+    if not jobs and undo:
+        raise click.UsageError("name the jobs that shall expire again")
+    if not jobs:
+        found = settings.api.call(routes.list_kept_jobs())
+        if settings.output == "table":
+            job_view.print_queue(found["items"])
+        else:
+            print_list(settings, found, ())
+        return 0
+
+    def change(job: str) -> JobProvenance:
+        return settings.api.call(routes.keep_job(job, body={"is_kept": not undo}), retry=True)
+
+    def notes(record: JobProvenance) -> list[str]:
+        gone = [
+            f"version {each['version']} of volume {each['name']} is gone already"
+            for each in record["volumes"]
+            if each["is_gone"]
+        ]
+        return [] if undo else [*gone, *record["unrecorded"]]
+
+    return _for_each(settings, jobs, change, lambda _: "no longer kept" if undo else "kept", notes)
+
+
+for _each in (
+    get,
+    compare.command,
+    job_open.command,
+    job_provenance.diff,
+    job_provenance.replay,
+    share.command,
+):
+    command.add_command(_each)

@@ -1,0 +1,1 @@
+"""Forwards ports between a laptop and the lab."""

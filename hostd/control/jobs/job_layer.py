@@ -1,0 +1,172 @@
+"""The layer with a job's files, which keep their times and belong to the image's user."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import stat
+from collections.abc import Container, Mapping
+from contextlib import suppress
+from dataclasses import dataclass
+
+from hostd.agent.functions.function_spec import HOME
+from hostd.agent.functions.interpreter import NAMES
+from hostd.build.placing import account_blobs, owner_ids
+from hostd.control.apps.registration import mount_points
+from hostd.control.jobs.job_program import check_program
+from hostd.control.objects.values import Uploads
+from hostd.errors import BlobError, Error, NotFoundError
+from hostd.fs import CAS, FileSystem, ImageStore, Node
+from hostd.fs.image import Described, SourceEntry
+from hostd.fs.tree import directory
+from hostd.ids import Digest, ImageId
+from hostd.jobs.container_spec import PATH_FILE, PATH_FILE_TEXT
+from hostd.model.jobs import NewJob, UnchangedFiles
+from hostd.runtime.oci.bundle import DEFAULT_PATH
+from hostd.store import Store
+
+_MTIME_NS_MAX = (2**32 - 1) * 10**9
+
+
+@dataclass(frozen=True)
+class JobLayers:
+    """Builds the image layers that hold a job's source files."""
+
+    cas: CAS
+    images: ImageStore
+    fs: FileSystem
+    uploads: Uploads
+    store: Store
+
+    async def job_layers(self, image: ImageId, job: NewJob, owner: str) -> tuple[ImageId, ...]:
+        """The layers of a job's root, top first.
+
+        Raises:
+            NotFoundError: a file was not uploaded, or an unchanged one is not at hand.
+        """
+        await self.fs.prepare_image(image)
+        if self.images.manifest(image).config.user:
+            for blob in account_blobs(await asyncio.to_thread(self.images.tree, image)):
+                await self.fs.have_blob(blob)
+        earlier = None
+        unchanged: list[tuple[str, Node]] = []
+        if job.unchanged is not None:
+            earlier = await self._earlier_layer(image, job.directory, job.unchanged, owner)
+            unchanged, absent = await asyncio.to_thread(
+                self._directories_with, job.unchanged, earlier, image, self.fs.whole_blobs()
+            )
+            if lost := await self.uploads.nowhere(absent):
+                raise _not_at_hand(
+                    job.unchanged, f"the lab lacks the content of {absent[min(lost)]}"
+                )
+
+        def make(entries: list[SourceEntry], described: Described) -> ImageId:
+            own = self._own_entries(image, job)
+            paths = (path for path, *_ in own + entries)
+            nodes = list(zip(paths, self._nodes(image, job, own + entries, described), strict=True))
+            return self.images.save_source(unchanged + nodes, base=image, earlier=earlier)
+
+        return await self.uploads.with_entries(job.source, make), image
+
+    async def check_program(self, image: ImageId, job: NewJob) -> None:
+        """Raise NotFoundError if it is certain that a job will not find its command's program."""
+        config = self.images.manifest(image).config
+        await asyncio.to_thread(check_program, self.images.tree(image), config.env, job)
+
+    async def _earlier_layer(
+        self, image: ImageId, workdir: str, files: UnchangedFiles, owner: str
+    ) -> ImageId:
+        """Return the layer that has the unchanged files. Nobody may name another's job."""
+        layer, row = ImageId(files.code_id), await self.store.jobs.get(files.job_id)
+        found = row and (row.owner, (*row.layers[:1], *row.layers[-1:]), row.program.directory)
+        if found != (owner, (layer, image), workdir):
+            raise _not_at_hand(files, "you have no job with that code, image and directory")
+        return layer
+
+    def _directories_with(
+        self, files: UnchangedFiles, layer: ImageId, image: ImageId, whole: Container[Digest]
+    ) -> tuple[list[tuple[str, Node]], dict[Digest, str]]:
+        """Return implicit directories that hold the unchanged files, each before those inside it.
+
+        The second result has the blobs that this host lacks, each with the path of a file.
+        """
+        try:
+            tree, below = self.images.tree(layer), self.images.tree(image)
+        except (NotFoundError, BlobError) as error:
+            raise _not_at_hand(files, error.text) from error
+        found: dict[bytes, Node] = {}
+        absent: dict[Digest, str] = {}
+        for path, names in files.names.items():
+            real = below.resolve(os.fsencode(path))
+            parent = None if real == b"/" else tree.lookup(real)
+            there = {} if parent is None else parent.children
+            taken = found.setdefault(real, directory(implicit=True)).children
+            for name in names:
+                node = there.get(key := name.encode())
+                if node is None or not stat.S_ISREG(node.mode):
+                    raise _not_at_hand(files, f"it has no file {path}/{name:.255}")
+                if not (node.digest is None or node.digest in whole or self.cas.has(node.digest)):
+                    absent[node.digest] = f"{path}/{name}"
+                taken[key] = node
+        filled = sorted(real for real in found if found[real].children)
+        return [(os.fsdecode(real), found[real]) for real in filled], absent
+
+    def _own_entries(self, image: ImageId, job: NewJob) -> list[SourceEntry]:
+        """Return what hostd adds to the files of every job."""
+        entries = mount_points(self.cas)
+        if self._owner_of_files(image)[0]:
+            entries.insert(0, (HOME, None, 0o755, "dir", None))  # A job without files works there.
+        if (packages := self._site_packages(image, job.env)) is not None:
+            content = self.cas.put_bytes(PATH_FILE_TEXT)
+            entries.append((f"{packages}/{PATH_FILE}", content, 0o644, "file", None))
+        return entries
+
+    def _nodes(
+        self, image: ImageId, job: NewJob, entries: list[SourceEntry], described: Described
+    ) -> list[Node]:
+        uid, gid = self._owner_of_files(image)
+        own = f"{HOME}/", f"{job.directory}/"
+
+        def attributes(path: str) -> dict[str, int]:
+            found = {"uid": uid, "gid": gid} if (uid or gid) and f"{path}/".startswith(own) else {}
+            if (time_ns := job.times_ns.get(path)) is not None:
+                found["mtime_ns"] = min(max(time_ns, 0), _MTIME_NS_MAX)
+            return found
+
+        return [self.images.source_node(each, described, **attributes(each[0])) for each in entries]
+
+    def _site_packages(self, image: ImageId, env: Mapping[str, str]) -> str | None:
+        """That of the first Python on the job's PATH."""
+        tree = self.images.tree(image)
+
+        def find(path: str) -> Node | None:
+            with suppress(Error):  # Links in a circle.
+                return tree.lookup(tree.resolve(os.fsencode(path)))
+            return None
+
+        path = {**self.images.manifest(image).config.env, **env}.get("PATH") or DEFAULT_PATH
+        programs = (os.path.join("/", each, name) for name in NAMES for each in path.split(":"))
+        lib = os.path.normpath(f"{next(filter(find, programs), '/bin/python3')}/../../lib")
+        names = sorted(map(os.fsdecode, node.children) if (node := find(lib)) else (), reverse=True)
+        places = (
+            f"{lib}/{name}/{kind}-packages"
+            for name in names
+            if name.startswith("python3")
+            for kind in ("site", "dist")
+        )
+        return next((each for each in places if (node := find(each)) and node.is_dir), None)
+
+    def _owner_of_files(self, image: ImageId) -> tuple[int, int]:
+        """The ids of the image's user. Root's if it has no such user: the start says so."""
+        user = self.images.manifest(image).config.user
+        try:
+            return owner_ids(self.images.tree(image), user, self.images) if user else (0, 0)
+        except Error:
+            return 0, 0
+
+
+def _not_at_hand(files: UnchangedFiles, why: str) -> NotFoundError:
+    return NotFoundError(
+        f"the unchanged files cannot be taken from job {files.job_id}: {why}",
+        hint="upload them, and list them in source",
+    )

@@ -1,0 +1,342 @@
+"""Changes the options of a job after its submission, within the limits that hold for a new one."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from dataclasses import dataclass, field
+from weakref import WeakValueDictionary
+
+from msgspec.structs import asdict, replace
+
+from hostd.clock import Clock
+from hostd.control.jobs.job_views import Found
+from hostd.control.jobs.job_workspaces import JobWorkspaces, check_volumes_exist
+from hostd.control.jobs.jobs import (
+    Jobs,
+    check_arguments,
+    check_program,
+    refuse_call,
+    require_0_3,
+    require_0_5,
+)
+from hostd.control.pipelines.inputs import outdated_inputs
+from hostd.control.work.slurm_site import site_of
+from hostd.errors import ConflictError, InvalidError, NotFoundError
+from hostd.fs.versions.compare import changed_between
+from hostd.fs.versions.patching import view_of
+from hostd.ids import ImageId
+from hostd.jobs.controller import JobController
+from hostd.jobs.job import Job
+from hostd.jobs.mending import with_new_code
+from hostd.jobs.open_jobs import OpenJobs
+from hostd.jobs.waiting import request_of
+from hostd.model.jobs import TIME_S_MAX, JobProgram, JobTerms, JobUpdate, NewJob
+from hostd.scheduler.bound_to_lab import cloud_mode
+from hostd.store import Store
+from hostd.store.work.job_actions import Revision
+from hostd.store.work.job_records import JobRow
+from hostd.units import spell_duration, spell_limit
+
+NAMED_MAX = 5
+WHILE_RUNNING = frozenset(("time_s", "more_time_s", "retries"))
+"""The fields of ``JobUpdate`` that do not need a new container."""
+_OF_PROGRAM = frozenset(("command", "resume_args", "env", "image_id", "source", "takes_workspace"))
+_OF_SIZE = frozenset(("cpu", "memory_mib", "gpu", "nodes", "hosts", "labels", "cloud"))
+
+
+def _given(wanted: JobUpdate) -> set[str]:
+    return {name for name, value in asdict(wanted).items() if value is not None} - {"rerun"}
+
+
+def changes_program(wanted: JobUpdate) -> bool:
+    """Return whether the job would run other code afterwards."""
+    return not _OF_PROGRAM.isdisjoint(_given(wanted))
+
+
+@dataclass(frozen=True)
+class JobUpdates:
+    """Carries out ``hostctl job update``, and ``job rerun`` with options."""
+
+    store: Store
+    clock: Clock
+    job_controller: JobController
+    jobs: Jobs
+    job_workspaces: JobWorkspaces
+    _locks: WeakValueDictionary[str, asyncio.Lock] = field(default_factory=WeakValueDictionary)
+    """One is held from reading a job until its revision is stored, so that none undoes another."""
+
+    async def update(self, found: Found, wanted: JobUpdate, who: str) -> list[str]:
+        """Change a job, and return notes for the user. All tasks of an array share its options.
+
+        A rerun also takes what was changed in the workspaces of ``job open``.
+
+        Raises:
+            InvalidError: a value is beyond what the administrator allows.
+            NoCapacityError: no host could ever run the job so.
+            ConflictError: the job is not in a state in which this can change.
+        """
+        if wanted.rerun:
+            await check_volumes_exist(self.store, found)
+        opened = await self.job_workspaces.of(found, who) if wanted.rerun else []
+        if wanted.as_code and not opened:
+            raise InvalidError("--as-code is for a rerun after hostctl job open")
+        if wanted.rerun and not (opened or _given(wanted)):
+            await self.jobs.rerun(found, who)
+            return await outdated_inputs(self.store, found.row)
+        refuse_call(found, "update")
+        new_code = wanted.source is not None or wanted.takes_workspace
+        if new_code and await self.store.live_volumes.of_job(found.row.id):
+            raise ConflictError(
+                f"the code of {found.title} lies in its shared directory, among its results",
+                hint=f"edit it there with hostctl job open {found.id}, or submit the job again",
+            )
+        require_0_3(self.store, "changing a job")
+        if not (_given(wanted) or wanted.rerun):
+            raise InvalidError("the request changes nothing", hint="give time_s, for example")
+        if found.position is not None and not wanted.rerun:
+            raise InvalidError(
+                "all tasks of an array have the same options",
+                hint=f"name the array: {found.row.id}",
+            )
+        # The client may run in one of those workspaces, and end with it.
+        return await asyncio.shield(self._alone(found, wanted, who))
+
+    async def _alone(self, found: Found, wanted: JobUpdate, who: str) -> list[str]:
+        async with self._locks.setdefault(found.row.id, asyncio.Lock()):
+            if (row := await self.store.jobs.get(found.row.id)) is None:
+                raise NotFoundError(f"job {found.row.id} has just been deleted")
+            found, revision = found._replace(row=row), self._revision(row, wanted, who)
+            opened = await self.job_workspaces.of(found, who) if wanted.rerun else []
+            if opened and (wanted.source is not None or wanted.takes_workspace):
+                raise ConflictError(
+                    f"{found.title} has other code in workspace {opened[0][1].name}",
+                    hint="leave out --code, or delete that workspace",
+                )
+            if revision.terms.time_s != row.terms.time_s and not wanted.rerun:
+                await self._check_time_left(found, revision.terms.time_s)
+            notes = await outdated_inputs(self.store, row) if wanted.rerun else []
+            if (new_s := revision.terms.time_s) != (old_s := row.terms.time_s):
+                # A bare number means minutes, and "--time 5" must not shorten a run in silence.
+                new, old = spell_limit(new_s), spell_limit(old_s)
+                notes.append(f"its time limit is {new}, and was {old}")
+            for each in opened:
+                revision, more = await self.job_workspaces.mended(
+                    row, revision, each, wanted.as_code or ()
+                )
+                notes += more
+            if wanted.takes_workspace:
+                revision = await self._with_workspace(row, revision, notes)
+            revision = await self._with_code(row, revision, wanted)
+            if wanted.source is not None:
+                notes += await self._hidden_code(found, revision)
+            notes += await self.jobs.cuda_notes(revision.terms, revision.program, revision.layers)
+            await self._store(found, revision, wanted)
+            for each in opened:
+                await self.job_workspaces.close(each)
+            return notes
+
+    async def _store(self, found: Found, revision: Revision, wanted: JobUpdate) -> None:
+        needs_container = _given(wanted) - WHILE_RUNNING or revision.layers != found.row.layers
+
+        def revise(jobs: OpenJobs, job: Job) -> None:
+            if job.count("running") and needs_container:
+                raise ConflictError(
+                    f"{found._replace(position=None).title} runs, so only its --time and"
+                    " --retries can change",
+                    hint=f"hostctl job cancel {job.id} keeps its files, and"
+                    " hostctl job rerun then takes the changes",
+                )
+            jobs.revise(job, revision)
+
+        if wanted.rerun:
+            await self.jobs.rerun(found, revision.user, revise)
+            return
+        async with self.job_controller.changing(found.row) as (jobs, job, _):
+            if job.has_ended or job.status.is_cancelled:
+                raise ConflictError(
+                    f"{found.title} {'has ended' if job.has_ended else 'is being stopped'}",
+                    hint="hostctl job rerun takes the same options, and keeps its files",
+                )
+            revise(jobs, job)
+            jobs.changed(job)
+
+    async def _with_workspace(self, row: JobRow, revision: Revision, notes: list[str]) -> Revision:
+        if not row.program.workspace:
+            raise InvalidError(f"job {row.id} was submitted without --workspace")
+        workspace = await self.jobs.workspaces.find(row.owner, row.program.workspace)
+        snapshot = await self.jobs.workspaces.snapshot(workspace)
+        notes += [f"it has the present files of workspace {workspace.name}", *snapshot.notes]
+        image = ImageId(workspace.request.image_id)
+        return replace(
+            revision,
+            layers=(revision.layers[0], *snapshot.layers, image),
+            terms=replace(revision.terms, image_id=image),
+            program=replace(revision.program, git=None),
+        )
+
+    async def _with_code(self, row: JobRow, revision: Revision, wanted: JobUpdate) -> Revision:
+        if wanted.image_id is None and wanted.source is None:
+            return revision
+        (code, *middle, image), program = revision.layers, revision.program
+        if wanted.image_id is not None and program.workspace:
+            raise InvalidError(
+                f"job {row.id} has the packages of workspace {program.workspace}",
+                hint="install what it needs there, and give --code",
+            )
+        if wanted.image_id is not None:
+            image = await self.jobs.registration.known_image(wanted.image_id, row.owner)
+        if wanted.source is not None:
+            new = NewJob(
+                name=row.name,
+                image_id=image,
+                command=list(program.command),
+                directory=program.directory,
+                env=program.env,
+                source=wanted.source,
+                times_ns=wanted.times_ns or {},
+            )
+            fresh, _ = await self.jobs.job_layers.job_layers(image, new, row.owner)
+            await self.jobs.job_layers.fs.have_index(code)
+            images, directory = self.jobs.images, os.fsencode(program.directory)
+            code = await asyncio.to_thread(with_new_code, images, (code, fresh, image), directory)
+            await self.jobs.copies.secure(images=[code])
+            program = replace(program, git=wanted.git)
+        terms = replace(revision.terms, image_id=image)
+        return replace(revision, layers=(code, *middle, image), terms=terms, program=program)
+
+    async def _hidden_code(self, found: Found, revision: Revision) -> list[str]:
+        """Name the new files that the job will not see, because it has written its own there."""
+        row, layers = found.row, self.jobs.job_layers
+        tasks = await self.store.jobs.tasks([row.id])
+        written = next(
+            (e.files for e in tasks if e.files and found.position in (None, e.position)), None
+        )
+        if written is None:
+            return []
+        await layers.fs.have_index(written)
+
+        def hidden() -> list[str]:
+            own, top = view_of(layers.images, written).tree, os.fsencode(row.program.directory)
+            return [
+                path[len(top) + 1 :].decode(errors="replace")
+                for path, _, new in changed_between(
+                    layers.images, row.layers[0], revision.layers[0]
+                )
+                if new is not None
+                and (theirs := own.lookup(path)) is not None
+                and (theirs.digest, theirs.inline) != (new.digest, new.inline)
+            ]
+
+        paths = await asyncio.to_thread(hidden)
+        named = ", ".join(paths[:NAMED_MAX]) + (" and more" if paths[NAMED_MAX:] else "")
+        note = f"the job keeps what it has written itself, in the place of your {named}"
+        return [note] if paths else []
+
+    def _revision(self, row: JobRow, wanted: JobUpdate, who: str) -> Revision:
+        given = _given(wanted)
+        if row.program.slurm is not None and given & {"cpu", "gpu", "nodes", "command"}:
+            raise InvalidError(
+                f"job {row.id} is a Slurm job, whose tasks follow its #SBATCH lines",
+                hint="submit it again; its time, memory and earliest start can change",
+            )
+        if row.terms.is_as_user and given & {"cloud", *_OF_PROGRAM}:
+            raise InvalidError(
+                f"job {row.id} came from sbatch, and runs with the files of the lab's hosts",
+                hint="change its files there; its time, memory and earliest start can change here",
+            )
+        terms = self._terms(row, wanted)
+        if given & _OF_SIZE:
+            self.jobs.check_possible(
+                request_of(row.id, row.name, row.owner, terms, at_us=0, priority=0, copies=1)
+            )
+        return Revision(
+            job_id=row.id,
+            at_us=self.clock.wall_us(),
+            user=who,
+            terms=terms,
+            program=_program(row, wanted, terms),
+            layers=row.layers,
+        )
+
+    def _terms(self, row: JobRow, wanted: JobUpdate) -> JobTerms:
+        old = row.terms
+        same = ("retries", "begin_at_us", "cpu", "memory_mib", "nodes")
+        terms = replace(old, **{name: getattr(wanted, name) for name in _given(wanted) & {*same}})
+        if wanted.time_s is not None or wanted.more_time_s is not None:
+            time_s = (wanted.time_s or old.time_s) + (wanted.more_time_s or 0)
+            if time_s < 0.01:
+                raise InvalidError(f"the time limit of job {row.id} would be no time at all")
+            terms = replace(terms, time_s=self.jobs.time_limit_s(min(time_s, TIME_S_MAX)))
+            if (slurm := row.program.slurm) is not None:
+                site = site_of(self.jobs.config.slurm)
+                site.check_time(slurm.wishes, terms.work_class, terms.time_s)
+        signal = row.program.signal
+        if signal is not None and signal.before_s >= terms.time_s != old.time_s:
+            raise InvalidError(
+                f"--time {spell_limit(terms.time_s)} leaves no time before the job's signal, which"
+                f" comes {spell_limit(signal.before_s)} before the limit",
+                option="time",
+            )
+        if wanted.is_resumable is not None or wanted.resume_args is not None:
+            require_0_5(self.store, "changing how a job resumes")
+            terms = replace(terms, is_resumable=bool(wanted.is_resumable or wanted.resume_args))
+        if wanted.gpu is not None:
+            terms = replace(terms, gpu=tuple(wanted.gpu))
+        if wanted.hosts is not None:
+            terms = replace(terms, hosts=tuple(wanted.hosts))
+        if wanted.labels is not None:
+            terms = replace(terms, labels=tuple(sorted(wanted.labels.items())))
+        if wanted.cloud is not None:
+            terms = replace(terms, cloud=cloud_mode(wanted.cloud, row.program.mounts))
+        if terms.cloud == "only" and terms.nodes > 1:
+            raise InvalidError("a gang runs on the lab's hosts", hint="give --cloud auto")
+        if terms.nodes == 1 < old.nodes and row.status.started_at_us:
+            raise InvalidError(
+                f"with --nodes 1, job {row.id} would lose the files of its other ranks",
+                hint="fetch them with hostctl job get, and submit a new job",
+            )
+        return terms
+
+    async def _check_time_left(self, found: Found, time_s: float) -> None:
+        """Refuse a limit that would end the job at once, or that comes too late for it."""
+        row, now_us = found.row, self.clock.wall_us()
+        ran_s = [
+            (now_us - each.began_at_us) / 1e6
+            for each in await self.store.jobs.unsettled()
+            if each.job_id == row.id and each.began_at_us and not each.ended_at_us
+        ]
+        if ran_s and max(ran_s) >= time_s:
+            raise InvalidError(
+                f"{found.title} has run for {spell_duration(max(ran_s))}, so --time"
+                f" {spell_limit(time_s)} would end it at once",
+                hint="the limit counts from its start; --time +2h adds two hours",
+                option="time",
+            )
+        if ran_s and min(ran_s) >= row.terms.time_s and not row.terms.array:
+            raise ConflictError(
+                f"{found.title} has reached its time limit already, and is being stopped",
+                hint=f"after its end, hostctl job rerun {row.id} --time {spell_limit(time_s)}"
+                " lets it go on from its files",
+            )
+
+
+def _resume_args(old: JobProgram, wanted: JobUpdate) -> tuple[str, ...]:
+    if wanted.resume_args is not None:
+        return tuple(wanted.resume_args)
+    return () if wanted.is_resumable is False else old.resume_args
+
+
+def _program(row: JobRow, wanted: JobUpdate, terms: JobTerms) -> JobProgram:
+    old = row.program
+    program = replace(
+        old,
+        command=tuple(wanted.command or old.command),
+        resume_args=_resume_args(old, wanted),
+        env={**old.env, **(wanted.env or {})},
+        grace_s=old.grace_s if wanted.grace_s is None else wanted.grace_s,
+        time_text=old.time_text if terms.time_s == row.terms.time_s else "",
+    )
+    check_program([*program.command, *program.resume_args], program.env)
+    check_arguments(program)
+    return program

@@ -1,0 +1,84 @@
+"""Which blobs images need, for whoever goes through many versions of one volume.
+
+Versions share their index and most patches. Each of these is walked once; then only those of its
+files are looked at again whose blobs the caller does not have yet.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+from hostd.fs.tree import Node, Tree, split
+from hostd.fs.versions.patches import hides
+from hostd.fs.versions.pieces import pieces_of
+from hostd.ids import Digest, ImageId
+
+if TYPE_CHECKING:
+    from hostd.fs.image import ImageStore
+
+PARTS_MAX: Final = 50_000
+_File = tuple[bytes, Digest, int]
+
+
+class Census:
+    """Thread-safe. What ``has`` has affirmed once is not asked for again, until ``forget``."""
+
+    def __init__(self, images: ImageStore, has: Callable[[Digest], bool]) -> None:
+        self._images = images
+        self._has = has
+        self._open: dict[str, list[_File]] = {}
+
+    def forget(self) -> None:
+        """The caller may have lost blobs."""
+        self._open = {}
+
+    def lacking(self, image: ImageId, *, below: bytes = b"") -> dict[Digest, int]:
+        """The blobs of an image that the caller does not have, with their sizes.
+
+        Args:
+            below: leave out the files that are not in this directory.
+
+        Raises:
+            NotFoundError, BlobMissingError, BlobCorruptError: its index or a patch is not here.
+        """
+        images, manifest = self._images, self._images.manifest(image)
+        base, layers = images.base_of(image), images.patches_of(image)
+        own = {Digest(manifest.index): manifest.index_bytes}
+        parts: list[tuple[str | None, Callable[[], Iterable[_File]]]]
+        parts = [(manifest.index, partial(self._of_index, base))]
+        if patches := manifest.patches:
+            own[Digest(patches.base)] = images.cas.size(Digest(patches.base))
+            own.update({Digest(each.digest): each.size for each in patches.parts if each.digest})
+            for patch, layer in zip(patches.parts, layers, strict=True):
+                parts.append((patch.digest, partial(_of_patch, layer)))
+        found = {name: size for name, size in own.items() if not self._has(name)}
+        if len(self._open) > PARTS_MAX:
+            self.forget()
+        known = self._open
+        for number, (key, walk) in enumerate(parts):
+            files = [each for each in (known[key] if key in known else walk()) if self._lacks(each)]
+            if key is not None:
+                known[key] = files
+            if below:
+                inside = b"/".join((b"", *split(below), b""))
+                files = [each for each in files if each[0].startswith(inside)]
+            above = layers[number:]
+            found |= {d: n for at, d, n in files if not any(hides(each, at) for each in above)}
+        return found
+
+    def _lacks(self, file: _File) -> bool:
+        return not self._has(file[1])
+
+    def _of_index(self, image: ImageId) -> Iterator[_File]:
+        index = self._images.open_index(image)
+        for path, nid in index.walk():
+            if (name := index.digest(nid)) is not None:
+                yield path, name, index.stat(nid).size
+
+
+def _of_patch(layer: Node) -> Iterator[_File]:
+    for path, node in Tree(layer).walk():
+        if node.digest is not None:
+            yield from ((path, each.digest, each.size) for each in pieces_of(node) if each.digest)

@@ -1,0 +1,1 @@
+"""The names and the behaviour that programs written for Modal expect."""

@@ -1,0 +1,160 @@
+"""Builds the app that serves a model: an existing engine behind ``@web_server``. Sends nothing."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import math
+import re
+import types
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any
+
+from hostd.cuda import CURRENT_CUDA
+from hostd.errors import InvalidError
+from hostd.sdk import model_engine
+from hostd.sdk.app import App
+from hostd.sdk.gpus import engine_builds
+from hostd.sdk.image import Image
+from hostd.sdk.image_entrypoint import VARIABLE
+from hostd.sdk.marks import concurrent
+from hostd.sdk.options import TIMEOUT_S_MAX
+from hostd.sdk.serving.vllm_kernels import with_kernels
+from hostd.sdk.submission.job_image import job_image
+from hostd.sdk.volumes import Volume
+from hostd.sdk.web import web_server
+
+VLLM, LLAMA_CPP, OWN = "vllm", "llama.cpp", "command"
+MODEL_ROOT = "/model"
+REQUESTS_AT_ONCE = 256
+"""The engine has its own queue, and batches what is in it."""
+NAME = re.compile(r"[A-Za-z0-9][\w.:-]{0,95}(/\w[\w.:-]{0,95})?", re.ASCII)
+
+
+@dataclass(frozen=True)
+class Weights:
+    """A file or directory in a volume."""
+
+    volume: Volume
+    path: str
+    projector: str = ""
+    """The path of the file with which llama.cpp reads images and sound, if the model has one."""
+
+
+@dataclass(frozen=True)
+class Serving:
+    """What the person has asked for."""
+
+    name: str
+    source: str
+    engine: str
+    arguments: Sequence[str]
+    """More of them for the engine; with ``OWN``, the whole command."""
+    gpu: str | None
+    cpu: float | None
+    memory_mib: int | None
+    hosts: Sequence[str]
+    image: str | None
+    pip: Sequence[str]
+    env: Mapping[str, str]
+    health_path: str
+    idle_s: float
+    startup_timeout_s: float
+    min_containers: int
+    max_containers: int
+    cuda: int = CURRENT_CUDA
+    """The major version of CUDA for which the engine is built, if it has GPUs."""
+    runs_entrypoint: bool = False
+
+
+def check_model_name(name: str) -> str:
+    """Return a name by which requests can ask for a model. Raises InvalidError."""
+    if not NAME.fullmatch(name):
+        raise InvalidError(
+            f"{name!r:.80} cannot be the name of a model",
+            hint="--name takes letters, digits and _ . : - with at most one slash: lab/chat-7b",
+        )
+    return name
+
+
+def stored_name(*words: str) -> str:
+    """Return the name of a model's app or volume. The hash keeps similar models' names apart."""
+    readable = re.sub(r"[^a-z0-9]+", "-", words[0].rpartition("/")[2].lower())[:40].strip("-")
+    return f"model-{readable}-{hashlib.sha256(repr(words).encode()).hexdigest()[:6]}"
+
+
+def engine_command(serving: Serving, model_path: str, projector: str = "") -> list[str]:
+    """Return the command line of an engine. It listens on its container's loopback only."""
+    address = ["--host", "127.0.0.1", "--port", str(model_engine.PORT)]
+    if serving.engine == OWN:
+        # The shell gives $PORT and $MODEL_PATH their values in a command that is one word.
+        words = list(serving.arguments)
+        return ["sh", "-c", words[0]] if len(words) == 1 else words
+    if serving.engine == VLLM:
+        count = (serving.gpu or "").partition(":")[2] or "1"
+        own = ["vllm", "serve", model_path, "--served-model-name", serving.name]
+        own += ["--tensor-parallel-size", count]
+    else:
+        own = ["llama-server", "--model", model_path, "--alias", serving.name, "--no-slots"]
+        if projector and {"-mm", "--mmproj", "--no-mmproj"}.isdisjoint(serving.arguments):
+            own += ["--mmproj", f"{MODEL_ROOT}/{projector}"]
+        if serving.cpu and {"-t", "--threads"}.isdisjoint(serving.arguments):
+            own += ["--threads", str(math.ceil(serving.cpu))]
+    return [*own, *serving.arguments, *address]
+
+
+def engine_image(serving: Serving) -> Image:
+    """Return the image with the engine; one that the person names must have it already."""
+    base: Image | str | None = serving.image
+    if base is None and serving.engine == VLLM:
+        base = with_kernels(engine_builds.vllm_image(serving.cuda))
+    elif base is None and serving.engine == LLAMA_CPP:
+        base = engine_builds.llama_cpp_image(serving.cuda if serving.gpu else None)
+    image = job_image(base, (), serving.pip)
+    return image.env({VARIABLE: "1"}) if serving.runs_entrypoint else image
+
+
+def model_app(serving: Serving, weights: Weights | None) -> App:
+    """Return the app, ready to be deployed. Raises InvalidError for an option out of range."""
+    model_path = f"{MODEL_ROOT}/{weights.path}".rstrip("/") if weights is not None else ""
+    env = {
+        "VLLM_SERVER_DEV_MODE": "0",
+        **serving.env,
+        "PORT": str(model_engine.PORT),
+        "MODEL_NAME": serving.name,
+        "MODEL_PATH": model_path,
+        "HOSTD_MODEL_NAME": serving.name,
+        "HOSTD_MODEL_SOURCE": serving.source,
+        "HOSTD_MODEL_ENGINE": serving.engine,
+        model_engine.COMMAND: json.dumps(
+            engine_command(serving, model_path, weights.projector if weights else "")
+        ),
+        model_engine.HEALTH_PATH: serving.health_path,
+    }
+    # Decorators leave notes on their function, so each app gets its own copy of it.
+    serve: Any = types.FunctionType(model_engine.serve.__code__, vars(model_engine))
+    as_server = web_server(
+        model_engine.PORT,
+        startup_timeout=serving.startup_timeout_s,
+        health_path=serving.health_path,
+        requires_proxy_auth=True,
+    )
+    app = App(stored_name(serving.name))
+    app.function(
+        image=engine_image(serving),
+        gpu=serving.gpu,
+        cpu=serving.cpu,
+        memory=serving.memory_mib,
+        hosts=serving.hosts,
+        env=env,
+        volumes={MODEL_ROOT: weights.volume.read_only()} if weights is not None else {},
+        timeout=TIMEOUT_S_MAX,
+        startup_timeout=min(serving.startup_timeout_s + 60, TIMEOUT_S_MAX),
+        scaledown_window=math.ceil(serving.idle_s),
+        min_containers=serving.min_containers,
+        max_containers=serving.max_containers,
+        restrict_modal_access=True,
+        include_source=False,
+    )(concurrent(max_inputs=REQUESTS_AT_ONCE)(as_server(serve)))
+    return app

@@ -1,0 +1,1 @@
+"""How a client describes, submits, changes and fetches a job."""

@@ -1,0 +1,1 @@
+"""The state of jobs, and of the attempts of all lasting work."""

@@ -1,0 +1,105 @@
+"""The saved logs of jobs' attempts. A row goes with its attempt, so a log lasts as long as its job.
+
+A log is the attempt's file of JSON lines, compressed with zstd. A short one lies in its row, which
+costs a short job no write besides the report of its end. A longer one is a blob, and is copied and
+backed up as all content that the state names.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Collection
+from typing import NamedTuple
+
+import msgspec
+from msgspec.structs import astuple
+
+from hostd.ids import ContainerId, Digest
+from hostd.store.change import Domain
+from hostd.store.reading import Reader
+from hostd.store.work import jobs
+
+SCHEMA = 4
+TABLES = """
+CREATE TABLE job_logs (
+    container_id  TEXT PRIMARY KEY,   -- job_attempts.container_id
+    size_bytes    INTEGER NOT NULL,   -- before compression; 0: the attempt has printed nothing
+    blob          TEXT,               -- blake3:…; NULL: the log is in the next column
+    content       BLOB NOT NULL
+) STRICT;
+CREATE TRIGGER log_goes_with_attempt AFTER DELETE ON job_attempts BEGIN
+    DELETE FROM job_logs WHERE container_id = old.container_id;
+END;
+"""
+
+
+class SavedLog(msgspec.Struct, frozen=True, array_like=True):
+    """The log of one attempt; fields as the columns of its table."""
+
+    container_id: ContainerId
+    size_bytes: int
+    blob: Digest | None = None
+    content: bytes = b""
+
+
+class ReportJobLogs(jobs.ReportJobAttempts, frozen=True, kw_only=True):
+    """A host's report, with logs. Of two logs of one attempt, the longer one counts."""
+
+    logs: tuple[SavedLog, ...] = ()
+
+
+def _report(db: sqlite3.Connection, index: int, command: ReportJobLogs) -> None:
+    jobs.DOMAIN.commands[jobs.ReportJobAttempts](db, index, command)
+    db.executemany(
+        "INSERT INTO job_logs SELECT ?1, ?2, ?3, ?4 FROM job_attempts WHERE container_id = ?1"
+        " ON CONFLICT DO UPDATE SET size_bytes = ?2, blob = ?3, content = ?4 WHERE size_bytes < ?2",
+        map(astuple, command.logs),
+    )
+
+
+DOMAIN = Domain(tables=TABLES, commands={ReportJobLogs: _report}, since=SCHEMA)
+
+
+class EndedLog(NamedTuple):
+    """What the state knows about the log of an attempt that has ended."""
+
+    container_id: str
+    ended_at_us: int
+    is_lost: bool
+    """Its host was lost or rebooted while it ran."""
+    saved: SavedLog | None
+
+
+class JobLogs:
+    """Finds the saved logs."""
+
+    def __init__(self, reader: Reader) -> None:
+        self._reader = reader
+
+    async def sizes(self, container_ids: Collection[str]) -> dict[str, int]:
+        """Return the bytes of those of the containers' logs that are saved."""
+        rows = await self._reader.rows(
+            "SELECT container_id, size_bytes FROM job_logs"
+            " WHERE container_id IN (SELECT value FROM json_each(?))",
+            (msgspec.json.encode(list(container_ids)).decode(),),
+        )
+        return {row[0]: row[1] for row in rows}
+
+    async def of_job(
+        self, job_id: str, *, position: int | None, rank: int | None, container_id: str
+    ) -> list[EndedLog]:
+        """Return the logs of the ended attempts that match, beginning with the last to end."""
+        rows = await self._reader.rows(
+            "SELECT container_id, ended_at_us, outcome = 'lost', size_bytes, blob, content"
+            " FROM job_attempts LEFT JOIN job_logs USING (container_id)"
+            " WHERE job_id = ?1 AND position BETWEEN coalesce(?2, 0) AND coalesce(?2, 1e18)"
+            " AND rank = coalesce(?3, rank) AND ?4 IN ('', container_id) AND ended_at_us > 0"
+            " AND (began_at_us > 0 OR size_bytes > 0) ORDER BY ended_at_us DESC",
+            (job_id, position, rank, container_id),
+        )
+        return [
+            EndedLog(
+                row[0], row[1], bool(row[2]), None if row[3] is None else SavedLog(row[0], *row[3:])
+            )
+            for row in rows
+        ]
