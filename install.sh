@@ -876,6 +876,9 @@ install_program() {
 }
 
 use_program() {
+    if [ -L "$prefix/current" ] && [ "$(readlink "$prefix/current")" != "$environment" ]; then
+        say "the state's schema may rise once all hosts run $version; hostctl upgrade status then names the copy that leads back (docs/guides/upgrades.md)"
+    fi
     run ln -sfn "$environment" "$prefix/current"
     for name in hostd hostctl; do
         run ln -sfn "$prefix/current/bin/$name" "$LINK_DIR/$name"
