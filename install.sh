@@ -755,6 +755,26 @@ make_environment() {
         run rm "$1/libexec/hostd/runc"
     fi
     if ! have catatonit && [ -x "$PODMANS_INIT" ]; then link_program "$PODMANS_INIT" "$1"; fi
+    if [ "$dry_run" = 0 ] && [ ! -x "$1/libexec/hostd/catatonit" ] && have catatonit && ! catatonit -h 2>&1 | grep -q '^ *-P'; then
+        fetch_catatonit "$1/libexec/hostd" ||
+            warn "sandboxes and workspaces need a newer catatonit than this system has; install 0.1.7, or hostd from a bundle"
+    fi
+}
+
+# fetch_catatonit DIRECTORY: Debian 11's catatonit has no pause mode. Debian 12's is static, so it
+# is unpacked from the same mirror, with package lists that the system's apt never sees.
+fetch_catatonit() {
+    [ "$packager" = apt ] || return 1
+    make_scratch
+    directory=$1
+    # shellcheck disable=SC2016  # apt fills this in
+    mirror=$(apt-get indextargets --format '$(REPO_URI)' 'Label: Debian' | head -n 1)
+    [ -n "$mirror" ] && mkdir -p "$scratch/lists/partial" "$directory" || return 1
+    echo "deb $mirror bookworm main" >"$scratch/sources.list"
+    set -- apt-get -qq -o "Dir::Etc::sourcelist=$scratch/sources.list" -o Dir::Etc::sourceparts=- \
+        -o "Dir::State::lists=$scratch/lists" -o "Dir::Cache=$scratch" -o Acquire::Languages=none -o "APT::Sandbox::User=$(id -un)"
+    (cd "$scratch" && "$@" update && "$@" download catatonit/bookworm && dpkg-deb -x catatonit_*.deb unpacked) </dev/null &&
+        install -m 755 "$scratch/unpacked/usr/bin/catatonit" "$directory"
 }
 
 # link_program PROGRAM ENVIRONMENT: the daemon looks there before it searches its PATH.

@@ -341,6 +341,10 @@ def check_init(_: Config) -> DoctorCheck:
             why="images may lack them",
             fix="install the distribution's catatonit, which is static",
         )
+    if b"pause mode" not in Path(path).read_bytes():
+        why = "sandboxes, shells and workspaces end as soon as they start"
+        fix = "install catatonit 0.1.7 or newer, or hostd from a bundle"
+        return _say("catatonit", "warn", f"{path} has no pause mode (-P)", why=why, fix=fix)
     return _say("catatonit", "ok", path)
 
 
