@@ -21,7 +21,9 @@ REPORT = HostReport(4, 0.0, 2**33, 2**33, 2**40, 2**40, allocations=[], offers=(
 def places_after_a_join(state="active"):
     """The host "new" is connected, and the monitor's loop has not asked for its report yet."""
     rows = {
-        name: SimpleNamespace(id=name, name=name, state="active", reason="", labels={})
+        name: SimpleNamespace(
+            id=name, name=name, state="active", reason="", former_names=(), labels={}
+        )
         for name in ("here", "new", "off")
     }
     rows["new"].state = state

@@ -8,8 +8,12 @@ from hostd.errors import NoCapacityError
 
 
 def set_host(one, state="active", **labels):
-    row = SimpleNamespace(id="ho-1", name="gpu1", state=state, labels=labels, reason="")
-    away = SimpleNamespace(id="ho-2", name="attic", state="active", labels={}, reason="")
+    row = SimpleNamespace(
+        id="ho-1", name="gpu1", state=state, labels=labels, reason="", former_names=()
+    )
+    away = SimpleNamespace(
+        id="ho-2", name="attic", state="active", labels={}, reason="", former_names=()
+    )
     one.cluster.hosts = {row.id: row, away.id: away}
     one.monitor.update()
 
