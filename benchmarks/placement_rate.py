@@ -85,7 +85,10 @@ class Hosts:
 async def simulated_cluster(hosts: int) -> tuple[Scheduler, Allocator, Any, list[Any]]:
     """A leader, its allocator, its own launcher, and the parts that must run meanwhile."""
     here, *others = [HostId(new_id("ho")) for _ in range(hosts)]
-    rows = {name: SimpleNamespace(name=name, state="active", labels={}) for name in (here, *others)}
+    rows = {
+        name: SimpleNamespace(name=name, state="active", labels={}, former_names=())
+        for name in (here, *others)
+    }
     cluster: Any = SimpleNamespace(
         host_id=here, peers=Hosts(others), hosts=rows, leads=True, conditions={}
     )
