@@ -42,7 +42,7 @@ from hostd.store.mentions import WHEEL_KEYS
 log = get_logger(__name__)
 
 TARGET = "/run/hostd/wheels"
-_PROGRAM = Path(__file__).parent.parent / "runner" / "wheel_step.py"
+_PROGRAM = Path(__file__).parents[2] / "runner" / "wheel_step.py"
 _VERSION = 1
 """Of what is kept for a wheel; after a change each is unpacked again."""
 _COMPILERS_MAX = len(os.sched_getaffinity(0))
