@@ -28,6 +28,8 @@ def protect():
     with tempfile.TemporaryDirectory() as copy:
         _run("mount", "-t", "tmpfs", ETC_SOURCE, copy)
         _run("cp", "-a", "/etc/.", copy)
+        # The tests' daemons must not take the settings and disks of a hostd that is installed here.
+        _run("rm", "-rf", f"{copy}/hostd")
         _run("mount", "--move", copy, "/etc")
     _run("mount", "--rbind", "/usr", "/usr")
     for each in mounting.mounts_below(Path("/usr")):
