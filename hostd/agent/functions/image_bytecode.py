@@ -20,6 +20,7 @@ from hostd.errors import ContainerStartError, Error
 from hostd.ids import ImageId, new_id
 from hostd.log import get_logger
 from hostd.runtime import syscalls
+from hostd.runtime.finishing import finish
 from hostd.runtime.oci import rootfs
 from hostd.runtime.spec import LIB_TARGET, BindMount, ContainerSpec
 
@@ -97,9 +98,19 @@ class ImageBytecode:
         return os.path.exists(self._lib / f"hostd/runner/__pycache__/serve.cpython-{version}.pyc")
 
     async def _compile(self, image: ImageId, python: str) -> bytes:
+        stack = contextlib.AsyncExitStack()
+        try:
+            return await self._compile_in_container(image, python, stack)
+        finally:
+            # A daemon that stops during the clean-up must not leave the root mounted.
+            await finish(asyncio.create_task(stack.aclose()))  # noqa: TID251 - awaited to its end
+
+    async def _compile_in_container(
+        self, image: ImageId, python: str, stack: contextlib.AsyncExitStack
+    ) -> bytes:
         fs, name, output = self._allocations.fs, new_id("ct"), _Output()
         manifest = await asyncio.to_thread(self._images.manifest, image)
-        async with contextlib.AsyncExitStack() as stack, asyncio.timeout(TIMEOUT_S):
+        async with asyncio.timeout(TIMEOUT_S):
             root = await fs.mount_rootfs(name, [image])
             stack.push_async_callback(fs.unmount_rootfs, root)
             spec = ContainerSpec(
