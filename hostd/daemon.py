@@ -1,4 +1,9 @@
-"""The program ``hostd``: its command line. Nothing imports this module."""
+"""The program ``hostd``: its command line. Nothing imports this module.
+
+Each command imports what it needs itself, because importing the whole daemon takes seconds.
+"""
+
+# ruff: noqa: PLC0415
 
 from __future__ import annotations
 
@@ -13,6 +18,7 @@ import time
 from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
+from importlib import import_module
 from pathlib import Path
 from typing import Any
 
@@ -23,10 +29,8 @@ if sys.version_info < (3, 11):  # noqa: UP036
         "hint: install hostd from a bundle, which has its own Python"
     )
 
-from hostd import __version__, restore
-from hostd.assembly.directories import lock_directory
+from hostd import __version__
 from hostd.config import Config, known_keys, load
-from hostd.control.hosts.doctor import all_checks
 from hostd.errors import (
     ConflictError,
     ConnectionError,
@@ -35,16 +39,7 @@ from hostd.errors import (
     from_problem,
     is_disk_full,
 )
-from hostd.export import command as export
 from hostd.log import configure
-from hostd.model import DoctorCheck
-from hostd.peer import JoinToken, request_join, save_pending
-from hostd.peer.fence import HINT, lift_fence, read_fence
-from hostd.peer.upgrade import use_bundled_programs
-from hostd.running import agent
-from hostd.store import recovery
-from hostd.store.location import state_path
-from hostd.store.sqlite_version import require_sqlite
 from hostd.units import DURATION_EXAMPLES, parse_duration
 
 RECONNECT_S = 60.0
@@ -58,6 +53,9 @@ LOOK_EVERY_S = 0.5
 
 def show_doctor(config: Config, *, as_json: bool) -> int:
     """Print every check; the exit status is 1 when one failed."""
+    from hostd.control.hosts.doctor import all_checks
+    from hostd.model import DoctorCheck
+
     configure("debug" if config.log_level == "debug" else "error")  # Findings say the rest.
     checks = all_checks(config)
     with suppress(Error, OSError):  # Only a daemon that runs knows what the other hosts have.
@@ -127,6 +125,10 @@ def join(config: Config, address: str, token: str, *, discard_state: bool) -> in
     except ConnectionError as error:
         if "socket" not in error.fields:  # The daemon runs, and cannot reach the other host.
             raise
+        from hostd.peer import JoinToken, request_join, save_pending
+        from hostd.peer.directories import lock_directory
+        from hostd.store.location import state_path
+
         os.close(lock_directory(config.data_dir))
         if state_path(config.data_dir).exists() and not discard_state:
             raise ConflictError(
@@ -216,6 +218,11 @@ def leave(config: Config, *, deadline_s: float) -> int:
 
 def recover(config: Config, *, is_sure: bool) -> int:
     """Go on without the other voters; first say what that means."""
+    from hostd.peer.directories import lock_directory
+    from hostd.peer.fence import HINT, read_fence
+    from hostd.store import recovery
+    from hostd.store.location import state_path
+
     os.close(lock_directory(config.data_dir))
     state = state_path(config.data_dir)
     found = recovery.survey(state)
@@ -258,6 +265,8 @@ def recover(config: Config, *, is_sure: bool) -> int:
 
 def unfence(config: Config) -> int:
     """Let a fenced host lead and vote again."""
+    from hostd.peer.fence import lift_fence
+
     if not (reason := lift_fence(config.data_dir)):
         print(f"the host in {config.data_dir} is not fenced: there is nothing to undo")
         return 0
@@ -275,7 +284,8 @@ def _seconds(text: str) -> float:
     return seconds
 
 
-def _parser() -> argparse.ArgumentParser:
+def _parser(chosen: str) -> argparse.ArgumentParser:
+    """Return the parser. It has the options of restore or export only if that one is chosen."""
     parser = argparse.ArgumentParser(prog="hostd", description="The hostd daemon of one host.")
     parser.add_argument("--version", action="version", version=f"hostd {__version__}")
     commands = parser.add_subparsers(dest="command", required=True)
@@ -305,7 +315,9 @@ def _parser() -> argparse.ArgumentParser:
                 action="store_true",
                 help="do it: the other voters will never come back with their data",
             )
-        if name == "restore":
+        if name == chosen == "restore":
+            from hostd import restore
+
             restore.add_options(command)
         if name == "leave":
             command.add_argument(
@@ -327,17 +339,33 @@ def _parser() -> argparse.ArgumentParser:
                 action="store_true",
                 help="although this host has images or apps of its own; they are put aside",
             )
-    export.add_options(commands.add_parser("export", help=export.HELP, description=export.HELP))
+    text = "Write volumes, workspaces and jobs as plain files, from a backup or a stopped host."
+    command = commands.add_parser("export", help=text, description=text)
+    if chosen == "export":
+        from hostd.export import command as export
+
+        export.add_options(command)
     return parser
 
 
 def main(argv: Sequence[str] | None = None) -> int:
     """Entry point of ``hostd``."""
-    arguments: dict[str, Any] = vars(_parser().parse_args(argv))
-    flags = {key: value for key, value in arguments.items() if key in known_keys()}
-    use_bundled_programs()
+    words = sys.argv[1:] if argv is None else argv
+    if "--version" in words:
+        # The installer of every release asks this to find out whether a new version can start.
+        import_module("hostd.running")
+    chosen = next((word for word in words if not word.startswith("-")), "")
+    arguments: dict[str, Any] = vars(_parser(chosen).parse_args(words))
+    keys = known_keys()
+    flags = {key: value for key, value in arguments.items() if key in keys}
+    if chosen in ("agent", "doctor", "restore", "export"):
+        from hostd.peer.upgrade import use_bundled_programs
+
+        use_bundled_programs()
     try:
         if arguments["command"] == "export":  # It needs no configuration of a host.
+            from hostd.export import command as export
+
             return export.export(argparse.Namespace(**arguments))
         return _run(load(flags=flags, environ=os.environ, path=arguments["config"]), arguments)
     except Error as raised:
@@ -354,6 +382,13 @@ def main(argv: Sequence[str] | None = None) -> int:
 
 
 def _run_agent(config: Config) -> int:
+    from hostd.running import agent
+    from hostd.store.sqlite_version import require_sqlite
+
+    require_sqlite()
+    # Full collections would walk through all modules again and again during a large upload.
+    gc.freeze()
+    gc.set_threshold(10_000)
     try:
         return agent(config)
     except (OSError, ExceptionGroup) as error:
@@ -368,10 +403,6 @@ def _run_agent(config: Config) -> int:
 def _run(config: Config, arguments: dict[str, Any]) -> int:
     command = arguments["command"]
     if command == "agent":
-        require_sqlite()
-        # Full collections would walk through all modules again and again during a large upload.
-        gc.freeze()
-        gc.set_threshold(10_000)
         return _run_agent(config)
     if command == "doctor":
         return show_doctor(config, as_json=arguments["json"])
@@ -380,6 +411,8 @@ def _run(config: Config, arguments: dict[str, Any]) -> int:
     if command == "unfence":
         return unfence(config)
     if command == "restore":
+        from hostd import restore
+
         configure("debug" if config.log_level == "debug" else "error")
         return restore.restore(config, argparse.Namespace(**arguments), partial(ask_daemon, config))
     if command == "leave":

@@ -15,7 +15,6 @@ from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Any
 
-from hostd.assembly.directories import lock_directory
 from hostd.backup import restoring
 from hostd.backup.keys import open_keys, read_keys
 from hostd.backup.partial_restore import send_rest
@@ -27,6 +26,7 @@ from hostd.errors import BlobCorruptError, ConflictError, Error, FileError, Inva
 from hostd.fs import CAS
 from hostd.fs.disks.roster import attach
 from hostd.model.backups import BackupSummary
+from hostd.peer.directories import lock_directory
 from hostd.peer.joining import CLOUD_CREDENTIALS
 from hostd.sdk.client import Client
 from hostd.sdk.units import size

@@ -10,7 +10,6 @@ import socket
 from collections.abc import Callable
 from contextlib import AsyncExitStack
 
-from hostd.assembly.directories import kept_secret, lock_directory
 from hostd.backup.restoring import apply_restore, finish_restore
 from hostd.clock import Clock
 from hostd.config import Config
@@ -23,6 +22,7 @@ from hostd.ids import HostId, is_guest, new_id
 from hostd.log import get_logger
 from hostd.peer import Cluster, apply_leaving, apply_pending
 from hostd.peer.certificates import DomainCertificates
+from hostd.peer.directories import kept_secret, lock_directory
 from hostd.peer.guest_store import GuestStore, Lab, LabIssuer
 from hostd.peer.people import PeopleTLS
 from hostd.runtime.logs.logstore import TOTAL_BYTES_MAX, LogStore

@@ -36,7 +36,6 @@ from hostd.fs.tree import directory, split
 from hostd.sdk.units import plain, size
 from hostd.units import spell_moment
 
-HELP: Final = "Write volumes, workspaces and jobs as plain files, from a backup or a stopped host."
 REPORT: Final = "@report.txt"
 """No user's folder has this name."""
 PROGRESS_EVERY_S: Final = 10.0

@@ -58,7 +58,7 @@ def mistake_in(words):
 
 def mistake_for_daemon(words):
     """Return the first word that the program hostd would not know."""
-    parser = daemon._parser()
+    parser = daemon._parser(words[0] if words else "")
     if words and not words[0].startswith("-"):
         (commands,) = parser._subparsers._group_actions
         if (parser := commands.choices.get(words[0])) is None:
