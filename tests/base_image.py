@@ -9,6 +9,7 @@ from __future__ import annotations
 import contextlib
 import fcntl
 import platform
+import re
 import shutil
 import subprocess
 from collections.abc import Iterator
@@ -20,12 +21,24 @@ from hostd.build import base
 from hostd.build.debian import base_apt, base_archive
 from hostd.build.site import Site
 from hostd.config import BuildConfig
-from hostd.fs import CAS, ImageStore, erofs
+from hostd.fs import CAS, ImageStore, Node, Tree, erofs
 from hostd.ids import ImageId
 from scripts.base_image import write_base_image
 from tests.daemon_process import CACHE
 
 KEPT_MAX = 5
+GIVES_SMALL_IMAGE = False
+"""Tests turn this on, because a lab copies its base image to other hosts, which check each file."""
+NOT_IN_SMALL_IMAGE = re.compile(
+    rb"""/usr/include | /var/lib/(apt|dpkg/info) | /usr/lib/(gcc|git-core|apt) | .*\.a
+    | /usr/share/(doc|perl5?|lintian|bash-completion|python-wheels|zoneinfo/(?!Etc|UTC).*)
+    | /usr/bin/(git.*|scalar|perl.*|pip.*|gcc.*|g\+\+.*|cc|c\+\+|\w+-linux-gnu-.*)
+    | /usr/lib/python3/dist-packages/.* | /usr/lib/python3\.\d+/(lib2to3|distutils|test|config-.*)
+    | /usr/lib/\w+-linux-gnu/(perl.*|gconv|ldscripts|gprofng|lib(\w+san|perl|gprofng|isl|bfd)\b.*)
+    """,
+    re.VERBOSE,
+)
+"""The small image keeps Python and the shell's tools. It lacks pip, apt, git, Perl and compilers."""
 
 
 def site_of_this_machine() -> Site:
@@ -39,9 +52,10 @@ def base_image_file() -> Path:
         return kept / "base-image.tar.zst"
 
 
-def copy_base_image(data_dir: Path) -> tuple[str, ImageId]:
+def copy_base_image(data_dir: Path, *, is_whole: bool = False) -> tuple[str, ImageId]:
     """Fill a new data directory with the base image; its layer key and its id."""
-    with _kept() as kept:
+    with _kept() as whole:
+        kept = _small_image(whole) if GIVES_SMALL_IMAGE and not is_whole else whole
         data_dir.mkdir(parents=True, exist_ok=True)
         for name in ("cas", "images"):
             subprocess.run(["cp", "-al", str(kept / name), str(data_dir / name)], check=True)
@@ -69,6 +83,35 @@ def _kept() -> Iterator[Path]:
                 shutil.rmtree(outdated)
             _make(kept)
         yield kept
+
+
+def _small_image(whole: Path) -> Path:
+    """Return the directory of a store with the small image. The caller holds the lock."""
+    small = whole / f"small-{blake3(NOT_IN_SMALL_IMAGE.pattern).hexdigest()[:8]}"
+    if (small / "id").exists():
+        return small
+    shutil.rmtree(small, ignore_errors=True)
+    source, cas = CAS(whole / "cas"), CAS(small / "cas")
+    with contextlib.closing(source), contextlib.closing(cas):
+        root = ImageStore(source, whole / "images").tree(ImageId((whole / "id").read_text())).root
+        tree = Tree(_pruned(root, b""))
+        for digest in {node.digest for _, node in tree.walk() if node.digest}:
+            cas.put_bytes(source.path(digest).read_bytes(), sync=False)
+        image = ImageStore(cas, small / "images").save(tree, base.CONFIG, python=base.PYTHON)
+        cas.sync()
+    (small / "id").write_text(image)
+    return small
+
+
+def _pruned(node: Node, path: bytes) -> Node:
+    if not node.is_dir:
+        return node
+    children = {
+        name: _pruned(child, path + b"/" + name)
+        for name, child in node.children.items()
+        if not NOT_IN_SMALL_IMAGE.fullmatch(path + b"/" + name)
+    }
+    return node.replace(children=children)
 
 
 def _code_version() -> str:

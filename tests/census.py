@@ -10,6 +10,7 @@ import os
 import re
 import subprocess
 import time
+from collections.abc import Sequence
 from pathlib import Path
 
 from hostd.runtime.naming import Names
@@ -19,11 +20,22 @@ SETTLE_S = 20.0
 """For what the kernel frees in the background: network devices of an ended namespace."""
 
 
-def take(run_dir: Path) -> frozenset[str]:
+def take(run_dir: Path, netns: Sequence[str] = ()) -> frozenset[str]:
     """Everything that belongs to a run directory, one line each."""
     names = Names.of(run_dir)
-    found = _mounts(run_dir) | _cgroups(names) | _links(names) | _tables(names)
-    return frozenset(found | _policies(names) | _processes(run_dir))
+    found = _mounts(run_dir) | _cgroups(names) | _links(names, netns) | _tables(names, netns)
+    return frozenset(found | _policies(names, netns) | _processes(run_dir))
+
+
+def leftovers(run_dir: Path, netns: Sequence[str]) -> list[str]:
+    """Return what a stopped daemon has left. The prefix ``netns`` enters its network namespace."""
+    deadline = time.monotonic() + SETTLE_S
+    while True:
+        # Zombies belong to no run directory, and the check after each test finds them.
+        left = sorted(each for each in take(run_dir, netns) if not each.startswith("zombie"))
+        if not left or time.monotonic() > deadline:
+            return left
+        time.sleep(0.2)
 
 
 def diff(before: frozenset[str], run_dir: Path) -> list[str]:
@@ -52,21 +64,22 @@ def _cgroups(names: Names) -> set[str]:
     return found
 
 
-def _links(names: Names) -> set[str]:
-    links = os.listdir("/sys/class/net")
+def _output(*command: str) -> str:
+    return subprocess.run(command, capture_output=True, text=True, timeout=60).stdout
+
+
+def _links(names: Names, netns: Sequence[str]) -> set[str]:
+    links = re.findall(r"(?m)^ *(\S+):", _output(*netns, "cat", "/proc/net/dev"))
     return {f"link {n}" for n in links if n == names.bridge or n.startswith(names.veth_prefix)}
 
 
-def _tables(names: Names) -> set[str]:
-    done = subprocess.run(["nft", "list", "tables"], capture_output=True, text=True, timeout=10)
-    return {f"nft {line}" for line in done.stdout.splitlines() if line.endswith(names.nft_table)}
+def _tables(names: Names, netns: Sequence[str]) -> set[str]:
+    lines = _output(*netns, "nft", "list", "tables").splitlines()
+    return {f"nft {line}" for line in lines if line.endswith(names.nft_table)}
 
 
-def _policies(names: Names) -> set[str]:
-    done = subprocess.run(
-        ["ip", "-s", "xfrm", "policy"], capture_output=True, text=True, timeout=10
-    )
-    indexes = map(int, re.findall(r"index (\d+)", done.stdout))
+def _policies(names: Names, netns: Sequence[str]) -> set[str]:
+    indexes = map(int, re.findall(r"index (\d+)", _output(*netns, "ip", "-s", "xfrm", "policy")))
     return {f"policy {index}" for index in indexes if index >> 3 == int(names.tag, 16)}
 
 

@@ -17,12 +17,12 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager, suppress
 from functools import cache
 from pathlib import Path
-from typing import Any
+from typing import IO, Any, ClassVar
 
 from hostd import kernel
 from hostd.clock import TIME_SCALE_VARIABLE, SystemClock
@@ -31,6 +31,8 @@ from hostd.errors import Error
 from hostd.ids import ImageId
 from hostd.sdk.client import Client
 from hostd.store import RecordLayer, Store
+from tests import census
+from tests.support import forked_daemons
 
 # Tests and benchmarks take the code paths of a lab's kernel, in this process and in its daemons.
 os.environ.setdefault(kernel.SWITCH_VARIABLE, "6.8")
@@ -52,6 +54,12 @@ class DaemonProcess:
 
     time_scale = 1.0
     """Shortens the daemon's pauses and grace periods; tests set it, benchmarks do not."""
+    is_forked = False
+    """Tests fork their daemons after the imports; see ``tests/support/forked_daemons.py``."""
+    checks_leaks = False
+    """Tests fail if a daemon's last stop leaves a mount, process, cgroup, link or firewall table."""
+    unclosed: ClassVar[set[DaemonProcess]] = set()
+    """These daemons have started, and their context has not ended."""
 
     def __init__(self, data_dir: Path, **settings: Any) -> None:
         self.data_dir = data_dir
@@ -68,6 +76,8 @@ class DaemonProcess:
         """The daemon uses only what this version of Linux offers."""
         self.prefix: list[str] = []
         """Runs the daemon in another namespace."""
+        self.netns: list[str] = []
+        """This prefix enters the daemon's network namespace, if that outlasts the daemon."""
         self.program = [sys.executable, "-m", "hostd.daemon"]
         self.process: subprocess.Popen[bytes] | None = None
         self.log_path = self.run_dir.parent / f"{self.run_dir.name}.log"
@@ -96,17 +106,25 @@ class DaemonProcess:
         flags = []
         for key, value in {**self._disk_settings(), **self.settings}.items():
             flags += ["--" + key.replace(".", "-").replace("_", "-"), str(value)]
+        places = ["--data-dir", str(self.data_dir), "--run-dir", str(self.run_dir)]
+        with self.log_path.open("ab") as log:
+            self.process = self.launch(self.program, ["agent", *places, *flags], log, log)
+        self.unclosed.add(self)
+        self.wait_ready()
+        return self
+
+    def launch(
+        self, program: list[str], arguments: list[str], stdout: IO[Any], stderr: IO[Any]
+    ) -> subprocess.Popen[bytes]:
+        """Start a command of ``hostd`` on this daemon's host."""
         environ = {k: v for k, v in os.environ.items() if not k.startswith("HOSTD_")}
         environ[TIME_SCALE_VARIABLE] = str(self.time_scale)
         environ[kernel.SWITCH_VARIABLE] = self.kernel
-        with self.log_path.open("ab") as log:
-            self.process = subprocess.Popen(
-                [*self.prefix, *self.program, "agent", "--data-dir", str(self.data_dir),
-                 "--run-dir", str(self.run_dir), *flags],
-                cwd=ROOT, env=environ, stdout=log, stderr=log, stdin=subprocess.DEVNULL,
-            )  # fmt: skip
-        self.wait_ready()
-        return self
+        start: Callable[..., subprocess.Popen[bytes]]
+        start = forked_daemons.start if self.is_forked else forked_daemons.spawn
+        return start(
+            self.prefix, program, arguments, cwd=ROOT, env=environ, stdout=stdout, stderr=stderr
+        )
 
     def _disk_settings(self) -> dict[str, int]:
         """Keep caches and read versions also where the machine's own disk is nine tenths full.
@@ -163,6 +181,9 @@ class DaemonProcess:
             self.start()  # It was killed: a restart cleans up what it left.
         with closing(self._client):
             self.stop()
+        self.unclosed.discard(self)
+        if self.checks_leaks and (left := census.leftovers(self.run_dir, self.netns)):
+            raise AssertionError(f"the daemon has left behind {left}:\n{self.log()[-4_000:]}")
         shutil.rmtree(self.run_dir, ignore_errors=True)
         self.log_path.unlink(missing_ok=True)
 
@@ -241,7 +262,7 @@ def _linked_base_image() -> Iterator[tuple[Path, str, ImageId]]:
     from tests.base_image import copy_base_image  # It imports this module.
 
     with tempfile.TemporaryDirectory(dir=CACHE) as linked, ThreadPoolExecutor(1) as pool:
-        yield Path(linked), *pool.submit(copy_base_image, Path(linked)).result()
+        yield Path(linked), *pool.submit(copy_base_image, Path(linked), is_whole=True).result()
 
 
 async def record_layers(data_dir: Path, layers: Mapping[str, ImageId]) -> None:

@@ -33,6 +33,7 @@ from hostd.errors import Error
 from tests.base_image import copy_base_image, key_of_releases
 from tests.daemon_process import CACHE, ROOT, DaemonProcess, record_layers
 from tests.etcd import Etcd
+from tests.support.forked_daemons import CHECKOUT_MARK
 
 DEADLINE_S = 180.0
 """See ``daemon_process.READY_TIMEOUT_S``."""
@@ -103,6 +104,7 @@ class Lab:
                 **(self.etcd.settings(first=number - 1) if self.etcd else {}),
             )
             host.prefix = self._inside(number)
+            host.netns = _in_netns(self._names[number])
             host.program = program
             if clocks:
                 library, clock = self._directory / "clock.so", self._directory / f"clock-{number}"
@@ -286,17 +288,17 @@ class Lab:
                 if key.startswith("store.")
             ),
         ]
-        done = subprocess.run(
-            [*host.prefix, *program, command, *settings, *arguments],
-            cwd=ROOT,
-            env={k: v for k, v in os.environ.items() if not k.startswith("HOSTD_")},
-            capture_output=True,
-            text=True,
-            timeout=2 * DEADLINE_S,
-            check=False,
-        )
-        assert done.returncode == 0, done.stderr
-        return done.stdout
+        with tempfile.TemporaryFile("w+") as stdout, tempfile.TemporaryFile("w+") as stderr:
+            process = host.launch(program, [command, *settings, *arguments], stdout, stderr)
+            try:
+                status = process.wait(2 * DEADLINE_S)
+            finally:
+                process.kill()
+                process.wait(DEADLINE_S)
+            stdout.seek(0)
+            stderr.seek(0)
+            assert status == 0, stderr.read()
+            return stdout.read()
 
     def is_whole(self, host: DaemonProcess) -> bool:
         """Whether a host sees all hosts, connected and with a copy of the state."""
@@ -341,6 +343,8 @@ def installed(prefix: Path, *, version: str = __version__, source: Path = ROOT) 
     )
     program.write_text("\n".join(lines) + "\n")
     program.chmod(0o755)
+    if source == ROOT:
+        (environment / CHECKOUT_MARK).touch()
     (prefix / "current").symlink_to(environment)
     return [str(prefix / "current/bin/hostd")]
 

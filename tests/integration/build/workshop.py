@@ -134,7 +134,7 @@ class ThisHost:
 @contextlib.asynccontextmanager
 async def open_workshop(data_dir: Path, config: BuildConfig) -> AsyncIterator[Workshop]:
     """A workshop whose store knows the machine's base image."""
-    key, base = await asyncio.to_thread(copy_base_image, data_dir)
+    key, base = await asyncio.to_thread(copy_base_image, data_dir, is_whole=True)
     run_dir = Path(tempfile.mkdtemp(prefix="hostd-b-", dir="/run"))
     clock = SystemClock()
     cas = CAS(data_dir / "cas")

@@ -61,7 +61,7 @@ def stored() -> Iterator[StoredImage]:
     CACHE.mkdir(parents=True, exist_ok=True)
     # Beside the kept image: it is given away as hard links.
     directory = Path(tempfile.mkdtemp(prefix="launcher-", dir=CACHE))
-    _, image = copy_base_image(directory)
+    _, image = copy_base_image(directory, is_whole=True)
     yield StoredImage(directory, image)
     shutil.rmtree(directory, ignore_errors=True)
 
