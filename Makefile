@@ -14,9 +14,10 @@ ACTIONLINT := $(VENV)/tools/actionlint/bin/actionlint
 PYTEST := $(PYTHON) -m pytest -q --durations=25 --no-fold-skipped
 # The long suites leave out what has passed on this content. docs/internals/long-tests.md explains the options in ARGS.
 RESUMABLE = $(PYTEST) --resume $(ARGS)
-# Each module whole in one worker, in the order of tests/conftest.py. More workers than cores, since tests wait much.
+# Each module whole in one worker, the longest first by tests/durations.json. More workers than cores, since tests wait much.
 WORKERS ?= 4
 SIDE_BY_SIDE := -n $(WORKERS) --dist loadfile --no-loadscope-reorder
+RESUMABLE_SIDE_BY_SIDE = $(PYTEST) --resume $(SIDE_BY_SIDE)
 # A test that should run here and was skipped is a failure (tests/conftest.py).
 STRICT := HOSTD_TEST_STRICT=1
 # Tests start hundreds of daemons and clients; without bytecode each would compile all of hostd.
@@ -28,7 +29,7 @@ MYPY_CLIENT := $(VENV)/bin/mypy hostd/cli hostd/sdk --follow-imports silent --ex
 # What CI leaves to `make test-slow` and `make test-vm`.
 QUICK := not long and not vm
 
-.PHONY: help setup demo demo-cloud bundle lock client-types lint-ui test test-extended test-slice test-fast fuzz test-root test-cluster test-slow test-vm test-release soak soak-files soak-slow sim sim-storage sim-cloud mutants bench screenshots fmt lint type type-clients house check clean
+.PHONY: help setup demo demo-cloud bundle lock client-types lint-ui test test-extended test-slice test-ci test-all durations test-fast fuzz test-root test-cluster test-slow test-vm test-release soak soak-files soak-slow sim sim-storage sim-cloud mutants bench screenshots fmt lint type type-clients house check clean
 
 help: ## This list
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/\1\t\2/p' Makefile | expand -t 16
@@ -70,9 +71,17 @@ test: $(TEST_READY) ## The quick unit tests, and the main paths with real contai
 test-extended: $(TEST_READY) ## The other tests of CI: faults, lost hosts, earlier releases, NFS, other Pythons
 	$(STRICT) $(PYTEST) $(SIDE_BY_SIDE) -m "extended and $(QUICK)" $(ARGS)
 
-test-slice: $(TEST_READY) ## The few long tests whose turn it is on this code; CI runs them
-	modules=$$($(PYTHON) -m tests.support.slices) && echo "$$modules" && \
-	$(STRICT) $(PYTEST) $(SIDE_BY_SIDE) -m "long and not vm" $$modules
+test-slice: $(SLOW_READY) ## The long tests, and those that take turns, whose turn it is on this code
+	$(STRICT) $(PYTEST) $(SIDE_BY_SIDE) -m "(long or takes_turns) and not resting" $(ARGS)
+
+test-ci: $(SLOW_READY) ## What CI runs after make test: the extended tests and that slice, in one run
+	$(STRICT) $(PYTEST) $(SIDE_BY_SIDE) -m "(extended or long) and not resting" $(ARGS)
+
+test-all: $(SLOW_READY) ## All tests but VMs and soaks, in one run that goes on where it stopped
+	$(STRICT) $(RESUMABLE_SIDE_BY_SIDE) -m "not vm" $(ARGS)
+
+durations: $(READY) ## Write tests/durations.json from the results of make test-all
+	$(PYTHON) -m tests.support.suites
 
 test-fast: $(TEST_READY) ## Tests that need neither root nor network
 	$(STRICT) $(PYTEST) $(SIDE_BY_SIDE) -m "not root and not cluster and $(QUICK)"
@@ -87,7 +96,7 @@ test-cluster: $(TEST_READY) ## Tests with daemons in network namespaces
 	$(STRICT) $(PYTEST) -m "cluster and $(QUICK)"
 
 test-slow: $(SLOW_READY) ## Long tests: the nemesis, repeated passes of the UI, comparisons with other tools
-	$(STRICT) $(RESUMABLE) -m "long and not vm"
+	$(STRICT) $(RESUMABLE_SIDE_BY_SIDE) -m "long and not vm" $(ARGS)
 
 test-vm: $(SLOW_READY) ## The piped install.sh, an upgrade, the tutorial, and live volumes between two hosts, in virtual machines
 	$(STRICT) $(RESUMABLE) -m vm --timeout=0 -s

@@ -4,7 +4,10 @@
 - Tests marked ``root`` need root, those marked ``gpu`` an NVIDIA device; others skip them.
 - With ``HOSTD_TEST_STRICT=1`` (``make test``, CI) a skip is a failure, unless its reason begins
   with ``not here:``: the test says that this machine cannot run it, and why.
-- A test may leave no mount below its own folder and no process behind.
+- A test may leave no mount below its own folder and no process behind, except a daemon that it has
+  restarted. A module must end its daemons, and a daemon must remove all that it has made.
+- Daemons are forked after their imports, and labs get a small base image. The marks ``real_start``
+  and ``whole_image`` turn that off for a module.
 - Tests see /usr read-only and a private copy of /etc, and may not change the permissions of either.
 - Modules run side by side, each whole in one worker, in any order. So a test takes nothing that the
   machine has once: ports come from ``free_port``, and names of links and namespaces hold the pid.
@@ -25,9 +28,10 @@ from hypothesis import settings
 from hostd import kernel, libc
 from hostd.runtime import syscalls
 from hostd.runtime.orphans import OrphanReaper
+from tests import base_image
 from tests.daemon_process import DaemonProcess, shared_data_dir
-from tests.support import system_directories
-from tests.support.suites import is_extended
+from tests.support import forked_daemons, suites, system_directories
+from tests.support.seeds import product_digest
 
 pytest_plugins = ["tests.support.resume.plugin"]
 
@@ -54,27 +58,12 @@ STRICT = os.environ.get("HOSTD_TEST_STRICT") == "1"
 ALLOWED_SKIP = "not here:"
 LEAK_WAIT_S = 20.0
 """Ending processes may need a moment; one that still lives after this was forgotten."""
+LASTING_HELPERS = ("multiprocessing.resource_tracker", forked_daemons.SERVER)
+"""These programs start on demand, and serve all later tests of the worker."""
 PR_GET_CHILD_SUBREAPER = 37
 SYSTEM_PATHS = ("/", "/etc", "/etc/passwd", "/usr", "/bin/sh")
 """Tests run as root and make links to these paths, so a chmod that follows one breaks other tests.
 /dev/null is not among them, because the daemons of earlier releases change its owner."""
-LONGEST = (
-    "tests/cluster/test_hosts.py",
-    "tests/integration/build/test_base_hosts.py",
-    "tests/integration/install/test_bundle.py",
-    # These need no base image, so they fill the time in which it is made.
-    *(f"tests/unit/{name}/" for name in ("api", "build", "cloud", "fs", "peer", "state")),
-    *(f"tests/unit/{name}/" for name in ("cli", "functions", "project", "runner", "store")),
-    "tests/sim/",
-    "tests/property/",
-    "tests/integration/fs/",
-    "tests/integration/install/",
-    "tests/integration/ui/",
-    "tests/integration/e2e/",
-    "tests/cluster/",
-    "tests/integration/",
-)
-"""Beginnings of paths, in the order in which workers take them: short modules fill the gaps at the end."""
 
 
 @pytest.fixture(scope="session")
@@ -96,18 +85,27 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
     """Spare the workers of ``make test`` from importing the modules that it does not run."""
     marks = config.option.markexpr
     if collection_path.match("test_*.py") and marks == "not extended and not long and not vm":
-        return is_extended(os.path.relpath(collection_path, config.rootpath)) or None
+        return suites.is_extended(os.path.relpath(collection_path, config.rootpath)) or None
     return None
 
 
-@pytest.hookimpl(tryfirst=True)  # The marks must be there before -m selects by them.
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Skip what this machine cannot run, and put the longest modules first."""
-    items.sort(key=_rank)
+@pytest.hookimpl(wrapper=True)
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> Iterator[None]:
+    """Mark the tests before -m selects among them, and then put the longest modules first."""
+    _add_marks(items)
+    yield
+    suites.longest_first(items)
+
+
+def _add_marks(items: list[pytest.Item]) -> None:
     is_root = os.geteuid() == 0
     has_gpu = Path("/dev/nvidiactl").exists()
     for item in items:
-        if is_extended(item.nodeid):
+        module, kind = suites.module_of(item), suites.kind_of(item)
+        item.user_properties.append(("kind", kind))
+        if suites.is_resting(module, kind, product_digest()):
+            item.add_marker(pytest.mark.resting)
+        if suites.is_extended(module):
             item.add_marker(pytest.mark.extended)
         if item.get_closest_marker("root") and not is_root:
             item.add_marker(pytest.mark.skip(reason=_no_root()))
@@ -115,9 +113,8 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
             item.add_marker(pytest.mark.skip(reason=f"{ALLOWED_SKIP} there is no NVIDIA device"))
 
 
-def _rank(item: pytest.Item) -> int:
-    ranks = (rank for rank, start in enumerate(LONGEST) if item.nodeid.startswith(start))
-    return next(ranks, len(LONGEST))
+def pytest_unconfigure() -> None:
+    forked_daemons.stop_servers()
 
 
 def _no_root() -> str:
@@ -155,12 +152,22 @@ def _stands_alone(request: pytest.FixtureRequest) -> Iterator[None]:
     environ = dict(os.environ)
     if request.node.get_closest_marker("own_kernel"):
         os.environ[kernel.SWITCH_VARIABLE] = kernel.OWN_KERNEL
-    yield
+    before = set(DaemonProcess.unclosed)
+    with pytest.MonkeyPatch.context() as options:
+        mark = request.node.get_closest_marker
+        options.setattr(DaemonProcess, "is_forked", not mark("real_start"))
+        options.setattr(DaemonProcess, "checks_leaks", True)
+        options.setattr(base_image, "GIVES_SMALL_IMAGE", not mark("whole_image"))
+        yield
     os.environ.clear()
     os.environ.update(environ)
     shared_data_dir.cache_clear()
     # A runtime makes this process a subreaper; what later tests' killed daemons leave is not ours.
     syscalls.set_subreaper(is_on=False)
+    forgotten = [each for each in DaemonProcess.unclosed - before if each.is_running]
+    for daemon in forgotten:
+        daemon.stop()
+    assert [each.data_dir for each in forgotten] == [], "the module has left daemons running"
 
 
 @pytest.fixture(autouse=True)
@@ -213,10 +220,11 @@ def _mounts(request: pytest.FixtureRequest) -> set[str]:
 
 def _children() -> set[str]:
     found = set()
+    daemons = {str(each.process.pid) for each in DaemonProcess.unclosed if each.process}
     for task in Path("/proc/self/task").iterdir():
         for pid in _read(task / "children").split():
             command = _read(Path("/proc", pid, "cmdline")).replace("\0", " ").strip()
-            if "multiprocessing.resource_tracker" not in command:
+            if pid not in daemons and not any(each in command for each in LASTING_HELPERS):
                 found.add(f"{pid} {command or '(ended, not waited for)'}")
     return found
 

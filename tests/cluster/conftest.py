@@ -14,6 +14,8 @@ def lab(request):
         os.environ.get("HOSTD_SOAK_ENGINE", "embedded"),
     )
     count, engine = getattr(request, "param", chosen)
-    with Lab(int(count), small_disk_mib=1_500, clocks=True, engine=engine) as made:
+    # A daemon with a clock of its own cannot be forked.
+    clocks = getattr(request.module, "SETS_CLOCKS", False)
+    with Lab(int(count), small_disk_mib=1_500, clocks=clocks, engine=engine) as made:
         made.join_all()
         yield made

@@ -22,11 +22,6 @@ LATER = "9.0.0"
 COUNTER = "echo $$ > ~/pid; while :; do echo $((n += 1)); sleep 0.1; done"
 
 
-@pytest.fixture(autouse=True)
-def _leaves_nothing():
-    """Daemons restart within the tests; the lab ends them all, and what they started."""
-
-
 @pytest.fixture(scope="module")
 def day(tmp_path_factory):
     top = tmp_path_factory.mktemp("laptop")

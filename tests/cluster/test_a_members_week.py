@@ -10,7 +10,13 @@ from tests.cluster.jobs import host_id_of
 from tests.cluster.lab import Lab, wait_for
 from tests.fakes.simulated_driver import SimulatedDriver
 
-pytestmark = [pytest.mark.cluster, pytest.mark.root, pytest.mark.long, pytest.mark.timeout(1_500)]
+pytestmark = [
+    pytest.mark.cluster,
+    pytest.mark.root,
+    pytest.mark.long,
+    pytest.mark.timeout(1_500),
+    pytest.mark.whole_image,
+]
 
 # The hosts reach no package index, so the project brings its own build backend.
 PROJECT = {

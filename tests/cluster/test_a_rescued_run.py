@@ -20,11 +20,6 @@ pathlib.Path("model.pt").write_bytes(pathlib.Path("/data/rows").read_bytes() * 1
 """
 
 
-@pytest.fixture(autouse=True)
-def _leaves_nothing():
-    """A daemon restarts within the test; the lab ends them all, and what they started."""
-
-
 def test_a_run_is_rescued_traced_and_repeated_across_hosts_and_leaders(tmp_path):
     project = tmp_path / "project"
     project.mkdir()

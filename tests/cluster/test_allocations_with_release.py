@@ -20,11 +20,6 @@ pytestmark = [pytest.mark.cluster, pytest.mark.root, pytest.mark.long]
 RELEASE = "4e35cd1"
 
 
-@pytest.fixture(autouse=True)
-def _leaves_nothing():
-    """Daemons restart within the test; the lab ends them all, and what they started."""
-
-
 def released(directory):
     """The command that runs the release's daemon."""
     files = subprocess.run(["git", "archive", RELEASE], cwd=ROOT, capture_output=True, check=True)

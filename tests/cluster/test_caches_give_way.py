@@ -7,13 +7,8 @@ import pytest
 from tests.cluster.lab import wait_for
 from tests.support.small_lab import MIB, SmallLab
 
-pytestmark = [pytest.mark.cluster, pytest.mark.root]
+pytestmark = [pytest.mark.cluster, pytest.mark.root, pytest.mark.takes_turns]
 DISK_MIB = 64
-
-
-@pytest.fixture(autouse=True)
-def _leaves_nothing():
-    """The lab ends its daemons, and what they started."""
 
 
 @pytest.mark.parametrize(

@@ -29,11 +29,6 @@ def web():
 """
 
 
-@pytest.fixture(autouse=True)
-def _leaves_nothing():
-    """Daemons restart within tests; the lab ends them all, and what they started."""
-
-
 @pytest.fixture(scope="module")
 def lab():
     made = Lab(3, clocks=True)

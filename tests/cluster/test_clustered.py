@@ -46,8 +46,7 @@ class Site:
 
 
 @pytest.fixture(autouse=True)
-def _leaves_nothing(lab, monkeypatch):
-    """Daemons are started anew; the lab ends them all."""
+def _talks_to_first_host(lab, monkeypatch):
     monkeypatch.setenv("HOSTD_SOCKET", str(lab.hosts[0].socket))
 
 

@@ -15,11 +15,6 @@ from tests.support.small_lab import SmallLab
 pytestmark = [pytest.mark.cluster, pytest.mark.root, pytest.mark.long]
 
 
-@pytest.fixture(autouse=True)
-def _leaves_nothing():
-    """Daemons restart within the test; the lab ends them all, and what they started."""
-
-
 def collect_everywhere(lab):
     for number in range(1, len(lab.hosts) + 1):
         lab.api("POST", f"/hosts/{lab.id(number)}/cas/gc", {})

@@ -8,14 +8,9 @@ from hostd.sdk.api import API
 from hostd.sdk.gpus.engine_builds import cards_for, choose_cuda
 from tests.support.gpu_hosts import GPUHosts
 
-pytestmark = [pytest.mark.cluster, pytest.mark.root, pytest.mark.long]
+pytestmark = [pytest.mark.cluster, pytest.mark.root, pytest.mark.long, pytest.mark.whole_image]
 
 WHICH_GPU = ("--no-files", "--wait", "--gpus", 1, "printenv", "NVIDIA_VISIBLE_DEVICES")
-
-
-@pytest.fixture(autouse=True)
-def _leaves_nothing():
-    """The lab ends the daemons, and what they started."""
 
 
 def write_torch(directory, cuda):

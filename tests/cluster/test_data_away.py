@@ -17,11 +17,6 @@ pytestmark = [pytest.mark.cluster, pytest.mark.root]
 SIZES = {"small": 9_000, "other": 9_000, "big": 17 * MIB}
 
 
-@pytest.fixture(autouse=True)
-def _leaves_nothing():
-    """Daemons restart within a test; the lab ends them all, and what they started."""
-
-
 def put_data(lab):
     """Make a volume with all its copies, and return the contents of its files."""
     files = {name: os.urandom(size) for name, size in SIZES.items()}

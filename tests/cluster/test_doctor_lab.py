@@ -7,12 +7,13 @@ import pytest
 from tests.cluster.lab import wait_for
 from tests.support.gpu_hosts import GPUHosts, failures
 
-pytestmark = [pytest.mark.cluster, pytest.mark.root, pytest.mark.long, pytest.mark.timeout(3_600)]
-
-
-@pytest.fixture(autouse=True)
-def _leaves_nothing():
-    """The lab ends the daemons, and what they started."""
+pytestmark = [
+    pytest.mark.cluster,
+    pytest.mark.root,
+    pytest.mark.long,
+    pytest.mark.timeout(3_600),
+    pytest.mark.whole_image,
+]
 
 
 @pytest.fixture(scope="module")

@@ -11,11 +11,6 @@ from tests.support.gpu_hosts import GPUHosts, failures
 pytestmark = [pytest.mark.cluster, pytest.mark.root, pytest.mark.long]
 
 
-@pytest.fixture(autouse=True)
-def _leaves_nothing():
-    """The lab ends the daemons, and what they started."""
-
-
 @pytest.fixture(scope="module")
 def lab(tmp_path_factory):
     with GPUHosts(tmp_path_factory.mktemp("faults")) as lab:

@@ -12,17 +12,15 @@ import pytest
 from tests.cluster.lab import installed
 from tests.releases import unpack_release
 from tests.support.file_story import STEPS, LiveStory, Story
+from tests.support.seeds import first_seed
 from tests.support.small_lab import SmallLab
 
-pytestmark = [pytest.mark.cluster, pytest.mark.root]
-FIRST = int(os.environ.get("HOSTD_STORY_FIRST", "0"))
-SEEDS = range(FIRST, FIRST + int(os.environ.get("HOSTD_STORY_SEEDS", "3")))
+pytestmark = [pytest.mark.cluster, pytest.mark.root, pytest.mark.takes_turns]
+FIRST = first_seed("HOSTD_STORY_FIRST")
+EVER_FAILED = ()
+"""Add the seed of each story that finds a fault. Every run tells these stories again."""
+SEEDS = sorted({*EVER_FAILED, *range(FIRST, FIRST + int(os.environ.get("HOSTD_STORY_SEEDS", "3")))})
 LENGTH = 24
-
-
-@pytest.fixture(autouse=True)
-def _leaves_nothing():
-    """Daemons restart within a test; the lab ends them all, and what they started."""
 
 
 @contextmanager

@@ -73,8 +73,7 @@ def lab(tmp_path_factory):
 
 
 @pytest.fixture(autouse=True)
-def _leaves_nothing(lab):
-    """No job stays; daemons are started anew."""
+def _cancels_jobs(lab):
     yield
     for job in hostd.Job.list(client=lab.leader().client()):
         job.cancel()

@@ -25,11 +25,6 @@ def main():
 """
 
 
-@pytest.fixture(autouse=True)
-def _leaves_nothing():
-    """The lab ends the daemons, and what they started."""
-
-
 def test_a_generator_goes_on_after_a_handover_and_after_a_crash(lab, tmp_path):
     lab.wait_safe()
     home = lab.leader()

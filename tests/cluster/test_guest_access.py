@@ -167,11 +167,6 @@ def lab():
         yield made
 
 
-@pytest.fixture(autouse=True)
-def _leaves_nothing(lab):
-    """The lab ends the daemons, and what they started."""
-
-
 def test_a_job_runs_on_a_guest_which_then_holds_no_key_and_no_secret_of_others(lab):
     shown, guest = lab.real.shown(), lab.guests["real"]
     assert (shown["state"], shown["attempts"][0]["host_id"]) == ("succeeded", guest.id), shown

@@ -48,11 +48,6 @@ def lab():
         yield made
 
 
-@pytest.fixture(autouse=True)
-def _leaves_nothing(lab):
-    """The lab ends the daemons, and what they started."""
-
-
 @contextmanager
 def lab_cordoned(lab):
     for each in lab.ids:

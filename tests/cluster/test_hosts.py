@@ -28,17 +28,12 @@ from tests.cluster import jobs
 from tests.cluster.lab import make_environment, wait_for
 from tests.daemon_process import DaemonProcess
 
-pytestmark = [pytest.mark.cluster, pytest.mark.root]
+pytestmark = [pytest.mark.cluster, pytest.mark.root, pytest.mark.main_path]
 
 PROGRAMS = Path(__file__).parent / "programs"
 sys.path.insert(0, str(PROGRAMS))
 
 ENDS = [DaemonProcess.kill9, pytest.param(DaemonProcess.stop, marks=pytest.mark.long)]
-
-
-@pytest.fixture(autouse=True)
-def _leaves_nothing():
-    """Daemons restart within tests; the lab ends them all, and what they started."""
 
 
 @pytest.fixture(scope="module", autouse=True)
@@ -300,7 +295,6 @@ def test_imported_image_and_snapshot_outlive_the_leader_that_took_them(lab, use,
         wait_for("the host is back", lambda: lab.is_whole(other))
 
 
-@pytest.mark.extended
 def test_map_goes_on_when_the_leader_is_killed(lab, use):
     import spread
 

@@ -22,11 +22,6 @@ from tests.daemon_process import ROOT, record_layers
 pytestmark = [pytest.mark.cluster, pytest.mark.root, pytest.mark.long]
 
 
-@pytest.fixture(autouse=True)
-def _leaves_nothing():
-    """The daemon restarts within the test; the lab ends it, and what it started."""
-
-
 def test_they_are_carried_over_and_its_client_goes_on_working(tmp_path, monkeypatch):
     monkeypatch.delenv("PYTHONPATH", raising=False)
     files = subprocess.run(["git", "archive", RELEASE], cwd=ROOT, capture_output=True, check=True)

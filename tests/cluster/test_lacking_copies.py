@@ -7,12 +7,7 @@ import pytest
 from tests.cluster.lab import wait_for
 from tests.support.small_lab import SmallLab
 
-pytestmark = [pytest.mark.cluster, pytest.mark.root]
-
-
-@pytest.fixture(autouse=True)
-def _leaves_nothing():
-    """Daemons restart within a test; the lab ends them all, and what they started."""
+pytestmark = [pytest.mark.cluster, pytest.mark.root, pytest.mark.takes_turns]
 
 
 def put_shards(lab):

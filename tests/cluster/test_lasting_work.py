@@ -239,11 +239,6 @@ def lab():
         yield made
 
 
-@pytest.fixture(autouse=True)
-def _leaves_nothing():
-    """The lab ends the daemons, and what they started."""
-
-
 @pytest.fixture(params=["member", pytest.param("guest", marks=pytest.mark.long)])
 def site(request, lab, tmp_path):
     made = Site(lab, request.param, tmp_path)

@@ -21,11 +21,6 @@ echo last | tee model /v/contested /v/own; sync model /v/* /v; touch /s/written;
 """
 
 
-@pytest.fixture(autouse=True)
-def _leaves_nothing():
-    """Daemons restart within a test; the lab ends them all, and what they started."""
-
-
 def start_writer(lab, number):
     """Return a job whose last writes its host's daemon, which stands still, has not seen."""
     lab.ctl("volume", "create", "v")

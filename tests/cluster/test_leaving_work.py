@@ -22,11 +22,6 @@ KINDS = [each for each in WORK_KINDS if each != "gpu-run"]
 COUNTER = "echo 42 is ready; for n in $(seq 99999); do echo $n >> ~/lines; echo $n; sleep .1; done"
 
 
-@pytest.fixture(autouse=True)
-def _leaves_nothing():
-    """The lab ends the daemons, and what they started."""
-
-
 @pytest.fixture
 def lab(tmp_path):
     """Two hosts, of which only the one that does not lead takes work."""

@@ -15,11 +15,6 @@ from tests.support.small_lab import SmallLab
 pytestmark = [pytest.mark.cluster, pytest.mark.root]
 
 
-@pytest.fixture(autouse=True)
-def _leaves_nothing():
-    """Daemons restart within a test; the lab ends them all, and what they started."""
-
-
 @pytest.fixture(scope="module")
 def lab():
     # The leader must not give up the job of a killed host, however long a test keeps that away.

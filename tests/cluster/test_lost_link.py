@@ -39,11 +39,6 @@ def hosts():
         yield lab.leader(), follower, follower.environ | lab.access()
 
 
-@pytest.fixture(autouse=True)
-def _leaves_nothing():
-    """The daemons outlast each test, and one test replaces a process."""
-
-
 def test_the_leader_waits_for_a_laptop_that_sleeps_behind_a_follower(hosts, tmp_path):
     _, follower, environ = hosts
 

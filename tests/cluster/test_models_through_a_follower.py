@@ -17,11 +17,6 @@ pytestmark = [pytest.mark.cluster, pytest.mark.root, pytest.mark.long]
 MODEL = "lab/stand-in"
 
 
-@pytest.fixture(autouse=True)
-def _leaves_nothing():
-    """The lab ends the daemons, and what they started."""
-
-
 def word_of(client):
     return json.loads(chat(client, MODEL).choices[0].message.content)["word"]
 

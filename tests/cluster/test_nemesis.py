@@ -25,17 +25,13 @@ MINUTES = float(os.environ.get("HOSTD_SOAK_MINUTES", "0"))
 pytestmark = [pytest.mark.cluster, pytest.mark.root, pytest.mark.long]
 
 SEED = int(os.environ.get("HOSTD_SOAK_SEED", "1"))
+SETS_CLOCKS = True
 BOUNDED_S = 30.0
 END_S = 600.0
 """For the last reads, through each host."""
 DURING = {"dict", "lease", "queue", "spawn", "map", "deploy", "volume", "submit"}
 AFTERWARDS = {"result", "file", "job", "runs"}
 """What is asked during the faults and after them."""
-
-
-@pytest.fixture(autouse=True)
-def _leaves_nothing():
-    """Daemons restart within tests; the lab ends them all, and what they started."""
 
 
 def test_nothing_acknowledged_is_lost_or_seen_twice(lab: Lab, tmp_path: Path) -> None:

@@ -13,11 +13,6 @@ from tests.cluster.lab import wait_for
 pytestmark = [pytest.mark.cluster, pytest.mark.root, pytest.mark.long]
 
 
-@pytest.fixture(autouse=True)
-def _leaves_nothing():
-    """The lab ends the daemons, and what they started."""
-
-
 def test_a_setup_step_gets_the_projects_files_on_another_host(lab, tmp_path):
     leader = lab.leader()
     words = ("submit", "--wait", "--cpu", "0.1", "--setup", "tail -c 2 rows >/last", "cat", "/last")

@@ -16,11 +16,6 @@ from tests.lossy import lossy_proxy
 pytestmark = [pytest.mark.cluster, pytest.mark.root, pytest.mark.long]
 
 
-@pytest.fixture(autouse=True)
-def _leaves_nothing():
-    """Daemons restart within tests; the lab ends them all, and what they started."""
-
-
 def test_a_change_that_a_dead_leader_wrote_is_not_made_twice(lab):
     def upload(client):
         volume = hostd.Volume.from_name("once", create_if_missing=True, client=client)

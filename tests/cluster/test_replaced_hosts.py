@@ -18,11 +18,6 @@ from tests.support.small_lab import MIB, SmallLab
 pytestmark = [pytest.mark.cluster, pytest.mark.root]
 
 
-@pytest.fixture(autouse=True)
-def _leaves_nothing():
-    """Daemons restart within a test; the lab ends them all, and what they started."""
-
-
 def keep_uploading(lab, acknowledged, stop):
     for number, host in enumerate(itertools.cycle(lab.hosts)):
         if stop.wait(0.1):

@@ -27,11 +27,6 @@ PLACES = {
 WHOLE = "".join(f"{number}\n" for number in range(1, 10_000))
 
 
-@pytest.fixture(autouse=True)
-def _leaves_nothing():
-    """Daemons restart within a test; the lab ends them all, and what they started."""
-
-
 @pytest.fixture(scope="module")
 def lab():
     with SmallLab(2, disks={2: 2_000}, has_base_image=True) as made:

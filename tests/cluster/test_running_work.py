@@ -33,11 +33,6 @@ LONG_SILENCE_S = 160
 """More than ``survivors.RESUME_S``."""
 
 
-@pytest.fixture(autouse=True)
-def _leaves_nothing():
-    """Daemons restart within tests; the lab ends them all, and what they started."""
-
-
 @pytest.fixture(scope="module")
 def lab():
     made = Lab(3)

@@ -35,11 +35,6 @@ JOBS = {
 IN_WORKSPACE = {"home of a workspace": "$HOME", "packages": "/opt"}
 
 
-@pytest.fixture(autouse=True)
-def _leaves_nothing():
-    """Daemons restart within a test; the lab ends them all, and what they started."""
-
-
 @pytest.fixture(scope="module")
 def lab():
     with SmallLab(2, disks={2: 320}) as made:

@@ -21,11 +21,6 @@ pytestmark = [pytest.mark.cluster, pytest.mark.root, pytest.mark.long]
 RELEASE, OLD = "4e35cd1", "0.1.0"
 
 
-@pytest.fixture(autouse=True)
-def _leaves_nothing():
-    """Daemons restart within the test; the lab ends them all, and what they started."""
-
-
 def read(host, sql):
     with closing(sqlite3.connect(f"file:{host.data_dir}/state.db?mode=ro", uri=True)) as db:
         return [row[0] for row in db.execute(sql)]

@@ -35,11 +35,6 @@ def lab():
         yield made
 
 
-@pytest.fixture(autouse=True)
-def _leaves_nothing():
-    """The lab ends the daemons, and what they started."""
-
-
 def lead(lab, number):
     def leads():
         asked = lab.host(number).client()

@@ -15,7 +15,7 @@ from tests.cluster.lab import wait_for
 from tests.daemon_process import ROOT
 from tests.support.small_lab import SmallLab
 
-pytestmark = [pytest.mark.cluster, pytest.mark.root]
+pytestmark = [pytest.mark.cluster, pytest.mark.root, pytest.mark.takes_turns]
 
 GUIDE = (ROOT / "docs/guides/set-up-a-lab.md").read_text()
 DAY_US = 86_400 * 10**6

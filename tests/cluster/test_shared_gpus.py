@@ -19,11 +19,6 @@ pytestmark = [pytest.mark.cluster, pytest.mark.root, pytest.mark.long]
 GPU = gpu_uuid(400)
 
 
-@pytest.fixture(autouse=True)
-def _leaves_nothing():
-    """The lab ends the daemons, and what they started."""
-
-
 def submit(line, size):
     return hostd.Job.submit("sh", "-c", line, gpu_memory=size, cpu=0.1, grace=0, no_files=True)
 

@@ -16,11 +16,6 @@ MINUTES = float(os.environ.get("HOSTD_SOAK_MINUTES", "0"))
 SEED = int(os.environ.get("HOSTD_SOAK_SEED", "1"))
 
 
-@pytest.fixture(autouse=True)
-def _leaves_nothing():
-    """The lab ends its daemons, and what they started."""
-
-
 @pytest.mark.parametrize("engine", ["embedded", pytest.param("etcd", marks=pytest.mark.long)])
 def test_slowness_ends_no_session_fails_no_work_and_loses_no_write(engine, tmp_path):
     with SlowLab(engine) as lab:

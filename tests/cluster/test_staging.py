@@ -24,11 +24,6 @@ LARGE_FILES = 3_200
 SMALL_DISK_MIB = 1_500
 
 
-@pytest.fixture(autouse=True)
-def _leaves_nothing():
-    """The lab ends the daemons, and what they started."""
-
-
 @pytest.fixture(scope="module")
 def lab(tmp_path_factory):
     made = Lab(2, small_disk_mib=SMALL_DISK_MIB)

@@ -22,7 +22,7 @@ from tests.base_image import copy_base_image
 from tests.cluster.lab import Lab, wait_for
 from tests.fakes.nvidia_host import with_driver
 
-pytestmark = [pytest.mark.cluster, pytest.mark.root]
+pytestmark = [pytest.mark.cluster, pytest.mark.root, pytest.mark.takes_turns]
 
 WHERE = "cat /proc/self/mountinfo"
 """Shows the run directory of the container's host."""
@@ -44,8 +44,7 @@ def lab(tmp_path_factory):
 
 
 @pytest.fixture(autouse=True)
-def _leaves_nothing(lab, monkeypatch):
-    """The lab ends the daemons, and what they started."""
+def _talks_to_first_host(lab, monkeypatch):
     monkeypatch.setenv("HOSTD_SOCKET", str(lab.hosts[0].socket))
 
 

@@ -8,7 +8,7 @@ import pytest
 from tests.cluster.lab import DEADLINE_S, wait_for
 from tests.support.small_lab import SmallLab
 
-pytestmark = [pytest.mark.cluster, pytest.mark.root, pytest.mark.long]
+pytestmark = [pytest.mark.cluster, pytest.mark.root, pytest.mark.long, pytest.mark.real_start]
 
 
 @pytest.mark.parametrize("moment", ["before the exec", "after the exec"])

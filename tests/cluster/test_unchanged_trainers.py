@@ -13,11 +13,6 @@ from tests.support.small_lab import SmallLab
 pytestmark = [pytest.mark.cluster, pytest.mark.root, pytest.mark.long, pytest.mark.timeout(3_000)]
 
 
-@pytest.fixture(autouse=True)
-def _leaves_nothing():
-    """The daemon restarts within a test; the lab ends it, and what it started."""
-
-
 @pytest.fixture(scope="module")
 def lab():
     with SmallLab(1, has_base_image=True, settings={"runtime.host_directories": CACHE}) as made:

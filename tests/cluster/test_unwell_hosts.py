@@ -19,11 +19,6 @@ from tests.support.small_lab import SmallLab
 pytestmark = [pytest.mark.cluster, pytest.mark.root]
 
 
-@pytest.fixture(autouse=True)
-def _leaves_nothing():
-    """The lab ends its daemons, and what they started."""
-
-
 @pytest.fixture(scope="module")
 def started():
     lab = SmallLab(3, disks={3: 1_500})

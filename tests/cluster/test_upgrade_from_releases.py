@@ -18,11 +18,6 @@ from tests.releases import SCHEMAS, unpack_release
 pytestmark = [pytest.mark.cluster, pytest.mark.root, pytest.mark.long]
 
 
-@pytest.fixture(autouse=True)
-def _leaves_nothing():
-    """Daemons restart within the test; the lab ends them all, and what they started."""
-
-
 def schemas(lab):
     found = []
     for host in lab.hosts:

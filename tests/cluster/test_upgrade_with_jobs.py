@@ -26,11 +26,6 @@ print(base.recipe_key(site_of_this_machine()))
 """
 
 
-@pytest.fixture(autouse=True)
-def _leaves_nothing():
-    """Daemons restart within the test; the lab ends them all, and what they started."""
-
-
 def test_jobs_of_the_release_keep_their_processes(tmp_path, monkeypatch):
     monkeypatch.delenv("PYTHONPATH", raising=False)
     release = tmp_path / "release"

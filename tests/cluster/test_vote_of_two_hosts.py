@@ -15,11 +15,6 @@ pytestmark = [pytest.mark.cluster, pytest.mark.root]
 NAMES = (f"written-{number}" for number in itertools.count())
 
 
-@pytest.fixture(autouse=True)
-def _leaves_nothing():
-    """The lab ends its daemons, and what they started."""
-
-
 @pytest.fixture(scope="module")
 def lab():
     with SmallLab(2) as made:

@@ -7,7 +7,7 @@ from tests.cluster.lab import Lab
 from tests.cluster.test_steps_and_shells import context, cordoned
 from tests.integration.build.wheel_index import PACKAGES
 
-pytestmark = [pytest.mark.cluster, pytest.mark.root, pytest.mark.long]
+pytestmark = [pytest.mark.cluster, pytest.mark.root, pytest.mark.long, pytest.mark.whole_image]
 
 
 def test_hosts_share_the_wheel_store(tmp_path, monkeypatch):

@@ -52,11 +52,6 @@ def lab():
         yield lab
 
 
-@pytest.fixture(autouse=True)
-def _leaves_nothing():
-    """The lab ends the daemons, and what they started."""
-
-
 def test_a_job_on_another_host_and_a_download_get_the_present_files(lab, tmp_path):
     lab.create("lends")
     look = "cd; cat note /opt/tool; sha256sum big; stat -c '%n %u %s' a b sparse"

@@ -12,6 +12,8 @@ from hostd import libc
 from tests.daemon_process import ROOT
 from tests.support.resume.journal import PATH, current_revision
 
+pytestmark = pytest.mark.takes_turns
+
 SAMPLE = """
 import os, subprocess, sys, time
 from pathlib import Path

@@ -1,48 +1,96 @@
-"""Says which tests ``make test`` runs. CI runs the others too, through ``make test-extended``.
+"""Decides by measured durations in which order modules run, and which of them CI runs.
 
-``make test`` must take less than ten minutes on two slow cores, including its set-up in a fresh
-clone. So it has the quick unit tests, and one module each for functions, jobs and workspaces in
-real containers, for a browser and for a cluster. Single tests there may have the mark ``extended``.
+Run this module to take the durations from the recorded results. docs/internals/long-tests.md
+describes the suites.
 """
 
-MAIN = (
-    "tests/unit/",
-    "tests/cluster/test_hosts.py",
-    "tests/integration/ui/test_ui_actions.py",
-    "tests/integration/e2e/test_calls_end_to_end.py",
-    "tests/integration/e2e/test_submit_end_to_end.py",
-    "tests/integration/e2e/test_workspaces_end_to_end.py",
-)
-"""The beginnings of paths."""
-EXCEPT = (
-    "tests/unit/api/test_request_bodies.py",
-    "tests/unit/backup/test_full_backups.py",
-    "tests/unit/build/test_downloads.py",
-    "tests/unit/build/test_registry_client.py",
-    "tests/unit/cloud/test_blob_bucket.py",
-    "tests/unit/cloud/test_bucket_requests.py",
-    "tests/unit/fs/test_hash_table.py",
-    "tests/unit/fs/test_saved_directories.py",
-    "tests/unit/jobs/test_job_layers.py",
-    "tests/unit/peer/test_bulk.py",
-    "tests/unit/peer/test_copies.py",
-    "tests/unit/peer/test_fence.py",
-    "tests/unit/peer/test_likely_holders.py",
-    "tests/unit/peer/test_two_hosts.py",
-    "tests/unit/runner/test_runner_versions.py",
-    "tests/unit/runtime/test_output_through_kills.py",
-    "tests/unit/runtime/test_seccomp_search.py",
-    "tests/unit/sdk/test_sdk_typing.py",
-    "tests/unit/state/test_conflicts.py",
-    "tests/unit/state/test_deferred_commits.py",
-    "tests/unit/state/test_model_cache.py",
-    "tests/unit/state/test_read_leases.py",
-    "tests/unit/state/test_storage_quotas.py",
-    "tests/unit/store/test_state_of_release.py",
-    "tests/unit/test_host_requirements.py",
-)
-"""The slowest modules of unit tests. Most of them start servers or other programs."""
+import json
+import random
+from collections import Counter
+from functools import cache
+
+from tests.daemon_process import ROOT
+from tests.support.resume.content import DURATIONS
+from tests.support.resume.journal import Journal
+
+QUICK_MODULE_S = 12
+"""``make test`` leaves slower modules of unit tests to ``make test-extended``."""
+SLICE_BUDGETS_S = {"long": 350, "takes_turns": 400}
+"""CI runs tests with each of these marks for this long in total, divided among its workers."""
+ORDINARY = "ordinary"
 
 
-def is_extended(path):
-    return not path.startswith(MAIN) or path.startswith(EXCEPT)
+def kind_of(item):
+    marks = (name for name in ("vm", *SLICE_BUDGETS_S) if item.get_closest_marker(name))
+    return next(marks, ORDINARY)
+
+
+@cache
+def durations():
+    """Return the seconds of each module's tests, for each kind of test."""
+    return json.loads((ROOT / DURATIONS).read_text())
+
+
+@cache
+def is_extended(module):
+    """Return whether ``make test`` leaves a module out. This does not import the module."""
+    if module.startswith("tests/unit/"):
+        return durations()[ORDINARY].get(module, 0) > QUICK_MODULE_S
+    return (ROOT / module).is_file() and "mark.main_path" not in (ROOT / module).read_text()
+
+
+def slice_of(digest, seconds, budget_s):
+    """Return modules that fit into the budget together. A digest always gets the same ones."""
+    modules = sorted(seconds)
+    random.Random(digest).shuffle(modules)
+    chosen = set()
+    for module in modules:
+        if seconds[module] <= budget_s:
+            chosen.add(module)
+            budget_s -= seconds[module]
+    return chosen
+
+
+@cache
+def is_resting(module, kind, digest):
+    """Return whether CI leaves out a module's tests of one kind, on the product with this digest."""
+    if kind not in SLICE_BUDGETS_S:
+        return kind != ORDINARY
+    seconds = durations()[kind]
+    if module not in seconds:
+        return kind == "long"  # A long test that nobody has timed might take an hour.
+    return module not in slice_of(digest, seconds, SLICE_BUDGETS_S[kind])
+
+
+def longest_first(items):
+    """Order whole modules by the duration of their selected kinds of tests."""
+    seconds = Counter()
+    for module, kind in {(module_of(item), kind_of(item)) for item in items}:
+        unknown_s = 1 if kind == ORDINARY else 600
+        seconds[module] += durations().get(kind, {}).get(module, unknown_s)
+    items.sort(key=lambda item: (-seconds[module_of(item)], module_of(item)))
+
+
+def module_of(item):
+    return item.nodeid.partition("::")[0]
+
+
+def with_results(known, results):
+    """Return the durations, with those of the modules that have results replaced."""
+    measured = {kind: Counter() for kind in known}
+    for result in results:
+        if result.get("kind") in measured:
+            measured[result["kind"]][result["test"].partition("::")[0]] += result["seconds"]
+    return {
+        kind: {
+            module: max(1, round(seconds))
+            for module, seconds in sorted({**known[kind], **measured[kind]}.items())
+            if (ROOT / module).exists()
+        }
+        for kind in known
+    }
+
+
+if __name__ == "__main__":
+    updated = with_results(durations(), Journal(ROOT).latest_passes().values())
+    (ROOT / DURATIONS).write_text(json.dumps(updated, indent=1) + "\n")

@@ -42,11 +42,6 @@ sys.exit(main())
 """The guests cannot build the default image, which the jobs of the acceptance test use."""
 
 
-@pytest.fixture(autouse=True)
-def _leaves_nothing():
-    """Guests boot again within a test, and the pair's fixture ends them."""
-
-
 def wait_for(what, is_true):
     lab.wait_for(what, lambda: is_true() or time.sleep(3), deadline_s=LIMIT_S / 2)
 

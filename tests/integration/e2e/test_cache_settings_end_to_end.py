@@ -17,6 +17,8 @@ from tests.ml_libraries import ml_libraries
 from tests.model_loading import LOAD, copy, link, told
 from tests.small_rootfs import put_program
 
+pytestmark = pytest.mark.takes_turns
+
 GET = """
 import os, sys, urllib.error, urllib.request
 try:

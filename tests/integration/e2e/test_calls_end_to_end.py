@@ -10,6 +10,8 @@ import pytest
 
 from hostd.errors import InvalidError
 
+pytestmark = pytest.mark.main_path
+
 
 @pytest.fixture(scope="module", autouse=True)
 def app(daemon):

@@ -46,11 +46,6 @@ def lab(tmp_path_factory):
         yield made
 
 
-@pytest.fixture(autouse=True)
-def _leaves_nothing():
-    """The daemon and the work outlast each test; ``lab`` looks for leftovers at its end."""
-
-
 @pytest.fixture(scope="module", params=[*WORK_KINDS, *FORKED])
 def work(request, lab, tmp_path_factory):
     order = Order(lab.ada, lab.image, tmp_path_factory.mktemp("work"), SCRIPT, cpu=1.25, gpus=1)

@@ -19,6 +19,8 @@ from tests.cluster.jobs import WAITS, pids_of
 from tests.cluster.lab import give_base_image
 from tests.daemon_process import DaemonProcess, shared_data_dir
 
+pytestmark = [pytest.mark.takes_turns, pytest.mark.real_start]
+
 SLEEPER = """
 import hostd, time
 app = hostd.App("sleeper")

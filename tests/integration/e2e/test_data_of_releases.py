@@ -58,11 +58,6 @@ FAILS_ONCE = "if test -e model; then echo second > model; else echo first > mode
 PASSPHRASE = "a passphrase of the lab"
 
 
-@pytest.fixture(autouse=True)
-def _leaves_nothing():
-    """Each test starts and ends its own daemons."""
-
-
 @pytest.fixture(scope="module", params=["0.5.0", "0.4.0", "0.3.0", "0.2.0"])
 def release(request):
     version = request.param

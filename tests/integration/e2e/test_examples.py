@@ -12,6 +12,8 @@ import pytest
 
 from tests.daemon_process import ROOT, DaemonProcess, free_port, shared_data_dir
 
+pytestmark = pytest.mark.takes_turns
+
 DEADLINE_S = 300
 """For one example; an image may have to be built for it."""
 

@@ -13,6 +13,8 @@ import hostd
 from hostd.errors import SerializationError
 from tests.cluster.lab import wait_for
 
+pytestmark = pytest.mark.takes_turns
+
 
 @pytest.fixture
 def pool(daemon):

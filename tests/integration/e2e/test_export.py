@@ -19,11 +19,6 @@ pytestmark = pytest.mark.root
 VOLUME = "ada/volumes/data"
 
 
-@pytest.fixture(autouse=True)
-def _leaves_nothing():
-    """Each lab starts and ends its own daemon."""
-
-
 @pytest.fixture(scope="module")
 def lab():
     with filled_lab() as filled:

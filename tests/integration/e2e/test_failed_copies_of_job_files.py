@@ -5,8 +5,12 @@ import sys
 from contextlib import contextmanager
 from functools import partial
 
+import pytest
+
 from tests.cluster.lab import wait_for
 from tests.daemon_process import DaemonProcess, shared_data_dir
+
+pytestmark = pytest.mark.takes_turns
 
 DAEMON = """
 import itertools, runpy

@@ -11,6 +11,8 @@ import pytest
 from tests.cluster.lab import wait_for
 from tests.daemon_process import free_port
 
+pytestmark = pytest.mark.takes_turns
+
 SETTINGS = {"web.listen": f"127.0.0.1:{free_port()}", "api.callback_networks": "127.0.0.2"}
 SHAKY = """
 import os, time, hostd

@@ -29,11 +29,6 @@ def lab(tmp_path_factory):
         yield made
 
 
-@pytest.fixture(autouse=True)
-def _leaves_nothing():
-    """The daemon and one workspace outlast each test; ``lab`` looks for leftovers at its end."""
-
-
 @pytest.fixture(scope="module")
 def dev(lab):
     with created(lab, lab.ada, "dev") as made:

@@ -18,11 +18,6 @@ SETTINGS = {"runtime.log_bytes_max": 2**20}
 IDLES = "echo ready; while :; do sleep 0.1; done"
 
 
-@pytest.fixture(autouse=True)
-def _leaves_nothing():
-    """Daemons restart within tests; the module's daemon ends all that they started."""
-
-
 class Job:
     def __init__(self, daemon, job_id):
         self.client, self.id = daemon.client(), job_id

@@ -26,11 +26,6 @@ def lab(tmp_path_factory):
         yield made
 
 
-@pytest.fixture(autouse=True)
-def _leaves_nothing():
-    """The daemon and one workspace outlast each test; ``lab`` looks for leftovers at its end."""
-
-
 @pytest.fixture(scope="module")
 def dev(lab):
     lab.ada.ask("POST", "/objects", {"kind": "volume", "name": "data", "create": "new"})

@@ -18,6 +18,8 @@ from hostd.sdk.client import Client
 from tests.cluster.lab import wait_for
 from tests.daemon_process import DaemonProcess, free_port, shared_data_dir
 
+pytestmark = pytest.mark.takes_turns
+
 STAY = {"first": "2030-01-31"}
 
 

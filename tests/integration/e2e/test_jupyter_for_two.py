@@ -14,11 +14,6 @@ pytestmark = pytest.mark.long
 SETTINGS = {"api.listen": f"127.0.0.1:{free_port()}"}
 
 
-@pytest.fixture(autouse=True)
-def _leaves_nothing():
-    """The restarted daemon outlasts the test, and its own fixture ends it."""
-
-
 def test_each_gets_their_own_and_its_address_outlasts_the_daemon(daemon, program, forwards):
     built = daemon.hostctl("build", f"{program(JUPYTER, 'lab.py')}::lab", "--name", "lab")
     assert built.returncode == 0, built.stderr

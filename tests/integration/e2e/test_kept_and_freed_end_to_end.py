@@ -25,6 +25,8 @@ from hostd.sdk.building import build_whole
 from tests.cluster.lab import give_base_image, wait_for
 from tests.daemon_process import CACHE, DaemonProcess
 
+pytestmark = pytest.mark.takes_turns
+
 SHUTDOWN, WITHOUT_FLUSH = 0x8004587D, 2
 """ext4's ioctl after which nothing more reaches the disk, as in a power cut."""
 RANDOM_LINES = "head -c {} /dev/urandom | base64; echo last line"
@@ -37,11 +39,6 @@ def daemon():
         asyncio.run(give_base_image(Path(top)))
         with DaemonProcess(Path(top)) as made:
             yield made
-
-
-@pytest.fixture(autouse=True)
-def _leaves_nothing():
-    """The daemon restarts within tests."""
 
 
 def ended_job(daemon, script, **options):

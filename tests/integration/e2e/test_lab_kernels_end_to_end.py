@@ -22,11 +22,6 @@ read status </tmp/end; cat /data/set/a >/dev/null && exit $status
 """
 
 
-@pytest.fixture(autouse=True)
-def _leaves_nothing():
-    """The tests restart the daemon of their module."""
-
-
 @pytest.fixture(scope="module", params=["5.15", "6.8"])
 def daemon(request):
     process = DaemonProcess(shared_data_dir())

@@ -23,6 +23,8 @@ from tests.cluster.lab import wait_for
 from tests.daemon_process import DaemonProcess, free_port, shared_data_dir
 from tests.support.flaky_network import FlakyNetwork
 
+pytestmark = pytest.mark.takes_turns
+
 
 @pytest.fixture(scope="module")
 def host():
@@ -32,11 +34,6 @@ def host():
         for name in ("ada", "bob"):
             daemon.client().request("POST", "/api/v1/users", {"name": name})
         yield daemon
-
-
-@pytest.fixture(autouse=True)
-def _leaves_nothing():
-    """The daemon outlasts each test, and one test replaces its process."""
 
 
 def new_token(host, user="ada"):

@@ -30,11 +30,6 @@ def append():
 """
 
 
-@pytest.fixture(autouse=True)
-def _leaves_nothing():
-    """The daemon restarts within a test, and the lab ends it."""
-
-
 @pytest.fixture(scope="module")
 def lab(tmp_path_factory):
     with workspace_lab(tmp_path_factory) as lab:

@@ -53,11 +53,6 @@ def lab(tmp_path_factory):
             yield made
 
 
-@pytest.fixture(autouse=True)
-def _leaves_nothing():
-    """The daemon and a workspace outlast each test; ``lab`` looks for leftovers at its end."""
-
-
 @contextmanager
 def laptop(lab, script, *, grace="", **options):
     environ = lab.host.environ | lab.ada.env | {"HOSTD_LINK_GRACE": grace}

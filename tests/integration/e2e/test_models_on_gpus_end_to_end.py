@@ -14,6 +14,8 @@ from tests.gpu_lab import GPUS, give_gpus
 from tests.model_lab import chat, client_of, serve, states
 from tests.unix_accounts import person
 
+pytestmark = pytest.mark.takes_turns
+
 VLLM = """#!/bin/sh
 mkdir -p "$VLLM_CACHE_ROOT"; echo >> "$VLLM_CACHE_ROOT/starts"
 exec python /model/engine.py "$* on $(ls /dev/nvidia[0-9]* | wc -l), start $(wc -l < "$VLLM_CACHE_ROOT/starts")"

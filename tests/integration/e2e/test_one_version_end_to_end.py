@@ -21,12 +21,9 @@ from tests.cluster.lab import wait_for
 from tests.daemon_process import CACHE, DaemonProcess, record_layers
 from tests.support.volume_history import collect_old_garbage, commit_often, put
 
+pytestmark = pytest.mark.takes_turns
+
 MIB = 1 << 20
-
-
-@pytest.fixture(autouse=True)
-def _leaves_nothing():
-    """The daemon restarts within the tests."""
 
 
 @pytest.fixture

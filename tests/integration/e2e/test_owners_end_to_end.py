@@ -19,6 +19,8 @@ from tests.cluster.lab import wait_for
 from tests.daemon_process import free_port
 from tests.lossy import lossy_proxy
 
+pytestmark = pytest.mark.takes_turns
+
 SETTINGS = {"api.listen": f"127.0.0.1:{free_port()}", "web.listen": f"127.0.0.1:{free_port()}"}
 PROGRAM = """
 import hostd

@@ -14,11 +14,6 @@ pytestmark = pytest.mark.root
 TWO_ATTEMPTS = f"head -c {4 * MIB} /dev/urandom >last.pt; [ $HOSTD_ATTEMPT = 2 ]"
 
 
-@pytest.fixture(autouse=True)
-def _leaves_nothing():
-    """The module has its own daemon."""
-
-
 @pytest.fixture(scope="module")
 def host():
     with tempfile.TemporaryDirectory(dir=CACHE) as top:

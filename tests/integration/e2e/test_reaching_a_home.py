@@ -9,16 +9,13 @@ from tests.cluster.lab import wait_for
 from tests.support.workspaces import created, workspace_lab
 from tests.unix_accounts import person
 
+pytestmark = pytest.mark.takes_turns
+
 
 @pytest.fixture(scope="module")
 def lab(tmp_path_factory):
     with workspace_lab(tmp_path_factory) as made:
         yield made
-
-
-@pytest.fixture(autouse=True)
-def _leaves_nothing():
-    """The daemon and one workspace outlast each test; ``lab`` looks for leftovers at its end."""
 
 
 @pytest.fixture(scope="module")

@@ -23,11 +23,6 @@ printf %s "$2" >note; ln -s $PWD/note latest; head -c 100000 /dev/zero >weights
 NOTE = "=$(id) *"
 
 
-@pytest.fixture(autouse=True)
-def _leaves_nothing():
-    """A restarted daemon outlasts its test; ``lab`` looks for leftovers at its end."""
-
-
 @pytest.fixture(scope="module")
 def lab(tmp_path_factory):
     with workspace_lab(tmp_path_factory) as made:

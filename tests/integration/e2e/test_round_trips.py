@@ -42,11 +42,6 @@ def host(tmp_path_factory):
         yield daemon
 
 
-@pytest.fixture(autouse=True)
-def _leaves_nothing():
-    """The daemon outlasts each test."""
-
-
 def client_of(host, user):
     return closing(Client(url=host.url, token=host.tokens[user], ca=host.ca))
 

@@ -12,6 +12,8 @@ from tests.cluster.lab import wait_for
 from tests.daemon_process import ROOT, DaemonProcess, shared_data_dir
 from tests.fakes.nvidia_host import add_gpus, with_driver
 
+pytestmark = pytest.mark.takes_turns
+
 LOOK = "import ctypes, glob; ctypes.CDLL('libcuda.so.1'); print(*glob.glob('/dev/nvidia[0-9]'))"
 TRACES = "cat /seen; ls /usr/lib/*/libcuda* /etc/nvidia; ldconfig -p | grep libcuda"
 BOTH = ["/dev/nvidia0", "/dev/nvidia1"]

@@ -32,11 +32,6 @@ def daemon():
         yield process
 
 
-@pytest.fixture(autouse=True)
-def _leaves_nothing():
-    """The daemon restarts within tests."""
-
-
 def count(sandbox) -> int:
     with socket.create_connection(sandbox.tunnels()[8000].tcp_socket, 60) as connection:
         return int(connection.recv(16))

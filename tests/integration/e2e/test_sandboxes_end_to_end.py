@@ -26,6 +26,8 @@ from hostd.errors import (
     SandboxTimeoutError,
 )
 
+pytestmark = pytest.mark.main_path
+
 DEADLINE_S = 60
 
 

@@ -13,6 +13,8 @@ from tests.cluster.lab import wait_for
 from tests.fakes.webhook import webhook
 from tests.support.workspaces import created, workspace_lab
 
+pytestmark = pytest.mark.takes_turns
+
 WAIT = "until [ -e /tmp/go ]; do sleep 0.05; done"
 MANY = f"mkdir /data/many; cd /data/many; seq {REMOUNT_NAMES + 1} | xargs touch"
 
@@ -21,11 +23,6 @@ MANY = f"mkdir /data/many; cd /data/many; seq {REMOUNT_NAMES + 1} | xargs touch"
 def lab(tmp_path_factory):
     with workspace_lab(tmp_path_factory, **{"api.callback_networks": "127.0.0.0/8"}) as made:
         yield made
-
-
-@pytest.fixture(autouse=True)
-def _leaves_nothing():
-    """The daemon outlasts each test; ``lab`` looks for leftovers at its end."""
 
 
 def said(who, *words):

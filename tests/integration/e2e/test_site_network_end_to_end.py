@@ -18,6 +18,8 @@ import hostd
 from tests.daemon_process import DaemonProcess, shared_data_dir
 from tests.firewall_site import HOST, LAN, Site, socket_in
 
+pytestmark = pytest.mark.takes_turns
+
 OPEN, CLOSED, PROXY = 5000, 5001, 3128
 TRY = f"""
 import socket, sys, urllib.request

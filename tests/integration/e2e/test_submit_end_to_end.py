@@ -12,6 +12,8 @@ import pytest
 import hostd
 from hostd.errors import InvalidError, TimeoutError
 
+pytestmark = pytest.mark.main_path
+
 SETTINGS = {"limits.job_hours_max": "100", "runtime.host_directories": "/usr/share:ro"}
 
 

@@ -35,6 +35,8 @@ from tests.lossy import lossy_proxy
 from tests.releases import COMMITS, SCHEMAS, unpack_release
 from tests.unix_accounts import person
 
+pytestmark = pytest.mark.takes_turns
+
 SETTINGS = {"api.listen": f"127.0.0.1:{free_port()}"}
 MIB = 1 << 20
 FILES = {

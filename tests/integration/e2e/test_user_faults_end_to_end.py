@@ -16,6 +16,8 @@ from hostd.errors import (
     SerializationError,
 )
 
+pytestmark = pytest.mark.takes_turns
+
 SETTINGS = {"runtime.pids_max": 512}
 
 

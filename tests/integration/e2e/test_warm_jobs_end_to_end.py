@@ -51,11 +51,6 @@ PACKAGES = {
 FORKED, ORDINARY = "--warm: the job starts with ", "--warm: the job starts the ordinary way: "
 
 
-@pytest.fixture(autouse=True)
-def _leaves_nothing() -> None:
-    """Templates outlast a test, and daemons restart; the module's daemon ends all that it has."""
-
-
 class Run:
     """A job that was submitted."""
 

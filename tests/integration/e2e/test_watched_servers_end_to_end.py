@@ -16,6 +16,8 @@ from hostd.errors import InvalidError
 from tests.cluster.lab import wait_for
 from tests.daemon_process import DaemonProcess, free_port
 
+pytestmark = pytest.mark.takes_turns
+
 SETTINGS = {"web.listen": f"127.0.0.1:{free_port()}"}
 URL = f"http://{SETTINGS['web.listen']}/web/watched/"
 SERVER = """

@@ -16,6 +16,8 @@ from hostd.errors import AlreadyExistsError, InvalidError, PermissionDeniedError
 from hostd.peer.trust import Trust
 from tests.daemon_process import DaemonProcess, free_port, shared_data_dir
 
+pytestmark = pytest.mark.takes_turns
+
 DEADLINE_S = 90
 SHOP = """
 import hostd

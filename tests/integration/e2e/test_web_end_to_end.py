@@ -16,6 +16,8 @@ import hostd
 from tests.cluster.lab import wait_for
 from tests.daemon_process import DaemonProcess, free_port, shared_data_dir
 
+pytestmark = pytest.mark.main_path
+
 DEADLINE_S = 60
 
 

@@ -3,7 +3,11 @@
 import urllib.error
 import urllib.request
 
+import pytest
+
 from tests.daemon_process import DaemonProcess, free_port, shared_data_dir
+
+pytestmark = pytest.mark.takes_turns
 
 GREETER = """
 import hostd

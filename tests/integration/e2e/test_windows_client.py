@@ -41,11 +41,6 @@ def main():
 """
 
 
-@pytest.fixture(autouse=True)
-def _leaves_nothing():
-    """The tests share a workspace and wine's server, which their fixtures end."""
-
-
 @pytest.fixture(scope="module")
 def host():
     settings = {"api.listen": f"0.0.0.0:{free_port()}", "peer.advertise": "127.0.0.1"}

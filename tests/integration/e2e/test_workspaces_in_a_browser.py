@@ -34,11 +34,6 @@ INSTALL_MS = 900_000
 GPU_KERNEL = "Python 3 (borrows a GPU)"
 
 
-@pytest.fixture(autouse=True)
-def _leaves_nothing():
-    """The daemon restarts within the test; the fixture lab ends it, and what it started."""
-
-
 @pytest.fixture(scope="module")
 def lab(tmp_path_factory):
     # The daemon takes 127.1 for a host name, and speaks TLS there as it does beyond the loopback.

@@ -21,7 +21,8 @@ from tests.support.lab_machines import (
     services_of,
 )
 
-pytestmark = [pytest.mark.root, pytest.mark.slow, pytest.mark.long, pytest.mark.timeout(7_200)]
+# Each test sets up whole machines, and one runs make test there, so they cost as much as a VM.
+pytestmark = [pytest.mark.root, pytest.mark.slow, pytest.mark.vm, pytest.mark.timeout(7_200)]
 
 
 def in_clone(machine, script, *, user="root"):

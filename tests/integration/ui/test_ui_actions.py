@@ -7,6 +7,8 @@ from prometheus_client.parser import text_string_to_metric_families
 from tests.browser import act
 from tests.cluster.lab import wait_for
 
+pytestmark = pytest.mark.main_path
+
 WAITS = """
 import hostd, time
 app = hostd.App("patient")

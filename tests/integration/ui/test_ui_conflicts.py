@@ -1,9 +1,12 @@
 """Conflicts on the pages of a volume, a job, the queue and a workspace."""
 
+import pytest
 from playwright.sync_api import expect
 
 from tests.browser import act
 from tests.cluster.lab import wait_for
+
+pytestmark = pytest.mark.takes_turns
 
 NAME = "<img src=x onerror=alert(1)>&.csv"
 

@@ -15,6 +15,8 @@ from tests.browser import TIMEOUT_MS, Tab, act, open_browser, violations
 from tests.daemon_process import DaemonProcess
 from tests.oidc_provider import CLIENT_ID, SECRET, installed, provider
 
+pytestmark = pytest.mark.takes_turns
+
 LOOKS = [(1280, "light"), (390, "dark")]
 ORIGIN = "https://127.0.0.1:7900"
 

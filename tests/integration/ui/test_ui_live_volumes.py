@@ -1,9 +1,12 @@
 """A live volume is created, shown and converted in the web UI."""
 
+import pytest
 from playwright.sync_api import expect
 
 from tests.browser import act
 from tests.cluster.lab import wait_for
+
+pytestmark = pytest.mark.takes_turns
 
 
 def test_a_new_live_volume_shows_the_files_of_a_running_job(tab, host):

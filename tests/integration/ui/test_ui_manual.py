@@ -3,11 +3,14 @@
 import json
 import re
 
+import pytest
 from playwright.sync_api import expect
 
 from hostd import manual
 from hostd.api.manual_pages import rendered
 from tests.browser import violations
+
+pytestmark = pytest.mark.takes_turns
 
 
 def test_the_manual_is_reached_from_the_web_ui_and_searched(tab):

@@ -10,6 +10,8 @@ from hostd.sdk.recipe import build_request
 from hostd.sdk.upload import Contents
 from tests.browser import act
 
+pytestmark = pytest.mark.takes_turns
+
 
 def test_a_workspace_is_created_used_stopped_deleted_and_restored(tab, host):
     one = tab()

@@ -13,6 +13,8 @@ from pathlib import PurePosixPath
 import pytest
 
 PRODUCT = ("hostd/", "ui/", "install.sh", "pyproject.toml")
+DURATIONS = "tests/durations.json"
+"""This file only orders and selects tests, so a change of it voids no result."""
 _IMPORT = re.compile(r"\b(tests(?:\.\w+)*)(?: import (\([^)]*\)|.*))?")
 _READS_EVERY_PAGE = re.compile(r"""\*\.md|import.*\bmanual\b|(?:["/]|hostctl )manual\b""")
 
@@ -92,7 +94,7 @@ def _is_prose(path):
 
 def _is_code(path):
     is_test_module = path.rpartition("/")[2].startswith("test_") and not path.startswith(PRODUCT)
-    return not _is_prose(path) and not is_test_module
+    return not _is_prose(path) and not is_test_module and path != DURATIONS
 
 
 def git(root, *arguments):

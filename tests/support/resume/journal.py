@@ -48,10 +48,9 @@ class Journal:
         results = (each for each in self._read() if each["outcome"] in ("passed", "failed"))
         return {each["test"]: each["outcome"] for each in results}
 
-    def last_passes(self):
-        """Return the revision on which each test passed last."""
-        results = (each for each in self._read() if each["outcome"] == "passed")
-        return {each["test"]: each["revision"] for each in results}
+    def latest_passes(self):
+        """Return the result of each test's latest pass."""
+        return {each["test"]: each for each in self._read() if each["outcome"] == "passed"}
 
     def _read(self):
         results = []

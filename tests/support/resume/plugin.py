@@ -15,6 +15,7 @@ from tests.support.resume.leftovers import mark_children, stop_leftovers
 
 SUITE = pytest.StashKey[set]()
 """The names of all tests that the command asks for, including those that have passed."""
+QUICK_TEST_S = 0.5
 
 
 def pytest_addoption(parser):
@@ -131,7 +132,7 @@ class Recorder:
     def pytest_runtest_logreport(self, report):
         reports = self._reports[report.nodeid]
         reports.append(report)
-        seconds = round(sum(each.duration for each in reports), 1)
+        seconds = round(sum(each.duration for each in reports), 2)
         if report.failed:
             self._add(report.nodeid, "failed", seconds=seconds, error=report.longreprtext)
         elif report.when == "teardown" and not any(each.failed for each in reports):
@@ -139,11 +140,12 @@ class Recorder:
             if is_skipped:
                 self._add(report.nodeid, "skipped")
             elif any(each.when == "call" for each in reports):  # --setup-only calls no test.
-                self._add(report.nodeid, "passed", seconds=seconds)
+                kind = dict(report.user_properties).get("kind")
+                self._add(report.nodeid, "passed", seconds=seconds, kind=kind)
 
     def _add(self, test, outcome, **details):
         # Daemons load the checkout's code when they start, so an edit changes what is tested.
-        if outcome != "interrupted":
+        if outcome != "interrupted" and self._must_look_for_edits(details.get("seconds", 0)):
             changes = Content(self._root).hashes.items() ^ self._content.hashes.items()
             self._edited_paths.update(path for path, _ in changes)
         if any(self._content.affects(path, test) for path in self._edited_paths):
@@ -152,6 +154,11 @@ class Recorder:
         else:
             content = self._content.digest_for(test)
             self._journal.add(test, self._revision, outcome, content=content, **details)
+
+    def _must_look_for_edits(self, seconds):
+        # A look costs more than most unit tests, which only use code that is loaded already.
+        is_large_run = len(self._reports) > 100
+        return seconds > QUICK_TEST_S or not is_large_run or len(self._reports) % 100 == 0
 
     def _outcomes(self):
         verdicts = self._journal.last_verdicts()
@@ -169,7 +176,7 @@ class Recorder:
         since = f" or since {self._option.since}" if self._option.since else ""
         terminalreporter.section(f"results on {self._revision}{since}")
         outcomes = self._outcomes()
-        passes = self._journal.last_passes()
+        passes = {test: each["revision"] for test, each in self._journal.latest_passes().items()}
         for test, outcome in outcomes.items():
             if outcome != "passed":
                 history = f"last passed on {passes[test]}" if test in passes else "no pass recorded"
