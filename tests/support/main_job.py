@@ -57,7 +57,7 @@ def steps_in(output):
     return re.findall(r"^ok: (.*) \(", output, re.MULTILINE)
 
 
-def check(output, linux):
-    assert steps_in(output) == STEPS, output[-20_000:]
+def check(output, linux, steps=STEPS):
+    assert steps_in(output) == steps, output[-20_000:]
     assert re.search(rf"^Linux {re.escape(linux)}\.", output, re.MULTILINE)
     check_training(output, re.findall(r"^model: (.*)", output, re.MULTILINE))

@@ -1,91 +1,56 @@
 #!/bin/sh
-# In a stock guest: from the piped install.sh to jobs, through restarts and a reboot, to removal.
+# A stock guest installs hostd once, with the piped install.sh, and runs the parts that /share/parts
+# names. "upgrade" begins with an earlier release and runs main_job.sh. "site" runs host.sh and
+# site.sh, which share one reboot.
 set -eu
+SHARE=/share
 # shellcheck source=tests/vm/steps.sh
 . /share/steps.sh
+# shellcheck source=tests/vm/main_job.sh
+. /share/main_job.sh
+# shellcheck source=tests/vm/host.sh
+. /share/host.sh
+# shellcheck source=tests/vm/site.sh
+. /share/site.sh
 
-has_rules() { nft list ruleset | grep -q 'table inet hostd_'; }
-pid_of_job() { pgrep -f '^python3 /*.*knock\.py'; }
+has_part() { grep -qw "$1" /share/parts; }
 
-is_bypassed() { hostctl submit --no-files --wait -- grep -q /images/whiteouts: /proc/mounts; }
+# The hostctl of 0.4.0 gives the leader only this long to hash the archive.
+upgrade() { hostctl --timeout 10m upgrade apply /share/next/hostd-*.tar; }
 
-run_hello() {
-    hostctl run examples/hello.py >/tmp/hello
-    grep -qF 'many: [0, 1, 4, 9, 16]' /tmp/hello || fail "hello.py said: $(cat /tmp/hello)"
-}
-
-install_and_run() {
+trap finish EXIT
+if [ "$BOOT" = 1 ]; then
+    cd /root
     echo "Linux $(uname -r), $(python3 -V), $(nft -v)"
     if command -v cc || command -v runc; then fail "this guest is not bare"; fi
     systemctl start nftables
-    install_hostd --yes
+    if has_part site; then
+        set_up_site
+        install_hostd --yes --data-dir /data/hostd
+    else
+        install_hostd --yes
+    fi
     ok installed
+    if has_part upgrade; then main_job; fi
+    has_rules || fail "the firewall has no rules of hostd"
     hostctl doctor
     ok doctor
-    run_hello
-    ok function
-    said=$(hostctl submit --no-files --wait --cpu 2 -- sh -c 'printenv OMP_NUM_THREADS; cat /sys/fs/cgroup/cpu.weight')
-    [ "$said" = "$(printf '2\n200')" ] || fail "a job of 2 cores has these threads and this weight: $said"
-    ok job
-    within 300 is_bypassed
-    said=$(hostctl submit --no-files --wait -- sh -c 'grep -c "/images/whiteouts:" /proc/mounts; ls -d /??
-        mkdir /00 && ls /00 && mv /etc/apt /01 && ls -d /01/* | grep -Ec "[0-9a-f]{62}"; python3 -c "import ssl; print(2)"' 2>/dev/null)
-    [ "$said" = "$(printf '1\n0\n2')" ] || fail "the kernel does not read the store, or shows it: $said"
-    ok image without FUSE
-    box=$(hostctl sandbox create -o id)
-    [ "$(hostctl sandbox exec "$box" -- echo inside)" = inside ] || fail "the sandbox ran no command"
-    hostctl sandbox stop "$box"
-    ok sandbox
-}
-
-# The job knocks at the web server's port on the host all the time, and ends when it gets SIGUSR1.
-restart_under_a_job() {
-    job=$(cd job && hostctl submit -o id -- python3 knock.py)
-    within 300 says knocking
-    pid=$(pid_of_job)
-    systemctl restart hostd
-    [ "$(pid_of_job)" = "$pid" ] || fail "the job did not outlive the daemon"
-    ok service restarted
-    systemctl restart nftables
-    within 30 has_rules
-    hostctl events | grep -i firewall || fail "no event tells of the lost rules"
-    ok firewall restarted
-    daemon=$(systemctl show -P MainPID hostd)
-    kill -STOP "$daemon"
-    systemctl restart nftables
-    sleep 10
-    if has_rules; then fail "the rules were not flushed"; fi
-    kill -CONT "$daemon"
-    within 30 has_rules
-    kill -USR1 "$pid"
-    hostctl attach "$job" || fail "the job reached the host, or was lost"
-    ok host stayed closed
-}
-
-remove() {
-    echo | script -qec /opt/hostd/uninstall.sh /dev/null && fail "Enter removed hostd"
-    hostctl volume get kept hello.py - | cmp - examples/hello.py
-    ok enter keeps the data
-    /opt/hostd/uninstall.sh --yes
-    for path in /opt/hostd /var/lib/hostd /run/hostd /etc/hostd /usr/local/bin/hostctl; do
-        [ ! -e "$path" ] || fail "$path is left"
-    done
-    left=$(set +e; grep hostd /proc/mounts; pgrep -af '/opt/host[d]'; ip -o link | grep ' hd-'; find /sys/fs/cgroup -name 'hostd-*'; ip xfrm policy)
-    [ -z "$left" ] || fail "left: $left"
-    if has_rules; then fail "the rules are left"; fi
-    ok removed
-}
-
-trap finish EXIT
-cd /share
-if [ "$BOOT" = 1 ]; then
-    install_and_run
+    has_part site || exit 0
+    cd /share
+    run_each_kind
     restart_under_a_job
+    add_users
+    use_nfs
+    meet_limits
     hostctl volume create kept
     hostctl volume put kept examples/hello.py
+    delay_mounts
     exit 75
 fi
-within 300 hostctl status
+cd /share
+after_the_reboot
 run_hello
 ok function after the reboot
+rm /etc/hostd/hostd.toml # The removal would keep this file, which the admin wrote.
 remove
+umount /nfs

@@ -1,13 +1,9 @@
-#!/bin/sh
-# In a stock guest with cgroup v2: two users on NFS, the limits of containers, and late mounts.
-# shellcheck disable=SC2016 # Jobs expand their own scripts.
-set -eu
-# shellcheck source=tests/vm/steps.sh
-. /share/steps.sh
+# These steps of scenario.sh need cgroup v2. They try two users on NFS, the limits of containers, and late mounts.
+# shellcheck shell=sh disable=SC2016,SC2034 # Jobs expand their own scripts, and steps.sh reads $job.
 
 HOG='python3 -c "data = bytearray(600 * 2**20)"'
 
-set_up() {
+set_up_site() {
     [ "$(stat -fc %T /sys/fs/cgroup)" = cgroup2fs ] || fail "this guest has no cgroup v2"
     groupadd staff2
     useradd -M -G staff2 ada
@@ -24,12 +20,13 @@ set_up() {
     truncate -s 5G /var/data.img && mkfs.ext4 -q /var/data.img && mount -o loop /var/data.img /data
     mkdir /etc/hostd
     printf '[runtime]\nhost_directories = "/nfs"\npids_max = 150\n' >/etc/hostd/hostd.toml
-    install_hostd --yes --data-dir /data/hostd
+}
+
+add_users() {
     for user in ada bob; do
         hostctl user add "$user"
         hostctl --json token create --user "$user" | sed -n 's/.*"token": "\([^"]*\)".*/\1/p' >"/root/$user.token"
     done
-    ok installed
 }
 
 # as USER COMMAND...: runs a command with a user's token.
@@ -86,7 +83,6 @@ meet_limits() {
 
 # Nothing mounts the data disk or starts the file server at the next boot, until this script does.
 delay_mounts() {
-    hostctl volume create kept
     systemctl disable nfs-server
     as ada hostctl submit -o id --no-files --host-dir /nfs -- sh -c \
         '[ "$HOSTD_ATTEMPT" != 1 ] || { echo waiting; sleep 3600; }; echo again >/nfs/ada/after' >/root/job
@@ -113,16 +109,3 @@ after_the_reboot() {
     [ -z "$stray" ] || fail "written below the mount points: $stray"
     ok late mounts
 }
-
-trap finish EXIT
-cd /share
-if [ "$BOOT" = 1 ]; then
-    set_up
-    use_nfs
-    meet_limits
-    delay_mounts
-    exit 75
-fi
-after_the_reboot
-systemctl stop hostd
-umount /nfs

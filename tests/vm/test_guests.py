@@ -13,25 +13,11 @@ from tests.vm import guest
 pytestmark = [pytest.mark.root, pytest.mark.vm]
 
 HERE = Path(__file__).parent
-STEPS = [
-    "installed",
-    "doctor",
-    "function",
-    "job",
-    "image without FUSE",
-    "sandbox",
-    "service restarted",
-    "firewall restarted",
-    "host stayed closed",
-    "function after the reboot",
-    "enter keeps the data",
-    "removed",
-]
-
-
 SITE_STEPS = [
-    *("installed", "nfs", "memory limits", "process limit", "freezing", "device rules"),
-    *("forked containers", "late mounts"),
+    *("function", "job", "image without FUSE", "sandbox"),
+    *("service restarted", "firewall restarted", "host stayed closed"),
+    *("nfs", "memory limits", "process limit", "freezing", "device rules", "forked containers"),
+    *("late mounts", "function after the reboot", "enter keeps the data", "removed"),
 ]
 WRITE_INSTALLER = """
 import pathlib, sys
@@ -40,49 +26,42 @@ write_install_script(pathlib.Path(sys.argv[1]), url=sys.argv[2])
 """
 
 
-def run_script(script, release, directory):
-    """The status, the steps that held, and the output of a script in a guest."""
-    share = directory / "share"
-    write_bundle(share / "dist")
-    shutil.copy(HERE / script, share / "scenario.sh")
-    files = {HERE / "knock.py": "job", ROOT / "examples/hello.py": "examples"}
-    for source, place in (files | {HERE / "steps.sh": ".", HERE / "limits.py": "."}).items():
-        (share / place).mkdir(exist_ok=True)
-        shutil.copy(source, share / place)
-    status, output = guest.run(release, directory)
-    shutil.rmtree(share / "dist")
-    return status, main_job.steps_in(output), output
-
-
-@pytest.mark.parametrize(
-    ("release", "system"), [(11, "Linux 5.10."), (12, "Linux 6.1.")], ids=["debian11", "debian12"]
-)
-def test_piped_installer_gives_a_host_that_runs_jobs_through_restarts(release, system, tmp_path):
-    status, steps, output = run_script("scenario.sh", release, tmp_path)
-    assert (status, steps) == (0, STEPS)
-    assert output.startswith(system)
-
-
-@pytest.mark.parametrize("release", [11, 12], ids=["debian11", "debian12"])
-def test_a_site_with_nfs_cgroup_v2_and_late_mounts(release, tmp_path):
-    assert run_script("site.sh", release, tmp_path)[:2] == (0, SITE_STEPS)
-
-
-@pytest.mark.parametrize(
-    ("release", "linux"), [(11, "5.10"), (13, "6.12")], ids=["debian11", "debian13"]
-)
-def test_an_upgrade_under_a_job_the_tutorial_and_a_workspace(release, linux, tmp_path):
-    share = tmp_path / "share"
+def write_share(share, parts):
     main_job.write_files(share)
-    shutil.copy(HERE / "upgrade.sh", share / "scenario.sh")
-    write_bundle(share / "dist", wheel=main_job.wheel_of_release())
-    main_job.in_release(WRITE_INSTALLER, share / "dist", URL)
-    write_bundle(share / "next")
+    (share / "parts").write_text(" ".join(parts))
+    for name in ("scenario.sh", "host.sh", "site.sh", "limits.py"):
+        shutil.copy(HERE / name, share)
+    for source, place in {HERE / "knock.py": "job", ROOT / "examples/hello.py": "examples"}.items():
+        (share / place).mkdir()
+        shutil.copy(source, share / place)
+    if "upgrade" in parts:
+        write_bundle(share / "dist", wheel=main_job.wheel_of_release())
+        main_job.in_release(WRITE_INSTALLER, share / "dist", URL)
+        write_bundle(share / "next")
+    else:
+        write_bundle(share / "dist")
 
+
+@pytest.mark.parametrize(
+    ("release", "linux", "parts"),
+    [
+        pytest.param(11, "5.10", ["upgrade", "site"], id="debian11"),
+        pytest.param(12, "6.1", ["site"], id="debian12"),  # CI runs the upgrade on this kernel.
+        pytest.param(13, "6.12", ["upgrade"], id="debian13"),
+    ],
+)
+def test_the_piped_installer_gives_a_working_host(release, linux, parts, tmp_path):
+    write_share(tmp_path / "share", parts)
     # On a busy machine, two emulated processors spend much of their time waiting for each other.
-    status, output = guest.run(release, tmp_path, "-smp", "1")
-
+    # Only a site needs both, for a job of two cores.
+    status, output = guest.run(release, tmp_path, "-smp", "2" if "site" in parts else "1")
     for name in ("dist", "next"):
-        shutil.rmtree(share / name)
-    main_job.check(output, linux)
+        shutil.rmtree(tmp_path / "share" / name, ignore_errors=True)
+
+    later_steps = ["doctor", *SITE_STEPS] if "site" in parts else ["doctor"]
+    if "upgrade" in parts:
+        main_job.check(output, linux, ["installed", *main_job.STEPS, *later_steps])
+    else:
+        assert main_job.steps_in(output) == ["installed", *later_steps]
+    assert output.startswith(f"Linux {linux}.")
     assert status == 0
