@@ -86,8 +86,9 @@ durations: $(READY) ## Write tests/durations.json from the results of make test-
 test-fast: $(TEST_READY) ## Tests that need neither root nor network
 	$(STRICT) $(PYTEST) $(SIDE_BY_SIDE) -m "not root and not cluster and $(QUICK)"
 
-fuzz: $(READY) ## Property tests, parsers and every route of the API, with new random examples
-	HOSTD_TEST_FUZZ=1 $(PYTEST) tests/property tests/integration/e2e/test_every_route_end_to_end.py
+fuzz: $(READY) ## Property tests, parsers and every route of the API, with new random examples: EXAMPLES=50 for each route
+	HOSTD_TEST_FUZZ=1 HOSTD_TEST_EXAMPLES=$(or $(EXAMPLES),50) $(RESUMABLE_SIDE_BY_SIDE) $(ARGS) \
+	tests/property tests/integration/e2e/test_every_route_end_to_end.py
 
 test-root: $(TEST_READY) ## Tests with real runc, mounts and FUSE
 	$(STRICT) $(PYTEST) $(SIDE_BY_SIDE) -m "root and not cluster and $(QUICK)"
@@ -101,13 +102,14 @@ test-slow: $(SLOW_READY) ## Long tests: the nemesis, repeated passes of the UI, 
 test-vm: $(SLOW_READY) ## The piped install.sh, an upgrade, the tutorial, and live volumes between two hosts, in virtual machines
 	$(STRICT) $(RESUMABLE) -m vm --timeout=0 -s
 
-test-release: ## Every long suite of a release. It goes on where it stopped; ARGS=--pending lists what is left
-	@status=0; for suite in test-slow test-vm sim-storage soak-files soak-slow "soak -o soak-files" "soak -o soak-files ENGINE=etcd"; do \
+test-release: ## Every suite of a release. It goes on where it stopped; ARGS=--pending lists what is left
+	@status=0; for suite in test-all test-vm "sim SEEDS=500" "sim-cloud SEEDS=500" "sim-storage SEEDS=2000" "fuzz EXAMPLES=4" \
+		soak-files soak-slow "soak -o soak-files" "soak -o soak-files ENGINE=etcd"; do \
 		$(MAKE) $$suite || status=1; \
 	done; exit $$status
 
-soak-files: $(TEST_READY) ## Random stories of writers that share a volume: SEEDS=200 from seed FIRST=0
-	HOSTD_STORY_SEEDS=$(or $(SEEDS),200) HOSTD_STORY_FIRST=$(or $(FIRST),0) $(STRICT) $(RESUMABLE) tests/cluster/test_file_story.py
+soak-files: $(TEST_READY) ## Random stories of writers that share a volume: SEEDS=20 new ones, or from seed FIRST
+	HOSTD_STORY_SEEDS=$(or $(SEEDS),20) HOSTD_STORY_FIRST=$(FIRST) $(STRICT) $(RESUMABLE) tests/cluster/test_file_story.py
 
 soak: soak-files ## Those stories, then real clusters under load and faults: MINUTES=10, HOSTS=3 or 5, SEED=1, ENGINE=embedded or etcd
 	HOSTD_SOAK_MINUTES=$(or $(MINUTES),10) HOSTD_SOAK_HOSTS=$(or $(HOSTS),3) HOSTD_SOAK_SEED=$(or $(SEED),1) \
@@ -126,8 +128,8 @@ sim-storage: $(READY) ## The laws of copies, caches and garbage on 50 hosts: SEE
 sim-cloud: $(READY) ## The laws of cloud pools under virtual time: SEEDS=10000 new stories, or from seed FIRST
 	HOSTD_SIM_SEEDS=$(or $(SEEDS),10000) HOSTD_SIM_FIRST=$(FIRST) HOSTD_SIM_KILLED=5 $(RESUMABLE) --timeout=0 tests/sim/test_cloud_laws.py
 
-mutants: $(READY) ## Deliberate bugs in the core of the store, each of which the tests must catch (weekly)
-	$(PYTHON) -m tests.sim.mutants
+mutants: $(READY) ## Deliberate bugs in the core of the store, each of which the tests must catch
+	$(RESUMABLE) tests/sim/test_mutants.py
 
 bench: $(TEST_READY) ## Benchmarks, as JSON. It goes on where it stopped; docs/benchmarks.md names the peers to install
 	$(PYTHON) -m pip install -q numpy uvicorn jsonschema pyroute2 dnspython

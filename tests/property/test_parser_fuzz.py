@@ -34,7 +34,7 @@ from hostd.sandbox import dns
 from tests.unit.api.test_stream_socket import CLOSE, CONTINUATION, PING, frame, ping
 
 IS_FUZZING = os.environ.get("HOSTD_TEST_FUZZ") == "1"
-COUNT = 20_000 if IS_FUZZING else 200
+COUNT = 400 * int(os.environ.get("HOSTD_TEST_EXAMPLES", "50")) if IS_FUZZING else 200
 EDGES = (b"\0", b"\xff", b"\x7f", b"\x80", b"\xc0", b"\xff" * 8, b"\r\n", b" ", b"\\", b"$", b"-")
 EDGES += ("²".encode(), "٣".encode(), b"9" * 20, b'"', b"<<", b":", b"{")
 pytestmark = pytest.mark.timeout(1_800)

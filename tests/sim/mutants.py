@@ -6,6 +6,7 @@ scenarios or one of the seeds.
 
 from __future__ import annotations
 
+import sys
 import types
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -210,7 +211,8 @@ def caught_by(mutant: Mutant, seeds: int) -> str | None:
     with mutant.in_force():
         scenarios = Path(__file__).with_name("test_scenarios.py")
         options = ["-q", "-x", "--no-header", "--no-summary", "-p", "no:cacheprovider"]
-        if not mutant.fault and pytest.main([str(scenarios), *options]):
+        failed = pytest.ExitCode.TESTS_FAILED  # An error of pytest itself catches no bug.
+        if not mutant.fault and pytest.main([str(scenarios), *options]) == failed:
             return "a scenario"
         for seed in range(seeds):
             try:
@@ -221,9 +223,11 @@ def caught_by(mutant: Mutant, seeds: int) -> str | None:
 
 
 def main() -> int:
-    """Try them all; the number of those that nothing caught."""
+    """Try the mutants that the arguments name, or all. Return how many nothing has caught."""
     missed = 0
     for mutant in MUTANTS:
+        if sys.argv[1:] and mutant.name not in sys.argv[1:]:
+            continue
         found = caught_by(mutant, seeds=400)
         missed += found is None
         print(f"{'caught' if found else 'MISSED'}  {mutant.name}: {found}", flush=True)

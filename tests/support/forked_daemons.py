@@ -14,6 +14,7 @@ import socket
 import subprocess
 import sys
 import threading
+import weakref
 from contextlib import suppress
 from pathlib import Path
 
@@ -85,13 +86,11 @@ class ForkedProcess:
 
     def __init__(self, replies):
         self._replies = replies
+        weakref.finalize(self, replies.close)
         self._lock = threading.Lock()
         replies.settimeout(TIMEOUT_S)
         self.pid = self._next_number()
         self.returncode = None
-
-    def __del__(self):
-        self._replies.close()
 
     def _next_number(self):
         reply = self._replies.recv(32)

@@ -26,6 +26,7 @@ from tests.cluster.lab import wait_for
 from tests.furnished import UPGRADE, WEB_PORT, Request, furnished
 
 IS_FUZZING = os.environ.get("HOSTD_TEST_FUZZ") == "1"
+FUZZED_EXAMPLES = int(os.environ.get("HOSTD_TEST_EXAMPLES", "50"))
 MOVING = ("log", "meta", "traces", "images", "layers", "alerts", "uploads", "attempts", "hosts")
 MOVING += ("usage", "usage_days", "usage_marks", "job_curves", "job_attempts", "job_tasks")
 MOVING += ("job_epoch", "job_notices", "host_patience", "replies", "answers", "cluster")
@@ -354,7 +355,7 @@ def without_addresses(value):
 
 @pytest.mark.parametrize(
     ("share", "examples"),
-    [(16, 3), pytest.param(1, 50 if IS_FUZZING else 4, marks=pytest.mark.long)],
+    [(16, 3), pytest.param(1, FUZZED_EXAMPLES if IS_FUZZING else 4, marks=pytest.mark.long)],
 )
 @pytest.mark.timeout(3_600)
 def test_schemathesis_finds_no_error_of_the_server(lab, share, examples):

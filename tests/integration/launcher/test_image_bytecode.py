@@ -1,11 +1,13 @@
 """An image whose Python the host lacks compiles the runner once, and not at each cold start."""
 
+import asyncio
 import pickle
 import shutil
 from pathlib import Path
 
 import pytest
 
+from hostd.agent.functions.image_bytecode import ImageBytecode
 from hostd.fs import ingest_directory
 from hostd.model import ImageConfig, RunnerInput
 from tests.small_rootfs import put_program
@@ -52,3 +54,18 @@ async def test_later_starts_of_that_image_alone_compile_only_the_script(host, tm
     await host.until(lambda: kept.exists() and kept.stat().st_size)
     assert set(await compiled_at_a_start(host, image)) <= {"boot.py"}
     assert "serve.py" in await compiled_at_a_start(host, other)
+
+
+async def test_a_stop_during_the_clean_up_leaves_no_root(host, monkeypatch):
+    unmount = host.fs.unmount_rootfs
+
+    async def cancel_and_unmount(root):
+        compiling.cancel()
+        await unmount(root)
+
+    monkeypatch.setattr(host.fs, "unmount_rootfs", cancel_and_unmount)
+    bytecode = ImageBytecode(host.allocations, host.images, lib=await host.launcher.wait_lib())
+    async with asyncio.TaskGroup() as tasks:
+        compiling = tasks.create_task(bytecode._compile(host.image, "/bin/false"))
+    assert compiling.cancelled()
+    assert host.fs.statistics().rootfs == 0
