@@ -163,6 +163,7 @@ class Adoption:
             else:
                 asked.stop_waiting()
             pool.claim(container, asked, held.token)
+            self._attempts.lift_fences(held.token)
             self._claimed(container)
             return
         if not held.input_id or asked is not None:
@@ -203,6 +204,8 @@ class Adoption:
         if found is not None and found.status is None:
             found.container.pool.claim(found.container, entry, found.token)
             self._attempts.claimed(entry, found.token)
+        if found is not None and self._attempts.is_fenced(found.container.id):
+            self._attempts.lift_fences(found.token)
         return found
 
     def answered(self, entry: Input, found: Unclaimed) -> None:

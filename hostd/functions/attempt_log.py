@@ -29,7 +29,8 @@ from hostd.log import get_logger
 from hostd.model import AttemptInfo
 from hostd.runtime.patience import Patience
 from hostd.store import Store
-from hostd.store.files.fences import Fence
+from hostd.store.files import fences
+from hostd.store.files.fences import Fence, Writer
 from hostd.store.work.attempts import AttemptRow, EndAttempts, HostPatienceRow
 
 if TYPE_CHECKING:
@@ -84,6 +85,7 @@ class AttemptLog:
         self._due: dict[int, AttemptRow] = {}
         """Those of them that the journal does not have either."""
         self._fences_due: list[Fence] = []
+        self._writers_due: list[Writer] = []
         self._callbacks: list[Callable[[], None]] = []
         self._is_writing = False
         self._is_flush_due = False
@@ -104,9 +106,12 @@ class AttemptLog:
         await self._cluster.refresh()
         self._hosts = {row.host_id: row for row in await self._store.attempts.hosts()}
         rows = await self._store.attempts.of_unfinished()
+        writers = await self._store.fences.writers()
         self._attempts.write_fence = self._put_fence
         self._attempts.start(self, rows, self._cluster.hosts.keys() - self._hosts.keys())
+        self._scheduler.writers.start(writers, self._put_writer, self._needs_writers)
         await self._claims.begin(self._heard)
+        self._reconcile_writers()
 
     async def run(self) -> None:
         """Write, and see to absent attempts, until cancelled."""
@@ -121,6 +126,7 @@ class AttemptLog:
                     await self._end_orphans()
                 self._scheduler.record_long_attempts()
                 self._reconcile()
+                self._reconcile_writers()
                 self._flush()
                 self._flush_hosts()
 
@@ -129,7 +135,7 @@ class AttemptLog:
         self._is_writing = False
         for kept in (self._unwritten, self._due, self._hosts_due, self._declared_lost):
             kept.clear()
-        self._fences_due = []
+        self._fences_due, self._writers_due = [], []
         self._callbacks = []
 
     async def finish_writing(self) -> None:
@@ -196,6 +202,10 @@ class AttemptLog:
         for survivor in tuple(self._launcher.survivors_on(host_id).values()):
             if survivor.inputs and self._attempts.judge(survivor, rows):
                 self._launcher.discard(survivor.id)
+        survivors = self._launcher.survivors_on(host_id)
+        recorded = {each.token for each in rows}
+        if self._scheduler.writers.heard(host_id, survivors, recorded, found.others):
+            self._claims.ask_again(host_id)
         self._scheduler.settle()
         self._attempts.heard(host_id)
         self._reconcile()
@@ -205,6 +215,12 @@ class AttemptLog:
         for host_id in self._connected:
             self._declared_lost.pop(host_id, None)
         self._attempts.reconcile()
+
+    def _reconcile_writers(self) -> None:
+        self._scheduler.writers.reconcile(self._claims.connected(), self.is_removed)
+
+    def _needs_writers(self) -> bool:
+        return self._store.schema >= fences.SCHEMA and len(self._cluster.hosts) > 1
 
     def name_of(self, host_id: HostId) -> str:
         """A host's name; with its id if that name is not its alone."""
@@ -258,6 +274,10 @@ class AttemptLog:
         self._fences_due.append(fence)
         self._flush_soon()
 
+    def _put_writer(self, writer: Writer) -> None:
+        self._writers_due.append(writer)
+        self._flush_soon()
+
     def when_written(self, then: Callable[[], None]) -> None:
         """As ``attempts.Recorder.when_written``."""
         self._callbacks.append(then)
@@ -272,9 +292,11 @@ class AttemptLog:
         self._is_flush_due = False
         if not self._is_writing:
             return
-        if self._fences_due:
-            self._journal.batch().fences.extend(self._fences_due)
-            self._fences_due = []
+        if self._fences_due or self._writers_due:
+            batch = self._journal.batch()  # One command ends a suspension and sets its fences.
+            batch.fences.extend(self._fences_due)
+            batch.writers.extend(self._writers_due)
+            self._fences_due, self._writers_due = [], []
         if self._store.all_hosts_know(SCHEMA):
             due, self._due = self._due, {}
             for row in due.values():

@@ -87,7 +87,7 @@ class _Open:
     is_told: bool = False
     """The input's log says that it waits."""
     ranks: Sequence[ContainerId] = ()
-    """All containers of an absent attempt, if this leader has followed it."""
+    """These are all containers of an absent attempt, as far as this leader knows them."""
 
 
 class Attempts:
@@ -301,7 +301,8 @@ class Attempts:
         """Return whether an attempt in a container was given up."""
         return bool(self._fenced.get(container_id))
 
-    def _lift_fences(self, token: int) -> None:
+    def lift_fences(self, token: int) -> None:
+        """Let the containers of an attempt that counts again commit as any others."""
         for container_id, tokens in self._fenced.items():
             if token in tokens:
                 tokens.remove(token)
@@ -452,7 +453,7 @@ class Attempts:
         attempt = self._reopen(replace(row, ended_at_us=0, outcome="running", reason=""))
         self._await(attempt)
         self.recorder.put(attempt.row)
-        self._lift_fences(row.token)
+        self.lift_fences(row.token)
         if entry is not None:
             entry.call.pool.line.remove(entry)
             entry.attempts, entry.losses = max(entry.attempts - 1, 0), max(entry.losses - 1, 0)

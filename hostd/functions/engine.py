@@ -45,6 +45,7 @@ from hostd.functions.nesting import Nesting
 from hostd.functions.ports import ContainerHandle, ContainerLauncher, LogWriter
 from hostd.functions.rollouts import Rollouts
 from hostd.functions.views import container_info
+from hostd.functions.writers import Writers
 from hostd.ids import ContainerId
 from hostd.log import get_logger
 from hostd.model import (
@@ -121,6 +122,8 @@ class Engine:
         self.attempts = Attempts(
             clock, find=self.answers.find_input, tell=self._tell, run_again=self._run_again
         )
+        self.writers = Writers(self.attempts)
+        self.fleet.on_followed = self.writers.follow
         self._deadlines = Deadlines(clock, timers, self.attempts, self._time_out)
         self.adoption = Adoption(
             launcher=launcher,
@@ -158,6 +161,8 @@ class Engine:
             return
         if has_past:
             entries = [entry for entry in entries if not self.attempts.holds(entry)]
+        if self.writers.inherited:
+            self.writers.note_asked(entries)
         for entry in entries:
             pool.line.append(entry)
         refusal = self.fleet.refusal(pool)
@@ -468,6 +473,8 @@ class Engine:
         container = self.fleet.containers.get(container_id)
         if container is None:
             return
+        if self.writers.delays(container, partial(self.container_ready, container_id, phases_us)):
+            return
         now_us = self._clock.monotonic_us()
         container.launch_phases_us = dict(phases_us)
         was_launching = container.allocation.is_launching
@@ -513,6 +520,7 @@ class Engine:
             before is Phase.READY and not container.inputs_done and not container.in_flight
         )
         self.adoption.gone(container)
+        self.writers.gone(container, may_live=isinstance(error, ConnectionError))
         if crash := container.start_failure or (
             error if before in (*LAUNCHING, Phase.READY) else None
         ):

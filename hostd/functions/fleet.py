@@ -106,6 +106,8 @@ class Fleet:
         self.gangs = GangParts(launcher, allocator, events, clock, timers, logs)
         self.starting = 0
         self.started = 0
+        self.on_followed: Callable[[Container], None] = lambda _: None
+        """The fleet calls this with each container that it has launched or adopted."""
         self._empty = asyncio.Event()
 
     @property
@@ -237,6 +239,7 @@ class Fleet:
             container.handle = self._launcher.launch(
                 container_id, function, self._events, placement
             )
+        self.on_followed(container)
 
     def adopt(self, pool: Pool, survivor: Survivor) -> Container:
         """Take a container that began under an earlier scheduler; it is ready."""
@@ -259,6 +262,7 @@ class Fleet:
         age_us = now_us - survivor.inputs[0].sent_us if survivor.inputs else 0
         placement = Placement(host_id, tuple(survivor.gpus))
         self.allocator.adopt(container_id, request, placement, age_us=age_us)
+        self.on_followed(container)
         self._announce(container, container.state)
         return container
 

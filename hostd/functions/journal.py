@@ -32,7 +32,7 @@ from hostd.store.calls import (
     Payload,
     Result,
 )
-from hostd.store.files.fences import Fence
+from hostd.store.files.fences import Fence, Writer
 from hostd.store.work.attempts import AttemptRow, HostPatienceRow, RecordAttempts
 
 log = get_logger(__name__)
@@ -64,8 +64,9 @@ class Batch:
         self.endings: list[Ending] = []
         self.attempts: list[AttemptRow] = []
         self.fences: list[Fence] = []
+        self.writers: list[Writer] = []
         self.hosts: list[HostPatienceRow] = []
-        """These three are a second command, which hosts of hostd 0.1.0 do not know."""
+        """Attempts, fences, writers and hosts go into a second command, which 0.1.0 lacks."""
         self.at_us = 0
         """Wall clock of the command: when its calls were created."""
         self.size = 0
@@ -146,7 +147,7 @@ class Journal:
     async def _propose(self, batch: Batch) -> object:
         batch.at_us = batch.at_us or self._clock.wall_us()
         known: object = {}
-        has_records = bool(batch.attempts or batch.fences or batch.hosts)
+        has_records = bool(batch.attempts or batch.fences or batch.writers or batch.hosts)
         if batch.calls or batch.inputs or batch.results or batch.endings or not has_records:
             known = await self._store.propose(await self._command(batch))
         if has_records:
@@ -158,6 +159,7 @@ class Journal:
                         attempts=attempts,
                         hosts=hosts,
                         fences=tuple(batch.fences),
+                        writers=tuple(batch.writers),
                     )
                 )
         return known

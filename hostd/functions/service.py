@@ -107,6 +107,7 @@ class Scheduler:
         """With no apps, calls or containers."""
         self._engine = self._make_engine()
         self.attempts: Attempts = self._engine.attempts
+        self.writers = self._engine.writers
         self.endpoints = Endpoints(self._engine.apps)
         self._variants = Variants(self._engine)
         self.job_containers: dict[ContainerId, tuple[FunctionDefinition, str]] = {}

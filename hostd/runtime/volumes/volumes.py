@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Awaitable, Callable, Collection, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
@@ -48,6 +49,9 @@ log = get_logger(__name__)
 UNKNOWN_AUTHOR = VolumeAuthor()
 TRIES = 50
 """Of a commit that others overtake. Each try means that another one succeeded."""
+SUSPENDED_WAIT_S = 30.0
+"""A suspended container waits so long for the leader's word. After that it counts as given up."""
+SUSPENDED_POLL_S = 0.5
 
 
 @dataclass(frozen=True, slots=True)
@@ -196,13 +200,27 @@ class VolumeWriter:
 
         if isinstance(edit, Merge) and await self._store.live_volumes.get(volume_id):
             edit.is_late = True  # It has become live since, and its host asks for no fence.
-        try:
-            return await self._commit(volume_id, make, request_id, is_draft=is_draft)
-        except ConflictError as error:
-            if not (error.fields.get("is_fenced") and isinstance(edit, Merge)):
-                raise
-            edit.is_late = True
-        return await self._commit(volume_id, make, request_id, is_draft=is_draft)
+        until_s = 0.0
+        while True:
+            try:
+                return await self._commit(volume_id, make, request_id, is_draft=is_draft)
+            except ConflictError as error:
+                if not (error.fields.get("is_fenced") and isinstance(edit, Merge)) or edit.is_late:
+                    raise
+                until_s = until_s or time.monotonic() + SUSPENDED_WAIT_S
+                if error.fields.get("is_suspended") and time.monotonic() < until_s:
+                    await asyncio.sleep(SUSPENDED_POLL_S)  # This host's state may be behind.
+                    await self._await_decision(author.container_id, until_s)
+                else:
+                    edit.is_late = True
+
+    async def _await_decision(self, container_id: str, until_s: float) -> bool:
+        """Wait while a container is suspended, and return whether that has ended in time."""
+        while await self._store.fences.is_suspended(container_id):
+            if time.monotonic() >= until_s:
+                return False
+            await asyncio.sleep(SUSPENDED_POLL_S)
+        return True
 
     async def newest_for(self, container_id: str, volume_id: str) -> tuple[int, ImageId]:
         """Return the newest version for a container's view.
@@ -212,6 +230,8 @@ class VolumeWriter:
         """
         newest = await self.newest(volume_id)
         # The fence is read last: in the log it comes before every version of a successor.
+        if not await self._await_decision(container_id, time.monotonic() + SUSPENDED_WAIT_S):
+            raise ConflictError("the new leader has not heard from all hosts of this work yet")
         if await self._store.fences.is_given_up(container_id):
             raise ConflictError("this work was given up while its host was away")
         return newest

@@ -4,6 +4,9 @@ Such a container may still run on a host that is cut off, and it cannot know tha
 on elsewhere. So the state rejects its ordinary commits. Its host then makes the commit again as a
 *late* one, which yields to every change that the container has not seen.
 
+The *writers* are the containers of functions that can write to a volume. A new leader suspends
+those whose hosts it has not heard (``functions/writers.py``), and their commits wait for its word.
+
 A fence outlasts the attempt's own row, because a host may come back after its job has expired. The
 commands that set and check fences are older than this table, so they use it from its schema on.
 """
@@ -12,11 +15,12 @@ from __future__ import annotations
 
 import sqlite3
 from collections.abc import Collection, Sequence
-from typing import Final
+from typing import Final, Literal
 
 import msgspec
 
 from hostd.errors import ConflictError
+from hostd.ids import ContainerId, HostId
 from hostd.store.change import Domain, Reject
 from hostd.store.reading import Reader
 from hostd.store.versions import version_of
@@ -28,11 +32,20 @@ TABLES = """
 CREATE TABLE fences (
     number        INTEGER PRIMARY KEY,   -- the order in which they were set
     container_id  TEXT NOT NULL,
-    token         INTEGER NOT NULL,      -- attempts.token of a function's input; 0 for other work
+    token         INTEGER NOT NULL,      -- attempts.token of a function's input; 0 for all its work
     UNIQUE (container_id, token)
+) STRICT;
+
+CREATE TABLE writers (
+    container_id  TEXT PRIMARY KEY,
+    host_id       TEXT NOT NULL,
+    first_id      TEXT NOT NULL,         -- rank 0 of its gang, or the container itself
+    function_id   TEXT NOT NULL,
+    state         TEXT NOT NULL          -- WriterState; one that has ended has no row
 ) STRICT;
 """
 DOMAIN = Domain(tables=TABLES, commands={}, since=SCHEMA)
+_SUSPENDED: Final = "SELECT 1 FROM writers WHERE container_id = ? AND state = 'suspended'"
 
 
 class Fence(msgspec.Struct, frozen=True, array_like=True):
@@ -41,6 +54,31 @@ class Fence(msgspec.Struct, frozen=True, array_like=True):
     container_id: str
     token: int = 0
     is_lifted: bool = False
+
+
+WriterState = Literal["active", "suspended", "ended"]
+
+
+class Writer(msgspec.Struct, frozen=True, array_like=True):
+    """Describes a function's container that can write to a volume, as a row of the table does."""
+
+    container_id: ContainerId
+    host_id: HostId
+    first_id: ContainerId
+    function_id: str
+    state: WriterState = "active"
+
+
+def record_writers(db: sqlite3.Connection, writers: Sequence[Writer]) -> None:
+    """Add, change and delete writers, in their order."""
+    if not writers or version_of(db) < SCHEMA:
+        return
+    for writer in writers:
+        if writer.state == "ended":
+            db.execute("DELETE FROM writers WHERE container_id = ?", (writer.container_id,))
+        else:
+            values = msgspec.structs.astuple(writer)
+            db.execute("INSERT OR REPLACE INTO writers VALUES (?, ?, ?, ?, ?)", values)
 
 
 def record_fences(db: sqlite3.Connection, fences: Sequence[Fence]) -> None:
@@ -73,13 +111,19 @@ def fence_lost_attempts(db: sqlite3.Connection, container_ids: Sequence[str]) ->
 
 
 def require_unfenced(db: sqlite3.Connection, container_id: str) -> None:
-    """Reject a command of a fenced container. The error has the field ``is_fenced``."""
+    """Reject a command of a container that is fenced or suspended.
+
+    The error has the field ``is_fenced``, and ``is_suspended`` if the leader has yet to decide.
+    """
+    if db.execute(_SUSPENDED, (container_id,)).fetchone():
+        text = f"the leader does not know yet what runs in {container_id}"
+        raise Reject(ConflictError(text, is_fenced=True, is_suspended=True))
     if db.execute("SELECT 1 FROM fences WHERE container_id = ?", (container_id,)).fetchone():
         raise Reject(ConflictError(f"the work in {container_id} was given up", is_fenced=True))
 
 
 class Fences:
-    """Reads the table."""
+    """Reads the tables."""
 
     def __init__(self, reader: Reader) -> None:
         self._reader = reader
@@ -92,6 +136,14 @@ class Fences:
             (msgspec.json.encode(list(container_ids)).decode(),),
         )
         return [Fence(*row) for row in rows]
+
+    async def writers(self) -> list[Writer]:
+        """Return all writers."""
+        return [Writer(*row) for row in await self._reader.rows("SELECT * FROM writers")]
+
+    async def is_suspended(self, container_id: str) -> bool:
+        """Return whether the leader has yet to decide if a container's work counts."""
+        return bool(await self._reader.rows(_SUSPENDED, (container_id,)))
 
     async def is_given_up(self, container_id: str) -> bool:
         """Return whether a container is fenced, and has no other input that still counts."""

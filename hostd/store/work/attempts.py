@@ -16,7 +16,7 @@ import msgspec
 from hostd.ids import ContainerId, HostId
 from hostd.model.calls import AttemptOutcome
 from hostd.store.change import Change, Domain
-from hostd.store.files.fences import Fence, record_fences
+from hostd.store.files.fences import Fence, Writer, record_fences, record_writers
 from hostd.store.reading import Reader
 
 TABLES = """
@@ -85,7 +85,8 @@ class RecordAttempts(Change, frozen=True, kw_only=True):
     attempts: tuple[AttemptRow, ...] = ()
     hosts: tuple[HostPatienceRow, ...] = ()
     fences: tuple[Fence, ...] = ()
-    """A state below schema 7 ignores these."""
+    writers: tuple[Writer, ...] = ()
+    """A state below schema 7 ignores the fences and the writers."""
 
 
 class EndAttempts(Change, frozen=True, kw_only=True):
@@ -106,6 +107,7 @@ SET ended_at_us = excluded.ended_at_us, outcome = excluded.outcome, reason = exc
 
 def _record(db: sqlite3.Connection, _index: int, command: RecordAttempts) -> None:
     record_fences(db, command.fences)
+    record_writers(db, command.writers)
     db.executemany(_UPSERT, map(msgspec.structs.astuple, command.attempts))
     db.executemany(
         "INSERT OR REPLACE INTO host_patience VALUES (?, ?, ?, ?)",

@@ -14,7 +14,7 @@ from hostd.errors import ConnectionError
 from hostd.ids import AppId, CallId, FunctionId, new_id
 from hostd.model import FunctionDefinition, FunctionSpec, HeldInput, Retries, VolumeMount
 from hostd.runtime.patience import FENCE_S, Patience
-from hostd.store.files.fences import Fence
+from hostd.store.files.fences import Fence, Writer
 from hostd.store.work.attempts import AttemptRow
 from tests.fakes.cluster_of_one import ClusterOfOne
 from tests.fakes.fake_launcher import FakeContainer
@@ -45,8 +45,17 @@ class Leader(ClusterOfOne):
         if before is not None:
             self.scheduler._engine._tokens = iter(range(1_000, 2_000))  # type: ignore[assignment]
         self.scheduler.attempts.start(self, list(self.rows.values()), unrecorded)  # type: ignore[arg-type]
+        self.writers: dict[str, Writer] = dict(before.writers) if before else {}
+        self.scheduler.writers.start(list(self.writers.values()), self.put_writer, lambda: True)
+        self.scheduler.writers.reconcile((), self.is_removed)
         self.scheduler.add_app("train", [self.definition], self.definition.app_id, self.sink)
-        self.spawn(self.call_id, self.created_at_us)
+        if self.call_id:
+            self.spawn(self.call_id, self.created_at_us)
+
+    def put_writer(self, writer: Writer) -> None:
+        self.writers[writer.container_id] = writer
+        if writer.state == "ended":
+            del self.writers[writer.container_id]
 
     def spawn(self, call_id: str = "", at_us: int = 0) -> Any:
         scheduler: Any = self.scheduler
@@ -86,6 +95,8 @@ class Leader(ClusterOfOne):
 
     def run(self) -> FakeContainer:
         container = self.launcher.last
+        if container.id in self.writers:
+            self.commit()
         container.ready()
         self.commit()
         return container
@@ -102,6 +113,8 @@ class Leader(ClusterOfOne):
         if self.scheduler.attempts.judge(left, list(self.rows.values())):
             return True
         self.launcher.survivors[left.id] = left  # type: ignore[assignment]
+        if writer := self.writers.get(left.id):
+            self.scheduler.writers.heard(writer.host_id, self.launcher.survivors, self.rows)
         self.scheduler.settle()
         self.scheduler.check()
         return False
@@ -336,3 +349,87 @@ def test_a_short_input_is_fenced_too_and_its_container_gets_no_further_one() -> 
     assert [each.container_id for each in fences] == [left.id]
     one.come_back(LeftContainer(left.id, left.function, [], []))
     assert (one.launcher.last.id, one.launcher.last.is_told_to_end) == (left.id, True)
+
+
+def test_a_writer_gets_no_input_before_it_is_on_record_and_its_record_ends_with_it() -> None:
+    one, _ = fencing()
+    container = one.launcher.last
+    container.ready()
+    assert (list(one.writers), one.outcomes) == ([container.id], [])
+    one.commit()
+    one.commit()
+    container.answer()
+    one.spawn()
+    assert (len(container.sent), one.waiting) == (2, [])  # A warm call waits for no record.
+    container.exit(None, "stopped")
+    assert container.id not in one.writers
+
+
+def cut_off_leader(*, is_asked_again: bool = True) -> tuple[Leader, LeftContainer]:
+    """Return the successor of a leader that was cut off with an unrecorded input."""
+    old, _ = fencing()
+    container = old.run()
+    container.answer()
+    call_id = old.spawn()
+    rows = dict(old.rows)
+    left = old.lose(container)
+    old.rows, old.call_id = rows, call_id if is_asked_again else CallId("")
+    old.writers = {left.id: old.writers[left.id]}
+    new = Leader(old)
+    assert new.writers[left.id].state == "suspended"
+    return new, left
+
+
+@pytest.mark.parametrize("has_returned", [False, True])
+@pytest.mark.parametrize("has_third_leader", [False, True])
+def test_an_unrecorded_input_that_has_run_again_is_fenced(has_returned, has_third_leader) -> None:
+    one, left = cut_off_leader()
+    one.run().answer()
+    if has_third_leader:
+        one.call_id = CallId("")
+        one = Leader(one)
+    one.come_back(replace(left, inputs=[]) if has_returned else left)
+    assert one.scheduler.attempts.is_fenced(left.id)
+
+
+def test_an_unrecorded_input_that_is_adopted_is_not_fenced() -> None:
+    one, left = cut_off_leader()
+    # A deposed leader may answer before its own scheduler has let go of the container.
+    assert one.scheduler.writers.heard(one.writers[left.id].host_id, {}, (), others=[left.id])
+    one.come_back(left)
+    assert one.writers[left.id].state == "active"
+    assert not one.scheduler.attempts.is_fenced(left.id)
+
+
+def test_an_unrecorded_input_is_fenced_until_its_caller_is_back() -> None:
+    one, left = cut_off_leader(is_asked_again=False)
+    one.come_back(left)
+    assert one.scheduler.attempts.is_fenced(left.id)
+    one.spawn(left.inputs[0].input_id.partition(":")[0])
+    assert not one.scheduler.attempts.is_fenced(left.id)
+
+
+def test_an_idle_writer_stays_warm_if_nothing_was_asked_again() -> None:
+    one, left = cut_off_leader(is_asked_again=False)
+    one.come_back(replace(left, inputs=[]))
+    assert (one.writers[left.id].state, one.launcher.last.is_told_to_end) == ("active", False)
+
+
+@pytest.mark.parametrize("is_removed", [False, True])
+def test_a_suspended_writer_that_never_comes_back_is_fenced(is_removed) -> None:
+    one, left = cut_off_leader()
+    if is_removed:
+        one.scheduler.writers.reconcile((), lambda _: True)
+    else:
+        one.scheduler.writers.heard(one.writers[left.id].host_id, {}, ())
+    assert one.scheduler.attempts.is_fenced(left.id)
+    assert left.id not in one.writers
+
+
+def test_a_new_leader_fences_all_ranks_of_an_attempt_that_it_gives_up() -> None:
+    old, _ = fencing()
+    left = old.lose(old.run())
+    old.writers["ct-rank"] = replace(old.writers[left.id], container_id="ct-rank")
+    one, fences = fencing(old)
+    one.wait(100)
+    assert {each.container_id for each in fences} == {left.id, "ct-rank"}

@@ -7,7 +7,8 @@ from hostd.errors import ConflictError
 from hostd.fs.saving.merging import Merge
 from hostd.fs.tree import whiteout
 from hostd.model.conflicts import VolumeAuthor
-from hostd.store.files.fences import SCHEMA, Fence
+from hostd.runtime.volumes import volumes
+from hostd.store.files.fences import SCHEMA, Fence, Writer
 from hostd.store.files.live_volumes import ClaimLiveVolume, Place, PlaceVolume
 from hostd.store.versions import RaiseSchema
 from hostd.store.work.attempts import AttemptRow, EndAttempts, RecordAttempts
@@ -114,6 +115,40 @@ def test_an_input_that_counts_again_commits_as_any_other(volume):
     volume.commit("ct-new", model("other", 2))
     volume.commit("ct-old", model("last", 3))
     assert volume.files() == {"model": "last"}
+
+
+def writer_in(state, *fences):
+    row = Writer("ct-old", "ho-2", "ct-old", "fu-1", state)
+    return RecordAttempts(at_us=1, writers=(row,), fences=fences)
+
+
+@pytest.mark.parametrize(("fences", "kept"), [((), "last"), ((Fence("ct-old"),), "other")])
+def test_a_suspended_commit_waits_for_the_leaders_decision(volume, monkeypatch, fences, kept):
+    is_suspended = volume.store.fences.is_suspended
+
+    async def decide_meanwhile(container_id):
+        answer = await is_suspended(container_id)
+        await volume.store.propose(writer_in("active", *fences))
+        return answer
+
+    monkeypatch.setattr(volume.store.fences, "is_suspended", decide_meanwhile)
+    monkeypatch.setattr(volumes, "SUSPENDED_POLL_S", 0)
+    volume.propose(writer_in("suspended"))
+    volume.commit("ct-new", model("other", 2))
+    volume.commit("ct-old", model("last", 3))
+    assert volume.files() == {"model": kept}
+
+
+def test_without_a_decision_a_commit_yields_and_a_reload_fails(own, volume, monkeypatch):
+    monkeypatch.setattr(volumes, "SUSPENDED_WAIT_S", 0)
+    volume.propose(writer_in("suspended"))
+    volume.commit("ct-new", model("final", 2))
+    volume.commit("ct-old", model("stale", 3))
+    assert volume.files() == {"model": "final"}
+    with pytest.raises(ConflictError, match="has not heard"):
+        own.do(own.parts.volumes.newest_for("ct-old", volume.id))
+    volume.propose(writer_in("ended"))
+    assert own.do(volume.store.fences.writers()) == []
 
 
 def test_work_that_was_given_up_gets_no_newer_view(own, volume):
