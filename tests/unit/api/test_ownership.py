@@ -304,6 +304,9 @@ def test_an_operators_script_replaces_a_private_secret_only_by_its_owners_name(h
         return {row[-2]: row[1] for row in rows if row[0] == "comet"}
 
     hostctl("ada", "secret", "create", "comet", "HERS=1")
+    update = "secret", "create", "comet", "LABS=1", "--update"
+    assert "write ada/comet" in hostctl("olga", *update, status=InvalidError.exit_status)
+    hostctl("olga", "secret", "create", "ada/comet", "HERS=2", "--update")
     hostctl("olga", "secret", "create", "comet", "LABS=1", "--force")
     assert variables() == {"ada": "HERS", "olga": "LABS"}
     hostctl("olga", "secret", "create", "ada/comet", "NEW=1", "--force")
