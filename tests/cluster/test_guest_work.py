@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import io
 import os
-from contextlib import closing, contextmanager
+import signal
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 
 import boto3
 import jwt
+import psutil
 import pytest
 
 import hostd
@@ -147,6 +149,35 @@ def test_a_job_on_a_guest_takes_a_new_limit_and_is_traced_and_replayed(lab, tmp_
 
 
 # This test ends the guest that the others share, so it must come last.
+def test_the_files_of_a_job_that_was_given_up_stay_as_conflicts(lab, tmp_path):
+    volume = hostd.Volume.from_name("late", create_if_missing=True)
+    script = """[ $HOSTD_ATTEMPT = 1 ] || exit 0
+        trap 'echo stale >/v/model; exit' USR1; echo waits; while :; do sleep 999 & wait; done"""
+    command = ["sh", "-c", script, volume.object_id]
+
+    def shells():
+        return [e.pid for e in psutil.process_iter(["cmdline"]) if e.info["cmdline"] == command]
+
+    options = "-o", "id", "--no-files", *THERE, "--volume", "late:/v"
+    job = lab.hostctl("submit", *options, "--", *command).strip()
+    wait_for("its line", lambda: "waits" in lab.hostctl("logs", job))
+    lab.daemon.process.send_signal(signal.SIGSTOP)
+    try:
+        wait_for("the loss", lambda: lab.ask("POST", f"/hosts/{lab.guests['real'].id}/lost", {}))
+        with volume.batch_upload() as upload:
+            upload.put_file(io.BytesIO(b"final"), "/model")
+        for pid in shells():
+            with suppress(ProcessLookupError):
+                os.kill(pid, signal.SIGUSR1)
+        wait_for("the stale write", lambda: not shells())
+    finally:
+        lab.daemon.process.send_signal(signal.SIGCONT)
+    wait_for("the conflict", lambda: "model" in lab.hostctl("volume", "conflicts", "late"))
+    lab.hostctl("volume", "conflicts", "late", "--get", str(tmp_path))
+    assert [each.read_text() for each in tmp_path.glob("*/model")] == ["stale\n"]
+    assert text_of(volume, "model") == "final"
+
+
 def test_work_outlives_the_leader_and_the_daemon_and_its_results_outlive_the_guest(lab, tmp_path):
     asked = lab.members[1]
     lab.hostctl("deploy", str(PROGRAMS / "visiting.py"))

@@ -290,13 +290,19 @@ class _Guest:
         )
 
     async def record_conflicts(self, command: conflicts.RecordConflicts) -> Change:
-        grant = await self._writing(command.record.author.container_id, command.volume_id)
+        container_id = command.record.author.container_id
+        # A job that was given up may hand in its files, since conflicts change no version.
+        is_given_up = await self._store.fences.is_given_up(container_id)
+        grant = await self._writing(container_id, command.volume_id, allows_ended=is_given_up)
         return replace(command, record=await self._checked(command.record, grant))
 
-    async def _writing(self, container_id: str, volume_id: str) -> Grant:
+    async def _writing(
+        self, container_id: str, volume_id: str, *, allows_ended: bool = False
+    ) -> Grant:
         """Return the grant of a container that may write to a volume."""
         grant = await self._grant(container_id, may_have_ended=True)
-        if grant.has_ended and grant.held.kind == "job":  # Its end comes after its commits.
+        # A job's end comes after its commits.
+        if grant.has_ended and grant.held.kind == "job" and not allows_ended:
             raise PermissionDeniedError(f"attempt {container_id} has ended")
         await self._mounted(volume_id, [grant], writes=True)
         return grant

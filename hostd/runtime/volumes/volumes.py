@@ -281,6 +281,22 @@ class VolumeWriter:
         )
         await self._record(volume_id, await self._with_losses(CommitRecord(author=author), losses))
 
+    async def keep_given_up(self, volume_id: str, layer: Node, author: VolumeAuthor) -> None:
+        """Keep as conflicts all files of a job that was given up on this cloud instance.
+
+        The instance may deliver nothing by itself any more, so the leader fetches the files.
+        """
+        losses = await asyncio.to_thread(lambda: [Loss("late", *e, 0) for e in files_in(layer)])
+        if not losses:
+            return
+        image = await asyncio.to_thread(save_lost, self._images, losses)
+        record = CommitRecord(author=author, lost=lost_files(losses), lost_image=image)
+        try:
+            await self._record(volume_id, record)
+        except NotFoundError as error:
+            if volume_id not in error.text:  # The instance may not ask whether it was deleted.
+                raise
+
     async def _with_losses(self, record: CommitRecord, losses: Sequence[Loss]) -> CommitRecord:
         image = await asyncio.to_thread(save_lost, self._images, losses)
         if self._secure is not None:

@@ -12,7 +12,7 @@ from typing import Final
 
 import msgspec
 
-from hostd.errors import InvalidError, NotFoundError, QuotaExceededError
+from hostd.errors import InvalidError, NotFoundError, PermissionDeniedError, QuotaExceededError
 from hostd.fs import FileSystem, ImageStore, RootFS
 from hostd.fs.ownership import Owner
 from hostd.fs.saving.layer_record import LayerRecord
@@ -69,9 +69,14 @@ class VolumeLayer(LayerSource):
 
     async def save(self) -> None:
         """Commit what the container's earlier commits lack."""
+        try:
+            if await self._writer.exists(self.subject.id):
+                await self._save(may_commit=True)
+        except PermissionDeniedError:  # A cloud instance has no right to an ended job's volumes.
+            await self._save(may_commit=False)
+
+    async def _save(self, *, may_commit: bool) -> None:
         subject = self.subject
-        if not await self._writer.exists(subject.id):
-            return
         overlay = self.overlay = self.overlay or await self._open()
         overlay.image = await self._writer.fetch_base(overlay.image)
         reading = await asyncio.to_thread(overlay.read, allows_partial=True)
@@ -81,12 +86,15 @@ class VolumeLayer(LayerSource):
             author = VolumeAuthor(
                 container_id=subject.container_id, title=subject.title, owner=subject.owner
             )
-            trusts_times = self._origin.trusts_times
-            merge = Merge(reading.own, reading.seen.root, self.written_at_ns, trusts_times)
-            merge.is_late = self.written_at_ns is None
-            if self.is_recovered:  # This comes first, so that no crash can skip it.
-                await self._writer.keep_shrunk(subject.id, merge)
-            await commit_late(self._writer, subject.id, merge, author)
+            if may_commit:
+                trusts_times = self._origin.trusts_times
+                merge = Merge(reading.own, reading.seen.root, self.written_at_ns, trusts_times)
+                merge.is_late = self.written_at_ns is None
+                if self.is_recovered:  # This comes first, so that no crash can skip it.
+                    await self._writer.keep_shrunk(subject.id, merge)
+                await commit_late(self._writer, subject.id, merge, author)
+            else:
+                await self._writer.keep_given_up(subject.id, reading.own, author)
         await asyncio.to_thread(overlay.confirm, reading, -1)
         overlay.reader.check_complete()
 
