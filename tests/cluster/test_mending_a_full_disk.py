@@ -12,6 +12,9 @@ from tests.support.small_lab import MIB, SmallLab
 
 pytestmark = [pytest.mark.cluster, pytest.mark.root]
 
+NO_HOOK = "http://127.0.0.1:7900/api/v1/no-hook"
+"""The test's own daemon refuses this address, so it lists its notifications as undelivered."""
+
 
 def run_attempts(lab, count, mib, *options):
     """Run a job whose attempts each replace a checkpoint, and return its id."""
@@ -93,11 +96,15 @@ def test_the_daemon_starts_without_free_inodes():
 
 @pytest.mark.parametrize("hosts", [1, pytest.param(2, marks=pytest.mark.long)])
 def test_only_the_earlier_attempts_of_resumable_jobs_give_way(hosts):
-    with SmallLab(hosts, disks=dict.fromkeys(range(1, hosts + 1), 300)) as lab:
+    disks = dict.fromkeys(range(1, hosts + 1), 300)
+    with SmallLab(hosts, disks=disks, settings={"api.callback_networks": "127.0.0.1"}) as lab:
+        lab.ctl("notify", "set", f"failure={NO_HOOK}")
         plain = run_attempts(lab, 2, 2)
         kept = run_attempts(lab, 2, 2, "--resumable")
         lab.ctl("job", "keep", kept)
         job = run_attempts(lab, 6, 50, "--resumable")
+        told = wait_for("the notice", lambda: lab.api("GET", "/notifications")["failures"])
+        assert {each["job_id"] for each in told} == {job}
         assert has_attempt(lab, plain, 1)
         assert has_attempt(lab, kept, 1)
         assert "short of disk space" in lab.try_ctl("job", "get", job, "--attempt", 1).stderr

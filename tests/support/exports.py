@@ -70,6 +70,7 @@ def filled_lab(version=None):
         with daemon, person(daemon, "ada") as ada, person(daemon, "bob") as bob:
             lab = SimpleNamespace(top=top, data=top / "data", backup=top / "backup")
             lab.has_workspace = lab.has_logs = version != "0.2.0"
+            lab.is_present = version is None
             _fill(lab, ada, bob, source, has_shared=version not in ("0.2.0", "0.3.0"))
             back_up(daemon, top, "backup")
             if version:
@@ -122,6 +123,17 @@ def _fill(lab, ada, bob, source, *, has_shared):
     finish("sweep", "--array", "0-1", "sh", "-c", "head -c 3000 /dev/urandom >result")
     if has_shared:
         finish("shared", "--shared-dir", "sh", "-c", "seq 900 >result")
+    if lab.is_present:
+        finish("gang", "--nodes", 2, "sh", "-c", "echo rank $NODE_RANK | tee result")
+        run(ada, "volume", "create", "live", "--live", "--one-host")
+        mounts = "--volume", "live:/live", "--input", f"{lab.jobs['train']}:/in"
+        finish("tune", *mounts, "sh", "-c", "echo tuned | tee /in/model >/live/model")
+        # A last commit that is over a quota is kept as a conflict.
+        run(ada, "volume", "create", "small")
+        ada.daemon.hostctl("volume", "quota", "small", "1K").check_returncode()
+        over = "--volume", "small:/v", "sh", "-c", "seq 900 >/v/large"
+        job = run(ada, "submit", "--image", "box", "--cpu", "0.1", *over)
+        wait_for("the conflict", lambda: ada.ask("GET", f"/jobs/{job}")["ended_at_us"])
     if lab.has_workspace:
         run(ada, "workspace", "create", "desk", "--image", "box")
         container = ada.ask("POST", "/workspaces/desk/start")["container_id"]
@@ -138,6 +150,8 @@ def _fetch(lab, ada, *, with_attempts):
         commands[f"ada/jobs/train-{train}/attempts/1"] = "job", "get", train, "--attempt", 1, "--to"
     if lab.has_workspace:
         commands["ada/workspaces/desk/home"] = "workspace", "get", "desk", "--to"
+    if lab.is_present:
+        commands["ada/volumes/live"] = "volume", "get", "live", "/"
     lab.fetched = {}
     for path, words in commands.items():
         (target := lab.top / "fetched" / path).mkdir(parents=True)

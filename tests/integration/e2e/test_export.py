@@ -66,6 +66,19 @@ def test_the_backup_and_the_data_of_a_release_export_whole(tmp_path, version):
         assert_as_fetched(lab, exported(tmp_path / "b", lab.data))
 
 
+def test_ranks_conflicts_live_volumes_and_changed_inputs_are_exported(lab, tmp_path):
+    def texts(pattern):
+        return sorted(path.read_text() for path in out.glob(pattern))
+
+    out = exported(tmp_path, lab.backup) / "ada"
+    assert texts("jobs/gang-*/files/**/result") == ["rank 0\n", "rank 1\n"]
+    for rank in (0, 1):
+        assert f"rank {rank}\n" in texts(f"jobs/gang-*/logs/attempt-1-rank-{rank}.log")[0]
+    assert texts("conflicts/small-*/large") == ["".join(f"{n}\n" for n in range(1, 901))]
+    assert texts("volumes/live/model") == ["tuned\n"]
+    assert texts("jobs/tune-*/files/hostd-inputs/in/model") == ["tuned\n"]
+
+
 def test_a_backup_in_a_bucket_is_only_read(lab, tmp_path):
     with RudeBucket() as bucket:
         place = open_place(ADDRESS, bucket.url, KEYS)

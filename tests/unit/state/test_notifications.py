@@ -18,8 +18,10 @@ from aiosmtpd.controller import Controller
 from aiosmtpd.smtp import AuthResult
 
 from hostd.cli.group import run_command_line
+from hostd.clock import SystemClock
 from hostd.config import APIConfig, Config, MailConfig, load
 from hostd.control.notify import notifier
+from hostd.control.notify.file_alerts import raise_alert
 from hostd.control.notify.mail import send_mail
 from hostd.control.notify.notify_targets import check_notify, targets_for
 from hostd.errors import ConfigError, InvalidError
@@ -27,7 +29,7 @@ from hostd.ids import HostId, new_id
 from hostd.model.jobs import JobProgram, JobTerms
 from hostd.peer.trust import Trust
 from hostd.sdk.client import Client
-from hostd.store.notifications import SetNotifyDefault
+from hostd.store.notifications import Event, SetNotifyDefault
 from hostd.store.work.jobs import AddJob, ChangeJobs, JobStatus, LeadJobs
 from tests.daemon_process import free_port
 from tests.state_host import Alone, StateHost
@@ -237,6 +239,17 @@ def test_many_events_are_a_digest_for_people_and_nothing_for_nobody(lab, web):
     assert mail["Subject"] == "[hostd] Jobs: 1 failed, 2,500 cancelled"
     assert "and 2,471 more" in mail.get_content()
     assert [each["exit_status"] for each in web.taken("/json")] == [None] * 40
+
+
+def test_trimmed_attempts_are_told_to_those_who_want_ends_or_failures(lab, web):
+    event = Event("trimmed", new_id("fc"), "train", "ada", "the disk was short", None, 7)
+    notify = f"failure={MAIL}", f"end={web.url}/end", f"preemption={web.url}/other"
+    lab.host.do(raise_alert(lab.host.parts.store, SystemClock(), "key", event, notify, 1))
+    lab.run_until()
+    [(_, mail)] = lab.box
+    assert "has lost the files of earlier attempts" in mail["Subject"]
+    assert "the disk was short" in mail.get_content()
+    assert [(path, body["event"]) for path, body, _ in web.got] == [("/end", "trimmed")]
 
 
 def test_a_message_outlives_a_restart_and_a_hanging_target_delays_nobody(lab, web, monkeypatch):
