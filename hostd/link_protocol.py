@@ -28,7 +28,8 @@ ID_HEADER = "Hostd-Link"
 GRACE_HEADER = "Hostd-Link-Grace"
 RECEIVED_HEADER = "Hostd-Link-Received"
 EPOCH_HEADER = "Hostd-Epoch"
-"""In answers to the handshake and to ``/healthz``: the lab's id, its epoch, and one of these:"""
+"""Answers to the handshake and to ``/healthz`` carry this header. It holds the lab's id, its epoch,
+and one of the four states below."""
 CURRENT, ISOLATED, RESTORED, FENCED = "current", "isolated", "restored", "fenced"
 DATA_HEADER = "Hostd-Link-Data"
 FIRST_BYTES_MAX = 4_096

@@ -77,7 +77,8 @@ SHUTDOWN_MARK = Path("/run/nologin")
 """systemd-user-sessions(8) creates this file when the machine begins to shut down."""
 ENDING_SIGNALS = (signal.SIGINT, signal.SIGTERM)
 HELD_SIGNALS = (*ENDING_SIGNALS, signal.SIGHUP)
-"""These stay blocked from a restart's exec until the next daemon listens, which takes seconds."""
+"""A restarting daemon blocks these signals before its exec. They stay blocked until the next daemon
+listens for them, which takes seconds."""
 FIRST_THAT_UNBLOCKS = (0, 6)
 """An earlier release would never get the blocked signals."""
 

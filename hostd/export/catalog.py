@@ -57,7 +57,7 @@ class Item(NamedTuple):
 
     @property
     def folder(self) -> str:
-        """Its path in the destination. The id is added where several items can have one name."""
+        """Return the item's path in the destination, with its id if others can have its name."""
         is_unique = self.kind in ("volume", "workspace") and not self.is_deleted
         name = self.name if is_unique else f"{self.name}-{self.id}"
         group = f"deleted-{self.kind}s" if self.is_deleted else f"{self.kind}s"

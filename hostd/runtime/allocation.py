@@ -276,7 +276,7 @@ class Allocation:
         self.saved_directories: Sequence[str] = ()
         """Of its root: they are saved after its end."""
         self.saved_below: dict[Path, str] = {}
-        """For the writable layer of each input, the directory of the root in which it is saved."""
+        """This maps each input's writable layer to the root's directory in which it is saved."""
         self.is_optional: Callable[[bytes], bool] = lambda _: False
         """Returns whether a saved path is one whose loss does not fail the work."""
         self.dropped_optional = 0

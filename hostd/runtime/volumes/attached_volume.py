@@ -223,7 +223,7 @@ class AttachedVolume:
 
     @property
     def overlays(self) -> Sequence[VolumeOverlay]:
-        """Its mounted overlays."""
+        """Return the overlays that are mounted for this volume."""
         return self._overlays
 
     def _source(self, overlay: VolumeOverlay) -> Path:
