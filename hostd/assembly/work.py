@@ -29,7 +29,6 @@ from hostd.allocations.lost_hosts import HostStates
 from hostd.allocations.single_attempts import read_order
 from hostd.api.routes.sandbox_network import open_gate
 from hostd.assembly.content import Content
-from hostd.assembly.directories import kept_secret
 from hostd.assembly.host import Host
 from hostd.assembly.scheduling import Scheduling
 from hostd.assembly.state import State
@@ -55,6 +54,7 @@ from hostd.jobs.results.collector import HostResults
 from hostd.jobs.saved_state import KeptAttempt
 from hostd.jobs.saving import JobLayer, JobOrigin, SavingParts
 from hostd.model.allocations import AllocationKind, HeldAllocation
+from hostd.peer.directories import kept_secret
 from hostd.runtime import Runtime
 from hostd.runtime.attachments import read_mounts
 from hostd.runtime.logs.backlog import Backlogs
