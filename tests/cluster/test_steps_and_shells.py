@@ -242,13 +242,16 @@ def test_a_step_begins_again_and_a_shell_is_resumed_when_their_daemon_is_killed(
     wait_for("the cluster", lambda: lab.is_whole(leader) and lab.is_whole(other))
     seconds = f"8{os.getpid()}"
     step = f"RUN if {WHERE} | grep -q {other.run_dir.name}; then sleep {seconds}; fi"
+    script = f"echo begun; sleep {seconds}1; exit 7"
     with (
         cordoned(leader),
         following(leader, tmp_path / "build", "build", context(tmp_path / "c", step)) as build,
-        following(leader, tmp_path / "shell", "shell", "-c", f"sleep {seconds}1; exit 7") as shell,
+        following(leader, tmp_path / "shell", "shell", "-c", script) as shell,
     ):
         wait_for("the step's process", lambda: sleepers(seconds))
         (before,) = wait_for("the shell's process", lambda: sleepers(f"{seconds}1"))
+        # The process runs a moment before its client has the key with which it can resume.
+        wait_for("the shell's output", lambda: "begun" in (tmp_path / "shell").read_text())
         other.kill9()
         assert build.wait(120) == 0, (tmp_path / "build").read_text()
         wait_for(
