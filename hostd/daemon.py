@@ -285,7 +285,7 @@ def _seconds(text: str) -> float:
 
 
 def _parser(chosen: str) -> argparse.ArgumentParser:
-    """Return the parser. It has the options of restore or export only if that one is chosen."""
+    """Return the parser. It lists all commands, and has the options of the chosen one."""
     parser = argparse.ArgumentParser(prog="hostd", description="The hostd daemon of one host.")
     parser.add_argument("--version", action="version", version=f"hostd {__version__}")
     commands = parser.add_subparsers(dest="command", required=True)
@@ -302,6 +302,8 @@ def _parser(chosen: str) -> argparse.ArgumentParser:
     }
     for name, text in helps.items():
         command = commands.add_parser(name, help=text, description=text)
+        if name != chosen:
+            continue
         command.add_argument("--config", type=Path, help="configuration file (TOML)")
         for key in known_keys():
             if key != "build.env":
@@ -315,7 +317,7 @@ def _parser(chosen: str) -> argparse.ArgumentParser:
                 action="store_true",
                 help="do it: the other voters will never come back with their data",
             )
-        if name == chosen == "restore":
+        if name == "restore":
             from hostd import restore
 
             restore.add_options(command)
