@@ -417,6 +417,7 @@ def _host_loops(daemon: Assembly) -> list[Loop]:
         scheduling.allocator.run,
         scheduling.monitor.run,
         host.meter.run,
+        host.loop_pauses.run,
         partial(host.health.run, daemon.begin_anew),
         work.everywhere.run,
         host.attachments.run,

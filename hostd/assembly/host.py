@@ -10,6 +10,7 @@ from functools import partial
 from pathlib import Path
 
 from hostd.agent.health.host_health import HostHealth
+from hostd.agent.health.loop_pauses import LoopPauses
 from hostd.assembly.content import Content
 from hostd.assembly.state import State
 from hostd.build.site import trusted_certificates
@@ -87,6 +88,7 @@ class Host:
         self._content = content
         self.runtime = runtime
         self.machine_end = MachineEnd()
+        self.loop_pauses = LoopPauses()
         self.health = HostHealth(state.config, state.store, state.clock, content.cas.disks)
 
     async def start(
@@ -205,6 +207,8 @@ class Host:
         )
         self.reporter.offers = lambda: offered(config.runtime) + nfs
         self.reporter.gpu_outages = lambda: self.gpus.outages
+        self.reporter.loop_paused_s = lambda: self.loop_pauses.total_s
+        self.reporter.longest_loop_pause_s = self.loop_pauses.longest_recent_s
         self.reporter.conditions = self.health.conditions
         self.reporter.gpu_hand_uses = lambda: self.gpus.by_hand
         self.reporter.desktop_cpu = config.runtime.desktop_cpu

@@ -82,6 +82,9 @@ class HostReport(msgspec.Struct, frozen=True, array_like=True):
     """No work gets the desktop's cores and memory."""
     outside_memory_bytes: int = 0
     """What the system and other programs hold, without the caches that give way."""
+    loop_paused_s: float | None = None
+    """The daemon's event loop has paused this long in total. Releases before 0.6.0 do not say."""
+    longest_loop_pause_s: float | None = None
 
 
 class Reporter:
@@ -110,6 +113,8 @@ class Reporter:
         self.outside_memory_bytes: Callable[[], int] = int
         self.idle_jobs: Callable[[], Mapping[str, float]] = dict
         self.conditions: Callable[[], tuple[Condition, ...]] = tuple
+        self.loop_paused_s: Callable[[], float] = float
+        self.longest_loop_pause_s: Callable[[], float] = float
         self._allocations = allocations
         limits = limits or LimitsConfig()
         self._limits = {
@@ -161,6 +166,8 @@ class Reporter:
             outside_memory_bytes=self.outside_memory_bytes(),
             gpu_holds=self.gpu_holds() if with_allocations else (),
             conditions=self.conditions(),
+            loop_paused_s=self.loop_paused_s(),
+            longest_loop_pause_s=self.longest_loop_pause_s(),
             idle_jobs=self.idle_jobs() if with_allocations else {},
         )
 

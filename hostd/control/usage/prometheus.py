@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
 from prometheus_client import generate_latest
@@ -20,7 +20,9 @@ from hostd.scheduler.loop import Allocator
 from hostd.store import Store
 
 if TYPE_CHECKING:
+    from hostd.ids import HostId
     from hostd.model import GPUInfo, HostInfo
+    from hostd.peer.reports import HostReport
 
 MEDIA_TYPE = "text/plain; version=0.0.4; charset=utf-8"
 
@@ -50,6 +52,7 @@ async def exposition(
     hosts = [cluster_hosts.info_of(row) for row in await store.hosts.all()]
     metrics = [
         *_hosts(hosts),
+        *_loop_pauses(hosts, gpu_views.monitor.reports),
         *_gpus(await gpu_views.gpus()),
         *_queue(clock, allocator),
         _family("jobs", "Jobs that are kept.", "owner state", await accounting.job_counts()),
@@ -115,6 +118,22 @@ def _holder(gpu: GPUInfo) -> tuple[str, str, bool]:
     if gpu.by_hand and not gpu.container_id:
         return gpu.by_hand[0].owner, "by hand", True
     return gpu.owner, gpu.kind or "", bool(gpu.container_id)
+
+
+def _loop_pauses(
+    hosts: Sequence[HostInfo], reports: Mapping[HostId, HostReport]
+) -> Iterator[Metric]:
+    names: dict[str, str] = {each.id: each.name for each in hosts}
+    for name, field, text in (
+        ("paused_seconds_total", "loop_paused_s", "Time for which the daemon answered nothing."),
+        ("longest_pause_seconds", "longest_loop_pause_s", "Longest such pause in the last minute."),
+    ):
+        rows = (
+            (names[host_id], host_id, getattr(report, field))
+            for host_id, report in reports.items()
+            if host_id in names and getattr(report, field) is not None
+        )
+        yield _family(f"host_loop_{name}", text, "host host_id", rows)
 
 
 def _gpus(found: Sequence[GPUInfo]) -> Iterator[Metric]:
