@@ -85,6 +85,8 @@ class HostReport(msgspec.Struct, frozen=True, array_like=True):
     loop_paused_s: float | None = None
     """The daemon's event loop has paused this long in total. Releases before 0.6.0 do not say."""
     longest_loop_pause_s: float | None = None
+    hosts_with_conditions: Sequence[str] | None = None
+    """Only a leader of 0.6.0 or later names these, so that its followers need not ask all hosts."""
 
 
 class Reporter:
@@ -115,6 +117,7 @@ class Reporter:
         self.conditions: Callable[[], tuple[Condition, ...]] = tuple
         self.loop_paused_s: Callable[[], float] = float
         self.longest_loop_pause_s: Callable[[], float] = float
+        self.hosts_with_conditions: Callable[[], Sequence[str] | None] = lambda: None
         self._allocations = allocations
         limits = limits or LimitsConfig()
         self._limits = {
@@ -135,7 +138,7 @@ class Reporter:
         memory = psutil.virtual_memory()
         disk = shutil.disk_usage(self._data_dir)
         cores = os.cpu_count() or 1
-        # Every other host asks: over the moment between two of them the figure would be noise.
+        # Several hosts ask: over the moment between two of them the figure would be noise.
         if (now_s := time.monotonic()) - self._measured_s >= EVERY_S / 2:
             self._cpu_share, self._measured_s = psutil.cpu_percent() / 100, now_s
         held = list(self._allocations())
@@ -166,6 +169,7 @@ class Reporter:
             outside_memory_bytes=self.outside_memory_bytes(),
             gpu_holds=self.gpu_holds() if with_allocations else (),
             conditions=self.conditions(),
+            hosts_with_conditions=self.hosts_with_conditions(),
             loop_paused_s=self.loop_paused_s(),
             longest_loop_pause_s=self.longest_loop_pause_s(),
             idle_jobs=self.idle_jobs() if with_allocations else {},

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import math
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
@@ -43,7 +43,11 @@ _CLOSED = {"cordoned": "cordoned", "draining": "being drained", "leaving": "leav
 
 
 class HostMonitor:
-    """Asks all hosts how they are. Runs on every host, so that a new leader knows their sizes."""
+    """Asks the hosts how they are.
+
+    The leader asks all of them in every round. A follower must know who is unwell, and the hosts'
+    sizes in case it comes to lead, so it asks only a few (``_hosts_to_ask``).
+    """
 
     def __init__(
         self,
@@ -64,6 +68,9 @@ class HostMonitor:
         self._counted: set[HostId] = set()
         """Hosts whose allocations are in the ledger. Others take no work."""
         self._stopping: set[HostId] = set()
+        self._asked_at_us: dict[HostId, int] = {}
+        self._named_by_leader: set[str] = set()
+        """This holds the leader and its hosts with conditions, if it answered in the last round."""
         self._wake = asyncio.Event()
         self.check_guest: Callable[[HostId, HostReport], Awaitable[HostReport]] | None = None
         """Cuts a guest's report down to what was placed there."""
@@ -124,6 +131,7 @@ class HostMonitor:
         known = {self._cluster.host_id, *self._cluster.hosts, *self._connected()}
         for host_id in self._allocator.ledger.accounts.keys() - known:
             self._reports.pop(host_id, None)
+            self._asked_at_us.pop(host_id, None)
             self._allocator.remove_host(host_id)
         for host_id in sorted(known):
             self._set(host_id)
@@ -147,11 +155,23 @@ class HostMonitor:
         self.update()
         if (peers := self._cluster.peers) is not None and not is_guest(self._cluster.host_id):
             async with asyncio.TaskGroup() as asking:
-                for host_id in peers.connected:
+                for host_id in self._hosts_to_ask(peers.connected):
                     asking.create_task(self._ask(peers, host_id, timeout_s))
+
+    def _hosts_to_ask(self, connected: Sequence[HostId]) -> Sequence[HostId]:
+        """Choose the hosts of one round. Without a leader's word on who is well, these are all."""
+        named, self._named_by_leader = self._named_by_leader, set()
+        if self._cluster.leads or not named.intersection(connected):
+            return connected
+        # A host that has not reported since it connected has no entry.
+        well = [e for e in connected if self._cluster.conditions.get(e) == () and e not in named]
+        well.sort(key=lambda host_id: self._asked_at_us.get(host_id, 0))
+        skipped = set(well[1:])
+        return [host_id for host_id in connected if host_id not in skipped]
 
     async def _ask(self, peers: Peers, host_id: HostId, timeout_s: float) -> None:
         asked_us, leads = self._clock.monotonic_us(), self._cluster.leads
+        self._asked_at_us[host_id] = asked_us
         try:
             report = await peers.request(
                 host_id,
@@ -166,6 +186,8 @@ class HostMonitor:
         except Error as error:
             log.debug("host did not report", host=host_id, why=str(error))
         else:
+            if report.hosts_with_conditions is not None and not is_guest(host_id):
+                self._named_by_leader |= {host_id, *report.hosts_with_conditions}
             self._note(host_id, report, asked_us if leads else None)
 
     def _note(self, host_id: HostId, report: HostReport, asked_us: int | None) -> None:
