@@ -330,3 +330,17 @@ def test_member_that_only_votes_leaves_the_lead_to_others_who_can_have_it() -> N
     assert bench.tell("b", TakeOver(0)) == []
     assert bench.tell("b", VoteRequest(1, 0, 0)) == [("b", VoteAnswer(1, is_granted=True))]
     assert alone.core.role is Role.LEADER
+
+
+def test_a_learner_gets_no_heartbeat_for_a_read_and_one_in_each_period() -> None:
+    bench = Bench(members=Membership(ABC.voters, ("d",)))
+    bench.lead("b")
+    for member in "bcd":
+        bench.tell(member, AppendAnswer(bench.core.term, 1, match=bench.core.log.last))
+    bench.core.read(1)
+    assert [member for member, _ in bench.work()] == ["b", "c"]
+    told = []
+    for _ in range(10):
+        bench.core.tick()
+        told += [member for member, _ in bench.work()]
+    assert (told.count("b"), told.count("d")) == (5, 1)

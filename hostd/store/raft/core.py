@@ -142,6 +142,7 @@ class Raft:
         self.progress: dict[str, Progress] = {}
         self._round = 0
         self._heartbeat_due = False
+        self._are_learners_due = False
         self._term_first = 0
         self._reads: list[tuple[int, int, int]] = []  # (token, index, round)
         self._reads_new: list[int] = []
@@ -321,6 +322,7 @@ class Raft:
                 each.is_waiting = False
         if self._elapsed >= ELECTION_TICKS:
             self._elapsed = 0
+            self._are_learners_due = True
             self._age_transfer()
             heard = {member for member, each in self.progress.items() if each.is_heard}
             is_heard = self.membership.is_majority(heard | {self.member})
@@ -572,7 +574,7 @@ class Raft:
             self._round += 1
         messages: list[tuple[str, Message]] = []
         for member, progress in self.progress.items():
-            is_told = not self._heartbeat_due and progress.commit_told >= self.commit
+            is_told = not self._needs_heartbeat(member) and progress.commit_told >= self.commit
             if progress.next < self.log.first and progress.flow is not Flow.SNAPSHOT:
                 progress.send_snapshot()
                 self._snapshots.append(member)
@@ -583,8 +585,17 @@ class Raft:
                 is_told = True
             if not is_told:
                 messages.append((member, self._append(progress, ())))
-        self._heartbeat_due = False
+        self._heartbeat_due = self._are_learners_due = False
         return messages
+
+    def _needs_heartbeat(self, member: str) -> bool:
+        """Learners confirm no read and begin no election, so one heartbeat in each period will do.
+
+        The learner beside a lone voter is its successor, and is served like a voter.
+        """
+        voters = self.membership.voters
+        is_due = member in voters or len(voters) == 1 or self._are_learners_due
+        return self._heartbeat_due and is_due
 
     def _append(self, progress: Progress, entries: tuple[Entry, ...]) -> Append:
         # A heartbeat builds on the last entry sent, not on the last answered: lost ones show.
