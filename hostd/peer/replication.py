@@ -54,6 +54,10 @@ class LogTransport:
         if channel.pending_bytes + len(frame) <= PENDING_BYTES_MAX:
             channel.send_nowait(frame)
 
+    def reaches(self, member: str) -> bool:
+        """Return whether the member's host is connected."""
+        return self._peers.host_of_member(member) is not None
+
     async def send_snapshot(self, member: str, path: Path) -> None:
         """Stream a copy of the state.
 

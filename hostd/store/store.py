@@ -17,11 +17,13 @@ import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from concurrent.futures import Future
 from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 from typing import Self, TypeVar
 
 import msgspec
 
+from hostd.backoff import backoff_s
 from hostd.clock import Clock
 from hostd.errors import (
     ConfigError,
@@ -127,6 +129,8 @@ COMMAND_BYTES_MAX = 4 * 2**20
 WITHDRAW_S = 1.0
 """How long a late proposal asks whether it may still happen."""
 SNAPSHOT_RETRY_S = 2.0
+SNAPSHOT_RETRY_S_MAX = 120.0
+"""The pause grows to this for a member that refuses its snapshots, as on a full disk."""
 """Before a copy of the state is made again for a member that did not take it."""
 HAND_OVER_S = 1.0
 """A leader that is closed waits so long for its successor."""
@@ -232,6 +236,8 @@ class Store:
         """Nothing of a newer schema is proposed until the state has it (``rollback/``)."""
         self._loop = asyncio.get_running_loop()
         self._transport: Transport | None = None
+        self._failed_snapshots: dict[str, tuple[int, float]] = {}
+        """This holds each member's number of failures in a row, and the time of its next try."""
         self._failure: Error | None = None
         self._abstains = False
         self._outstanding = 0
@@ -677,11 +683,8 @@ class Store:
         self._call_soon(self._show, view)
 
     def snapshot_wanted(self, member: str) -> None:
-        """Copy the state and send it, in a thread of its own: it may take minutes."""
-        thread = threading.Thread(
-            target=self._send_snapshot, args=(member,), name="store-snapshot", daemon=True
-        )
-        thread.start()
+        """Send a copy of the state, if the member can take one."""
+        self._call_soon(self._begin_snapshot, member)
 
     def failed(self, error: Error) -> None:
         """Refuse everything from now on."""
@@ -722,7 +725,21 @@ class Store:
         self._view_changed.set()
         self._view_changed = asyncio.Event()
 
-    def _send_snapshot(self, member: str) -> None:
+    def _begin_snapshot(self, member: str) -> None:
+        failures, not_before_s = self._failed_snapshots.get(member, (0, 0.0))
+        if self._transport is None or not self._transport.reaches(member):
+            self._failed_snapshots.pop(member, None)  # It may come back with a mended disk.
+        elif time.monotonic() >= not_before_s:
+            # Copying and sending may take minutes.
+            send = partial(self._send_snapshot, member, failures)
+            threading.Thread(target=send, name="store-snapshot", daemon=True).start()
+            return
+        self._loop.call_later(SNAPSHOT_RETRY_S, self._end_snapshot, member, 0)
+
+    def _end_snapshot(self, member: str, index: int) -> None:
+        self._replica.call(lambda: self._replica.core.snapshot_ended(member, index))
+
+    def _send_snapshot(self, member: str, failures: int) -> None:
         path = self._disk.path.with_name(f"{self._disk.path.name}.for-{member}")
         index = 0
         try:
@@ -735,6 +752,9 @@ class Store:
             log.warning("copy of the state was not sent", member=member, error=str(error))
         finally:
             path.unlink(missing_ok=True)
-            if not index:
-                time.sleep(SNAPSHOT_RETRY_S)
-            self._replica.call(lambda: self._replica.core.snapshot_ended(member, index))
+            if index:
+                self._failed_snapshots.pop(member, None)
+            else:
+                pause_s = backoff_s(failures + 1, SNAPSHOT_RETRY_S, SNAPSHOT_RETRY_S_MAX)
+                self._failed_snapshots[member] = failures + 1, time.monotonic() + pause_s
+            self._end_snapshot(member, index)

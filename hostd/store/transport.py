@@ -55,6 +55,10 @@ class Transport(Protocol):
         """
         ...
 
+    def reaches(self, member: str) -> bool:
+        """Return False if a snapshot for this member is sure not to arrive at present."""
+        ...
+
     async def send_snapshot(self, member: str, path: Path) -> None:
         """Stream a file to the member's ``receive_snapshot``, beside the frames, not before them.
 

@@ -88,6 +88,9 @@ class SocketTransport:
                     frame = await queue.get()
             writer.close()
 
+    def reaches(self, member: str) -> bool:
+        return True  # It dials for each snapshot.
+
     async def send_snapshot(self, member: str, path: Path) -> None:
         try:
             reader, writer = await self._connect(member)

@@ -159,6 +159,9 @@ class Host:
         if other := self._reaches(member):
             other.store.receive(self.store.identity, frame)
 
+    def reaches(self, member: str) -> bool:
+        return self._reaches(member) is not None
+
     async def send_snapshot(self, member: str, path: Path) -> None:
         async def chunks() -> AsyncIterator[bytes]:
             yield path.read_bytes()
