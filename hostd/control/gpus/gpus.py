@@ -21,6 +21,7 @@ from hostd.store import Store
 if TYPE_CHECKING:
     from hostd.model import ContainerInfo
     from hostd.scheduler.ledger import Allocation
+    from hostd.store.work.job_records import JobAttemptRow, JobRow
 
 HOLDERS = {"sandbox": "sandbox", "build": "build step", "shell": "shell", "workspace": "workspace"}
 """Who has GPUs besides functions and jobs, by the kind of its allocation."""
@@ -62,8 +63,10 @@ class GPUViews:
         }
         containers = {each.id: each for each in self.dispatcher.containers(False)}
         holders: dict[tuple[str, str], list[GPUHolder]] = {}
-        for each in [each for each in ledger.allocations.values() if each.held.gpus]:
-            holder = await self._holder(each, containers.get(each.id))
+        allocations = [each for each in ledger.allocations.values() if each.held.gpus]
+        attempts = await self._attempts([e.held.id for e in allocations if e.held.kind == "job"])
+        for each in allocations:
+            holder = self._holder(each, containers.get(each.id), attempts.get(each.held.id))
             for gpu_id in each.held.gpus:
                 shown = _with_use(
                     holder, holds.get((each.id, gpu_id)), self.config.limits.gpu_idle_s
@@ -99,8 +102,18 @@ class GPUViews:
                 )
         return found
 
-    async def _holder(self, allocation: Allocation, container: ContainerInfo | None) -> GPUHolder:
-        held, jobs = allocation.held, self.store.jobs
+    async def _attempts(self, container_ids: list[str]) -> dict[str, tuple[JobAttemptRow, JobRow]]:
+        attempts = await self.store.jobs.attempts_among(container_ids) if container_ids else []
+        jobs = {job.id: job for job in await self.store.jobs.by_ids({e.job_id for e in attempts})}
+        return {e.container_id: (e, jobs[e.job_id]) for e in attempts if e.job_id in jobs}
+
+    def _holder(
+        self,
+        allocation: Allocation,
+        container: ContainerInfo | None,
+        rows: tuple[JobAttemptRow, JobRow] | None,
+    ) -> GPUHolder:
+        held = allocation.held
         holder = GPUHolder(
             container_id=held.id,
             function=HOLDERS.get(held.kind, held.name),
@@ -116,9 +129,9 @@ class GPUViews:
             call_id = container.call_id if held.kind == "job" else None
             function = f"{container.app}.{container.function}"
             return replace(holder, function=function, job_id=call_id or "")
-        attempt = await jobs.attempt(held.id) if held.kind == "job" else None
-        if attempt is None or (job := await jobs.get(attempt.job_id)) is None:
+        if rows is None:
             return holder
+        attempt, job = rows
         return replace(
             holder,
             job_id=job.task_id(attempt.position),
