@@ -40,7 +40,7 @@ class AttemptLog:
         self._app_id = app_id_of(work_id)
         self._label = partial(replace, call_id=work_id, input=index, rank=rank)
         self._is_due = False
-        logs.begin(container_id, self._app_id)
+        logs.begin(container_id, self._app_id, is_lasting=True)
         backlog.acknowledge(logs.last_time_on_disk_us(container_id))
         for line in backlog.lines():
             self._append(*line)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import shutil
 import socket
 from collections.abc import Collection, Mapping, Sequence
 from functools import partial
@@ -25,6 +26,7 @@ from hostd.control.results.jobs_directory import JobsDirectory
 from hostd.control.work.slurm_hosts import offer_slurm
 from hostd.ids import new_id
 from hostd.model import EventInfo
+from hostd.model.disk import headroom_of
 from hostd.model.live_volumes import NFS
 from hostd.peer.reports import Reporter
 from hostd.runtime import Runtime
@@ -188,6 +190,9 @@ class Host:
         self.disk_guard = DiskGuard(
             self.allocations, state.data, content.cas.reserve_bytes, state.logs.size_of
         )
+        reserve_bytes = content.cas.reserve_bytes
+        headroom_bytes = headroom_of(shutil.disk_usage(state.data).total, reserve_bytes)
+        state.logs.keep_free_bytes = reserve_bytes + headroom_bytes
         self.pending.check_disk = self.disk_guard.look
         self.live_keeper = LiveKeeper(live_parts, self.disk_guard.homes)
         state.stack.push_async_callback(self.live_keeper.close)

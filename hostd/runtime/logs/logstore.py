@@ -12,7 +12,8 @@ also saved in the cluster (``agent/saved_logs.py``), and are ``spared`` here unt
 Bounds: a container's file (``bytes_max``), all files together, their age, the memory of waiting
 lines, and of each follower. Of the lines beyond a bound the latest are held in memory, and written
 when there is room or the container ends, after a ``system`` line that counts the others; until
-then they are written to a file of their own every few seconds, for a daemon that is killed. Ids
+then they are written to a file of their own every few seconds, for a daemon that is killed. The
+log of running lasting work counts toward the bound of all files only while the disk is short. Ids
 that come from users are only looked up, they never become part of a path.
 
 Everything but the writing thread runs on the event loop.
@@ -23,11 +24,13 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import re
+import shutil
 from collections import OrderedDict, deque
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from dataclasses import dataclass, field
 from functools import partial
+from itertools import islice
 from pathlib import Path
 from typing import Literal
 
@@ -90,7 +93,11 @@ class _Source:
     end: deque[tuple[int, bytes]] | None = None
     """The latest lines beyond the limits, with their times; None: all are within them."""
     end_bytes: int = 0
-    has_end_file: bool = False
+    end_file_bytes: int = 0
+    new_end_lines: int = 0
+    """So many lines were held since the last write to the file of held lines."""
+    is_lasting: bool = False
+    """It belongs to lasting work that runs on this host."""
     waiting: list[bytes] = field(default_factory=list)
     last_us: int | None = None
     """Of the container's last own line; None: only the file knows."""
@@ -153,6 +160,11 @@ class LogStore:
         """With ``spares_found``, the files of earlier daemons begin as ``spared``."""
         self.spared: set[str] = set()
         """The containers whose files no bound deletes."""
+        self.keep_free_bytes = 0
+        """With less free space, the logs of lasting work share the bound of all files."""
+        self._has_room = True
+        self._lasting_bytes = 0
+        self._unwritten: list[_Source] = []
         self._directory = directory
         self._bytes_max = bytes_max
         self._total_bytes_max = total_bytes_max
@@ -184,12 +196,17 @@ class LogStore:
 
     # --- what the scheduler calls --------------------------------------------------------------
 
-    def begin(self, ident: str, app_id: str, function_id: str = "") -> None:
+    def begin(
+        self, ident: str, app_id: str, function_id: str = "", *, is_lasting: bool = False
+    ) -> None:
         """An app, container or call exists now and may write lines."""
         self._live.add(ident)
         if ident.startswith("ct-") and (source := self._source(ident, app_id)) is not None:
             source.function_id = function_id
             source.is_live = True
+            if is_lasting and not source.is_lasting:
+                source.is_lasting = True
+                self._lasting_bytes += source.size
 
     def append(self, line: LogLine, app_id: str) -> None:
         """Keep a line and hand it to those who follow. Never raises, never waits."""
@@ -296,7 +313,10 @@ class LogStore:
             self._note_call(line.call_id, line.container_id)
         source.touched_us = line.at_us
         needed = len(data) + (0 if source.end is None else source.end_bytes + NOTE_BYTES)
-        if source.size + needed > self._limit() or self._waiting_bytes + needed > WAITING_BYTES_MAX:
+        if (
+            source.size + needed > self._limit(source)
+            or self._waiting_bytes + needed > WAITING_BYTES_MAX
+        ):
             self._hold(source, line.at_us, data)
             if not self._new_ends:
                 asyncio.get_running_loop().call_later(END_EVERY_S, self._write_ends)
@@ -311,6 +331,7 @@ class LogStore:
             source.end = deque()
         source.end.append((at_us, data))
         source.end_bytes += len(data)
+        source.new_end_lines += 1
         while source.end_bytes > min(END_BYTES_MAX, self._bytes_max // 4):
             source.dropped_us, oldest = source.end.popleft()
             source.end_bytes -= len(oldest)
@@ -320,18 +341,36 @@ class LogStore:
     def _accept_end(self, container_id: str, source: _Source) -> None:
         self._accept(source, b"".join(self._end_of(container_id, source)))
         source.end, source.end_bytes, source.dropped = None, 0, 0
-        if source.has_end_file:
-            source.has_end_file = False
+        if source.end_file_bytes:
+            source.end_file_bytes = 0
             self._doomed.append(source.path.with_suffix(".end"))
 
     def _write_ends(self) -> None:
         names, self._new_ends = self._new_ends, set()
-        for container_id in () if self._is_closed else names:
+        if self._is_closed:
+            return
+        self._hand_over()  # An earlier file of held lines must go before a new one is written.
+        for container_id in names:
             source = self._sources.get(container_id)
             if source is not None and source.end is not None:
-                source.has_end_file = True
-                data = b"".join(self._end_of(container_id, source))
-                self._thread.submit(_replace, source.path.with_suffix(".end"), data)
+                self._write_end(container_id, source, source.end)
+
+    def _write_end(
+        self, container_id: str, source: _Source, held: deque[tuple[int, bytes]]
+    ) -> None:
+        """Append the new held lines. The file is replaced at twice their bound, or after a gap."""
+        path = source.path.with_suffix(".end")
+        count, source.new_end_lines = source.new_end_lines, 0
+        latest = [data for _, data in islice(reversed(held), count)]
+        new = b"".join(reversed(latest))
+        has_room = 0 < source.end_file_bytes <= 2 * source.end_bytes - len(new)
+        if has_room and count <= len(held):
+            source.end_file_bytes += len(new)
+            self._thread.submit(_write, {path: new}, [])
+        else:
+            whole = b"".join(self._end_of(container_id, source))
+            source.end_file_bytes = len(whole)
+            self._thread.submit(_replace, path, whole)
 
     def _end_of(self, container_id: str, source: _Source) -> list[bytes]:
         """The lines that are held, after the one that counts those before them."""
@@ -352,6 +391,10 @@ class LogStore:
         if source.may_be_cut:
             source.may_be_cut = False
             data = data if _ends_line(source.path) else b"\n" + data
+        if not source.waiting:
+            self._unwritten.append(source)
+        if source.is_lasting:
+            self._lasting_bytes += len(data)
         source.waiting.append(data)
         source.size += len(data)
         self._total += len(data)
@@ -363,9 +406,13 @@ class LogStore:
         if self._timer is None and not self._is_closed:
             self._timer = asyncio.get_running_loop().call_later(GATHER_S, self._flush_soon)
 
-    def _limit(self) -> int:
+    def _is_over_bound(self) -> bool:
+        exempt_bytes = self._lasting_bytes if self._has_room else 0
+        return self._total - exempt_bytes > self._total_bytes_max
+
+    def _limit(self, source: _Source) -> int:
         """Bytes of one container: less when the live ones alone would fill the whole."""
-        if self._total <= self._total_bytes_max:
+        if (source.is_lasting and self._has_room) or not self._is_over_bound():
             return self._bytes_max
         writers = min(len(self._sources), len(self._live)) or len(self._sources)
         return min(self._bytes_max, self._total_bytes_max // max(writers, 1))
@@ -383,6 +430,9 @@ class LogStore:
 
     def _close_source(self, container_id: str, source: _Source) -> None:
         source.is_live = False
+        if source.is_lasting:
+            source.is_lasting = False
+            self._lasting_bytes -= source.size
         if source.end is not None:
             self._accept_end(container_id, source)
         if not source.size:
@@ -404,21 +454,29 @@ class LogStore:
         self._hand_over()
 
     def _hand_over(self) -> Future[int]:
-        if self._since_prune >= PRUNE_EVERY_BYTES or self._total > self._total_bytes_max:
+        if self._since_prune >= PRUNE_EVERY_BYTES or self._is_over_bound():
             self._prune()
-        batch = {s.path: b"".join(s.waiting) for s in self._sources.values() if s.waiting}
-        for source in self._sources.values():
+        batch = {s.path: b"".join(s.waiting) for s in self._unwritten if s.waiting}
+        for source in self._unwritten:
             source.waiting = []
+        self._unwritten = []
         self._waiting_bytes = 0
         if self._new_pairs:
             batch[self._directory / "calls.index"] = "".join(self._new_pairs).encode()
             self._new_pairs = []
         doomed, self._doomed = self._doomed, []
-        self._writing = self._thread.submit(_write, batch, doomed)
+        self._writing = self._thread.submit(self._write_batch, batch, doomed)
         callbacks, self._after_write = self._after_write, []
         if callbacks and not self._is_closed:
             asyncio.wrap_future(self._writing).add_done_callback(partial(_call_all, callbacks))
         return self._writing
+
+    def _write_batch(self, batch: dict[Path, bytes], doomed: list[Path]) -> int:
+        """This runs in the thread, because a disk that hangs may not tell its free space either."""
+        failed = _write(batch, doomed)
+        with contextlib.suppress(OSError):
+            self._has_room = shutil.disk_usage(self._directory).free > self.keep_free_bytes
+        return failed
 
     async def _flushed(self) -> None:
         """Wait until every line accepted before now is in its file."""
@@ -428,15 +486,18 @@ class LogStore:
         """Give up the oldest ended logs beyond the limits."""
         self._since_prune = 0
         oldest_us = retention_time_us(self._clock.wall_us()) - AGE_MAX_US
-        ended = [(key, each) for key, each in self._sources.items() if not each.is_live]
-        for container_id, source in ended:
-            if container_id in self.spared:
+        given_up = []
+        for container_id, source in self._sources.items():
+            if source.is_live or container_id in self.spared:
                 continue
-            if self._total <= self._total_bytes_max and source.touched_us >= oldest_us:
-                return
+            if not self._is_over_bound() and source.touched_us >= oldest_us:
+                break
             self._total -= source.size
             self._waiting_bytes -= sum(map(len, source.waiting))
+            source.waiting = []
             self._doomed.append(source.path)
+            given_up.append(container_id)
+        for container_id in given_up:
             del self._sources[container_id]
 
     def close(self) -> None:

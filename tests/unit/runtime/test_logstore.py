@@ -8,6 +8,7 @@ import time
 from collections.abc import AsyncIterator, Callable, Iterator
 from pathlib import Path
 
+import msgspec
 import pytest
 
 from hostd.errors import ConflictError, NotFoundError
@@ -421,3 +422,61 @@ async def test_a_closed_store_hands_nothing_to_its_ended_thread(tmp_path):
     await asyncio.sleep(2 * GATHER_S)  # The loop runs its timers in their order.
     loop.set_exception_handler(handler)
     assert happened == []
+
+
+@pytest.mark.parametrize(("keep_free_bytes", "is_whole"), [(0, True), (2**62, False)])
+async def test_lasting_work_has_only_its_own_limit_while_the_disk_has_room(
+    opened, times, monkeypatch, keep_free_bytes, is_whole
+):
+    monkeypatch.setattr(logstore, "END_BYTES_MAX", 1_000)
+    store = opened(total_bytes_max=20_000)
+    store.keep_free_bytes = keep_free_bytes
+    store.begin(ONE, APP, is_lasting=True)
+    store.begin(TWO, APP)
+    await texts(store, ONE)
+    for _ in range(400):
+        for source in (ONE, TWO):
+            store.append(line("x" * 100, next(times), source=source), APP)
+    assert (len(await texts(store, ONE, tail=1_000)) == 400) == is_whole
+    assert store.size_of(TWO) < 21_000
+
+
+async def test_a_running_job_does_not_push_out_the_logs_of_ended_functions(opened, times):
+    store = opened(total_bytes_max=20_000)
+    store.append(line("kept", next(times), source=TWO), APP)
+    store.end(TWO)
+    store.begin(ONE, APP, is_lasting=True)
+    for _ in range(400):
+        store.append(line("x" * 100, next(times)), APP)
+    store.prune()
+    assert await texts(store, TWO) == ["kept"]
+    store.end(ONE)
+    store.prune()
+    assert store.statistics().bytes <= 20_000
+
+
+@pytest.mark.parametrize("lines_in_a_round", [1, 7, 400])
+async def test_lines_beyond_the_limit_are_written_at_most_twice_and_outlast_a_kill(
+    opened, times, monkeypatch, lines_in_a_round
+):
+    written, write, replace = [], logstore._write, logstore._replace
+    monkeypatch.setattr(logstore, "_write", lambda *e: written.extend(e[0].values()) or write(*e))
+    monkeypatch.setattr(logstore, "_replace", lambda *e: written.append(e[1]) or replace(*e))
+    store, printed_bytes = opened(bytes_max=40_000), 0
+    for number in range(1, 2_801):
+        printed = line(str(number), next(times))
+        printed_bytes += len(msgspec.json.encode(printed)) + 1
+        store.append(printed, APP)
+        if number % lines_in_a_round == 0:
+            store._write_ends()
+    await texts(store, ONE)
+    assert sum(map(len, written)) <= 2 * printed_bytes
+
+    expected = 1
+    for text in await texts(opened(), ONE, tail=10_000):  # The first store is not closed.
+        if text.startswith("truncated"):
+            expected += int(text.split()[1])
+        else:
+            assert int(text) == expected
+            expected += 1
+    assert expected == 2_801
