@@ -52,6 +52,9 @@ SAVE_EVERY_S_MAX: Final = 600.0
 """The pause between saves grows to a tenth of the attempt's age, up to this."""
 WAIT_S: Final = 30.0
 """The end of an attempt waits so long for a hung mount, and as long for the copies of a save."""
+BUSY_WAIT_S: Final = 300.0
+"""The end waits so long for a reader that computes. All readers of a host share one core."""
+UNFINISHED: Final = "its last numbers may be missing, because hostd could not read to the end"
 LAST_LINES: Final = 500
 CLOCK_ERROR_US: Final = 2_000_000
 
@@ -96,7 +99,8 @@ class Collector:
         self._reading = Reading([*places, *batch_outputs(job, root.upper)])
         self._checkpoint = root.upper.with_name("results")
         self._saved = Results()
-        self._file_step: asyncio.Future[None] | None = None
+        self._file_step: _ThreadStep | None = None
+        self._is_unfinished = False
         host.running[self._id] = self._reading
 
     def close(self) -> None:
@@ -113,9 +117,9 @@ class Collector:
             with contextlib.suppress(TimeoutError):
                 await asyncio.wait_for(has_ended.wait(), READ_EVERY_S)
                 return
-            is_idle = await self._read(is_last=False)
+            has_read = await self._read(is_last=False)
             if time.monotonic() >= save_at_s and self._reading.results != self._saved:
-                if is_idle:
+                if has_read:
                     await asyncio.to_thread(self._reading.write_checkpoint, self._checkpoint)
                 await self.save()
                 pause_s = max(SAVE_EVERY_S, (time.monotonic() - started_s) / 10)
@@ -124,13 +128,15 @@ class Collector:
     async def read_rest(self, *, has_succeeded: bool) -> None:
         """Read for the last time. The attempt's volumes must still be mounted."""
         if self._file_step is not None:
-            await asyncio.wait([self._file_step], timeout=READ_EVERY_S)
-        await self._read(is_last=True, is_complete=has_succeeded)
+            await self._file_step.wait_while_busy(READ_EVERY_S)
+        self._is_unfinished = not await self._read(is_last=True, is_complete=has_succeeded)
 
     async def save(self) -> str:
         """Store the results for the host's next report. Return why that has failed, if it has."""
         parts = self._host.saving
         results = self._reading.results
+        if self._is_unfinished:
+            results = Results(results.curves, [*results.notes, (LOG, UNFINISHED)])
         if results == self._saved or not parts.store.all_hosts_know(SCHEMA):
             return ""
         image = None
@@ -148,23 +154,26 @@ class Collector:
         return ""
 
     async def _read(self, *, is_last: bool, is_complete: bool = False) -> bool:
-        """Return False if a thread still reads, and may change the reader's state."""
-        if self._file_step is not None and not self._file_step.done():
+        """Return False after a failure, or if a thread still reads and may change the state."""
+        if self._file_step is not None and not self._file_step.ended.done():
             return False
         try:
             await self._read_log(is_last=is_last)
             await self._look_at_live_volumes()
             step = partial(self._reading.read_files, is_last=is_last, is_complete=is_complete)
-            self._file_step = _in_own_thread(step)
-            await asyncio.wait([self._file_step], timeout=WAIT_S if is_last else READ_EVERY_S)
-            if not self._file_step.done():
-                return False
-            self._file_step.result()
+            self._file_step = _ThreadStep(step)
+            if is_last:
+                await self._file_step.wait_while_busy(WAIT_S)
+            else:
+                await asyncio.wait([self._file_step.ended], timeout=READ_EVERY_S)
+            if self._file_step.ended.done():
+                self._file_step.ended.result()
+                return True
         except (Error, OSError) as error:
             log.warning("a job's results are not read now", container=self._id, why=repr(error))
         except Exception:  # A fault in a reader must not end the job.
             log.exception("a job's results cannot be read", container=self._id)
-        return True
+        return False
 
     async def _read_log(self, *, is_last: bool) -> None:
         logs = self._host.logs
@@ -176,7 +185,7 @@ class Collector:
             lines, cursor = await asyncio.wait_for(logs.read_on(self._id, before), WAIT_S)
             # Decoding the lines has cost about as much as passing over them does.
             left_s -= await asyncio.to_thread(reading.read_lines, lines, cursor) + len(lines) * 2e-6
-            if cursor == before or cursor.at_us >= end.at_us:
+            if cursor == before or (cursor.offset >= end.offset and cursor.at_us >= end.at_us):
                 return
         if is_last and left_s <= 0:
             wanted = Lines(count=LAST_LINES, since_us=reading.state.cursor.at_us + 1)
@@ -258,11 +267,22 @@ class Collector:
         return None
 
 
-def _in_own_thread(step: Callable[[], None]) -> asyncio.Future[None]:
-    """A hung mount must neither take one of the loop's threads nor keep the daemon from ending."""
-    done: Future[None] = Future()
+class _ThreadStep:
+    """Runs one step in a thread of its own.
 
-    def run() -> None:
+    A hung mount must neither take one of the loop's threads nor keep the daemon from ending.
+    """
+
+    def __init__(self, step: Callable[[], None]) -> None:
+        done: Future[None] = Future()
+        self.ended = asyncio.wrap_future(done)
+        self._clock_id: int | None = None
+        threading.Thread(
+            target=self._run, args=(step, done), name="job-results", daemon=True
+        ).start()
+
+    def _run(self, step: Callable[[], None], done: Future[None]) -> None:
+        self._clock_id = time.pthread_getcpuclockid(threading.get_ident())
         try:
             step()
         except Exception as error:  # noqa: BLE001 - the future's reader gets it
@@ -270,5 +290,17 @@ def _in_own_thread(step: Callable[[], None]) -> asyncio.Future[None]:
         else:
             done.set_result(None)
 
-    threading.Thread(target=run, name="job-results", daemon=True).start()
-    return asyncio.wrap_future(done)
+    async def wait_while_busy(self, idle_s: float) -> None:
+        """Wait for the step's end, but give up if it uses no processor time for so long."""
+        deadline_s = time.monotonic() + BUSY_WAIT_S
+        while not self.ended.done() and time.monotonic() < deadline_s:
+            before_s = self._processor_s()
+            await asyncio.wait([self.ended], timeout=idle_s)
+            if before_s is not None and self._processor_s() == before_s:
+                return
+
+    def _processor_s(self) -> float | None:
+        """Return None if the thread has not begun, or has ended."""
+        with contextlib.suppress(OSError):
+            return None if self._clock_id is None else time.clock_gettime(self._clock_id)
+        return None
