@@ -2,7 +2,8 @@
 
 Every host dials every other one that the state names. When two dial each other at the same time,
 the connection that the host with the smaller id dialled stays; both sides see that by themselves.
-A lost connection is dialled again after 0.1 s, then later and later, at most every 5 s.
+A lost connection is dialled again after 0.1 s, then later and later, at most every 5 s. So is one
+that keeps breaking soon after it is made, since handshakes add to an overloaded host's work.
 A guest dials only the guests of its site (``site.py``); the lab's hosts dial it.
 Hosts of the lab say hello again every few seconds, so a new address, name or time spreads. Dialling
 tries the state's address and the one that another host has found in turn; TLS proves who answers.
@@ -62,6 +63,8 @@ BACK_OFF_S = (0.1, 5.0)
 """First and longest pause between two attempts; doubled each time, with up to a half less."""
 GUEST_BACK_OFF_S = (0.1, 0.4)
 """A guest cannot dial the lab when its daemon has started, and it is paid for while it waits."""
+STEADY_S = 30.0
+"""A connection that lasts so long ends the back-off."""
 REQUEST_TIMEOUT_S = 10.0
 HELLO = "host.hello"
 SPARE = "bulk.spare"
@@ -454,12 +457,15 @@ class Peers:
 
     async def _keep(self, host_id: HostId) -> None:
         first_s, longest_s = GUEST_BACK_OFF_S if is_guest(host_id) else BACK_OFF_S
-        failures, told = 0, ""
+        failures, told, brief_connections = 0, "", 0
         for turn in itertools.count():
             if host_id in self._connections:
                 failures, told = 0, ""
-                self._changed.clear()
-                await self._changed.wait()
+                is_brief = await self._wait_lost(host_id) < STEADY_S
+                brief_connections = brief_connections + 1 if is_brief else 0
+                # A daemon that restarts dials by itself, so it does not wait for this pause.
+                pause_s = backoff_s(brief_connections - 1, first_s, longest_s)
+                await asyncio.sleep(pause_s * self._random.uniform(0.5, 1))
                 continue
             try:
                 await self._dial(host_id, self._found_at.get(host_id) if turn % 2 else None)
@@ -472,6 +478,14 @@ class Peers:
                 failures += 1
                 pause_s = backoff_s(failures, first_s, longest_s)
                 await asyncio.sleep(pause_s * self._random.uniform(0.5, 1))
+
+    async def _wait_lost(self, host_id: HostId) -> float:
+        """Wait until a host is not connected, and return how long that has taken."""
+        began_s = time.monotonic()
+        while host_id in self._connections:
+            self._changed.clear()
+            await self._changed.wait()
+        return time.monotonic() - began_s
 
     async def find_at(self, address: str) -> HostId:
         """Connect to whichever host of the lab listens at an address.

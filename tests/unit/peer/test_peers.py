@@ -10,6 +10,7 @@ import msgspec
 import pytest
 
 from hostd.errors import ConnectionError, NotFoundError, TimeoutError
+from hostd.peer import peers
 from hostd.peer.channel import Channel, Priority
 from hostd.peer.relay import Relay
 from tests.unit.peer.hosts_on_loopback import hosts, meet
@@ -213,3 +214,18 @@ async def test_who_asks_a_host_that_is_not_ready_waits_but_for_what_is_at_once(
         b.serve("later", echo)
         ready.set()
         assert await later.receive() == b"hello"
+
+
+async def test_a_connection_that_keeps_breaking_is_dialled_later_and_later(tmp_path, monkeypatch):
+    counts = []
+    monkeypatch.setattr(peers, "backoff_s", lambda count, *_: counts.append(count) or 0)
+    monkeypatch.setattr(peers, "STEADY_S", 3_600)
+    async with hosts(tmp_path, 2) as (one, other):
+        meet(one, other)
+        other.know({})  # Only the first host dials.
+        await one.wait_connected(other.host_id)
+        for _ in range(4):
+            one.disconnect(ConnectionError("it is overloaded"))
+            await one._wait_lost(other.host_id)
+            await one.wait_connected(other.host_id)
+        assert {0, 1, 2, 3} <= set(counts)
