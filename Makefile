@@ -66,7 +66,7 @@ lock: $(READY) ## Pin the newest libraries for the bundle, with their hashes
 	$(PYTHON) -m scripts.bundle.lock
 
 test: $(TEST_READY) ## The quick unit tests, and the main paths with real containers, a browser and a cluster: WORKERS=4
-	$(STRICT) $(PYTEST) $(SIDE_BY_SIDE) -m "not extended and $(QUICK)"
+	$(STRICT) $(PYTEST) $(SIDE_BY_SIDE) -m "not extended and $(QUICK)" $(ARGS)
 
 test-extended: $(TEST_READY) ## The other tests of CI: faults, lost hosts, earlier releases, NFS, other Pythons
 	$(STRICT) $(PYTEST) $(SIDE_BY_SIDE) -m "extended and $(QUICK)" $(ARGS)
