@@ -18,7 +18,7 @@ def run(*words):
 
 
 def test_join_imports_no_part_of_the_running_daemon(tmp_path):
-    places = f"--data-dir={tmp_path}", f"--run-dir={tmp_path}"
+    places = f"--data-dir={tmp_path}", "--run-dir=/nonexistent/hostd"
     said, modules = run("join", *places, "127.0.0.1:1", "misspelt")
     assert "token" in said
     assert modules & {"hostd.assembly", "hostd.api", "hostd.control", "hostd.runtime"} == set()

@@ -130,7 +130,7 @@ def signal_s(text: str) -> float | None:
 
 
 def leave_deadline_s(text: str) -> float:
-    return float(daemon._parser().parse_args(["leave", f"--deadline-s={text}"]).deadline_s)
+    return float(daemon._parser("leave").parse_args(["leave", f"--deadline-s={text}"]).deadline_s)
 
 
 DURATIONS = {
