@@ -164,6 +164,7 @@ class JobLayer(LayerSource):
         )
 
     async def _read(self, *, is_last: bool) -> LayerSaver:
+        await self.fetch_lost_indexes()
         saver = self.saver = self.saver or self._new_saver(await self.readable_root())
 
         def read() -> None:

@@ -108,6 +108,7 @@ class WorkspaceFiles(LayerSource):
             log.warning("a home is not checked for torn files", id=self.subject.id, why=str(error))
 
     async def _saver(self) -> WorkspaceSaver:
+        await self.fetch_lost_indexes()
         if self.saver is None:
             root, home = await self.readable_root(), self._home
             if len(root.images) < len(self._origin.images):

@@ -225,6 +225,26 @@ def test_a_live_volume_without_room_for_a_second_copy_is_saved_and_moves(lab):
     assert lab.job(1, "cd /v; md5sum *", *mount) == written
 
 
+@pytest.mark.long
+def test_a_workspace_fetches_its_mounted_layer_again_after_a_lost_store(lab):
+    trial = Trial(lab, 99)
+    small = "--image", "box", "--cpu", "0.1", "--memory", "64M", "--host", lab.id(2)
+    lab.ctl("workspace", "create", trial.workspace, *small)
+    trial.inside("echo first >/first")
+    lab.ctl("workspace", "stop", trial.workspace)
+    trial.inside("echo second >/second")
+    # After this save, the state does not name the mounted layer, so no repair brings it back.
+    lab.ctl("workspace", "to-image", trial.workspace, "with-second")
+    lose_store(lab, 2)
+    wait_for("the adoption", lambda: not lab.try_ctl("exec", trial.workspace, "true").returncode)
+    trial.inside("echo third >/third")
+    lab.ctl("workspace", "stop", trial.workspace)
+    wait_for("all files are saved", lambda: not trial.unsaved())
+    lab.ctl("workspace", "move", trial.workspace, lab.id(1))
+    assert trial.inside("cat /first /second /third").split() == ["first", "second", "third"]
+    lab.ctl("-y", "workspace", "delete", trial.workspace)
+
+
 def sandbox_with(lab, volume):
     """A volume retains the version that a job reads, but not that of a sandbox."""
     mounts = [{"kind": "volume", "path": "/v", "volume_id": volume["id"]}]
@@ -236,6 +256,9 @@ def sandbox_with(lab, volume):
 
 def change_after_a_lost_store(lab, box, volume):
     """Change, delete and add a file in /first, and return what the volume then has there."""
+    # The layer that a running workspace has mounted does not outlast the loss of both stores.
+    for each in lab.api("GET", "/workspaces")["items"]:
+        lab.ctl("workspace", "stop", each["name"])
     lose_store(lab, 1 if lab.api("GET", f"/sandboxes/{box}")["host_id"] == lab.id(1) else 2)
     wait_for("the adoption", lambda: not lab.try_ctl("exec", box, "--", "true").returncode)
     changes = "cd /v/first; echo changed >shard-0000; rm shard-0001; echo new >late"

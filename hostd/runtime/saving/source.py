@@ -10,7 +10,7 @@ from pathlib import Path
 
 import msgspec
 
-from hostd.errors import BlobError, NotFoundError
+from hostd.errors import BlobError, Error, NotFoundError
 from hostd.fs import FileSystem, RootFS
 from hostd.fs.durable import storage_errors
 from hostd.fs.fetching.away import HolderAwayError
@@ -110,6 +110,15 @@ class LayerSource(Source):
                 await self._fs.have_index(image)
                 images.append(image)
         return replace(self.root, images=images)
+
+    async def fetch_lost_indexes(self) -> None:
+        """Fetch the indexes of the mounted images again, if this host's store has lost them.
+
+        The repair does not bring back an image that only a running container needs.
+        """
+        for image in self.root.images if self.root.is_mounted else ():
+            with contextlib.suppress(Error, OSError):  # A save that needs the image reports it.
+                await self._fs.have_index(image)
 
     async def release(self) -> None:
         """Delete the layer."""
