@@ -1,9 +1,12 @@
 """The source code of hostd's releases, with which tests make the data that users have."""
 
 import subprocess
+import sys
+from functools import partial
 from pathlib import Path
 
 from tests.daemon_process import ROOT
+from tests.kept import kept
 
 COMMITS = {
     "0.1.0": "4e35cd1",
@@ -19,6 +22,15 @@ SCHEMAS = {"0.1.0": 2, "0.2.0": 3, "0.3.0": 4, "0.4.0": 5, "0.5.0": 6}
 def unpack_release(version: str, directory: Path, *paths: str) -> Path:
     """Write the files of a release, or only those below ``paths``, into a directory."""
     directory.mkdir(parents=True, exist_ok=True)
-    files = subprocess.check_output(["git", "archive", COMMITS[version], *paths], cwd=ROOT)
-    subprocess.run(["tar", "-xC", directory], input=files, check=True)
+    recipe = COMMITS[version], sys.implementation.cache_tag
+    source = kept(f"release-{COMMITS[version]}", recipe, partial(_write_compiled, version))
+    names = paths or [each.name for each in source.iterdir()]
+    subprocess.run(["cp", "-a", "--parents", *names, directory.absolute()], cwd=source, check=True)
     return directory
+
+
+def _write_compiled(version: str, directory: Path) -> None:
+    """Without bytecode, each test would compile the release's daemon and client again."""
+    files = subprocess.check_output(["git", "archive", COMMITS[version]], cwd=ROOT)
+    subprocess.run(["tar", "-xC", directory], input=files, check=True)
+    subprocess.run([sys.executable, "-m", "compileall", "-q", directory / "hostd"], check=True)
