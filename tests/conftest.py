@@ -179,7 +179,8 @@ def _leaves_nothing(request: pytest.FixtureRequest) -> Iterator[None]:
     deadline = time.monotonic() + LEAK_WAIT_S
     orphans = OrphanReaper()
     while True:
-        mounts, children = _mounts(request) - before[0], _children() - before[1]
+        mounts = _mounts(request) - before[0]
+        children = [f"{pid} {name}" for pid, name in _children().items() if pid not in before[1]]
         if not mounts and not children:
             return
         if time.monotonic() > deadline:
@@ -218,14 +219,15 @@ def _mounts(request: pytest.FixtureRequest) -> set[str]:
     return {point for line in lines if (point := line.split()[4]).startswith(top)}
 
 
-def _children() -> set[str]:
-    found = set()
+def _children() -> dict[str, str]:
+    """Return the command of each child by its pid, which stays the same when the child ends."""
+    found = {}
     daemons = {str(each.process.pid) for each in DaemonProcess.unclosed if each.process}
     for task in Path("/proc/self/task").iterdir():
         for pid in _read(task / "children").split():
             command = _read(Path("/proc", pid, "cmdline")).replace("\0", " ").strip()
             if pid not in daemons and not any(each in command for each in LASTING_HELPERS):
-                found.add(f"{pid} {command or '(ended, not waited for)'}")
+                found[pid] = command or "(ended, not waited for)"
     return found
 
 

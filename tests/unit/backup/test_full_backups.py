@@ -127,7 +127,7 @@ def idle_site(tmp_path_factory, monkeypatch, capsys):
     monkeypatch.setattr(backups, "LOOK_S", 0.005)
     monkeypatch.setattr(cli, "LOOK_EVERY_S", 0.005)
     monkeypatch.setattr(daemon, "configure", lambda _: None)
-    monkeypatch.setattr(daemon, "use_bundled_programs", lambda: None)
+    monkeypatch.setattr("hostd.peer.upgrade.use_bundled_programs", lambda: None)
     for name in [name for name in os.environ if name.startswith(("HOSTD_", "AWS_"))]:
         if name != "HOSTD_CONFIG":
             monkeypatch.delenv(name)
