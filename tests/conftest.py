@@ -58,7 +58,7 @@ STRICT = os.environ.get("HOSTD_TEST_STRICT") == "1"
 ALLOWED_SKIP = "not here:"
 LEAK_WAIT_S = 20.0
 """Ending processes may need a moment; one that still lives after this was forgotten."""
-LASTING_HELPERS = ("multiprocessing.resource_tracker", forked_daemons.SERVER)
+LASTING_HELPERS = ("multiprocessing.resource_tracker", "hostd.pool.worker", forked_daemons.SERVER)
 """These programs start on demand, and serve all later tests of the worker."""
 PR_GET_CHILD_SUBREAPER = 37
 SYSTEM_PATHS = ("/", "/etc", "/etc/passwd", "/usr", "/bin/sh")

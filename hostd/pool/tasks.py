@@ -1,0 +1,71 @@
+"""A task: one call of a plain function, which can be cancelled, and repeated after a crash."""
+
+from __future__ import annotations
+
+import os
+import pickle
+from collections.abc import Callable, Sequence
+from concurrent.futures import Future
+from contextlib import ExitStack
+from typing import Generic, NamedTuple, TypeVar
+
+from hostd.errors import Error
+from hostd.pool.worker import DESCRIPTORS_MAX
+
+T = TypeVar("T")
+
+
+class Lane(NamedTuple):
+    """The tasks of one lane start in order, and lanes take turns."""
+
+    kind: str
+    """A constant that names the work in messages, such as "reading metrics"."""
+    owner: str = ""
+    """The user, volume or disk whose flood or hang must not hold up the others."""
+
+
+class TaskLostError(Error):
+    """A task has no result, because it hung, was cancelled, or lost its process too often."""
+
+
+class Task(Generic[T]):
+    """A call that was handed to the pool. It has its own copies of arguments and descriptors."""
+
+    def __init__(
+        self, call: Callable[..., T], lane: Lane, *, descriptors: Sequence[int], stall_s: float
+    ) -> None:
+        assert len(descriptors) <= DESCRIPTORS_MAX
+        self.lane = lane
+        self.stall_s = stall_s
+        self.request = pickle.dumps(call)
+        self.is_cancelled = False
+        self.outcome: Future[T] = Future()
+        """This is done once no process works on the task any more."""
+        self.outcome.set_running_or_notify_cancel()  # Only ``Pool.cancel`` cancels a task.
+        self.descriptors: list[int] = []
+        with ExitStack() as stack:
+            for each in descriptors:
+                self.descriptors.append(os.dup(each))
+                stack.callback(os.close, self.descriptors[-1])
+            self._open_files = stack.pop_all()
+
+    def result(self) -> T:
+        """Wait for the function's result. Raises its exception, or TaskLostError."""
+        return self.outcome.result()
+
+    def succeed(self, result: T) -> None:
+        """End the task with a result. Only the pool calls this."""
+        self._open_files.close()
+        self.outcome.set_result(result)
+
+    def fail(self, error: Exception) -> None:
+        """End the task with an exception. Only the pool calls this."""
+        self._open_files.close()
+        self.outcome.set_exception(error)
+
+    def lost(self, why: str) -> TaskLostError:
+        """Return the error for a task that has no result."""
+        return TaskLostError(
+            f"the process for {self.lane.kind} {why}",
+            hint="try again; dmesg on the host shows a lack of memory or a bad disk",
+        )
