@@ -1,46 +1,49 @@
 """Write small blobs behind the back of whoever makes them.
 
-Half of the time of an archive's small file goes into making, filling and renaming a file. A process
+Half of the time of an archive's small file goes into making, filling and renaming a file. The pool
 does that here (``behind_program.py``) while the caller reads on; a thread would wait for the
 interpreter's lock after each system call. The bytes go through a ring of shared memory, which
-bounds what is under way. Fewer blobs than fill one group need no process.
+bounds what is under way. The caller writes the first groups itself, so few blobs need no process.
 """
 
 from __future__ import annotations
 
-import marshal
 import mmap
 import os
-import socket
-import subprocess
-import sys
 from collections import deque
-from concurrent.futures import Future, ThreadPoolExecutor
-from contextlib import ExitStack, suppress
+from concurrent.futures import Future, ThreadPoolExecutor, wait
+from contextlib import ExitStack
+from functools import partial
 from types import TracebackType
-from typing import Final, Self
+from typing import Final, NamedTuple, Self
 
 from blake3 import blake3
 
 from hostd import libc
-from hostd.errors import Error
-from hostd.fs import behind_program
-from hostd.fs.behind_program import MESSAGE_BYTES_MAX, Group, Written, write_group
+from hostd.fs.behind_program import Group, Written, write_group, write_shared_group
 from hostd.fs.cas import CAS
 from hostd.fs.disks.directory import StoreDirectory
 from hostd.fs.durable import storage_errors
 from hostd.fs.stamps import STAMP
 from hostd.ids import Digest, digest
+from hostd.pool.processes import POOL
+from hostd.pool.tasks import Lane, Task
 
 BLOB_BYTES_MAX: Final = 1 << 20
-GROUP_BLOBS: Final = 64
+GROUP_BLOBS: Final = 128
 GROUP_BYTES: Final = 1 << 20
 """A group is handed over when it has so many blobs, or bytes."""
 SLOTS: Final = 6
 SLOT_BYTES: Final = GROUP_BYTES + BLOB_BYTES_MAX
 GROUPS_PER_SYNC: Final = 32
 """The disk writes meanwhile, so that little is left for the caller's sync."""
-GROUP_TIMEOUT_S: Final = 600.0
+OWN_GROUPS: Final = 8
+"""Writing so many groups takes about as long as starting a process."""
+
+
+class _UnderWay(NamedTuple):
+    group: Group
+    task: Task[Written]
 
 
 class WriteBehind:
@@ -52,14 +55,16 @@ class WriteBehind:
 
     def __init__(self, cas: CAS) -> None:
         self._cas = cas
-        self._scratches = {each: each.scratch.name() for each in cas.disks.all}
+        self._scratches = {
+            each: [each.scratch.name() for _ in range(SLOTS)] for each in cas.disks.all
+        }
         self._used: set[StoreDirectory] = set()
         self._group: Group = []
         self._begin = self._end = 0
         """Of the group in the memory."""
-        self._under_way: deque[Group] = deque()
+        self._under_way: deque[_UnderWay] = deque()
         self._pending: set[Digest] = set()
-        self._link: socket.socket | None = None
+        self._own_groups_left = OWN_GROUPS
         self._unsynced = 0
         """Groups."""
         self._syncing: Future[bool] | None = None
@@ -70,6 +75,7 @@ class WriteBehind:
             stack.callback(os.close, self._memory_fd)
             os.ftruncate(self._memory_fd, SLOTS * SLOT_BYTES)
             self._memory = stack.enter_context(mmap.mmap(self._memory_fd, 0))
+            stack.callback(self._cancel)
             self._stack = stack.pop_all()
 
     def __enter__(self) -> Self:
@@ -91,7 +97,7 @@ class WriteBehind:
             self._finish()
 
     def close(self) -> None:
-        """End the process and free the memory; for a caller that has no ``with`` block."""
+        """Stop the writing and free the memory; for a caller that has no ``with`` block."""
         self._stack.close()
 
     def put(self, data: bytes | memoryview) -> Digest:
@@ -115,28 +121,37 @@ class WriteBehind:
 
     def _finish(self) -> None:
         """The last group is written here."""
-        self._wait(0)
         if self._group:
-            with memoryview(self._memory) as memory:
-                written = write_group(memory, self._group, *self._place())
-            self._note(self._group, written)
-            self._group, self._end = [], self._begin
+            self._write_here()
+        self._wait(0)
         self._used.clear()
         self._wait_for_disk()
+
+    def _write_here(self) -> None:
+        with memoryview(self._memory) as memory:
+            written = write_group(memory, self._group, *self._place())
+        self._note(self._group, written)
+        self._group, self._end = [], self._begin
 
     def _place(self) -> tuple[str, str]:
         """Return the ``objects`` that has room for the group, and a path for unfinished files."""
         self._cas.check_room(size := self._end - self._begin)
         directory = self._cas.directory_for(size)
         self._used.add(directory)
-        return str(directory.objects), self._scratches[directory]
+        return str(directory.objects), self._scratches[directory][self._begin // SLOT_BYTES]
 
     def _hand_over(self) -> None:
-        place = self._place()
-        self._link = self._link or self._start()
-        with suppress(ConnectionError):  # ``_wait`` tells of it.
-            self._link.send(marshal.dumps((self._group, *place)))
-        self._under_way.append(self._group)
+        if self._own_groups_left:
+            self._own_groups_left -= 1
+            self._write_here()
+            return
+        objects, scratch = self._place()
+        task = POOL.submit(
+            partial(write_shared_group, self._group, objects, scratch),
+            Lane("storing small files", objects),
+            descriptors=[self._memory_fd],
+        )
+        self._under_way.append(_UnderWay(self._group, task))
         self._group = []
         self._begin = self._end = (self._begin + SLOT_BYTES) % len(self._memory)
         self._wait(SLOTS - 1)
@@ -150,34 +165,18 @@ class WriteBehind:
         if self._syncing is not None:
             self._syncing.result()
 
-    def _start(self) -> socket.socket:
-        ours, theirs = socket.socketpair(type=socket.SOCK_SEQPACKET)
-        self._stack.enter_context(ours).settimeout(GROUP_TIMEOUT_S)
-        arguments = (str(self._memory_fd), str(self._cas.objects))  # The second shows in ps.
-        with theirs:
-            process = subprocess.Popen(
-                [sys.executable, "-I", "-S", behind_program.__file__, *arguments],
-                stdin=theirs.fileno(),
-                pass_fds=[self._memory_fd],
-                process_group=0,  # Ctrl-C is for the daemon.
-            )
-        self._stack.callback(process.wait, GROUP_TIMEOUT_S)
-        self._stack.callback(process.kill)
-        return ours
+    def _cancel(self) -> None:
+        """Return when no process writes any more, so that unfinished files can be removed."""
+        for each in self._under_way:
+            POOL.cancel(each.task)
+        wait([each.task.outcome for each in self._under_way])
 
     def _wait(self, left: int) -> None:
         """Until at most so many groups are under way."""
-        while self._link is not None and len(self._under_way) > left:
-            try:
-                answer = marshal.loads(self._link.recv(MESSAGE_BYTES_MAX))
-            except (EOFError, ConnectionError, TimeoutError):
-                raise Error(
-                    "the process that stores small files has ended, or hangs",
-                    hint="try again; dmesg on the host tells of a lack of memory or a bad disk",
-                ) from None
-            if isinstance(answer, int):
-                raise OSError(answer, os.strerror(answer))
-            self._note(self._under_way.popleft(), answer)
+        while len(self._under_way) > left:
+            group, task = self._under_way[0]
+            self._note(group, task.result())
+            self._under_way.popleft()
 
     def _note(self, group: Group, written: Written) -> None:
         for each in self._used:
@@ -190,5 +189,6 @@ class WriteBehind:
         self._pending.difference_update(digest(text) for text, _, _ in group)
 
     def _remove_unfinished(self) -> None:
-        for directory, path in self._scratches.items():
-            directory.unlink(path)
+        for directory, paths in self._scratches.items():
+            for path in paths if directory in self._used else ():
+                directory.unlink(path)

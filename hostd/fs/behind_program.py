@@ -1,18 +1,11 @@
-"""The process that writes blobs for ``behind.py``; it imports little, to start at once.
-
-The argument is the shared memory's descriptor, and standard input is a socket. A message names a
-group of blobs in that memory, an ``objects`` directory and a path for unfinished files. It is
-answered with the stamps of the files, or with an errno. The process ends when the socket does.
-"""
+"""The task that writes blobs for ``behind.py``. It imports little, so that it starts at once."""
 
 from __future__ import annotations
 
-import marshal
 import mmap
 import os
-import sys
+from contextlib import suppress
 
-MESSAGE_BYTES_MAX = 64 * 1024
 Group = list[tuple[str, int, int]]
 """Of each blob its hash in hexadecimal, and where it begins and ends in the memory."""
 Written = list[tuple[int, int, int, int]]
@@ -39,20 +32,9 @@ def write_group(memory: memoryview, group: Group, objects: str, scratch: str) ->
     return written
 
 
-def main(memory_fd: str) -> None:
-    """Write groups until there are no more, or until the daemon has gone."""
-    memory = memoryview(mmap.mmap(int(memory_fd), 0, prot=mmap.PROT_READ))
-    try:
-        while message := os.read(0, MESSAGE_BYTES_MAX):
-            answer: Written | int | None
-            try:
-                answer = write_group(memory, *marshal.loads(message))
-            except OSError as error:
-                answer = error.errno
-            os.write(0, marshal.dumps(answer))
-    except ConnectionError:
-        pass
-
-
-if __name__ == "__main__":
-    main(sys.argv[1])
+def write_shared_group(group: Group, objects: str, scratch: str, memory_fd: int) -> Written:
+    """Write a group from shared memory, also after a process was killed while it did so."""
+    with suppress(FileNotFoundError):
+        os.unlink(scratch)
+    with mmap.mmap(memory_fd, 0, prot=mmap.PROT_READ) as mapped, memoryview(mapped) as memory:
+        return write_group(memory, group, objects, scratch)

@@ -19,7 +19,7 @@ from typing import Any, Final, TypeVar
 
 from hostd.log import get_logger
 from hostd.pool.child import Child
-from hostd.pool.tasks import Lane, Task
+from hostd.pool.tasks import Lane, Task, TaskLostError
 
 log = get_logger(__name__)
 
@@ -95,6 +95,13 @@ class Pool:
             self.cancel(task)
             await asyncio.gather(outcome, return_exceptions=True)
             raise
+
+    def compute(self, call: Callable[[], T], lane: Lane) -> T:
+        """Wait for a function without side effects. If the pool loses it, this thread runs it."""
+        try:
+            return self.submit(call, lane).result()
+        except TaskLostError:
+            return call()
 
     def cancel(self, task: Task[Any]) -> None:
         """Drop a task, or have its process killed. ``task.outcome`` shows when it has stopped."""

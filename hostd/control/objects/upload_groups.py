@@ -29,7 +29,7 @@ _decode = msgspec.json.Decoder(_Line).decode
 
 
 class UploadGroups:
-    """Stores groups. While requests overlap, they take turns with the same writing processes."""
+    """Stores groups. While requests overlap, they take turns with the same writers."""
 
     def __init__(self, cas: CAS) -> None:
         self._cas = cas

@@ -1,26 +1,25 @@
-"""Links the first files of a large batch in another process, while the caller hashes the rest."""
+"""Links the first files of a large batch in the pool, while the caller hashes the rest."""
 
 from __future__ import annotations
 
-import marshal
-import os
-import subprocess
-import sys
 import time
 from collections import deque
 from concurrent.futures import Future, ThreadPoolExecutor
+from functools import partial
 from typing import Final
 
-from hostd.fs.saving import linking_program
-from hostd.fs.saving.linking_program import Link
+from hostd.fs.saving.linking_program import Link, link_files
 from hostd.fs.stamps import STAMP
 from hostd.ids import Digest
 from hostd.log import get_logger
+from hostd.pool.processes import POOL
+from hostd.pool.tasks import Lane, TaskLostError
 
 log = get_logger(__name__)
 
-FILES_PER_PROCESS_MAX: Final = 10_000
-PROCESS_TIMEOUT_S: Final = 600.0
+FILES_PER_TASK_MAX: Final = 10_000
+LANE: Final = Lane("linking saved files")
+"""Each batch has one task at a time, so batches take turns."""
 
 
 class LinkAhead:
@@ -57,22 +56,15 @@ class LinkAhead:
         if self._synced.exception() is not None:
             return
         while self._waiting and not self._has_failed:
-            count = min(len(self._waiting), FILES_PER_PROCESS_MAX)
+            count = min(len(self._waiting), FILES_PER_TASK_MAX)
             names, links = zip(*(self._waiting.popleft() for _ in range(count)), strict=True)
             try:
-                done = subprocess.run(
-                    [sys.executable, "-I", "-S", linking_program.__file__],
-                    input=marshal.dumps((list(links), blob_time_ns(), os.getpid())),
-                    capture_output=True,
-                    timeout=PROCESS_TIMEOUT_S,
-                    check=True,
-                    process_group=0,  # Ctrl-C is for the daemon.
-                )
-            except (OSError, subprocess.SubprocessError) as error:
+                done = POOL.submit(partial(link_files, list(links), blob_time_ns()), LANE).result()
+            except TaskLostError as error:
                 log.warning("the daemon links a layer's files itself", why=str(error))
                 self._has_failed = True
                 return
-            stamps = zip(names, marshal.loads(done.stdout), strict=True)
+            stamps = zip(names, done, strict=True)
             self._stamps.update((name, STAMP.pack(*stamp)) for name, stamp in stamps if stamp)
 
 

@@ -1,17 +1,13 @@
-"""Gives files the attributes of blobs. As a program, it also links them into the store.
+"""Gives files the attributes of blobs, and links them into the store.
 
-``batch.py`` runs the program beside its own hashing, because linking takes a third of the time of
-a small file, and a thread would wait for the interpreter's lock after each system call. The module
-imports little, so that the program starts at once.
-
-Standard input has the arguments of ``link_files``, and standard output gets its result.
+The pool runs ``link_files`` beside a batch's own hashing, because linking takes a third of the time
+of a small file, and a thread would wait for the interpreter's lock after each system call. The
+module imports little, so that the task starts at once.
 """
 
 from __future__ import annotations
 
-import marshal
 import os
-import sys
 from contextlib import suppress
 
 _BLOB_MODE = 0o444
@@ -60,15 +56,14 @@ def prepare_link(path: bytes, now_ns: int, *, needs_cleaning: bool) -> None:
     os.utime(path, ns=(now_ns, now_ns))
 
 
-def link_files(links: list[Link], now_ns: int, daemon_pid: int) -> list[Stamp | None]:
+def link_files(links: list[Link], now_ns: int) -> list[Stamp | None]:
     """Link files into the store, and return their stamps.
 
     A file that meets any obstacle gets None. The daemon then treats it itself, and names the error.
+    That includes a file which a killed process has linked already.
     """
     stamps = []
     for link in links:
-        if os.getppid() != daemon_pid:  # The next daemon may be saving the same files already.
-            sys.exit(1)
         try:
             stamps.append(_link_file(link, now_ns))
         except OSError:
@@ -85,7 +80,3 @@ def _link_file(link: Link, now_ns: int) -> Stamp | None:
         os.unlink(target)
         return None
     return inode, size, now_ns, status.st_ctime_ns
-
-
-if __name__ == "__main__":
-    sys.stdout.buffer.write(marshal.dumps(link_files(*marshal.loads(sys.stdin.buffer.read()))))

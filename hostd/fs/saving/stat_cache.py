@@ -6,10 +6,11 @@ replaced by another of the same size and modification time has another stamp, as
 
 from __future__ import annotations
 
+import contextlib
 import operator
 import os
 from collections.abc import Iterator
-from typing import Final
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -77,6 +78,31 @@ class Listing(msgspec.Struct, array_like=True, gc=False):
         while len(names) > 1 and names[0] in listing.directories:
             listing = listing.directories[names.pop(0)]
         return listing, names
+
+
+class Checked(NamedTuple):
+    """What ``check_directories`` has found in one directory."""
+
+    stamp: int
+    """The directory's own stamp, from before its files were checked."""
+    changed: list[bytes]
+
+
+def check_directories(top: bytes, packed: bytes) -> dict[bytes, Checked]:
+    """Run ``changed_files`` for the packed stamps of some directories below a top."""
+    found = {}
+    for path, files in msgspec.msgpack.decode(packed).items():
+        # The walk meets the same error, and knows what it means.
+        with contextlib.suppress(OSError), contextlib.ExitStack() as stack:
+            fd = None
+            for name in (top, *split(path)):
+                fd = os.open(name, os.O_PATH | os.O_DIRECTORY | os.O_NOFOLLOW, dir_fd=fd)
+                stack.callback(os.close, fd)
+            assert fd is not None
+            status = os.fstat(fd)
+            listing = Listing(stamp_of(status), status.st_ino, files=files)
+            found[path] = Checked(listing.stamp, listing.changed_files(fd))
+    return found
 
 
 def with_changes(listing: Listing | None, changes: Listing) -> Listing:

@@ -24,7 +24,8 @@ from hostd.fs.saving.file_reader import (
 )
 from hostd.fs.saving.layer_watch import LayerWatch, Named
 from hostd.fs.saving.overlay import NO_ORIGIN, ROOT_ORIGIN, Origin
-from hostd.fs.saving.stat_cache import UNKNOWN, Listing, stamp_of
+from hostd.fs.saving.stat_cache import UNKNOWN, Checked, Listing, stamp_of
+from hostd.fs.saving.stat_pass import check_in_pool
 from hostd.fs.saving.updates import GONE
 from hostd.fs.tree import Node, Tree
 
@@ -108,9 +109,12 @@ class Walk:
     changing_paths: set[bytes] = field(default_factory=set)
     """The files of which no quiet copy could be made."""
     has_seen_rename: bool = False
+    _checked: dict[bytes, Checked] = field(default_factory=dict)
 
     def run(self, top: bytes, named: Named | None) -> Changes | None:
         """Return what has changed, among the names of events if they are given."""
+        if self.watch is None:
+            self._checked = check_in_pool(top, self.cache)
         fd = os.open(top, O_DIRECTORY)
         try:
             return self._directory(fd, b"", NO_ORIGIN, self.cache, named)
@@ -173,7 +177,7 @@ class Walk:
         if known is not None:
             self.count_names(len(known.files) + len(known.directories))
             # A watch tells nothing of files that were opened before it, so all are checked.
-            changed = known.changed_files(fd) if self.watch is None else list(known.files)
+            changed = self._changed(fd, path, known) if self.watch is None else list(known.files)
             if self.wanted:
                 changed += [name for name, stamp in known.files.items() if stamp in self.wanted]
             for name in changed:
@@ -187,6 +191,12 @@ class Walk:
             self.count_names(len(new))
             kinds |= {name: _listed_type(new[name]) for name in self.scope.select(path, new)}
         return kinds
+
+    def _changed(self, fd: int, path: bytes, known: Listing) -> list[bytes]:
+        checked = self._checked.pop(path, None)
+        if checked is not None and checked.stamp == stamp_of(os.fstat(fd)):
+            return checked.changed
+        return known.changed_files(fd)
 
     def _opened(self, fd: int, path: bytes, new: Listing, known: Listing | None) -> OpenDirectory:
         """Find what was saved of a directory, under its former name if it has been renamed."""

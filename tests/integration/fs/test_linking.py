@@ -34,6 +34,7 @@ from hostd.fs.saving.shedding import shed
 from hostd.fs.saving.walk import Scope
 from hostd.fs.tree import facts_of
 from hostd.ids import digest
+from hostd.pool.processes import Pool
 from hostd.runtime.disk_use import layer_bytes
 
 pytestmark = pytest.mark.root
@@ -293,6 +294,7 @@ def test_damaged_blobs_in_the_way_of_that_process_are_replaced(layer, many):
 @pytest.mark.parametrize("program", ["/bin/false", "/no/such/python"])
 def test_the_daemon_links_all_files_if_that_process_fails(layer, many, monkeypatch, program):
     monkeypatch.setattr(sys, "executable", program)
+    monkeypatch.setattr(link_ahead, "POOL", Pool(1, idle_s=0.1))
     assert_saved(layer, layer.read(), many)
 
 
@@ -313,18 +315,21 @@ def test_that_process_links_nothing_into_the_reserve_of_the_disk(layer, many):
     assert list(layer.cas) == []
 
 
-def test_that_process_stops_when_its_daemon_has_gone(tmp_path):
-    (file := tmp_path / "file").write_bytes(b"x")
-    link = (bytes(file), str(tmp_path / "blob"), file.stat().st_ino, 1, False)
-    with pytest.raises(SystemExit):
-        link_files([link], OLD_NS, daemon_pid=-1)
-    assert list(tmp_path.iterdir()) == [file]
+def test_files_are_saved_although_their_task_ran_twice(layer, many, monkeypatch):
+    submit = link_ahead.POOL.submit
+
+    def submit_twice(call, lane):
+        submit(call, lane).result()
+        return submit(call, lane)
+
+    monkeypatch.setattr(link_ahead.POOL, "submit", submit_twice)
+    assert_saved(layer, layer.read(), many)
 
 
 def test_a_file_that_was_cut_after_its_hash_gets_no_name_from_that_process(tmp_path):
     (file := tmp_path / "file").touch()
     link = (bytes(file), str(tmp_path / "blob"), file.stat().st_ino, 5_000, False)
-    assert link_files([link], OLD_NS, os.getppid()) == [None]
+    assert link_files([link], OLD_NS) == [None]
     assert list(tmp_path.iterdir()) == [file]
 
 

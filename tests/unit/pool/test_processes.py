@@ -92,6 +92,11 @@ def test_a_task_that_always_dies_fails_alone(pool):
         dying.result()
 
 
+def test_a_computation_needs_no_process_if_none_can_start(pool, monkeypatch):
+    monkeypatch.setattr(sys, "executable", "/no/such/python")
+    assert pool.compute(os.getpid, LANE) == os.getpid()
+
+
 def test_a_hung_task_is_given_up(pool, tmp_path):
     with pytest.raises(TaskLostError, match="no progress"):
         pool.submit(partial(pool_tasks.hang, str(tmp_path / "mark")), LANE, stall_s=0.2).result()
