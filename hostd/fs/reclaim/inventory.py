@@ -10,7 +10,7 @@ import itertools
 import threading
 from collections.abc import Iterable, Sequence, Set
 from dataclasses import dataclass, field
-from struct import Struct
+from functools import partial
 from typing import Final, NamedTuple
 
 from hostd.errors import BlobError, NotFoundError
@@ -18,11 +18,17 @@ from hostd.fs.image import ImageStore
 from hostd.fs.reclaim import image_parts
 from hostd.fs.reclaim.image_parts import Blob, Part
 from hostd.fs.reclaim.partitions import PARTITIONS, is_image, paced, partition_of
+from hostd.fs.reclaim.reference_records import RECORD, merge_records, records_of_index
 from hostd.fs.versions.patches import Patch, hides
 from hostd.ids import Digest, ImageId
+from hostd.pool.processes import POOL
+from hostd.pool.tasks import Lane
 
-_RECORD: Final = Struct("<32sQi")
-"""A digest, the blob's size, and a number of references that is negative when they are removed."""
+POOLED_ENTRIES_MIN: Final = 50_000
+"""Listing a smaller index takes about as long as starting a process."""
+POOLED_RECORDS_MIN: Final = 1_000
+"""A partition with so many records is merged in the pool. The others are as large, and follow."""
+_LANE: Final = Lane("listing needed blobs")
 _UNMERGED_BYTES_MIN: Final = 64 << 10
 _UNREADABLE: Final = (NotFoundError, BlobError, FileNotFoundError)
 
@@ -37,20 +43,29 @@ class _References:
     def add(self, blobs: Iterable[Blob], count: int) -> None:
         for name, size in blobs:
             key = bytes.fromhex(name[7:])
-            log = self._logs[key[0]]
-            log += _RECORD.pack(key, size, count)
-            if len(log) > 2 * self._merged_bytes[key[0]] + _UNMERGED_BYTES_MIN:
-                self.merged(key[0])
+            self._append(key[0], RECORD.pack(key, size, count))
+
+    def add_part(self, store: ImageStore, part: Part, count: int) -> None:
+        if isinstance(part, Patch) or store.manifest(part).entries < POOLED_ENTRIES_MIN:
+            self.add(image_parts.blobs_of(store, part), count)
+            return
+        logs = POOL.compute(partial(records_of_index, store.open_index(part).path, count), _LANE)
+        for partition, records in enumerate(logs):
+            self._append(partition, records)
+
+    def _append(self, partition: int, records: bytes | bytearray) -> None:
+        log = self._logs[partition]
+        log += records
+        if len(log) > 2 * self._merged_bytes[partition] + _UNMERGED_BYTES_MIN:
+            self.merged(partition)
 
     def merged(self, partition: int) -> bytes:
         """Return a partition's records, with one for each blob that has references."""
         log = self._logs[partition]
         if len(log) != self._merged_bytes[partition]:
-            counts, sizes = dict[bytes, int](), dict[bytes, int]()
-            for key, size, count in paced(_RECORD.iter_unpack(bytes(log))):
-                counts[key] = counts.get(key, 0) + count
-                sizes[key] = size or sizes.get(key, 0)
-            log[:] = b"".join(_RECORD.pack(key, sizes[key], n) for key, n in counts.items() if n)
+            merge = partial(merge_records, bytes(log))
+            is_large = len(log) >= POOLED_RECORDS_MIN * RECORD.size
+            log[:] = POOL.compute(merge, _LANE) if is_large else merge()
             self._merged_bytes[partition] = len(log)
         return bytes(log)
 
@@ -103,7 +118,7 @@ class Inventory:
         """Return the blobs of a partition with their sizes. A single blob has the size 0."""
         with self._lock:
             records = self._references.merged(number)
-        found = paced(_RECORD.iter_unpack(records))
+        found = paced(RECORD.iter_unpack(records))
         return {Digest(f"blake3:{key.hex()}"): size for key, size, _ in found}
 
     def among(self, names: Iterable[str]) -> set[str]:
@@ -155,7 +170,7 @@ class Inventory:
                 continue
             if (shared := self._parts.get(part)) is None:
                 shared = self._parts[part] = _SharedPart()
-                references.add(image_parts.blobs_of(store, part), 1)
+                references.add_part(store, part, 1)
                 self._set_hidden(shared, image_parts.hidden_files(store, part, above))
             else:
                 self._set_hidden(shared, self._hidden_by(image, number, shared.hidden))
@@ -177,7 +192,7 @@ class Inventory:
             shared = self._parts[part]
             if not shared.users:
                 self._set_hidden(self._parts.pop(part), {})
-                self._references.add(image_parts.blobs_of(store, part), -1)
+                self._references.add_part(store, part, -1)
                 continue
             (first, number), *others = shared.users.items()
             hidden = image_parts.hidden_files(store, part, store.patches_of(first)[number:])

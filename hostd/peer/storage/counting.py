@@ -11,6 +11,7 @@ import math
 import time
 from collections.abc import Collection, Container, Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Final
 
 from hostd.clock import scaled
@@ -20,7 +21,9 @@ from hostd.ids import HostId, ImageId
 from hostd.peer.storage.holders import Holders, ask_all
 from hostd.peer.storage.lab_inventory import LabInventory
 from hostd.peer.storage.messages import Listing, ListRequest, Summary
-from hostd.peer.storage.tally import Conditions, Tally, tally
+from hostd.peer.storage.tally import Conditions, Tally, tally_partitions
+from hostd.pool.processes import POOL
+from hostd.pool.tasks import Lane
 
 REBOOT_S: Final = scaled(600.0)
 """Other hosts stand in for one that has been away for so long."""
@@ -30,6 +33,8 @@ EXTERNAL_S: Final = 6 * 3600.0
 """The external store has no summary, so partitions that seem unchanged are listed this often."""
 LISTED_MIN, PARTITIONS_MAX = 2_000, 32
 """Small partitions are listed together: until they have so many names, or are so many."""
+POOLED_LOOKUPS_MIN: Final = 1_000_000
+"""A count with fewer pairs of a blob and a host takes less time than a process needs to start."""
 
 
 @dataclass(slots=True, kw_only=True)
@@ -134,9 +139,13 @@ class CopyCounter:
                 f"{placements.external.name} is away: {placements.external.refusal}"
             )
         changed = await self._in_thread(self._changed, summaries, conditions)
+        partitions = len(changed)
         while changed:
             needed = await self._in_thread(self._read_some, changed, conditions)
-            tallies, is_whole = await self._tally(count, needed, summaries)
+            # All partitions have about the same size.
+            names = sum(map(len, needed.values())) * partitions // len(needed)
+            is_large = names * len(summaries) >= POOLED_LOOKUPS_MIN
+            tallies, is_whole = await self._tally(count, needed, summaries, is_large=is_large)
             for number, found in tallies.items():
                 source = changed.pop(number)
                 self._tallies[number] = source if is_whole and not found.moves else None, found
@@ -174,7 +183,12 @@ class CopyCounter:
         return found
 
     async def _tally(
-        self, count: Count, needed: Mapping[int, dict[str, int]], hosts: Collection[HostId]
+        self,
+        count: Count,
+        needed: Mapping[int, dict[str, int]],
+        hosts: Collection[HostId],
+        *,
+        is_large: bool,
     ) -> tuple[dict[int, Tally], bool]:
         """Count some partitions, and say whether all of these hosts and the store have answered."""
         sizes = {name: size for each in needed.values() for name, size in each.items()}
@@ -187,18 +201,9 @@ class CopyCounter:
         listings = await ask_all(set(hosts) - count.away, ask)
         count.away |= set(hosts) - listings.keys()
         external = await self._list_external(count, asked.partitions)
-
-        def compare() -> dict[int, Tally]:
-            held = {host: set(each.names) for host, each in listings.items()}
-            for each in listings.values():
-                sizes.update(each.sizes)
-            return {
-                number: tally(
-                    number, {e: sizes[e] for e in names}, held, external, count.conditions
-                )
-                for number, names in needed.items()
-            }
-
+        compare = partial(tally_partitions, needed, listings, external, count.conditions)
+        if is_large:
+            compare = partial(POOL.compute, compare, Lane("counting copies"))
         is_whole = len(listings) == len(hosts) and not count.external_problem
         return await self._in_thread(compare), is_whole
 

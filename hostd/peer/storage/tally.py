@@ -11,6 +11,7 @@ from typing import Final, NamedTuple
 from hostd.fs.reclaim.partitions import paced
 from hostd.ids import HostId
 from hostd.peer.storage.layout import next_holders
+from hostd.peer.storage.messages import Listing
 from hostd.peer.storage.placement import Placement
 
 LISTED_MAX: Final = 500
@@ -74,6 +75,22 @@ class Tally:
         """Count some blobs under a key."""
         self.blobs[kind] += len(sizes)
         self.bytes[kind] += sum(sizes.values())
+
+
+def tally_partitions(
+    needed: Mapping[int, Mapping[str, int]],
+    listings: Mapping[HostId, Listing],
+    external: Container[str] | None,
+    conditions: Conditions,
+) -> dict[int, Tally]:
+    """Count several partitions from the hosts' listings, which also give the unknown sizes."""
+    held = {host: set(each.names) for host, each in listings.items()}
+    listed = {name: size for each in listings.values() for name, size in each.sizes.items()}
+    found = {}
+    for number, names in needed.items():
+        sizes = {name: listed.get(name, size) for name, size in names.items()}
+        found[number] = tally(number, sizes, held, external, conditions)
+    return found
 
 
 def tally(

@@ -12,6 +12,7 @@ from hostd.fs.tree import blob_file, directory, whiteout
 from hostd.fs.versions import patching
 from hostd.ids import digest
 from hostd.model import ImageConfig
+from tests.support.pool_use import record_kinds
 
 
 def random_layer(draw, depth=0):
@@ -67,6 +68,17 @@ def test_the_inventory_follows_any_changes_of_its_images(images, seed):
         chosen = {each for each in versions[start : start + 6] if draw.random() < 0.6}
         assert inventory.update(chosen) == set()
         assert listed(inventory) == dict(b for e in chosen for b in walked(images, e).items())
+
+
+def test_the_pool_adds_and_subtracts_large_indexes(images, monkeypatch):
+    monkeypatch.setattr("hostd.fs.reclaim.inventory.POOLED_ENTRIES_MIN", 0)
+    monkeypatch.setattr("hostd.fs.reclaim.inventory.POOLED_RECORDS_MIN", 2)
+    kinds = record_kinds(monkeypatch)
+    inventory = Inventory(images)
+    for image in random_versions(images, random.Random(0))[::-13]:
+        inventory.update({image})
+        assert listed(inventory) == walked(images, image)
+    assert kinds == {"listing needed blobs"}
 
 
 @pytest.mark.parametrize("seed", range(4))

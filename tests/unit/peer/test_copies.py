@@ -11,6 +11,7 @@ from hostd.fs.garbage import UPLOADS_KEPT_S, Needed
 from hostd.fs.reclaim import collector, eviction
 from hostd.fs.reclaim.rules import REPLACED_BYTES_MIN
 from hostd.peer.storage.messages import Order
+from tests.support.pool_use import record_kinds
 from tests.support.storage_hosts import Named, storage_lab
 
 
@@ -88,6 +89,16 @@ async def test_copies_that_vanish_from_a_disk_are_counted_and_made_again(tmp_pat
         assert total.lost == [blobs[1]]
         assert first.cas.verify(blobs[0])
         assert second.images.list() == [image]
+
+
+async def test_a_large_count_runs_in_the_pool(tmp_path, monkeypatch):
+    monkeypatch.setattr("hostd.peer.storage.counting.POOLED_LOOKUPS_MIN", 1)
+    kinds = record_kinds(monkeypatch)
+    async with storage_lab(tmp_path, 2) as lab:
+        lab.named.blobs = set(lab.hosts[0].write(3))
+        assert (await lab.leader.counter.count()).total.bytes["lacking"] == 6_000
+        assert (await lab.repair()).blobs["lacking"] == 0
+    assert kinds == {"counting copies"}
 
 
 async def test_hosts_that_drop_the_same_blobs_at_once_leave_enough(tmp_path):
