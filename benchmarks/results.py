@@ -98,7 +98,10 @@ def reader_figures() -> dict[str, object]:
 
 def cpu_s(host: DaemonProcess) -> float:
     assert host.process is not None
-    return float(sum(psutil.Process(host.process.pid).cpu_times()[:2]))
+    daemon = psutil.Process(host.process.pid)
+    pool = [each for each in daemon.children() if "hostd.pool.worker" in each.cmdline()]
+    # The last two times are those of ended children, among them the pool's idle processes.
+    return float(sum(sum(each.cpu_times()[:4]) for each in (daemon, *pool)))
 
 
 def daemon_pct(host: DaemonProcess, line: str) -> float:
@@ -130,8 +133,8 @@ def give_results(data: Path, points: int) -> None:
         sql = "SELECT container_id FROM job_attempts JOIN jobs ON id = job_id WHERE name = ?"
         for (attempt,) in db.execute(sql, (f"points-{points}",)).fetchall():
             curves = [stored.curve_of(e, series, attempt, "csv", stored.FILES) for e in METRICS]
-            image = stored.save(images, stored.Results(curves))
-            db.execute("INSERT INTO attempt_results VALUES (?, ?)", (attempt, image))
+            image = stored.save(images, stored.Results(curves, [], [stored.LOG, stored.FILES]))
+            db.execute("REPLACE INTO attempt_results VALUES (?, ?)", (attempt, image))
 
 
 def answer_ms(host: DaemonProcess, points: int, curves: int, times: int) -> float:

@@ -337,6 +337,7 @@ def _leader_loops(daemon: Assembly) -> list[Loop]:
         control.live_volumes.run,
         control.job_origins.run,
         control.job_inputs.run,
+        control.rereader.run,
         partial(expire_snapshots, store, clock),
         control.schedules.run,
         control.backups.schedule_backups,

@@ -19,6 +19,7 @@ from hostd.ids import ContainerId, Digest, ImageId
 from hostd.log import get_logger
 from hostd.peer.trust import write_secret
 from hostd.store import Store
+from hostd.store.files.attempt_results import NO_RESULTS
 from hostd.store.work.job_import_times import ImportTime
 from hostd.store.work.job_logs import ReportJobLogs, SavedLog
 from hostd.store.work.job_volumes import SCHEMA, MountedVersion
@@ -85,7 +86,8 @@ class Reports:
     @property
     def layers(self) -> frozenset[ImageId]:
         """Files that the state does not name yet."""
-        return frozenset((*self._pending.files.values(), *self._pending.results.values()))
+        images = (*self._pending.files.values(), *self._pending.results.values())
+        return frozenset(images) - {NO_RESULTS}
 
     @property
     def blobs(self) -> frozenset[Digest]:
@@ -116,7 +118,8 @@ class Reports:
     def results(self, container_id: ContainerId, image: ImageId) -> None:
         """An attempt has new curves."""
         self._pending.results[container_id] = image
-        asyncio.get_running_loop().call_later(BEGUN_WAIT_S, self._due.set)
+        if image != NO_RESULTS:  # That is sent with the attempt's end, which follows.
+            asyncio.get_running_loop().call_later(BEGUN_WAIT_S, self._due.set)
 
     def has_files(self, container_id: ContainerId) -> bool:
         """Return whether files of an attempt wait here."""

@@ -12,7 +12,7 @@ import asyncio
 import contextlib
 import io
 import tempfile
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Generator, Sequence
 from pathlib import Path
 
 import zstandard
@@ -130,3 +130,15 @@ def read_saved(saved: SavedLog, wanted: Lines, cas: CAS, scratch: Path) -> list[
                 file.write(piece)
             file.flush()
             return last_lines([Part(Path(f"/proc/self/fd/{file.fileno()}"), file.tell())], wanted)
+
+
+def saved_pages(saved: SavedLog, cas: CAS) -> Generator[list[LogLine], None, None]:
+    """Yield all lines of a saved log whose blob is here, from its beginning. Blocking."""
+    with (
+        open(cas.open(saved.blob), "rb") if saved.blob else io.BytesIO(saved.content) as packed,
+        zstandard.ZstdDecompressor().stream_reader(packed) as unpacked,
+    ):
+        rest = b""
+        while piece := unpacked.read(PIECE_BYTES):
+            *lines, rest = (rest + piece).split(b"\n")
+            yield last_lines([], Lines(count=len(lines)), lines)

@@ -71,6 +71,7 @@ from hostd.control.pipelines.inputs import JobInputs
 from hostd.control.pipelines.scheduled_jobs import ScheduledJobs
 from hostd.control.pipelines.sharing import SharedJobs
 from hostd.control.results.comparison import Comparisons
+from hostd.control.results.rereading import Rereader
 from hostd.control.settings.lab_settings import LabSettings
 from hostd.control.settings.retention import Retention
 from hostd.control.storage.accounts.accounts import StorageAccounts
@@ -395,7 +396,10 @@ class Control:
         self.job_rights = JobRights(store, self.host_directories)
         runs = ScheduledJobs(store, self.jobs, self.job_rights)
         self.schedules = Schedules(store=store, durable=work.durable, jobs=runs, clock=clock)
-        self.comparisons = Comparisons(store, clock, state.cluster, images, fs, work.job_results)
+        self.rereader = Rereader(work.job_results.saving, clock)
+        self.comparisons = Comparisons(
+            store, clock, state.cluster, images, fs, work.job_results, self.rereader
+        )
         self.job_diffs = JobDiffs(store, images, fs)
         index = OriginIndex(state.config.data_dir / "origins.db")
         self.job_origins = JobOrigins(store, images, fs, index, self.live_requests)

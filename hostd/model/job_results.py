@@ -59,6 +59,8 @@ class ComparedRun(Reply, frozen=True, kw_only=True):
     dollars: float | None
     """Its part of the price of cloud instances; None if it has used none that is on record."""
     warnings: list[str]
+    is_being_read: bool = False
+    """Its saved log and files are still being read, so its metrics may change. Ask again."""
 
 
 class MetricInfo(Reply, frozen=True, kw_only=True):

@@ -67,10 +67,10 @@ def _first_match(table: RunComparison, text: str, job: str) -> MetricInfo:
     part = text.partition(",")[0].strip().lower()
     found = [each for each in table["metrics"] if part in each["name"].lower()]
     if not found:
-        raise NotFoundError(
-            f"no run has a metric with {text!r:.80} in its name",
-            hint=f"hostctl job compare {job} names those that they have",
-        )
+        hint = f"hostctl job compare {job} names those that they have"
+        if any(run["is_being_read"] for run in table["items"]):
+            hint = "hostd is still reading the numbers of some runs, so try again"
+        raise NotFoundError(f"no run has a metric with {text!r:.80} in its name", hint=hint)
     return min(found, key=lambda each: each["name"].lower() != part)
 
 
@@ -94,7 +94,7 @@ def _print(settings: Settings, table: RunComparison, metrics: Sequence[MetricInf
         columns.append((f">{plain(name)}", partial(_last, name)))
         if metric["goal"] and metric["has_curve"]:
             columns.append((f">({metric['goal']})", partial(_best, name)))
-    columns.append(("STATE", lambda run: run["state"] + ("" if run["is_finished"] else " *")))
+    columns.append(("STATE", _state))
     columns.append((">TIME", lambda run: spell_duration(run["run_s"])))
     if any(run["gpu_hours"] for run in runs):
         columns.append((">GPU-H", lambda run: f"{run['gpu_hours']:.2f}"))
@@ -116,9 +116,14 @@ def _notes(table: RunComparison, shown: int) -> list[str]:
         notes.append("* marks an unfinished run, whose values are not final")
     if others := [each["name"] for each in table["metrics"][shown:]]:
         notes.append(f"--metric also shows {', '.join(others):.500}")
-    if not table["metrics"]:
+    if not table["metrics"] and not any(run["is_being_read"] for run in table["items"]):
         notes.append("no run has printed or written a metric, such as the line: step 40 loss 0.43")
     return notes
+
+
+def _state(run: ComparedRun) -> str:
+    text = run["state"] if run["is_finished"] else f"{run['state']} *"
+    return f"{text} (reading)" if run["is_being_read"] else text
 
 
 def _argument(name: str, run: ComparedRun) -> str:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import csv
 import io
 from collections.abc import Awaitable, Callable, Sequence
@@ -13,6 +14,7 @@ from hostd.clock import Clock
 from hostd.control.jobs.job_views import Found, task_state
 from hostd.control.results.arguments import arguments_of, differing
 from hostd.control.results.metrics import AttemptCurve, by_name, metric_of, nan_warnings
+from hostd.control.results.rereading import Rereader
 from hostd.control.usage.accounting import as_text_cell
 from hostd.errors import Error
 from hostd.fs import FileSystem, ImageStore
@@ -40,6 +42,9 @@ AT_ONCE: Final = 16
 ASK_TIMEOUT_S: Final = 3.0
 LOAD_TIMEOUT_S: Final = 20.0
 """All stored results of one request have this time together."""
+REREAD_WAIT_S: Final = 2.0
+"""A request waits so long for attempts that are read again, and then marks their runs."""
+BEING_READ: Final = "its numbers are not complete yet: hostd is reading its saved log and files"
 CACHED_CURVES_MAX: Final = 5_000
 MayRead = Callable[[JobRow, str], Awaitable[bool]]
 """Says whether the caller may see the curves of a job that have this ``StoredCurve.access``."""
@@ -55,12 +60,14 @@ class _Run:
     curves: dict[str, list[AttemptCurve]] = field(default_factory=dict)
     warnings: list[str] = field(default_factory=list)
     dollars: float | None = None
+    is_being_read: bool = False
 
 
 @dataclass
 class _Request:
     may_read: MayRead
     until_s: float
+    reread_until_s: float
     turns: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(AT_ONCE))
     silent_hosts: set[str] = field(default_factory=set)
     notes: set[str] = field(default_factory=set)
@@ -76,6 +83,7 @@ class Comparisons:
     images: ImageStore
     fs: FileSystem
     here: HostResults
+    rereader: Rereader
     _cache: dict[ImageId, Results] = field(default_factory=dict)
 
     async def of(
@@ -87,7 +95,8 @@ class Comparisons:
             texts: only the metrics whose names contain one of these, if any are given.
             curves: so many of the first metrics come with their points.
         """
-        request = _Request(may_read, asyncio.get_running_loop().time() + LOAD_TIMEOUT_S)
+        now_s = asyncio.get_running_loop().time()
+        request = _Request(may_read, now_s + LOAD_TIMEOUT_S, now_s + REREAD_WAIT_S)
         runs: dict[str, _Run] = {}
         left_out = 0
         for found in jobs:
@@ -141,6 +150,7 @@ class Comparisons:
     async def _add_results(self, request: _Request, run: _Run, attempt: JobAttemptRow) -> None:
         try:
             results = await self._present(request, attempt) or await self._saved(request, attempt)
+            results = await self._finished(request, run, attempt, results)
         except (Error, OSError) as error:
             why = str(error) or "their hosts do not answer"
             run.warnings.append(f"the results of attempt {attempt.number} cannot be read: {why}")
@@ -155,6 +165,24 @@ class Comparisons:
             # In a gang, the lowest rank that reports a metric speaks for all.
             if not known or known[-1].attempt != attempt.number:
                 known += [AttemptCurve(attempt.number, each) for each in curves]
+
+    async def _finished(
+        self, request: _Request, run: _Run, attempt: JobAttemptRow, results: Results
+    ) -> Results:
+        """Have unfinished results read to their end, and mark the run if that takes a while."""
+        work = await self.rereader.request(run.row, attempt, results)
+        if work is None:
+            return results
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout_at(request.reread_until_s):
+                await work.ended.wait()
+        if work.ended.is_set() and not work.problem:
+            return await self._saved(request, attempt)
+        run.is_being_read = True
+        run.warnings.append(BEING_READ)
+        if work.problem and await request.may_read(run.row, stored.HOME):
+            run.warnings.append(f"the last reading has failed, and is repeated: {work.problem}")
+        return results
 
     async def _present(self, request: _Request, attempt: JobAttemptRow) -> Results | None:
         """Return what the host of a running attempt has read, if it has anything."""
@@ -242,6 +270,7 @@ class Comparisons:
             core_hours=sum(map(self._hours, run.attempts)) * row.terms.cores,
             dollars=run.dollars,
             warnings=list(dict.fromkeys(diverged[:1] + run.warnings)),
+            is_being_read=run.is_being_read,
         )
 
 

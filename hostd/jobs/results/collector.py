@@ -2,13 +2,13 @@
 
 The leader asks the host for the results of a running attempt. They are saved now and then, in
 case the host is lost, and before the attempt's end is reported. No failure here fails a job.
+The last save says what was read to its end, and ``control/results/rereading.py`` reads the rest.
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
-import os
 import threading
 import time
 from collections.abc import Callable, Sequence
@@ -16,31 +16,30 @@ from concurrent.futures import Future
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import Any, Final, Generic, TypeVar
 
 import msgspec
 
 from hostd.clock import scaled
 from hostd.errors import Error
 from hostd.fs import Node, RootFS
-from hostd.fs.versions.patching import view_of
 from hostd.ids import HostId, ImageId, is_guest
 from hostd.jobs.results import stored
 from hostd.jobs.results.batch_output import batch_outputs
-from hostd.jobs.results.places import Place
-from hostd.jobs.results.reading import LAST_READ_S, READ_S, TOO_FAST, Reading
-from hostd.jobs.results.stored import FILES, HOME, LOG, Results
+from hostd.jobs.results.places import Place, earlier_file, own_directories
+from hostd.jobs.results.reading import LAST_READ_S, READ_S, TOO_FAST, Reading, left_out
+from hostd.jobs.results.stored import FILES, LOG, Results
 from hostd.jobs.saved_state import SavedPaths
 from hostd.jobs.saving import SavingParts
 from hostd.log import get_logger
-from hostd.model import VolumeMount
+from hostd.model import LogLine, VolumeMount
 from hostd.peer import Peers
 from hostd.runtime.attachments import Attachments
-from hostd.runtime.logs.logread import Lines
+from hostd.runtime.logs.logread import Cursor, Lines
 from hostd.runtime.logs.logstore import LogStore
 from hostd.runtime.spec import default_hostname
 from hostd.runtime.volumes.attached_volume import AttachedVolume
-from hostd.store.files.attempt_results import SCHEMA
+from hostd.store.files.attempt_results import NO_RESULTS, NO_RESULTS_SCHEMA, SCHEMA
 from hostd.store.work.job_records import JobAttemptRow, JobRow
 
 log = get_logger(__name__)
@@ -53,10 +52,11 @@ SAVE_EVERY_S_MAX: Final = 600.0
 WAIT_S: Final = 30.0
 """The end of an attempt waits so long for a hung mount, and as long for the copies of a save."""
 BUSY_WAIT_S: Final = 300.0
-"""The end waits so long for a reader that computes. All readers of a host share one core."""
-UNFINISHED: Final = "its last numbers may be missing, because hostd could not read to the end"
+"""The end waits so long for a reader that computes, or waits for its turn in the pool."""
 LAST_LINES: Final = 500
 CLOCK_ERROR_US: Final = 2_000_000
+
+T = TypeVar("T")
 
 
 class ResultsOf(msgspec.Struct, frozen=True):
@@ -95,12 +95,14 @@ class Collector:
         self._row = row
         self._id = row.container_id
         self._first_versions: dict[str, ImageId] = {}
+        self._lacks_volume = False
         places = [*self._own_places(root, paths), *self._volume_places()]
-        self._reading = Reading([*places, *batch_outputs(job, root.upper)])
+        self._reading = Reading([*places, *batch_outputs(job, root.upper)], job.owner)
         self._checkpoint = root.upper.with_name("results")
         self._saved = Results()
-        self._file_step: _ThreadStep | None = None
-        self._is_unfinished = False
+        self._step: _ThreadStep[Any] | None = None
+        self._read_from: list[str] = []
+        """What the last reading has read to its end."""
         host.running[self._id] = self._reading
 
     def close(self) -> None:
@@ -127,16 +129,20 @@ class Collector:
 
     async def read_rest(self, *, has_succeeded: bool) -> None:
         """Read for the last time. The attempt's volumes must still be mounted."""
-        if self._file_step is not None:
-            await self._file_step.wait_while_busy(READ_EVERY_S)
-        self._is_unfinished = not await self._read(is_last=True, is_complete=has_succeeded)
+        if self._step is not None:
+            await self._step.wait_while_busy(READ_EVERY_S)
+        await self._read(is_last=True, is_complete=has_succeeded)
 
     async def save(self) -> str:
         """Store the results for the host's next report. Return why that has failed, if it has."""
         parts = self._host.saving
-        results = self._reading.results
-        if self._is_unfinished:
-            results = Results(results.curves, [*results.notes, (LOG, UNFINISHED)])
+        results = msgspec.structs.replace(self._reading.results, read_from=list(self._read_from))
+        if not (results.curves or results.notes or self._saved.curves or self._saved.notes):
+            # A cloud instance does not know the lab's schema, so the leader checks its attempts.
+            is_known = parts.store.all_hosts_know(NO_RESULTS_SCHEMA)
+            if results.is_whole and is_known and not is_guest(self._row.host_id):
+                parts.reports.results(self._id, NO_RESULTS)
+            return ""
         if results == self._saved or not parts.store.all_hosts_know(SCHEMA):
             return ""
         image = None
@@ -155,19 +161,21 @@ class Collector:
 
     async def _read(self, *, is_last: bool, is_complete: bool = False) -> bool:
         """Return False after a failure, or if a thread still reads and may change the state."""
-        if self._file_step is not None and not self._file_step.ended.done():
+        if self._step is not None and not self._step.ended.done():
             return False
         try:
-            await self._read_log(is_last=is_last)
+            if await self._read_log(is_last=is_last) and is_last:
+                self._read_from.append(LOG)
             await self._look_at_live_volumes()
-            step = partial(self._reading.read_files, is_last=is_last, is_complete=is_complete)
-            self._file_step = _ThreadStep(step)
+            read = partial(self._reading.read_files, is_last=is_last, is_complete=is_complete)
+            step = self._start(read)
             if is_last:
-                await self._file_step.wait_while_busy(WAIT_S)
+                await step.wait_while_busy(WAIT_S)
             else:
-                await asyncio.wait([self._file_step.ended], timeout=READ_EVERY_S)
-            if self._file_step.ended.done():
-                self._file_step.ended.result()
+                await asyncio.wait([step.ended], timeout=READ_EVERY_S)
+            if step.ended.done():
+                if step.ended.result() and is_last and not self._lacks_volume:
+                    self._read_from.append(FILES)
                 return True
         except (Error, OSError) as error:
             log.warning("a job's results are not read now", container=self._id, why=repr(error))
@@ -175,7 +183,16 @@ class Collector:
             log.exception("a job's results cannot be read", container=self._id)
         return False
 
-    async def _read_log(self, *, is_last: bool) -> None:
+    def _start(self, read: Callable[[], T]) -> _ThreadStep[T]:
+        self._step = step = _ThreadStep(read, lambda: self._reading.steps.is_waiting)
+        return step
+
+    async def _read_lines(self, lines: Sequence[LogLine], cursor: Cursor) -> float:
+        step = self._start(partial(self._reading.read_lines, lines, cursor))
+        return await asyncio.wait_for(asyncio.shield(step.ended), BUSY_WAIT_S)
+
+    async def _read_log(self, *, is_last: bool) -> bool:
+        """Read on for a limited processor time, and return whether that has sufficed."""
         logs = self._host.logs
         reading = self._reading
         left_s = LAST_READ_S if is_last else READ_S
@@ -184,15 +201,16 @@ class Collector:
             before = reading.state.cursor
             lines, cursor = await asyncio.wait_for(logs.read_on(self._id, before), WAIT_S)
             # Decoding the lines has cost about as much as passing over them does.
-            left_s -= await asyncio.to_thread(reading.read_lines, lines, cursor) + len(lines) * 2e-6
+            left_s -= await self._read_lines(lines, cursor) + len(lines) * 2e-6
             if cursor == before or (cursor.offset >= end.offset and cursor.at_us >= end.at_us):
-                return
+                return True
         if is_last and left_s <= 0:
             wanted = Lines(count=LAST_LINES, since_us=reading.state.cursor.at_us + 1)
             lines = await asyncio.wait_for(logs.last_of([self._id], wanted), WAIT_S)
             if reading.state.of_log.by_name:
-                reading.state.notes.add((LOG, f"points of the log are left out: {TOO_FAST}"))
-            await asyncio.to_thread(reading.read_lines, lines, end)
+                reading.state.notes.add((LOG, left_out("the log", TOO_FAST)))
+            await self._read_lines(lines, end)
+        return left_s > 0
 
     async def _look_at_live_volumes(self) -> None:
         """Once another task may write to a volume, only a file's name can show whose it is."""
@@ -215,9 +233,7 @@ class Collector:
                     await asyncio.wait_for(parts.fs.have_index(image), READ_EVERY_S)
 
     def _own_places(self, root: RootFS, paths: SavedPaths) -> list[Place]:
-        tops = {paths.directory: ("", FILES), paths.output: ("$HOSTD_OUTPUT/", FILES)}
-        if paths.home:
-            tops[paths.home] = ("~/", HOME)
+        tops = own_directories(paths.directory, paths.output, paths.home)
         earlier = partial(self._earlier, root.images, "")
         skipped = {*paths.dropped, *tops}
         return [
@@ -236,8 +252,10 @@ class Collector:
         places = []
         for mount in self._job.program.mounts:
             if isinstance(mount, VolumeMount) and not mount.read_only:
-                with contextlib.suppress(Error, IndexError):  # It was lost while hostd was away.
+                try:
                     places.append(self._volume_place(mount))
+                except (Error, IndexError):  # It was lost or detached while hostd was away.
+                    self._lacks_volume = True
         return sorted(places, key=lambda each: bool(each.live_volume_id))
 
     def _volume_place(self, mount: VolumeMount) -> Place:
@@ -260,43 +278,40 @@ class Collector:
         )
 
     def _earlier(self, layers: Sequence[ImageId], top: str, path: str) -> Node | None:
-        for image in layers:
-            node = view_of(self._host.saving.images, image).tree.lookup(os.fsencode(top + path))
-            if node is not None:
-                return node
-        return None
+        return earlier_file(self._host.saving.images, layers, top, path)
 
 
-class _ThreadStep:
+class _ThreadStep(Generic[T]):
     """Runs one step in a thread of its own.
 
-    A hung mount must neither take one of the loop's threads nor keep the daemon from ending.
+    A hung mount or a busy pool must neither take the loop's threads nor delay the daemon's end.
     """
 
-    def __init__(self, step: Callable[[], None]) -> None:
-        done: Future[None] = Future()
+    def __init__(self, step: Callable[[], T], is_in_pool: Callable[[], bool]) -> None:
+        self._is_in_pool = is_in_pool
+        done: Future[T] = Future()
         self.ended = asyncio.wrap_future(done)
         self._clock_id: int | None = None
         threading.Thread(
             target=self._run, args=(step, done), name="job-results", daemon=True
         ).start()
 
-    def _run(self, step: Callable[[], None], done: Future[None]) -> None:
+    def _run(self, step: Callable[[], T], done: Future[T]) -> None:
         self._clock_id = time.pthread_getcpuclockid(threading.get_ident())
         try:
-            step()
+            result = step()
         except Exception as error:  # noqa: BLE001 - the future's reader gets it
             done.set_exception(error)
         else:
-            done.set_result(None)
+            done.set_result(result)
 
     async def wait_while_busy(self, idle_s: float) -> None:
-        """Wait for the step's end, but give up if it uses no processor time for so long."""
+        """Wait for the step's end, but give up if it hangs outside the pool for so long."""
         deadline_s = time.monotonic() + BUSY_WAIT_S
         while not self.ended.done() and time.monotonic() < deadline_s:
             before_s = self._processor_s()
             await asyncio.wait([self.ended], timeout=idle_s)
-            if before_s is not None and self._processor_s() == before_s:
+            if not self._is_in_pool() and before_s is not None and self._processor_s() == before_s:
                 return
 
     def _processor_s(self) -> float | None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import codecs
 import os
 import re
-from typing import Final
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -38,6 +38,18 @@ def kind_of(name: str) -> SourceKind | None:
     return None if kind == "json" and records.holds_settings(name) else kind
 
 
+class Piece(NamedTuple):
+    """The next bytes of a file, with all that parsing them needs."""
+
+    data: bytes
+    left_bytes: int
+    """The file has so many bytes from the beginning of the piece on."""
+    marks: bytes
+    """Those of ``FollowedFile`` for the beginning of the piece."""
+    is_complete: bool
+    """The writer has finished, so a last line counts without its newline."""
+
+
 class FollowedFile(msgspec.Struct):
     """How far a file was read, and what it has given. Methods block and raise OSError."""
 
@@ -55,35 +67,37 @@ class FollowedFile(msgspec.Struct):
     """The offset lies within a line that is passed over."""
     is_given_up: bool = False
     problem: str = ""
+    unseen_bytes: int = 0
+    """The marks end so far before the offset, because a large record was passed over."""
 
     def is_rewritten(self, fd: int) -> bool:
         """Return whether what was read is no longer the beginning of the file."""
-        return self.kind == "json" or self.marks != self._marks(fd)
-
-    def _marks(self, fd: int) -> bytes:
-        size = min(self.offset, MARK_BYTES)
-        return os.pread(fd, size, 0) + os.pread(fd, size, self.offset - size)
+        if self.kind == "json" or os.fstat(fd).st_size < self.offset:
+            return True
+        return self.marks != _marks(fd, self.offset - self.unseen_bytes)
 
     def skip_to(self, fd: int, offset: int) -> None:
         """Leave out all before an offset, except for the header of a table."""
         if self.kind == "csv" and not self.table.columns:
             start = FollowedFile(self.name, self.kind)
-            start.read(fd, min(offset, PIECE_BYTES // 16), is_complete=False)
+            if piece := start.next_piece(fd, min(offset, PIECE_BYTES // 16), is_complete=False):
+                start.parse(piece)
             self.table = Table(columns=start.table.columns, delimiter=start.table.delimiter)
         self.offset = offset
-        self.marks = self._marks(fd)
+        self.marks = _marks(fd, offset)
         self.is_in_line = not self.marks.endswith((b"\n", b"\r"))
 
-    def read(self, fd: int, size_bytes: int, *, is_complete: bool) -> bool:
-        """Read one piece, and return whether there may be more.
-
-        Args:
-            is_complete: the writer has finished, so a last line counts without its newline.
-        """
+    def next_piece(self, fd: int, size_bytes: int, *, is_complete: bool) -> Piece | None:
+        """Return what ``parse`` takes next, or None if nothing is left."""
         left_bytes = size_bytes - self.offset
         if self.is_given_up or left_bytes <= 0:
-            return False
+            return None
         data = os.pread(fd, min(PIECE_BYTES, left_bytes), self.offset)
+        return Piece(data, left_bytes, _marks(fd, self.offset), is_complete)
+
+    def parse(self, piece: Piece) -> bool:
+        """Add the points of a piece, and return whether the file may have more."""
+        data, left_bytes, marks, is_complete = piece
         try:
             if self.kind == "json" and self._read_document(data):
                 return False
@@ -97,7 +111,8 @@ class FollowedFile(msgspec.Struct):
             self.problem = str(error)
             used = len(data)
         self.offset += used
-        self.marks = self._marks(fd)
+        self.marks = _marks_after(marks, data[:used])
+        self.unseen_bytes = max(used - len(data), 0)
         if self.kind in ("csv", "jsonl") and left_bytes > PIECE_BYTES and not self.series.by_name:
             self.is_given_up = True  # It is a data set.
         return 0 < used < left_bytes
@@ -130,3 +145,14 @@ class FollowedFile(msgspec.Struct):
             elif isinstance(record := records.decoded(line), dict):
                 records.add_record(self.lines.rows, self.series, record)
         return len(whole)
+
+
+def _marks(fd: int, offset: int) -> bytes:
+    size = min(offset, MARK_BYTES)
+    return os.pread(fd, size, 0) + os.pread(fd, size, offset - size)
+
+
+def _marks_after(marks: bytes, data: bytes) -> bytes:
+    """Return what ``_marks`` would find behind further bytes."""
+    size = len(marks) // 2
+    return (marks[:size] + data)[:MARK_BYTES] + (marks[size:] + data)[-MARK_BYTES:]

@@ -11,7 +11,7 @@ import re
 import stat
 import time
 from collections import deque
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from itertools import islice
 from pathlib import Path
@@ -19,11 +19,13 @@ from typing import Final
 
 from blake3 import blake3
 
-from hostd.fs import Node
+from hostd.fs import ImageStore, Node
 from hostd.fs.saving.overlay import METACOPY
 from hostd.fs.versions.compare import content_digest
-from hostd.ids import hex_of
+from hostd.fs.versions.patching import view_of
+from hostd.ids import ImageId, hex_of
 from hostd.jobs.results.followed_file import PIECE_BYTES, kind_of
+from hostd.jobs.results.stored import FILES, HOME
 from hostd.model.job_results import SourceKind
 from hostd.runtime import syscalls
 from hostd.runtime.oci import rootfs
@@ -37,6 +39,21 @@ COMPARED_BYTES_MAX: Final = 256 << 20
 SETTLED_NS: Final = 1_000_000_000
 """A directory that has changed more recently may change again without getting a new time."""
 _SKIPPED = re.compile(r"\.(?!cache$).*|__pycache__|site-packages|node_modules|wandb|checkpoint-\d+")
+
+
+def own_directories(directory: str, output: str, home: str) -> dict[str, tuple[str, str]]:
+    """Return the label and the access of each directory that is read in a job's own layer."""
+    tops = {directory: ("", FILES), output: ("$HOSTD_OUTPUT/", FILES), home: ("~/", HOME)}
+    return {top: shown for top, shown in tops.items() if top}
+
+
+def earlier_file(images: ImageStore, layers: Sequence[ImageId], top: str, path: str) -> Node | None:
+    """Return what the topmost of some layers has at a path below a directory."""
+    for image in layers:
+        node = view_of(images, image).tree.lookup(os.fsencode(top + path))
+        if node is not None:
+            return node
+    return None
 
 
 @dataclass(kw_only=True)
@@ -75,6 +92,11 @@ class Place:
         """Return how a file of this name is read, or None if it is not."""
         return kind_of(name)
 
+    @property
+    def is_searched(self) -> bool:
+        """Whether the last search has reached its end."""
+        return not self._waiting
+
     def search(self, until_s: float, *, from_top: bool) -> Iterator[str]:
         """Yield paths, the topmost first. At a processor time, pause until the next call."""
         if from_top or not self._waiting:
@@ -98,23 +120,28 @@ class Place:
             if known is not None and known[0] == changed_ns:
                 return known[1:]
             is_settled = time.time_ns() - changed_ns > SETTLED_NS
-            directories = []
-            similar: dict[str, list[str]] = {}
             with os.scandir(fd) as entries:
-                for entry in islice(entries, NAMES_MAX):
-                    inner = f"{path.rstrip('/')}/{entry.name}"
-                    if inner in self.skipped or _SKIPPED.fullmatch(entry.name):
-                        continue
-                    if entry.is_dir(follow_symlinks=False):
-                        directories.append(inner)
-                    elif kind := kind_of(entry.name):
-                        shape = entry.name if kind == "events" else re.sub(r"\d+", "", entry.name)
-                        similar.setdefault(shape, []).append(inner)
-        files = [each for group in similar.values() if len(group) <= SIMILAR_MAX for each in group]
-        listing = sorted(directories)[:DIRECTORIES_MAX], sorted(files, key=len)[: 5 * SIMILAR_MAX]
+                names = ((each.name, each.is_dir(follow_symlinks=False)) for each in entries)
+                listing = self._choose(path, names)
         if is_settled:
             self._listings[path] = (changed_ns, *listing)
         return listing
+
+    def _choose(self, path: str, names: Iterable[tuple[str, bool]]) -> tuple[list[str], list[str]]:
+        """Return the directories to search and the files to read among a directory's entries."""
+        directories = []
+        similar: dict[str, list[str]] = {}
+        for name, is_directory in islice(names, NAMES_MAX):
+            inner = f"{path.rstrip('/')}/{name}"
+            if inner in self.skipped or _SKIPPED.fullmatch(name):
+                continue
+            if is_directory:
+                directories.append(inner)
+            elif kind := kind_of(name):
+                shape = name if kind == "events" else re.sub(r"\d+", "", name)
+                similar.setdefault(shape, []).append(inner)
+        files = [each for group in similar.values() if len(group) <= SIMILAR_MAX for each in group]
+        return sorted(directories)[:DIRECTORIES_MAX], sorted(files, key=len)[: 5 * SIMILAR_MAX]
 
     @contextlib.contextmanager
     def _opened(self, path: str, flags: int) -> Iterator[int]:

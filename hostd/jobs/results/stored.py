@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import struct
+from collections.abc import Iterable
 from typing import Annotated, Final
 
 import msgspec
@@ -19,6 +20,7 @@ from hostd.ids import ImageId
 from hostd.jobs.results.series import SERIES_MAX, Series
 from hostd.model import ImageConfig
 from hostd.model.job_results import SourceKind
+from hostd.store.files.attempt_results import NO_RESULTS
 
 BYTES_MAX: Final = 4 << 20
 INLINE_BYTES_MAX: Final = 1_024
@@ -59,6 +61,19 @@ class Results(msgspec.Struct, frozen=True):
     curves: Annotated[list[StoredCurve], msgspec.Meta(max_length=SERIES_MAX)] = []
     notes: list[tuple[str, str]] = []
     """Sentences about what was left out, each after the ``access`` of its source."""
+    read_from: list[str] = []
+    """``LOG`` and ``FILES`` if the host has read these to their end, and the names of the saved
+    data that was read afterwards (``control/results/rereading.py``)."""
+
+    @property
+    def is_whole(self) -> bool:
+        """Whether the attempt's host has read everything."""
+        return LOG in self.read_from and FILES in self.read_from
+
+
+def pack_points(points: Iterable[tuple[float, float]]) -> bytes:
+    """Return steps and values as ``StoredCurve.packed`` has them."""
+    return b"".join(_POINT.pack(*each) for each in points)
 
 
 def curve_of(name: str, series: Series, source: str, kind: SourceKind, access: str) -> StoredCurve:
@@ -76,7 +91,7 @@ def curve_of(name: str, series: Series, source: str, kind: SourceKind, access: s
         lowest=min(points, key=lambda each: each[1], default=None),
         highest=max(points, key=lambda each: each[1], default=None),
         nan_step=series.nan_step,
-        packed=b"".join(_POINT.pack(*each) for each in points),
+        packed=pack_points(points),
     )
 
 
@@ -90,8 +105,12 @@ def save(images: ImageStore, results: Results) -> ImageId:
     return images.save(Tree(directory(children={_FILE: node})), ImageConfig())
 
 
-async def load(fs: FileSystem, images: ImageStore, image: ImageId) -> Results:
+async def load(fs: FileSystem, images: ImageStore, image: ImageId | None) -> Results:
     """Return stored results, which any host may have. Raises Error or OSError."""
+    if image is None:
+        return Results()
+    if image == NO_RESULTS:
+        return Results(read_from=[FILES, LOG])
     await fs.have_index(image)
     node = await asyncio.to_thread(lambda: images.open_index(image).to_tree().lookup(b"/" + _FILE))
     if node is None or node.size > BYTES_MAX:

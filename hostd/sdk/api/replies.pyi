@@ -301,6 +301,7 @@ class ComparedRun(TypedDict):
     core_hours: float
     dollars: float | None
     warnings: list[str]
+    is_being_read: bool
 
 class ConditionInfo(TypedDict):
     host_id: str

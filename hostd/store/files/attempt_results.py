@@ -16,6 +16,9 @@ from hostd.store.reading import Reader
 from hostd.store.versions import version_of
 
 SCHEMA: Final = 6
+NO_RESULTS: Final = ImageId("")
+"""In place of an image: the attempt was read to its end, and has no metrics."""
+NO_RESULTS_SCHEMA: Final = 7
 TABLES = """
 CREATE TABLE attempt_results (
     container_id  TEXT PRIMARY KEY,

@@ -1,6 +1,7 @@
 """A sweep's page, the comparison of jobs, and the actions that keep and share results."""
 
 import json
+import re
 
 import pytest
 from playwright.sync_api import expect
@@ -38,6 +39,24 @@ def test_a_sweeps_page_leads_with_curves_and_a_table_that_sorts(tab):
     expect(results).to_contain_text("by epoch, from the log")
     results.get_by_role("button", name="width").click()
     expect(results.locator("td a")).to_have_text(["rates_0", "rates_2", "rates_1", "rates_3"])
+
+
+def test_a_run_is_marked_until_its_numbers_are_read(tab):
+    page = tab().open("/queue")
+    is_being_read = True
+
+    def answer(route):
+        table = route.fetch().json()
+        table["items"][1]["is_being_read"] = is_being_read
+        route.fulfill(json=table)
+
+    page.route(re.compile(r"/results\?"), answer)
+    page.goto(page.url.replace("/queue", "/jobs/rates"))
+    marked = page.locator("td", has_text="(reading)")
+    expect(marked).to_contain_text("rates_1")
+    is_being_read = False
+    expect(marked).to_have_count(0)
+    page.unroute_all(behavior="ignoreErrors")
 
 
 def test_a_run_shows_its_pictures_and_attempts_and_names_stay_text(tab, diverged):

@@ -25,8 +25,10 @@ export function useResults(jobs, curves, isOpen) {
   const path = `${resultsPath(jobs)}&curves=${curves}`;
   // A resource keeps its first topics, so final results need an address of their own.
   const final = useResource(jobs.length && !isOpen ? `${path}#final` : null);
-  const growing = useResource(jobs.length && isOpen ? path : null, "metrics");
-  return isOpen ? growing : final;
+  const isBeingRead =
+    final.data?.items.some((/** @type {api.ComparedRun} */ run) => run.is_being_read);
+  const growing = useResource(jobs.length && (isOpen || isBeingRead) ? path : null, "metrics");
+  return isOpen || (isBeingRead && growing.at > final.at) ? growing : final;
 }
 
 /** Return an input that narrows the metrics by their names. */
@@ -81,7 +83,8 @@ function columnsOf(table) {
   const hours = runs.some((run) => run.gpu_hours) ? "gpu_hours" : "core_hours";
   /** @param {api.ComparedRun} run */
   const link = (run) => html`<i style=${{ background: `var(${colorAt(runs.indexOf(run))})` }}></i>
-    <a href=${`/jobs/${run.id}`} title=${run.id}>${run.name}</a>${run.is_finished ? "" : " *"}`;
+    <a href=${`/jobs/${run.id}`} title=${run.id}>${run.name}</a>${run.is_finished ? "" : " *"}
+    ${run.is_being_read && html`<small class="muted"> (reading)</small>`}`;
   /** @type {Column[]} */
   const columns = [
     { name: "Run", by: (run) => runs.indexOf(run), of: link },

@@ -22,6 +22,7 @@ DEFAULTS: dict[str, dict[str, object]] = {
     'CallNode': {'children': [], 'parent': '', 'is_truncated': False},
     'ClientCommand': {'hint': '', 'windows_command': ''},
     'CloudEvent': {'text': '', 'finding': None, 'problem': None},
+    'ComparedRun': {'is_being_read': False},
     'ContainerInfo': {'host_id': '', 'pid': None, 'memory_bytes': None, 'cpu_s': None, 'call_id': None, 'reason': '', 'owner': ''},
     'CopyReport': {'away_holders': [], 'away_bytes': 0, 'away': []},
     'Deployment': {'rolling_out': []},
