@@ -87,7 +87,7 @@ class _Open:
     is_told: bool = False
     """The input's log says that it waits."""
     ranks: Sequence[ContainerId] = ()
-    """These are all containers of an absent attempt, as far as this leader knows them."""
+    """An absent attempt runs in these containers, as far as this leader knows."""
 
 
 class Attempts:

@@ -15,6 +15,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from hostd.agent.functions.remote_wire import LeftContainer
 from hostd.functions.attempts import Attempts
 from hostd.functions.calls import Input
 from hostd.functions.container import Container
@@ -38,11 +39,13 @@ class _Group:
     is_stored: bool = False
     is_suspended: bool = False
     repeated: set[str] | None = field(default_factory=set)
-    """These inputs were asked for during its suspension. None means that any may have been."""
+    """Callers have asked for these inputs during the suspension. None stands for any input."""
     reports: dict[ContainerId, Sequence[HeldInput] | None] = field(default_factory=dict)
     """The hosts have reported these inputs for the ranks. None means that a rank has ended."""
     recorded: set[int] = field(default_factory=set)
-    """These tokens of the reported inputs have a recorded attempt."""
+    """The state has an attempt for each of these tokens of the reported inputs."""
+    is_occupied: bool = False
+    """An input with an open attempt has had the container to itself since it was recorded."""
 
     @property
     def ids(self) -> list[ContainerId]:
@@ -188,9 +191,18 @@ class Writers:
                 survivor = survivors.get(container_id)
                 held = group.reports[container_id] = None if survivor is None else survivor.inputs
                 group.recorded.update(each.token for each in held or () if each.token in recorded)
+                if container_id == key:
+                    group.is_occupied = survivor is not None and self._is_occupied(survivor)
             if here and _is_reported(group):
                 self._decide(key, group)
         return is_unclear
+
+    def _is_occupied(self, survivor: Survivor) -> bool:
+        answered = survivor.answered if isinstance(survivor, LeftContainer) else []
+        running = {each.token for each in survivor.inputs}.difference(answered)
+        return survivor.function.spec.inputs_max == 1 and not running.isdisjoint(
+            self._attempts.open
+        )
 
     def _decide(self, key: ContainerId, group: _Group) -> None:
         held = {e.token: e.input_id for inputs in group.reports.values() for e in inputs or ()}
@@ -204,7 +216,7 @@ class Writers:
                 self._attempts.fence(group.ids, token)
             # An input that has ended leaves no trace but its files, which may not be committed.
             may_be_stale = group.repeated is None or not group.repeated <= set(held.values())
-            if may_be_stale and held.keys().isdisjoint(self._attempts.open):
+            if may_be_stale and not group.is_occupied:
                 self._attempts.fence(group.ids, 0)
             self._set(group, "active")
 

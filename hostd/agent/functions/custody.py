@@ -151,7 +151,7 @@ class Custody:
         self._claimed_s = now_s = time.monotonic()
         self._is_leader_patient = is_patient
         left = [
-            LeftContainer(each.id, each.function, each.gpus, each.inputs)
+            self._left.get(each.id) or LeftContainer(each.id, each.function, each.gpus, each.inputs)
             for each in self.survivors.values()
         ]
         others = [each for each in self._wards if each not in self._left]
@@ -264,7 +264,9 @@ class Custody:
             by_token |= ward.handle.generators
         inputs = list(by_token.values())
         ward.leave([output for _, output in unsure.values()])
-        self._left[container_id] = LeftContainer(container_id, ward.function, ward.gpus, inputs)
+        self._left[container_id] = LeftContainer(
+            container_id, ward.function, ward.gpus, inputs, list(unsure)
+        )
         self._left_s[container_id] = time.monotonic()
         log.info("container goes on alone", container=container_id, inputs=len(inputs))
 

@@ -135,6 +135,8 @@ class LeftContainer(msgspec.Struct, frozen=True, array_like=True):
     gpus: list[str]
     inputs: list[HeldInput]
     """Those that it runs, and those whose answers wait."""
+    answered: list[int] = []
+    """The inputs with these tokens have ended. Releases before 0.6.0 do not say."""
 
 
 class Claim(msgspec.Struct, frozen=True, array_like=True):

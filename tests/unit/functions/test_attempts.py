@@ -392,6 +392,22 @@ def test_an_unrecorded_input_that_has_run_again_is_fenced(has_returned, has_thir
     assert one.scheduler.attempts.is_fenced(left.id)
 
 
+@pytest.mark.parametrize(
+    ("inputs_max", "has_ended", "is_fenced"), [(1, False, False), (1, True, True), (4, False, True)]
+)
+def test_a_long_input_does_not_shield_a_short_one_that_may_have_run_beside_or_after_it(
+    inputs_max, has_ended, is_fenced
+) -> None:
+    old = Leader(mounts=[VolumeMount(path="/v", volume_id="vo-1")], inputs_max=inputs_max)
+    left = old.lose(old.run())
+    one = Leader(old)
+    one.spawn()  # The old leader may have run this call without a record.
+    assert not one.come_back(replace(left, answered=[left.inputs[0].token] * has_ended))
+    assert one.scheduler.attempts.is_fenced(left.id) == is_fenced
+    one.launcher.last.answer()
+    assert one.sink.results(one.call_id) == [(0, "ok")]
+
+
 def test_an_unrecorded_input_that_is_adopted_is_not_fenced() -> None:
     one, left = cut_off_leader()
     # A deposed leader may answer before its own scheduler has let go of the container.
