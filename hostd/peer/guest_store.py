@@ -20,6 +20,7 @@ from hostd.errors import ConnectionError, Error, TimeoutError
 from hostd.ids import ImageId
 from hostd.store import ImageRow, SandboxRow, Store, VersionRow, domains
 from hostd.store.change import Change
+from hostd.store.files import fences
 from hostd.store.identity import Issuer
 from hostd.store.images import Images
 from hostd.store.lab.accounting import Accounting
@@ -54,6 +55,7 @@ Subject = Literal[
     "curve",
     "volume",
     "version",
+    "restraint",
     "sandbox",
     "image",
     "secret",
@@ -202,6 +204,16 @@ class _Volumes(_Asking, Volumes):
         return found
 
 
+class _Fences(_Asking, fences.Fences):
+    async def restraint_of(self, container_id: str) -> fences.Restraint | None:
+        peers = self._lab.cluster.peers
+        if peers is None or peers.common_schema() < fences.SCHEMA:
+            return None  # A lab with an older host has no fences.
+        request = Request("restraint", container_id)
+        found: fences.Restraint | None = await self._lab.ask(request, fences.Restraint | None)
+        return found
+
+
 class _Sandboxes(_Asking, SandboxRecords):
     async def find(self, ref: str) -> SandboxRow | None:
         found: SandboxRow | None = await self._lab.ask(Request("sandbox", ref), SandboxRow | None)
@@ -224,6 +236,7 @@ class GuestStore(Store):
         self.accounting = _Accounting(self._reader, lab)
         self.objects = _Objects(self._reader, lab)
         self.volumes = _Volumes(self._reader, lab)
+        self.fences = _Fences(self._reader, lab)
         self.sandboxes = _Sandboxes(self._reader, lab)
         self.images = _Images(self._reader, lab)
 

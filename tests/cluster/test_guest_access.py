@@ -240,6 +240,7 @@ def test_a_guest_is_told_only_what_its_own_containers_need(lab):
         with pytest.raises(PermissionDeniedError, match="guest"):
             ask(subject, key)
     unknown = {"attempt": other.container, "job": other.id, "sandbox": "sb-0000", "image": "im-"}
+    unknown["restraint"] = other.container
     unknown["order"] = lab.ask("POST", "/sandboxes", {"image_id": image})["id"]
     assert [ask(subject, key) for subject, key in unknown.items()] == [None] * len(unknown)
     assert {*refused, *unknown, "attempts", "deliver", "propose"} == set(get_args(Subject))

@@ -13,7 +13,7 @@ from hostd.clock import SystemClock
 from hostd.control.access.guest_grants import GuestGrants
 from hostd.control.access.guest_requests import QUESTIONS, GuestRequests, _Guest
 from hostd.control.work.sandboxes import check_place
-from hostd.errors import InvalidError, PermissionDeniedError
+from hostd.errors import ConflictError, InvalidError, PermissionDeniedError
 from hostd.ids import HostId, new_id
 from hostd.model import (
     BucketMount,
@@ -24,14 +24,16 @@ from hostd.model import (
     VolumeMount,
 )
 from hostd.model.allocations import HeldAllocation
-from hostd.peer.guest_store import Request
+from hostd.peer.guest_store import GuestStore, Request
 from hostd.peer.reports import HostReport
 from hostd.runtime.placed import Placed
+from hostd.runtime.volumes.volumes import VolumeWriter
 from hostd.scheduler.ledger import Allocation, Host, Ledger
 from hostd.scheduler.resources import NOTHING
 from hostd.store import CreateObject, Sealer, Store
 from hostd.store.apps import CreateEnvironment
 from hostd.store.cloud.guests import AdmitGuest
+from hostd.store.files.fences import SCHEMA, Fence
 from hostd.store.identity import Issuer
 from hostd.store.work.attempts import AttemptRow, RecordAttempts
 from tests.state_host import with_parts
@@ -166,3 +168,24 @@ def test_a_sandbox_with_snapshots_of_memory_is_not_given_to_a_guest():
     placed = Placed(held=held, host_id=GUEST, host_name="g", peers=None)
     with pytest.raises(InvalidError, match="guest"):
         check_place(placed, SandboxRequest(image_id=IMAGE, memory_snapshots=True))
+
+
+async def test_work_that_was_given_up_on_a_guest_gets_no_newer_version(leader, tmp_path):
+    async def ask(request, _kind):
+        if request.subject == "version":
+            return SimpleNamespace(version=2, image_id=IMAGE)
+        return await leader.ask(request.subject, request.key)
+
+    peers = SimpleNamespace(common_schema=lambda: SCHEMA)
+    store = await GuestStore.open(tmp_path / "guest.db", clock=CLOCK, ballast_bytes=0)
+    try:
+        store.follow(SimpleNamespace(ask=ask, cluster=SimpleNamespace(peers=peers)))
+        writer = VolumeWriter(store=store, images=None, fs=None, clock=CLOCK)
+        leader.place("ct-1")
+        assert await writer.newest_for("ct-1", "vo-1") == (2, IMAGE)
+        await leader.store.propose(RecordAttempts(at_us=1, attempts=(), fences=(Fence("ct-1"),)))
+        with pytest.raises(ConflictError, match="given up"):
+            await writer.newest_for("ct-1", "vo-1")
+        assert await leader.ask("restraint", "ct-1", host_id=OTHER) is None
+    finally:
+        await store.close()

@@ -258,6 +258,10 @@ class _Guest:
     async def version(self, request: Request) -> object:
         return await self.volume(request) and await self._store.volumes.latest(request.key)
 
+    async def restraint(self, request: Request) -> object:
+        is_its = request.key in await self._leader.guests.of(self._id, [request.key])
+        return await self._store.fences.restraint_of(request.key) if is_its else None
+
     async def _mounted(
         self, volume_id: str, grants: list[Grant], *, writes: bool
     ) -> ObjectRow | None:
@@ -415,6 +419,7 @@ QUESTIONS: Mapping[Subject, Callable[[_Guest, Request], Awaitable[object]]] = {
     "curve": _Guest.curve,
     "volume": _Guest.volume,
     "version": _Guest.version,
+    "restraint": _Guest.restraint,
     "sandbox": _Guest.sandbox,
     "image": _Guest.image,
     "secret": _Guest.secret,

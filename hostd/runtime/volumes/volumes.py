@@ -37,6 +37,7 @@ from hostd.runtime.volumes.commit_record import lost_files, save_lost, written_p
 from hostd.runtime.volumes.live.requests import LiveRequests, Request
 from hostd.store import CommitVolume, ObjectRow, Store, VersionRow
 from hostd.store.files.conflicts import SCHEMA, CommitRecord, RecordConflicts, WrittenPath
+from hostd.store.files.fences import Restraint
 from hostd.store.files.live_volumes import LiveRow
 from hostd.store.objects import missing
 from hostd.store.volumes import Limit
@@ -214,13 +215,13 @@ class VolumeWriter:
                 else:
                     edit.is_late = True
 
-    async def _await_decision(self, container_id: str, until_s: float) -> bool:
-        """Wait while a container is suspended, and return whether that has ended in time."""
-        while await self._store.fences.is_suspended(container_id):
-            if time.monotonic() >= until_s:
-                return False
+    async def _await_decision(self, container_id: str, until_s: float) -> Restraint | None:
+        """Wait until a container is not suspended or the time is up, and return its restraint."""
+        while True:
+            restraint = await self._store.fences.restraint_of(container_id)
+            if restraint != "suspended" or time.monotonic() >= until_s:
+                return restraint
             await asyncio.sleep(SUSPENDED_POLL_S)
-        return True
 
     async def newest_for(self, container_id: str, volume_id: str) -> tuple[int, ImageId]:
         """Return the newest version for a container's view.
@@ -230,9 +231,10 @@ class VolumeWriter:
         """
         newest = await self.newest(volume_id)
         # The fence is read last: in the log it comes before every version of a successor.
-        if not await self._await_decision(container_id, time.monotonic() + SUSPENDED_WAIT_S):
+        restraint = await self._await_decision(container_id, time.monotonic() + SUSPENDED_WAIT_S)
+        if restraint == "suspended":
             raise ConflictError("the new leader has not heard from all hosts of this work yet")
-        if await self._store.fences.is_given_up(container_id):
+        if restraint == "given_up":
             raise ConflictError("this work was given up while its host was away")
         return newest
 

@@ -57,6 +57,7 @@ class Fence(msgspec.Struct, frozen=True, array_like=True):
 
 
 WriterState = Literal["active", "suspended", "ended"]
+Restraint = Literal["suspended", "given_up"]
 
 
 class Writer(msgspec.Struct, frozen=True, array_like=True):
@@ -141,9 +142,12 @@ class Fences:
         """Return all writers."""
         return [Writer(*row) for row in await self._reader.rows("SELECT * FROM writers")]
 
-    async def is_suspended(self, container_id: str) -> bool:
-        """Return whether the leader has yet to decide if a container's work counts."""
-        return bool(await self._reader.rows(_SUSPENDED, (container_id,)))
+    async def restraint_of(self, container_id: str) -> Restraint | None:
+        """Return why a container may not see others' newer files, or None if it may."""
+        # The suspension is read first, because the command that ends it sets the fences.
+        if await self._reader.rows(_SUSPENDED, (container_id,)):
+            return "suspended"
+        return "given_up" if await self.is_given_up(container_id) else None
 
     async def is_given_up(self, container_id: str) -> bool:
         """Return whether a container is fenced, and has no other input that still counts."""
