@@ -35,6 +35,7 @@ from hostd.store.apps import CreateEnvironment
 from hostd.store.cloud.guests import AdmitGuest
 from hostd.store.files.fences import SCHEMA, Fence
 from hostd.store.identity import Issuer
+from hostd.store.versions import RaiseSchema
 from hostd.store.work.attempts import AttemptRow, RecordAttempts
 from tests.state_host import with_parts
 
@@ -181,6 +182,7 @@ async def test_work_that_was_given_up_on_a_guest_gets_no_newer_version(leader, t
     try:
         store.follow(SimpleNamespace(ask=ask, cluster=SimpleNamespace(peers=peers)))
         writer = VolumeWriter(store=store, images=None, fs=None, clock=CLOCK)
+        await leader.store.propose(RaiseSchema(at_us=1, version=SCHEMA))
         leader.place("ct-1")
         assert await writer.newest_for("ct-1", "vo-1") == (2, IMAGE)
         await leader.store.propose(RecordAttempts(at_us=1, attempts=(), fences=(Fence("ct-1"),)))

@@ -124,14 +124,14 @@ def writer_in(state, *fences):
 
 @pytest.mark.parametrize(("fences", "kept"), [((), "last"), ((Fence("ct-old"),), "other")])
 def test_a_suspended_commit_waits_for_the_leaders_decision(volume, monkeypatch, fences, kept):
-    is_suspended = volume.store.fences.is_suspended
+    restraint_of = volume.store.fences.restraint_of
 
     async def decide_meanwhile(container_id):
-        answer = await is_suspended(container_id)
+        answer = await restraint_of(container_id)
         await volume.store.propose(writer_in("active", *fences))
         return answer
 
-    monkeypatch.setattr(volume.store.fences, "is_suspended", decide_meanwhile)
+    monkeypatch.setattr(volume.store.fences, "restraint_of", decide_meanwhile)
     monkeypatch.setattr(volumes, "SUSPENDED_POLL_S", 0)
     volume.propose(writer_in("suspended"))
     volume.commit("ct-new", model("other", 2))
