@@ -96,16 +96,16 @@ class WorkspaceFiles(LayerSource):
         return True
 
     async def _keep_shrunk(self) -> None:
-        if (saved := self._home.saved().home) is None:
-            return
+        saved, upper = self._home.saved(), self.root.upper
         reader, run = BlockingReader(self._fs.reader), self.subject.container_id
         try:
-            await self._fs.have_index(saved)
+            for image in filter(None, (saved.home, saved.root)):
+                await self._fs.have_index(image)
             await finish_in_thread(
-                partial(keep_shrunk, self._home, self._image_store, saved, reader, run=run)
+                partial(keep_shrunk, self._home, upper, self._image_store, reader, run=run)
             )
         except (Error, OSError) as error:  # The workspace must start all the same.
-            log.warning("a home is not checked for torn files", id=self.subject.id, why=str(error))
+            log.warning("torn files were not looked for", id=self.subject.id, why=str(error))
 
     async def _saver(self) -> WorkspaceSaver:
         await self.fetch_lost_indexes()
@@ -113,7 +113,7 @@ class WorkspaceFiles(LayerSource):
             root, home = await self.readable_root(), self._home
             if len(root.images) < len(self._origin.images):
                 raise BlobMissingError("no host that answers has the workspace's image")
-            if self.is_recovered:  # This must come before any save replaces the home's copy.
+            if self.is_recovered:  # This must come before any save replaces the good copies.
                 await self._keep_shrunk()
             check = self._homes.checks[home]
             self.saver = await finish_in_thread(

@@ -153,25 +153,27 @@ def test_a_job_that_is_killed_while_it_rewrites_a_file_leaves_the_version_before
     assert [each["size_bytes"] for each in versions] == [0, len(WHOLE)]
 
 
-def test_a_workspace_gets_the_saved_copy_of_a_torn_file_in_its_home(lab):
+def test_a_workspace_gets_the_saved_copies_of_its_torn_files(lab):
     def inside(script):
         container = json.loads(lab.ctl("workspace", "start", "torn", "-o", "json"))["container_id"]
         return container, lab.ctl("exec", container, "--", "sh", "-ec", f"cd; {script}")
 
     small = "--image", "box", "--cpu", "0.1", "--memory", "64M", "--host", lab.id(2)
     made = json.loads(lab.ctl("workspace", "create", "torn", *small, "-o", "json"))
-    inside("mkdir run; seq 9999 | tee run/last.pt >run/whole.pt")
+    inside("mkdir run; seq 9999 | tee run/last.pt /outside.pt >run/whole.pt")
     lab.ctl("workspace", "stop", "torn")
-    inside("true")
+    inside("touch /outside.pt")
+    (outside,) = lab.host(2).data_dir.glob("**/upper/outside.pt")
     (path,) = lab.host(2).data_dir.glob(f"*/{made['id']}.*/home/run/last.pt")
     lab.host(2).process.send_signal(signal.SIGSTOP)  # No save may come before the power cut.
     path.write_bytes(b"")
+    outside.write_bytes(b"")
     with lab.switched_off(2, is_power_cut=False):
         pass
     wait_for("its end", lambda: lab.api("GET", f"/workspaces/{made['id']}")["state"] == "stopped")
-    container, kept = inside("cat hostd-before-reboot-*/run/*")
-    assert kept == WHOLE
-    wait_for("the notice", lambda: "~/run/last.pt had shrunk" in lab.ctl("logs", container))
+    container, kept = inside("cd hostd-before-reboot-*; cat run/* outside-home/*")
+    assert kept == WHOLE * 2
+    wait_for("the notice", lambda: "~/run/last.pt, /outside.pt" in lab.ctl("logs", container))
     lab.ctl("workspace", "stop", "torn")
 
 
