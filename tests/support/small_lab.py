@@ -134,6 +134,13 @@ class SmallLab(Lab):
 
     @contextlib.contextmanager
     def switched_off(self, number, *, is_power_cut=True):
+        try:
+            self.switch_off(number, is_power_cut=is_power_cut)
+            yield
+        finally:
+            self.host(number).start()
+
+    def switch_off(self, number, *, is_power_cut=True):
         """Kill all that a host runs. At a power cut, its disk forgets what was not synced."""
         host = self.host(number)
         daemon = psutil.Process(host.process.pid)
@@ -142,19 +149,15 @@ class SmallLab(Lab):
             fd = os.open(host.data_dir, os.O_RDONLY)
             fcntl.ioctl(fd, EXT4_IOC_SHUTDOWN, struct.pack("I", WITHOUT_FLUSH))
             os.close(fd)
-        try:
-            for each in daemon.children(recursive=True):
-                with contextlib.suppress(psutil.Error):
-                    each.kill()
-            host.kill9()
-            _remove_leftovers(host)
-            shutil.rmtree(host.run_dir, ignore_errors=True)
-            host.run_dir.mkdir()
-            if is_power_cut:
-                self._mount_again(number)
-            yield
-        finally:
-            host.start()
+        for each in daemon.children(recursive=True):
+            with contextlib.suppress(psutil.Error):
+                each.kill()
+        host.kill9()
+        _remove_leftovers(host)
+        shutil.rmtree(host.run_dir, ignore_errors=True)
+        host.run_dir.mkdir()
+        if is_power_cut:
+            self._mount_again(number)
 
     def _mount_again(self, number):
         """Use a new loop device, since other tests' mount namespaces may still hold the old one."""
