@@ -48,4 +48,5 @@ class Scheduling:
             return None if row is None or volume_id in self.allocator.live_volumes else row.image_id
 
         self.stager = Stager(self.allocator, state.cluster, clock, newest)
+        host.reporter.hear_leader = self.monitor.hear_leader
         state.cluster.hosts_changed = self.monitor.update

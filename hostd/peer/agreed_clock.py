@@ -138,6 +138,8 @@ class AgreedClock:
 
 
 def _agreed_base(own_us: int, bases: list[int], earlier_us: int | None) -> int:
+    if all(abs(each - own_us) <= TOLERANCE_US for each in bases):
+        return own_us
     groups = ([other for other in bases if abs(other - each) <= TOLERANCE_US] for each in bases)
     largest = max(groups, key=len)  # Of equal ones the first, which is around this host's clock.
     if 2 * len(largest) > len(bases):

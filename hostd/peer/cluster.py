@@ -167,12 +167,6 @@ class Cluster:
             if any(each.affects_host for each in conditions)
         )
 
-    def hosts_with_conditions(self) -> list[HostId] | None:
-        """Return the hosts that report any condition, or None unless this host leads."""
-        if not self.leads:
-            return None
-        return [host_id for host_id, conditions in self.conditions.items() if conditions]
-
     def _note_unwell_members(self) -> None:
         now_us = self._clock.wall_us()
         self._store.note_unwell(

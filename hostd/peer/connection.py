@@ -8,8 +8,8 @@ for what the kernel holds (``UNSENT_BYTES``) and one frame, however large a blob
              ◀─ WELCOME ─               or REFUSE with the reason, and the end
              ◀─ channels ─▶             odd numbers are the dialler's
 
-Each side says PING every second; a side that has heard nothing for ``silence_s`` ends the
-connection. Reconnecting is the business of ``peers.py``.
+Each side says PING every second, which needs no answer. A side that has heard nothing for
+``silence_s`` ends the connection. Reconnecting is the business of ``peers.py``.
 """
 
 from __future__ import annotations
@@ -183,7 +183,7 @@ class Connection(asyncio.Protocol):
             sock.setsockopt(socket.IPPROTO_TCP, TCP_NOTSENT_LOWAT, UNSENT_BYTES)
         if self._hello is not None:
             self._say(Kind.HELLO, _encode(self._hello))
-        self._timer = self._loop.call_later(PING_S, self._tick)
+        self._plan_tick()
 
     def connection_lost(self, exc: Exception | None) -> None:
         """It has ended, whoever ended it."""
@@ -242,8 +242,8 @@ class Connection(asyncio.Protocol):
     def _frame(self, kind: int, ident: int, payload: bytes) -> None:
         if self.peer is None:
             self._greet(kind, payload)
-        elif kind == Kind.PING:
-            self._say(Kind.PONG)
+        elif kind in (Kind.PING, Kind.PONG):
+            return  # Releases before 0.6.0 answer with PONG.
         elif kind == Kind.OPEN:
             opening = _opening.decode(payload)
             if ident in self._channels or ident % 2 == self._next_id % 2:
@@ -251,7 +251,7 @@ class Connection(asyncio.Protocol):
             channel = Channel(self, ident, opening.service, Priority(opening.priority))
             self._channels[ident] = channel
             self._owner.opened(channel)
-        elif kind != Kind.PONG and (known := self._channels.get(ident)) is not None:
+        elif (known := self._channels.get(ident)) is not None:
             # Frames of a channel that this side has broken off may still be on their way.
             known.arrived(kind, payload)
 
@@ -304,7 +304,7 @@ class Connection(asyncio.Protocol):
 
     def _pump(self) -> None:
         self._is_pump_due = False
-        while self._transport is not None and not self._is_paused:
+        while self._transport is not None and not (self._is_paused or self._transport.is_closing()):
             pieces: list[bytes | memoryview] = []
             size = 0
             while size < WRITE_BYTES and (frame := self._next_frame()) is not None:
@@ -344,4 +344,9 @@ class Connection(asyncio.Protocol):
             return
         if self.peer is not None:
             self._say(Kind.PING)
-        self._timer = self._loop.call_later(PING_S, self._tick)
+        self._plan_tick()
+
+    def _plan_tick(self) -> None:
+        """All connections of a host tick together, since waking up costs more than a PING."""
+        due_s = (round(self._loop.time() / PING_S) + 1) * PING_S
+        self._timer = self._loop.call_at(due_s, self._tick)

@@ -5,7 +5,7 @@ the connection that the host with the smaller id dialled stays; both sides see t
 A lost connection is dialled again after 0.1 s, then later and later, at most every 5 s. So is one
 that keeps breaking soon after it is made, since handshakes add to an overloaded host's work.
 A guest dials only the guests of its site (``site.py``); the lab's hosts dial it.
-Hosts of the lab say hello again every few seconds, so a new address, name or time spreads. Dialling
+Hosts of the lab say hello again when they have a new address, name or time to spread. Dialling
 tries the state's address and the one that another host has found in turn; TLS proves who answers.
 
 ``serve`` registers what others may ask of this host, ``open`` and ``request`` ask others. Failures
@@ -67,6 +67,9 @@ STEADY_S = 30.0
 """A connection that lasts so long ends the back-off."""
 REQUEST_TIMEOUT_S = 10.0
 HELLO = "host.hello"
+GREETED_IN_TURN = 2
+"""So many hosts get a hello in each round although it has no news, to compare the clocks."""
+CLOCK_STEP_US = 1_000_000
 SPARE = "bulk.spare"
 SPARES = 4
 """Bulk connections that a guest gets unasked when it connects: its first image is about to go."""
@@ -140,6 +143,8 @@ class Peers:
         self.tried: set[HostId] = set()
         """The hosts that have connected, or that were dialled in vain."""
         self._clock_bases: dict[HostId, int] = {}
+        self._greeted: dict[HostId, Hello] = {}
+        """This holds the last hello that each host has got, with the clock as its base."""
         self._found_at: dict[HostId, str] = {}
         """Addresses that the hosts themselves, other hosts or the admin have named."""
         self._client_context = trust.client_context()
@@ -157,6 +162,11 @@ class Peers:
         self._ready = ready
         self._watchers: list[Watcher] = []
         self._connections: dict[HostId, Connection] = {}
+        self.connected: tuple[HostId, ...] = ()
+        """These hosts can be asked now. They are sorted by id."""
+        self.lab: tuple[HostId, ...] = ()
+        """These are the connected hosts that are no guests."""
+        self._oldest_schema = SCHEMA_VERSION
         self._away_since_s: dict[HostId, float] = {}
         """When each host's connection ended last, or this one first heard of it."""
         self._dialling: set[HostId] = set()
@@ -208,16 +218,6 @@ class Peers:
         self.serve(name, service)
 
     # --- asking others --------------------------------------------------------------------------
-
-    @property
-    def connected(self) -> tuple[HostId, ...]:
-        """Hosts that can be asked now, by id."""
-        return tuple(sorted(self._connections))
-
-    @property
-    def lab(self) -> tuple[HostId, ...]:
-        """Those of ``connected`` that are no guests."""
-        return tuple(host_id for host_id in self.connected if not is_guest(host_id))
 
     def open(
         self, host_id: HostId, service: str, *, priority: Priority = Priority.NORMAL
@@ -325,13 +325,24 @@ class Peers:
         return {each: self._clock_bases[each] for each in self.lab if each in self._clock_bases}
 
     async def greet_again(self) -> None:
-        """Exchange hellos with the lab's connected hosts; a failure leaves the earlier one."""
+        """Exchange hellos with the hosts that lack some news, and with a few others in turn."""
+        own = self._own_hello()
+        base_us = own.clock_us - boot_clock_us()
+
+        def knows(host_id: HostId) -> bool:
+            told = self._greeted[host_id]
+            is_same = msgspec.structs.replace(own, clock_us=told.clock_us) == told
+            return is_same and abs(told.clock_us - base_us) < CLOCK_STEP_US
 
         async def greet(host_id: HostId) -> None:
-            with contextlib.suppress(Error):
-                self._note(host_id, await self.request(host_id, HELLO, self._own_hello(), Hello))
+            self._greeted.pop(host_id, None)
+            with contextlib.suppress(Error):  # The next round greets it again.
+                self._note(host_id, await self.request(host_id, HELLO, own, Hello))
+                self._greeted[host_id] = msgspec.structs.replace(own, clock_us=base_us)
 
-        await asyncio.gather(*(greet(host_id) for host_id, hello in self.hellos() if hello.name))
+        skipped = list(filter(knows, self._greeted))[GREETED_IN_TURN:]
+        due = [host_id for host_id, hello in self.hellos() if hello.name and host_id not in skipped]
+        await asyncio.gather(*map(greet, due))
 
     async def _greet_back(self, host_id: HostId, hello: Hello) -> Hello:
         self._note(host_id, hello)
@@ -367,7 +378,14 @@ class Peers:
 
     def common_schema(self) -> int:
         """The newest version of the state's schema that this host and all connected ones know."""
-        return min([self._hello.schema, *(hello.schema for _, hello in self.hellos())])
+        return min(self._hello.schema, self._oldest_schema)
+
+    def _list_connections(self) -> None:
+        """Many loops ask who is there, so the answers are made only when a connection changes."""
+        self.connected = tuple(sorted(self._connections))
+        self.lab = tuple(host_id for host_id in self.connected if not is_guest(host_id))
+        schemas = (hello.schema for _, hello in self.hellos())
+        self._oldest_schema = min(schemas, default=self._hello.schema)
 
     def know(self, addresses: Mapping[HostId, str]) -> None:
         """Keep a connection to exactly these hosts; this one may be among them."""
@@ -565,6 +583,7 @@ class Peers:
         if previous is not None:
             previous.close(ConnectionError(f"host {host_id} has connected again"))
         self._connections[host_id] = connection
+        self._list_connections()
         self.tried.add(host_id)
         log.info("host connected", host=host_id, dialled=connection.is_dialler)
         if connection.peer is not None:
@@ -575,6 +594,7 @@ class Peers:
         self._tell(host_id, True)
 
     def _tell(self, host_id: HostId, is_up: bool) -> None:
+        self._greeted.pop(host_id, None)
         self._changed.set()
         for watcher in self._watchers:
             watcher(host_id, is_up)
@@ -691,6 +711,7 @@ class Peers:
             self._sent_to_lab_bytes += connection.sent_bytes
         if self._connections.get(connection.host_id) is connection:
             del self._connections[connection.host_id]
+            self._list_connections()
             self._away_since_s[connection.host_id] = time.monotonic()
             log.info("host disconnected", host=connection.host_id)
             self.bulk.close(connection.host_id)

@@ -33,6 +33,8 @@ class Ask(msgspec.Struct, frozen=True, array_like=True):
     """Only the leader needs them."""
     wanted_disk_bytes: int = 0
     """The most disk that a waiting request asks for."""
+    hosts_with_conditions: Sequence[str] | None = None
+    """Only a leader of 0.6.0 or later names these, so that its followers need not ask all hosts."""
 
 
 class HostReport(msgspec.Struct, frozen=True, array_like=True):
@@ -85,8 +87,6 @@ class HostReport(msgspec.Struct, frozen=True, array_like=True):
     loop_paused_s: float | None = None
     """The daemon's event loop has paused this long in total. Releases before 0.6.0 do not say."""
     longest_loop_pause_s: float | None = None
-    hosts_with_conditions: Sequence[str] | None = None
-    """Only a leader of 0.6.0 or later names these, so that its followers need not ask all hosts."""
 
 
 class Reporter:
@@ -117,7 +117,7 @@ class Reporter:
         self.conditions: Callable[[], tuple[Condition, ...]] = tuple
         self.loop_paused_s: Callable[[], float] = float
         self.longest_loop_pause_s: Callable[[], float] = float
-        self.hosts_with_conditions: Callable[[], Sequence[str] | None] = lambda: None
+        self.hear_leader: Callable[[HostId, Sequence[str]], None] = lambda *_: None
         self._allocations = allocations
         limits = limits or LimitsConfig()
         self._limits = {
@@ -169,7 +169,6 @@ class Reporter:
             outside_memory_bytes=self.outside_memory_bytes(),
             gpu_holds=self.gpu_holds() if with_allocations else (),
             conditions=self.conditions(),
-            hosts_with_conditions=self.hosts_with_conditions(),
             loop_paused_s=self.loop_paused_s(),
             longest_loop_pause_s=self.longest_loop_pause_s(),
             idle_jobs=self.idle_jobs() if with_allocations else {},
@@ -179,8 +178,10 @@ class Reporter:
         """Let other hosts ask."""
 
         async def answer(host: HostId, ask: Ask) -> HostReport:
+            if ask.hosts_with_conditions is not None:
+                self.hear_leader(host, ask.hosts_with_conditions)
             report = self.report(ask.wanted_disk_bytes, with_allocations=ask.with_allocations)
-            if any(key == host and hello.schema < 4 for key, hello in peers.hellos()):
+            if (hello := peers.hello_of(host)) is not None and hello.schema < 4:
                 # Release 0.2.0 would send shells and build steps to services that are gone.
                 limits = {**report.limits, "shells": 0, "build_steps": 0}
                 report = msgspec.structs.replace(report, limits=limits)

@@ -56,6 +56,11 @@ class OrphanReaper:
 
 def zombie_children() -> set[int]:
     """Pids of children of this process that ended and were not collected."""
+    try:  # This collects nobody, and saves a look at each thread's children.
+        if os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT) is None:
+            return set()
+    except ChildProcessError:
+        return set()
     found = set()
     for children in Path("/proc/self/task").glob("*/children"):
         with contextlib.suppress(OSError):

@@ -39,6 +39,10 @@ FIRST_REPORT_TIMEOUT_S = 1.0
 """For hosts to say what they run before a new leader begins; a late one takes work later."""
 NEW_HOST_TIMEOUT_S = 15.0
 """How long a lasting decision waits for the first report of a host that has just connected."""
+LEADERS_WORD_ROUNDS = 2
+"""A follower relies on the leader's word on who is well for so many rounds."""
+TURN_ROUNDS = 5
+"""A follower asks one well host in so many rounds, to keep its size up to date."""
 _CLOSED = {"cordoned": "cordoned", "draining": "being drained", "leaving": "leaving the cluster"}
 
 
@@ -69,8 +73,10 @@ class HostMonitor:
         """Hosts whose allocations are in the ledger. Others take no work."""
         self._stopping: set[HostId] = set()
         self._asked_at_us: dict[HostId, int] = {}
-        self._named_by_leader: set[str] = set()
-        """This holds the leader and its hosts with conditions, if it answered in the last round."""
+        self._leader: HostId | None = None
+        self._named_by_leader: Sequence[str] = ()
+        """The leader has said that these hosts have conditions."""
+        self._rounds = self._round_of_leaders_word = 0
         self._wake = asyncio.Event()
         self.check_guest: Callable[[HostId, HostReport], Awaitable[HostReport]] | None = None
         """Cuts a guest's report down to what was placed there."""
@@ -94,6 +100,13 @@ class HostMonitor:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(EVERY_S):
                     await self._wake.wait()
+
+    def hear_leader(self, leader: HostId, hosts_with_conditions: Sequence[str]) -> None:
+        """Note whom the leader has named while it asked for this host's report."""
+        if set(hosts_with_conditions).difference(self._named_by_leader):
+            self._wake.set()
+        self._leader, self._named_by_leader = leader, hosts_with_conditions
+        self._round_of_leaders_word = self._rounds
 
     async def rebuild(self) -> None:
         """Fill the ledger with what the hosts run: this host has begun to lead."""
@@ -151,32 +164,41 @@ class HostMonitor:
             self._wake.set()
 
     async def _ask_all(self, timeout_s: float) -> None:
+        self._rounds += 1
         self.refresh_here()
-        self.update()
+        if not self._has_leaders_word():
+            self.update()
         if (peers := self._cluster.peers) is not None and not is_guest(self._cluster.host_id):
             async with asyncio.TaskGroup() as asking:
                 for host_id in self._hosts_to_ask(peers.connected):
                     asking.create_task(self._ask(peers, host_id, timeout_s))
 
+    def _has_leaders_word(self) -> bool:
+        is_recent = self._rounds - self._round_of_leaders_word <= LEADERS_WORD_ROUNDS
+        return is_recent and not self._cluster.leads and self._leader in self._connected()
+
     def _hosts_to_ask(self, connected: Sequence[HostId]) -> Sequence[HostId]:
         """Choose the hosts of one round. Without a leader's word on who is well, these are all."""
-        named, self._named_by_leader = self._named_by_leader, set()
-        if self._cluster.leads or not named.intersection(connected):
+        named = self._named_by_leader
+        if not self._has_leaders_word():
             return connected
         # A host that has not reported since it connected has no entry.
         well = [e for e in connected if self._cluster.conditions.get(e) == () and e not in named]
         well.sort(key=lambda host_id: self._asked_at_us.get(host_id, 0))
-        skipped = set(well[1:])
+        skipped = set(well if self._rounds % TURN_ROUNDS else well[1:])
         return [host_id for host_id in connected if host_id not in skipped]
 
     async def _ask(self, peers: Peers, host_id: HostId, timeout_s: float) -> None:
         asked_us, leads = self._clock.monotonic_us(), self._cluster.leads
         self._asked_at_us[host_id] = asked_us
+        named = None
+        if leads and not is_guest(host_id):
+            named = [key for key, conditions in self._cluster.conditions.items() if conditions]
         try:
             report = await peers.request(
                 host_id,
                 REPORT,
-                Ask(leads, self._wanted_disk_bytes()),
+                Ask(leads, self._wanted_disk_bytes(), named),
                 HostReport,
                 timeout_s=timeout_s,
             )
@@ -186,8 +208,6 @@ class HostMonitor:
         except Error as error:
             log.debug("host did not report", host=host_id, why=str(error))
         else:
-            if report.hosts_with_conditions is not None and not is_guest(host_id):
-                self._named_by_leader |= {host_id, *report.hosts_with_conditions}
             self._note(host_id, report, asked_us if leads else None)
 
     def _note(self, host_id: HostId, report: HostReport, asked_us: int | None) -> None:

@@ -49,6 +49,8 @@ from hostd.store.raft.requests import Request, Requests
 log = get_logger(__name__)
 
 TICK_US = 50_000
+IDLE_LEARNER_TICK_S = 1.0
+"""A learner begins no election, so it needs few ticks while it has a leader and no request."""
 """With the core's constants: heartbeats each 0.1 s, elections after 0.5 to 1 s of silence."""
 BATCH_MAX = 1_024
 """Commands of one transaction: beyond it the sync is already spread thin and latency only grows."""
@@ -388,7 +390,15 @@ class Replica:
         """How long nothing can happen by itself; None: for ever, a lone member needs no clock."""
         if self.is_alone:
             return None
+        if self._is_idle_learner():
+            return IDLE_LEARNER_TICK_S
         return max(0, self._tick_at_us - self._clock.monotonic_us()) / 1e6
+
+    def _is_idle_learner(self) -> bool:
+        core, voters = self.core, self.core.membership.voters
+        # The learner beside a lone voter is its successor.
+        is_learner = len(voters) > 1 and core.member not in voters and not core.may_campaign
+        return is_learner and core.leader in core.connected and not self.requests.are_waiting
 
     def _tick(self) -> None:
         now_us = self._clock.monotonic_us()

@@ -61,6 +61,9 @@ class EtcdReplica(Replica):
             self.core.chain, self.core.wants_copy = self.disk.chain, False
         return is_installed
 
+    def _is_idle_learner(self) -> bool:
+        return False  # With etcd, any member may come to lead.
+
     def _work(self, *, retries: bool) -> None:
         super()._work(retries=retries)
         if not self.is_full:

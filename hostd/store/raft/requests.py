@@ -120,6 +120,11 @@ class Requests:
 
     # --- time and messages ------------------------------------------------------------------------
 
+    @property
+    def are_waiting(self) -> bool:
+        """Return whether a request of this member may have to be sent again."""
+        return bool(self._queue or self._sent or self._unanswered or self._reads)
+
     def tick(self) -> None:
         """A moment has passed."""
         self._silent_ticks += 1

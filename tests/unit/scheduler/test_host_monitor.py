@@ -6,10 +6,9 @@ import pytest
 
 from hostd.clock import SystemClock
 from hostd.config import LimitsConfig
-from hostd.errors import TimeoutError
 from hostd.peer.reports import HostReport
 from hostd.scheduler.loop import Allocator
-from hostd.scheduler.monitor import HostMonitor
+from hostd.scheduler.monitor import LEADERS_WORD_ROUNDS, TURN_ROUNDS, HostMonitor
 
 SIZES = 4, 0.0, 2**33, 2**33, 2**40, 2**40
 HUNG_MOUNT = SimpleNamespace(affects_host=False)
@@ -18,7 +17,7 @@ HUNG_MOUNT = SimpleNamespace(affects_host=False)
 class Follower:
     def __init__(self):
         self.reports = {f"ho-{number}": HostReport(*SIZES) for number in range(48)}
-        self.reports["leader"] = HostReport(*SIZES, hosts_with_conditions=[])
+        self.reports["leader"] = HostReport(*SIZES)
         self.connected = tuple(self.reports)
         self.asked = set()
         self.cluster = SimpleNamespace(
@@ -32,13 +31,14 @@ class Follower:
             limits=LimitsConfig(),
         )
 
-    async def request(self, host_id, *_, **__):
+    async def request(self, host_id, _service, ask, *_, **__):
         self.asked.add(host_id)
-        if self.reports[host_id] is None:
-            raise TimeoutError("it is silent")
+        self.last_ask = ask
         return self.reports[host_id]
 
-    async def round(self):
+    async def round(self, named=()):
+        if named is not None:
+            self.monitor.hear_leader("leader", named)
         self.asked = set()
         await self.monitor._ask_all(1)
         return self.asked
@@ -51,32 +51,28 @@ async def follower():
     return made
 
 
-async def test_it_asks_the_leader_and_one_other_host_in_turn(follower):
-    rounds = [await follower.round() for _ in range(48)]
-    assert {len(each) for each in rounds} == {2}
-    assert set.union(*rounds) == set(follower.connected)
+async def test_it_asks_one_host_in_turn(follower):
+    asked = [host for _ in range(49 * TURN_ROUNDS) for host in await follower.round()]
+    assert sorted(asked) == sorted(follower.connected)
 
 
 async def test_it_follows_a_condition_from_the_leaders_word_to_its_end(follower):
-    well = dict(follower.reports)
     follower.reports["ho-40"] = HostReport(*SIZES, conditions=(HUNG_MOUNT,))
-    follower.reports["leader"] = HostReport(*SIZES, hosts_with_conditions=["ho-40"])
-    await follower.round()
-    follower.reports["leader"] = well["leader"]
-    await follower.round()
+    await follower.round(["ho-40"])
     assert follower.cluster.conditions["ho-40"] == (HUNG_MOUNT,)
-    follower.reports = well
+    follower.reports["ho-40"] = HostReport(*SIZES)
     await follower.round()
     assert follower.cluster.conditions["ho-40"] == ()
 
 
-@pytest.mark.parametrize("report", [None, HostReport(*SIZES)], ids=["silent", "of 0.5.0"])
-async def test_it_asks_all_hosts_if_the_leader_does_not_say_who_is_well(follower, report):
-    follower.reports["leader"] = report
-    await follower.round()
-    assert await follower.round() == set(follower.connected)
+async def test_it_asks_all_hosts_if_the_leader_does_not_say_who_is_well(follower):
+    rounds = [await follower.round(None) for _ in range(LEADERS_WORD_ROUNDS)]
+    assert rounds[-1] == set(follower.connected)
+    assert follower.last_ask.hosts_with_conditions is None
 
 
-async def test_it_asks_all_hosts_once_it_leads(follower):
+async def test_once_it_leads_it_asks_all_hosts_and_names_those_with_conditions(follower):
     follower.cluster.leads = True
+    follower.reports["ho-40"] = HostReport(*SIZES, conditions=(HUNG_MOUNT,))
     assert await follower.round() == set(follower.connected)
+    assert follower.last_ask.hosts_with_conditions == ["ho-40"]
