@@ -12,6 +12,8 @@ from pathlib import Path
 
 import aiohttp
 
+from hostd.api.shared_views import NOTICED
+
 TOPICS_BY_PATH = {
     "/hosts": {"state", "metrics"},
     "/cluster/check": {"state"},
@@ -55,11 +57,14 @@ def front_pages(socket: Path, count: int) -> Iterator[Counter[str]]:
 
 async def _show(socket: Path, answers: Counter[str]) -> None:
     stale = {path: asyncio.Event() for path in TOPICS_BY_PATH}
+    headers: dict[str, str] = {}
 
     async def refresh(path: str) -> None:
         while await stale[path].wait():
             stale[path].clear()
-            async with session.get(f"/api/v1{path}", raise_for_status=True) as answer:
+            async with session.get(
+                f"/api/v1{path}", headers=headers, raise_for_status=True
+            ) as answer:
                 await answer.read()
             answers[path] += 1
 
@@ -70,7 +75,8 @@ async def _show(socket: Path, answers: Counter[str]) -> None:
             tasks.create_task(refresh(path))
         await live.send_json({"topics": ["state", "work", "metrics"]})
         async for message in live:
-            changed = message.json()["changed"]
+            notice = message.json()
+            headers[NOTICED] = str(notice.get("at_us", 0))  # Earlier releases ignore it.
             for path, topics in TOPICS_BY_PATH.items():
-                if not topics.isdisjoint(changed):
+                if not topics.isdisjoint(notice["changed"]):
                     stale[path].set()

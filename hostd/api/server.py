@@ -38,6 +38,7 @@ from hostd.api.route import (
     route,
 )
 from hostd.api.routes import events, image_files, live, queues, status, stream
+from hostd.api.shared_views import VIEWS
 from hostd.config import Config
 from hostd.control.access.identities import Identities
 from hostd.control.access.renewal import Renewals
@@ -113,6 +114,7 @@ def application(parts: Parts) -> web.Application:
     app[status.ADDRESSES] = []
     app.on_response_prepare.append(bind(events.note_opening, parts))
     app[live.OPEN_WATCHES] = set()
+    app[VIEWS] = {}
     app[image_files.TOTALS] = image_files.ImageTotals()
     app.on_shutdown.append(live.end_watches)
     app.on_shutdown.append(stream.close_streams)

@@ -37,14 +37,15 @@ const CHANGE_TIMEOUT_MS = 3_600_000;
  * @param {string} path below /api/v1
  * @param {unknown} [body] sent as JSON
  * @param {number} [timeoutMs] for routes that wait for something
+ * @param {Record<string, string>} [headers]
  * @returns {Promise<any>} the decoded reply
  */
-export async function request(method, path, body, timeoutMs = method === "GET" ? READ_TIMEOUT_MS : CHANGE_TIMEOUT_MS) {
+export async function request(method, path, body, timeoutMs = method === "GET" ? READ_TIMEOUT_MS : CHANGE_TIMEOUT_MS, headers = {}) {
   let response;
   try {
     response = await fetch("/api/v1" + path, {
       method,
-      headers: body === undefined ? {} : { "Content-Type": "application/json" },
+      headers: body === undefined ? headers : { ...headers, "Content-Type": "application/json" },
       body: body === undefined ? undefined : JSON.stringify(body),
       signal: AbortSignal.timeout(timeoutMs),
     });

@@ -45,6 +45,8 @@ class Resource {
     this.users = 0;
     this.stale = true;
     this.busy = false;
+    /** The next reply must be newer than this time of a notice. Infinity asks for one that no other page shares. */
+    this.noticedUs = Infinity;
     this.shown = signal(/** @type {Shown} */ ({ data: undefined, error: undefined, at: 0, loading: true }));
   }
 
@@ -52,8 +54,10 @@ class Resource {
     if (this.busy) return void (this.stale = true);
     this.busy = true;
     this.stale = false;
+    const headers = this.noticedUs < Infinity ? { "Hostd-Noticed": String(this.noticedUs) } : undefined;
+    this.noticedUs = 0;
     try {
-      const data = keep(this.shown.peek().data, await request("GET", this.path));
+      const data = keep(this.shown.peek().data, await request("GET", this.path, undefined, headers));
       this.shown.value = { data, error: undefined, at: Date.now(), loading: false };
     } catch (error) {
       // What was there stays, with its age.
@@ -72,10 +76,11 @@ let failures = 0;
 let heard = Date.now();
 
 /** Ask again for what depends on these topics; pages do it after their own changes. @param {Topic[]} topics */
-export function changed(topics) {
+export function changed(topics, noticedUs = Infinity) {
   for (const each of resources.values()) {
     if (!each.topics.some((topic) => topics.includes(topic))) continue;
     each.stale = true;
+    each.noticedUs = Math.max(each.noticedUs, noticedUs);
     if (each.users) each.refresh();
   }
 }
@@ -100,7 +105,8 @@ export function connect() {
   };
   made.onmessage = (event) => {
     heard = Date.now();
-    changed(JSON.parse(event.data).changed);
+    const notice = JSON.parse(event.data);
+    changed(notice.changed, notice.at_us);
   };
   made.onclose = again;
 }
@@ -150,6 +156,7 @@ export function useResource(path, ...topics) {
       end();
       resource.users--;
       resource.stale = true;
+      resource.noticedUs = Infinity;
       subscribe();
     };
   }, [key]);

@@ -8,6 +8,7 @@ from hostd.api.auth import owner_rules
 from hostd.api.auth.admission import Owner
 from hostd.api.auth.border import own_app
 from hostd.api.route import body_of, reply, route
+from hostd.api.shared_views import shared_view
 from hostd.control.apps.apps import Apps
 from hostd.control.apps.problems import AppProblems
 from hostd.ids import AppId
@@ -40,9 +41,9 @@ async def show_app(apps: Apps, ref: str) -> AppInfo:
 
 
 @route("GET /problems")
-async def list_problems(app_problems: AppProblems) -> list[AppProblem]:
+async def list_problems(app_problems: AppProblems, request: web.Request) -> list[AppProblem]:
     """List functions whose containers crash in a loop, and schedules that fail."""
-    return await app_problems.list_problems()
+    return await shared_view(request, app_problems.list_problems)
 
 
 @route("PUT /apps/{id}/tags", request=AppTags, rule=owner_rules.app_owner, event="tagged app {}")

@@ -8,6 +8,7 @@ from hostd.api.auth import owner_rules
 from hostd.api.auth.admission import Owner
 from hostd.api.auth.border import own_call
 from hostd.api.route import reply_list, route, whole_number
+from hostd.api.shared_views import shared_view
 from hostd.control.apps.calls import Calls
 from hostd.errors import InvalidError
 from hostd.functions import CallFilter
@@ -48,7 +49,7 @@ async def list_calls(calls: Calls, request: web.Request) -> web.Response:
         app_id=query.get("app", ""),
         before=_place_of(query["cursor"]) if query.get("cursor") else None,
     )
-    found = await calls.list_calls(wanted, limit=limit)
+    found = await shared_view(request, lambda: calls.list_calls(wanted, limit=limit))
     is_whole = not found or len(found) < limit or found[-1].finished_at_us is None
     last = None if is_whole else f"{found[-1].created_at_us}.{found[-1].id}"
     return reply_list(found, last)

@@ -15,6 +15,7 @@ from hostd.api.auth.ownership import is_exempt
 from hostd.api.forwarding import Forwarder, outlast_lead
 from hostd.api.route import reply_list, route
 from hostd.api.routes.events import add_to_event
+from hostd.api.shared_views import shared_view
 from hostd.clock import Clock
 from hostd.cloud.controller.cloud_pools import CloudPools
 from hostd.config import Config
@@ -107,14 +108,19 @@ async def check_cluster(  # noqa: PLR0913 - one for each part that it uses
         return reply_list([failure, *condition_findings(cluster)])
     if not store.cluster.is_leader:
         return await forwarder.forward(request, await cluster.wait_leader())
-    found = await cluster_check.findings(store, config.store)
-    found += await content_check.findings(
-        is_fresh="fresh" in request.query, with_paths=is_exempt(request)
-    )
-    found += condition_findings(cluster)
-    found += await settings.findings()
-    found.append(finding(await backups.show(), clock.wall_us()))
-    return reply_list([*found, *await bucket.findings(), *await cloud_pools.findings()])
+    with_paths = is_exempt(request)
+
+    async def compute() -> list[DoctorCheck]:
+        found = await cluster_check.findings(store, config.store)
+        found += await content_check.findings(
+            is_fresh="fresh" in request.query, with_paths=with_paths
+        )
+        found += condition_findings(cluster)
+        found += await settings.findings()
+        found.append(finding(await backups.show(), clock.wall_us()))
+        return [*found, *await bucket.findings(), *await cloud_pools.findings()]
+
+    return reply_list(await shared_view(request, compute, with_paths))
 
 
 @route(

@@ -8,6 +8,7 @@ from aiohttp import web
 
 from hostd.api.auth.admission import RequestId, identity_of
 from hostd.api.route import LINES, line_of, reply, route, start_lines
+from hostd.api.shared_views import shared_view
 from hostd.clock import Clock
 from hostd.config import Config
 from hostd.control.access.standing import derive, end_within
@@ -37,18 +38,22 @@ from hostd.store import Store
 
 
 @route("GET /hosts")
-async def list_hosts(store: Store, hosts: Hosts) -> list[HostInfo]:
+async def list_hosts(store: Store, hosts: Hosts, request: web.Request) -> list[HostInfo]:
     """List the cluster's hosts."""
-    return [hosts.info_of(row) for row in await store.hosts.all()]
+
+    async def compute() -> list[HostInfo]:
+        return [hosts.info_of(row) for row in await store.hosts.all()]
+
+    return await shared_view(request, compute)
 
 
 @route("GET /gpus")
-async def list_gpus(gpu_views: GPUViews) -> list[GPUInfo]:
+async def list_gpus(gpu_views: GPUViews, request: web.Request) -> list[GPUInfo]:
     """List GPUs and who has them.
 
     The list is ordered by host.
     """
-    return await gpu_views.gpus()
+    return await shared_view(request, gpu_views.gpus)
 
 
 @route("POST /hosts/{id}/gpus/{gpu}/resume", role="operator", event="resumed a GPU of host {}")

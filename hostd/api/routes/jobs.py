@@ -23,6 +23,7 @@ from hostd.api.auth.unix_identity import (
 from hostd.api.route import IS_LEADERLESS, body_of, reply, route
 from hostd.api.routes.calls import number_of
 from hostd.api.routes.volume_conflicts import with_conflicts
+from hostd.api.shared_views import shared_view
 from hostd.config import Config
 from hostd.control.jobs.job_updates import JobUpdates, changes_program
 from hostd.control.jobs.job_views import Found, JobFilter, JobViews
@@ -114,8 +115,12 @@ async def show_queue(store: Store, job_views: JobViews, request: web.Request) ->
         state=state,
     )
     limit, ended = number_of(request, "limit", LIMIT_DEFAULT, LIMIT_MAX), query.get("all") == "1"
-    found = await job_views.list_jobs(
-        wanted, ended=ended, limit=limit, is_leaderless=IS_LEADERLESS in request
+    found = await shared_view(
+        request,
+        lambda: job_views.list_jobs(
+            wanted, ended=ended, limit=limit, is_leaderless=IS_LEADERLESS in request
+        ),
+        wanted.owner,
     )
     return replace(found, items=await with_conflicts(store, request, found.items))
 

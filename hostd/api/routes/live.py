@@ -8,12 +8,13 @@ The content itself comes from the ordinary routes: a page shows nothing that ``h
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Sized
 
 import msgspec
 from aiohttp import WSMsgType, web
 
 from hostd.api.route import route
+from hostd.api.shared_views import notice_time_us
 from hostd.clock import Clock
 from hostd.errors import InvalidError
 from hostd.functions import Scheduler
@@ -22,6 +23,7 @@ from hostd.store import Store
 
 NOTICE_S = 0.25
 """A person cannot follow more; a busy host is looked at four times a second whoever watches."""
+TICKS_BETWEEN_NOTICES_MAX = 8
 METRICS_US = 2_000_000
 PING_S = 10.0
 TOPICS_MAX = 50
@@ -54,22 +56,44 @@ def _versions(store: Store, clock: Clock, dispatcher: Scheduler) -> dict[str, Ca
     }
 
 
+class Notices:
+    """Decides which changes one page is told at each tick."""
+
+    def __init__(self, version_of: dict[str, Callable[[], object]]) -> None:
+        self._version_of = version_of
+        self._told: dict[str, tuple[object, int]] = {}
+        """This holds the version and the tick of each topic's last notice."""
+
+    def follow(self, topics: list[str]) -> None:
+        """Replace the topics. A new one is told at the next tick."""
+        self._told = {topic: self._told.get(topic, (None, -1)) for topic in topics}
+
+    def due(self, tick: int, pages: int) -> list[str]:
+        """Return the changed topics. The more pages are open, the less often is a topic named."""
+        period, changed = min(pages, TICKS_BETWEEN_NOTICES_MAX), []
+        for topic, (told, told_at) in self._told.items():
+            if tick // period != told_at // period and (now := self._version_of[topic]()) != told:
+                self._told[topic] = now, tick
+                changed.append(topic)
+        return changed
+
+
 @route("GET /live", media="application/octet-stream")
 async def watch(
     store: Store, clock: Clock, dispatcher: Scheduler, request: web.Request
 ) -> web.StreamResponse:
     """Hear what has changed (WebSocket).
 
-    The client sends ``{"topics": […]}``, and the server ``{"changed": […]}``.
+    The client sends ``{"topics": […]}``, and the server ``{"changed": […], "at_us": …}``.
     """
     socket = web.WebSocketResponse(heartbeat=PING_S, max_msg_size=64 * 1024)
     await socket.prepare(request)
     request.app[OPEN_WATCHES].add(socket)
     version_of = _versions(store, clock, dispatcher)
-    wanted: dict[str, object] = {}
+    wanted = Notices(version_of)
     try:
         async with asyncio.TaskGroup() as tasks:
-            notices = tasks.create_task(_notify(socket, version_of, wanted))
+            notices = tasks.create_task(_notify(socket, wanted, request.app[OPEN_WATCHES]))
             async for message in socket:
                 if message.type is not WSMsgType.TEXT:
                     raise InvalidError("messages are JSON text")
@@ -77,10 +101,7 @@ async def watch(
                 unknown = sorted(set(topics) - version_of.keys())
                 if unknown or len(topics) > TOPICS_MAX:
                     raise InvalidError(f"no topic {unknown[:1]}, there are {sorted(version_of)}")
-                for gone in wanted.keys() - set(topics):
-                    del wanted[gone]
-                for topic in topics:
-                    wanted.setdefault(topic, None)  # None: told at once, whatever was before
+                wanted.follow(topics)
             notices.cancel()
     except* (ConnectionError, InvalidError, msgspec.MsgspecError) as group:
         await socket.close(code=1008, message=str(group.exceptions[0]).encode()[:120])
@@ -89,17 +110,15 @@ async def watch(
     return socket
 
 
-async def _notify(
-    socket: web.WebSocketResponse,
-    version_of: dict[str, Callable[[], object]],
-    wanted: dict[str, object],
-) -> None:
+async def _notify(socket: web.WebSocketResponse, wanted: Notices, pages: Sized) -> None:
+    """All pages have the same ticks, so that they request their views together and share them."""
+    loop = asyncio.get_running_loop()
     while not socket.closed:
-        versions = {topic: version_of[topic]() for topic in wanted}
-        if changed := [topic for topic, version in versions.items() if wanted[topic] != version]:
-            wanted.update(versions)
-            await socket.send_str(msgspec.json.encode({"changed": changed}).decode())
-        await asyncio.sleep(NOTICE_S)
+        tick = round(loop.time() / NOTICE_S)
+        if changed := wanted.due(tick, len(pages)):
+            notice = {"changed": changed, "at_us": notice_time_us()}
+            await socket.send_str(msgspec.json.encode(notice).decode())
+        await asyncio.sleep((tick + 1) * NOTICE_S - loop.time())
 
 
 OPEN_WATCHES: web.AppKey[set[web.WebSocketResponse]] = web.AppKey("open_watches", set)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from aiohttp import web
 
 from hostd.api.route import route
+from hostd.api.shared_views import shared_view
 from hostd.clock import Clock
 from hostd.control.gpus.gpus import GPUViews
 from hostd.control.hosts.hosts import Hosts
@@ -20,8 +21,11 @@ from hostd.store import Store
 @route("GET /metrics", query=(("span", "15m, a sample every 2 s, or 24h, one every minute"),))
 async def show_history(metrics: Metrics, request: web.Request) -> MetricsHistory:
     """How busy the hosts were."""
-    span = request.query.get("span", "15m")
-    return metrics.history(span)
+
+    async def compute() -> MetricsHistory:
+        return metrics.history(request.query.get("span", "15m"))
+
+    return await shared_view(request, compute)
 
 
 @route("GET /metrics", prefix="", media="text/plain")
