@@ -229,3 +229,26 @@ async def test_a_connection_that_keeps_breaking_is_dialled_later_and_later(tmp_p
             await one._wait_lost(other.host_id)
             await one.wait_connected(other.host_id)
         assert {0, 1, 2, 3} <= set(counts)
+
+
+async def test_a_hello_goes_to_all_hosts_only_when_it_has_news(tmp_path, monkeypatch):
+    monkeypatch.setattr(peers, "boot_clock_us", lambda: 0)
+    facts = {"name": "gpu1", "clock_us": 1}
+    async with hosts(tmp_path, 5) as (one, *others):
+        for each in (one, *others):
+            each.describe = lambda hello, _: msgspec.structs.replace(hello, **facts)
+        meet(one, *others)
+        for each in others:
+            await one.wait_connected(each.host_id)
+            await each.wait_connected(one.host_id)
+
+        async def greeted():
+            before = {each: each.hello_of(one.host_id) for each in others}
+            await one.greet_again()
+            return {each for each in others if each.hello_of(one.host_id) is not before[each]}
+
+        for news in ({}, {"name": "renamed"}, {"clock_us": 60_000_000}):
+            facts.update(news)
+            assert await greeted() == set(others)
+            first, second = await greeted(), await greeted()
+            assert (len(first), first ^ second) == (2, set(others))
