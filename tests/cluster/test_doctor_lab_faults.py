@@ -8,7 +8,7 @@ import pytest
 from tests.cluster.lab import wait_for
 from tests.support.gpu_hosts import GPUHosts, failures
 
-pytestmark = [pytest.mark.cluster, pytest.mark.root, pytest.mark.long]
+pytestmark = [pytest.mark.cluster, pytest.mark.root, pytest.mark.long, pytest.mark.whole_image]
 
 
 @pytest.fixture(scope="module")

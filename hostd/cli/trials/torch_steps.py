@@ -152,6 +152,8 @@ def reduce_between_cards(lab: Lab) -> Steps:
     )
     if not (groups := gpu_groups(lab)):
         raise SkippedError("no GPU is free")
+    busy = {each["host_id"] for each in lab.gpus} - {host["id"] for host, _ in groups}
+    groups += [(host, []) for host in lab.hosts if host["id"] in busy]  # They count as skipped.
     trials = [(lab.trial(host["name"]), host, gpus) for host, gpus in groups]
     yield from side_by_side(e[0].attempt(_between_cards(lab, *e), fix, FIXES) for e in trials)
 
