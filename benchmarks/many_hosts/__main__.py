@@ -32,6 +32,8 @@ SETTLE_S = 15
 PAGES = 10
 LINES_IN_THREE_DAYS = 3 * 86_400 * 2
 FILES_PER_JOB = 100_000
+WRITE_FILES = """awk '{ printf "%1100d", $1 >$1; close($1) }'"""
+"""Each file is just large enough to need a blob."""
 
 
 def costs(lab: LargeLab, seconds: float) -> Figures:
@@ -124,8 +126,7 @@ def aged(lab: LargeLab, options: argparse.Namespace) -> Figures:
     figures = {f"new_{key}": each for key, each in latencies().items()}
     for first in range(0, options.files, FILES_PER_JOB):
         last = min(first + FILES_PER_JOB, options.files)
-        lines = f"seq {first + 1} {last} | awk '{{printf \"%1100d\\n\", $1}}'"
-        run_job(lab, f"{lines} | split -a 4 -l 1")
+        run_job(lab, f"seq {first + 1} {last} | {WRITE_FILES}")
     line = "Epoch 3: 41%|####      | 369000/900000 [12:01<17:20, loss=0.25]"
     history = f"yes '{line}' | head -n {LINES_IN_THREE_DAYS}"
     jobs = lab.start_trainings(len(lab.hosts), gpus=GPUS, before=history)
