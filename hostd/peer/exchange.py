@@ -67,6 +67,8 @@ PIECE_BYTES = 256 * 1024
 """Read from the disk at a time, in a thread."""
 ASK_TIMEOUT_S = 3.0
 """For hosts to say what they have; a host that is slower is not the one to fetch from."""
+ASK_MORE_S = 0.1
+"""Further hosts are asked for a manifest when nothing of it has arrived for so long."""
 LATECOMERS_S = 0.01
 """Once one host has all of it, so long do the others have to say that they are less busy."""
 KNOWN_MAX = 50_000
@@ -330,15 +332,27 @@ class PeerSource:
                     return msgspec.msgpack.decode(data, type=ChunkList)
         return None
 
-    async def _get(self, host_id: HostId, service: str, name: str, limit_s: float) -> bytes | None:
+    async def _get(
+        self,
+        host_id: HostId,
+        service: str,
+        name: str,
+        limit_s: float,
+        on_frame: Callable[[], object] = lambda: None,
+    ) -> bytes | None:
         """Return a host's answer. It is empty if the host has nothing, and None if it is silent."""
+
+        def note() -> None:
+            watch.note()
+            on_frame()
+
         try:
             channel = self._peers.open(host_id, service)
             try:
                 channel.send_nowait(name.encode())
                 channel.end()
                 async with Watchdog().watch(limit_s) as watch:
-                    channel.on_frame = watch.note
+                    channel.on_frame = note
                     async for message in channel:
                         if message:
                             return message
@@ -504,14 +518,36 @@ class PeerSource:
         return [digests[number] for number in whole]
 
     async def fetch_manifest(self, image: ImageId) -> bytes:
-        """Ask all hosts; the first that has it answers."""
+        """Ask ever more hosts at once, until one sends it.
+
+        A manifest can have many megabytes, so it is not requested of all hosts from the start.
+        """
+        unasked = sorted(self._hosts(), key=self._unwell().__contains__)
+        asking: dict[asyncio.Task[bytes | None], HostId] = {}
         answered = []
-        unwell = self._unwell()
-        for host_id in sorted(self._hosts(), key=unwell.__contains__):
-            if text := await self._get(host_id, MANIFEST, image, ASK_TIMEOUT_S):
-                return text
-            if text is not None:
-                answered.append(host_id)
+        arriving = asyncio.Event()
+        count = 1
+        async with asyncio.TaskGroup() as tasks:
+            while unasked or asking:
+                if not arriving.is_set():
+                    for host_id in unasked[:count]:
+                        get = self._get(host_id, MANIFEST, image, ASK_TIMEOUT_S, arriving.set)
+                        asking[tasks.create_task(get)] = host_id
+                    del unasked[:count]
+                    count = min(4 * count, len(unasked))
+                arriving.clear()
+                done, _ = await asyncio.wait(
+                    asking, timeout=ASK_MORE_S, return_when=asyncio.FIRST_COMPLETED
+                )
+                for task in done:
+                    host_id = asking.pop(task)
+                    if text := task.result():
+                        for other in asking:
+                            other.cancel()
+                        return text
+                    if text is not None:
+                        answered.append(host_id)
+                    arriving.clear()
         raise self._missing(f"image {image}", answered)
 
     def _unwell(self) -> Collection[HostId]:

@@ -7,7 +7,10 @@ import threading
 import pytest
 
 from hostd.errors import BlobMissingError
+from hostd.fs import Tree
 from hostd.fs.fetching.away import HolderAwayError
+from hostd.model import ImageConfig
+from hostd.peer import exchange
 from hostd.peer.storage import placing
 from tests.support.storage_hosts import storage_lab
 
@@ -86,6 +89,21 @@ async def test_a_count_does_not_wait_for_an_unwell_host_that_is_silent(tmp_path)
         unwell.storage.holders.here.summary = lambda _: asyncio.Event().wait()
         lab.set_unwell(unwell)
         assert (await lab.leader.counter.count()).away == {unwell.id}
+
+
+async def test_a_manifest_is_found_behind_hosts_whose_disks_hang(tmp_path, monkeypatch):
+    monkeypatch.setattr(exchange, "ASK_TIMEOUT_S", 3_600)
+    async with storage_lab(tmp_path, 4) as lab:
+        asker = lab.hosts[0]
+        *hung, holder = sorted(lab.hosts[1:], key=lambda each: asker.peers.lab.index(each.id))
+        image = holder.images.save(Tree(), ImageConfig())
+        is_over = threading.Event()
+        for each in hung:
+            each.images.text = lambda _: is_over.wait() and b""
+        try:
+            assert await asker.fetcher.fetch_manifest(image) == holder.images.text(image)
+        finally:
+            is_over.set()
 
 
 async def test_a_manifest_is_missing_only_if_every_host_has_answered(tmp_path):
