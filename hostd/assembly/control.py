@@ -484,7 +484,9 @@ class Control:
         """Wire the checks and backups of what is stored."""
         config, store, cluster = state.config, state.store, state.cluster
         self.content_check = ContentCheck(store, state.sealer, self.copy_reports)
-        self.upload_expiry = UploadExpiry(store, state.clock, content.copies.locate)
+        self.upload_expiry = UploadExpiry(
+            store, state.clock, content.copies.locate, self.uploads.used
+        )
         self.backups = Backups(
             config,
             store,

@@ -389,10 +389,11 @@ class Images:
         )
         return msgspec.json.decode(found[0][0], type=dict[Digest, int])
 
-    async def old_uploads(self, before_us: int, *, after: str, limit: int) -> list[Digest]:
-        """Return a page of the blobs that were last uploaded before a time, in sorted order."""
+    async def old_uploads(self, before_us: int, *, after: str, limit: int) -> dict[Digest, int]:
+        """Return a page of the blobs that were last uploaded before a time, with their sizes."""
         rows = await self._reader.rows(
-            "SELECT digest FROM uploads WHERE digest > ? AND at_us < ? ORDER BY digest LIMIT ?",
+            "SELECT json_group_object(digest, size_bytes) FROM (SELECT digest, size_bytes"
+            " FROM uploads WHERE digest > ? AND at_us < ? ORDER BY digest LIMIT ?)",
             (after, before_us, limit),
         )
-        return [row[0] for row in rows]
+        return msgspec.json.decode(rows[0][0], type=dict[Digest, int])

@@ -13,6 +13,7 @@ from typing import NamedTuple, TypeVar
 from hostd.clock import Clock
 from hostd.control.objects.unfinished_uploads import UnfinishedUploads
 from hostd.control.objects.upload_groups import UploadGroups
+from hostd.control.objects.used_uploads import UsedUploads
 from hostd.errors import BlobMissingError, InvalidError, NotFoundError
 from hostd.fs import CAS, FileSystem, StoreKeeper
 from hostd.fs.erofs_format import INLINE_MAX
@@ -57,6 +58,11 @@ class Uploads:
     @cached_property
     def _groups(self) -> UploadGroups:
         return UploadGroups(self.cas)
+
+    @cached_property
+    def used(self) -> UsedUploads:
+        """The uploads on whose records clients have lately relied."""
+        return UsedUploads(self.clock)
 
     async def store_upload(
         self, sender: Sender, name: str, chunks: AsyncIterable[bytes], offset: int | None
@@ -151,6 +157,7 @@ class Uploads:
         The blobs may lie on any host.
         """
         found = await self._recorded(names)
+        self.used.note(found.values())
         absent = await self.nowhere(set(found.values()))
         return {name: blob for name, blob in found.items() if blob not in absent}
 

@@ -1,4 +1,4 @@
-"""The records of uploads are deleted when their content is gone, and not before."""
+"""The records of uploads are deleted when they are no longer needed, and not before."""
 
 import hashlib
 
@@ -33,7 +33,8 @@ def expire(host):
     return host.do(host.control.upload_expiry.expire_once())
 
 
-def test_only_old_records_without_content_are_deleted(own, monkeypatch):
+def test_records_of_large_files_go_only_with_their_content(own, monkeypatch):
+    monkeypatch.setattr(upload_expiry, "SMALL_BYTES", 1_000)
     monkeypatch.setattr(upload_expiry, "PAGE_ROWS", 3)
     kept, lost = ([bytes([n]) * size for n in range(5)] for size in (2_000, 3_000))
     blobs = upload(own, *kept, *lost)
@@ -46,6 +47,33 @@ def test_only_old_records_without_content_are_deleted(own, monkeypatch):
     asked = {"digests": [name_of(data) for data in (*kept, *lost)]}
     missing = Client.shared().request("POST", "/api/v1/blobs/missing", asked)["missing"]
     assert sorted(missing) == sorted(map(name_of, lost))
+
+
+def is_missing(data):
+    asked = {"digests": [name_of(data)]}
+    return bool(Client.shared().request("POST", "/api/v1/blobs/missing", asked)["missing"])
+
+
+def test_a_small_file_outlasts_its_record_and_can_be_sent_again(own):
+    data = b"small" * 500
+    blobs = upload(own, data)
+    own.clock.ahead_us = UPLOADS_KEPT_US + 60_000_000
+    assert own.do(own.control.upload_expiry.expire_once(with_small=False)) == 0
+    assert expire(own) == 1
+    assert b"".join(hostd.Volume.from_name("v").read_file(name_of(data)[7:])) == data
+    assert is_missing(data)
+    assert upload(own, data) == blobs
+
+
+def test_a_record_stays_for_a_week_after_a_client_has_relied_on_it(own):
+    data = b"asked" * 500
+    upload(own, data)
+    own.clock.ahead_us = UPLOADS_KEPT_US
+    assert not is_missing(data)
+    own.clock.ahead_us = 2 * UPLOADS_KEPT_US - 3_600_000_000
+    assert expire(own) == 0
+    own.clock.ahead_us = 3 * UPLOADS_KEPT_US
+    assert expire(own) == 1
 
 
 def test_a_record_that_the_state_names_outlasts_the_absence_of_its_blob(own):
