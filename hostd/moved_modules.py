@@ -69,6 +69,7 @@ MOVED = {
     "hostd.control.work.jobs_as_calls": "hostd.control.jobs.jobs_as_calls",
     "hostd.fs.census": "hostd.fs.versions.census",
     "hostd.fs.compare": "hostd.fs.versions.compare",
+    "hostd.fs.disks.write_wait": "hostd.fs.disks.disk_calls",
     "hostd.fs.flats": "hostd.fs.versions.flats",
     "hostd.fs.link_ahead": "hostd.fs.saving.link_ahead",
     "hostd.fs.linking": "hostd.fs.saving.linking",

@@ -333,7 +333,7 @@ class Fetcher:
 
     async def _bring_blob(self, d: Digest, size: int | None) -> None:
         # Not in threads: a reader waits, and each way there and back takes longer than the work.
-        if self._cas.has(d):
+        if await self._cas.disks.has(d):
             return
         chunks = self._chunks.find(d)
         if chunks is None and (size or 0) < BIG_BLOB_MIN:
@@ -373,7 +373,7 @@ class Fetcher:
 
         Who waits for one of those begins a fetch of its own.
         """
-        absent = [d for d in digests if not self._cas.has(d)]
+        absent = [d for d in digests if not await self._cas.disks.has(d)]
         loop = asyncio.get_running_loop()
         waiting: dict[_Key, asyncio.Future[Outcome]] = {
             d: loop.create_future() for d in absent if d not in self._running

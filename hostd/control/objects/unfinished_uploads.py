@@ -4,14 +4,15 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
+import threading
 from collections.abc import AsyncIterable
+from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
 from hostd.errors import BlobCorruptError, ConflictError, ConnectionError, Error
-from hostd.fs import CAS
-from hostd.fs.disks.write_wait import wait_writable
+from hostd.fs import CAS, BlobWriter
+from hostd.fs.fetching.threads import run_to_end
 from hostd.ids import Digest
-from hostd.runtime.finishing import finish_in_thread
 
 KEPT_S = 3_600.0
 KEPT_MAX = 64
@@ -21,10 +22,16 @@ KEPT_FROM_BYTES = 8 << 20
 
 
 class _Upload:
-    """The part of one file that has arrived."""
+    """The part of one file that has arrived. Its methods block, so threads call them."""
 
     def __init__(self, cas: CAS, name: str) -> None:
-        self.writer = cas.writer(expected=Digest(name) if name.startswith("blake3:") else None)
+        self._cas = cas
+        self._expected = Digest(name) if name.startswith("blake3:") else None
+        self._writer: BlobWriter | None = None
+        self._lock = threading.Lock()
+        """A request that was taken over may still be writing when the upload is dropped."""
+        self.size = 0
+        self.is_over = False
         self.sha256 = hashlib.sha256()
         self.writing = asyncio.Lock()
         self.sender: object = None
@@ -32,8 +39,29 @@ class _Upload:
         self.expiry: asyncio.TimerHandle | None = None
 
     def append(self, data: bytes) -> None:
-        self.writer.write(data)
-        self.sha256.update(data)
+        with self._lock:
+            self._opened().write(data)
+            self.sha256.update(data)
+            self.size += len(data)
+
+    def commit(self) -> Digest:
+        with self._lock:
+            blob = self._opened().commit()
+            self.is_over = True
+            return blob
+
+    def abort(self) -> None:
+        with self._lock:
+            self.is_over = True
+            if self._writer is not None:
+                self._writer.abort()
+
+    def _opened(self) -> BlobWriter:
+        if self.is_over or (self._writer is not None and self._writer.size != self.size):
+            raise ConflictError("an earlier request for this upload has ended it")
+        if self._writer is None:
+            self._writer = self._cas.writer(expected=self._expected)
+        return self._writer
 
 
 class UnfinishedUploads:
@@ -41,6 +69,8 @@ class UnfinishedUploads:
 
     def __init__(self, cas: CAS) -> None:
         self._cas = cas
+        self._threads = ThreadPoolExecutor(thread_name_prefix="hostd-upload")
+        """Uploads to a disk that hangs must not use up the threads that the daemon shares."""
         self._uploads: dict[tuple[str, str], _Upload] = {}
         self._whole: dict[tuple[str, str], tuple[Digest, int]] = {}
         """Files that have arrived, and whose copying to other hosts may still be interrupted."""
@@ -50,7 +80,7 @@ class UnfinishedUploads:
         if (whole := self._whole_of(owner, name)) is not None:
             return whole[1]
         upload = self._uploads.get((owner, name))
-        return 0 if upload is None else upload.writer.size
+        return 0 if upload is None else upload.size
 
     def forget_whole(self, owner: str, name: str) -> None:
         """Note that a file has its copies and its record, so that nobody will resume it."""
@@ -74,7 +104,6 @@ class UnfinishedUploads:
             BlobCorruptError: the content does not hash to its name.
             ConflictError: the bytes before the offset are not here, or a later request took over.
         """
-        await wait_writable(self._cas.root)
         key, sender = (owner, name), object()
         if offset and (whole := self._whole_of(owner, name)) is not None and offset <= whole[1]:
             async for _ in chunks:
@@ -98,13 +127,15 @@ class UnfinishedUploads:
             return whole
         except BaseException as error:
             is_refused = isinstance(error, Error) and not isinstance(error, ConnectionError)
-            is_over = is_refused or upload.writer.size < KEPT_FROM_BYTES
+            is_over = is_refused or upload.size < KEPT_FROM_BYTES
             raise
         finally:
             if upload.sender is sender:
                 upload.sender = None
                 if is_over or upload not in self._uploads.values():
-                    self._drop(upload)
+                    self._forget(upload)
+                    if not upload.is_over:
+                        await run_to_end(self._threads, upload.abort)
                 else:
                     self._keep(upload)
 
@@ -118,15 +149,15 @@ class UnfinishedUploads:
         async for chunk in chunks:
             async with upload.writing:
                 check_turn()
-                known = upload.writer.size - at  # The earlier request may have got further.
-                await finish_in_thread(partial(upload.append, chunk[known:]))
+                known = upload.size - at  # The earlier request may have got further.
+                await run_to_end(self._threads, partial(upload.append, chunk[known:]))
             at += len(chunk)
         async with upload.writing:
             check_turn()
             if name.startswith("sha256:") and f"sha256:{upload.sha256.hexdigest()}" != name:
                 raise BlobCorruptError(f"upload {name} is {at} bytes that hash to something else")
             self._forget(upload)
-            return await finish_in_thread(upload.writer.commit), upload.writer.size
+            return await run_to_end(self._threads, upload.commit), upload.size
 
     def _keep(self, upload: _Upload) -> None:
         upload.expiry = asyncio.get_running_loop().call_later(KEPT_S, self._drop, upload)
@@ -138,4 +169,4 @@ class UnfinishedUploads:
 
     def _drop(self, upload: _Upload) -> None:
         self._forget(upload)
-        upload.writer.abort()
+        self._threads.submit(upload.abort)

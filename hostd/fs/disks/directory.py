@@ -72,6 +72,12 @@ class StoreDirectory:
         """Return whether a file of this directory is there, as far as its disk answers."""
         return self.ask(partial(os.access, path, os.F_OK), False)
 
+    async def wait_exists(self, path: str | Path) -> bool:
+        """Return what ``exists`` does. The event loop goes on while an added disk is asked."""
+        if not self.tolerated or self._is_dead:
+            return self.exists(path)
+        return await self.calls.wait_answer(partial(os.access, path, os.F_OK), False)
+
     def unlink(self, path: str) -> None:
         """Remove a file of this directory, if it is there and its disk answers."""
         with suppress(FileNotFoundError):

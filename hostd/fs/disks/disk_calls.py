@@ -6,7 +6,9 @@ the disk's thread, and wait only briefly. While that thread is stuck, no other t
 
 from __future__ import annotations
 
+import asyncio
 import concurrent.futures
+import contextlib
 import math
 import threading
 import time
@@ -32,6 +34,8 @@ class DiskCalls:
         self._overdue: tuple[Future[Any], float] | None = None
         """The last look-up that the loop has given up on, and when it did."""
         self._unanswered_at_s = -math.inf
+        self._turn = asyncio.Lock()
+        """The wait behind other look-ups must not count as the disk's silence."""
 
     @property
     def is_silent(self) -> bool:
@@ -52,6 +56,20 @@ class DiskCalls:
         except TimeoutError:
             self._unanswered_at_s = time.monotonic()
             self._overdue = future, self._unanswered_at_s
+            return default
+
+    async def wait_answer(self, call: Callable[[], T], default: T) -> T:
+        """Do what ``ask`` does, while the daemon's loop goes on."""
+        async with self._turn:
+            if not self._is_stuck(0):
+                future = self._lookups.submit(call)
+                with contextlib.suppress(TimeoutError):
+                    async with asyncio.timeout(LOOP_WAIT_S):
+                        await asyncio.shield(asyncio.wrap_future(future))
+                if future.done():
+                    return future.result()
+                self._overdue = future, time.monotonic()
+            self._unanswered_at_s = time.monotonic()
             return default
 
     def _is_stuck(self, wait_s: float) -> bool:

@@ -70,6 +70,22 @@ class DiskSet:
                     return each
         return self.home
 
+    async def has(self, name: Digest) -> bool:
+        """Return whether a blob is here. The event loop goes on while an added disk is asked."""
+        for each in self.all:
+            if await each.wait_exists(each.file(name)):
+                return True
+        return False
+
+    async def readable(self) -> list[StoreDirectory]:
+        """Return the directories whose folders can be layers of a mount."""
+        added = [
+            each
+            for each in self.added
+            if await each.wait_exists(each.objects) and await each.wait_exists(each.late)
+        ]
+        return [self.home, *added]
+
     def holders(self, names: Iterable[Digest]) -> set[StoreDirectory]:
         """Return the directories in which these blobs may lie."""
         found = set()

@@ -18,14 +18,14 @@ from collections import Counter, OrderedDict
 from collections.abc import AsyncIterator, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import Final
+from typing import BinaryIO, Final
+from weakref import WeakValueDictionary
 
 from hostd import libc
 from hostd.errors import BlobMissingError, StorageFullError
 from hostd.fs.cas import CAS
 from hostd.fs.chunks import CHUNK_BYTES, ChunkStore
 from hostd.fs.disks.directory import StoreDirectory
-from hostd.fs.disks.write_wait import wait_writable
 from hostd.fs.durable import storage_errors
 from hostd.fs.fetching.drop_counters import DropCounters
 from hostd.fs.fetching.partial_blob import PartialBlob
@@ -71,6 +71,9 @@ class ChunkCache:
         self._tight_until_s = 0.0
         self._dropping = asyncio.Lock()
         self._thread = ThreadPoolExecutor(1, "hostd-drop")
+        self._file_threads = ThreadPoolExecutor(4, "hostd-partial")
+        """They create and delete files, so that a disk that hangs does not stop the loop."""
+        self._file_locks = WeakValueDictionary[Digest, asyncio.Lock]()
 
     def find(self, d: Digest) -> PartialBlob | None:
         """Return what there is of a big blob; None if this host lacks its chunk list."""
@@ -105,12 +108,10 @@ class ChunkCache:
     @contextlib.asynccontextmanager
     async def filling(self, blob: PartialBlob, number: int) -> AsyncIterator[int]:
         """Yield the file's descriptor. Meanwhile no hole is punched at this chunk."""
-        if not blob.exists():
-            await wait_writable(self._cas.root)
         async with self._dropping:
             self._dequeue((blob, number))
         try:
-            with self._opened(blob) as file:
+            async with self._opened(blob) as file:
                 yield file
         finally:
             if number in blob.written:
@@ -121,15 +122,15 @@ class ChunkCache:
     async def kept_whole(self, blob: PartialBlob) -> AsyncIterator[None]:
         """Make room for all of a blob, and drop none of its chunks meanwhile; StorageFullError."""
         cas = self._cas
-        await wait_writable(cas.root)
         is_misplaced = blob.exists() and cas.room(blob.directory) < blob.lacking_bytes
         if is_misplaced and cas.room(cas.directory_for(blob.chunks.size)) >= blob.chunks.size:
-            blob.path.unlink(missing_ok=True)
+            async with self._file_locks.setdefault(blob.name, asyncio.Lock()):
+                await run_to_end(self._file_threads, lambda: blob.path.unlink(missing_ok=True))
         within = blob.directory if blob.exists() else None
         self._wanted_whole.add(blob)
         try:
             await cas.wait_for_room(blob.lacking_bytes, within)
-            with self._opened(blob):  # Eviction spares open files.
+            async with self._opened(blob):  # Eviction spares open files.
                 yield
         finally:
             self._wanted_whole.remove(blob)
@@ -151,23 +152,28 @@ class ChunkCache:
             for number in blob.written:
                 self._dequeue((blob, number))
 
-    @contextlib.contextmanager
-    def _opened(self, blob: PartialBlob) -> Iterator[int]:
-        if self.blobs.get(blob.name) is not blob:  # Two records of one file would disagree.
-            raise BlobMissingError(f"blob {blob.name} was replaced meanwhile", may_return=True)
-        file = None
+    @contextlib.asynccontextmanager
+    async def _opened(self, blob: PartialBlob) -> AsyncIterator[int]:
+        # The lock is by name, so that no later record fills a file that a thread then replaces.
+        async with self._file_locks.setdefault(blob.name, asyncio.Lock()):
+            self._require_current(blob)
+            file = await self._open_or_create(blob)
+        with file:
+            self._require_current(blob)
+            if os.fstat(file.fileno()).st_size != blob.chunks.size:
+                with storage_errors():
+                    await run_to_end(self._file_threads, lambda: file.truncate(blob.chunks.size))
+            yield file.fileno()
+
+    async def _open_or_create(self, blob: PartialBlob) -> BinaryIO:
         if blob.exists():
             with contextlib.suppress(FileNotFoundError):
-                file = os.open(blob.path, os.O_RDWR | os.O_CLOEXEC)
-        if file is None:
-            file = blob.create(self._directory_for(blob))
-        try:
-            if os.fstat(file).st_size != blob.chunks.size:
-                with storage_errors():
-                    os.ftruncate(file, blob.chunks.size)
-            yield file
-        finally:
-            os.close(file)
+                return os.fdopen(os.open(blob.path, os.O_RDWR | os.O_CLOEXEC), "r+b", buffering=0)
+        return await blob.create(self._directory_for(blob), self._file_threads)
+
+    def _require_current(self, blob: PartialBlob) -> None:
+        if self.blobs.get(blob.name) is not blob:  # Two records of one file would disagree.
+            raise BlobMissingError(f"blob {blob.name} was replaced meanwhile", may_return=True)
 
     def _directory_for(self, blob: PartialBlob) -> StoreDirectory:
         """Return the directory that has the most room once the files under way are complete."""

@@ -13,6 +13,8 @@ import contextlib
 import errno
 import os
 from collections.abc import Iterator
+from concurrent.futures import Executor
+from typing import BinaryIO
 
 from blake3 import blake3
 
@@ -21,6 +23,7 @@ from hostd.fs.cas import CAS, hash_fd
 from hostd.fs.chunks import CHUNK_BYTES, ChunkList, ChunkStore, hash_of_zeros
 from hostd.fs.disks.directory import StoreDirectory
 from hostd.fs.durable import storage_errors
+from hostd.fs.fetching.threads import run_to_end
 from hostd.fs.sources import Bytes
 from hostd.fs.stamps import stamp_of
 from hostd.fs.writer import BLOB_MODE
@@ -40,6 +43,7 @@ class PartialBlob:
         self.written: set[int] = set()
         """The chunks that take space in the file, with right bytes or not."""
         self.is_finishing = False
+        self._is_being_created = False
         zeros = hash_of_zeros(CHUNK_BYTES)
         self._data_bytes = chunks.size - chunks.hashes.count(zeros) * CHUNK_BYTES
         self._cas = cas
@@ -49,6 +53,8 @@ class PartialBlob:
 
     def exists(self) -> bool:
         """Return whether hostd-fs would find this very file. If not, forget what it had."""
+        if self._is_being_created:
+            return False
         is_first = not self._cas.disks.added or self._store.partial_path(self.name) == self.path
         if self.is_finishing or (is_first and os.access(self.path, os.F_OK)):
             return True
@@ -79,14 +85,30 @@ class PartialBlob:
         """Return whether a chunk has only zeros."""
         return self.chunks.hash(number) == hash_of_zeros(self.chunks.length(number))
 
-    def create(self, directory: StoreDirectory) -> int:
-        """Begin an empty file in a directory, and return its descriptor."""
+    async def create(self, directory: StoreDirectory, threads: Executor) -> BinaryIO:
+        """Begin an empty file in a directory. One of the threads waits for the disk."""
         self.present.clear()
         self.written.clear()
         self.directory, self.path = directory, directory.partial / hex_of(self.name)
-        with storage_errors():
-            self._store.remove_partial(self.name)
-            return os.open(self.path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, BLOB_MODE | 0o200)
+        with contextlib.ExitStack() as stack:
+
+            def make() -> BinaryIO:
+                with storage_errors():
+                    self._store.remove_partial(self.name)
+                    flags = os.O_RDWR | os.O_CREAT | os.O_CLOEXEC
+                    descriptor = os.open(self.path, flags, BLOB_MODE | 0o200)
+                    file = stack.enter_context(os.fdopen(descriptor, "r+b", buffering=0))
+                    file.truncate(self.chunks.size)
+                return file
+
+            # Meanwhile no chunk may count, because the path may still lead to the old file.
+            self._is_being_created = True
+            try:
+                file = await run_to_end(threads, make)
+            finally:
+                self._is_being_created = False
+            stack.pop_all()
+        return file
 
     def is_right(self, file: int, number: int) -> bool:
         """Hash a chunk in the file. Blocks."""
@@ -101,7 +123,7 @@ class PartialBlob:
     def accept(self, file: int, number: int) -> None:
         """Count a chunk that is right in this file, unless the file was deleted meanwhile."""
         with contextlib.suppress(FileNotFoundError):
-            if os.path.samestat(os.fstat(file), os.stat(self.path)):
+            if not self._is_being_created and os.path.samestat(os.fstat(file), os.stat(self.path)):
                 self.present.add(number)
 
     def finish(self, file: int) -> None:

@@ -65,6 +65,16 @@ async def test_a_hung_disk_blocks_nothing_and_its_blobs_are_away(cas, added, mon
     assert cas.read(old) == OLD
 
 
+async def test_the_loop_goes_on_while_a_hung_disk_is_asked(cas, added):
+    old = cas.put_bytes(OLD)
+    with hung_mount(added):
+        asking = asyncio.gather(cas.disks.has(old), cas.disks.readable())
+        await asyncio.sleep(0.1)
+        assert not asking.done()
+    await asking
+    assert await cas.disks.has(old)
+
+
 async def test_a_stalled_disk_delays_only_the_syncs_that_need_it(cas, added, monkeypatch):
     is_over = threading.Event()
     monkeypatch.setattr(disk_set, "syncfs", lambda _: is_over.wait(60))
