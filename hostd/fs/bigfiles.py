@@ -65,7 +65,7 @@ class _BigFile:
         self.known: dict[int, bytes] = {}
         """Chunks that were in the file behind the descriptor, each with its drop counter."""
         self.is_suspect = False
-        """That file is complete, and was not hashed since the disk was mounted."""
+        """That file is complete, and has changed or was not hashed since the disk was mounted."""
 
 
 class BigFiles:
@@ -222,7 +222,8 @@ class BigFiles:
         file.descriptor = fresh
         file.version += 1
         self._cas.refresh()
-        file.is_suspect = is_complete and bool(self._cas.unhashed([d]))
+        is_changed = is_complete and not self._cas.is_trusted(d) and bool(self._chunks.find(d))
+        file.is_suspect = is_changed or (is_complete and bool(self._cas.unhashed([d])))
 
     def _open_any(self, d: Digest) -> tuple[int, bool]:
         """A descriptor, and whether it is of the whole blob.

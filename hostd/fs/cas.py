@@ -439,6 +439,20 @@ class CAS:
             return False
         return self._stamps.is_verified(key, stamp_of(status))
 
+    def has_stamp(self, key: bytes, stamp: bytes, *, lately: bool) -> bool:
+        """Return whether a file was found whole; with ``lately``, since the disk was mounted."""
+        if lately:
+            return self._stamps.is_verified_lately(key, stamp)
+        return self._stamps.is_verified(key, stamp)
+
+    def is_trusted(self, name: Digest) -> bool:
+        """Return whether the blob's very file was hashed since the disk was mounted."""
+        return not self.unhashed([name]) and self.is_verified(name, is_wanted=False)
+
+    def has_silent_disk(self) -> bool:
+        """Return whether a blob that was just not found may be here all the same."""
+        return bool(self.disks.silent())
+
     def was_wanted(self, name: Digest) -> bool:
         """Whether somebody asked lately if the blob is here, maybe in order not to store it."""
         return time.monotonic() - self.wanted_at_s(name) < 2 * WANTED_S

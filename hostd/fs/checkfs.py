@@ -15,8 +15,10 @@ from __future__ import annotations
 import errno
 import re
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from typing import Final, Protocol
 
+from hostd.errors import BlobMissingError
 from hostd.fs.faultfs import Big
 from hostd.fs.treefs import INLINE_HASH_BYTES_MAX
 from hostd.ids import Digest, digest
@@ -49,8 +51,12 @@ class Blobs(Protocol):
         """Hashes a blob if need be; a damaged one is gone afterwards."""
         ...
 
-    def unhashed(self, digests: list[Digest]) -> list[Digest]:
-        """Those that were not hashed since the disk was mounted."""
+    def is_trusted(self, d: Digest) -> bool:
+        """Return whether this very file was hashed since the disk was mounted."""
+        ...
+
+    def has_silent_disk(self) -> bool:
+        """Return whether a blob that was just not found may be here all the same."""
         ...
 
 
@@ -79,9 +85,15 @@ class CheckFS:
         if _REST.fullmatch(name) is None:
             raise OSError(errno.ENOENT, "no name of a blob")
         d = digest(f"{parent - _PAIRS:02x}{name.decode()}")
-        if not self._blobs.unhashed([d]):
-            return None
-        if not self._blobs.has(d):
+        with suppress(BlobMissingError):
+            if (inode := await self._check(d)) is not None:
+                return inode
+        if self._blobs.has_silent_disk():  # A thread waits longer for it, as the kernel will.
+            await self._in_thread(lambda: self._blobs.is_whole(d))
+        return None
+
+    async def _check(self, d: Digest) -> int | None:
+        if self._blobs.is_trusted(d) or not self._blobs.has(d):
             return None
         if self._big.size(d) is not None:
             return self._big.inode(d)

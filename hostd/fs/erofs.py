@@ -98,7 +98,7 @@ def stream_index(
         copied: may return a directory's files as another index has them. Their records are then
             taken over unchecked, and ``count`` does not see them.
     """
-    _StreamingWriter(out, spare, count, copied).write(tree.root)
+    StreamingWriter(out, spare, count, copied).write(tree.root)
 
 
 class _Listing:
@@ -110,7 +110,7 @@ class _Listing:
     )  # fmt: skip
 
     def __init__(self, children: dict[bytes, Node]) -> None:
-        _check_names(children)
+        check_names(children)
         self.names = sorted(children)
         self.nodes = [children[name] for name in self.names]
         self.below: list[int] = []
@@ -157,7 +157,7 @@ class _Listing:
         self.dots = (one, two)
         names = [*self.names[:one], b".", *self.names[one:two], b"..", *self.names[two:]]
         types = [*kinds[:one], 2, *kinds[one:two], 2, *kinds[two:]]
-        starts = _block_starts(names)
+        starts = block_starts(names)
         self.blocks: list[tuple[int, int, list[int], list[int], bytes]] = []
         for first, last in itertools.pairwise([*starts, len(names)]):
             lengths = map(len, names[first:last])
@@ -265,7 +265,13 @@ class _Writer:
 
     def _place_all(self, root: Node) -> int:
         """Write every inode, and return the root's nid."""
+        return self._place_tree(root, None)
+
+    def _place_tree(self, root: Node, parent_nid: int | None) -> int:
+        """Write a directory with all below it, and return its nid."""
         top = self._place_directory(root, None, 0)
+        if parent_nid is not None:
+            top.parent_nid = parent_nid
         stack = [(top, iter(top.listing.below))]
         while stack:
             entry, below = stack[-1]
@@ -373,7 +379,7 @@ class _Writer:
         self._overwrite(SUPER_OFFSET, fields)
 
 
-class _StreamingWriter(_Writer):
+class StreamingWriter(_Writer):
     """Keeps no node, and so cannot tell whether two names are of one file."""
 
     def __init__(
@@ -408,13 +414,14 @@ def _listing(node: Node) -> _Listing:
     return made
 
 
-def _check_names(names: dict[bytes, Node]) -> None:
+def check_names(names: dict[bytes, Node]) -> None:
+    """Raise InvalidError unless a directory can have these names."""
     for name in names:
         if not 0 < len(name) <= NAME_MAX or b"/" in name or b"\0" in name or name in (b".", b".."):
             raise InvalidError(f"{name!r} cannot be the name of a file")
 
 
-def _block_starts(names: list[bytes]) -> list[int]:
+def block_starts(names: list[bytes]) -> list[int]:
     """Where each block's names begin: as many as fit go into one block."""
     if sum(map(len, names)) + DIRENT.size * len(names) <= BLOCK:
         return [0]

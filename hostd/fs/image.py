@@ -29,21 +29,23 @@ import msgspec
 from blake3 import blake3
 
 from hostd.errors import BlobCorruptError, InvalidError, NotFoundError, ResourceExhaustedError
-from hostd.fs.cas import CAS, PIECE_BYTES, hash_fd
+from hostd.fs.cas import CAS, PIECE_BYTES
 from hostd.fs.chunks import ChunkList, ChunkStore
 from hostd.fs.durable import storage_errors, sync_directory
 from hostd.fs.erofs import stream_index, write_index
 from hostd.fs.erofs_format import INLINE_MAX, LABEL_OFFSET, BlobFiles, label_field, with_label
 from hostd.fs.index import IndexReader
 from hostd.fs.ownership import Owner
-from hostd.fs.shifted import WORKSPACE_IDS
 from hostd.fs.tree import Node, Tree, blob_file, directory, place, small_file, symlink
+from hostd.fs.versions import index_tasks
 from hostd.fs.versions.census import Census
 from hostd.fs.versions.patches import Patches, PatchStore
 from hostd.fs.versions.summary import Summary
-from hostd.fs.versions.view import View, unchanged_blob_files
+from hostd.fs.versions.view import unchanged_blob_files
 from hostd.ids import Digest, ImageId, hex_of, image_id
 from hostd.model import ImageConfig
+from hostd.pool.processes import POOL
+from hostd.pool.tasks import Lane
 
 MANIFESTS_MAX: Final = 1024
 MANIFEST_BYTES_MAX: Final = 256 << 20
@@ -55,6 +57,8 @@ READERS_MAX: Final = 32
 TREE_ENTRIES_MAX: Final = 100_000
 """Of whole trees kept in memory for the next build step, about 1.3 KiB each (measured); the last
 one stays even if it is larger."""
+POOLED_INDEX_BYTES: Final = 16 << 20
+"""A pass over an index of this size, about 70,000 entries, is worth a process of the pool."""
 SOURCE_MTIME_NS: Final = 1_577_836_800_000_000_000
 """2020-01-01: of what comes from clients, so that the same source is the same image; after 1980, so
 that zip files can hold it."""
@@ -209,7 +213,7 @@ class ImageStore:
         self,
         tree: Tree,
         count: Callable[[Collection[Node]], object],
-        copied: Callable[[Node], BlobFiles | None] = lambda _: None,
+        copied: Callable[[Node], BlobFiles | None],
     ) -> Iterator[BinaryIO]:
         """Yield a temporary file with the tree's index."""
         scratch = os.path.dirname(self.cas.scratch_name())
@@ -227,24 +231,19 @@ class ImageStore:
     def check_index(self, name: ImageId) -> None:
         """Raise BlobCorruptError unless a plain image's index is just as hostd would write it."""
         reader = self.open_index(name)
-
-        def is_as_streamed() -> bool:
-            with self._streamed(View(reader, ()).tree, len) as file:
-                written = hash_fd(file.fileno(), os.fstat(file.fileno()), may_shrink=True)
-            return written == hex_of(Digest(self.manifest(name).index))
-
-        reader.validate(is_as_streamed if self.is_streamed(name) else None)
-
-    def save_owned_copy(self, name: ImageId, owner: Owner, label: bytes) -> ImageId:
-        """Store a copy of a plain image in which all files have one owner; as ``save``."""
-        # The files of a workspace's own services, such as a database, keep their owners.
-        data = self.open_index(name).with_owner(*owner, spared=WORKSPACE_IDS)
-        manifest = msgspec.structs.replace(
-            self.manifest(name),
-            index=self.cas.put_bytes(with_label(data, label), sync=False),
-            owned_copy=OwnedCopy(name, owner),
+        manifest = self.manifest(name)
+        validate = functools.partial(
+            index_tasks.validate,
+            hex_of(Digest(manifest.index)),
+            os.path.dirname(self.cas.scratch_name()),
+            is_streamed=self.is_streamed(name),
         )
-        return self.save_manifest(manifest, sync=False)
+        with storage_errors(), reader.path.open("rb") as file:
+            if reader.size_bytes < POOLED_INDEX_BYTES:
+                validate(file.fileno())
+            else:
+                lane = Lane("validating an index", manifest.volume or "")
+                POOL.submit(validate, lane, descriptors=[file.fileno()]).result()
 
     def save_manifest(self, manifest: ImageManifest, *, sync: bool = True) -> ImageId:
         """Store an image of which all else is stored already; StorageFullError."""

@@ -14,12 +14,13 @@ from __future__ import annotations
 import bisect
 import mmap
 import os
+import shutil
 import stat
 import struct
 import threading
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import NamedTuple
+from typing import BinaryIO, NamedTuple, Self
 
 from hostd.errors import BlobCorruptError, InvalidError
 from hostd.fs import erofs_format as erofs
@@ -77,6 +78,11 @@ class IndexReader:
         self._names_max = names_max or NAMES_MAX
         self._lock = threading.Lock()
 
+    @classmethod
+    def of_descriptor(cls, descriptor: int) -> Self:
+        """Open the index behind a descriptor, which the caller still owns."""
+        return cls(Path(f"/proc/self/fd/{descriptor}"))
+
     @property
     def is_current(self) -> bool:
         """Whether the file at the path is still the one that is open here."""
@@ -115,8 +121,8 @@ class IndexReader:
                 start = nid * erofs.SLOT + erofs.INODE_BYTES + _xattr_bytes(count)
             return self._map[start : start + length]
 
-        after = bisect.bisect_right(range(blocks), name, key=lambda n: _first_name(block(n)))
-        entry = dict(_parse_block(block(max(after - 1, 0)))).get(name)
+        after = bisect.bisect_right(range(blocks), name, key=lambda n: first_name(block(n)))
+        entry = dict(parse_block(block(max(after - 1, 0)))).get(name)
         return None if entry is None else entry[0]
 
     def stat(self, nid: int) -> Attributes:
@@ -234,6 +240,29 @@ class IndexReader:
                         yield Digest((b"blake3:" + first + rest).decode("ascii")), size, nid
                 self._note_read(len(table) // erofs.DIRENT.size)
 
+    def sample_blobs(self, count: int) -> set[Digest]:
+        """Return up to so many blobs from all over the index.
+
+        They are good only for estimates, because a small file's content can look like an inode.
+        """
+        found = set()
+        for start in range(0, self.size_bytes, -(-self.size_bytes // count)):
+            # In early releases of Python 3.11, mmap.find reads beyond the mapping's end.
+            rest = self._map[start : start + 4 * erofs.BLOCK].partition(erofs.BLOB_PREFIX)[2]
+            found.add("blake3:" + rest[: erofs.REDIRECT_BYTES].decode("latin-1").replace("/", ""))
+        self._map.madvise(mmap.MADV_DONTNEED)
+        return {Digest(each) for each in found if is_digest(each)}
+
+    def directory_blocks(self, nid: int) -> list[bytes]:
+        """Return a directory's entries as they are stored."""
+        data = self._data(nid)
+        return [data[start : start + erofs.BLOCK] for start in range(0, len(data), erofs.BLOCK)]
+
+    def copy_to(self, out: BinaryIO) -> None:
+        """Write the index's bytes to a file."""
+        with open(self.path, "rb") as file:
+            shutil.copyfileobj(file, out, 1 << 20)
+
     def with_owner(self, uid: int, gid: int, *, spared: range = range(0)) -> bytearray:
         """Return the bytes of the same index with this owner in place of all but spared ids."""
         data, stack = bytearray(self._map), [self.root_nid]
@@ -325,7 +354,7 @@ class IndexReader:
         data = self._data(nid)
         names: dict[bytes, tuple[int, int]] = {}
         for start in range(0, len(data), erofs.BLOCK):
-            names.update(_parse_block(data[start : start + erofs.BLOCK]))
+            names.update(parse_block(data[start : start + erofs.BLOCK]))
         self._note_read(len(names))
         return names
 
@@ -424,14 +453,15 @@ def _parse_xattrs(area: bytes) -> Iterator[tuple[bytes, bytes]]:
         position = (end + 3) & -4
 
 
-def _first_name(block: bytes) -> bytes:
+def first_name(block: bytes) -> bytes:
+    """Return the first name in one block of a directory."""
     start = erofs.DIRENT.unpack_from(block)[1]
     is_alone = start == erofs.DIRENT.size
     end = len(block) if is_alone else erofs.DIRENT.unpack_from(block, erofs.DIRENT.size)[1]
     return block[start:end].rstrip(b"\0")
 
 
-def _parse_block(block: bytes) -> Iterator[tuple[bytes, tuple[int, int]]]:
+def parse_block(block: bytes) -> Iterator[tuple[bytes, tuple[int, int]]]:
     """Names with nid and type number, as one block of a directory lists them."""
     table = int.from_bytes(block[8:10], "little")
     entries = list(erofs.DIRENT.iter_unpack(block[:table]))

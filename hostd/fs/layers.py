@@ -5,6 +5,7 @@ laid out in a tmpfs; in the FUSE way hostd-fs is told to serve it. Roots of one 
 Before that, every blob of the image is looked at: a blob whose stamp is as it was when it was last
 hashed is whole (4 µs), any other is hashed, and what is damaged or missing is fetched, all of it at
 the same time. Blobs that the check of another image found whole are skipped until one is touched.
+A large image is checked by ``checking/large_images.py`` instead.
 
 Concurrency: on the daemon's loop. Each image has a lock, held while it is checked, mounted or let
 go; ``is_ready`` and ``is_checked`` are read without the lock. Who mounts an overlay pins its images
@@ -24,14 +25,15 @@ from collections.abc import Awaitable, Callable, Container, Iterator, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from hostd.errors import BlobCorruptError, BlobMissingError, Error
+from hostd.errors import BlobCorruptError, BlobError, BlobMissingError, Error, NotFoundError
 from hostd.fs import mounting, whiteouts
 from hostd.fs.arrival import have_index
+from hostd.fs.checking.findings import Finding, hash_slowly
+from hostd.fs.checking.large_images import LargeImages, is_large
 from hostd.fs.fetch import Fetcher
 from hostd.fs.image import ImageStore
 from hostd.fs.index import Attributes
 from hostd.fs.probe import FSMode, KernelMode, mount_index
-from hostd.fs.scrub import heal, verify_quietly
 from hostd.fs.supervisor import Supervisor
 from hostd.fs.watch import BlobWatch
 from hostd.ids import Digest, ImageId, hex_of
@@ -42,15 +44,14 @@ log = get_logger(__name__)
 READY_MAX = 256
 """Images kept mounted. Each is a superblock in the kernel, or a mapping in hostd-fs."""
 
-HASH_AFTER_S = 15.0
-HASH_BYTES_S = 100e6
-"""How soon and how fast an image in use is hashed after the disk was mounted."""
-
 AT_ONCE_ENTRIES_MAX = 1_000
 """A root that hostd-fs can serve too waits for the tmpfs of an image with so many (30 ms)."""
 
 WHOLE_BLOBS_MAX = 50_000
 """So many blobs are remembered as whole from one image's check to the next, in about 8 MiB."""
+
+LOOKS_ON_LOOP = 1_000
+"""The stamps of more blobs are looked up in a thread."""
 
 SERVER_TIMEOUT_S = 10.0
 """How long an image waits for a hostd-fs that restarts (0.3 s)."""
@@ -68,10 +69,9 @@ class Layer:
     lock: asyncio.Lock = field(default_factory=asyncio.Lock)
     is_checked: bool = False
     is_ready: bool = False
-    unhashed: Sequence[Digest] = ()
-    """Blobs that are here and that nobody has hashed since the disk was mounted."""
-    absent: list[Digest] = field(default_factory=list)
-    """Blobs that were not here at the check; some may have come since."""
+    findings: Sequence[Finding] = ()
+    absent: list[Digest] | None = None
+    """Blobs that were not here at the check; some may have come since. None: not listed."""
     fits_whiteouts: bool | None = None
     """Whether ``whiteouts.py`` can show it as it is; None: nobody asked."""
     is_coming: bool = False
@@ -82,6 +82,18 @@ class Layer:
     """What overlays name as a lower directory."""
     root: Attributes = _NO_ATTRIBUTES
     """Of its root directory."""
+
+    @property
+    def needs_check_layer(self) -> bool:
+        """Whether its roots must have each blob verified at its first use (``checkfs.py``)."""
+        return any(each.needs_check_layer for each in self.findings)
+
+    @property
+    def may_lack(self) -> bool:
+        """Whether some of its blobs may be absent."""
+        if self.absent is None:
+            return any(each.may_lack for each in self.findings)
+        return bool(self.absent)
 
 
 class ImageLayers:
@@ -95,7 +107,10 @@ class ImageLayers:
         *,
         directory: Path,
         in_thread: Callable[[Callable[[], None]], Awaitable[None]],
+        original_of: Callable[[ImageId], ImageId],
+        is_server_new: bool,
     ) -> None:
+        self._original_of = original_of
         self._images = images
         self._cas = images.cas
         self._fetcher = fetcher
@@ -105,6 +120,7 @@ class ImageLayers:
         self._layers: OrderedDict[_Key, Layer] = OrderedDict()
         self._mount_lock = threading.Lock()
         self._watch = BlobWatch([each.objects for each in images.cas.disks.all])
+        self._large = LargeImages(images, fetcher, self._watch, is_server_new=is_server_new)
         self._whole: set[Digest] = set()
         """Blobs that a check found whole and hashed. Touching any blob replaces this set."""
 
@@ -152,7 +168,8 @@ class ImageLayers:
         layer = self._layers.setdefault(key, Layer())
         self._layers.move_to_end(key)
         self._look_for_touched_blobs()
-        if layer.is_ready and layer.is_checked:
+        # ``is_checked`` is already set while the check runs, which holds the lock.
+        if layer.is_ready and layer.is_checked and not layer.lock.locked():
             return 0
         async with layer.lock:
             mount_ns = await self._prepare(key, layer)
@@ -190,6 +207,8 @@ class ImageLayers:
             await self._have_checked(image, layer)
             if layer.fits_whiteouts is None:
                 layer.fits_whiteouts = await asyncio.to_thread(self._fits_whiteouts, image, mode)
+            if layer.absent is None and layer.may_lack:
+                layer.absent = await self._large.absent(image)
             if layer.absent:
                 await asyncio.to_thread(self._drop_arrived, layer.absent)
         return layer.fits_whiteouts and not layer.absent
@@ -209,9 +228,7 @@ class ImageLayers:
             # Set before the check: a change that is noticed meanwhile takes it back.
             layer.is_checked = True
             try:
-                layer.absent, layer.unhashed = await self._check(image)
-                if layer.unhashed:
-                    self._fetcher.spawn(self._hash_rest(layer))
+                layer.absent, layer.findings = await self._check(image)
             except BaseException:
                 layer.is_checked = False
                 raise
@@ -238,8 +255,11 @@ class ImageLayers:
 
     def expect_deletions(self) -> None:
         """Blobs were deleted on purpose: they are no reason to check images again."""
-        self._watch.touched()
-        self._whole = set()
+        deleted = self._watch.take_deletions()
+        if deleted is None:
+            self._check_all_again()
+        else:  # A check that is under way adds to the old set.
+            self._whole = self._whole - deleted if deleted else set()
 
     def close(self) -> None:
         """Stop watching the blobs. May be repeated."""
@@ -249,9 +269,12 @@ class ImageLayers:
         """If somebody touched blobs, check every image once more before its next root."""
         if self._watch.touched():
             log.warning("blobs were touched, images are checked again")
-            self._whole = set()
-            for layer in self._layers.values():
-                layer.is_checked = False
+            self._check_all_again()
+
+    def _check_all_again(self) -> None:
+        self._whole = set()
+        for layer in self._layers.values():
+            layer.is_checked = False
 
     async def forget(self, image: ImageId) -> None:
         """Let go of an image that is about to be deleted; it is checked again if it comes back."""
@@ -281,13 +304,17 @@ class ImageLayers:
 
     # --- content ---------------------------------------------------------------------------------
 
-    async def _check(self, image: ImageId) -> tuple[list[Digest], Sequence[Digest]]:
+    async def _check(self, image: ImageId) -> tuple[list[Digest] | None, Sequence[Finding]]:
         """Have the index, and no damaged blob. Absent ones are fetched when they are read.
 
         Returns:
-            The absent ones, and those whose bytes may have changed on the medium.
+            The absent ones, unless the image is large, and the findings.
         """
         await self._have_index(image)
+        if is_large(self._images.manifest(image)):
+            with contextlib.suppress(NotFoundError, BlobError):  # A copy can outlast its original.
+                return None, await self._large.check(self._original_of(image))
+            return None, await self._large.check(image)
         whole = self._whole  # A job's files are mostly those of the job before.
         blobs = self._images.blobs(image)
         digests = await asyncio.to_thread(lambda: [each for each in blobs if each not in whole])
@@ -297,26 +324,18 @@ class ImageLayers:
         if invalid:
             log.info("image is served while it arrives", image=image, absent=len(invalid))
         here = set(digests).difference(invalid)
-        unhashed = self._cas.unhashed(here)
+        if len(here) <= LOOKS_ON_LOOP:
+            unhashed = self._cas.unhashed(here)
+        else:
+            unhashed = await asyncio.to_thread(self._cas.unhashed, here)
         if len(here) <= WHOLE_BLOBS_MAX:
             if len(whole) + len(here) > WHOLE_BLOBS_MAX:
                 whole.clear()
             whole.update(here.difference(unhashed))
-        return list(invalid), unhashed
-
-    async def _hash_rest(self, layer: Layer) -> None:
-        """Hash what nobody has read yet, slowly; roots that are made later need no check layer."""
-        rest = layer.unhashed
-        await asyncio.sleep(HASH_AFTER_S)
-        self._cas.refresh()
-        for d in rest:
-            if self._cas.unhashed([d]):
-                size = await asyncio.to_thread(verify_quietly, self._cas, d)
-                if size is None:
-                    await heal(self._fetcher, d)
-                await asyncio.sleep((size or 0) / HASH_BYTES_S)
-        if layer.unhashed is rest:
-            layer.unhashed = ()
+        finding = Finding(needs_check_layer=bool(unhashed))
+        if unhashed:
+            self._fetcher.spawn(hash_slowly(self._cas, self._fetcher, finding, unhashed))
+        return list(invalid), [finding]
 
     async def _have_index(self, image: ImageId) -> None:
         try:

@@ -8,7 +8,8 @@
 Guarantee: before a root is handed out, every blob of its images was found whole by this daemon, or
 was fetched again, or the caller gets BlobCorruptError or BlobMissingError. A blob that goes missing
 later is fetched when it is read, or the read fails with EIO; it is never "no such file". A read
-waits while a holder is away (``fetching/waiting_reads.py``).
+waits while a holder is away (``fetching/waiting_reads.py``). A large image is mounted also if
+blobs are lost, and after a reboot each of its blobs is verified at its first use (``checking/``).
 
 Concurrency: all public methods run on the daemon's loop. System calls that may touch the FUSE mount
 (an overlay looks its layers up) run in threads of this object, with a time limit, because hostd-fs
@@ -277,6 +278,8 @@ class FileSystem:
             self._server_for,
             directory=self._run_dir / "images",
             in_thread=self._in_thread,
+            original_of=self._flats.original_of,
+            is_server_new=not self._supervisor.has_adopted,
         )
         layers, mode = self._layers, self._findings.hidden or self._findings.mode
         await self._in_thread(lambda: layers.adopt(mode))
@@ -458,6 +461,11 @@ class FileSystem:
         await self.have_index(image)
         return await self._flats.of(image)
 
+    async def remake_plain_image(self, image: ImageId, wanted: Collection[ImageId]) -> None:
+        """Have the result of an earlier daemon's ``plain_image``, whose id is among ``wanted``."""
+        await self.have_index(image)
+        await self._flats.remake(image, wanted)
+
     async def have_pieces(self, image: ImageId, change: Node | None = None) -> None:
         """Have all that a new index of a patched image needs; errors as ``have_blob``."""
         await have_pieces(self._images, self._fetcher, image, change)
@@ -547,7 +555,7 @@ class FileSystem:
             mount_ns = sum([await self._ensure(image, way) for image in layers])
             ensured = time.perf_counter_ns()
             await asyncio.to_thread(self._images.note_use, *layers)
-            if way.mode != "fuse" and any(layer.unhashed for layer in pinned):
+            if way.mode != "fuse" and any(layer.needs_check_layer for layer in pinned):
                 way = way._replace(data=(self._supervisor.mountpoint / "check", *way.data))
             if function is not None:
                 way, pinned = await self._traced(root, function, records, way, pinned)
@@ -714,7 +722,7 @@ class FileSystem:
     async def _way(self, images: Sequence[ImageId]) -> _Way:
         """How to mount a root of these images."""
         found, depth, served = self._found, len(images), self._supervisor.mountpoint
-        disks = [each for each in self._cas.disks.all if each.is_readable()]
+        disks = await self._cas.disks.readable()
         objects, late = [each.objects for each in disks], [each.late for each in disks]
         data = (*objects, served / "fault", *late, served / "data")
         if found.hidden is not None:
@@ -770,7 +778,7 @@ class FileSystem:
             records = "never"  # In these ways, a recording root is slower for all of its life.
         image = root.images[-1]
         recording = await self._tracer.begin(
-            root.name, image, function, way.mode, records=records, is_cold=bool(layers[-1].absent)
+            root.name, image, function, way.mode, records=records, is_cold=layers[-1].may_lack
         )
         if recording is None:
             return way, layers

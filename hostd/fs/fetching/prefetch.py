@@ -41,6 +41,9 @@ RECHECK_S, RECHECK_FACTOR = 2.0, 20
 """A result is checked again after so long, or after so many times as long as its check took."""
 FORGET_S: Final = 300.0
 """The census trusts a blob that it has seen for so long; eviction may have taken it since."""
+SAMPLED_BLOBS_MIN, SAMPLE_BLOBS = 50_000, 1_000
+"""A job does not wait for a look at each of so many files. What the sample misses is fetched when
+it is read."""
 RETRY_S: Final = 1.0
 """While a host that has the data is expected back."""
 FAILED_S: Final = 30.0
@@ -114,7 +117,7 @@ class Prefetcher:
         try:
             manifest = await self._manifest(data.image)
             if is_exact := self._cas.has(Digest(manifest.index)):
-                lacking = await self.lacking(data)
+                lacking = await self.lacking(data, may_sample=True)
                 size, files = sum(lacking.values()), len(lacking)
             else:  # An index is large, and every host is asked: only a transfer fetches it.
                 size, files = manifest.size_bytes, manifest.entries
@@ -134,13 +137,33 @@ class Prefetcher:
             text = await self._fetcher.fetch_manifest(image)
             return msgspec.json.decode(text, type=ImageManifest)
 
-    async def lacking(self, data: DataSet) -> dict[Digest, int]:
-        """Return the absent blobs of a data set with their sizes; errors as ``have_index``."""
+    async def lacking(self, data: DataSet, *, may_sample: bool = False) -> dict[Digest, int]:
+        """Return the absent blobs of a data set with their sizes; errors as ``have_index``.
+
+        With ``may_sample``, a few small files of a huge volume may be overlooked.
+        """
         await have_index(self._images, self._fetcher, data.image)
         if self._forgetting is None:
             self._forgetting = asyncio.get_running_loop().call_later(FORGET_S, self._forget)
         below = os.fsencode(data.directory)
-        return await asyncio.to_thread(self._census.lacking, data.image, below=below)
+
+        def look() -> dict[Digest, int]:
+            only_patches = may_sample and not below.strip(b"/") and self._seems_here(data.image)
+            return self._census.lacking(data.image, below=below, only_patches=only_patches)
+
+        return await asyncio.to_thread(look)
+
+    def _seems_here(self, image: ImageId) -> bool:
+        """Return whether an index is huge, and its big files and a sample of the rest are here."""
+        base = self._images.base_of(image)
+        manifest = self._images.manifest(base)
+        if manifest.blobs < SAMPLED_BLOBS_MIN:
+            return False
+        names = self._images.open_index(base).sample_blobs(SAMPLE_BLOBS)
+        if len(names) < SAMPLE_BLOBS // 4:
+            return False
+        names.update(Digest(each.digest) for each in manifest.big_files)
+        return all(map(self._cas.has, names))
 
     def _forget(self) -> None:
         self._forgetting = None

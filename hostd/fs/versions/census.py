@@ -34,11 +34,14 @@ class Census:
         """The caller may have lost blobs."""
         self._open = {}
 
-    def lacking(self, image: ImageId, *, below: bytes = b"") -> dict[Digest, int]:
+    def lacking(
+        self, image: ImageId, *, below: bytes = b"", only_patches: bool = False
+    ) -> dict[Digest, int]:
         """The blobs of an image that the caller does not have, with their sizes.
 
         Args:
             below: leave out the files that are not in this directory.
+            only_patches: leave out the files of its index.
 
         Raises:
             NotFoundError, BlobMissingError, BlobCorruptError: its index or a patch is not here.
@@ -47,7 +50,7 @@ class Census:
         base, layers = images.base_of(image), images.patches_of(image)
         own = {Digest(manifest.index): manifest.index_bytes}
         parts: list[tuple[str | None, Callable[[], Iterable[_File]]]]
-        parts = [(manifest.index, partial(self._of_index, base))]
+        parts = [(None, list) if only_patches else (manifest.index, partial(self._of_index, base))]
         if patches := manifest.patches:
             own[Digest(patches.base)] = images.cas.size(Digest(patches.base))
             own.update({Digest(each.digest): each.size for each in patches.parts if each.digest})

@@ -17,7 +17,7 @@ from hostd.fs.erofs_format import LABEL_BYTES_MAX
 from hostd.fs.fetch import Fetcher
 from hostd.fs.image import ImageStore
 from hostd.fs.ownership import Owner
-from hostd.fs.versions.patching import Change, save_plain
+from hostd.fs.versions.private_copies import save_owned_copy, save_plain_copy, save_rewritten_copy
 from hostd.ids import Digest, ImageId
 
 LABEL, OWNED_LABEL = b"copy", b"user"
@@ -73,15 +73,27 @@ class Flats:
                     self._deleted()
             return made[image]
 
+    def original_of(self, image: ImageId) -> ImageId:
+        """Return the image from which this daemon has made a copy, or else the same image."""
+        originals = {copy: each for made in self._made.values() for each, copy in made.items()}
+        plain = originals.get(image, image)  # An owned copy may be that of a plain copy.
+        return originals.get(plain, plain)
+
+    async def remake(self, image: ImageId, wanted: Collection[ImageId]) -> None:
+        """Make a patched image's plain copy again, whose id is among ``wanted``."""
+        copy = await self.of(image)
+        if copy != image and copy not in wanted:  # Up to hostd 0.5.0, no copy was amended.
+            label = self._label(LABEL, image)
+            await asyncio.to_thread(save_rewritten_copy, self._images, image, label)
+
     def _make(self, image: ImageId, owner: Owner | None) -> ImageId:
-        manifest = self._images.manifest(image)
-        volume = (manifest.volume or "").encode()[len(LABEL) - LABEL_BYTES_MAX :]
         if owner is not None:
-            return self._images.save_owned_copy(image, owner, OWNED_LABEL + volume)
-        name, label = manifest.volume or "", LABEL + volume
-        return save_plain(
-            self._images, image, Change(), manifest.config, sync=False, volume=name, label=label
-        )
+            return save_owned_copy(self._images, image, owner, self._label(OWNED_LABEL, image))
+        return save_plain_copy(self._images, image, self._label(LABEL, image))
+
+    def _label(self, kind: bytes, image: ImageId) -> bytes:
+        volume = self._images.manifest(image).volume or ""
+        return kind + volume.encode()[len(kind) - LABEL_BYTES_MAX :]
 
     def _is_here(self, copy: ImageId) -> bool:
         self._images.note_use(copy)

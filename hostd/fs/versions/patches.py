@@ -17,7 +17,7 @@ import msgspec
 from hostd.errors import BlobCorruptError
 from hostd.fs.cas import CAS
 from hostd.fs.chunks import BIG_BLOB_MIN, ChunkList, ChunkStore
-from hostd.fs.tree import Node, Piece, Tree
+from hostd.fs.tree import Node, Piece
 from hostd.ids import Digest, is_digest
 
 INLINE_BYTES_MAX: Final = 2_400
@@ -111,11 +111,11 @@ class PatchStore:
             BlobMissingError, BlobCorruptError: of its blob, or it is not in our form.
         """
         if patch.digest is None:
-            return self._nodes(patch.data)
+            return decode_layer(patch.data, self._chunks)
         known = self._layers.get(patch.digest)
         if known is None:
             data = self._cas.read(Digest(patch.digest))
-            known = self._nodes(data), len(data)
+            known = decode_layer(data, self._chunks), len(data)
         self._remember(patch.digest, *known)
         return known[0]
 
@@ -125,21 +125,9 @@ class PatchStore:
             for each in patches:
                 self._layers.pop(each.digest or "", None)
 
-    def _nodes(self, data: bytes) -> Node:
-        nodes: list[Node] = []
-        try:
-            for row in _decode(data):
-                node = _node(row)
-                if nodes:
-                    _require(nodes[row.parent].is_dir, "a name lies in no directory")
-                    nodes[row.parent].children[row.name] = node
-                nodes.append(node)
-                if row.chunks and node.digest and self._chunks.find(node.digest) is None:
-                    self._chunks.keep(node.digest, ChunkList(row.size, row.chunks))
-            _require(nodes[0].is_dir, "its root is no directory")
-        except (ValueError, IndexError) as error:
-            raise BlobCorruptError(f"a patch of an image is damaged: {error}") from error
-        return nodes[0]
+    def rows(self, patch: Patch) -> bytes:
+        """Return a patch as ``decode_layer`` takes it. Raises the errors of ``layer``."""
+        return patch.data if patch.digest is None else self._cas.read(Digest(patch.digest))
 
     def _remember(self, name: str, layer: Node, size: int) -> None:
         with self._lock:
@@ -148,6 +136,24 @@ class PatchStore:
                 while room < 0 and self._layers:
                     room += self._layers.popitem(last=False)[1][1]
             self._layers[name] = layer, size
+
+
+def decode_layer(data: bytes, chunks: ChunkStore | None = None) -> Node:
+    """Return the nodes of a patch's rows, and put the chunk lists of big files into ``chunks``."""
+    nodes: list[Node] = []
+    try:
+        for row in _decode(data):
+            node = _node(row)
+            if nodes:
+                _require(nodes[row.parent].is_dir, "a name lies in no directory")
+                nodes[row.parent].children[row.name] = node
+            nodes.append(node)
+            if chunks and row.chunks and node.digest and chunks.find(node.digest) is None:
+                chunks.keep(node.digest, ChunkList(row.size, row.chunks))
+        _require(nodes[0].is_dir, "its root is no directory")
+    except (ValueError, IndexError) as error:
+        raise BlobCorruptError(f"a patch of an image is damaged: {error}") from error
+    return nodes[0]
 
 
 def _node(row: _Row) -> Node:
@@ -206,4 +212,10 @@ def hides(patch: Node, path: bytes) -> bool:
 
 def pieced(layer: Node) -> list[Piece]:
     """The pieces of a layer's files."""
-    return [piece for _, node in Tree(layer).walk() for piece in node.pieces]
+    pieces, stack = list[Piece](), [layer]
+    while stack:
+        node = stack.pop()
+        if node.children:
+            stack += [each for each in node.children.values() if each.children or each.pieces]
+        pieces += node.pieces
+    return pieces

@@ -101,7 +101,7 @@ class LayerSource(Source):
         if self.root.is_mounted:
             return self.root
         for image in self._patched:
-            await self._fs.plain_image(image)
+            await self._fs.remake_plain_image(image, self._images)
         images = []
         for image in self._images:
             # A template's layer has not outlasted the reboot. An image that a saved file really

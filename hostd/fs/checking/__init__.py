@@ -1,0 +1,1 @@
+"""Checks the blobs of images before the kernel reads them (see ../DESIGN.md)."""
