@@ -151,6 +151,7 @@ class StateHost:
         # The guards ask every kind of work, so apps and builds must be able to say "none".
         parts.dispatcher = Scheduler(launcher=None, clock=self.clock, allocator=parts.allocator)
         parts.builder = SimpleNamespace(open_builds=list, running=list)
+        parts.job_results = Parts(saving=parts)
         vars(parts).update(given)
         parts.config = copy.copy(parts.config)
         parts.settings = SettingsFollower(
