@@ -22,10 +22,10 @@ from typing import Any
 import psutil
 
 from benchmarks.many_hosts.front_pages import front_pages
-from benchmarks.many_hosts.large_lab import DEADLINE_S, GPUS, LargeLab, pid_of, side_by_side
 from benchmarks.measure import ratio, report, timed
 from tests.cluster.lab import wait_for
 from tests.releases import COMMITS
+from tests.support.large_lab import DEADLINE_S, GPUS, LargeLab, pid_of, side_by_side
 
 Figures = dict[str, Any]
 SETTLE_S = 15

@@ -151,7 +151,9 @@ class Custody:
         self._claimed_s = now_s = time.monotonic()
         self._is_leader_patient = is_patient
         left = [
-            self._left.get(each.id) or LeftContainer(each.id, each.function, each.gpus, each.inputs)
+            each
+            if isinstance(each, LeftContainer)
+            else LeftContainer(each.id, each.function, each.gpus, each.inputs)
             for each in self.survivors.values()
         ]
         others = [each for each in self._wards if each not in self._left]
