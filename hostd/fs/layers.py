@@ -121,6 +121,7 @@ class ImageLayers:
         self._mount_lock = threading.Lock()
         self._watch = BlobWatch([each.objects for each in images.cas.disks.all])
         self._large = LargeImages(images, fetcher, self._watch, is_server_new=is_server_new)
+        self.finish_checks = self._large.finish_checks
         self._whole: set[Digest] = set()
         """Blobs that a check found whole and hashed. Touching any blob replaces this set."""
 

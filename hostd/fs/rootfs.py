@@ -281,6 +281,7 @@ class FileSystem:
             original_of=self._flats.original_of,
             is_server_new=not self._supervisor.has_adopted,
         )
+        self._supervisor.finish_checks = self._layers.finish_checks
         layers, mode = self._layers, self._findings.hidden or self._findings.mode
         await self._in_thread(lambda: layers.adopt(mode))
         if self._findings.hidden is not None:

@@ -29,7 +29,7 @@ import socket
 import struct
 import subprocess
 import sys
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from itertools import count
@@ -196,6 +196,8 @@ class Supervisor:
         self._tokens = count(1)
         self.has_adopted = False
         """The mount is an earlier daemon's: what was made on it works."""
+        self.finish_checks: Callable[[], Awaitable[None]] | None = None
+        """This is awaited before a dead server's requests fail, since overlays skip such layers."""
         self._restarts = 0
         self._requests: dict[str, int] = {}
 
@@ -269,6 +271,9 @@ class Supervisor:
                 lived_s = loop.time() - server.started_s
                 attempt = 0 if lived_s > HEALTHY_AFTER_S else attempt
                 log.warning("hostd-fs is gone", pid=server.pid, lived_s=round(lived_s, 1))
+                self._ready.clear()
+                if self.finish_checks is not None:
+                    await self.finish_checks()
                 # A request that kills its server is sent to the next one, too.
                 await self._bury(server, keep_mount=attempt < TAKEOVERS_MAX)
             await asyncio.sleep(backoff_s(attempt, RESTART_FIRST_S, RESTART_MAX_S, factor=5))

@@ -39,6 +39,7 @@ IMAGE_ENTRIES_MIN: Final = 100_000
 """Smaller container images gain more from the blobs that ``layers.py`` remembers one by one."""
 PARTS_MAX: Final = 10_000
 SAMPLE_BLOBS: Final = 64
+FINISH_TIMEOUT_S: Final = 600.0
 
 _Check = Callable[[], Awaitable[tuple[bool, bytearray]]]
 """Returns whether a blob is absent, and the packed hashes of the unhashed ones."""
@@ -67,6 +68,12 @@ class LargeImages:
         """By volume."""
         self._locks = WeakValueDictionary[str, asyncio.Lock]()
         self._touched_lock = asyncio.Lock()
+        self._deferred: set[asyncio.Task[None]] = set()
+
+    async def finish_checks(self) -> None:
+        """Wait for the checks that run in the background, so that torn blobs are in quarantine."""
+        if self._deferred:
+            await asyncio.wait(self._deferred, timeout=FINISH_TIMEOUT_S)
 
     async def check(self, image: ImageId) -> list[Finding]:
         """Check an image, plain or patched, whose index and patches are here."""
@@ -121,7 +128,9 @@ class LargeImages:
             disks = self._cas.disks
             sees_all_disks = len(await disks.readable()) == len(disks.all)
             if may_defer and sees_all_disks and not self._watch.gaps:
-                self._fetcher.spawn(self._run_deferred(key, check, finding))
+                if task := self._fetcher.spawn(self._run_deferred(key, check, finding)):
+                    self._deferred.add(task)
+                    task.add_done_callback(self._deferred.discard)
             else:
                 await self._run(check, finding)
             # A disk that was away brings unchecked blobs back.

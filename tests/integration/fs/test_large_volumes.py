@@ -4,6 +4,7 @@ import asyncio
 import errno
 import os
 import random
+import signal
 import stat
 
 import pytest
@@ -15,6 +16,7 @@ from hostd.fs.checking import findings, large_images
 from hostd.fs.chunks import BIG_BLOB_MIN
 from hostd.fs.fetching import prefetch
 from hostd.fs.ownership import Owner
+from hostd.fs.supervisor import Supervisor
 from hostd.fs.tree import blob_file, differences, place, small_file, symlink, whiteout
 from hostd.fs.versions import patching, private_copies
 from hostd.model import ImageConfig
@@ -233,6 +235,40 @@ async def test_a_start_after_a_reboot_waits_for_no_pass(host, volume, tmp_path, 
         (layer,) = fs._ready_layers._layers.values()
         await until(lambda: not layer.needs_check_layer)
         assert await bytes_of((await volume.mount(fs)).path / "3") == content(3)
+
+
+async def test_the_lookups_of_a_dead_server_fail_only_after_the_pass(host, volume, monkeypatch):
+    host.cas = CAS(host.cas.root)
+    host.images = ImageStore(host.cas, host.images.root)
+    volume.damage(1)
+    has_died, had_torn_blob = asyncio.Event(), []
+    survey, wait_death, bury = (
+        large_images.LargeImages._survey,
+        Supervisor._wait_death,
+        Supervisor._bury,
+    )
+
+    async def held_survey(*arguments):
+        await has_died.wait()
+        return await survey(*arguments)
+
+    async def noted_death(*arguments):
+        await wait_death(*arguments)
+        has_died.set()
+
+    async def watched_burial(*arguments, **options):
+        had_torn_blob.append(host.cas.has(volume.blobs[1]))
+        await bury(*arguments, **options)
+
+    monkeypatch.setattr(large_images.LargeImages, "_survey", held_survey)
+    monkeypatch.setattr(Supervisor, "_wait_death", noted_death)
+    monkeypatch.setattr(Supervisor, "_bury", watched_burial)
+    async with host.running("erofs", timeout_s=60) as fs:
+        root = await asyncio.wait_for(volume.mount(fs), 60)
+        os.kill(fs._supervisor._server.pid, signal.SIGKILL)
+        await until(lambda: had_torn_blob)
+        assert had_torn_blob == [False]
+        assert await bytes_of(root.path / "2") == content(2)
 
 
 async def test_staging_samples_an_index_and_looks_at_all_of_a_patch(host, volume, monkeypatch):
