@@ -120,7 +120,7 @@ class LargeLab(SmallLab):
         """Switch all hosts off at once. Their disks forget what was not synced."""
         for host in self.hosts:
             psutil.Process(pid_of(host)).suspend()
-        side_by_side(self.switch_off, self.numbers)
+        side_by_side(self._kill_machine, self.numbers)
         self._halt()
         side_by_side(self._boot, self.numbers)
 

@@ -135,12 +135,12 @@ class SmallLab(Lab):
     @contextlib.contextmanager
     def switched_off(self, number, *, is_power_cut=True):
         try:
-            self.switch_off(number, is_power_cut=is_power_cut)
+            self._kill_machine(number, is_power_cut=is_power_cut)
             yield
         finally:
             self.host(number).start()
 
-    def switch_off(self, number, *, is_power_cut=True):
+    def _kill_machine(self, number, *, is_power_cut=True):
         """Kill all that a host runs. At a power cut, its disk forgets what was not synced."""
         host = self.host(number)
         daemon = psutil.Process(host.process.pid)
