@@ -293,7 +293,9 @@ def _leader_loops(daemon: Assembly) -> list[Loop]:
     work, control = daemon.work, daemon.control
     store, clock, cluster = state.store, state.clock, state.cluster
     storage = content.storage
-    past = Past(store, cluster, state.history, daemon.metrics, control.build_history)
+    past = Past(
+        store, cluster, state.history, daemon.metrics, control.build_history, scheduling.monitor
+    )
     gpu_watch = GPUWatch(
         state.config,
         store,

@@ -214,6 +214,7 @@ class Host:
         self.reporter.gpu_outages = lambda: self.gpus.outages
         self.reporter.loop_paused_s = lambda: self.loop_pauses.total_s
         self.reporter.longest_loop_pause_s = self.loop_pauses.longest_recent_s
+        self.reporter.history_version = state.history.version
         self.reporter.conditions = self.health.conditions
         self.reporter.gpu_hand_uses = lambda: self.gpus.by_hand
         self.reporter.desktop_cpu = config.runtime.desktop_cpu

@@ -28,9 +28,12 @@ def unique_names(current: Mapping[HostId, str], wanted: Mapping[HostId, str]) ->
         wanted: the host names of the machines that have told theirs.
     """
     names = dict(current)
+    are_unique = len(set(names.values())) == len(names)
     for host_id, name in reversed(list(current.items())):  # Of two namesakes, the later gives way.
-        taken = {other for key, other in names.items() if key != host_id}
         plain = (wanted.get(host_id) or name)[:NAME_CHARS_MAX]
+        if are_unique and name == plain:
+            continue
+        taken = {other for key, other in names.items() if key != host_id}
         is_numbered = name not in taken and re.fullmatch(rf"{re.escape(plain)}-\d+", name)
         if not (is_numbered and plain in taken):
             names[host_id] = free_name(plain, taken)

@@ -87,6 +87,8 @@ class HostReport(msgspec.Struct, frozen=True, array_like=True):
     loop_paused_s: float | None = None
     """The daemon's event loop has paused this long in total. Releases before 0.6.0 do not say."""
     longest_loop_pause_s: float | None = None
+    history_version: int | None = None
+    """The leader asks for the host's events only when this has changed."""
 
 
 class Reporter:
@@ -117,6 +119,7 @@ class Reporter:
         self.conditions: Callable[[], tuple[Condition, ...]] = tuple
         self.loop_paused_s: Callable[[], float] = float
         self.longest_loop_pause_s: Callable[[], float] = float
+        self.history_version: Callable[[], int] = int
         self.hear_leader: Callable[[HostId, Sequence[str]], None] = lambda *_: None
         self._allocations = allocations
         limits = limits or LimitsConfig()
@@ -169,6 +172,7 @@ class Reporter:
             outside_memory_bytes=self.outside_memory_bytes(),
             gpu_holds=self.gpu_holds() if with_allocations else (),
             conditions=self.conditions(),
+            history_version=self.history_version(),
             loop_paused_s=self.loop_paused_s(),
             longest_loop_pause_s=self.longest_loop_pause_s(),
             idle_jobs=self.idle_jobs() if with_allocations else {},

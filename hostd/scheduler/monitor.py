@@ -111,6 +111,7 @@ class HostMonitor:
     async def rebuild(self) -> None:
         """Fill the ledger with what the hosts run: this host has begun to lead."""
         self._counted.clear()
+        self.update()
         await self._ask_all(FIRST_REPORT_TIMEOUT_S)
 
     def refresh_here(self) -> None:
@@ -166,7 +167,8 @@ class HostMonitor:
     async def _ask_all(self, timeout_s: float) -> None:
         self._rounds += 1
         self.refresh_here()
-        if not self._has_leaders_word():
+        # Each report and each change of the state updates its hosts at once.
+        if self._rounds % TURN_ROUNDS == 1 and not self._has_leaders_word():
             self.update()
         if (peers := self._cluster.peers) is not None and not is_guest(self._cluster.host_id):
             async with asyncio.TaskGroup() as asking:

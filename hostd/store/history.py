@@ -159,6 +159,7 @@ class History:
         self._path = path
         self._clock: Clock = clock or SystemClock()
         self._written = self._lost = 0
+        self._opened_us = self._clock.wall_us()
         self._since_prune = PRUNE_EVERY
         # Guards the fields below. Held for list operations only, never during I/O.
         self._wake = threading.Condition()
@@ -220,6 +221,10 @@ class History:
     def record_build(self, build: BuildInfo) -> None:
         """Keep a build that has ended."""
         self._record(build)
+
+    def version(self) -> int:
+        """Return a number that changes with each written record, and with the daemon's restart."""
+        return self._opened_us + self._written
 
     async def adopt(self, records: Sequence[Past]) -> None:
         """Keep what another host has recorded, unless it is known here."""

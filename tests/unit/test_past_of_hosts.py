@@ -3,6 +3,8 @@
 from types import SimpleNamespace
 from unittest.mock import AsyncMock
 
+import pytest
+
 from hostd.control.hosts import past
 
 
@@ -14,5 +16,25 @@ async def test_jobs_and_open_calls_stay_out_of_the_history(monkeypatch):
     store.jobs.by_ids.return_value = [
         SimpleNamespace(id="job", terms=SimpleNamespace(function_id=""))
     ]
-    await past.Past(store, None, history, None, None)._copy_calls(None)
+    await past.Past(store, None, history, None, None, None)._copy_calls(None)
     history.adopt.assert_awaited_once_with(listed[-1:])
+
+
+async def test_only_hosts_with_news_and_older_ones_are_asked_again(monkeypatch):
+    versions = {"quiet": 1, "busy": 1, "older": None}
+    reports = {key: SimpleNamespace(history_version=each) for key, each in versions.items()}
+    asked = []
+
+    async def ask(_self, host_id, **_):
+        asked.append(host_id)
+        reports["busy"].history_version = 2
+        if asked.count("older") == 4:
+            raise InterruptedError
+        return True
+
+    monkeypatch.setattr(past, "LOOK_S", 0)
+    monkeypatch.setattr(past.Past, "_ask", ask)
+    lab = SimpleNamespace(peers=SimpleNamespace(lab=versions), elsewhere={}, reports=reports)
+    with pytest.raises(InterruptedError):
+        await past.Past(None, lab, None, None, lab, lab).gather()
+    assert (asked.count("quiet"), asked.count("busy")) == (1, 2)

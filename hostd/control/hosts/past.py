@@ -24,6 +24,7 @@ from hostd.log import get_logger
 from hostd.model import AppInfo, CallInfo, EventInfo, MetricsHistory
 from hostd.model.builds import BuildInfo
 from hostd.peer import Cluster
+from hostd.scheduler.monitor import HostMonitor
 from hostd.store import History, Store
 
 if TYPE_CHECKING:
@@ -54,21 +55,25 @@ class Past:
     history: History
     metrics: Metrics
     builds: BuildHistory
+    monitor: HostMonitor
 
     async def gather(self) -> None:
         """Copy the latest records of each host, when it connects, and its events ever after."""
-        asked: set[HostId] = set()
+        asked: dict[HostId, int | None] = {}  # The values are the versions of their histories.
         try:
             for look in itertools.count(1):
                 peers = self.cluster.peers
                 connected = set(peers.lab) if peers is not None else set()
-                asked &= connected
+                asked = {key: each for key, each in asked.items() if key in connected}
                 for host_id in self.builds.elsewhere.keys() - connected:
                     del self.builds.elsewhere[host_id]
-                due = (connected - asked).union(self.builds.elsewhere)
-                for host_id in due if look % EVENTS_EVERY_LOOKS else connected:
+                due = (connected - asked.keys()).union(self.builds.elsewhere)
+                versions = {key: each.history_version for key, each in self.monitor.reports.items()}
+                if look % EVENTS_EVERY_LOOKS == 0:
+                    due.update(e for e in asked if asked[e] is None or asked[e] != versions.get(e))
+                for host_id in due:
                     if await self._ask(host_id, is_first=host_id not in asked):
-                        asked.add(host_id)
+                        asked[host_id] = versions.get(host_id)
                 await asyncio.sleep(LOOK_S)
         finally:
             self.builds.elsewhere.clear()
