@@ -140,14 +140,14 @@ class HostMonitor:
         self._stopping.add(host_id)
         self._set(host_id)
 
-    def update(self) -> None:
+    def update(self, skipped: Sequence[HostId] = ()) -> None:
         """Bring all hosts of the ledger in line with the state's list of hosts."""
         known = {self._cluster.host_id, *self._cluster.hosts, *self._connected()}
         for host_id in self._allocator.ledger.accounts.keys() - known:
             self._reports.pop(host_id, None)
             self._asked_at_us.pop(host_id, None)
             self._allocator.remove_host(host_id)
-        for host_id in sorted(known):
+        for host_id in sorted(known.difference(skipped)):
             self._set(host_id)
 
     def _wanted_disk_bytes(self) -> int:
@@ -167,9 +167,8 @@ class HostMonitor:
     async def _ask_all(self, timeout_s: float) -> None:
         self._rounds += 1
         self.refresh_here()
-        # Each report and each change of the state updates its hosts at once.
-        if self._rounds % TURN_ROUNDS == 1 and not self._has_leaders_word():
-            self.update()
+        if not self._has_leaders_word():
+            self.update(skipped=self._connected())  # Their reports are about to update them.
         if (peers := self._cluster.peers) is not None and not is_guest(self._cluster.host_id):
             async with asyncio.TaskGroup() as asking:
                 for host_id in self._hosts_to_ask(peers.connected):
