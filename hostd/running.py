@@ -187,7 +187,7 @@ async def leave(daemon: Assembly, orders: Orders) -> None:
     await host.meter.record()
     await hand_over(daemon)
     work.launcher.note_inputs()
-    state.logs.close()
+    state.close_logs()
     state.history.close()
     gate.remove_before_downgrade(state.config.run_dir)
     if orders.begins_anew:

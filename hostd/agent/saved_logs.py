@@ -24,7 +24,7 @@ from hostd.ids import ContainerId, Digest
 from hostd.log import get_logger
 from hostd.model import LogLine
 from hostd.runtime.logs.logread import Lines, Part, last_lines
-from hostd.runtime.logs.logstore import LogStore
+from hostd.runtime.logs.logstore import LogStore, WrittenLog
 from hostd.store import Store
 from hostd.store.work.job_logs import SCHEMA, ReportJobLogs, SavedLog
 
@@ -63,9 +63,9 @@ class LogSaver:
         if not self._store.all_hosts_know(SCHEMA):
             return None
         try:
-            if (part := await self._logs.written_part(container_id)) is None:
+            if (written := (await self._logs.written([container_id])).get(container_id)) is None:
                 return SavedLog(container_id, 0)
-            saved = await asyncio.to_thread(self._pack, container_id, part)
+            saved = await asyncio.to_thread(self._pack, container_id, written)
             if saved.blob is not None:
                 await self._secure(saved.blob)
         except (Error, OSError) as error:
@@ -73,18 +73,19 @@ class LogSaver:
             return None
         return saved
 
-    def _pack(self, container_id: ContainerId, part: Part) -> SavedLog:
-        # A disk that was full has dropped lines, so the file may be shorter than the part.
-        with part.path.open("rb") as file:
-            if part.end <= IN_MEMORY_BYTES_MAX:
-                content = zstandard.compress(file.read(part.end))
-                if len(content) <= INLINE_BYTES_MAX:
-                    return SavedLog(container_id, part.end, None, content)
-                return SavedLog(container_id, part.end, self._cas.put_bytes(content))
-            with self._cas.writer() as writer:
-                for piece in zstandard.ZstdCompressor().read_to_iter(file, write_size=PIECE_BYTES):
-                    writer.write(piece)
-                return SavedLog(container_id, part.end, writer.commit())
+    def _pack(self, container_id: ContainerId, written: WrittenLog) -> SavedLog:
+        size = written.size + len(written.last_note)
+        if size <= IN_MEMORY_BYTES_MAX:
+            content = zstandard.compress(b"".join(written.content()))
+            if len(content) <= INLINE_BYTES_MAX:
+                return SavedLog(container_id, size, None, content)
+            return SavedLog(container_id, size, self._cas.put_bytes(content))
+        compressor = zstandard.ZstdCompressor().compressobj()
+        with self._cas.writer() as writer:
+            for block in written.content():
+                writer.write(compressor.compress(block))
+            writer.write(compressor.flush())
+            return SavedLog(container_id, size, writer.commit())
 
     async def run(self) -> None:
         """Save the logs that are due, and let the log store delete old files, until cancelled."""

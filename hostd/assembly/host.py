@@ -188,7 +188,7 @@ class Host:
             self.allocations, self.gpu_meter, by_hand, state.data / "gpu-failures.json", ignored
         )
         self.disk_guard = DiskGuard(
-            self.allocations, state.data, content.cas.reserve_bytes, state.logs.size_of
+            self.allocations, state.data, content.cas.reserve_bytes, state.logs.kept_bytes_of
         )
         reserve_bytes = content.cas.reserve_bytes
         headroom_bytes = headroom_of(shutil.disk_usage(state.data).total, reserve_bytes)

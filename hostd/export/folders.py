@@ -26,6 +26,7 @@ from hostd.fs.tree import blob_file, directory, merge_layer, small_file
 from hostd.fs.versions.patching import tree_with_pieces
 from hostd.ids import ImageId
 from hostd.model import LogLine
+from hostd.runtime.logs.segments import SegmentedLog, find_logs
 from hostd.store.files.live_volumes import LiveRow
 from hostd.store.work.job_logs import SavedLog
 from hostd.store.work.job_records import JobAttemptRow, JobRow
@@ -190,6 +191,7 @@ class Folders:
             job.id, position=None, rank=None, container_id=""
         )
         saved = {each.container_id: each.saved for each in logs}
+        on_hosts = self._logs_on_hosts(job)
         for each in attempts:
             task = f"task-{each.position}-" if job.terms.array else ""
             rank = f"-rank-{each.rank}" if job.terms.nodes > 1 else ""
@@ -197,12 +199,18 @@ class Folders:
             node = Node(mode=stat.S_IFREG | 0o644, mtime_ns=each.ended_at_us * 1_000)
             if (log := saved.get(each.container_id)) is not None:
                 folder.generated[node] = partial(self._write_saved_log, log)
-            elif found := self._on_hosts(f"logs/{job.app_id}/{each.container_id}.jsonl"):
-                folder.generated[node] = partial(_write_host_log, found[0])
+            elif found := on_hosts.get(each.container_id):
+                folder.generated[node] = partial(_write_host_log, found)
             elif each.began_at_us:
                 folder.notes.append(f"{path} is missing, because that log had not been saved")
             if node in folder.generated:
                 folder.add(path, node)
+
+    def _logs_on_hosts(self, job: JobRow) -> dict[str, SegmentedLog]:
+        """Return the longest log that the given data directories have of each container."""
+        places = self._on_hosts(f"logs/{job.app_id}")
+        found = [files for place in places for _, files in find_logs(place)]
+        return {files.path.stem: files for files in sorted(found, key=lambda each: each.size)}
 
     def _write_saved_log(self, log: SavedLog, target: BinaryIO) -> None:
         with tempfile.TemporaryFile(dir=self._snapshot.scratch) as packed:
@@ -214,9 +222,9 @@ class Folders:
             _write_lines(io.BufferedReader(lines), target)
 
 
-def _write_host_log(path: Path, target: BinaryIO) -> None:
-    with path.open("rb") as lines:
-        _write_lines(lines, target)
+def _write_host_log(files: SegmentedLog, target: BinaryIO) -> None:
+    for block in files.content():
+        _write_lines(io.BytesIO(block), target)
 
 
 def _write_lines(lines: Iterable[bytes], target: BinaryIO) -> None:

@@ -190,10 +190,7 @@ class AttemptLogs:
             ):
                 break
             gap = self._gap_of(each, is_elsewhere=each.container_id in has_lines)
-            if each.saved and (
-                each.saved.size_bytes > self.logs.size_of(each.container_id)
-                or self.logs.is_cut(each.container_id)
-            ):
+            if each.saved and (each.saved.size_bytes > self.logs.size_of(each.container_id)):
                 if unpacked_bytes > UNPACKED_BYTES_MAX:
                     gaps.append(_note(log, each, "earlier attempts were not read: name one task"))
                     break

@@ -6,6 +6,7 @@ import heapq
 from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
+from itertools import chain
 from pathlib import Path
 from typing import BinaryIO, NamedTuple
 
@@ -14,6 +15,7 @@ import msgspec
 from hostd.model import LogLine
 
 BLOCK_BYTES = 256 * 1024
+BISECTED_BYTES = 4 * 1024
 SEARCHED_BYTES_MAX = 256 * 2**20
 """Of one file, from its end, for a text: two million lines, or some seconds."""
 PAGE_BYTES = 2**20
@@ -52,7 +54,7 @@ class Cursor(NamedTuple):
     """How far the log of a container whose lines have rising times was read."""
 
     offset: int = 0
-    """In its file."""
+    """So many bytes of the log lie before it, those of deleted segments included."""
     at_us: int = 0
     """Lines until then are passed over."""
 
@@ -68,18 +70,23 @@ def next_lines(part: Part, held: Sequence[bytes], cursor: Cursor) -> tuple[list[
         data = b""
     offset = cursor.offset + (data.rfind(b"\n") + 1 or size)
     raw = [*data.split(b"\n")[:-1], *(held if offset >= part.end else ())]
-    lines = [line for line in map(_decoded, raw) if line is not None and line.at_us > cursor.at_us]
+    lines = [line for line in map(decoded, raw) if line is not None and line.at_us > cursor.at_us]
     return lines, Cursor(offset, max((line.at_us for line in lines), default=cursor.at_us))
 
 
-def last_lines(parts: Iterable[Part], wanted: Lines, held: Sequence[bytes] = ()) -> list[LogLine]:
-    """The latest lines of all files together, and of those that are ``held`` for them, by time."""
+def last_lines(
+    parts: Iterable[Part | bytes], wanted: Lines, held: Sequence[bytes] = ()
+) -> list[LogLine]:
+    """The latest lines of all files together, and of those that are ``held`` for them, by time.
+
+    A part may also be one encoded line. Each part is read before the next one is asked for.
+    """
     if wanted.count <= 0:
         return []
     latest: list[tuple[int, int, bytes]] = []
     order = 0
     newer = (found for raw in reversed(held) for found in _fitting([raw], wanted))
-    for lines in (newer, *(_matching(part, wanted) for part in parts)):
+    for lines in chain([newer], (_matching(part, wanted) for part in parts)):
         # Backwards, so that a file stops being read when only older lines can follow.
         for raw, line in lines:
             order -= 1
@@ -112,8 +119,10 @@ def merged(count: int, *logs: Iterable[LogLine]) -> list[LogLine]:
     return found[max(len(found) - count, 0) :]
 
 
-def _matching(part: Part, wanted: Lines) -> Iterator[tuple[bytes, LogLine]]:
+def _matching(part: Part | bytes, wanted: Lines) -> Iterator[tuple[bytes, LogLine]]:
     """Lines of a file, the last first, at most ``count``."""
+    if isinstance(part, bytes):
+        return _fitting([part], wanted)
     if wanted.until_us is not None:
         part = replace(part, end=_end_at(part, wanted.until_us))
     if wanted.text:
@@ -129,7 +138,7 @@ def _fitting(lines: Iterable[bytes], wanted: Lines) -> Iterator[tuple[bytes, Log
     for raw in lines:
         if needle and needle not in raw:
             continue
-        line = _decoded(raw)
+        line = decoded(raw)
         if line is not None and line.at_us < wanted.since_us:
             return
         if (
@@ -152,18 +161,31 @@ def _end_at(part: Part, until_us: int) -> int:
     except (FileNotFoundError, NotADirectoryError):
         return 0
     with file:
-        low, high = 0, min(part.end, file.seek(0, 2))
-        while high - low > BLOCK_BYTES:
-            middle = (low + high) // 2
-            file.seek(middle)
-            file.readline()  # The rest of a line.
-            line = _decoded(file.readline())
-            if line is not None and line.at_us <= until_us:
-                low = middle
-            else:
-                high = middle
+        _, high = _bisect(file, part.end, until_us, BLOCK_BYTES)
         file.seek(high)
         return high + len(file.readline())
+
+
+def offset_before(part: Part, at_us: int) -> int:
+    """Return the offset of a line shortly before the first one that is later than a time."""
+    with part.path.open("rb") as file:
+        low, _ = _bisect(file, part.end, at_us, BISECTED_BYTES)
+        return file.seek(low) + len(file.readline()) if low else 0
+
+
+def _bisect(file: BinaryIO, end: int, at_us: int, within_bytes: int) -> tuple[int, int]:
+    """Return two close offsets between which the times of a file's lines pass a time."""
+    low, high = 0, min(end, file.seek(0, 2))
+    while high - low > within_bytes:
+        middle = (low + high) // 2
+        file.seek(middle)
+        file.readline()  # The rest of a line.
+        line = next(filter(None, map(decoded, file)), None)
+        if line is not None and line.at_us <= at_us:
+            low = middle
+        else:
+            high = middle
+    return low, high
 
 
 def _backwards(part: Part) -> Iterator[bytes]:
@@ -199,9 +221,9 @@ def _joined(pieces: Iterable[bytes]) -> Iterator[bytes]:
         yield whole
 
 
-def _decoded(raw: bytes) -> LogLine | None:
+def decoded(raw: bytes) -> LogLine | None:
     """None for a line that was cut by a full disk or a crash."""
     try:
         return _decoder.decode(raw)
-    except msgspec.DecodeError:
+    except (msgspec.DecodeError, UnicodeDecodeError):
         return None

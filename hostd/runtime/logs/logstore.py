@@ -1,20 +1,18 @@
-"""The logs of this host on its disk: one append-only file per container, JSON lines.
+"""The logs of this host on its disk, one for each container.
 
-    <directory>/<app id>/<container id>.jsonl      model.LogLine
-    <directory>/<app id>/<container id>.end        the same: those that are held beyond a bound
+    <directory>/<app id>/<container id>.*          see ``segments.py``
     <directory>/calls.index                        "<call or function id> <container id>"
 
 Lines gather in memory for ``GATHER_S`` and are written by one thread, so the event loop never waits
 for the disk; a read first waits for the lines before it. Nothing is synced: logs may lose their
-last moments in a power cut, never more. A disk that refuses lines loses them. The logs of jobs are
-also saved in the cluster (``agent/saved_logs.py``), and are ``spared`` here until they are.
+last moments in a power cut, never more. The logs of jobs are also saved in the cluster
+(``agent/saved_logs.py``), and are ``spared`` here until they are.
 
-Bounds: a container's file (``bytes_max``), all files together, their age, the memory of waiting
-lines, and of each follower. Of the lines beyond a bound the latest are held in memory, and written
-when there is room or the container ends, after a ``system`` line that counts the others; until
-then they are written to a file of their own every few seconds, for a daemon that is killed. The
-log of running lasting work counts toward the bound of all files only while the disk is short. Ids
-that come from users are only looked up, they never become part of a path.
+Bounds: a container's log (``bytes_max``, beyond which it rotates), all logs together, their age,
+the memory of waiting lines, and of each follower. The log of running lasting work counts toward the
+bound of all logs only while the disk is short. Where lines are lost to a bound or to a disk that
+refuses them, a ``system`` line counts them. Ids that come from users are only looked up, they never
+become part of a path.
 
 Everything but the writing thread runs on the event loop.
 """
@@ -23,16 +21,14 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import re
 import shutil
 from collections import OrderedDict, deque
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Iterator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from dataclasses import dataclass, field
 from functools import partial
-from itertools import islice
 from pathlib import Path
-from typing import Literal
+from typing import Literal, NamedTuple
 
 import msgspec
 
@@ -40,7 +36,8 @@ from hostd.clock import Clock, SystemClock, retention_time_us
 from hostd.errors import ConflictError, NotFoundError
 from hostd.log import get_logger
 from hostd.model import LogLine
-from hostd.runtime.logs.logread import Cursor, Lines, Part, last_lines, merged, next_lines
+from hostd.runtime.logs.logread import Cursor, Lines, Part, decoded, last_lines, merged
+from hostd.runtime.logs.segments import ID, SegmentedLog, find_logs, note_like
 
 log = get_logger(__name__)
 
@@ -51,12 +48,10 @@ GATHER_S = 0.05
 """How long lines wait for others before they are written; followers get them at once."""
 WAITING_BYTES_MAX = 64 * 2**20
 """Lines in memory when the disk is slower than the containers."""
-END_BYTES_MAX = 512 * 1024
-"""Of one container's latest lines beyond a bound."""
-END_EVERY_S = 2.0
-"""How often they are written down."""
-NOTE_BYTES = 300
-"""Room for the line that counts the others."""
+CREDIT_BYTES = 4 * 2**20
+"""Lasting work waits while so much of its output is not written yet."""
+SMALL_WAITING_BYTES = 64 * 1024
+"""A function may have so much waiting even when the floods of others have taken all memory."""
 FOLLOWER_LINES_MAX = 10_000
 """Of one follower that does not keep up; older ones are counted."""
 PAIRS_MAX = 200_000
@@ -72,39 +67,96 @@ _STREAMS: dict[str, Literal["stdout", "stderr", "system"]] = {
     "stdout": "stdout",
     "stderr": "stderr",
 }
-_ID = re.compile(r"[a-z]{2}-([a-z]{1,8}-)?[0-9a-z]{1,40}")
-"""The ids that may become file names. Those of workspaces have a second prefix, as in ``ct-w-``."""
 
 
-@dataclass(slots=True)
+class _Loss(NamedTuple):
+    """Consecutive lines that were not written."""
+
+    lines: int
+    last: LogLine
+    why: str
+
+    def note(self) -> bytes:
+        return note_like(
+            self.last, f"{self.lines} lines are lost here: {self.why}", self.last.at_us
+        )
+
+
+@dataclass(slots=True, eq=False)
 class _Source:
-    """One container's file."""
+    """One container's log."""
 
     app_id: str
-    path: Path
-    size: int = 0
-    """Accepted bytes, the waiting ones included."""
+    files: SegmentedLog
+    counted_bytes: int = 0
+    """The log counts with so much toward the bound of all logs."""
     touched_us: int = 0
     is_live: bool = True
-    dropped: int = 0
-    """Lines beyond the limits, between the file and ``end``."""
-    dropped_us: int = 0
-    """Of the last of them."""
-    end: deque[tuple[int, bytes]] | None = None
-    """The latest lines beyond the limits, with their times; None: all are within them."""
-    end_bytes: int = 0
-    end_file_bytes: int = 0
-    new_end_lines: int = 0
-    """So many lines were held since the last write to the file of held lines."""
     is_lasting: bool = False
-    """It belongs to lasting work that runs on this host."""
+    """The container belongs to lasting work that runs on this host."""
     waiting: list[bytes] = field(default_factory=list)
+    unwritten_bytes: int = 0
+    """So much is waiting or with the thread."""
+    skipped: _Loss | None = None
+    """These lines came after the waiting ones, and found no room in memory."""
+    refused: _Loss | None = None
+    """These lines follow the files, which do not say so yet. Only the thread sets this."""
+    written_bytes: int = 0
+    """The size of the files when the thread last reported on them."""
     last_us: int | None = None
     """Of the container's last own line; None: only the file knows."""
+    newest_us: int | None = None
+    """The same for lines of any origin."""
     last_call: str | None = None
     function_id: str = ""
-    may_be_cut: bool = False
-    """An earlier daemon wrote the file, and may have been killed in the middle of a line."""
+
+    @property
+    def size(self) -> int:
+        return self.written_bytes + self.unwritten_bytes
+
+
+class _Write(NamedTuple):
+    """What the thread shall add to one log."""
+
+    source: _Source
+    lines: list[bytes]
+    skipped: _Loss | None
+    bytes_max: int
+
+
+class WrittenLog(NamedTuple):
+    """A log as far as it was written at one moment. Its methods block."""
+
+    files: SegmentedLog
+    size: int
+    last_note: bytes = b""
+    """This line follows the files if the disk has refused the log's last lines."""
+
+    def parts(self) -> Iterator[Part | bytes]:
+        """Yield the log for ``last_lines``."""
+        if self.last_note:
+            yield self.last_note
+        yield from self.files.parts(self.size)
+
+    def content(self) -> Iterator[bytes]:
+        """Yield the log as one stream of JSON lines."""
+        yield from self.files.content()
+        yield self.last_note
+
+    def read_on(self, cursor: Cursor) -> tuple[list[LogLine], Cursor]:
+        """Return a page of the lines after a cursor, which is empty only at the log's end."""
+        lines, after = self.files.read_on(cursor)
+        if lines:
+            return lines, after
+        offset = max(after.offset, self.size)
+        if (note := decoded(self.last_note)) is not None and note.at_us > cursor.at_us:
+            return [note], Cursor(offset, note.at_us)
+        return [], Cursor(offset, cursor.at_us)
+
+
+def last_lines_of(logs: Iterable[WrittenLog], wanted: Lines) -> list[LogLine]:
+    """Return the last lines of several logs together. This blocks."""
+    return last_lines((part for each in logs for part in each.parts()), wanted)
 
 
 @dataclass(slots=True)
@@ -133,6 +185,7 @@ class LogStatistics:
     bytes: int
     followers: int
     dropped: int
+    """So many lines of the present logs were dropped by rotation."""
 
 
 def log_line(container_id: str, stream: str, text: bytes, at_us: int) -> LogLine:
@@ -161,10 +214,12 @@ class LogStore:
         self.spared: set[str] = set()
         """The containers whose files no bound deletes."""
         self.keep_free_bytes = 0
-        """With less free space, the logs of lasting work share the bound of all files."""
+        """The disk is short below this free space. Lasting work then shares the bound of all."""
         self._has_room = True
         self._lasting_bytes = 0
-        self._unwritten: list[_Source] = []
+        self._unwritten: set[_Source] = set()
+        self._refusing: set[_Source] = set()
+        """The disk has refused lines of these logs, and the note on that."""
         self._directory = directory
         self._bytes_max = bytes_max
         self._total_bytes_max = total_bytes_max
@@ -180,14 +235,11 @@ class LogStore:
         self._total = 0
         self._waiting_bytes = 0
         self._since_prune = 0
-        self._dropped = 0
-        self._doomed: list[Path] = []
+        self._doomed: list[SegmentedLog] = []
         self._is_closed = False
         self._timer: asyncio.TimerHandle | None = None
-        self._writing: Future[int] | None = None
+        self._writing: Future[dict[_Source, WrittenLog]] | None = None
         self._after_write: list[Callable[[], None]] = []
-        self._new_ends: set[str] = set()
-        """Containers whose held lines have changed since they were written down."""
         self._thread = ThreadPoolExecutor(1, thread_name_prefix="log-writer")
         directory.mkdir(parents=True, exist_ok=True, mode=0o700)
         self._load()
@@ -201,12 +253,13 @@ class LogStore:
     ) -> None:
         """An app, container or call exists now and may write lines."""
         self._live.add(ident)
-        if ident.startswith("ct-") and (source := self._source(ident, app_id)) is not None:
+        is_container = is_lasting or ident.startswith("ct-")
+        if is_container and (source := self._source(ident, app_id)) is not None:
             source.function_id = function_id
             source.is_live = True
             if is_lasting and not source.is_lasting:
                 source.is_lasting = True
-                self._lasting_bytes += source.size
+                self._lasting_bytes += source.counted_bytes
 
     def append(self, line: LogLine, app_id: str) -> None:
         """Keep a line and hand it to those who follow. Never raises, never waits."""
@@ -229,7 +282,7 @@ class LogStore:
         if source is None:
             return 0
         if source.last_us is None:
-            last = last_lines([Part(source.path, source.size)], Lines(count=SYSTEM_LINES_MAX))
+            last = last_lines(source.files.parts(source.size), Lines(count=SYSTEM_LINES_MAX))
             own = (line.at_us for line in last if line.stream != "system")
             source.last_us = max(own, default=0)
         return source.last_us
@@ -237,7 +290,9 @@ class LogStore:
     def last_time_on_disk_us(self, container_id: str) -> int:
         """Return the time of the last line in a container's file, whoever wrote it; 0: none."""
         source = self._sources.get(container_id)
-        parts = [Part(source.path, source.size)] if source is not None and source.size else []
+        if source is None or not source.size:
+            return 0
+        parts = source.files.parts(source.size)
         return max((line.at_us for line in last_lines(parts, Lines(count=1))), default=0)
 
     def when_written(self, callback: Callable[[], None]) -> None:
@@ -246,44 +301,50 @@ class LogStore:
         self._flush_later()
 
     def size_of(self, container_id: str) -> int:
-        """The bytes of a container's log on this host."""
+        """Return how many bytes a container's log has had here, those rotated away included."""
         source = self._sources.get(container_id)
         return 0 if source is None else source.size
 
-    def is_cut(self, container_id: str) -> bool:
-        """Return whether an earlier daemon's file lacks its end, whatever its size is.
+    def kept_bytes_of(self, container_id: str) -> int:
+        """Return how much of this host's disk a container's log takes."""
+        source = self._sources.get(container_id)
+        return 0 if source is None else source.counted_bytes
 
-        After a power cut, a file may have its full size and end in zeros.
-        """
-        if (source := self._sources.get(container_id)) is None:
-            return False
-        source.may_be_cut = source.may_be_cut and not _ends_line(source.path)
-        return source.may_be_cut
+    def is_behind(self, container_id: str) -> bool:
+        """Return whether a container should wait until the disk has taken more of its lines."""
+        source = self._sources.get(container_id)
+        return source is not None and source.unwritten_bytes > CREDIT_BYTES
+
+    def containers(self) -> list[str]:
+        """Return the containers that have a log here."""
+        return list(self._sources)
 
     def has_writer(self, container_id: str) -> bool:
         """Whether a container has begun here and not ended."""
         return container_id in self._live
 
-    async def written_part(self, container_id: str) -> Part | None:
-        """A container's file, once all accepted lines are in it; None: it has no lines here."""
-        source = self._sources.get(container_id)
-        if source is None or not source.size:
-            return None
-        part = Part(source.path, source.size)
-        await self._flushed()
-        return part
+    async def written(self, containers: Iterable[str]) -> dict[str, WrittenLog]:
+        """Return those of the containers' logs that are here, with exactly the lines until now."""
+        sources = {each: self._sources[each] for each in containers if each in self._sources}
+        if not sources:
+            return {}
+        self._unwritten.update(sources.values())
+        # Without the shield, a reader that is cancelled would cancel the write of these lines.
+        written = await asyncio.shield(self._hand_over())
+        return {name: written[source] for name, source in sources.items() if source in written}
 
     def prune(self) -> None:
-        """Delete the ended logs that are beyond the bounds."""
+        """Delete the ended logs that are beyond the bounds, and write the notes on lost lines."""
         self._prune()
-        if self._doomed and not self._is_closed:
+        self._unwritten |= self._refusing
+        if (self._doomed or self._refusing) and not self._is_closed:
             self._hand_over()
 
     def end(self, ident: str) -> None:
         """No more lines of this app, container or call will come."""
         self._live.discard(ident)
         source = self._sources.get(ident)
-        if source is not None and (source.is_live or source.end is not None):
+        if source is not None and source.is_live:
             self._close_source(ident, source)
         elif source is None:
             self._remember_end(ident)
@@ -298,9 +359,9 @@ class LogStore:
 
     def _source(self, container_id: str, app_id: str) -> _Source | None:
         source = self._sources.get(container_id)
-        if source is None and _ID.fullmatch(container_id) and _ID.fullmatch(app_id):
+        if source is None and ID.fullmatch(container_id) and ID.fullmatch(app_id):
             path = self._directory / app_id / f"{container_id}.jsonl"
-            source = self._sources[container_id] = _Source(app_id, path)
+            source = self._sources[container_id] = _Source(app_id, SegmentedLog(path), newest_us=0)
         return source
 
     def _keep(self, source: _Source, line: LogLine) -> None:
@@ -311,96 +372,30 @@ class LogStore:
         if line.call_id is not None and line.call_id != source.last_call:
             source.last_call = line.call_id
             self._note_call(line.call_id, line.container_id)
-        source.touched_us = line.at_us
-        needed = len(data) + (0 if source.end is None else source.end_bytes + NOTE_BYTES)
-        if (
-            source.size + needed > self._limit(source)
-            or self._waiting_bytes + needed > WAITING_BYTES_MAX
-        ):
-            self._hold(source, line.at_us, data)
-            if not self._new_ends:
-                asyncio.get_running_loop().call_later(END_EVERY_S, self._write_ends)
-            self._new_ends.add(line.container_id)
+        source.touched_us = source.newest_us = line.at_us
+        self._unwritten.add(source)
+        self._flush_later()
+        if source.skipped is not None or self._lacks_memory(source):
+            earlier = source.skipped.lines if source.skipped else 0
+            source.skipped = _Loss(earlier + 1, line, "the host's disk was too slow")
             return
-        if source.end is not None:
-            self._accept_end(line.container_id, source)
-        self._accept(source, data)
-
-    def _hold(self, source: _Source, at_us: int, data: bytes) -> None:
-        if source.end is None:
-            source.end = deque()
-        source.end.append((at_us, data))
-        source.end_bytes += len(data)
-        source.new_end_lines += 1
-        while source.end_bytes > min(END_BYTES_MAX, self._bytes_max // 4):
-            source.dropped_us, oldest = source.end.popleft()
-            source.end_bytes -= len(oldest)
-            source.dropped += 1
-            self._dropped += 1
-
-    def _accept_end(self, container_id: str, source: _Source) -> None:
-        self._accept(source, b"".join(self._end_of(container_id, source)))
-        source.end, source.end_bytes, source.dropped = None, 0, 0
-        if source.end_file_bytes:
-            source.end_file_bytes = 0
-            self._doomed.append(source.path.with_suffix(".end"))
-
-    def _write_ends(self) -> None:
-        names, self._new_ends = self._new_ends, set()
-        if self._is_closed:
-            return
-        self._hand_over()  # An earlier file of held lines must go before a new one is written.
-        for container_id in names:
-            source = self._sources.get(container_id)
-            if source is not None and source.end is not None:
-                self._write_end(container_id, source, source.end)
-
-    def _write_end(
-        self, container_id: str, source: _Source, held: deque[tuple[int, bytes]]
-    ) -> None:
-        """Append the new held lines. The file is replaced at twice their bound, or after a gap."""
-        path = source.path.with_suffix(".end")
-        count, source.new_end_lines = source.new_end_lines, 0
-        latest = [data for _, data in islice(reversed(held), count)]
-        new = b"".join(reversed(latest))
-        has_room = 0 < source.end_file_bytes <= 2 * source.end_bytes - len(new)
-        if has_room and count <= len(held):
-            source.end_file_bytes += len(new)
-            self._thread.submit(_write, {path: new}, [])
-        else:
-            whole = b"".join(self._end_of(container_id, source))
-            source.end_file_bytes = len(whole)
-            self._thread.submit(_replace, path, whole)
-
-    def _end_of(self, container_id: str, source: _Source) -> list[bytes]:
-        """The lines that are held, after the one that counts those before them."""
-        held = [data for _, data in source.end or ()]
-        if not source.dropped:
-            return held
-        note = LogLine(
-            at_us=max(source.dropped_us, 1),
-            container_id=container_id,
-            stream="system",
-            text=f"truncated: {source.dropped} lines beyond {source.size} bytes were dropped here;"
-            " the log has the beginning and the end",
-            call_id=source.last_call,
-        )
-        return [msgspec.json.encode(note) + b"\n", *held]
-
-    def _accept(self, source: _Source, data: bytes) -> None:
-        if source.may_be_cut:
-            source.may_be_cut = False
-            data = data if _ends_line(source.path) else b"\n" + data
-        if not source.waiting:
-            self._unwritten.append(source)
-        if source.is_lasting:
-            self._lasting_bytes += len(data)
         source.waiting.append(data)
-        source.size += len(data)
-        self._total += len(data)
+        source.unwritten_bytes += len(data)
         self._waiting_bytes += len(data)
         self._since_prune += len(data)
-        self._flush_later()
+        self._count(source, len(data))
+
+    def _lacks_memory(self, source: _Source) -> bool:
+        """Lasting work never does, because its container waits (``is_behind``)."""
+        if self._waiting_bytes <= WAITING_BYTES_MAX or source.is_lasting:
+            return False
+        return source.unwritten_bytes > SMALL_WAITING_BYTES
+
+    def _count(self, source: _Source, change_bytes: int) -> None:
+        source.counted_bytes += change_bytes
+        self._total += change_bytes
+        if source.is_lasting:
+            self._lasting_bytes += change_bytes
 
     def _flush_later(self) -> None:
         if self._timer is None and not self._is_closed:
@@ -432,10 +427,8 @@ class LogStore:
         source.is_live = False
         if source.is_lasting:
             source.is_lasting = False
-            self._lasting_bytes -= source.size
-        if source.end is not None:
-            self._accept_end(container_id, source)
-        if not source.size:
+            self._lasting_bytes -= source.counted_bytes
+        if not source.size and source.refused is None:
             del self._sources[container_id]
             self._remember_end(container_id)
             return
@@ -453,34 +446,64 @@ class LogStore:
             return
         self._hand_over()
 
-    def _hand_over(self) -> Future[int]:
+    def _hand_over(self) -> asyncio.Future[dict[_Source, WrittenLog]]:
+        writes = self._take_writes()
+        done = asyncio.wrap_future(self._submit(writes))
+        callbacks, self._after_write = self._after_write, []
+        done.add_done_callback(partial(self._on_written, writes, callbacks))
+        return done
+
+    def _take_writes(self) -> list[_Write]:
         if self._since_prune >= PRUNE_EVERY_BYTES or self._is_over_bound():
             self._prune()
-        batch = {s.path: b"".join(s.waiting) for s in self._unwritten if s.waiting}
+        writes = [_Write(e, e.waiting, e.skipped, self._limit(e)) for e in self._unwritten]
         for source in self._unwritten:
-            source.waiting = []
-        self._unwritten = []
-        self._waiting_bytes = 0
-        if self._new_pairs:
-            batch[self._directory / "calls.index"] = "".join(self._new_pairs).encode()
-            self._new_pairs = []
-        doomed, self._doomed = self._doomed, []
-        self._writing = self._thread.submit(self._write_batch, batch, doomed)
-        callbacks, self._after_write = self._after_write, []
-        if callbacks and not self._is_closed:
-            asyncio.wrap_future(self._writing).add_done_callback(partial(_call_all, callbacks))
+            source.waiting, source.skipped = [], None
+        self._unwritten = set()
+        return writes
+
+    def _submit(self, writes: list[_Write]) -> Future[dict[_Source, WrittenLog]]:
+        self._writing = self._thread.submit(
+            self._write_batch, writes, self._new_pairs, self._doomed
+        )
+        self._new_pairs, self._doomed = [], []
         return self._writing
 
-    def _write_batch(self, batch: dict[Path, bytes], doomed: list[Path]) -> int:
+    def _write_batch(
+        self, writes: list[_Write], pairs: list[str], doomed: list[SegmentedLog]
+    ) -> dict[_Source, WrittenLog]:
         """This runs in the thread, because a disk that hangs may not tell its free space either."""
-        failed = _write(batch, doomed)
-        with contextlib.suppress(OSError):
+        for files in doomed:
+            files.delete()
+        written = {each.source: _write(each) for each in writes}
+        try:
             self._has_room = shutil.disk_usage(self._directory).free > self.keep_free_bytes
-        return failed
+            if pairs:
+                with (self._directory / "calls.index").open("a") as index:
+                    index.writelines(pairs)
+        except OSError as error:
+            log.warning("the index of calls' logs was not written", error=str(error))
+        return written
 
-    async def _flushed(self) -> None:
-        """Wait until every line accepted before now is in its file."""
-        await asyncio.wrap_future(self._hand_over())
+    def _on_written(
+        self,
+        writes: list[_Write],
+        callbacks: list[Callable[[], None]],
+        done: asyncio.Future[dict[_Source, WrittenLog]],
+    ) -> None:
+        for source, lines, *_ in writes:
+            written, size = done.result()[source], sum(map(len, lines))
+            source.written_bytes = written.size
+            source.unwritten_bytes -= size
+            self._waiting_bytes -= size
+            self._refusing.discard(source)
+            if self._sources.get(source.files.path.stem) is source:  # It may have been pruned.
+                kept_bytes = source.files.kept_bytes + source.unwritten_bytes
+                self._count(source, kept_bytes - source.counted_bytes)
+                if written.last_note:
+                    self._refusing.add(source)
+        for callback in callbacks:
+            callback()
 
     def _prune(self) -> None:
         """Give up the oldest ended logs beyond the limits."""
@@ -492,10 +515,11 @@ class LogStore:
                 continue
             if not self._is_over_bound() and source.touched_us >= oldest_us:
                 break
-            self._total -= source.size
+            self._total -= source.counted_bytes
             self._waiting_bytes -= sum(map(len, source.waiting))
-            source.waiting = []
-            self._doomed.append(source.path)
+            self._unwritten.discard(source)
+            self._refusing.discard(source)
+            self._doomed.append(source.files)
             given_up.append(container_id)
         for container_id in given_up:
             del self._sources[container_id]
@@ -507,32 +531,40 @@ class LogStore:
                 follower.is_over = True
                 follower.filled.set()
         for container_id, source in list(self._sources.items()):
-            if source.is_live or source.end is not None:
+            if source.is_live:
                 self._close_source(container_id, source)
         if self._timer is not None:
             self._timer.cancel()
         if not self._is_closed:
             self._is_closed = True
-            self._hand_over()
+            self._unwritten |= self._refusing
+            self._submit(self._take_writes())
             self._thread.shutdown(wait=True)
+
+    def join_segments(self) -> None:
+        """Leave each log of a closed store as one file, for a release before 0.6."""
+        for container_id, source in self._sources.items():
+            try:
+                source.files.join_segments()
+            except OSError as error:
+                log.warning("a log will lack its end", container=container_id, error=str(error))
 
     # --- what an earlier daemon left -----------------------------------------------------------
 
     def _load(self) -> None:
-        found = []
-        for path in self._directory.glob("*/*.end"):
+        for path in self._directory.glob("*/*.end"):  # Releases before 0.6 keep a log's end there.
             with contextlib.suppress(OSError):
-                _write({path.with_suffix(".jsonl"): path.read_bytes()}, [path])
-        for path in self._directory.glob("*/*.jsonl"):
-            if _ID.fullmatch(path.stem) and _ID.fullmatch(path.parent.name):
-                status = path.stat()
-                found.append((status.st_mtime_ns // 1_000, path, status.st_size))
-        for touched_us, path, size in sorted(found):
-            source = _Source(
-                path.parent.name, path, size, touched_us, is_live=False, may_be_cut=True
-            )
-            self._sources[path.stem] = source
-            self._total += size
+                with path.with_suffix(".jsonl").open("ab") as file:
+                    file.write(path.read_bytes())
+                path.unlink()
+        apps = [each for each in self._directory.iterdir() if ID.fullmatch(each.name)]
+        found = [each for app in apps for each in find_logs(app)]
+        for touched_us, files in sorted(found, key=lambda each: (each[0], each[1].path)):
+            files.drop_outdated_segments()
+            source = _Source(files.path.parent.name, files, touched_us=touched_us, is_live=False)
+            source.written_bytes = files.size
+            self._sources[files.path.stem] = source
+            self._count(source, files.kept_bytes)
         self._load_calls()
 
     def _load_calls(self) -> None:
@@ -585,15 +617,12 @@ class LogStore:
             self._followers.setdefault(ident, []).append(follower)
         try:
             # No await between the subscription and the sizes: no line is missed or read twice.
-            names = self._sources_of(function_id or ident)
-            parts = [Part(self._sources[each].path, self._sources[each].size) for each in names]
-            held = [data for each in names for data in self._end_of(each, self._sources[each])]
-            await self._flushed()
+            logs = await self.written(self._sources_of(function_id or ident))
             call_id = ident if ident in self._calls and not function_id else None
             wanted = Lines(
                 count=tail, call_id=call_id, since_us=since_us, until_us=until_us, text=text
             )
-            found = await asyncio.to_thread(last_lines, parts, wanted, held)
+            found = await asyncio.to_thread(last_lines_of, logs.values(), wanted)
             if elsewhere:
                 found = await asyncio.to_thread(merged, tail, *elsewhere, found)
             for line in found:
@@ -613,18 +642,15 @@ class LogStore:
 
     async def last_of(self, containers: Iterable[str], wanted: Lines) -> list[LogLine]:
         """The last lines of these containers, as far as they have any here."""
-        sources = {each: self._sources[each] for each in containers if each in self._sources}
-        parts = [Part(source.path, source.size) for source in sources.values()]
-        held = [data for each, source in sources.items() for data in self._end_of(each, source)]
-        await self._flushed()
-        return await asyncio.to_thread(last_lines, parts, wanted, held)
+        logs = await self.written(containers)
+        return await asyncio.to_thread(last_lines_of, logs.values(), wanted)
 
     def cursor_at_end(self, container_id: str) -> Cursor:
         """After the last line that a container has here."""
         source = self._sources.get(container_id)
         if source is None:
             return Cursor()
-        return Cursor(source.size, source.end[-1][0] if source.end else 0)
+        return Cursor(source.size, refused.last.at_us if (refused := source.refused) else 0)
 
     def has_more(self, container_id: str, cursor: Cursor) -> bool:
         """Whether ``read_on`` would move the cursor."""
@@ -633,12 +659,14 @@ class LogStore:
 
     async def read_on(self, container_id: str, cursor: Cursor) -> tuple[list[LogLine], Cursor]:
         """Some of a container's next lines. Unlike a follower, a slow reader misses none."""
-        source = self._sources.get(container_id)
-        if source is None:
+        if (written := (await self.written([container_id])).get(container_id)) is None:
             return [], cursor
-        part, held = Part(source.path, source.size), self._end_of(container_id, source)
-        await self._flushed()
-        return await asyncio.to_thread(next_lines, part, held, cursor)
+        return await asyncio.to_thread(written.read_on, cursor)
+
+    def may_have_lines_after(self, container_id: str, at_us: int) -> bool:
+        """Return False if an attempt's log is known to have no line here that is later."""
+        source = self._sources.get(container_id)
+        return source is not None and (source.newest_us is None or source.newest_us > at_us)
 
     async def wait_line(self, ident: str, news: asyncio.Event, *, timeout_s: float) -> None:
         """Wait for the next line of an app, container or call, for other news, or for so long."""
@@ -696,7 +724,9 @@ class LogStore:
             containers=len(self._sources),
             bytes=self._total,
             followers=sum(map(len, self._followers.values())),
-            dropped=self._dropped,
+            dropped=sum(
+                e.lines_before for s in self._sources.values() for e in s.files.segments[1:2]
+            ),
         )
 
 
@@ -716,39 +746,35 @@ async def _followed(follower: _Follower) -> AsyncIterator[LogLine]:
         await follower.filled.wait()
 
 
-def _call_all(callbacks: Iterable[Callable[[], None]], _written: object) -> None:
-    for callback in callbacks:
-        callback()
+def _write(write: _Write) -> WrittenLog:
+    """Add lines to a log, and count those that are lost. This runs in the thread."""
+    source, files = write.source, write.source.files
+    files.mend()
+    _append(source, b"".join(write.lines), write.bytes_max)
+    if write.skipped is not None:
+        _add_loss(source, write.skipped)
+        _append(source, b"", write.bytes_max)
+    return WrittenLog(files, files.size, source.refused.note() if source.refused else b"")
 
 
-def _ends_line(path: Path) -> bool:
-    """Return whether a file is missing, empty, or ends with a newline."""
+def _append(source: _Source, data: bytes, bytes_max: int) -> None:
+    """Write the note on an earlier loss and then the lines, or add these to the loss."""
+    files = source.files
+    note = source.refused.note() if source.refused else b""
+    start = files.size + len(note)
     try:
-        with path.open("rb") as file:
-            file.seek(-1, 2)
-            return file.read() == b"\n"
-    except OSError:
-        return True
+        files.append(note + data, bytes_max)
+        source.refused = None
+    except OSError as error:
+        if files.size >= start:
+            source.refused = None
+            log.warning("log lines were lost", file=files.path.name, error=str(error))
+        lost = data[max(files.size - start, 0) :].splitlines()
+        if lost and (last := decoded(lost[-1])) is not None:
+            why = f"the host's disk refused them ({error.strerror})"
+            _add_loss(source, _Loss(len(lost), last, why))
 
 
-def _replace(path: Path, data: bytes) -> None:
-    """In the thread. Should it fail, the lines are still in memory."""
-    with contextlib.suppress(OSError):
-        path.with_suffix(".new").write_bytes(data)
-        path.with_suffix(".new").replace(path)
-
-
-def _write(batch: dict[Path, bytes], doomed: list[Path]) -> int:
-    """In the thread: append to each file, then delete; how many files could not be written."""
-    failed = 0
-    for path, data in batch.items():
-        try:
-            path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
-            with path.open("ab") as file:
-                file.write(data)
-        except OSError as error:
-            failed += 1
-            log.warning("log lines were lost", file=path.name, error=str(error))
-    for path in doomed:
-        path.unlink(missing_ok=True)
-    return failed
+def _add_loss(source: _Source, loss: _Loss) -> None:
+    earlier = source.refused.lines if source.refused else 0
+    source.refused = loss._replace(lines=earlier + loss.lines)

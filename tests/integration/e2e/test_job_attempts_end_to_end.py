@@ -258,9 +258,7 @@ def test_its_signal_comes_before_the_time_limit(submit, option, told):
 @pytest.mark.long
 def test_a_log_beyond_the_limit_has_its_end_also_after_a_kill(submit, daemon):
     job = submit("seq 50000; echo ready; printf '10%%\\r20%%'; exec sleep 3600").ready()
-    wait_for("the end on disk", lambda: any(
-        b"20%" in path.read_bytes() for path in daemon.data_dir.glob("logs/*/*.end")
-    ))  # fmt: skip
+    wait_for("the bar", lambda: job.log()[-1] == "20%")
     daemon.kill9()
     daemon.start()
     lines = job.log()

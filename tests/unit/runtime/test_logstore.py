@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import os
+import threading
 import time
 from collections.abc import AsyncIterator, Callable, Iterator
 from pathlib import Path
 
-import msgspec
 import pytest
 
 from hostd.errors import ConflictError, NotFoundError
@@ -16,6 +16,7 @@ from hostd.ids import new_id
 from hostd.model import LogLine
 from hostd.model.workspaces import CONTAINER_PREFIX, GPU_RUN_PREFIX
 from hostd.runtime.logs import logread, logstore
+from hostd.runtime.logs.logread import Cursor
 from hostd.runtime.logs.logstore import GATHER_S, LogStore
 from tests.fakes.virtual_clock import VirtualClock
 
@@ -290,6 +291,19 @@ async def test_close_ends_followers(opened: Opener, times: Iterator[int]) -> Non
 # --- bounds ---
 
 
+def count_with_gaps(found, *, first=1):
+    """Check that each numbered line is there or is counted by a note, and return their number."""
+    expected = first
+    for text in found:
+        number = int(text.removeprefix("truncated: ").split()[0])
+        if " lines " in text:
+            expected += number
+        else:
+            assert number == expected
+            expected += 1
+    return expected - first
+
+
 async def test_log_beyond_its_size_keeps_its_beginning_and_its_end_and_says_so(
     opened: Opener, times: Iterator[int]
 ) -> None:
@@ -299,13 +313,12 @@ async def test_log_beyond_its_size_keeps_its_beginning_and_its_end_and_says_so(
     for text in written:
         store.append(line(text, next(times), call=CALL), APP)
     live = await texts(store, ONE)
-    *beginning, note, before_last, last = live
-    assert len(beginning) > 5
-    assert beginning == written[: len(beginning)]
-    assert note.startswith(f"truncated: {98 - len(beginning)} lines beyond")
-    assert [before_last, last] == written[-2:]
+    assert count_with_gaps(live, first=0) == 100
+    assert live[:6] == written[:6]
+    assert live[-2:] == written[-2:]
+    assert len(live) < 20
     assert await texts(store, CALL) == live
-    assert await texts(store, CALL, tail=1) == [last]
+    assert await texts(store, CALL, tail=1) == written[-1:]
     store.end(ONE)
     ended = await texts(store, ONE)
     assert ended == live
@@ -332,16 +345,16 @@ async def test_oldest_ended_logs_go_when_all_are_too_large(
 
 
 async def test_live_logs_share_the_space_when_it_is_all_theirs(
-    opened: Opener, times: Iterator[int], monkeypatch: pytest.MonkeyPatch
+    opened: Opener, times: Iterator[int]
 ) -> None:
-    monkeypatch.setattr(logstore, "END_BYTES_MAX", 1_000)
     store = opened(total_bytes_max=20_000)
     for source in (ONE, TWO):
         store.begin(source, APP)
     for _ in range(400):
         for source in (ONE, TWO):
             store.append(line("x" * 100, next(times), source=source), APP)
-    assert store.statistics().bytes < 25_000
+    await texts(store, APP)
+    assert store.statistics().bytes < 26_000
     assert store.statistics().dropped > 0
 
 
@@ -367,13 +380,13 @@ async def test_memory_of_waiting_lines_is_bounded(
     opened: Opener, times: Iterator[int], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(logstore, "WAITING_BYTES_MAX", 5_000)
-    monkeypatch.setattr(logstore, "END_BYTES_MAX", 1_000)
+    monkeypatch.setattr(logstore, "SMALL_WAITING_BYTES", 1_000)
     store = opened()
     store.begin(ONE, APP)
     for _ in range(200):
         store.append(line("x" * 100, next(times)), APP)
     found = await texts(store, ONE, tail=1_000)
-    assert sum(text.startswith("truncated: ") for text in found) == 1
+    assert found[-1] == f"{201 - len(found)} lines are lost here: the host's disk was too slow"
     assert len(found) < 40
     store.append(line("the disk has caught up", next(times)), APP)
     assert await texts(store, ONE, tail=1_000) == [*found, "the disk has caught up"]
@@ -385,10 +398,13 @@ async def test_lines_that_cannot_be_written_are_lost_and_later_ones_are_not(
     store = opened()
     (tmp_path / "logs" / APP).write_text("a file where the directory should be")
     store.append(line("lost", next(times)), APP)
-    assert await texts(store, ONE) == []
+    store.append(line("lost too", next(times)), APP)
+    note = "2 lines are lost here: the host's disk refused them (File exists)"
+    assert await texts(store, ONE) == [note]
     (tmp_path / "logs" / APP).unlink()
     store.append(line("kept", next(times)), APP)
-    assert await texts(store, ONE) == ["kept"]
+    assert await texts(store, ONE) == [note, "kept"]
+    assert [each.text for each in (await store.read_on(ONE, Cursor()))[0]] == [note, "kept"]
 
 
 async def test_torn_line_is_skipped(opened: Opener, times: Iterator[int], tmp_path: Path) -> None:
@@ -426,9 +442,8 @@ async def test_a_closed_store_hands_nothing_to_its_ended_thread(tmp_path):
 
 @pytest.mark.parametrize(("keep_free_bytes", "is_whole"), [(0, True), (2**62, False)])
 async def test_lasting_work_has_only_its_own_limit_while_the_disk_has_room(
-    opened, times, monkeypatch, keep_free_bytes, is_whole
+    opened, times, keep_free_bytes, is_whole
 ):
-    monkeypatch.setattr(logstore, "END_BYTES_MAX", 1_000)
     store = opened(total_bytes_max=20_000)
     store.keep_free_bytes = keep_free_bytes
     store.begin(ONE, APP, is_lasting=True)
@@ -438,7 +453,7 @@ async def test_lasting_work_has_only_its_own_limit_while_the_disk_has_room(
         for source in (ONE, TWO):
             store.append(line("x" * 100, next(times), source=source), APP)
     assert (len(await texts(store, ONE, tail=1_000)) == 400) == is_whole
-    assert store.size_of(TWO) < 21_000
+    assert store.kept_bytes_of(TWO) < 21_000
 
 
 async def test_a_running_job_does_not_push_out_the_logs_of_ended_functions(opened, times):
@@ -455,28 +470,72 @@ async def test_a_running_job_does_not_push_out_the_logs_of_ended_functions(opene
     assert store.statistics().bytes <= 20_000
 
 
-@pytest.mark.parametrize("lines_in_a_round", [1, 7, 400])
-async def test_lines_beyond_the_limit_are_written_at_most_twice_and_outlast_a_kill(
-    opened, times, monkeypatch, lines_in_a_round
-):
-    written, write, replace = [], logstore._write, logstore._replace
-    monkeypatch.setattr(logstore, "_write", lambda *e: written.extend(e[0].values()) or write(*e))
-    monkeypatch.setattr(logstore, "_replace", lambda *e: written.append(e[1]) or replace(*e))
-    store, printed_bytes = opened(bytes_max=40_000), 0
-    for number in range(1, 2_801):
-        printed = line(str(number), next(times))
-        printed_bytes += len(msgspec.json.encode(printed)) + 1
-        store.append(printed, APP)
-        if number % lines_in_a_round == 0:
-            store._write_ends()
-    await texts(store, ONE)
-    assert sum(map(len, written)) <= 2 * printed_bytes
+def print_numbers(store, numbers):
+    for number in numbers:
+        store.append(line(str(number), NOW_US + number), APP)
 
-    expected = 1
-    for text in await texts(opened(), ONE, tail=10_000):  # The first store is not closed.
-        if text.startswith("truncated"):
-            expected += int(text.split()[1])
-        else:
-            assert int(text) == expected
-            expected += 1
-    assert expected == 2_801
+
+async def test_a_rotating_log_keeps_its_size_and_its_one_gap_through_kills(opened, tmp_path):
+    for first in range(1, 3_001, 500):
+        store = opened(bytes_max=40_000)  # The store before it is not closed.
+        print_numbers(store, range(first, first + 500))
+        found = await texts(store, ONE, tail=10_000)
+        assert count_with_gaps(found) == first + 499
+    assert sum(text.startswith("truncated") for text in found) == 1
+    assert sum(each.stat().st_size for each in (tmp_path / "logs" / APP).iterdir()) < 51_000
+
+
+@pytest.mark.parametrize("by_time", [False, True])
+async def test_a_reader_that_keeps_up_gets_every_line_of_a_rotating_log(opened, by_time):
+    store, cursor, found = opened(bytes_max=80_000), Cursor(), []
+    for first in range(1, 2_001, 50):
+        print_numbers(store, range(first, first + 50))
+        while store.has_more(ONE, cursor):
+            lines, cursor = await store.read_on(ONE, Cursor(0, cursor.at_us) if by_time else cursor)
+            found += [int(each.text) for each in lines]
+    assert found == list(range(1, 2_001))
+
+
+async def test_a_reader_that_comes_late_is_told_of_the_gap(opened):
+    store, cursor, found = opened(bytes_max=40_000), Cursor(), []
+    print_numbers(store, range(1, 2_001))
+    while store.has_more(ONE, cursor):
+        lines, cursor = await store.read_on(ONE, cursor)
+        found += [each.text for each in lines]
+    assert count_with_gaps(found) == 2_000
+
+
+async def test_a_rotated_log_becomes_one_file_for_an_older_release(opened, tmp_path):
+    store = opened(bytes_max=40_000)
+    print_numbers(store, range(1, 2_001))
+    before = await texts(store, ONE, tail=10_000)
+    store.close()
+    store.join_segments()
+    assert [each.name for each in (tmp_path / "logs" / APP).iterdir()] == [f"{ONE}.jsonl"]
+    assert await texts(opened(), ONE, tail=10_000) == before
+
+
+async def test_a_cancelled_reader_costs_no_line(opened):
+    """A change of leader cancels requests, whose lines may still wait for the writing thread."""
+    store, disk = opened(), threading.Event()
+    store._thread.submit(disk.wait, 60)
+    print_numbers(store, [1])
+    reader = asyncio.ensure_future(texts(store, ONE))
+    await asyncio.sleep(0)
+    reader.cancel()
+    await asyncio.wait([reader])
+    disk.set()
+    assert await texts(store, ONE) == ["1"]
+
+
+@pytest.mark.parametrize("name", [ONE, "sb-00000001"])
+async def test_lasting_work_waits_for_a_slow_disk_and_loses_nothing(opened, monkeypatch, name):
+    for bound in ("WAITING_BYTES_MAX", "SMALL_WAITING_BYTES", "CREDIT_BYTES"):
+        monkeypatch.setattr(logstore, bound, 1_000)
+    store = opened()
+    store.begin(name, APP, is_lasting=True)
+    for number in range(100):
+        store.append(line("x", NOW_US + number, source=name), APP)
+    assert store.is_behind(name)
+    assert await texts(store, name) == ["x"] * 100
+    assert not store.is_behind(name)
