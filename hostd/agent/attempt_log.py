@@ -58,6 +58,10 @@ class AttemptLog:
             self._is_due = True
             asyncio.get_running_loop().call_later(ACKNOWLEDGE_AFTER_S, self._acknowledge)
 
+    def is_full(self) -> bool:
+        """Return whether the container has to wait, because the disk is behind."""
+        return self._logs.is_behind(self._id)
+
     def close(self) -> None:
         """End the log."""
         self._logs.end(self._id)

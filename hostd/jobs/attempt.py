@@ -579,7 +579,8 @@ class JobAttempt(Attempt, Workload):
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(self._act(container, kept)):
                     await self._wake.wait()
-        container.drain_output()  # A pipe that was opened after its end does not signal that.
+        # A pipe that was opened after its end does not signal that, so it is read once more.
+        container.when_output_drained(container.drain_output)
         exited = await container.wait()
         if exited.status:
             await self._parts.allocations.runtime.refusals.look()
@@ -669,6 +670,10 @@ class JobAttempt(Attempt, Workload):
         except OSError as error:
             log.warning("a job's output cannot be read", container=self.id, error=repr(error))
             return []
+
+    def is_full(self) -> bool:
+        """Return whether the job's output has to wait for its log."""
+        return self.log.is_full()
 
     def line(self, stream: str, text: bytes, at_us: int) -> None:
         """A line of its output."""

@@ -238,6 +238,13 @@ class Container:
         if self._output is not None:
             self._output.drain(flush=flush)
 
+    def when_output_drained(self, callback: Callable[[], None]) -> None:
+        """Call back when the sink has what was written until now; at once, except in a flood."""
+        if self._output is None:
+            callback()
+        else:
+            self._output.when_drained(callback)
+
     def note(self, text: str) -> None:
         """Add a line of hostd itself to its output, if that is kept."""
         if self._output is not None:
@@ -478,7 +485,8 @@ class Container:
             return
         output, pids_max = self._output, self._cgroup.pids_limit_met()
         killed = self._cgroup.oom_kills() if code == 0 else 0
-        timer = self._loop.call_later(OUTPUT_GRACE_S, self._output.close)
+        output.finish()
+        timer = self._loop.call_later(OUTPUT_GRACE_S, output.when_drained, output.close)
 
         def finish(_: object) -> None:
             timer.cancel()

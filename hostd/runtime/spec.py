@@ -198,7 +198,10 @@ class ContainerSpec:
 
 
 class OutputSink(Protocol):
-    """Takes what a container writes, line by line, on the event loop; must not wait."""
+    """Takes what a container writes, line by line, on the event loop; must not wait.
+
+    A sink may also have a method ``is_full``. While that returns True, the container is not read.
+    """
 
     def line(self, stream: str, text: bytes, at_us: int) -> None:
         """One line without its newline.

@@ -65,8 +65,9 @@ class LastingCommand:
         """Copy the output to a log too, beginning with what the recorder has not had yet."""
         self._recorder = recorder
         for stream, lines in recorder.streams.items():
-            if missed := self.spool(stream).since(lines.size):
+            if missed := self.spool(stream).since(lines.taken_bytes):
                 lines.add(missed)
+            lines.hand_on_unread()
 
     def wait_for_reader(self, on_change: Callable[[], None]) -> None:
         """Let the command wait whenever ``Spool.take`` falls behind, so that no output is lost."""
@@ -110,6 +111,8 @@ class LastingCommand:
                     if self._recorder is not None:
                         self._recorder.streams[piece[0]].add(data)
                     await self.spool(piece[0]).write(data)
+                    if self._recorder is not None:
+                        await self._recorder.hand_on_paced(piece[0])
             return await process.wait()
 
     async def wait(self) -> int:

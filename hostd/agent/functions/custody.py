@@ -43,7 +43,7 @@ from hostd.ids import ContainerId, now_us
 from hostd.log import get_logger
 from hostd.model import FunctionDefinition, HeldInput, InputTimings, OutputStatus
 from hostd.peer.connection import SILENCE_S
-from hostd.runtime.logs.backlog import Backlog, Backlogs
+from hostd.runtime.logs.backlog import CREDIT_SEGMENTS, Backlog, Backlogs
 from hostd.runtime.logs.lines import SYSTEM
 from hostd.runtime.logs.logstore import LogStore, log_line
 from hostd.runtime.patience import Patience, boot_id
@@ -59,6 +59,8 @@ UNSURE_S = 10.0
 POLL_INTERVAL_S = 1.0
 LEASE_MIN_S = 5.0
 """However short ``runtime.outlive_s`` is, a lease lasts some renewals."""
+CREDIT_WAIT_S = 5.0
+"""A flood waits so long for an acknowledgement. Then it goes on, since nobody may lead for long."""
 
 ENDED_UNSEEN = b"the container ended while hostd was away, so its last lines may be missing"
 
@@ -339,6 +341,18 @@ class _Ward:
         """Of the last line that a follower was told."""
         self._passed_earlier_us = 0
         """The same at the last poll."""
+        self._full_since_s: float | None = None
+
+    def is_full(self) -> bool:
+        """Return whether the container's output has to wait until a leader has stored more."""
+        if self.backlog.holds(1) and self._logs is not None and self._logs.has_writer(self._id):
+            self.acknowledge_stored_lines()
+        if not self.backlog.holds(CREDIT_SEGMENTS):
+            self._full_since_s = None
+            return False
+        if self._full_since_s is None:
+            self._full_since_s = time.monotonic()
+        return time.monotonic() < self._full_since_s + CREDIT_WAIT_S
 
     def acknowledge_stored_lines(self) -> None:
         """Acknowledge for a follower that does not: this host's scheduler, or one of 0.1.0."""

@@ -20,6 +20,7 @@ import signal
 import socket
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -69,6 +70,7 @@ from hostd.runtime import disk_use
 from hostd.runtime.allocation import Workload
 from hostd.runtime.attachments import Attached
 from hostd.runtime.finishing import finish_in_thread
+from hostd.runtime.logs.pacing import fullness_of
 from hostd.runtime.network.gang_variables import gang_defaults, gang_variables
 from hostd.runtime.network.refusals import GENERAL_HINT
 from hostd.runtime.oci import oom_order
@@ -112,6 +114,9 @@ class FunctionContainer(Workload):
         self._is_creating = False
         self._allocation = workshop.allocations.hold(held_by(container_id, function, gpus))
         self.output = self
+        self.is_full = fullness_of(events)
+        self._answered: dict[int, HeldInput] = {}
+        """These inputs have a last answer, which waits behind a flood of lines."""
         self._loop = asyncio.get_running_loop()
         self._survivor = survivor
         held = survivor.inputs if survivor is not None else None
@@ -160,7 +165,7 @@ class FunctionContainer(Workload):
     @property
     def held(self) -> Mapping[int, HeldInput]:
         """Its inputs without a last answer, by token."""
-        return self._link.inputs
+        return {**self._answered, **self._link.inputs} if self._answered else self._link.inputs
 
     def send_input(self, entry: RunnerInput) -> None:
         """Hand over an input; they are begun in this order. Also before it is ready.
@@ -449,6 +454,8 @@ class FunctionContainer(Workload):
         )
 
     def _report(self, error: Error | None, summary: str) -> None:
+        if self._answered:
+            self._drain()
         if not self._is_reported:
             self._is_reported = True
             self._allocation.release()
@@ -521,7 +528,9 @@ class FunctionContainer(Workload):
         self._phases.end("enter", ready.entered_us)
         self._stage = Stage.READY
         self._shop.under_way.end(self.id)
-        self._drain()
+        self._when_drained(self._announce_ready)
+
+    def _announce_ready(self) -> None:
         if not self._verdict.done():
             self._keep_for_others()
             self._events.container_ready(self.id, self._phases.phases_us)
@@ -569,7 +578,15 @@ class FunctionContainer(Workload):
         self, token: int, status: OutputStatus, fields: Sequence[bytes], timings: InputTimings
     ) -> None:
         """It answers; first what it wrote until then."""
-        self._drain()
+        if status != "yield" and (held := self._link.last_answered) and held.token == token:
+            self._answered[token] = held
+        self._when_drained(partial(self._pass_on_output, token, status, fields, timings))
+
+    def _pass_on_output(
+        self, token: int, status: OutputStatus, fields: Sequence[bytes], timings: InputTimings
+    ) -> None:
+        if status != "yield":
+            self._answered.pop(token, None)
         if status == "raised" and b"No route to host" in b"".join(fields[1:2]):
             self.notify(GENERAL_HINT)  # The caller may be gone before the refusal is read.
         if status == "raised" and (absence := self._absence(*map(bytes.decode, fields[1:2]))):
@@ -588,6 +605,12 @@ class FunctionContainer(Workload):
             text = f"{self.who} was killed: its runner closed the connection and did not end"
             verdict = Verdict(error=ContainerExitedError(text), by_itself=True)
             self._call_later(CLOSED_GRACE_S, lambda: self._decide(verdict))
+
+    def _when_drained(self, callback: Callable[[], None]) -> None:
+        if self._container is None:
+            callback()
+        else:
+            self._container.when_output_drained(callback)
 
     def _drain(self) -> None:
         if self._container is not None:

@@ -10,6 +10,7 @@ their answers may be missing.
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Callable, Coroutine, Sequence
 from dataclasses import dataclass
 from functools import partial
@@ -49,7 +50,9 @@ from hostd.errors import (
 from hostd.ids import ContainerId, HostId, ImageId, is_guest
 from hostd.model import FunctionDefinition, HeldInput, InputTimings, RunnerInput
 from hostd.peer import Channel, Peers
+from hostd.runtime.logs.backlog import SEGMENT_BYTES, SEGMENT_LINES
 from hostd.runtime.logs.logstore import LogStore
+from hostd.runtime.logs.pacing import Pace
 from hostd.runtime.spec import OutputSink
 
 RECONNECT_S = 10.0
@@ -108,6 +111,9 @@ class RemoteContainer:
     ) -> None:
         """``logs`` is the leader's log store; without one, no line is acknowledged."""
         self._logs = logs
+        self._pace = Pace()
+        self._new_lines = self._new_bytes = 0
+        """So much has arrived since the last acknowledgement."""
         self.id = container_id
         self.host_id = host_id
         self.pid: int | None = None
@@ -208,7 +214,8 @@ class RemoteContainer:
                         error = from_problem(report.problem) if report.problem is not None else None
                         events.container_exited(self.id, error, report.summary)
                         return False
-                    self._pass_on(report, events)
+                    if rest_s := self._take(report, events):
+                        await asyncio.sleep(rest_s)
             except NotFoundError:  # The host began anew, or gave it up.
                 break
             except DaemonStoppedError:
@@ -264,9 +271,29 @@ class RemoteContainer:
         for token in self._broken.union(self._inherited).difference(tokens):
             self._pass_on(Output(token, "failed", [LOST], InputTimings()), events)
 
+    def _take(
+        self, report: Resumed | State | Ready | Output | Line | Used, events: ContainerEvents
+    ) -> float:
+        """Pass a report on, and return how long a flood of lines must rest after it."""
+        if not isinstance(report, Line):
+            self._pass_on(report, events)
+            return 0.0
+        began_s = time.thread_time()
+        self._pass_on(report, events)
+        self._new_lines += 1
+        self._new_bytes += len(report.text)
+        is_much = self._new_lines >= SEGMENT_LINES or self._new_bytes >= SEGMENT_BYTES
+        if is_much and report.is_kept and self._logs is not None:
+            self._acknowledge_when_written(self._logs)
+        return self._pace.rest_after(time.thread_time() - began_s)
+
+    def _acknowledge_on_time(self, logs: LogStore) -> None:
+        self._will_acknowledge = False
+        self._acknowledge_when_written(logs)
+
     def _acknowledge_when_written(self, logs: LogStore) -> None:
         # The store says what it has: a line that the scheduler has dropped stays on its host.
-        self._will_acknowledge = False
+        self._new_lines = self._new_bytes = 0
         logs.when_written(partial(self._acknowledge, logs.last_at_us(self.id)))
 
     def _acknowledge(self, until_us: int) -> None:
@@ -295,7 +322,7 @@ class RemoteContainer:
                     if is_kept and self._logs is not None and not self._will_acknowledge:
                         self._will_acknowledge = True
                         asyncio.get_running_loop().call_later(
-                            ACKNOWLEDGE_AFTER_S, self._acknowledge_when_written, self._logs
+                            ACKNOWLEDGE_AFTER_S, self._acknowledge_on_time, self._logs
                         )
             case State(state):
                 events.container_state(self.id, state)

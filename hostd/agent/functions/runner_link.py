@@ -168,6 +168,7 @@ class RunnerLink(asyncio.BufferedProtocol):
         self._expects = wire.HELLO if held is None else wire.BACK
         self.inputs: dict[int, HeldInput] = {each.token: each for each in held or ()}
         """Those without a last answer."""
+        self.last_answered: HeldInput | None = None
         self._held = tuple(self.inputs)
         self._lasts = held is not None
         self._unnoted: set[int] = set()
@@ -347,7 +348,7 @@ class RunnerLink(asyncio.BufferedProtocol):
         if held is None or status is None:
             raise ProtocolViolation(f"frame of kind {frame.kind} for input {frame.token}")
         if status != "yield":
-            del self.inputs[frame.token]
+            self.last_answered = self.inputs.pop(frame.token)
         timings = _timings(frame.fields[0], self._clock.monotonic_us() - held.sent_us)
         fields = _output_fields(frame)
         if fields and is_reference(fields[0]) and (mailbox := self._mailbox()):

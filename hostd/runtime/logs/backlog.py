@@ -22,6 +22,10 @@ import msgspec
 from hostd.runtime.logs.lines import SYSTEM
 
 SEGMENT_BYTES = 512 * 1024
+SEGMENT_LINES = 1_000
+"""A leader acknowledges at once when it has received a segment's worth of bytes or lines."""
+CREDIT_SEGMENTS = 5
+"""With more than so many segments' worth unacknowledged, a function's output waits."""
 CONTAINER_BYTES_MAX = 16 * 2**20
 """Some 150,000 lines: a training that prints 40 a second, for an hour."""
 HOST_BYTES_MAX = 128 * 2**20
@@ -109,13 +113,18 @@ class Backlog:
         segment.lines += 1
         segment.last_us = at_us
         self._count(segment, len(data))
-        if segment.size >= SEGMENT_BYTES:
+        if segment.size >= SEGMENT_BYTES or segment.lines >= SEGMENT_LINES:
             self._seal()
             while self._segments and (
                 self._size > CONTAINER_BYTES_MAX or self._host.size > HOST_BYTES_MAX
             ):
                 self._drop_oldest()
         return at_us
+
+    def holds(self, segments: int) -> bool:
+        """Return whether it has at least as many bytes or lines as so many full segments."""
+        lines = sum(each.lines for each in self._segments)
+        return self._size >= segments * SEGMENT_BYTES or lines >= segments * SEGMENT_LINES
 
     def acknowledge(self, until_us: int) -> None:
         """A leader has stored the lines until this time."""

@@ -14,10 +14,12 @@ import asyncio
 import contextlib
 import os
 import struct
+import time
 from collections import deque
 from pathlib import Path
 
 from hostd.clock import Clock
+from hostd.runtime.logs.pacing import FULL_SINK_REST_S, STEP_LINES, Pace, fullness_of
 from hostd.runtime.spec import OutputSink
 
 SYSTEM = "system"
@@ -27,8 +29,10 @@ LINE_BYTES_MAX = 65_536
 """Longer lines come in pieces: a line is one record everywhere behind this point."""
 
 END_BYTES_MAX = 128 * 1024
+END_LINES_MAX = 2_000
 END_EVERY_S = 5.0
 """Beyond a container's limit, so much of its latest output is handed on so often."""
+TOO_FAST = b"the output is beyond its limit and too fast, so the next lines may be dropped"
 
 READ_BYTES = 65_536
 """A Linux pipe's default capacity."""
@@ -101,13 +105,18 @@ def _pieces(line: bytes) -> list[bytes]:
 class Budget:
     """Hands on the beginning of a container's output, and beyond the limit its latest lines.
 
-    Both streams share it.
+    Both streams share it. Output of less than ``END_BYTES_MAX`` in ``END_EVERY_S`` is never held.
     """
 
     def __init__(self, sink: OutputSink, bytes_max: int) -> None:
         self._sink = sink
         self._bytes_max = bytes_max
         self._left = bytes_max
+        self._end_bytes_max = min(END_BYTES_MAX, bytes_max // 4)
+        self._refilled_s = time.monotonic()
+        self._is_announced = False
+        self.announces_holding = False
+        """Held lines go down with a killed daemon, so a log that outlives it gets a note first."""
         self._end: deque[tuple[str, bytes, int]] = deque()
         self._end_bytes = 0
         self._dropped = 0
@@ -117,17 +126,28 @@ class Budget:
     def line(self, stream: str, text: bytes, at_us: int) -> None:
         """Hand on a line, or hold it until ``release``."""
         self._left -= len(text) + 1
+        if self._left < 0 and self._timer is None:
+            self._refill(len(text) + 1)
         if self._left >= 0:
             self._sink.line(stream, text, at_us)
             return
         self._end.append((stream, text, at_us))
         self._end_bytes += len(text) + 1
-        while self._end_bytes > min(END_BYTES_MAX, self._bytes_max // 4):
+        while self._end_bytes > self._end_bytes_max or len(self._end) > END_LINES_MAX:
             _, oldest, self._dropped_us = self._end.popleft()
             self._end_bytes -= len(oldest) + 1
             self._dropped += len(oldest) + 1
         if self._timer is None:
             self._timer = asyncio.get_running_loop().call_later(END_EVERY_S, self.release)
+            if self.announces_holding and not self._is_announced:
+                self._is_announced = True
+                self._sink.line(SYSTEM, TOO_FAST, at_us)
+
+    def _refill(self, needed_bytes: int) -> None:
+        if (now_s := time.monotonic()) >= self._refilled_s + END_EVERY_S:
+            self._refilled_s = now_s
+            self._left = self._end_bytes_max - needed_bytes
+            self._is_announced = False
 
     def release(self) -> None:
         """Hand on the lines that are held, after a note on those that were dropped before them."""
@@ -148,6 +168,8 @@ class Recorder:
 
     def __init__(self, sink: OutputSink, *, clock: Clock, bytes_max: int) -> None:
         self.budget = Budget(sink, bytes_max)
+        self.pace = Pace()
+        self.is_sink_full = fullness_of(sink)
         self.streams = {name: LineStream(name, self) for name in STREAMS}
         self._clock = clock
         self._last_us = 0
@@ -159,11 +181,20 @@ class Recorder:
             logged_until_us: the time of the last line that the sink has from that daemon.
         """
         self._last_us = max(self._last_us, logged_until_us)
+        self.budget.announces_holding = True
         paths = {each: directory / f"{prefix}{name}.read" for name, each in self.streams.items()}
         # Only one stream can have been interrupted, and its lines keep their earlier times.
         unread = {each: each.repeat(path, logged_until_us) for each, path in paths.items()}
         for stream, path in paths.items():
             stream.go_on(path, unread[stream])
+
+    async def hand_on_paced(self, name: str) -> None:
+        """Hand on the bytes that were added to a stream, and rest as a flood must."""
+        stream = self.streams[name]
+        while stream.unread:
+            rest_s = FULL_SINK_REST_S if self.is_sink_full() else stream.step()
+            if rest_s:
+                await asyncio.sleep(rest_s)
 
     def take_times(self, count: int, first_us: int = 0) -> int:
         """Reserve consecutive times for lines, and return the first."""
@@ -184,7 +215,9 @@ class LineStream:
     def __init__(self, name: str, recorder: Recorder) -> None:
         self.splitter = LineSplitter()
         self.size = 0
-        """How many bytes the container has written to this stream."""
+        """So many bytes of this stream have been cut into lines."""
+        self.unread = b""
+        """These bytes follow them. They have left the pipe, and wait for ``step``."""
         self._name = name
         self._recorder = recorder
         self._path = Path()
@@ -210,25 +243,47 @@ class LineStream:
     def go_on(self, path: Path, unread: bytes) -> None:
         """Begin a new checkpoint file with the bytes that ``repeat`` has returned."""
         self._path = path
-        self._renew(unread)
-        if unread:
-            self._cut(unread)
+        self.unread = unread
+        self._renew()
 
-    def read_from(self, pipe: int) -> bytes:
-        """Take what a pipe has, hand on its lines, and return it; it is empty at the pipe's end.
+    @property
+    def taken_bytes(self) -> int:
+        """How many bytes have left the pipe."""
+        return self.size + len(self.unread)
+
+    def read_from(self, pipe: int) -> bool:
+        """Take what a pipe has into ``unread``, and return False at the pipe's end.
 
         Raises:
             BlockingIOError: the pipe is empty at present.
         """
         data = self._splice(pipe) if self._fd >= 0 else os.read(pipe, READ_BYTES)
-        if data:
-            self._cut(data)
-        return data
+        self.unread += data
+        return bool(data)
 
     def add(self, data: bytes) -> None:
-        """Take bytes that the caller has read, and hand on their lines."""
-        self._write(data, self._position)
+        """Take bytes that the caller has read into ``unread``."""
+        self._write(data, self._position + len(self.unread))
+        self.unread += data
+
+    def step(self, mark: int = 0) -> float:
+        """Hand on the first lines of ``unread``, and return how long the reader must rest.
+
+        The step does not pass the offset ``mark``, if that lies ahead.
+        """
+        began_s = time.thread_time()
+        data = self.unread[: mark - self.size] if mark > self.size else self.unread
+        if len(parts := data.split(b"\n", STEP_LINES)) > STEP_LINES:
+            data = data[: len(data) - len(parts[-1])]
+        self.unread = self.unread[len(data) :]
         self._cut(data)
+        return self._recorder.pace.rest_after(time.thread_time() - began_s)
+
+    def hand_on_unread(self) -> None:
+        """Hand on all lines of ``unread``, without a rest."""
+        if self.unread:
+            data, self.unread = self.unread, b""
+            self._cut(data)
 
     def flush(self) -> None:
         """Hand on the text after the last newline as a line of its own."""
@@ -240,6 +295,7 @@ class LineStream:
 
     def close(self) -> None:
         """Hand on the rest, and close the checkpoint file."""
+        self.hand_on_unread()
         self.flush()
         self._close_file()
 
@@ -248,7 +304,7 @@ class LineStream:
         return _HEADER.size + self.size - self._origin
 
     def _splice(self, pipe: int) -> bytes:
-        at = self._position
+        at = self._position + len(self.unread)
         try:
             count = os.splice(pipe, self._fd, READ_BYTES, None, at, os.SPLICE_F_NONBLOCK)
         except BlockingIOError:
@@ -275,19 +331,19 @@ class LineStream:
         for at_us, line in enumerate(lines, first_us):
             take(self._name, line, at_us)
         if self._fd >= 0 and self._position >= CHECKPOINT_BYTES_MAX:
-            self._renew(b"")
+            self._renew()
         else:
             start = self.size - len(self.splitter.partial)
             self._write(_HEADER.pack(self._origin, start, self.size, 0), 0)
 
-    def _renew(self, unread: bytes) -> None:
+    def _renew(self) -> None:
         self._close_file()
         self._origin = self.size - len(self.splitter.partial)
         header = _HEADER.pack(self._origin, self._origin, self.size, 0)
         temporary = self._path.with_suffix(".new")
         try:
             self._fd = os.open(temporary, os.O_RDWR | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
-            self._write(header + self.splitter.partial + unread, 0)
+            self._write(header + self.splitter.partial + self.unread, 0)
             if self._fd >= 0:
                 os.replace(temporary, self._path)
         except OSError:

@@ -1,8 +1,8 @@
 """From a container's pipes to lines: bounded in memory, in line length and in total.
 
-A container writes into pipes that this process made; nothing goes through files of the image. One
-read takes at most a pipe's worth, so a flood from one container cannot starve the event loop; a
-container that is faster than the daemon waits in its own ``write``.
+A container writes into pipes that this process made; nothing goes through files of the image. Lines
+are handed on in small steps (``pacing.py``), and only while the sink has room. A container that is
+faster waits in its own ``write``.
 
 A container that may outlive the daemon gets named pipes of our run directory, opened for reading
 and writing: so there is always a reader, itself, and while there is no daemon it waits when a pipe
@@ -14,12 +14,17 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import fcntl
 import os
+import sys
+import termios
+from collections import deque
 from collections.abc import Callable
 from pathlib import Path
 
 from hostd.clock import Clock
 from hostd.runtime.logs.lines import STREAMS, SYSTEM, LineStream, Recorder
+from hostd.runtime.logs.pacing import FULL_SINK_REST_S
 from hostd.runtime.spec import OutputSink
 
 REDRAW_S = 2.0
@@ -31,10 +36,10 @@ class OutputPipe:
 
     def __init__(self, lines: LineStream, fds: tuple[int, int]) -> None:
         """``fds``: the end to read, without waiting, and the container's, -1 when it has it."""
-        self._lines = lines
+        self.lines = lines
         self._fd, self.write_fd = fds
-        self._loop: asyncio.AbstractEventLoop | None = None
-        self._at_eof: Callable[[], None] | None = None
+        self._loop = asyncio.get_running_loop()
+        self._is_watched = False
         self._redraw: asyncio.TimerHandle | None = None
 
     @property
@@ -53,69 +58,65 @@ class OutputPipe:
             os.close(self.write_fd)
             self.write_fd = -1
 
-    def begin(self, at_eof: Callable[[], None]) -> None:
-        """Read on the running loop from now on; ``at_eof`` is called once, at the end."""
-        self._at_eof = at_eof
-        self._loop = asyncio.get_running_loop()
-        self._loop.add_reader(self._fd, self._read)
+    def watch(self, on_data: Callable[[OutputPipe], None]) -> None:
+        """Call back whenever the pipe can be read."""
+        if self.is_open and not self._is_watched:
+            self._is_watched = True
+            self._loop.add_reader(self._fd, on_data, self)
 
-    def pause(self) -> None:
-        """Read no more: the rest is the next daemon's."""
-        if self._loop is not None and self._fd >= 0:
+    def unwatch(self) -> None:
+        """Undo ``watch``."""
+        if self._is_watched:
+            self._is_watched = False
             self._loop.remove_reader(self._fd)
 
-    def drain(self, *, flush: bool) -> None:
-        """Hand on what is in the pipe now; with ``flush`` also text without a newline."""
-        # Two reads empty a pipe that was full; a writer that goes on gets no third.
-        for _ in range(2):
-            if self._fd < 0 or not self._read():
+    def written_bytes(self) -> int:
+        """Return how many bytes the container has written until now."""
+        in_pipe = fcntl.ioctl(self._fd, termios.FIONREAD, bytes(4)) if self.is_open else b""
+        return self.lines.taken_bytes + int.from_bytes(in_pipe, sys.byteorder)
+
+    def read(self) -> bool:
+        """Take what the pipe has, and return False at its end."""
+        try:
+            return self.is_open and self.lines.read_from(self._fd)
+        except BlockingIOError:
+            return True
+
+    def step(self, mark: int) -> float:
+        """Hand on some lines that were read, and return how long the reader must rest."""
+        if self._redraw is not None and b"\n" in self.lines.unread:
+            self._redraw.cancel()  # It was for a line that ends here.
+            self._redraw = None
+        rest_s = self.lines.step(mark)
+        if self._redraw is None and self.lines.splitter.has_redraw:
+            self._redraw = self._loop.call_later(REDRAW_S, self._show_redraw)
+        return rest_s
+
+    def drain(self) -> None:
+        """Hand on what is in the pipe now, without a rest. The last read may find its end."""
+        until = self.written_bytes()
+        while self.is_open:
+            is_last = self.lines.size >= until
+            if not self.read():
+                self.close()
+            if not self.lines.unread:
                 break
-        if flush:
-            self._lines.flush()
+            self.lines.hand_on_unread()
+            if is_last:
+                break
 
     def close(self) -> None:
-        """Stop reading; what is still in the pipe is read first."""
+        """Close both ends, and hand on what was read."""
         self.close_write_end()
-        self.drain(flush=True)
-        self._end()
-
-    def discard(self) -> None:
-        """Close both ends unread."""
-        self.close_write_end()
-        if self._fd >= 0:
+        if self.is_open:
+            self.unwatch()
             os.close(self._fd)
             self._fd = -1
-        self._lines.close()
-
-    def _read(self) -> bool:
-        try:
-            data = self._lines.read_from(self._fd)
-        except BlockingIOError:
-            return False
-        if not data:
-            self._end()
-            return False
-        if self._redraw is not None and b"\n" in data:
-            self._redraw.cancel()  # It was for a line that has ended.
-            self._redraw = None
-        if self._redraw is None and self._loop is not None and self._lines.splitter.has_redraw:
-            self._redraw = self._loop.call_later(REDRAW_S, self._show_redraw)
-        return True
+            self.lines.close()
 
     def _show_redraw(self) -> None:
         self._redraw = None
-        self._lines.show_redraw()
-
-    def _end(self) -> None:
-        if self._fd < 0:
-            return
-        if self._loop is not None:
-            self._loop.remove_reader(self._fd)
-        os.close(self._fd)
-        self._fd = -1
-        self._lines.close()
-        if self._at_eof is not None:
-            self._at_eof()
+        self.lines.show_redraw()
 
 
 def _open_pipes(directory: Path | None, *, is_adopted: bool) -> dict[str, tuple[int, int]]:
@@ -175,6 +176,13 @@ class ContainerOutput:
             OutputPipe(recorder.streams[name], fds)
             for name, fds in _open_pipes(directory, is_adopted=is_adopted).items()
         ]
+        self._in_turn = list(self._pipes)
+        """The stream that had data first comes first, so an error follows the flood before it."""
+        self._is_sink_full = recorder.is_sink_full
+        self._is_reading = False
+        self._rest: asyncio.TimerHandle | None = None
+        self._waiters = deque[tuple[dict[OutputPipe, int], Callable[[], None]]]()
+        """Each callback waits until so many bytes of each stream have been handed on."""
         if directory is not None:
             recorder.keep_in(directory, "", logged_until_us=logged_until_us)
         self.ended: asyncio.Future[None] = asyncio.get_running_loop().create_future()
@@ -193,36 +201,112 @@ class ContainerOutput:
         """The container holds the other ends now: close ours and read."""
         for pipe in self._pipes:
             pipe.close_write_end()
-            pipe.begin(self._one_ended)
+        self._is_reading = True
+        self._go_on(0.0)
 
     def pause(self) -> None:
         """Read no more: the rest is the next daemon's."""
-        for pipe in self._pipes:
-            pipe.pause()
+        self._is_reading = False
+        for pipe in self._in_turn:
+            pipe.unwatch()
+            pipe.lines.hand_on_unread()
+        if self._waiters:
+            self.drain(flush=False)
         self._budget.release()
 
     def drain(self, *, flush: bool) -> None:
-        """Hand on what is in both pipes now."""
-        for pipe in self._pipes:
-            pipe.drain(flush=flush)
+        """Hand on what is in both pipes now. After a flood, that pauses the event loop."""
+        for pipe in self._in_turn:
+            pipe.drain()
+            if flush:
+                pipe.lines.flush()
         self._budget.release()
+        self._notify()
+
+    def when_drained(self, callback: Callable[[], None]) -> None:
+        """Call back when all that was written until now is handed on; at once if that is little.
+
+        Callbacks keep their order.
+        """
+        self._waiters.append(({pipe: pipe.written_bytes() for pipe in self._pipes}, callback))
+        self._notify()
+        while self._waiters and self._is_reading and self._rest is None and self._step():
+            pass
+        if self._waiters and not self._is_reading:
+            self.drain(flush=False)
+
+    def finish(self) -> None:
+        """Read on even if the sink is full, because the container has ended."""
+        self._is_sink_full = lambda: False
 
     def close(self) -> None:
         """Read what is there and end, whoever still holds a pipe."""
-        for pipe in self._pipes:
+        for pipe in self._in_turn:
+            pipe.drain()
             pipe.close()
-        self._one_ended()
+        self._notify()
 
     def discard(self) -> None:
         """Close everything and hand nothing on: the container was never made."""
         for pipe in self._pipes:
-            pipe.discard()
+            pipe.close()
 
     def note(self, text: str) -> None:
         """Hand on a line of hostd itself."""
         self._sink.line(SYSTEM, text.encode(), self._clock.wall_us())
 
-    def _one_ended(self) -> None:
+    def _on_data(self, pipe: OutputPipe) -> None:
+        if pipe is not self._in_turn[0]:
+            self._in_turn.reverse()
+        self._step()
+
+    def _step(self) -> bool:
+        """Hand on some lines, and return whether there were any."""
+        if self._is_sink_full():
+            self._go_on(FULL_SINK_REST_S)
+            return False
+        if self._next_pipe() is None:
+            # The first stream is read last, so it has all that was written before the other's data.
+            at_end = [each for each in reversed(self._in_turn) if not each.read()]
+            if self._next_pipe() is None:  # Closing hands on a last line without a newline.
+                for each in reversed(at_end):
+                    each.close()
+        pipe = self._next_pipe()
+        marks = self._waiters[0][0] if self._waiters else {}
+        self._go_on(0.0 if pipe is None else pipe.step(marks.get(pipe, 0)))
+        self._notify()
+        return pipe is not None
+
+    def _next_pipe(self) -> OutputPipe | None:
+        return next((pipe for pipe in self._in_turn if pipe.lines.unread), None)
+
+    def _go_on(self, rest_s: float) -> None:
+        """Arrange the next step, which follows a rest or new data."""
+        if rest_s or self._next_pipe() is not None:
+            for pipe in self._pipes:
+                pipe.unwatch()
+            self._rest = asyncio.get_running_loop().call_later(rest_s, self._end_rest)
+        else:
+            for pipe in self._in_turn:
+                pipe.watch(self._on_data)
+
+    def _end_rest(self) -> None:
+        self._rest = None
+        if self._is_reading and not self.ended.done():
+            self._step()
+
+    def _notify(self) -> None:
+        """Call the waiters whose lines were handed on, and announce the end of both streams."""
+        while self._waiters:
+            marks = self._waiters[0][0].items()
+            if any(pipe.is_open and pipe.lines.size < mark for pipe, mark in marks):
+                break
+            _, callback = self._waiters.popleft()
+            for pipe, mark in marks:
+                if pipe.lines.size == mark:
+                    pipe.lines.flush()
+            self._budget.release()
+            callback()
         if self.ended.done() or any(pipe.is_open for pipe in self._pipes):
             return
         self._budget.release()

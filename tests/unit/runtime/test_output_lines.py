@@ -12,6 +12,7 @@ from hypothesis import strategies as st
 from hostd.clock import SystemClock
 from hostd.runtime.logs.lines import LINE_BYTES_MAX, Budget, LineSplitter
 from hostd.runtime.logs.output import ContainerOutput
+from hostd.runtime.logs.pacing import STEP_LINES
 
 
 class Sink:
@@ -128,3 +129,58 @@ async def test_dropped_output_is_told_once():
     await asyncio.wait_for(output.ended, 5)
 
     assert sink.lines == [("stdout", b"abc"), ("system", b"7 bytes of output were dropped after 4")]
+
+
+def flooded(sink, stdout, stderr=b""):
+    """Return the output of a container that has written this and ended."""
+    output = ContainerOutput(sink, clock=SystemClock(), bytes_max=2**30)
+    os.write(output.write_fds[0], stdout)
+    os.write(output.write_fds[1], stderr)
+    output.begin()
+    return output
+
+
+async def test_a_flood_is_handed_on_in_small_steps_and_before_the_error_that_follows_it():
+    sink, most = Sink(), 0
+    output = flooded(sink, b"\n" * 60_000, b"error\n")
+    async with asyncio.timeout(60):
+        while not output.ended.done():
+            before = len(sink.lines)
+            await asyncio.sleep(0)
+            most = max(most, len(sink.lines) - before)
+    assert most <= 3 * STEP_LINES
+    assert sink.lines == [("stdout", b"")] * 60_000 + [("stderr", b"error")]
+
+
+@pytest.mark.parametrize(("count", "is_at_once"), [(0, True), (3, True), (20_000, False)])
+async def test_an_answer_follows_its_lines_and_waits_only_behind_a_flood(count, is_at_once):
+    sink, seen = Sink(), []
+    output = ContainerOutput(sink, clock=SystemClock(), bytes_max=2**30)
+    with open(os.dup(output.write_fds[0]), "wb", buffering=0) as stdout:  # noqa: ASYNC230
+        output.begin()
+        stdout.write(b"x\n" * count + b"no newline")
+        output.when_drained(lambda: seen.append(len(sink.lines)))
+        stdout.write(b"the next call\nhas begun\n")
+    assert bool(seen) == is_at_once
+    await asyncio.wait_for(output.ended, 60)
+    assert seen == [count + 1]
+
+
+async def test_a_full_sink_stops_only_its_own_container():
+    full, other = Sink(), Sink()
+    full.is_full = lambda: True
+    stopped = flooded(full, b"waits\n")
+    await asyncio.wait_for(flooded(other, b"passes\n").ended, 60)
+    assert (full.lines, other.lines) == ([], [("stdout", b"passes")])
+    stopped.finish()
+    await asyncio.wait_for(stopped.ended, 60)
+    assert full.lines == [("stdout", b"waits")]
+
+
+async def test_slow_output_beyond_the_limit_is_not_held(monkeypatch):
+    monkeypatch.setattr("hostd.runtime.logs.lines.END_EVERY_S", 0)
+    sink = Sink()
+    budget = Budget(sink, 40)
+    for _ in range(100):
+        budget.line("stdout", b"epoch", 1)
+    assert len(sink.lines) == 100
