@@ -30,7 +30,7 @@ from tests.daemon_process import CACHE
 ROOT = Path(__file__).resolve().parent.parent
 RELEASE = "f1d1db2"
 TIMEOUT_S = 1_800
-STARTS = ("sandbox_start", "sandbox_exec", "submit_to_running")
+STARTS = ("sandbox_start", "sandbox_exec", "submit_to_running", "submit_and_wait")
 SETTLE_S = 0.1
 """A side cleans up after a start, which must not slow the other side's."""
 BASE_IMAGE = """

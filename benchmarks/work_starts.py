@@ -15,6 +15,7 @@ from benchmarks.measure import daemon, report, summary, timed
 from benchmarks.slurm import Hostd, keep_run_in_memory
 
 WARM_UP = 3
+SHORT_JOB = ("submit", "--wait", "--no-files", "true")
 
 
 def sandbox_start_s(image: hostd.Image) -> float:
@@ -43,6 +44,7 @@ def main() -> None:
             "sandbox_start": lambda: sandbox_start_s(image),
             "sandbox_exec": lambda: timed(lambda: sandbox.exec("true").wait()),
             "submit_to_running": Hostd(process, directory).to_running,
+            "submit_and_wait": lambda: timed(lambda: process.hostctl(*SHORT_JOB, check=True)),
         }
         if options.in_turns:
             for line in sys.stdin:

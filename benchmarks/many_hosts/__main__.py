@@ -3,6 +3,7 @@
 python -m benchmarks.many_hosts [STEP…] [--hosts 20] [--against 0.5.0]
 
     idle    Nothing happens.
+    kills   The leader of an idle lab is killed again and again.
     faults  Each host runs a training. The leader is killed, and then all hosts lose power.
     busy    400 trainings run, first alone and then with ten front pages open.
     aged    The lab has a million files, logs as after three days, and a host that is off.
@@ -21,6 +22,7 @@ from typing import Any
 
 import psutil
 
+from benchmarks.failover import one_failover
 from benchmarks.many_hosts.front_pages import front_pages
 from benchmarks.measure import ratio, report, timed
 from tests.cluster.lab import wait_for
@@ -30,6 +32,7 @@ from tests.support.large_lab import DEADLINE_S, GPUS, LargeLab, pid_of, side_by_
 Figures = dict[str, Any]
 SETTLE_S = 15
 PAGES = 10
+KILLS = 11
 LINES_IN_THREE_DAYS = 3 * 86_400 * 2
 FILES_PER_JOB = 100_000
 WRITE_FILES = """awk '{ printf "%1100d", $1 >$1; close($1) }'"""
@@ -78,6 +81,11 @@ def idle(lab: LargeLab, options: argparse.Namespace) -> Figures:
     lab.wait_for_copies()
     time.sleep(SETTLE_S)
     return costs(lab, options.seconds)
+
+
+def kills(lab: LargeLab, _: argparse.Namespace) -> Figures:
+    gaps_s = [one_failover(lab) for _ in range(KILLS)]
+    return {"failover_median_s": round(statistics.median(gaps_s), 2)}
 
 
 def faults(lab: LargeLab, _: argparse.Namespace) -> Figures:
@@ -142,7 +150,7 @@ def aged(lab: LargeLab, options: argparse.Namespace) -> Figures:
     return figures
 
 
-STEPS = {each.__name__: each for each in (idle, faults, busy, aged)}
+STEPS = {each.__name__: each for each in (idle, kills, faults, busy, aged)}
 
 
 def measure(options: argparse.Namespace, release: str = "") -> dict[str, Figures]:
