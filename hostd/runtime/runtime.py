@@ -85,6 +85,7 @@ THREADS = 8
 
 TRIAL_TIMEOUT_S = 20.0
 """A container without anything in it takes 20 ms; a machine that has just booted is slower."""
+TRIAL_TOO_SLOW = f"an empty container did not run within {TRIAL_TIMEOUT_S:g} s"
 
 REFUSALS_EVERY_S = 2.0
 RESOLVE_EVERY_S, RESOLVE_AGAIN_S = 60.0, 10.0
@@ -288,6 +289,8 @@ class Runtime:
         """Keep the preferred OCI runtime only if a container runs on it; the last one stays."""
         for fallback in self._programs[1:]:
             problem = await self._trial()
+            if problem == TRIAL_TOO_SLOW:  # The machine may only have been busy.
+                problem = await self._trial()
             if problem is None:
                 return
             log.warning("OCI runtime does not work here", program=host.oci.program.name,
@@ -345,8 +348,9 @@ class Runtime:
             network="none",
             init=False,
         )
+        limit = asyncio.timeout(TRIAL_TIMEOUT_S)
         try:
-            async with asyncio.timeout(TRIAL_TIMEOUT_S):
+            async with limit:
                 container = await self.create(spec, Silence())
                 try:
                     await container.start()
@@ -354,7 +358,7 @@ class Runtime:
                 finally:
                     await container.delete()
         except (Error, OSError) as error:
-            return str(error)
+            return TRIAL_TOO_SLOW if limit.expired() else str(error)
         finally:
             await asyncio.to_thread(shutil.rmtree, root, ignore_errors=True)
         return None if ended.status == 0 else ended.describe()
