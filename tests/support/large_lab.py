@@ -10,6 +10,7 @@ import subprocess
 import time
 from collections.abc import Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor
+from itertools import cycle, islice
 from pathlib import Path
 from typing import Any
 
@@ -132,10 +133,11 @@ class LargeLab(SmallLab):
         return str(wait_for("the job is taken", lambda: self.api("POST", "/jobs", job))["id"])
 
     def start_trainings(self, count: int, *, gpus: int, before: str = ":") -> list[str]:
-        """Start so many jobs, and return their ids once all are past the script ``before``."""
+        """Spread jobs over the hosts, and return their ids once all are past ``before``."""
         script, wanted = f"{before}\n{TRAINING}", [f"H100:{gpus}"] if gpus else []
         running = len(self.trainers())
-        jobs = [self.submit(script, gpu=wanted, is_resumable=True) for _ in range(count)]
+        hosts = islice(cycle(map(self.id, self.numbers)), count)
+        jobs = [self.submit(script, gpu=wanted, hosts=[e], is_resumable=True) for e in hosts]
         self.wait_trainers(running + count)
         return jobs
 
