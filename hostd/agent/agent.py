@@ -143,6 +143,7 @@ class Agent:
         """Follow the state until cancelled."""
         async with asyncio.TaskGroup() as self._tasks:
             self._tasks.create_task(self._parts.reports.run())
+            self._tasks.create_task(self._parts.log_sender.run())
             if self._parts.log_saver is not None:
                 self._tasks.create_task(self._parts.log_saver.run())
             await self._adopt_all()

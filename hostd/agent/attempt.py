@@ -16,6 +16,7 @@ from typing import Protocol
 from msgspec import UNSET, UnsetType
 
 from hostd.agent.attempt_log import AttemptLog
+from hostd.agent.logs.sender import CopySender
 from hostd.agent.reports import Reports
 from hostd.agent.saved_logs import LogSaver
 from hostd.agent.saved_state import SavedContainer, SavedStates
@@ -46,6 +47,7 @@ class HostParts:
     clock: Clock
     allocations: Allocations
     logs: LogStore
+    log_sender: CopySender
     backlogs: Backlogs
     saved: SavedStates
     reports: Reports
@@ -56,7 +58,7 @@ class HostParts:
     read_order: Callable[[str], Awaitable[Order | None]]
     """Returns the opened order of a single attempt; None if the attempt has ended."""
     log_saver: LogSaver | None = None
-    """None on a guest, whose logs the leader copies and saves."""
+    """None on a guest, whose logs are saved by the host that holds their copies."""
 
 
 class Record(Protocol):
@@ -102,7 +104,13 @@ class Attempt(ABC):
         self.allocation = parts.allocations.hold(held)
         backlog = parts.backlogs.open(held.id)
         self.log = AttemptLog(
-            parts.logs, backlog, held.id, work_id or held.id, index=index, rank=rank
+            parts.logs,
+            parts.log_sender,
+            backlog,
+            held.id,
+            work_id or held.id,
+            index=index,
+            rank=rank,
         )
         self.has_row = record is None
         self.gone = asyncio.Event()
@@ -142,12 +150,22 @@ class Attempt(ABC):
     def _ended(self, outcome: JobOutcome, reason: str) -> AttemptEnd:
         return AttemptEnd(self.id, self._parts.clock.wall_us(), outcome, reason)
 
+    async def _save_log(self) -> SavedLog | None:
+        """Return the saved log. If this host cannot save it, complete its copy instead."""
+        saver, sender = self._parts.log_saver, self._parts.log_sender
+        saved = await saver.pack(self.id) if saver is not None else None
+        if saved is None:
+            await sender.finish(self.id)
+        else:
+            sender.forget(self.id)
+        return saved
+
     async def live(self) -> None:
         """Run the attempt from beginning to end; whatever happens to it, its end is reported."""
         parts = self._parts
-        saver = parts.log_saver if self.has_row else None
-        if saver is not None:
+        if self.has_row:
             parts.logs.spared.add(self.id)
+            parts.log_sender.begin(self.id)
         try:
             try:
                 end = await self._run()
@@ -155,7 +173,7 @@ class Attempt(ABC):
                 log.exception("an attempt's task failed", container=self.id)
                 end = self._ended("interrupted", f"was ended by a fault of its host: {error}")
             self.log.close()
-            await self._record.end(end, await saver.pack(self.id) if saver is not None else None)
+            await self._record.end(end, await self._save_log() if self.has_row else None)
             await self._on_reported()
             parts.saved.remove(self.id)
         finally:

@@ -8,6 +8,7 @@ from functools import partial
 from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
 
+from hostd.agent.logs.sender import CopySender
 from hostd.runtime.logs.backlog import Backlog
 from hostd.runtime.logs.logstore import LogStore, log_line
 from hostd.store.work.job_records import app_id_of
@@ -21,6 +22,7 @@ class AttemptLog:
     def __init__(
         self,
         logs: LogStore,
+        sender: CopySender,
         backlog: Backlog,
         container_id: str,
         work_id: str,
@@ -35,6 +37,7 @@ class AttemptLog:
             index, rank: the attempt's place in an array and in a gang.
         """
         self._logs = logs
+        self._sender = sender
         self._backlog = backlog
         self._id = container_id
         self._app_id = app_id_of(work_id)
@@ -59,8 +62,8 @@ class AttemptLog:
             asyncio.get_running_loop().call_later(ACKNOWLEDGE_AFTER_S, self._acknowledge)
 
     def is_full(self) -> bool:
-        """Return whether the container has to wait, because the disk is behind."""
-        return self._logs.is_behind(self._id)
+        """Return whether the container has to wait, because the disk or the copy is behind."""
+        return self._logs.is_behind(self._id) or self._sender.is_behind(self._id)
 
     def close(self) -> None:
         """End the log."""

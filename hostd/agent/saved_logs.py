@@ -2,7 +2,7 @@
 
 A host's own log files are only a cache for these: they are not synced, and they give way to newer
 ones. An attempt's host saves the log before it reports the end. ``LogSaver.run`` saves what that
-misses: the leader's copies of the logs of guests and lost hosts, logs that met a full disk, and
+misses: this host's copies of the logs of guests and lost hosts, logs that met a full disk, and
 those of release 0.2.0. The log store deletes no file that may still have to be saved.
 """
 
@@ -17,6 +17,7 @@ from pathlib import Path
 
 import zstandard
 
+from hostd.agent.logs.holder import CopyHolder
 from hostd.clock import Clock, scaled
 from hostd.errors import Error
 from hostd.fs import CAS
@@ -50,6 +51,7 @@ class LogSaver:
         cas: CAS,
         clock: Clock,
         secure: Callable[[Digest], Awaitable[object]],
+        copies: CopyHolder,
     ) -> None:
         """``secure`` returns when enough hosts have a blob."""
         self._logs = logs
@@ -57,14 +59,20 @@ class LogSaver:
         self._cas = cas
         self._clock = clock
         self._secure = secure
+        self._copies = copies
 
     async def pack(self, container_id: ContainerId) -> SavedLog | None:
         """Return the record that saves a log; None if that is not possible at present."""
         if not self._store.all_hosts_know(SCHEMA):
             return None
+        if (written := (await self._logs.written([container_id])).get(container_id)) is None:
+            return SavedLog(container_id, 0)
+        return await self._pack_and_secure(container_id, written)
+
+    async def _pack_and_secure(
+        self, container_id: ContainerId, written: WrittenLog
+    ) -> SavedLog | None:
         try:
-            if (written := (await self._logs.written([container_id])).get(container_id)) is None:
-                return SavedLog(container_id, 0)
             saved = await asyncio.to_thread(self._pack, container_id, written)
             if saved.blob is not None:
                 await self._secure(saved.blob)
@@ -95,12 +103,32 @@ class LogSaver:
                 await self.sweep()
 
     async def sweep(self) -> None:
-        """Look at each log that the store spares, once."""
-        if names := sorted(self._logs.spared):
+        """Look at each log that the store spares, and at each copy, once."""
+        names, copies = sorted(self._logs.spared), self._copies.containers()
+        if names or copies:
             await self._store.barrier()  # An attempt that this state lacks counts as expired.
         for start in range(0, len(names), BATCH):
             await self._sweep(names[start : start + BATCH])
+        for start in range(0, len(copies), BATCH):
+            await self._sweep_copies(copies[start : start + BATCH])
         self._logs.prune()
+
+    async def _sweep_copies(self, names: Sequence[str]) -> None:
+        """Save the copies that are longer than the saved log, and delete those that are not."""
+        copies, now_us = self._copies.written(names), self._clock.wall_us()
+        sizes = await self._store.job_logs.sizes(names)
+        packed: list[SavedLog] = []
+        for attempt in await self._store.jobs.attempts_among(names):
+            name = attempt.container_id
+            if sizes.get(name, -1) >= copies[name].size:
+                continue
+            needed = copies.pop(name)
+            is_due = 0 < attempt.ended_at_us < now_us - SETTLED_US
+            if is_due and (saved := await self._pack_and_secure(name, needed)) is not None:
+                packed.append(saved)
+        await self._copies.delete(copies.values())
+        if packed:
+            await self._store.propose(ReportJobLogs(at_us=now_us, logs=tuple(packed)))
 
     async def _sweep(self, names: Sequence[str]) -> None:
         logs, now_us = self._logs, self._clock.wall_us()

@@ -1,7 +1,9 @@
-"""The leader copies the log lines of other hosts' attempts into its own store.
+"""While a lab has hosts of a release before 0.6, the leader copies the log lines of attempts.
 
-So they outlive their host (``saved_logs.py``), and followers read one store. It finds the attempts
-in the state, and asks each host for the lines after those that it has.
+So the lines outlive their host (``saved_logs.py``), and can be followed. The leader finds the
+attempts in the state, and asks each host for the lines after those that it has. Once all hosts of
+the lab are upgraded, they send their logs to each other (``agent/logs/``), and the leader copies
+only the logs of older guests.
 """
 
 from __future__ import annotations
@@ -13,8 +15,9 @@ from dataclasses import dataclass
 
 import msgspec
 
+from hostd.agent.logs.holder import SCHEMA
 from hostd.errors import Error
-from hostd.ids import HostId
+from hostd.ids import HostId, is_guest
 from hostd.model import LogLine
 from hostd.peer import Cluster, Peers
 from hostd.runtime.logs.logread import PAGE_BYTES, Cursor
@@ -57,6 +60,7 @@ class LogCopies:
         self._copies: dict[HostId, dict[str, _Copy]] = {}
         self._serial = -1
         """Of the last attempt that was looked at."""
+        self._older_guests: set[HostId] = set()
         self._wake = asyncio.Event()
         self._looked = asyncio.Event()
 
@@ -86,18 +90,39 @@ class LogCopies:
     async def _catch_up(self, is_wanted: Callable[[HostId, _Copy], bool]) -> None:
         if (peers := self._cluster.peers) is None or not peers.connected:
             return
+        if not self._cluster.leads or not any(map(self._is_copied, peers.connected)):
+            return
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(CATCH_UP_S):
                 serial = await self._store.jobs.last_serial()
                 running = {each.container_id for each in await self._running()}
-                while self._serial < serial or any(
-                    is_wanted(host_id, copy) and name not in running
-                    for host_id in peers.connected
-                    for name, copy in self._copies.get(host_id, {}).items()
+                while any(map(self._is_copied, peers.connected)) and (
+                    self._serial < serial
+                    or any(
+                        is_wanted(host_id, copy) and name not in running
+                        for host_id in peers.connected
+                        for name, copy in self._copies.get(host_id, {}).items()
+                    )
                 ):
                     self._looked.clear()
                     self._wake.set()
                     await self._looked.wait()
+
+    def _is_copied(self, host_id: HostId) -> bool:
+        return host_id in self._older_guests or not self._store.all_hosts_know(SCHEMA)
+
+    def _note_releases(self, peers: Peers) -> None:
+        """Begin to copy from older guests, and stop copying from hosts that need it no longer."""
+        for guest in filter(is_guest, peers.connected):
+            hello = peers.hello_of(guest)
+            if hello is None or hello.schema >= SCHEMA:
+                self._older_guests.discard(guest)
+            elif guest not in self._older_guests:
+                self._older_guests.add(guest)
+                self._serial = -1
+        for host_id in [each for each in self._copies if not self._is_copied(each)]:
+            for container_id in self._copies.pop(host_id):
+                self._logs.end(container_id)
 
     async def _running(self) -> list[JobAttemptRow]:
         return [each for each in await self._store.jobs.unsettled() if not each.ended_at_us]
@@ -112,6 +137,7 @@ class LogCopies:
                     self._wake.clear()
                     peers = self._cluster.peers
                     if peers is not None:
+                        self._note_releases(peers)
                         running = await self._look()
                         for host_id in peers.connected:
                             is_free = host_id not in asking or asking[host_id].done()
@@ -131,6 +157,9 @@ class LogCopies:
 
     async def _look(self) -> set[str]:
         """Take up new attempts; the containers that run."""
+        if self._store.all_hosts_know(SCHEMA) and not self._older_guests:
+            self._serial = -1
+            return set()
         jobs = self._store.jobs
         serial = await jobs.last_serial()
         new: list[JobAttemptRow] = []
@@ -139,7 +168,7 @@ class LogCopies:
         elif serial != self._serial:
             new = await jobs.attempts_after(self._serial, until=serial)
         for each in new:
-            if each.host_id != self._cluster.host_id:
+            if each.host_id != self._cluster.host_id and self._is_copied(each.host_id):
                 self._logs.begin(each.container_id, app_id_of(each.job_id))
                 self._logs.spared.add(each.container_id)
                 copy = _Copy(each.job_id, Cursor(0, self._logs.last_at_us(each.container_id)))
@@ -149,12 +178,14 @@ class LogCopies:
         return {each.container_id for each in await self._running()} if self._copies else set()
 
     async def _copy_from(self, peers: Peers, host_id: HostId, running: set[str]) -> None:
-        copies = self._copies[host_id]
+        copies = self._copies.get(host_id, {})
         wanted = _Wanted({name: copy.cursor for name, copy in copies.items()})
         try:
             answer = await peers.request(host_id, SERVICE, wanted, _Lines, timeout_s=ASK_TIMEOUT_S)
         except Error:
             return  # The next round asks again.
+        if self._copies.get(host_id) is not copies:  # The last host was upgraded meanwhile.
+            return
         for line in answer.lines:
             if line.container_id in wanted.cursors:  # A guest writes into no other log.
                 self._logs.append(line, app_id_of(copies[line.container_id].job_id))

@@ -23,7 +23,7 @@ import msgspec
 from aiohttp import WSCloseCode, web
 from multidict import CIMultiDict, MultiMapping
 
-from hostd.api.auth.admission import FORWARDED, caller_of, identity_header, is_from_host
+from hostd.api.auth.admission import FORWARDED, caller_of, identity_header, is_from_host, warn
 from hostd.api.auth.unix_identity import CODE_OF, author_of
 from hostd.api.links.grace import grace_of
 from hostd.api.problems import PROBLEM
@@ -44,6 +44,8 @@ RELAYED = "Hostd-Relayed"
 """Marks requests to the API that another host passes on."""
 REFER, REFERRAL = "Hostd-Refer", "Hostd-Referral"
 """With the first header a host offers to follow a referral, and the second one holds it."""
+ITSELF = "itself"
+"""With this value of ``REFER``, a host offers to answer itself. Its referral names no host."""
 WEB_PING_S = 30.0
 """How often the host that a browser has asked pings its silent WebSocket."""
 WEB_MESSAGE_BYTES_MAX = 128 * 2**20
@@ -79,12 +81,17 @@ class Referral(msgspec.Struct, frozen=True):
     author: str
     """Whose code asks, if the request comes from a container."""
 
+    def response(self) -> web.Response:
+        """Return the leader's answer that carries this referral."""
+        return web.Response(status=204, headers={REFERRAL: msgspec.json.encode(self).decode()})
+
 
 class _ReferredError(Exception):
     """Stops the proxy before it passes a referral on to the client."""
 
-    def __init__(self, referral: Referral) -> None:
+    def __init__(self, referral: Referral, warning: str) -> None:
         self.referral = referral
+        self.warning = warning
 
 
 def wants_referral(request: web.Request) -> bool:
@@ -143,14 +150,24 @@ class Forwarder:
         """Let the leader answer, or the host to which it refers."""
         if request.body_exists or request.method != "GET" or self.lab is not None:
             return await self.forward(request, leader)
-        try:
-            return await self.forward(request, leader, more={REFER: "1"})
-        except _ReferredError as error:
-            referral = error.referral
+        referral = await self.answer_or_referral(request, leader)
+        if not isinstance(referral, Referral):
+            return referral
         if not self.reaches(referral.host_id):  # The leader may still reach it.
             return await self.forward(request, leader)
         more = {CODE_OF: referral.author} if caller_of(request) else {}
         return await self.forward(request, referral.host_id, path=referral.path, more=more)
+
+    async def answer_or_referral(
+        self, request: web.Request, leader: HostId, *, offer: str = "1"
+    ) -> web.StreamResponse | Referral:
+        """Pass the leader's answer on to the client, unless it is a referral."""
+        try:
+            return await self.forward(request, leader, more={REFER: offer})
+        except _ReferredError as error:
+            if error.warning and offer == ITSELF:
+                warn(request, error.warning)
+            return error.referral
 
     async def ask_host_of_work(
         self, request: web.Request, host_id: str, path: str
@@ -161,8 +178,7 @@ class Forwarder:
             return None
         if not (wants_referral(request) and self.reaches(host_id)):
             return await self.forward(request, HostId(host_id), path=path)
-        referral = Referral(HostId(host_id), path, author_of(request))
-        return web.Response(status=204, headers={REFERRAL: msgspec.json.encode(referral).decode()})
+        return Referral(HostId(host_id), path, author_of(request)).response()
 
     def reaches(self, host_id: str) -> bool:
         """Return whether a host is this one, or is connected to it."""
@@ -250,7 +266,8 @@ def container_of(request: web.BaseRequest) -> str:
 
 def _unless_referred(headers: MultiMapping[str]) -> Headers:
     if REFERRAL in headers:
-        raise _ReferredError(msgspec.json.decode(headers[REFERRAL], type=Referral))
+        referral = msgspec.json.decode(headers[REFERRAL], type=Referral)
+        raise _ReferredError(referral, headers.get("Hostd-Warning", ""))
     return end_to_end(headers)
 
 

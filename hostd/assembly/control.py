@@ -355,7 +355,7 @@ class Control:
             config,
             store,
             clock,
-            state.logs,
+            work.log_access,
             content.cas,
             content.fetcher,
             work.job_log_copies,

@@ -19,6 +19,9 @@ from hostd.agent.functions.remote_service import ContainerService
 from hostd.agent.functions.remote_web import RemoteWeb
 from hostd.agent.functions.survivors import Survivor, with_inputs
 from hostd.agent.held_ends import HeldEnds
+from hostd.agent.logs.access import LogAccess
+from hostd.agent.logs.holder import CopyHolder
+from hostd.agent.logs.sender import CopySender
 from hostd.agent.reports import Reports
 from hostd.agent.saved_logs import LogSaver
 from hostd.agent.saved_state import SavedContainer, SavedStates, take_run_dir
@@ -154,6 +157,7 @@ class Work:
         self._wire_functions()
         self._wire_builds()
         self._wire_controllers()
+        self._wire_logs()
         self._wire_agent()
 
     def offer(self) -> None:
@@ -167,6 +171,8 @@ class Work:
             RemoteWeb(self.launcher.web, cluster).offer,
             self.job_wakeups.offer,
             self.job_log_copies.offer,
+            self._log_holder.offer,
+            self.log_access.offer,
             self.job_results.offer,
         ):
             cluster.offer(register)
@@ -265,6 +271,22 @@ class Work:
         )
         self.job_log_copies = LogCopies(state.cluster, state.store, state.logs)
 
+    def _wire_logs(self) -> None:
+        """Create the parts that copy and read the logs of attempts between hosts."""
+        state, reporter = self._state, self._host.reporter
+        self._log_holder = CopyHolder(
+            state.data,
+            state.store,
+            bytes_max=state.config.runtime.log_bytes_max,
+            keep_free_bytes=lambda: state.logs.keep_free_bytes,
+        )
+        state.stack.callback(self._log_holder.close)
+        self._log_sender = CopySender(state.cluster, state.store, state.logs)
+        self.log_access = LogAccess(state.cluster, state.logs, self._log_holder, self._log_sender)
+        if state.lab is not None:  # An instance must not be terminated before the lab has its logs.
+            saving_files = reporter.saving
+            reporter.saving = lambda: saving_files() + self._log_sender.count_unfinished()
+
     def _wire_agent(self) -> None:
         """Create this host's agent, with one ``Kind`` for each kind of lasting work."""
         state, content, host, found = self._state, self._content, self._host, self._survivors
@@ -359,6 +381,7 @@ class Work:
             clock=state.clock,
             allocations=host.allocations,
             logs=state.logs,
+            log_sender=self._log_sender,
             backlogs=Backlogs(state.run / "attempt-backlog", [e.held.id for e in found.attempts]),
             saved=found.saved,
             reports=Reports(
@@ -385,7 +408,7 @@ class Work:
         def secure(blob: Digest) -> Awaitable[object]:
             return content.copies.secure(blobs=[blob])
 
-        return LogSaver(state.logs, state.store, content.cas, state.clock, secure)
+        return LogSaver(state.logs, state.store, content.cas, state.clock, secure, self._log_holder)
 
     def _wire_builds(self) -> None:
         """Create the placer and the builder, whose steps use the channel of containers."""

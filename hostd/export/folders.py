@@ -17,6 +17,7 @@ from typing import BinaryIO
 import msgspec
 import zstandard
 
+from hostd.agent.logs import holder
 from hostd.control.jobs.job_files import SHARED, SavedLayers
 from hostd.errors import BlobError, NotFoundError
 from hostd.export.catalog import Item
@@ -208,7 +209,7 @@ class Folders:
 
     def _logs_on_hosts(self, job: JobRow) -> dict[str, SegmentedLog]:
         """Return the longest log that the given data directories have of each container."""
-        places = self._on_hosts(f"logs/{job.app_id}")
+        places = self._on_hosts(f"logs/{job.app_id}") + self._on_hosts(holder.DIRECTORY)
         found = [files for place in places for _, files in find_logs(place)]
         return {files.path.stem: files for files in sorted(found, key=lambda each: each.size)}
 

@@ -39,6 +39,8 @@ SERVICES: Mapping[str, Caller] = {
     "traces.record": _GUEST,
     # Checked against what is placed on the guest (``control/access/guest_requests.py``).
     "guest.request": _GUEST,
+    # A guest may send the logs of its own attempts only (``agent/logs/holder.py``).
+    "logs.keep": _GUEST,
     # The API's socket for containers, where each request needs a credential.
     "guest.api": _GUEST,
     # Needs the random key that came with a container's input.
@@ -65,6 +67,7 @@ SERVICES: Mapping[str, Caller] = {
     "jobs.lines": _LAB,
     "jobs.results": _LAB,
     "jobs.wake": _LAB,
+    "logs.read": _LAB,
     "meter.curves": _LAB,
     "models.answer": _LAB,
     "models.find": _LAB,

@@ -47,7 +47,7 @@ pytestmark = [pytest.mark.cluster, pytest.mark.root]
 CONTENT = {"blob.chunks", "blob.have", "blob.read", "image.manifest"}
 OF_THE_LAB = CONTENT | {
     *("blob.keep", "bulk.spare", "traces.find", "traces.record"),
-    *("guest.request", "guest.api", "web.take"),
+    *("guest.request", "guest.api", "web.take", "logs.keep"),
 }
 PROPOSED = {
     *("ReportJobAttempts", "RecordReadings", "CommitVolume", "RecordConflicts", "RecordImage"),

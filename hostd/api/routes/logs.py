@@ -1,30 +1,38 @@
-"""The route for the log of any work, as JSON lines."""
+"""The route for the log of any work, as JSON lines.
+
+The leader finds the work and checks the reader's rights. For lasting work it then refers back to
+the host that the reader has reached, so the lines do not pass through the leader.
+"""
 
 from __future__ import annotations
 
+import asyncio
 import re
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 
 from aiohttp import web
 
 from hostd.api.auth.admission import is_from_host
 from hostd.api.auth.names import requested_work
 from hostd.api.auth.work_access import check_may_read_log
-from hostd.api.forwarding import Forwarder
-from hostd.api.route import IS_LEADERLESS, LINES, V1, line_of, route, start_lines
+from hostd.api.forwarding import ITSELF, REFER, Forwarder, Referral, wants_referral
+from hostd.api.route import IS_LEADERLESS, LEADER_TO_ASK, LINES, V1, line_of, route, start_lines
 from hostd.api.routes.calls import number_of
 from hostd.control.hosts.host_client import HERE
 from hostd.control.images.build_history import BuildHistory
 from hostd.control.work import logs
 from hostd.control.work.index import WorkIndex
 from hostd.control.work.logs import LogReader
-from hostd.errors import NotFoundError
+from hostd.errors import Error, NotFoundError
+from hostd.ids import HostId
 from hostd.model import LogLine
 from hostd.runtime.logs.logread import Lines
 
 TAIL_DEFAULT = 100
 TAIL_MAX = 1_000_000
 LINES_AT_ONCE = 1_000
+CATCH_UP_S = 2.0
+"""If this host's copy of the state is not current within this time, the leader reads the log."""
 _OPEN_WITHOUT_RECORD = re.compile(r"(ap|fc|fu|ct|bd)-(?!w)")
 """Logs that everybody may read even if the leader has no record of their work, because that has
 expired, or comes back with its client. The ids of private containers begin with ``ct-w``."""
@@ -44,9 +52,23 @@ async def _log_id(index: WorkIndex, request: web.Request, ref: str) -> str | Non
     return await index.kind_of(work).log_id(work)
 
 
+async def _ask_leader(
+    log_reader: LogReader, forwarder: Forwarder, request: web.Request, leader: HostId
+) -> web.StreamResponse | str:
+    """Return the id of the log that this host may read for the caller, or the leader's answer."""
+    answer = await forwarder.answer_or_referral(request, leader, offer=ITSELF)
+    if not isinstance(answer, Referral):
+        return answer
+    with suppress(Error):
+        await log_reader.store.barrier(timeout_s=CATCH_UP_S)
+        return answer.path.rpartition("/")[2]
+    return await forwarder.forward(request, leader)
+
+
 @route(
     "GET /logs/{id}",
     without_leader=True,
+    asks_leader=True,
     reply=LogLine,
     media=LINES,
     query=(
@@ -76,8 +98,16 @@ async def read_logs(
         until_us=number_of(request, "until_us", 0, 2**62) or None,
         text=request.query.get("text", ""),
     )
-    if (log_id := await _log_id(index, request, ref)) is None:
-        return web.Response(content_type=LINES)
+    # The key is removed, because this host may lead when the request is repeated.
+    if leader := request.pop(LEADER_TO_ASK, None):
+        log_id = await _ask_leader(log_reader, forwarder, request, HostId(leader))
+    else:
+        log_id = await _log_id(index, request, ref) or web.Response(content_type=LINES)
+    if not isinstance(log_id, str):
+        return log_id
+    is_offered = wants_referral(request) and request.headers[REFER] == ITSELF
+    if is_offered and await log_reader.is_readable_anywhere(log_id):
+        return Referral(HostId(""), f"{V1}/logs/{log_id}", "").response()
     by_id = request.rel_url.with_path(f"{V1}/logs/{log_id}").with_query(request.query)
     if HERE not in request.headers and (host_id := builds.other_host_of(log_id)):
         return await forwarder.forward(request, host_id, path=str(by_id))
@@ -99,6 +129,7 @@ async def read_logs(
         while page is not None:
             for start in range(0, len(page), LINES_AT_ONCE):
                 await response.write(b"".join(map(line_of, page[start : start + LINES_AT_ONCE])))
+                await asyncio.sleep(0)  # A write to a quick client does not give way to others.
             page = await anext(pages, None)
     await response.write_eof()
     return response

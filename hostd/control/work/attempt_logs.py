@@ -1,16 +1,22 @@
 """Reads the logs of attempts: of a job, one of its tasks or ranks, a sandbox, or a shell.
 
-A container's lines have rising times, so its id and a time name a line on every host.
+A container's lines have rising times, so its id and a time name a line on every host. Any host of
+the lab can read a log. It asks the attempt's own host, and if that has no answer it takes the saved
+log, or asks all hosts for their copies.
 """
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import time
 from collections.abc import AsyncGenerator, Iterable, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
+import msgspec
+
+from hostd.agent.logs.access import Answer, LogAccess, Question
 from hostd.agent.saved_logs import read_saved
 from hostd.allocations.log_copies import LogCopies
 from hostd.clock import Clock
@@ -19,20 +25,23 @@ from hostd.control.jobs.job_views import resolve_job
 from hostd.control.work.sandboxes import row_of
 from hostd.errors import Error, NotFoundError
 from hostd.fs import CAS, Fetcher
+from hostd.ids import HostId
 from hostd.jobs.controller import JobController
 from hostd.model import LogLine
-from hostd.runtime.logs.logread import Cursor, Lines
-from hostd.runtime.logs.logstore import LogStore
+from hostd.runtime.logs.logread import Lines
 from hostd.store import Store
-from hostd.store.work.job_logs import EndedLog
+from hostd.store.work.job_logs import LogPlace
 
 LOST_LINES = "this attempt was lost with its host, so its last lines may be missing"
+NO_ANSWER = "the host of this attempt does not answer, so its last lines may be missing"
 LOOK_S_MIN, LOOK_S_MAX = 0.02, 1.0
 """Between looks at whether silent work has ended: a tenth of its silence, within these. The leader
 hears of a job's end at once, so these looks are for sandboxes and shells, and for other hosts."""
-PAGE_LINES = 100
-"""A follower that got fewer at once lets more gather."""
-ATTEMPTS_MAX = 100_000
+SEVERAL_HOSTS_LOOK_S = 0.2
+"""A follower that asks several hosts in each look does so at most this often."""
+PAGE_CHARS = 100_000
+"""A follower that got less at once, with 100 counted for each line, lets more gather."""
+ALL_LINES = 2**31
 SAVED_WITHIN_US = 60 * 1_000_000
 """An attempt that has ended longer ago, and has no saved log, will get none."""
 UNPACKED_BYTES_MAX = 2**30
@@ -66,14 +75,33 @@ class WorkLog(NamedTuple):
         return self._replace(rank=rank)
 
 
+class _Gathered(NamedTuple):
+    """The answers of all hosts that were asked."""
+
+    answer: Answer
+    silent: set[HostId]
+    """These hosts of the attempts have not answered."""
+    requests: int
+
+
+@dataclass(slots=True)
+class _Followed:
+    """How far a follower has come."""
+
+    after_us: dict[str, int]
+    """Has the time of the last line read for each attempt whose log is not finished."""
+    seen: set[str]
+    serial: int
+
+
 @dataclass(frozen=True)
 class AttemptLogs:
-    """Reads the logs of attempts: from this host, or from the copies that were saved."""
+    """Reads the logs of attempts: from their hosts, from copies, or from what was saved."""
 
     config: Config
     store: Store
     clock: Clock
-    logs: LogStore
+    access: LogAccess
     cas: CAS
     fetcher: Fetcher
     job_log_copies: LogCopies
@@ -120,66 +148,170 @@ class AttemptLogs:
         """The last lines of all hosts; with ``follow`` then new ones, until the work has ended.
 
         Args:
-            elsewhere: what other hosts answered to the same question.
-            with_saved: False when another host asks for this one's part.
+            elsewhere: what the hosts of older releases answered to the same question.
+            with_saved: False when such a host asks for this one's part.
         """
         if with_saved and not follow and await self._has_ended(log):
-            # A guest's last lines may still be on their way.
+            # The last lines of an older release's guest may still be on their way.
             await self.job_log_copies.catch_up(log.work_id)
-        names = await self._containers(log)
-        told = {each.container_id for each in await self._lost(log)} if follow else set()
-        cursors = {name: self.logs.cursor_at_end(name) for name in names}
-        own = await self.logs.last_of(names, wanted)
-        history = await asyncio.to_thread(_merged, log, wanted.count, [*elsewhere, own])
+        places = await self._places(log)
+        running = frozenset(e.container_id for e in places if follow and not e.ended_at_us)
+        question = Question({each.container_id: 0 for each in places}, wanted, running)
         if with_saved:
-            history = await self._with_saved(log, wanted, history)
+            answer, silent, _ = await self._gather(places, question)
+        else:
+            answer, silent = await self.access.ask(self.access.host_id, question) or Answer(), set()
+        history = await asyncio.to_thread(_merged, log, wanted.count, [*elsewhere, answer.lines])
+        if with_saved:
+            history = await self._with_saved(log, places, wanted, history, answer.sizes)
         yield history
         if not follow:
+            if silent and wanted.until_us is None:
+                yield self._notes_on_silent(log, places, silent)
             return
+        after_us = {name: answer.ends_us.get(name, 0) for name in running}
         for line in history:
-            cursor = cursors.get(line.container_id, Cursor())
-            cursors[line.container_id] = cursor._replace(at_us=max(cursor.at_us, line.at_us))
-        text, heard_s, is_over = wanted.text.lower(), time.monotonic(), False
-        while True:
-            names = await self._containers(log)
-            fresh = [n for n in names if self.logs.has_more(n, cursors.get(n, Cursor()))]
-            if is_over or (log.is_in_turn and not cursors.keys() >= set(fresh)):
-                lost = [e for e in await self._lost(log) if e.container_id not in {*told, *fresh}]
-                told.update(each.container_id for each in lost)
-                yield [_note(log, each, LOST_LINES) for each in lost]
-            lines: list[LogLine] = []
-            for name in fresh[:1] if log.is_in_turn else fresh:
-                lines, cursors[name] = await self.logs.read_on(name, cursors.get(name, Cursor()))
+            if line.container_id in after_us:
+                after_us[line.container_id] = max(after_us[line.container_id], line.at_us)
+        serial = max((each.serial for each in places), default=0)
+        followed, text = _Followed(after_us, set(question.after_us), serial), wanted.text.lower()
+        async with contextlib.aclosing(self._follow(log, followed)) as pages:
+            async for lines in pages:
                 yield [e for e in lines if e.at_us >= wanted.since_us and text in e.text.lower()]
-                heard_s = time.monotonic()
-            if fresh:
-                is_behind = any(self.logs.has_more(n, cursors.get(n, Cursor())) for n in fresh)
-                await asyncio.sleep(0 if is_behind and len(lines) > PAGE_LINES else LOOK_S_MIN)
-                continue
-            if is_over:
-                return
-            with self.job_controller.watch([log.work_id]) as news:
+
+    async def _follow(self, log: WorkLog, at: _Followed) -> AsyncGenerator[list[LogLine], None]:
+        heard_s = time.monotonic()
+        with self.job_controller.watch([log.work_id]) as news:
+            while True:
+                news.clear()
+                # The state is read before the logs, so an ended attempt's log is complete.
                 is_over = await self._has_ended(log)
-                if is_over:
+                places = await self._unfinished(log, at, is_over=is_over)
+                if is_over and not places:
+                    return
+                ended = [each for each in places if each.ended_at_us or is_over]
+                if ended:
                     await self.job_log_copies.catch_up(log.work_id)
-                else:
-                    pause_s = min(max((time.monotonic() - heard_s) / 10, LOOK_S_MIN), LOOK_S_MAX)
-                    await self.logs.wait_line(log.work_id, news, timeout_s=pause_s)
+                may_wait = not ended and len({each.host_id for each in places}) == 1
+                question = Question(at.after_us, wait_s=LOOK_S_MAX if may_wait else 0)
+                answer, _, requests = await self._gather(places, question)
+                lines = _take_new(log, at, answer.lines)
+                yield lines
+                unfinished = {line.container_id for line in lines}
+                for each in () if lines and answer.is_partial else ended:
+                    if each.container_id not in unfinished:
+                        yield await self._finish(log, each, at, answer.sizes)
+                if lines or answer.has_waited:
+                    heard_s = time.monotonic()
+                if ended or sum(len(line.text) + 100 for line in lines) > PAGE_CHARS:
+                    continue
+                least_s = SEVERAL_HOSTS_LOOK_S if requests > 1 else LOOK_S_MIN
+                pause_s = min(max((time.monotonic() - heard_s) / 10, least_s), LOOK_S_MAX)
+                with contextlib.suppress(TimeoutError):
+                    await asyncio.wait_for(news.wait(), pause_s)
 
-    async def _ended(self, log: WorkLog) -> list[EndedLog]:
-        return await self.store.job_logs.of_job(
-            log.work_id, position=log.position, rank=log.rank, container_id=log.container_id
+    async def _unfinished(self, log: WorkLog, at: _Followed, *, is_over: bool) -> list[LogPlace]:
+        """Take up new attempts, and return those whose logs are to be read next."""
+        # The last look takes all rows, because a restored state may number them anew.
+        is_last = is_over and not at.after_us
+        places = await self._places(log, 0 if is_last else at.serial, list(at.after_us))
+        at.after_us = {
+            each.container_id: at.after_us.get(each.container_id, 0)
+            for each in places
+            if each.container_id in at.after_us or each.container_id not in at.seen
+        }
+        at.seen.update(at.after_us)
+        at.serial = max([at.serial, *(each.serial for each in places)])
+        places = [each for each in places if each.container_id in at.after_us]
+        return places[:1] if log.is_in_turn else places
+
+    async def _finish(
+        self, log: WorkLog, place: LogPlace, at: _Followed, sizes: dict[str, int]
+    ) -> list[LogLine]:
+        """Return what only the saved log has of an ended attempt, and any note on lost lines."""
+        wanted = Lines(count=ALL_LINES, since_us=at.after_us.pop(place.container_id) + 1)
+        if not _has_ended_log(place):
+            return []
+        lines, gap = await self._rest_of(place, wanted, sizes.get(place.container_id, 0))
+        lines = await asyncio.to_thread(_merged, log, ALL_LINES, [lines]) if lines else []
+        if gap:
+            lines.append(_note(log, place, gap, max(place.ended_at_us + 1, wanted.since_us)))
+        return lines
+
+    async def _places(
+        self, log: WorkLog, after_serial: int = 0, also: Sequence[str] = ()
+    ) -> list[LogPlace]:
+        places = await self.store.job_logs.places(
+            log.work_id,
+            position=log.position,
+            rank=log.rank,
+            container_id=log.container_id,
+            after_serial=after_serial,
+            also=also,
         )
+        if not places and log.container_id == log.work_id:  # The state has no such attempt.
+            return [LogPlace(log.container_id, HostId(""))]
+        return places
 
-    async def _lost(self, log: WorkLog) -> list[EndedLog]:
-        """Return the attempts whose last lines went down with their hosts."""
-        return [each for each in await self._ended(log) if each.is_lost]
+    async def _gather(self, places: Sequence[LogPlace], question: Question) -> _Gathered:
+        """Ask the attempts' own hosts, and then all hosts for the logs that those have lacked."""
+        answer, by_host = Answer(), dict[HostId, list[str]]()
+        for each in places:
+            by_host.setdefault(each.host_id, []).append(each.container_id)
+        silent = await self._ask(by_host, question, answer)
 
-    async def _with_saved(self, log: WorkLog, wanted: Lines, lines: list[LogLine]) -> list[LogLine]:
+        def needs_copies(place: LogPlace) -> bool:
+            if place.is_lost:  # After a power cut, a copy is longer than the log on its own host.
+                return True
+            if place.saved is not None or place.container_id in answer.sizes:
+                return False
+            return place.host_id in silent or place.ended_at_us > 0
+
+        names = [each.container_id for each in places if needs_copies(each)]
+        others = dict.fromkeys(self.access.lab(), names) if names else {}
+        await self._ask(others, msgspec.structs.replace(question, wait_s=0), answer)
+        return _Gathered(answer, silent, len(by_host) + len(others))
+
+    async def _ask(
+        self, names_by_host: dict[HostId, list[str]], question: Question, total: Answer
+    ) -> set[HostId]:
+        """Add the hosts' answers to ``total``, and return the hosts that have given none."""
+        silent = set[HostId]()
+
+        async def ask(host_id: HostId, names: list[str]) -> None:
+            after_us = {name: question.after_us[name] for name in names}
+            followed = question.followed.intersection(names)
+            asked = msgspec.structs.replace(question, after_us=after_us, followed=followed)
+            if (answer := await self.access.ask(host_id, asked)) is None:
+                silent.add(host_id)
+            else:
+                total.add(answer, asked)
+
+        await asyncio.gather(*(ask(*each) for each in names_by_host.items()))
+        return silent
+
+    def _notes_on_silent(
+        self, log: WorkLog, places: Sequence[LogPlace], silent: set[HostId]
+    ) -> list[LogLine]:
+        silent = silent.difference(self.access.older_hosts())  # Those answer in another way.
+        running = [e for e in places if e.host_id in silent and e.began_at_us and not e.ended_at_us]
+        return [_note(log, each, NO_ANSWER, self.clock.wall_us()) for each in running[:GAPS_MAX]]
+
+    async def _with_saved(
+        self,
+        log: WorkLog,
+        places: Sequence[LogPlace],
+        wanted: Lines,
+        lines: list[LogLine],
+        sizes: dict[str, int],
+    ) -> list[LogLine]:
         """Add what only the saved logs have, and say where lines are gone."""
-        ended = await self._ended(log)
         unpacked_bytes, gaps, merged_count = 0, list[LogLine](), len(lines)
-        has_lines = {line.container_id for line in lines}
+        ended = sorted(filter(_has_ended_log, places), key=lambda each: -each.ended_at_us)
+        if not ended:
+            return lines
+        # Hosts of older releases send lines, and no size.
+        sizes = dict.fromkeys({line.container_id for line in lines}, 1) | sizes
         for each in ended:
             if len(lines) > merged_count + wanted.count:
                 lines = await asyncio.to_thread(_merged, log, wanted.count, [lines])
@@ -189,47 +321,49 @@ class AttemptLogs:
                 is_full and (not lines or each.ended_at_us < lines[0].at_us)
             ):
                 break
-            gap = self._gap_of(each, is_elsewhere=each.container_id in has_lines)
-            if each.saved and (each.saved.size_bytes > self.logs.size_of(each.container_id)):
+            size = sizes.get(each.container_id, 0)
+            if each.saved and each.saved.size_bytes > size:
                 if unpacked_bytes > UNPACKED_BYTES_MAX:
                     gaps.append(_note(log, each, "earlier attempts were not read: name one task"))
                     break
-                unpacked_bytes += each.saved.size_bytes
-                try:
-                    lines += await self._read_saved(each, wanted)
-                except (Error, OSError) as error:
-                    gap = f"the saved log of this attempt cannot be read: {error}"
+                unpacked_bytes += min(each.saved.size_bytes, self.config.runtime.log_bytes_max)
+            rest, gap = await self._rest_of(each, wanted, size)
+            lines += rest
             if gap and each.ended_at_us <= (wanted.until_us or each.ended_at_us):
                 gaps.append(_note(log, each, gap))
         return await asyncio.to_thread(_merged, log, wanted.count, [lines, gaps[:GAPS_MAX]])
 
-    async def _read_saved(self, ended: EndedLog, wanted: Lines) -> list[LogLine]:
-        assert ended.saved is not None, ended.container_id
-        if ended.saved.blob is not None:
-            await self.fetcher.fetch(ended.saved.blob)
-        scratch = self.config.data_dir / "logs"
-        return await asyncio.to_thread(read_saved, ended.saved, wanted, self.cas, scratch)
+    async def _rest_of(
+        self, ended: LogPlace, wanted: Lines, size: int
+    ) -> tuple[list[LogLine], str]:
+        """Return the saved lines if hosts had only ``size`` bytes, and why lines may be missing."""
+        gap, name = self._gap_of(ended, is_found=size > 0), ended.container_id
+        if ended.saved is None or ended.saved.size_bytes <= size:
+            return [], gap
+        try:
+            if ended.saved.blob is not None:
+                await self.fetcher.fetch(ended.saved.blob)
+            scratch = self.config.data_dir / "logs"
+            lines = await asyncio.to_thread(read_saved, ended.saved, wanted, self.cas, scratch)
+        except (Error, OSError) as error:
+            copies, hosts = Answer(), {each: [name] for each in self.access.lab()}
+            await self._ask(hosts, Question({name: 0}, wanted), copies)
+            if copies.sizes.get(name, 0) < ended.saved.size_bytes:
+                gap = f"the saved log of this attempt cannot be read: {error}"
+            lines = copies.lines
+        # A guest has supplied the bytes of its logs, and must not speak for another container.
+        return [line for line in lines if line.container_id == name], gap
 
-    def _gap_of(self, ended: EndedLog, *, is_elsewhere: bool) -> str:
+    def _gap_of(self, ended: LogPlace, *, is_found: bool) -> str:
         """Return why lines of an attempt may be missing; empty if its log is whole."""
         if ended.is_lost:
             return LOST_LINES
         is_late = self.clock.wall_us() - ended.ended_at_us > SAVED_WITHIN_US
-        is_here = self.logs.size_of(ended.container_id) > 0
-        if ended.saved is None and is_late and not (is_here or is_elsewhere):
+        if ended.saved is None and is_late and not is_found:
             return (
                 "no lines of this attempt are kept: it printed none, or its host has dropped them"
             )
         return ""
-
-    async def _containers(self, log: WorkLog) -> list[str]:
-        """Those that may have lines on this host, oldest first."""
-        if log.container_id:
-            return [log.container_id]
-        if log.position is None and log.is_array and log.rank is None:
-            return sorted(self.logs.containers_of(log.work_id))
-        attempts = await self.store.jobs.attempts(log.work_id, log.position, limit=ATTEMPTS_MAX)
-        return [each.container_id for each in attempts if log.rank in (None, each.rank)]
 
     async def _has_ended(self, log: WorkLog) -> bool:
         jobs = self.store.jobs
@@ -243,10 +377,24 @@ class AttemptLogs:
         return job is None or job.status.ended_at_us > 0
 
 
-def _note(log: WorkLog, ended: EndedLog, text: str) -> LogLine:
+def _has_ended_log(place: LogPlace) -> bool:
+    """Return whether an attempt has ended, and has run or has printed something."""
+    return bool(
+        place.ended_at_us and (place.began_at_us or (place.saved and place.saved.size_bytes))
+    )
+
+
+def _take_new(log: WorkLog, at: _Followed, found: Iterable[LogLine]) -> list[LogLine]:
+    """Return the lines that the follower has not had yet, and move it behind them."""
+    lines = _merged(log, ALL_LINES, [(e for e in found if e.at_us > at.after_us[e.container_id])])
+    at.after_us.update((line.container_id, line.at_us) for line in lines)
+    return lines
+
+
+def _note(log: WorkLog, place: LogPlace, text: str, at_us: int = 0) -> LogLine:
     return LogLine(
-        at_us=ended.ended_at_us + 1,
-        container_id=ended.container_id,
+        at_us=at_us or place.ended_at_us + 1,
+        container_id=place.container_id,
         stream="system",
         text=text,
         call_id=log.work_id,

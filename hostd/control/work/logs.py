@@ -1,7 +1,7 @@
 """The one reader of logs. It takes the id of any work, and gives its lines in pages.
 
-Every host keeps the lines of its own attempts, and those of functions from its time as the leader.
-So the reader asks all hosts of the lab for their parts, and shows each line once.
+The log of an attempt stays on its host (``attempt_logs.py``). Every host keeps the lines of
+functions from its time as the leader, so the reader asks all hosts for those.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ from dataclasses import dataclass
 import aiohttp
 import msgspec
 
+from hostd.agent.logs.holder import SCHEMA
 from hostd.build import Builder
 from hostd.control.hosts.host_client import host_session
 from hostd.control.work.attempt_logs import AttemptLogs
@@ -74,7 +75,9 @@ class LogReader:
                 log if query.rank is None else log.of_rank(query.rank),
                 query.lines,
                 follow=query.follow,
-                elsewhere=await self._parts_of_others(query),
+                elsewhere=await self._parts_of_others(
+                    query, self.attempt_logs.access.older_hosts()
+                ),
                 with_saved=query.path_for_others is not None,
             )
         elif query.ref.startswith("bd-"):
@@ -84,6 +87,12 @@ class LogReader:
         async with aclosing(pages):
             async for page in pages:
                 yield page
+
+    async def is_readable_anywhere(self, log_id: str) -> bool:
+        """Return whether every host of the lab can read a log without the leader."""
+        if not self.store.all_hosts_know(SCHEMA) or self.attempt_logs.access.older_hosts():
+            return False
+        return await self.attempt_logs.find_log(log_id) is not None
 
     async def _of_build(self, query: LogQuery) -> AsyncGenerator[LogLine, None]:
         """Yield the whole log of one of the last builds."""
@@ -141,7 +150,9 @@ class LogReader:
                     return
             await asyncio.sleep(LOOK_S)
 
-    async def _parts_of_others(self, query: LogQuery) -> list[list[LogLine]]:
+    async def _parts_of_others(
+        self, query: LogQuery, among: Sequence[HostId] | None = None
+    ) -> list[list[LogLine]]:
         """Return the answers of the other hosts that have a part of the log."""
         peers = self.cluster.peers
         if peers is None or query.path_for_others is None:
@@ -157,7 +168,8 @@ class LogReader:
             except (aiohttp.ClientError, OSError):
                 return None  # It has no such log, or has just been lost.
 
-        return [each for each in await asyncio.gather(*map(ask, peers.lab)) if each is not None]
+        hosts = [each for each in peers.lab if among is None or each in among]
+        return [each for each in await asyncio.gather(*map(ask, hosts)) if each is not None]
 
 
 async def _one_by_one(lines: AsyncGenerator[LogLine, None]) -> AsyncGenerator[list[LogLine], None]:

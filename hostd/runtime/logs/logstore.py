@@ -372,7 +372,8 @@ class LogStore:
         if line.call_id is not None and line.call_id != source.last_call:
             source.last_call = line.call_id
             self._note_call(line.call_id, line.container_id)
-        source.touched_us = source.newest_us = line.at_us
+        source.touched_us = line.at_us
+        source.newest_us = max(source.newest_us or 0, line.at_us)
         self._unwritten.add(source)
         self._flush_later()
         if source.skipped is not None or self._lacks_memory(source):
@@ -636,10 +637,6 @@ class LogStore:
             if follow:
                 self._forget(follower)
 
-    def containers_of(self, call_id: str) -> list[str]:
-        """Those that have written lines for a call or a job."""
-        return [each for each in self._calls.get(call_id, ()) if each in self._sources]
-
     async def last_of(self, containers: Iterable[str], wanted: Lines) -> list[LogLine]:
         """The last lines of these containers, as far as they have any here."""
         logs = await self.written(containers)
@@ -668,16 +665,19 @@ class LogStore:
         source = self._sources.get(container_id)
         return source is not None and (source.newest_us is None or source.newest_us > at_us)
 
-    async def wait_line(self, ident: str, news: asyncio.Event, *, timeout_s: float) -> None:
-        """Wait for the next line of an app, container or call, for other news, or for so long."""
-        follower = _Follower(ident, filled=news)
-        self._followers.setdefault(ident, []).append(follower)
+    async def wait_line(self, containers: Iterable[str], *, timeout_s: float) -> None:
+        """Wait for the next line or the end of one of these containers, or for so long."""
+        news = asyncio.Event()
+        followers = [_Follower(each, filled=news) for each in containers]
+        for follower in followers:
+            self._followers.setdefault(follower.ident, []).append(follower)
         try:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(timeout_s):
-                    await follower.filled.wait()
+                    await news.wait()
         finally:
-            self._forget(follower)
+            for follower in followers:
+                self._forget(follower)
 
     def is_live(self, ref: str) -> bool:
         """Whether more lines can come for the id that begins so."""

@@ -2,7 +2,8 @@
 
 A log is the attempt's file of JSON lines, compressed with zstd. A short one lies in its row, which
 costs a short job no write besides the report of its end. A longer one is a blob, and is copied and
-backed up as all content that the state names.
+backed up as all content that the state names. A log's size includes the lines that rotation has
+dropped, so that of two copies the later one is the longer one.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ from typing import NamedTuple
 import msgspec
 from msgspec.structs import astuple
 
-from hostd.ids import ContainerId, Digest
+from hostd.ids import ContainerId, Digest, HostId
 from hostd.store.change import Domain
 from hostd.store.reading import Reader
 from hostd.store.work import jobs
@@ -70,6 +71,19 @@ class EndedLog(NamedTuple):
     saved: SavedLog | None
 
 
+class LogPlace(NamedTuple):
+    """Where the log of an attempt is to be found."""
+
+    container_id: str
+    host_id: HostId
+    serial: int = 0
+    """A later attempt has a higher number."""
+    began_at_us: int = 0
+    ended_at_us: int = 0
+    is_lost: bool = False
+    saved: SavedLog | None = None
+
+
 class JobLogs:
     """Finds the saved logs."""
 
@@ -84,6 +98,34 @@ class JobLogs:
             (msgspec.json.encode(list(container_ids)).decode(),),
         )
         return {row[0]: row[1] for row in rows}
+
+    async def places(
+        self,
+        job_id: str,
+        *,
+        position: int | None,
+        rank: int | None,
+        container_id: str,
+        after_serial: int = 0,
+        also: Collection[str] = (),
+    ) -> list[LogPlace]:
+        """Return the matching attempts after a serial, and those in ``also``, the oldest first."""
+        named = msgspec.json.encode(list(also)).decode()
+        rows = await self._reader.rows(
+            "SELECT container_id, host_id, a.rowid, began_at_us, ended_at_us, outcome = 'lost',"
+            " size_bytes, blob, content FROM job_attempts a LEFT JOIN job_logs USING (container_id)"
+            " WHERE job_id = ?1 AND position BETWEEN coalesce(?2, 0) AND coalesce(?2, 1e18)"
+            " AND rank = coalesce(?3, rank) AND ?4 IN ('', container_id)"
+            " AND (a.rowid > ?5 OR container_id IN (SELECT value FROM json_each(?6)))"
+            " ORDER BY position, number",
+            (job_id, position, rank, container_id, after_serial, named),
+        )
+        return [
+            LogPlace._make(
+                (*row[:5], bool(row[5]), None if row[6] is None else SavedLog(row[0], *row[6:]))
+            )
+            for row in rows
+        ]
 
     async def of_job(
         self, job_id: str, *, position: int | None, rank: int | None, container_id: str

@@ -8,10 +8,9 @@ from unittest.mock import AsyncMock
 from hostd.control.work import attempt_logs
 from hostd.control.work.attempt_logs import AttemptLogs, WorkLog
 from hostd.runtime.logs.logread import Lines
-from hostd.runtime.logs.logstore import LogStore
 
 
-async def test_the_log_of_a_silent_job_ends_with_the_news_of_its_end(tmp_path, monkeypatch):
+async def test_the_log_of_a_silent_job_ends_with_the_news_of_its_end(monkeypatch):
     monkeypatch.setattr(attempt_logs, "LOOK_S_MIN", 3_600)
     monkeypatch.setattr(attempt_logs, "LOOK_S_MAX", 3_600)
     status, news = SimpleNamespace(ended_at_us=0), asyncio.Event()
@@ -26,11 +25,10 @@ async def test_the_log_of_a_silent_job_ends_with_the_news_of_its_end(tmp_path, m
 
     store = AsyncMock()
     store.jobs.get = job_that_ends_after_this_look
-    store.jobs.attempts.return_value = store.job_logs.of_job.return_value = []
+    store.job_logs.places.return_value = []
     controller = SimpleNamespace(watch=lambda _: contextlib.nullcontext(news))
-    with contextlib.closing(LogStore(tmp_path, bytes_max=2**20)) as logs:
-        reader = AttemptLogs(None, store, None, logs, None, None, AsyncMock(), controller)
-        pages = reader.read(WorkLog("fc-1", "job"), Lines(count=10), follow=True, elsewhere=[])
-        async with asyncio.timeout(60):
-            assert [line async for page in pages for line in page] == []
+    reader = AttemptLogs(None, store, None, None, None, None, AsyncMock(), controller)
+    pages = reader.read(WorkLog("fc-1", "job"), Lines(count=10), follow=True, elsewhere=[])
+    async with asyncio.timeout(60):
+        assert [line async for page in pages for line in page] == []
     assert status.ended_at_us
