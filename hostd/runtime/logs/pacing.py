@@ -18,6 +18,8 @@ CHARGED_FROM_S: Final = 0.002
 """A container that prints little rests only once in some hundred lines."""
 BURST_S: Final = 0.02
 """After a quiet time, rests of this length in total are skipped."""
+REST_S_MIN: Final = 1e-6
+"""A busy machine gives a flood less than its share, but the loop must still take a turn."""
 FULL_SINK_REST_S: Final = 0.02
 
 
@@ -38,7 +40,7 @@ class Pace:
         now_s = time.monotonic()
         Pace._free_at_s = max(Pace._free_at_s, now_s - BURST_S) + self._cost_s / LOOP_SHARE
         self._cost_s = 0.0
-        return max(Pace._free_at_s - now_s, 0.0)
+        return max(Pace._free_at_s - now_s, REST_S_MIN)
 
 
 def fullness_of(sink: object) -> Callable[[], bool]:

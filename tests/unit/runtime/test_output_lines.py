@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from hostd.clock import SystemClock
 from hostd.runtime.logs.lines import LINE_BYTES_MAX, Budget, LineSplitter
 from hostd.runtime.logs.output import ContainerOutput
-from hostd.runtime.logs.pacing import STEP_LINES
+from hostd.runtime.logs.pacing import CHARGED_FROM_S, STEP_LINES, Pace
 
 
 class Sink:
@@ -184,3 +184,8 @@ async def test_slow_output_beyond_the_limit_is_not_held(monkeypatch):
     for _ in range(100):
         budget.line("stdout", b"epoch", 1)
     assert len(sink.lines) == 100
+
+
+def test_a_flood_gives_way_also_when_it_has_used_less_than_its_share(monkeypatch):
+    monkeypatch.setattr(Pace, "_free_at_s", 0.0)
+    assert Pace().rest_after(CHARGED_FROM_S) > 0
