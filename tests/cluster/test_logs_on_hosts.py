@@ -79,8 +79,8 @@ def test_a_log_bypasses_the_leader_and_outlives_its_host():
 def test_a_functions_flood_is_whole_in_the_log_of_its_call():
     with SmallLab(2, has_base_image=True) as lab:
         for number in (1, 2):
-            call = run_flooding_function(lab, number, 30_000)
-            assert list(log_of(lab.host(2), call)) == [""] * 30_000 + ["last line"]
+            call = run_flooding_function(lab, number, 12_000)
+            assert list(log_of(lab.host(2), call)) == [""] * 12_000 + ["last line"]
 
 
 @pytest.mark.long

@@ -126,10 +126,15 @@ async def read_logs(
         # The reply begins with the first page: until then an unknown id can be told as such.
         page = await anext(pages, None)
         response = await start_lines(request)
+        lines_in_turn = 0
         while page is not None:
             for start in range(0, len(page), LINES_AT_ONCE):
-                await response.write(b"".join(map(line_of, page[start : start + LINES_AT_ONCE])))
-                await asyncio.sleep(0)  # A write to a quick client does not give way to others.
+                lines = page[start : start + LINES_AT_ONCE]
+                await response.write(b"".join(map(line_of, lines)))
+                lines_in_turn += len(lines)
+                if lines_in_turn >= LINES_AT_ONCE:  # A write to a quick client never gives way.
+                    lines_in_turn = 0
+                    await asyncio.sleep(0)
             page = await anext(pages, None)
     await response.write_eof()
     return response

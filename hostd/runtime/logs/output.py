@@ -24,7 +24,7 @@ from pathlib import Path
 
 from hostd.clock import Clock
 from hostd.runtime.logs.lines import STREAMS, SYSTEM, LineStream, Recorder
-from hostd.runtime.logs.pacing import FULL_SINK_REST_S
+from hostd.runtime.logs.pacing import FULL_SINK_REST_S, call_in_turn
 from hostd.runtime.spec import OutputSink
 
 REDRAW_S = 2.0
@@ -285,7 +285,7 @@ class ContainerOutput:
         if rest_s or self._next_pipe() is not None:
             for pipe in self._pipes:
                 pipe.unwatch()
-            self._rest = asyncio.get_running_loop().call_later(rest_s, self._end_rest)
+            self._rest = asyncio.get_running_loop().call_later(rest_s, call_in_turn, self._end_rest)
         else:
             for pipe in self._in_turn:
                 pipe.watch(self._on_data)

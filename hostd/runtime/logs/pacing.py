@@ -7,7 +7,9 @@ Meanwhile their pipes fill, and their containers wait in their own ``write``.
 
 from __future__ import annotations
 
+import asyncio
 import time
+from collections import deque
 from collections.abc import Callable
 from typing import ClassVar, Final
 
@@ -21,6 +23,8 @@ BURST_S: Final = 0.02
 REST_S_MIN: Final = 1e-6
 """A busy machine gives a flood less than its share, but the loop must still take a turn."""
 FULL_SINK_REST_S: Final = 0.02
+
+_due_steps: dict[asyncio.AbstractEventLoop, deque[Callable[[], None]]] = {}
 
 
 class Pace:
@@ -41,6 +45,23 @@ class Pace:
         Pace._free_at_s = max(Pace._free_at_s, now_s - BURST_S) + self._cost_s / LOOP_SHARE
         self._cost_s = 0.0
         return max(Pace._free_at_s - now_s, REST_S_MIN)
+
+
+def call_in_turn(step: Callable[[], None]) -> None:
+    """Queue a flood's next step. The loop takes one per turn, even if many rests end at once."""
+    loop = asyncio.get_running_loop()
+    if loop not in _due_steps:
+        loop.call_soon(_take_step, loop)
+    _due_steps.setdefault(loop, deque()).append(step)
+
+
+def _take_step(loop: asyncio.AbstractEventLoop) -> None:
+    step = _due_steps[loop].popleft()
+    if _due_steps[loop]:
+        loop.call_soon(_take_step, loop)
+    else:
+        del _due_steps[loop]
+    step()
 
 
 def fullness_of(sink: object) -> Callable[[], bool]:

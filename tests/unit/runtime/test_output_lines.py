@@ -189,3 +189,16 @@ async def test_slow_output_beyond_the_limit_is_not_held(monkeypatch):
 def test_a_flood_gives_way_also_when_it_has_used_less_than_its_share(monkeypatch):
     monkeypatch.setattr(Pace, "_free_at_s", 0.0)
     assert Pace().rest_after(CHARGED_FROM_S) > 0
+
+
+async def test_many_floods_take_turns():
+    sink, most = Sink(), 0
+    outputs = [flooded(sink, b"\n" * 10 * STEP_LINES) for _ in range(20)]
+    async with asyncio.timeout(60):
+        await _until(sink, 20 * STEP_LINES)  # A first step does not wait for its turn.
+        while not all(each.ended.done() for each in outputs):
+            before = len(sink.lines)
+            await asyncio.sleep(0)
+            most = max(most, len(sink.lines) - before)
+    assert most <= STEP_LINES
+    assert len(sink.lines) == 200 * STEP_LINES
