@@ -39,6 +39,7 @@ OPTIONS = {
         "--rounds 1 --mib 1024 --link-mbit 10000",
     ],
     "live_volumes": ["--rounds 4"],
+    "logs": ["--lines 70000"],
     "placement_rate": ["--rounds 1"],
     "projects": ["--builds 1"],
     "remote_model": ["--rounds 1"],
