@@ -9,6 +9,7 @@ import argparse
 import sys
 import tempfile
 import time
+from collections.abc import Callable
 
 import hostd
 from benchmarks.measure import daemon, report, summary, timed
@@ -40,7 +41,7 @@ def main() -> None:
         tempfile.TemporaryDirectory() as directory,
         hostd.Sandbox.create(image=image, isolation="runc") as sandbox,
     ):
-        measures = {
+        measures: dict[str, Callable[[], float]] = {
             "sandbox_start": lambda: sandbox_start_s(image),
             "sandbox_exec": lambda: timed(lambda: sandbox.exec("true").wait()),
             "submit_to_running": Hostd(process, directory).to_running,

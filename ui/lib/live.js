@@ -57,7 +57,7 @@ class Resource {
     const headers = this.noticedUs < Infinity ? { "Hostd-Noticed": String(this.noticedUs) } : undefined;
     this.noticedUs = 0;
     try {
-      const data = keep(this.shown.peek().data, await request("GET", this.path, undefined, headers));
+      const data = keep(this.shown.peek().data, await request("GET", this.path, undefined, undefined, headers));
       this.shown.value = { data, error: undefined, at: Date.now(), loading: false };
     } catch (error) {
       // What was there stays, with its age.
