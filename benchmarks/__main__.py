@@ -49,6 +49,7 @@ OPTIONS = {
     "ssh": ["--copies 2"],
     "store_cluster": ["--seconds 2 --kills 3"],
     "volume_commit": ["", "--per-directory 500", "--way log --hours 6"],
+    "volume_start": ["--rounds 3"],
     "warm_jobs": ["", "--in-image"],
     "weights": ["--only processor --rounds 2", "--only holders --mib 1024"],
 }
