@@ -19,6 +19,7 @@ from tests.cluster.guests import ISSUER, holders_of, lab_with_guests
 from tests.cluster.jobs import host_id_of, restart
 from tests.cluster.lab import wait_for
 from tests.fakes.s3 import empty_s3
+from tests.support.job_logs import copies_on
 
 pytestmark = [pytest.mark.cluster, pytest.mark.root, pytest.mark.long]
 
@@ -211,7 +212,14 @@ def test_work_outlives_the_leader_and_the_daemon_and_its_results_outlive_the_gue
     wait_for("the job's lines", lambda: "has ended" in lab.hostctl("logs", job))
     shown = wait_for("its end", lambda: (s := lab.ask("GET", f"/jobs/{job}"))["ended_at_us"] and s)
 
+    script = "echo its last words; sleep 999"
+    options = "-o", "id", "--no-files", "--cpu", "0.1", "--grace", "0", *THERE
+    running = lab.hostctl("submit", *options, "--", "sh", "-c", script).strip()
+    wait_for("its log's copy", lambda: any(b"its last words" in copies_on(e) for e in lab.members))
+
     lab.daemon.kill9()
+    assert "its last words" in lab.hostctl("logs", running)
+    assert "has ended" in lab.hostctl("logs", job)
     assert [each["outcome"] for each in shown["attempts"]] == ["succeeded"]
     assert text_of(volume, "go") == text_of(volume, "of-job") == OWN[::-1]
     lab.hostctl("job", "get", job, "--to", str(tmp_path))
