@@ -27,13 +27,15 @@ from benchmarks.many_hosts.front_pages import front_pages
 from benchmarks.measure import ratio, report, timed
 from tests.cluster.lab import wait_for
 from tests.releases import COMMITS
+from tests.support.job_logs import log_of
 from tests.support.large_lab import DEADLINE_S, GPUS, LargeLab, pid_of, side_by_side
 
 Figures = dict[str, Any]
 SETTLE_S = 15
 PAGES = 10
 KILLS = 11
-LINES_IN_THREE_DAYS = 3 * 86_400 * 2
+LINES_IN_THREE_DAYS = 3 * 86_400 // 2
+"""A training prints a line every two seconds."""
 FILES_PER_JOB = 100_000
 WRITE_FILES = """awk '{ printf "%1100d", $1 >$1; close($1) }'"""
 """Each file is just large enough to need a blob."""
@@ -143,7 +145,7 @@ def aged(lab: LargeLab, options: argparse.Namespace) -> Figures:
         write(lab)
         time.sleep(SETTLE_S)
         figures |= costs(lab, options.seconds) | latencies()
-        kept = [lab.ctl("logs", job).count(line) for job in jobs]
+        kept = [sum(each == line for each in log_of(lab.host(2), job)) for job in jobs]
         figures["lines_lost"] = LINES_IN_THREE_DAYS * len(jobs) - sum(kept)
     lab.wait_whole()
     lab.end_trainings()
