@@ -27,6 +27,7 @@ GPUS = 8
 DISK_MIB = 32_768
 """The disks are sparse files."""
 DEADLINE_S = 900
+LEADER_NICENESS, VOTER_NICENESS = -18, -10
 LOOP_MAJOR, LOOP_DEVICES = 7, 1_024
 TRAINING = r"""printf "$0" >/proc/$$/comm; mkfifo /tmp/never; exec 3<>/tmp/never; step=0
 while :; do
@@ -103,6 +104,7 @@ class LargeLab(SmallLab):
         return super().hostd(host, command, *words, installed=installed)
 
     def join_all(self) -> None:
+        _set_niceness(self.hosts[0], LEADER_NICENESS)
         side_by_side(lambda number: self.join(self.host(number)), self.numbers[1:])
         self.wait_whole()
 
@@ -116,6 +118,16 @@ class LargeLab(SmallLab):
             return len(votes) == len(self.hosts) and all(votes) and votes.count("voter") >= voters
 
         wait_for("all hosts are ready", is_whole, deadline_s=DEADLINE_S)
+        self._favour_voters()
+
+    def _favour_voters(self) -> None:
+        """In a real lab, the leader and the voters do not wait for other hosts' turns on a core."""
+        rows = {each["id"]: each for each in self.api("GET", "/hosts")["items"]}
+        for number in self.numbers:
+            if (row := rows[self.id(number)])["vote"] == "voter":
+                _set_niceness(
+                    self.host(number), LEADER_NICENESS if row["is_leader"] else VOTER_NICENESS
+                )
 
     def cut_power(self) -> None:
         """Switch all hosts off at once. Their disks forget what was not synced."""
@@ -155,6 +167,12 @@ class LargeLab(SmallLab):
     def end_trainings(self) -> None:
         self.api("POST", "/jobs/cancel", {"mine": True})
         wait_for("their end", lambda: not self.api("GET", "/jobs")["total"], deadline_s=DEADLINE_S)
+
+
+def _set_niceness(host: DaemonProcess, niceness: int) -> None:
+    for thread in psutil.Process(pid_of(host)).threads():
+        with contextlib.suppress(ProcessLookupError):
+            os.setpriority(os.PRIO_PROCESS, thread.id, niceness)
 
 
 def pid_of(host: DaemonProcess) -> int:
