@@ -344,3 +344,16 @@ def test_a_learner_gets_no_heartbeat_for_a_read_and_one_in_each_period() -> None
         bench.core.tick()
         told += [member for member, _ in bench.work()]
     assert (told.count("b"), told.count("d")) == (5, 1)
+
+
+def test_a_silent_member_gets_its_entries_again_only_after_it_has_answered() -> None:
+    bench = Bench()
+    bench.lead("b")
+    bench.core.propose([(b"large", 0)])
+    told = []
+    for _ in range(10):
+        bench.core.tick()
+        told += [each for member, each in bench.work() if member == "c"]
+    assert [each.entries for each in told] == [()] * 5
+    [(_, again)] = bench.tell("c", bench.agrees(told[-1].previous_index))
+    assert again.entries[-1].data == b"large"

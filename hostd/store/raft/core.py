@@ -318,8 +318,6 @@ class Raft:
     def _tick_leader(self) -> None:
         if self._elapsed % HEARTBEAT_TICKS == 0:
             self._heartbeat_due = True
-            for each in self.progress.values():
-                each.is_waiting = False
         if self._elapsed >= ELECTION_TICKS:
             self._elapsed = 0
             self._are_learners_due = True

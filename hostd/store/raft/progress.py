@@ -37,7 +37,7 @@ class Progress:
         self.is_heard = True
         """It answered since the last check of the quorum."""
         self.is_waiting = False
-        """A probe was sent; the next goes with the next heartbeat or after an answer."""
+        """A probe is unanswered. Heartbeats repeat its question, but not its entries."""
         self._in_flight: deque[int] = deque()
 
     @property
