@@ -43,6 +43,10 @@ LEADERS_WORD_ROUNDS = 2
 """A follower relies on the leader's word on who is well for so many rounds."""
 TURN_ROUNDS = 5
 """A follower asks one well host in so many rounds, to keep its size up to date."""
+ASKED_WITHOUT_WORD = 4
+"""Without that word, as during an election, it asks so many well hosts in each round."""
+FOLLOWERS_PAUSE_S = 0.5
+"""Hosts that connect one after the other share a follower's next round."""
 _CLOSED = {"cordoned": "cordoned", "draining": "being drained", "leaving": "leaving the cluster"}
 
 
@@ -99,6 +103,8 @@ class HostMonitor:
             await self._ask_all(EVERY_S)
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(EVERY_S):
+                    if not self._cluster.leads and len(self._connected()) > ASKED_WITHOUT_WORD:
+                        await asyncio.sleep(FOLLOWERS_PAUSE_S)
                     await self._wake.wait()
 
     def hear_leader(self, leader: HostId, hosts_with_conditions: Sequence[str]) -> None:
@@ -179,14 +185,17 @@ class HostMonitor:
         return is_recent and not self._cluster.leads and self._leader in self._connected()
 
     def _hosts_to_ask(self, connected: Sequence[HostId]) -> Sequence[HostId]:
-        """Choose the hosts of one round. Without a leader's word on who is well, these are all."""
-        named = self._named_by_leader
-        if not self._has_leaders_word():
+        """Choose the hosts of one round. A follower asks only a few of those that are well."""
+        if self._cluster.leads:
             return connected
+        named: Sequence[str] = ()
+        in_turn = ASKED_WITHOUT_WORD
+        if self._has_leaders_word():
+            named, in_turn = self._named_by_leader, int(self._rounds % TURN_ROUNDS == 0)
         # A host that has not reported since it connected has no entry.
         well = [e for e in connected if self._cluster.conditions.get(e) == () and e not in named]
         well.sort(key=lambda host_id: self._asked_at_us.get(host_id, 0))
-        skipped = set(well if self._rounds % TURN_ROUNDS else well[1:])
+        skipped = set(well[in_turn:])
         return [host_id for host_id in connected if host_id not in skipped]
 
     async def _ask(self, peers: Peers, host_id: HostId, timeout_s: float) -> None:

@@ -65,9 +65,10 @@ async def test_it_follows_a_condition_from_the_leaders_word_to_its_end(follower)
     assert follower.cluster.conditions["ho-40"] == ()
 
 
-async def test_it_asks_all_hosts_if_the_leader_does_not_say_who_is_well(follower):
-    rounds = [await follower.round(None) for _ in range(LEADERS_WORD_ROUNDS)]
-    assert rounds[-1] == set(follower.connected)
+async def test_it_goes_round_faster_if_no_leader_says_who_is_well(follower):
+    rounds = [await follower.round(None) for _ in range(LEADERS_WORD_ROUNDS + 12)]
+    assert max(map(len, rounds)) == 4
+    assert set.union(*rounds) == set(follower.connected)
     assert follower.last_ask.hosts_with_conditions is None
 
 
