@@ -40,6 +40,7 @@ OPTIONS = {
     ],
     "live_volumes": ["--rounds 4"],
     "logs": ["--lines 70000"],
+    "many_hosts": ["idle --against 0.5.0 --seconds 30"],
     "placement_rate": ["--rounds 1"],
     "projects": ["--builds 1"],
     "remote_model": ["--rounds 1"],
