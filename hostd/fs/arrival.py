@@ -29,7 +29,7 @@ async def have_index(
     """
     try:
         manifest = await asyncio.to_thread(images.manifest, image)
-    except NotFoundError:
+    except (NotFoundError, BlobCorruptError):  # A power cut can tear a fetched manifest.
         if not fetcher.sources:
             raise
         text = await fetcher.fetch_manifest(image)

@@ -98,6 +98,7 @@ class JobLayer(LayerSource):
         super().__init__(parts.fs, root, origin)
         self.origin = origin
         self.saver: LayerSaver | None = None
+        self._saver_images = root.images
         self.inputs = InputChanges(root.upper, parts.images)
         if not self.is_recovered:  # Otherwise their files may be torn.
             self.inputs.find_unsaved()
@@ -165,7 +166,12 @@ class JobLayer(LayerSource):
 
     async def _read(self, *, is_last: bool) -> LayerSaver:
         await self.fetch_lost_indexes()
-        saver = self.saver = self.saver or self._new_saver(await self.readable_root())
+        root = await self.readable_root()
+        # After a reboot, an image's holders may come back only after the first try.
+        if self.saver is None or root.images != self._saver_images:
+            self.saver = self._new_saver(root)
+            self._saver_images = root.images
+        saver = self.saver
 
         def read() -> None:
             # After a failed save, no image has protected the blobs of the inputs' files.
