@@ -38,6 +38,9 @@ SILENCE_S = 5.0
 """A stopped or cut-off host is noticed after this time; a busy one answers well within."""
 GUEST_SILENCE_S = 15.0
 """The same with a guest at either end: the internet loses packets for seconds at a time."""
+GREETING_S = 15.0
+"""The TLS handshake and the hellos may take so long. After a power cut, all hosts dial each other
+at once, and a handshake that is given up only adds another to a busy host's work."""
 TCP_NOTSENT_LOWAT = 25
 UNKNOWN_EPOCH = -1
 """Guests, hosts before 0.6.0, and new hosts that have no state yet state this epoch."""
@@ -338,7 +341,7 @@ class Connection(asyncio.Protocol):
         if now_s - self._ticked_s > self.silence_s / 2:
             self._heard_s = now_s  # This process was held up; the silence may be its own.
         self._ticked_s = now_s
-        if now_s - self._heard_s > self.silence_s:
+        if now_s - self._heard_s > (GREETING_S if self.peer is None else self.silence_s):
             silence_s = now_s - self._heard_s
             self.close(ConnectionError(f"host {self.host_id} was silent for {silence_s:.1f} s"))
             return

@@ -51,7 +51,7 @@ from hostd.peer.access import check_access
 from hostd.peer.agreed_clock import boot_clock_us
 from hostd.peer.bulk import GREETING, BulkClient, BulkServer
 from hostd.peer.channel import Channel, Priority
-from hostd.peer.connection import UNKNOWN_EPOCH, Connection, Hello
+from hostd.peer.connection import GREETING_S, UNKNOWN_EPOCH, Connection, Hello
 from hostd.peer.joining import source_address
 from hostd.peer.trust import Trust, server_name_of
 from hostd.store import SCHEMA_VERSION
@@ -59,6 +59,7 @@ from hostd.store import SCHEMA_VERSION
 log = get_logger(__name__)
 
 DIAL_TIMEOUT_S = 5.0
+"""The other machine's kernel must accept the TCP connection within this time."""
 BACK_OFF_S = (0.1, 5.0)
 """First and longest pause between two attempts; doubled each time, with up to a half less."""
 GUEST_BACK_OFF_S = (0.1, 0.4)
@@ -163,7 +164,7 @@ class Peers:
         self._watchers: list[Watcher] = []
         self._connections: dict[HostId, Connection] = {}
         self.connected: tuple[HostId, ...] = ()
-        """These hosts can be asked now. They are sorted by id."""
+        """The tuple lists the hosts that can be asked, sorted by id."""
         self.lab: tuple[HostId, ...] = ()
         """These are the connected hosts that are no guests."""
         self._oldest_schema = SCHEMA_VERSION
@@ -485,6 +486,7 @@ class Peers:
                 pause_s = backoff_s(brief_connections - 1, first_s, longest_s)
                 await asyncio.sleep(pause_s * self._random.uniform(0.5, 1))
                 continue
+            began_s = time.monotonic()
             try:
                 await self._dial(host_id, self._found_at.get(host_id) if turn % 2 else None)
             except (Error, OSError, builtins.TimeoutError) as error:
@@ -495,6 +497,8 @@ class Peers:
                     told = why
                 failures += 1
                 pause_s = backoff_s(failures, first_s, longest_s)
+                if isinstance(error, ConflictError):  # That host's own handshake takes as long.
+                    pause_s = max(pause_s, 2 * (time.monotonic() - began_s))
                 await asyncio.sleep(pause_s * self._random.uniform(0.5, 1))
 
     async def _wait_lost(self, host_id: HostId) -> float:
@@ -542,11 +546,11 @@ class Peers:
             via = source_address(str(ipaddress.ip_address(name.strip("[]"))))
         self._dialling.add(host_id)
         try:
-            async with asyncio.timeout(DIAL_TIMEOUT_S):
+            plain = await _connect(name.strip("[]"), int(port))
+            async with asyncio.timeout(GREETING_S):
                 _, connection = await loop.create_connection(
                     lambda: Connection(self, host_id, hello=self._own_hello(host_id, via)),
-                    name.strip("[]"),
-                    int(port),
+                    sock=plain,
                     ssl=self._client_context,
                     server_hostname=server_name_of(host_id),
                 )
@@ -717,3 +721,15 @@ class Peers:
             self.bulk.close(connection.host_id)
             self.bulk_server.close(connection.host_id)
             self._tell(connection.host_id, False)
+
+
+async def _connect(name: str, port: int) -> socket.socket:
+    """Return a TCP connection on which nothing has been sent."""
+    loop = asyncio.get_running_loop()
+    async with asyncio.timeout(DIAL_TIMEOUT_S):
+        transport, _ = await loop.create_connection(asyncio.Protocol, name, port)
+    with contextlib.closing(transport):
+        if transport.is_closing():
+            raise ConnectionResetError("the connection was closed at once")
+        plain: socket.socket = transport.get_extra_info("socket").dup()
+        return plain

@@ -123,7 +123,7 @@ async def test_it_leads_if_nobody_answers_and_stops_when_it_is_dialled(pair):
 async def test_it_does_not_wait_long_for_a_silent_host(pair, monkeypatch):
     old, new = pair
     monkeypatch.setattr("hostd.peer.cluster.ASK_MEMBERS_S", 0.1)
-    monkeypatch.setattr("hostd.peer.peers.DIAL_TIMEOUT_S", 600)
+    monkeypatch.setattr("hostd.peer.peers.GREETING_S", 600)
     with socket.create_server(("127.0.0.1", int(new.address.split(":")[1]))):
         async with asyncio.timeout(30), old.running():
             await old.store.propose(CHANGE)

@@ -12,6 +12,7 @@ import pytest
 from hostd.errors import ConnectionError, NotFoundError, TimeoutError
 from hostd.peer import peers
 from hostd.peer.channel import Channel, Priority
+from hostd.peer.listener import Listener
 from hostd.peer.relay import Relay
 from tests.unit.peer.hosts_on_loopback import hosts, meet
 
@@ -252,3 +253,19 @@ async def test_a_hello_goes_to_all_hosts_only_when_it_has_news(tmp_path, monkeyp
             assert await greeted() == set(others)
             first, second = await greeted(), await greeted()
             assert (len(first), first ^ second) == (2, set(others))
+
+
+async def test_the_handshake_with_a_busy_host_is_not_begun_again(tmp_path, monkeypatch):
+    make_room, handshakes = Listener._make_room, []
+
+    async def make_room_slowly(listener, source):
+        handshakes.append(source)
+        await asyncio.sleep(1.5)
+        await make_room(listener, source)
+
+    monkeypatch.setattr(peers, "DIAL_TIMEOUT_S", 1)
+    monkeypatch.setattr(Listener, "_make_room", make_room_slowly)
+    async with hosts(tmp_path, 2) as (one, busy):
+        one.know({busy.host_id: busy.where})
+        await one.wait_connected(busy.host_id)
+    assert len(handshakes) == 1
