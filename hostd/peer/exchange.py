@@ -522,7 +522,8 @@ class PeerSource:
 
         A manifest can have many megabytes, so it is not requested of all hosts from the start.
         """
-        unasked = sorted(self._hosts(), key=self._unwell().__contains__)
+        unwell, writer = self._unwell(), self._likely.writer
+        unasked = sorted(self._hosts(), key=lambda each: (each in unwell, each != writer))
         asking: dict[asyncio.Task[bytes | None], HostId] = {}
         answered = []
         arriving = asyncio.Event()

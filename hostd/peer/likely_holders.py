@@ -36,7 +36,7 @@ _writer = ContextVar[HostId | None]("writer", default=None)
 
 @contextlib.contextmanager
 def written_by(host_id: HostId | None) -> Iterator[None]:
-    """Expect the batches of this task, and of the tasks that it starts, on this host."""
+    """Expect the content of this task, and of the tasks that it starts, on this host."""
     token = _writer.set(host_id)
     try:
         yield
@@ -71,6 +71,11 @@ class LikelyHolders:
         """Record the hosts that had every blob of a full batch. An empty list forgets them."""
         self._alike = holders
         self._alike_until_s = time.monotonic() + ALIKE_S
+
+    @property
+    def writer(self) -> HostId | None:
+        """The host whose new content the current task replicates, if there is one."""
+        return _writer.get()
 
     def in_batch(self, d: Digest) -> Sequence[HostId]:
         """Return the hosts that probably have a blob of a batch."""

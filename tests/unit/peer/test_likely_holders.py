@@ -124,3 +124,18 @@ async def test_a_reader_fetches_while_its_state_cannot_be_read(tmp_path, asked, 
         monkeypatch.setattr(reader.storage.holders.placements, "current", broken)
         await reader.fetcher.fetch(blob)
         assert reader.cas.invalid([blob]) == []
+
+
+async def test_owners_ask_only_the_writer_for_a_new_manifest(tmp_path, monkeypatch):
+    monkeypatch.setattr(exchange, "ASK_MORE_S", 600.0)
+    asked_hosts, get = set(), exchange.PeerSource._get
+
+    def noted(source, host_id, *arguments):
+        asked_hosts.add(host_id)
+        return get(source, host_id, *arguments)
+
+    monkeypatch.setattr(exchange.PeerSource, "_get", noted)
+    async with storage_lab(tmp_path, 4) as lab:
+        writer = max(lab.hosts, key=lambda each: each.id)
+        assert await writer.copies.secure(images=[writer.image(writer.write(3))]) == []
+        assert asked_hosts == {writer.id}
