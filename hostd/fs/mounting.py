@@ -210,7 +210,7 @@ def mounts_below(directory: Path, *, spare: Collection[Path] = ()) -> list[Mount
 
 
 def _is_within(path: Path, directory: Path) -> bool:
-    return path == directory or directory in path.parents
+    return path.parts[: len(directory.parts)] == directory.parts
 
 
 def sweep(directory: Path, *, spare: Collection[Path] = ()) -> int:
