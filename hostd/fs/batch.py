@@ -154,6 +154,14 @@ class Batch:
                 self._pending[name] = _Pending(path, _facts(status), is_copy=True)
         return name, status.st_size
 
+    def adopt_copy(self, name: Digest, path: bytes, status: os.stat_result) -> None:
+        """Take over a copy that the pool has written to a scratch directory of the store."""
+        if name in self._pending or self._cas.is_verified(name):
+            os.unlink(path)
+            return
+        self._pending[name] = _Pending(path, _facts(status), is_copy=True)
+        self.copied_bytes += status.st_blocks * 512
+
     def sizes(self) -> dict[Digest, int]:
         """Return the blobs that the next ``commit`` adds to the store, with their sizes."""
         return {name: pending.facts[1] for name, pending in self._pending.items()}

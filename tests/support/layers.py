@@ -76,3 +76,10 @@ def change_at_random(top: Path, dice, *, hard_links=True):
 def contents(tree):
     """Return all that a tree has by path, but for the times of directories."""
     return {path: facts_of(node)[node.is_dir :] for path, node in tree.walk()}
+
+
+def read_in_pool(monkeypatch):
+    """Let the pool read the changed files of any save, two to a task."""
+    for name in ("POOLED_FILES_MIN", "DIRECTORY_FILES_MIN", "ROOM_BYTES_MIN"):
+        monkeypatch.setattr(f"hostd.fs.saving.pooled_reading.{name}", 1)
+    monkeypatch.setattr("hostd.fs.saving.pooled_reading.FILES_PER_TASK", 2)

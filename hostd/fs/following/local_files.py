@@ -9,10 +9,10 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 
 from hostd.fs.rootfs import RootFS
-from hostd.fs.saving.file_reader import O_DIRECTORY, O_FILE, begins_with, node_of, status_of
-from hostd.fs.saving.linking import has_writer
+from hostd.fs.saving.file_reader import O_DIRECTORY, begins_with, node_of, status_of
 from hostd.fs.saving.merging import content_key
 from hostd.fs.saving.overlay import METACOPY, ROOT_ORIGIN, LowerLayers, Origin
+from hostd.fs.saving.small_files import O_FILE, has_writer
 from hostd.fs.saving.stat_cache import UNKNOWN, stamp_of
 from hostd.fs.tree import Node, split
 

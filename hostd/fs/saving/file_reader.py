@@ -24,8 +24,9 @@ from hostd.fs.cas import CAS, PIECE_BYTES
 from hostd.fs.erofs_format import INLINE_MAX
 from hostd.fs.ingest import kept_xattrs
 from hostd.fs.saving.batch_room import BatchRoom
-from hostd.fs.saving.linking import Linker, has_writer
+from hostd.fs.saving.linking import NAME_BYTES_MAX, Linker
 from hostd.fs.saving.overlay import METACOPY, LowerLayers, Origin
+from hostd.fs.saving.small_files import JOURNALS, O_FILE, SQLITE_HEADER, has_writer
 from hostd.fs.saving.source_sync import SourceSync
 from hostd.fs.saving.stat_cache import SETTLED_NS, UNKNOWN, stamp_of
 from hostd.fs.saving.updates import GONE
@@ -39,13 +40,9 @@ REWRITE_NS: Final = 2_000_000_000
 TRIES: Final = 10
 RETRYING_S: Final = 0.5
 """One reading spends at most so long on further tries to get quiet copies."""
-O_FILE: Final = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
 O_DIRECTORY: Final = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
 REPLACED: Final = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP, errno.ENXIO, errno.EWOULDBLOCK)
 """Opening a name fails so if it has just become something else, or a program has a lease on it."""
-_NAME_BYTES_MAX: Final = 255
-_JOURNALS: Final = (b"-wal", b"-journal")
-_SQLITE_HEADER: Final = b"SQLite format 3\0"
 
 
 class Found(NamedTuple):
@@ -124,9 +121,7 @@ class FileReader:
 
     def read(self, directory: OpenDirectory, name: bytes) -> dict[bytes, Found]:
         """Read a regular file, and return it together with any that belong to it."""
-        if self.is_cancelled():
-            raise InterruptedError(errno.EINTR, "the save was cancelled")
-        self.room.before_file()
+        self.before_file()
         savepoint, stored = self.batch.savepoint(), len(self.stored)
         try:
             return self._with_its_unit(directory, name)
@@ -141,6 +136,12 @@ class FileReader:
             self.room.note_refused(*self._storing)
         return {name: Found(None, UNKNOWN, is_open=True)}
 
+    def before_file(self) -> None:
+        """End a reading that was cancelled, and keep its batch within bounds."""
+        if self.is_cancelled():
+            raise InterruptedError(errno.EINTR, "the save was cancelled")
+        self.room.before_file()
+
     def _roll_back(self, savepoint: int, stored: int) -> None:
         self.batch.roll_back(savepoint)
         while len(self.stored) > stored:
@@ -152,8 +153,8 @@ class FileReader:
         try:
             return self._quietly(directory, [name], is_unit=False)
         except _IsDatabase:
-            database = name.rpartition(b"-")[0] if name.endswith(_JOURNALS) else name
-            journals = (database + suffix for suffix in _JOURNALS)
+            database = name.rpartition(b"-")[0] if name.endswith(JOURNALS) else name
+            journals = (database + suffix for suffix in JOURNALS)
             unit = [database, *(each for each in journals if _may_be_file(directory.fd, each))]
             return self._quietly(directory, unit, is_unit=True)
 
@@ -250,7 +251,7 @@ class FileReader:
         is_unchanged = known == stamp or (is_open and known == ~stamp)
         if is_unchanged and stamp not in self.hard_links and not is_moved_link:
             return Found(None, known, is_open or status.st_nlink > 1)
-        if not is_in_unit and os.pread(fd, len(_SQLITE_HEADER), 0) == _SQLITE_HEADER:
+        if not is_in_unit and os.pread(fd, len(SQLITE_HEADER), 0) == SQLITE_HEADER:
             raise _IsDatabase
         if status.st_nlink > 1:
             self.hard_links.add(stamp)
@@ -384,13 +385,13 @@ def _stamps(parent: int, names: Sequence[bytes]) -> list[int | None]:
 
 def _may_be_file(parent: int, name: bytes) -> bool:
     """Return whether a name is free or that of a regular file."""
-    if len(name) > _NAME_BYTES_MAX:
+    if len(name) > NAME_BYTES_MAX:
         return False
     return (status := status_of(parent, name)) is None or stat.S_ISREG(status.st_mode)
 
 
 def _is_journal(parent: int, name: bytes) -> bool:
-    if not name.endswith(_JOURNALS):
+    if not name.endswith(JOURNALS):
         return False
     database = status_of(parent, name.rpartition(b"-")[0])
     return database is not None and stat.S_ISREG(database.st_mode)

@@ -19,12 +19,11 @@ other programs. A few small files are therefore copied instead.
 from __future__ import annotations
 
 import contextlib
-import fcntl
 import os
-import signal
 import stat
 import struct
 from collections.abc import Collection, Iterator
+from functools import cached_property
 from pathlib import Path
 from typing import Final
 
@@ -37,6 +36,7 @@ from hostd.fs.batch import FILES_MAX, SMALL_MAX, Batch, copy_sparse
 from hostd.fs.cas import CAS, SMALL_BYTES, hash_fd
 from hostd.fs.chunks import BIG_BLOB_MIN, CHUNK_BYTES, ChunkList, ChunkStore
 from hostd.fs.durable import storage_errors, sync_directory
+from hostd.fs.saving.small_files import has_writer
 from hostd.fs.stamps import stamp_of
 from hostd.fs.tree import Node
 from hostd.fs.versions.pieces import grown_file, stored_file
@@ -54,6 +54,7 @@ STAMPS_AT_ONCE: Final = 64
 """While a layer is deleted, at most so many of its blobs lack a valid stamp."""
 COPIED_BYTES_MAX: Final = 64 << 20
 """Up to this size in all, copying the files of a durable overlay costs less than sealing it."""
+NAME_BYTES_MAX: Final = 255
 _LENGTH: Final = struct.Struct("<Q")
 
 
@@ -75,7 +76,6 @@ class Linker:
         """``root`` is the mount point of the overlay, or None if no overlay exists any more."""
         self._root, self._upper, self._cas = root, upper, cas
         self._top = os.fsencode(upper)
-        self._originals: dict[int, _Original] | None = None
         self._unnoted: dict[int, _Original] = {}
         self._can_append = False
         """The note is known to end with a whole part."""
@@ -86,6 +86,10 @@ class Linker:
         self._is_durable = False
         self._copied_sizes: list[int] = []
         self._checked_bytes = 0
+
+    @cached_property
+    def _originals(self) -> dict[int, _Original]:
+        return _read_note(self._upper)
 
     def finish(self) -> None:
         """Link files from now on, because the container has ended."""
@@ -125,8 +129,6 @@ class Linker:
             path: its absolute path within that layer.
             has_xattrs: it has extended attributes, also such that the node leaves out.
         """
-        if self._originals is None:
-            self._originals = _read_note(self._upper)
         place = self._top + path
         may_link = self._has_ended and len(place) < mounting.PATH_BYTES_MAX
         may_link = may_link and not self._is_cheaper_to_copy(fd)
@@ -147,19 +149,35 @@ class Linker:
                 self._cas.check_data_disk(0, so_far=self._checked_bytes + status.st_size)
                 self._checked_bytes += status.st_size
             batch.write_back(fd, status)
-            name = self._hashed(fd, status)
-            batch.add_link(name, status, place, has_xattrs=has_xattrs)
-            original = _Original(name, node.mode, node.uid, node.gid, node.mtime_ns, node.xattrs)
-            self._originals[status.st_ino] = original
-            if original != was:
-                self._unnoted[status.st_ino] = original
-            if len(self._unnoted) >= NOTED_AT_ONCE:
-                self._write_note()
-                batch.link_ahead()
-            node = node.replace(digest=name, size=status.st_size)
+            node = node.replace(digest=self._hashed(fd, status), size=status.st_size)
+            self.link(node, status, path, batch, has_xattrs=has_xattrs)
         if self._has_ended and status.st_nlink > 1:
             self._hard_links[status.st_ino] = node
         return node
+
+    def can_link_in(self, directory: bytes, name: bytes) -> bool:
+        """Return whether a directory's files are to be linked, and try that with one of them."""
+        prefix = self._top + directory + b"/"
+        is_short = len(prefix) + NAME_BYTES_MAX < mounting.PATH_BYTES_MAX
+        return self._has_ended and is_short and self._is_sealed(prefix + name)
+
+    def has_noted(self, inode: int) -> bool:
+        """Return whether a file may have lost its attributes, so that it needs ``stored``."""
+        return inode in self._originals
+
+    def link(
+        self, node: Node, status: os.stat_result, path: bytes, batch: Batch, *, has_xattrs: bool
+    ) -> None:
+        """Make a hashed file of the sealed layer a blob, and note the attributes that it loses."""
+        assert node.digest is not None, path
+        batch.add_link(node.digest, status, self._top + path, has_xattrs=has_xattrs)
+        original = _Original(node.digest, node.mode, node.uid, node.gid, node.mtime_ns, node.xattrs)
+        if original != self._originals.get(status.st_ino):
+            self._unnoted[status.st_ino] = original
+        self._originals[status.st_ino] = original
+        if len(self._unnoted) >= NOTED_AT_ONCE:
+            self._write_note()
+            batch.link_ahead()
 
     def _grown(self, node: Node, fd: int, before: Node | None) -> Node | None:
         """Store only the new end of a file that has grown, if there is room for that copy."""
@@ -224,20 +242,6 @@ class Linker:
                 if self._is_durable:
                     sync_directory(str(note.parent))
         self._unnoted, self._can_append = {}, True
-
-
-def has_writer(fd: int) -> bool:
-    """Return whether anybody has the file open or mapped for writing.
-
-    A read lease is granted only for a file that has no such user (fcntl(2)).
-    """
-    try:
-        fcntl.fcntl(fd, fcntl.F_SETSIG, signal.SIGURG)  # As in ``eviction.is_open``.
-        fcntl.fcntl(fd, fcntl.F_SETLEASE, fcntl.F_RDLCK)
-        fcntl.fcntl(fd, fcntl.F_SETLEASE, fcntl.F_UNLCK)
-    except OSError:
-        return True
-    return False
 
 
 def _read_note(upper: Path) -> dict[int, _Original]:

@@ -10,7 +10,7 @@ from __future__ import annotations
 import os
 from contextlib import suppress
 
-_BLOB_MODE = 0o444
+BLOB_MODE = 0o444
 """That of ``writer.py``, whose import would load the whole package."""
 SPARE_BYTES_MAX = 16 << 10
 """A file that takes so much more space than its size has blocks allocated beyond its end."""
@@ -25,8 +25,8 @@ def make_plain(fd: int, status: os.stat_result, *, has_xattrs: bool) -> None:
     """Take owner, permissions and extended attributes from a file that becomes a blob."""
     if status.st_uid or status.st_gid:
         os.fchown(fd, 0, 0)
-    if status.st_mode & 0o7777 != _BLOB_MODE:
-        os.fchmod(fd, _BLOB_MODE)
+    if status.st_mode & 0o7777 != BLOB_MODE:
+        os.fchmod(fd, BLOB_MODE)
     for name in os.listxattr(fd) if has_xattrs else ():
         with suppress(OSError):
             os.removexattr(fd, name)
@@ -52,7 +52,7 @@ def prepare_link(path: bytes, now_ns: int, *, needs_cleaning: bool) -> None:
                 os.truncate(path, status.st_size)
         finally:
             os.close(fd)
-    os.chmod(path, _BLOB_MODE)
+    os.chmod(path, BLOB_MODE)
     os.utime(path, ns=(now_ns, now_ns))
 
 

@@ -23,6 +23,7 @@ from hostd.fs.saving.file_reader import FileReader, Found, has_content
 from hostd.fs.saving.layer_watch import LayerWatch, Named, name_in
 from hostd.fs.saving.linking import Linker
 from hostd.fs.saving.overlay import LowerLayers
+from hostd.fs.saving.pooled_reading import PooledReading
 from hostd.fs.saving.shedding import spare_dropped
 from hostd.fs.saving.source_sync import SourceSync
 from hostd.fs.saving.stat_cache import Listing, with_changes
@@ -221,6 +222,7 @@ class ChangeReader:
         self.names_read = 0
         walk = Walk(
             files=files,
+            pooled=PooledReading(files, os.fsencode(self._top)),
             scope=self._scope,
             saved=Tree(saved),
             cache=self.cache,

@@ -29,6 +29,10 @@ class SourceSync:
         if self._left >= 0:
             os.fsync(fd)
 
+    def add_unopened(self) -> None:
+        """Have ``finish`` sync a file that another process has read."""
+        self._left = -1
+
     def finish(self, top: Path) -> None:
         """Sync the rest, which lies below a directory."""
         if self._left < 0:

@@ -24,6 +24,7 @@ from hostd.fs.saving.file_reader import (
 )
 from hostd.fs.saving.layer_watch import LayerWatch, Named
 from hostd.fs.saving.overlay import NO_ORIGIN, ROOT_ORIGIN, Origin
+from hostd.fs.saving.pooled_reading import PooledReading
 from hostd.fs.saving.stat_cache import UNKNOWN, Checked, Listing, stamp_of
 from hostd.fs.saving.stat_pass import check_in_pool
 from hostd.fs.saving.updates import GONE
@@ -96,6 +97,7 @@ class Walk:
     """Call ``run`` once. The sets of paths below are its further results."""
 
     files: FileReader
+    pooled: PooledReading
     scope: Scope
     saved: Tree
     cache: Listing | None
@@ -145,6 +147,8 @@ class Walk:
         stamp = self.files.settled_stamp(status) if named is None or is_same else UNKNOWN
         listing = Listing(stamp, status.st_ino, origin, is_whole=known is None)
         directory, children = self._opened(fd, path, listing, known), dict[bytes, Node]()
+        for name, found in self._read_in_pool(directory, kinds).items():
+            self._note(directory, name, found, listing, children)
         for name, kind in kinds.items():
             if kind == stat.S_IFDIR:
                 self._subdirectory(directory, name, known, named and named[name], listing, children)
@@ -233,6 +237,14 @@ class Walk:
             os.close(fd)
         if changes is not None:
             children[name], listing.directories[name] = changes
+
+    def _read_in_pool(
+        self, directory: OpenDirectory, kinds: dict[bytes, int]
+    ) -> dict[bytes, Found]:
+        if not self.scope.contains(directory.path):
+            return {}
+        regular = [name for name, kind in kinds.items() if kind == stat.S_IFREG]
+        return self.pooled.read(directory, regular)
 
     def _entry(self, directory: OpenDirectory, name: bytes, kind: int) -> dict[bytes, Found]:
         if not self.scope.contains(directory.path):

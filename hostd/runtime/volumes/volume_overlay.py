@@ -10,11 +10,11 @@ from dataclasses import dataclass
 from hostd.fs import ImageStore, Node, RootFS, Tree
 from hostd.fs.following.steps import Step, update_of
 from hostd.fs.ownership import restore_owners
-from hostd.fs.saving.file_reader import O_FILE
 from hostd.fs.saving.layer_record import LayerRecord
 from hostd.fs.saving.merging import own_changes
 from hostd.fs.saving.overlay import METACOPY, LowerLayers, stubs_of
 from hostd.fs.saving.reader import ChangeReader
+from hostd.fs.saving.small_files import O_FILE
 from hostd.fs.saving.source_sync import SourceSync
 from hostd.fs.saving.updates import changes_of
 from hostd.fs.versions.patching import view_of

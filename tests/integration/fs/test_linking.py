@@ -36,6 +36,7 @@ from hostd.fs.tree import facts_of
 from hostd.ids import digest
 from hostd.pool.processes import Pool
 from hostd.runtime.disk_use import layer_bytes
+from tests.support.layers import read_in_pool
 
 pytestmark = pytest.mark.root
 
@@ -448,3 +449,29 @@ def test_linked_files_are_neither_counted_for_their_layer_nor_shed(layer):
     layer.read()
     assert layer_bytes(layer.upper) < 1 << 20
     assert shed([(layer.upper, ["/work"])], 1 << 30) == []
+
+
+@pytest.fixture
+def pooled(layer, monkeypatch):
+    """Write files that the pool reads, and return their contents."""
+    read_in_pool(monkeypatch)
+    written = {str(number): layer.write(str(number)) for number in range(20)}
+    for name in written:
+        os.removexattr(layer.root / "work" / name, "user.note")
+    return written
+
+
+def test_files_that_the_pool_has_hashed_are_linked(layer, pooled, monkeypatch):
+    monkeypatch.delattr(linking.Linker, "_hashed")
+    files = layer.read()
+    assert {name: layer.cas.read(node.digest) for name, node in files.items()} == pooled
+    assert all(layer.is_linked(name, node) for name, node in files.items())
+    with pytest.raises(OSError, match="Read-only"):
+        layer.write("0")
+
+
+def test_a_repeated_save_in_the_pool_has_the_original_attributes(layer, pooled):
+    files = layer.read()
+    for node in files.values():
+        layer.cas.path(node.digest).unlink()
+    assert facts(layer.read()) == facts(files)

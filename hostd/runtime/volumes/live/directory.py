@@ -26,8 +26,9 @@ from typing import Final
 
 from hostd.errors import InvalidError, NotFoundError
 from hostd.fs import ImageStore, Node, Tree
-from hostd.fs.saving.file_reader import O_DIRECTORY, O_FILE, status_of
+from hostd.fs.saving.file_reader import O_DIRECTORY, status_of
 from hostd.fs.saving.restoring import restore_tree
+from hostd.fs.saving.small_files import O_FILE
 from hostd.fs.streaming.blocking import BlockingReader
 from hostd.fs.tree import merge_layer
 from hostd.fs.volumes import removable_names
