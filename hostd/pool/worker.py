@@ -20,7 +20,7 @@ from hostd import libc
 DESCRIPTORS_MAX = 250
 """One message carries at most 253 (unix(7))."""
 NICENESS = 5
-"""On a shared core the daemon gets three times as much. People wait for some tasks, too."""
+"""The daemon gets three times a task's share of a core, and no more, since people await tasks."""
 _LENGTH = struct.Struct("<Q")
 _PR_SET_PDEATHSIG = 1
 

@@ -45,7 +45,7 @@ class Piece(NamedTuple):
     left_bytes: int
     """The file has so many bytes from the beginning of the piece on."""
     marks: bytes
-    """Those of ``FollowedFile`` for the beginning of the piece."""
+    """``FollowedFile`` has these marks at the beginning of the piece."""
     is_complete: bool
     """The writer has finished, so a last line counts without its newline."""
 

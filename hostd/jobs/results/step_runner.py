@@ -14,7 +14,7 @@ from hostd.pool.tasks import Lane
 BURST_S: Final = 0.03
 """A reader may parse for so long in the daemon, which is a fraction of a process's start."""
 CORE_SHARE: Final = 0.003
-"""It regains that allowance at this rate, which covers about twenty lines of metrics a second."""
+"""A reader regains its allowance at this rate, which covers about twenty lines a second."""
 STALL_S: Final = 60.0
 
 T = TypeVar("T")

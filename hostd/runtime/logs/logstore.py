@@ -106,7 +106,7 @@ class _Source:
     last_us: int | None = None
     """Of the container's last own line; None: only the file knows."""
     newest_us: int | None = None
-    """The same for lines of any origin."""
+    """The newest line of any origin has this time. None means that only the file knows it."""
     last_call: str | None = None
     function_id: str = ""
 
