@@ -138,7 +138,8 @@ class DaemonProcess:
 
     def wait_ready(self) -> None:
         assert self.process is not None
-        deadline = time.monotonic() + READY_TIMEOUT_S
+        began_s = time.monotonic()
+        deadline = began_s + READY_TIMEOUT_S
         while True:
             if self.process.poll() is not None:
                 raise AssertionError(
@@ -149,7 +150,8 @@ class DaemonProcess:
             except (Error, OSError):
                 if time.monotonic() > deadline:
                     raise AssertionError(f"the daemon is not ready:\n{self.log()}") from None
-                time.sleep(0.02)
+                # Frequent requests would slow a start further that is slow already.
+                time.sleep(max(0.02, (time.monotonic() - began_s) / 30))
             else:
                 return
 

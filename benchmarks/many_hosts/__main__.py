@@ -65,6 +65,7 @@ def seconds_until(**milestones: Callable[[], object]) -> Figures:
     for name, reach in milestones.items():
         reach()
         figures[f"{name}_s"] = round(time.monotonic() - began_s, 1)
+        print(name, "after", figures[f"{name}_s"], "s", file=sys.stderr)
     return figures
 
 
