@@ -350,13 +350,12 @@ class Runtime:
         )
         limit = asyncio.timeout(TRIAL_TIMEOUT_S)
         try:
-            async with limit:
+            # The limit must not interrupt the deletion, because the next trial has the same id.
+            async with contextlib.AsyncExitStack() as cleanup, limit:
                 container = await self.create(spec, Silence())
-                try:
-                    await container.start()
-                    ended = await container.wait()
-                finally:
-                    await container.delete()
+                cleanup.push_async_callback(container.delete)
+                await container.start()
+                ended = await container.wait()
         except (Error, OSError) as error:
             return TRIAL_TOO_SLOW if limit.expired() else str(error)
         finally:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 import subprocess
 import sys
@@ -11,7 +12,7 @@ import pytest
 
 from hostd.clock import SystemClock
 from hostd.config import RuntimeConfig
-from hostd.runtime import Runtime
+from hostd.runtime import Container, Runtime
 
 pytestmark = pytest.mark.root
 
@@ -27,6 +28,23 @@ async def program_chosen(run_dir: Path) -> str:
 
 async def test_crun_is_used_where_a_container_runs_on_it(run_dir: Path) -> None:
     assert await program_chosen(run_dir) == "crun"
+
+
+async def test_a_trial_container_is_deleted_also_after_its_time_limit(run_dir, monkeypatch):
+    delete = Container.delete
+
+    async def delete_slowly(container):
+        await asyncio.sleep(3)
+        await delete(container)
+
+    monkeypatch.setattr("hostd.runtime.runtime.TRIAL_TIMEOUT_S", 3)
+    monkeypatch.setattr(Container, "delete", delete_slowly)
+    runtime = Runtime(config=RuntimeConfig(), run_dir=run_dir, clock=SystemClock())
+    await runtime.start()
+    try:
+        assert runtime._containers == {}
+    finally:
+        await runtime.close()
 
 
 async def test_runc_is_used_where_crun_does_not_work(
