@@ -21,7 +21,7 @@ LEFT_OUT = ("__main__", "peer_calls", "feedback_loop", "queue_replay")
 """``peer_calls`` is a part of ``comparison``. The last two need files that the user supplies."""
 OPTIONS = {
     "absent_volume": ["--files 10000"],
-    "against_release": ["--rounds 3 --commit a2e313b"],
+    "against_release": ["--rounds 3 --starts 20"],
     "comparison": ["--rounds 1"],
     "container_create": ["", "--oci crun"],
     "export": ["--files 30000"],
@@ -40,7 +40,7 @@ OPTIONS = {
     ],
     "live_volumes": ["--rounds 4"],
     "logs": ["--lines 70000"],
-    "many_hosts": ["idle --against 0.5.0 --seconds 30"],
+    "many_hosts": ["idle --against 0.5.0 --seconds 30", "busy --seconds 30", "faults --hosts 32"],
     "placement_rate": ["--rounds 1"],
     "projects": ["--builds 1"],
     "remote_model": ["--rounds 1"],
