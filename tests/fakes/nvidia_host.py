@@ -27,8 +27,12 @@ LIBRARIES = f"usr/lib/{platform.machine()}-linux-gnu"
 
 
 def gpu_uuid(minor: int) -> str:
-    """Of the GPU with this number."""
-    return f"GPU-00000000-0000-0000-0000-{minor:012}"
+    """Return the UUID of the GPU with this number.
+
+    Each worker of pytest has its own, because a simulated driver sees all processes of the machine.
+    """
+    worker = os.environ.get("PYTEST_XDIST_WORKER", "").removeprefix("gw")
+    return f"GPU-00000000-0000-0000-{worker:0>4}-{minor:012}"
 
 
 def add_gpus(root: Path, models: Sequence[str], first: int = 0) -> None:
