@@ -7,6 +7,7 @@ import sys
 import pytest
 
 from hostd.jobs.results import series
+from hostd.jobs.results.step_runner import StepRunner
 from tests.support.results import read, reader_of
 
 pytestmark = pytest.mark.long
@@ -57,4 +58,6 @@ def test_all_scalars_are_those_that_tensorboard_reads(tmp_path, monkeypatch):
     expected = json.loads(subprocess.check_output(command, cwd=packages, timeout=600))
     assert sum(map(len, expected.values())) == 5_010
     monkeypatch.setattr(series, "BUCKETS_MAX", 2_000)
+    # A process of the pool would not have that limit, and would thin the curves.
+    monkeypatch.setattr(StepRunner, "run", lambda _, step, **__: step())
     assert read(reader_of(run)) == {name: list(map(tuple, e)) for name, e in expected.items()}
