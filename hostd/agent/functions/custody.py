@@ -25,6 +25,8 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+import msgspec
+
 from hostd.agent.functions.launcher import Indifference, Launcher
 from hostd.agent.functions.recent_values import RecentValues
 from hostd.agent.functions.remote_wire import Claimed, LeftContainer, Output
@@ -38,7 +40,7 @@ from hostd.agent.functions.survivors import (
 )
 from hostd.compat.v0_1 import patience as patience_of_0_1
 from hostd.config import RuntimeConfig
-from hostd.errors import ConnectionError, Error
+from hostd.errors import CancelledError, ConnectionError, Error
 from hostd.ids import ContainerId, now_us
 from hostd.log import get_logger
 from hostd.model import FunctionDefinition, HeldInput, InputTimings, OutputStatus
@@ -262,7 +264,7 @@ class Custody:
         unsure = {held.token: (held, output) for held, output in (*ward.unsure(), *answers)}
         if ward.values is not None:
             unsure |= {held.token: (held, output) for held, output in ward.values.ended()}
-        by_token = {token: held for token, (held, _) in unsure.items()}
+        by_token = {token: _as_offered(held, output) for token, (held, output) in unsure.items()}
         by_token |= ward.handle.held
         if ward.values is not None:
             by_token |= ward.handle.generators
@@ -273,6 +275,17 @@ class Custody:
         )
         self._left_s[container_id] = time.monotonic()
         log.info("container goes on alone", container=container_id, inputs=len(inputs))
+
+
+def _as_offered(held: HeldInput, output: Output) -> HeldInput:
+    """Take the id from a cancelled execution, so that no caller gets its answer.
+
+    A leader also cancels an input that waits behind a slow one, and then runs it elsewhere.
+    """
+    if output.status != "failed":
+        return held
+    is_cancelled = msgspec.json.decode(output.fields[0]).get("code") == CancelledError.code
+    return msgspec.structs.replace(held, input_id="") if is_cancelled else held
 
 
 def _age_s(inputs: Iterable[HeldInput], now_s: float) -> float:

@@ -10,6 +10,7 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
+import msgspec
 import pytest
 
 from hostd.agent.functions.custody import Custody
@@ -19,7 +20,7 @@ from hostd.agent.functions.remote_service import ContainerService
 from hostd.agent.functions.remote_wire import CLAIM, Claim, Claimed
 from hostd.agent.functions.survivors import RESUME_S, read_lease
 from hostd.config import RuntimeConfig
-from hostd.errors import ConnectionError
+from hostd.errors import CancelledError, ConnectionError, InvalidError, to_problem
 from hostd.ids import AppId, ContainerId, FunctionId, HostId, new_id
 from hostd.model import FunctionDefinition, FunctionSpec, HeldInput, MethodSpec, RunnerInput
 from hostd.peer import Peers
@@ -221,6 +222,14 @@ async def test_answer_that_was_on_its_way_is_told_again(cluster: Cluster) -> Non
     cluster.container.answer(token=5)
     claimed = await cluster.leaders[1].request(cluster.worker.host_id, CLAIM, Claim(2), Claimed)
     assert [each.token for each in claimed.containers[0].inputs] == [5]
+
+
+@pytest.mark.parametrize(("error", "input_id"), [(CancelledError, ""), (InvalidError, "fc-1:0")])
+async def test_the_next_leader_takes_no_cancellation_for_an_answer(cluster, error, input_id):
+    await cluster.launch(function())
+    cluster.container.answer("failed", msgspec.json.encode(to_problem(error("no"))), token=5)
+    claimed = await cluster.leaders[1].request(cluster.worker.host_id, CLAIM, Claim(2), Claimed)
+    assert [each.input_id for each in claimed.containers[0].inputs] == [input_id]
 
 
 async def test_a_stream_ends_with_its_leader_and_its_container_stays(cluster: Cluster) -> None:
