@@ -34,7 +34,7 @@ import shutil
 import stat
 from collections.abc import Callable, Collection
 from struct import Struct
-from typing import BinaryIO, Final, Self
+from typing import BinaryIO, Final, NamedTuple, Self
 
 import msgspec
 
@@ -61,10 +61,12 @@ from hostd.fs.erofs_format import (
     UNION_OFFSET,
     BlobFiles,
     inode_bytes,
+    is_file_with_blob,
     record_of,
     xattr_area,
 )
 from hostd.fs.tree import Node, Tree
+from hostd.ids import Digest
 
 _DIRECTORY_TYPE: Final = FILE_TYPES[stat.S_IFDIR]
 _STRUCTS_MAX: Final = 512
@@ -101,18 +103,43 @@ def stream_index(
     StreamingWriter(out, spare, count, copied).write(tree.root)
 
 
+class DirectorySums(NamedTuple):
+    """What a directory's children add up to, without all that lies further down."""
+
+    subdirectories: list[Node]
+    file_sizes: dict[int, int]
+    """The sizes of the regular files by their nodes' ``id``, so that hard links count once."""
+    blob_sizes: dict[Digest, int]
+    has_xattrs: bool
+
+
+def directory_sums(directory: Node) -> DirectorySums:
+    """Return a directory's sums. They are kept with its records, for all trees that share it."""
+    listing = _listing(directory)
+    if listing.sums is None:
+        files = [each for each in listing.nodes if stat.S_ISREG(each.mode)]
+        listing.sums = DirectorySums(
+            [listing.nodes[at] for at in listing.below],
+            {id(each): each.size for each in files},
+            {each.digest: each.size for each in files if each.digest and is_file_with_blob(each)},
+            any(each.xattrs for each in listing.nodes),
+        )
+    return listing.sums
+
+
 class _Listing:
     """What of an image depends on a directory's children alone: names, their files' records."""
 
     __slots__ = (
         "below", "blocks", "dots", "file_at", "file_ids", "free", "free_slots", "has_twins",
-        "names", "nodes", "tight",
+        "names", "nodes", "sums", "tight",
     )  # fmt: skip
 
     def __init__(self, children: dict[bytes, Node]) -> None:
         check_names(children)
         self.names = sorted(children)
         self.nodes = [children[name] for name in self.names]
+        self.sums: DirectorySums | None = None
         self.below: list[int] = []
         """Which children are directories."""
         self.tight: list[tuple[bytes, bytes]] = []

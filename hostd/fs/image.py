@@ -18,7 +18,7 @@ import os
 import re
 import threading
 from collections import OrderedDict
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from tempfile import TemporaryFile
@@ -40,7 +40,7 @@ from hostd.fs.tree import Node, Tree, blob_file, directory, place, small_file, s
 from hostd.fs.versions import index_tasks
 from hostd.fs.versions.census import Census
 from hostd.fs.versions.patches import Patches, PatchStore
-from hostd.fs.versions.summary import Summary
+from hostd.fs.versions.summary import Summary, TreeSummary
 from hostd.fs.versions.view import unchanged_blob_files
 from hostd.ids import Digest, ImageId, hex_of, image_id
 from hostd.model import ImageConfig
@@ -57,6 +57,10 @@ READERS_MAX: Final = 32
 TREE_ENTRIES_MAX: Final = 100_000
 """Of whole trees kept in memory for the next build step, about 1.3 KiB each (measured); the last
 one stays even if it is larger."""
+LISTED_BLOBS: Final = range(5_000, 100_000)
+LISTED_IMAGES_MAX: Final = 3
+"""The last container images with so many blobs keep their lists in memory, at up to 15 MiB each.
+A start, the copies and the next build all need such a list, which costs a pass over the index."""
 POOLED_INDEX_BYTES: Final = 16 << 20
 """A pass over an index of this size, about 70,000 entries, is worth a process of the pool."""
 SOURCE_MTIME_NS: Final = 1_577_836_800_000_000_000
@@ -140,12 +144,15 @@ class ImageStore:
         self.patches = PatchStore(cas, self.chunks)
         self.checked: set[str] = set()
         """Patches, and images below them, that were found to be in our form."""
+        self.is_recorded: Callable[[ImageId], Awaitable[bool]] | None = None
+        """Says whether the lab's state has an image, whose index then needs no validation."""
         self.root = root
         root.mkdir(mode=0o700, parents=True, exist_ok=True)
         self._lock = threading.Lock()
         self._manifests: OrderedDict[ImageId, ImageManifest] = OrderedDict()
         self._readers: OrderedDict[ImageId, IndexReader] = OrderedDict()
         self._trees: OrderedDict[ImageId, Tree] = OrderedDict()
+        self._blob_lists: OrderedDict[ImageId, dict[Digest, int]] = OrderedDict()
 
     def save(
         self,
@@ -175,9 +182,11 @@ class ImageStore:
         if label:
             data = with_label(data, label)
         index = self.cas.put_bytes(data, sync=sync)
-        manifest = self._describe(Summary.of_tree(tree), index, len(data), config, python)
+        summary = TreeSummary(tree)
+        manifest = self._describe(summary, index, len(data), config, python)
         manifest = msgspec.structs.replace(manifest, volume=volume or msgspec.UNSET)
         name = self.save_manifest(manifest, sync=sync)
+        self._remember_blobs(name, manifest, summary.blob_sizes)
         if not label:  # The tree from which the next one is made shall stay.
             with self._lock:
                 self._remember_tree(name, tree)
@@ -370,14 +379,22 @@ class ImageStore:
         yield Digest(manifest.index)
         if manifest.patches:
             yield from (census or Census(self, lambda _: False)).lacking(name)
+        elif _is_listed(manifest):
+            yield from self.blob_sizes(name)
         else:
             yield from self.open_index(name).digests()
 
     def blob_sizes(self, name: ImageId) -> dict[Digest, int]:
         """The blobs of its files, with their sizes."""
-        if self.manifest(name).patches:
+        manifest = self.manifest(name)
+        if manifest.patches:
             return Census(self, lambda _: False).lacking(name)
-        return {blob: size for blob, size, _ in self.open_index(name).files_with_blobs()}
+        reader = self.open_index(name)  # This raises if the index is gone or damaged.
+        sizes = self._blob_lists.get(name)
+        if sizes is None:
+            sizes = {blob: size for blob, size, _ in reader.files_with_blobs()}
+        self._remember_blobs(name, manifest, sizes)
+        return dict(sizes) if _is_listed(manifest) else sizes
 
     def saved_at_ns(self, name: ImageId) -> int:
         """When the image was last saved or used here (wall clock); 0 when it is not here."""
@@ -396,7 +413,7 @@ class ImageStore:
         """Forget an image, if it is there. Its blobs stay until garbage is collected."""
         self._path(name).unlink(missing_ok=True)
         with self._lock:
-            for cache in (self._manifests, self._readers, self._trees):
+            for cache in (self._manifests, self._readers, self._trees, self._blob_lists):
                 cache.pop(name, None)
 
     def free_if_large(self, name: ImageId) -> None:
@@ -541,6 +558,13 @@ class ImageStore:
                 for other in large[:-LARGE_MANIFESTS_MAX]:
                     del self._manifests[other]
 
+    def _remember_blobs(
+        self, name: ImageId, manifest: ImageManifest, sizes: dict[Digest, int]
+    ) -> None:
+        if _is_listed(manifest):
+            with self._lock:
+                _remember(self._blob_lists, name, sizes, LISTED_IMAGES_MAX)
+
     def _remember_tree(self, name: ImageId, tree: Tree) -> None:
         trees = self._trees
         _remember(trees, name, tree, len(trees) + 1)
@@ -588,6 +612,10 @@ class ImageStore:
                 hint="build the image again",
             )
         return msgspec.json.decode(text, type=ImageManifest)
+
+
+def _is_listed(manifest: ImageManifest) -> bool:
+    return manifest.blobs in LISTED_BLOBS and not manifest.volume
 
 
 def _content_of(path: Path) -> bytes | None:

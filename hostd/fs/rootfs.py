@@ -63,6 +63,7 @@ from hostd.fs.retired_overlays import RetiredOverlays
 from hostd.fs.saving.layer_record import LayerRecord
 from hostd.fs.saving.linking import separate, unlink_blobs
 from hostd.fs.saving.overlay import STUBS, stubs_of
+from hostd.fs.saving.removing import remove_tree
 from hostd.fs.shifted import FIRST_ID, Shift
 from hostd.fs.streaming.reader import ContentReader
 from hostd.fs.supervisor import ServerOptions, Supervisor, SupervisorStatistics
@@ -894,4 +895,4 @@ def _remove_layer(path: Path, cas: CAS) -> None:
     except OSError:
         with contextlib.suppress(OSError):
             unlink_blobs(path / "upper", cas)
-        shutil.rmtree(path, ignore_errors=True)
+        remove_tree(path)

@@ -98,8 +98,10 @@ def _unshared(
                     hidden[number, path] = blobs
         elif above := layers[number:]:
             found.update(each for _, blobs in visible_files(images, part, above) for each in blobs)
-        else:
+        elif isinstance(part, Patch) or images.manifest(part).volume:
             found.update(blobs_of(images, part))
+        else:
+            found.update(images.blob_sizes(part))  # The build has just left this list in memory.
     return found, hidden
 
 

@@ -5,9 +5,10 @@ from __future__ import annotations
 import stat
 from collections.abc import Collection
 from struct import Struct
-from typing import Final, Self
+from typing import Final
 
 from hostd.fs.chunks import BIG_BLOB_MIN
+from hostd.fs.erofs import directory_sums
 from hostd.fs.erofs_format import is_file_with_blob
 from hostd.fs.tree import Node, Tree
 from hostd.ids import Digest
@@ -27,19 +28,6 @@ class Summary:
         """The keys of the blobs, by their first byte. A set of a million would take 100 MB."""
         self.big_blobs: dict[Digest, int] = {}
         """The sizes of those that are worth fetching in pieces."""
-
-    @classmethod
-    def of_tree(cls, tree: Tree) -> Self:
-        """Count a tree in memory. A file with several names counts as a file only once."""
-        nodes, stack = list[Node](), [tree.root]
-        while stack:
-            children = stack.pop().children.values()
-            nodes += children
-            stack += (each for each in children if each.mode & 0o170000 == stat.S_IFDIR)
-        summary = cls(tree.root)
-        summary.add({id(each): each for each in nodes}.values())
-        summary.entries = len(nodes)
-        return summary
 
     def add(self, nodes: Collection[Node]) -> None:
         """Count nodes that were not counted before."""
@@ -70,3 +58,29 @@ class Summary:
             self._keys[key[0]] += key
             if size >= BIG_BLOB_MIN:
                 self.big_blobs[name] = size
+
+
+class TreeSummary(Summary):
+    """The sums over a tree in memory. Directories that an earlier tree had are not read again."""
+
+    def __init__(self, tree: Tree) -> None:
+        super().__init__(tree.root)
+        self.blob_sizes: dict[Digest, int] = {}
+        file_sizes: dict[int, int] = {}
+        directories = [tree.root]
+        while directories:
+            directory = directories.pop()
+            sums = directory_sums(directory)
+            directories += sums.subdirectories
+            file_sizes.update(sums.file_sizes)
+            self.blob_sizes.update(sums.blob_sizes)
+            self.entries += len(directory.children)
+            self.has_xattrs |= sums.has_xattrs
+        self.size_bytes = sum(file_sizes.values())
+        self.big_blobs = {
+            name: size for name, size in self.blob_sizes.items() if size >= BIG_BLOB_MIN
+        }
+
+    def count_blobs(self) -> int:
+        """Return how many different blobs the files have."""
+        return len(self.blob_sizes)

@@ -77,7 +77,7 @@ class ReplicatedImages:
         return sizes
 
     def _without(self, sizes: dict[Digest, int], earlier: ImageId) -> dict[Digest, int]:
-        shared = self._images.open_index(earlier).digests()
+        shared = self._images.blob_sizes(earlier)
         return {name: size for name, size in sizes.items() if name not in shared}
 
     def _is_lab_well(self) -> bool:
