@@ -46,6 +46,8 @@ class Storage:
         placements = Placements(
             cluster, store, replicas=lambda: config.peer.replicas, external=external
         )
+        if not cluster.is_guest:  # A guest has no state, and also fetches from other guests.
+            images.is_recorded = store.images.is_recorded
         self.holders = Holders(placements, here)
         self.copies = Copies(self.holders, fetcher)
         self.inventory = LabInventory(store, clock, self.holders)

@@ -20,13 +20,21 @@ async def have_index(
 ) -> None:
     """Make sure that an image's manifest, index and patches are here and whole; else fetch them.
 
-    The form of an index is checked when it is fetched; if it ``is_suspect``, also when it is here.
+    The form of an index is validated where it enters the lab: its image then ``is_suspect``. A host
+    that fetches it later validates it again only if the state has no record of the image.
 
     Raises:
         NotFoundError, BlobMissingError: nobody has it.
         BlobCorruptError: what others have is not the image, or not in our form.
         HolderAwayError: a holder that may have it has not answered.
     """
+    await _have_index(images, fetcher, image, image, is_suspect=is_suspect)
+
+
+async def _have_index(
+    images: ImageStore, fetcher: Fetcher, image: ImageId, wanted: ImageId, *, is_suspect: bool
+) -> None:
+    """``wanted`` is the image itself, or one that consists of it and some patches."""
     try:
         manifest = await asyncio.to_thread(images.manifest, image)
     except (NotFoundError, BlobCorruptError):  # A power cut can tear a fetched manifest.
@@ -41,6 +49,9 @@ async def have_index(
     if await asyncio.to_thread(images.cas.is_whole, index) and not is_suspect:
         return
     await fetcher.fetch(index)
+    # The lab records only images that it has written or validated, and the id fixes every byte.
+    if not is_suspect and images.is_recorded is not None and await images.is_recorded(wanted):
+        return
     # The kernel parses it: nothing but what our own writer makes may come from elsewhere.
     await asyncio.to_thread(images.check_index, image)
 
@@ -53,7 +64,8 @@ async def _have_patches(
     ):
         await fetcher.fetch(name)
     base = await asyncio.to_thread(images.base_of, image)
-    await have_index(images, fetcher, base, is_suspect=is_suspect and base not in images.checked)
+    is_base_suspect = is_suspect and base not in images.checked
+    await _have_index(images, fetcher, base, image, is_suspect=is_base_suspect)
     if is_suspect:
         images.checked.add(base)
         await asyncio.to_thread(_check_patches, images, image, patches)

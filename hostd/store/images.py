@@ -359,6 +359,15 @@ class Images:
         found = await self._reader.rows("SELECT image_id FROM layers WHERE key = ?", (key,))
         return ImageId(found[0][0]) if found else None
 
+    async def is_recorded(self, image: ImageId) -> bool:
+        """Return whether an image is listed, the result of a build step, or a volume's version."""
+        found = await self._reader.rows(
+            "SELECT 1 FROM images WHERE id = ?1 UNION ALL SELECT 1 FROM layers WHERE image_id = ?1"
+            " UNION ALL SELECT 1 FROM volume_versions WHERE image_id = ?1 LIMIT 1",
+            (image,),
+        )
+        return bool(found)
+
     async def layer_with_time(self, key: str) -> tuple[ImageId, int] | None:
         """The same, with the time at which the key was last recorded."""
         found = await self._reader.rows("SELECT image_id, at_us FROM layers WHERE key = ?", (key,))
