@@ -190,6 +190,11 @@ class Runtime:
         except KeyError:
             raise ConflictError(f"container {name} does not run") from None
 
+    async def open_more(self, container: Container, opened: Sequence[str]) -> None:
+        """Add to ``ContainerSpec.opened`` of a container, unless it has ended. Raises OSError."""
+        if (namespace := self._namespaces.get(container.id)) is not None:
+            await self._network.open_more(namespace, opened)
+
     async def connect(self, container: Container, port: int) -> socket.socket:
         """Connect to a TCP port of a container, as ``connect_inside`` does. Raises OSError."""
         if (namespace := self._namespaces.get(container.id)) is None:

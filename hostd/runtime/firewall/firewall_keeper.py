@@ -123,7 +123,7 @@ class FirewallKeeper:
     def open(self, source: IPv4Address, targets: tuple[IPv4Address, ...]) -> None:
         """Let one container reach addresses in closed ranges."""
         self._change(self.rules.open_addresses(source, targets))
-        self._opened[source] = targets
+        self._opened[source] = tuple(dict.fromkeys((*self._opened.get(source, ()), *targets)))
 
     def limit(self, source: IPv4Address, limit: Limit | None) -> None:
         """Replace a container's limit; after an error the old one holds."""

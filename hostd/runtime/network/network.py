@@ -287,6 +287,13 @@ class Network:
                 raise
         return namespace
 
+    async def open_more(self, namespace: NetworkNamespace, opened: Sequence[str]) -> None:
+        """Add to the addresses that ``take`` has opened for a namespace. Raises OSError."""
+        source, targets = namespace.address, tuple(openable(text) for text in opened)
+        if source is not None and targets:
+            # One thread works in order, so this comes before a later ``release`` frees the source.
+            await self._call(lambda: self._keeper().open(source, targets))
+
     async def reserve(self, kind: NetworkMode) -> NetworkNamespace:
         """As ``take``, for a container whose user namespace must own it; ``take_over`` follows."""
         self._refresh_resolver()
