@@ -433,6 +433,7 @@ class Work:
             data_dir=state.data,
             run_dir=state.run,
         )
+        self.builder.executor.attachments.wait_lib = self.launcher.wait_lib
         self.builder.on_ended = state.history.record_build
         self.container_service.run_step = self.builder.dispatcher.run_for_leader
 

@@ -12,7 +12,7 @@ import base64
 import binascii
 import contextlib
 import shutil
-from collections.abc import Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -69,6 +69,8 @@ class Attachments:
         self._scratch = scratch
         self._lib = run_dir / "build" / "lib"
         self._staging = asyncio.Lock()
+        self.wait_lib: Callable[[], Awaitable[Path]] = self._stage_lib
+        """Returns the runner and the SDK. A daemon lends the copy that its containers have."""
 
     async def make(
         self,
@@ -105,9 +107,10 @@ class Attachments:
             script.chmod(0o755)
             mounts.append(BindMount(source=script, target=SCRIPT_PATH))
         if order.has_sdk:
-            mounts.append(BindMount(source=await self._sdk(), target=LIB_TARGET))
+            lib = await self.wait_lib()
+            mounts.append(BindMount(source=lib, target=LIB_TARGET))
             if order.env.get("HOSTD_AS_MODAL") == "1":
-                await asyncio.to_thread(stage_for_modal, self._lib)
+                await asyncio.to_thread(stage_for_modal, lib)
         for number, (mount, files) in enumerate(order.mounts):
             if mount.kind == "secret":
                 self._add_secret(f"{name}-{number}", mount, order.secrets, mounts, env, stack)
@@ -139,7 +142,7 @@ class Attachments:
             mounts.append(BindMount(source=source, target=mount.target, read_only=mount.read_only))
         return mounts, env
 
-    async def _sdk(self) -> Path:
+    async def _stage_lib(self) -> Path:
         """The runner and the SDK; made at the first call."""
         async with self._staging:
             if not self._lib.exists():

@@ -19,7 +19,7 @@ from pathlib import Path
 import msgspec
 
 from hostd.build.agents import Agents
-from hostd.build.attachments import Attachments, Granted
+from hostd.build.attachments import PACKAGES_DIR, Attachments, Granted
 from hostd.build.caches import Caches
 from hostd.build.copying import CopyWork, Source
 from hostd.build.credentials import Credentials
@@ -100,7 +100,7 @@ class Executor:
         self._runtime = allocations.runtime
         self._layers = layers
         self._bases = bases
-        self._attachments = Attachments(
+        self.attachments = Attachments(
             fs=self._fs, caches=caches, run_dir=run_dir, scratch=scratch / "steps"
         )
         self._wheels = Wheels(
@@ -254,9 +254,11 @@ class Executor:
     ) -> Tree:
         more = installation.mounts if installation else []
         person = await self._layers.cache_key_of(order.held.owner)
-        mounts, env = await self._attachments.make(
+        mounts, env = await self.attachments.make(
             order, person=person, site=site, agents=agents, stack=allocation.stack
         )
+        if installation is not None:
+            installation.cache = next(each.source for each in mounts if each.target == PACKAGES_DIR)
         has_default = _has_default_sources(self._images.open_index(order.parent))
         below = {**_STEP_ENV, **site.step_env(has_default_sources=has_default)}
         env = {**below, **order.build_args, **env, **order.env}
@@ -292,16 +294,26 @@ class Executor:
             raise ImageBuildError(text, hint=error.hint, exit_code=None, output=lines) from error
         step.timer.note("start")
         self._warm(order.parent)
+        opening = asyncio.create_task(self._open_late(container))  # noqa: TID251 - cancelled below
         try:
             ended = await wait_for_step(container, lambda: step.tail.count)
         except TimeoutError as error:
             text = f"{order.text} {error}"
             raise ImageBuildError(text, exit_code=None, output=lines) from None
         finally:  # A step that is cancelled may be writing to a volume or a cache.
+            opening.cancel()
             await allocation.stop(self._runtime.config.stop_grace_s)
         step.timer.note("command")
         if ended.status != 0 or ended.oom:
             raise failure(order.text, ended, lines)
+
+    async def _open_late(self, container: Container) -> None:
+        """Let a step reach those of the site's hosts whose names resolve only while it runs."""
+        try:
+            async for addresses in self._bases.lookups.beyond(container.spec.opened):
+                await self._runtime.open_more(container, addresses)
+        except OSError as error:
+            log.warning("a build step cannot reach all hosts of the site", error=str(error))
 
     def _warm(self, parent: ImageId) -> None:
         """Read the parent's tree while the command runs; ``collect`` then finds it in memory.

@@ -7,8 +7,9 @@ and for no others. What an image or a recipe names is never opened.
 
 from __future__ import annotations
 
+import asyncio
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import AsyncIterator, Iterable, Iterator
 from urllib.parse import urlsplit
 
 from hostd.build.site import PIP_FILE, Site
@@ -50,3 +51,47 @@ def _is_named(variable: str) -> bool:
 async def addresses(names: Iterable[str]) -> tuple[str, ...]:
     """The IPv4 addresses of hosts that may be opened; names that do not resolve are left out."""
     return tuple(sorted(set[str]().union(*(await resolve(names)).values())))
+
+
+class Lookups:
+    """Resolves the site's hosts in the background. Use it from the event loop."""
+
+    def __init__(self) -> None:
+        self._found: dict[str, tuple[str, ...]] = {}
+        self._running: dict[str, asyncio.Task[None]] = {}
+
+    @property
+    def found(self) -> tuple[str, ...]:
+        """The addresses that are known so far."""
+        return tuple(sorted(set[str]().union(*self._found.values())))
+
+    def begin(self, names: Iterable[str]) -> None:
+        """Look these names up, and forget all others. Each keeps its addresses until it has new."""
+        self._found = {name: self._found.get(name, ()) for name in names}
+        for name in self._found.keys() - self._running.keys():
+            self._running[name] = asyncio.create_task(self._look_up(name))  # noqa: TID251 - it ends within the resolver's time limit
+
+    async def wait(self, timeout_s: float | None = None) -> None:
+        """Return when all lookups have ended, or after a time."""
+        if self._running:
+            await asyncio.wait(self._running.values(), timeout=timeout_s)
+
+    async def beyond(self, known: Iterable[str]) -> AsyncIterator[list[str]]:
+        """Yield further addresses as soon as they are found, until all lookups have ended."""
+        given = set(known)
+        while True:
+            if new := [each for each in self.found if each not in given]:
+                given.update(new)
+                yield new
+            elif self._running:
+                await asyncio.wait(self._running.values(), return_when=asyncio.FIRST_COMPLETED)
+            else:
+                return
+
+    async def _look_up(self, name: str) -> None:
+        try:
+            found = await addresses([name])
+            if found and name in self._found:
+                self._found[name] = found
+        finally:
+            del self._running[name]

@@ -41,6 +41,8 @@ from hostd.store import NameImage, Store
 log = get_logger(__name__)
 
 SITE_AGE_S = 60.0
+RESOLVER_WAIT_S = 0.1
+"""A step waits so long for the addresses of the site's hosts, and gets the rest while it runs."""
 SCRATCH = "scratch"
 EMPTY = ImageConfig()
 _ID = re.compile(r"im-[0-9a-z]+")
@@ -91,22 +93,29 @@ class Bases:
         self._site: Site | None = None
         self._site_read_at_us = 0
         self._reading = asyncio.Lock()
+        self.lookups = reach.Lookups()
 
     async def site(self) -> Site:
         """The settings of this host, at most a minute old."""
+        site = await self._settings()
+        await self.lookups.wait()
+        return replace(site, opened=self.lookups.found)
+
+    async def _settings(self) -> Site:
         async with self._reading:
             now_us = self._clock.monotonic_us()
             if self._site is None or now_us - self._site_read_at_us > SITE_AGE_S * 1e6:
-                site = await asyncio.to_thread(self._read_site)
-                opened = await reach.addresses(reach.hosts(site))
-                self._site = replace(site, opened=opened)
+                self._site = await asyncio.to_thread(self._read_site)
                 self._site_read_at_us = now_us
+                self.lookups.begin(reach.hosts(self._site))
+                await self.lookups.wait(RESOLVER_WAIT_S)
             return self._site
 
     async def site_for_step(self, parent: ImageId) -> Site:
-        """Return the settings for a step on an image."""
+        """Return the settings for a step on an image. ``lookups`` may yet find more addresses."""
+        site = await self._settings()
         return await base_image.with_missing_sources(
-            await self.site(),
+            replace(site, opened=self.lookups.found),
             parent,
             tree_of=self._layers.tree,
             make_base=lambda: self.make_debian(lambda text: None),

@@ -13,7 +13,6 @@ import csv
 import gc
 import glob
 import hashlib
-import io
 import json
 import os
 import re
@@ -21,7 +20,6 @@ import runpy
 import shutil
 import site
 import socket
-import stat
 import subprocess
 import sys
 import zipfile
@@ -50,22 +48,6 @@ _UV_ELSEWHERE = re.compile(
 )
 
 
-class Frames(io.RawIOBase):
-    """Sends each write behind its length."""
-
-    def __init__(self, connection: socket.socket) -> None:
-        self._connection = connection
-
-    def writable(self) -> bool:
-        """Return True."""
-        return True
-
-    def write(self, data: Any) -> int:
-        """Send one frame. An empty one ends the stream."""
-        self._connection.sendall(len(data).to_bytes(4, "big") + data)
-        return len(data)
-
-
 class Daemon:
     """The connection to the daemon: a line of JSON for each request and each answer."""
 
@@ -88,16 +70,9 @@ class Daemon:
             self._socket.sendfile(file, 0)
         return json.loads(self._answers.readline())
 
-    def keep_packed(self, directory: str) -> Any:
-        """Send an unpacked wheel as an archive while it is packed, and return the answer."""
-        self._socket.sendall(b'{"ask": "keep_packed"}\n')
-        try:
-            with io.BufferedWriter(Frames(self._socket), 1 << 20) as stream:
-                pack(directory, stream)
-        finally:  # Also after a failure, the connection must be ready for the next request.
-            Frames(self._socket).write(b"")
-            answer = self._answers.readline()
-        return json.loads(answer)
+    def take(self, unpacked: list[dict[str, str | None]]) -> Any:
+        """Have the store take wheels from uv's cache, and return the name or error of each."""
+        return self.ask("take", python=self._python, unpacked=unpacked)["wheels"]
 
     def fileno(self) -> int:
         """Return the connection's descriptor."""
@@ -411,47 +386,92 @@ def run_uv(daemon: Daemon, command: list[str]) -> None:
     if uv.wait():
         sys.exit(uv.returncode if uv.returncode > 0 else 128 - uv.returncode)
     try:
-        daemon.add(linked_wheels(daemon))
+        add_wheels(daemon, [])
     except (OSError, ValueError, csv.Error) as error:
         daemon.give_up(f"what uv has installed cannot be read: {error}")
 
 
-def linked_wheels(daemon: Daemon) -> list[tuple[str, str]]:
-    """The wheels that uv has installed and the store has, with their directories."""
+def add_wheels(daemon: Daemon, others: list[tuple[str, str]]) -> None:
+    """Have the daemon add these wheels and uv's, and make copies of the links that remain."""
     cache = os.path.realpath(os.environ["UV_CACHE_DIR"])
-    wheels = []
+    archives = linked_archives(cache)
+    names = take_archives(daemon, cache, archives)
+    added = daemon.add(others + [(name, os.path.dirname(info)) for info, name in names.items()])
+    files = {info: set(each["files"]) for info, each in zip(names, added[len(others) :])}
+    for info in archives:
+        copy_links(cache, info, files.get(info, set()))
+
+
+def linked_archives(cache: str) -> dict[str, str]:
+    """Return the cache's directory for the ``*.dist-info`` of each wheel that uv has linked."""
+    archives = {}
     for folder in sorted({os.path.realpath(each) for each in site.getsitepackages()}):
         for metadata in sorted(glob.glob(glob.escape(folder) + "/*.dist-info/METADATA")):
-            if os.path.realpath(metadata).startswith(cache + "/"):
-                sha256 = take_archive(daemon, cache, os.path.dirname(metadata))
-                if sha256:
-                    wheels.append((sha256, folder))
-                    daemon.prepare(wheels[-1])
-    return wheels
+            cached = os.path.realpath(metadata)
+            if cached.startswith(cache + "/"):
+                archives[os.path.dirname(metadata)] = os.path.dirname(os.path.dirname(cached))
+    return archives
 
 
-def take_archive(daemon: Daemon, cache: str, info: str) -> str | None:
-    """Replace by copies those links of an installed wheel that the daemon will not replace.
+def project_of(info: str) -> str:
+    """Return the name of the package that has this ``*.dist-info``."""
+    return os.path.basename(info).split("-")[0]
 
-    Returns:
-        The name of the wheel in the store; None: all of it was copied.
-    """
-    folder, name = os.path.dirname(info), os.path.basename(info).split("-")[0]
-    archive = os.path.dirname(os.path.dirname(os.path.realpath(info + "/METADATA")))
+
+def is_published(cache: str, name: str, archive: str) -> bool:
+    """Return whether uv has a package from an index or an address, and has not built it."""
     project = re.sub(r"[-_.]+", "-", name).lower()
     places = ("pypi", "index/*", "url/*")
     links = [path for at in places for path in glob.glob(f"{cache}/wheels-v*/{at}/{project}/*")]
-    sha256 = None
-    if archive in map(os.path.realpath, links):
-        sha256 = keep_archive(daemon, cache, archive)
-    else:
-        say(f"{name} is copied from uv's cache: it is built from source, or a file of the image")
-    with open(info + "/RECORD", newline="", encoding="utf-8") as record:
-        paths = [row[0] for row in csv.reader(record) if row]
-    for each in paths:
-        is_inside = not each.startswith(("/", "../"))
-        if sha256 and is_inside and is_added(each) and os.path.lexists(f"{archive}/{each}"):
+    return archive in map(os.path.realpath, links)
+
+
+def take_archives(daemon: Daemon, cache: str, archives: dict[str, str]) -> dict[str, str]:
+    """Give the store uv's wheels, and return their names there, by their ``*.dist-info``.
+
+    Each name is noted beside uv's cache, so that no later step has the wheel read again.
+    """
+    notes = {}
+    for info, archive in archives.items():
+        name = project_of(info)
+        if is_published(cache, name, archive):
+            notes[info] = f"{cache}-stored/{os.path.basename(archive)}"
+        else:
+            say(
+                f"{name} is copied from uv's cache: it is built from source, or a file of the image"
+            )
+    unpacked = [
+        {"archive": archives[info], "folder": os.path.dirname(info), "noted": noted_name(note)}
+        for info, note in notes.items()
+    ]
+    names = {}
+    for info, asked, answer in zip(notes, unpacked, daemon.take(unpacked)):
+        if "error" in answer:
+            say(f"{project_of(info)} is copied from uv's cache: {answer['error']}")
             continue
+        names[info] = answer["sha256"]
+        if names[info] != asked["noted"]:
+            os.makedirs(os.path.dirname(notes[info]), exist_ok=True)
+            with open(notes[info], "w") as note:
+                note.write(names[info])
+    return names
+
+
+def noted_name(note: str) -> str | None:
+    """Return the name in a note, unless there is none or it is damaged."""
+    with contextlib.suppress(FileNotFoundError), open(note, errors="replace") as file:
+        name = file.read()
+        if re.fullmatch(r"[0-9a-f]{64}", name):
+            return name
+    return None
+
+
+def copy_links(cache: str, info: str, replaced: set[str]) -> None:
+    """Replace by copies those links of an installed wheel that the daemon will not replace."""
+    folder = os.path.dirname(info)
+    with open(info + "/RECORD", newline="", encoding="utf-8") as record:
+        paths = [row[0] for row in csv.reader(record) if row and row[0] not in replaced]
+    for each in paths:
         path = os.path.join(folder, each)
         if os.path.islink(path) and os.path.realpath(path).startswith(cache + "/"):
             source = os.path.realpath(path)
@@ -459,39 +479,6 @@ def take_archive(daemon: Daemon, cache: str, info: str) -> str | None:
             shutil.copy(source, path)
         if path.endswith(".py") and os.path.normpath(path).startswith(folder + "/"):
             compileall.compile_file(path, force=True, quiet=2)
-    return sha256
-
-
-def pack(directory: str, file: IO[bytes]) -> None:
-    """Write an archive of those files of an unpacked wheel that the daemon adds."""
-    paths = sorted(os.path.join(at, name) for at, _, names in os.walk(directory) for name in names)
-    with zipfile.ZipFile(file, "w") as packed:
-        for path in paths:
-            name = path[len(directory) + 1 :]
-            if is_added(name):
-                status = os.stat(path)
-                entry = zipfile.ZipInfo(name)
-                entry.file_size = status.st_size
-                entry.external_attr = (stat.S_IFREG | status.st_mode) << 16
-                with open(path, "rb", buffering=0) as source, packed.open(entry, "w") as target:
-                    shutil.copyfileobj(source, target, 1 << 20)
-
-
-def keep_archive(daemon: Daemon, cache: str, archive: str) -> str | None:
-    """Give the store a wheel that uv has unpacked; its name there is noted beside uv's cache."""
-    note = f"{cache}-stored/{os.path.basename(archive)}"
-    with contextlib.suppress(FileNotFoundError), open(note) as known:
-        sha256 = known.read()
-        if len(sha256) == 64 and daemon.ask("find", sha256=sha256)["is_known"]:
-            return sha256
-    answer = daemon.keep_packed(archive)
-    if "error" in answer:
-        say(f"a wheel is copied from uv's cache: {answer['error']}")
-        return None
-    os.makedirs(os.path.dirname(note), exist_ok=True)
-    with open(note, "w") as new:
-        new.write(answer["sha256"])
-    return str(answer["sha256"])
 
 
 if __name__ == "__main__":

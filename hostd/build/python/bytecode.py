@@ -13,13 +13,14 @@ import contextlib
 import os
 import stat
 from dataclasses import dataclass
-from functools import partial
 
 import msgspec
 from blake3 import blake3
 
+from hostd.build.python.unpacked_files import UnpackedFiles
+from hostd.build.python.wheel_files import with_plain_directories
 from hostd.errors import InvalidError
-from hostd.fs import ImageStore, RootFS, Tree, apply_upper, directory, place
+from hostd.fs import ImageStore, RootFS, Tree, directory, merge_layer, place
 from hostd.fs.erofs import write_index
 from hostd.fs.tree import SYMLINKS_MAX, split
 from hostd.ids import new_id
@@ -28,7 +29,6 @@ from hostd.model.allocations import HeldAllocation
 from hostd.runtime import ContainerSpec
 from hostd.runtime.allocation import Allocation, Allocations, Setup, Workload
 from hostd.runtime.attachments import Attached
-from hostd.runtime.finishing import finish_in_thread
 
 TIMEOUT_S = 1_800.0
 _WHEEL = b"hostd-wheel"
@@ -102,10 +102,15 @@ class Compiler:
         folder: str,
         *,
         processes: int,
+        turn: contextlib.AbstractAsyncContextManager[None],
         images: ImageStore,
         allocations: Allocations,
+        unpacked: UnpackedFiles,
     ) -> Tree:
         """The files with their bytecode, as for a directory; on disk after the next ``CAS.sync``.
+
+        Args:
+            turn: is held while the container runs, so that no core waits for what comes after.
 
         Raises:
             Error: the container cannot be started, fails, or takes too long.
@@ -118,21 +123,23 @@ class Compiler:
             # Not in the host's table: it works for a step that waits, and has that step's place.
             allocation = await stack.enter_async_context(Allocation(allocations, held))
             setup = Setup(layers=[image])
-            container = await allocation.start(
-                setup, _Compiling(held.id, self.python, folder, processes)
-            )
-            try:
-                async with asyncio.timeout(TIMEOUT_S):
-                    ended = await container.wait()
-            except builtins.TimeoutError:
-                raise InvalidError(f"compiling took longer than {TIMEOUT_S:.0f} s") from None
+            async with turn:
+                container = await allocation.start(
+                    setup, _Compiling(held.id, self.python, folder, processes)
+                )
+                try:
+                    async with asyncio.timeout(TIMEOUT_S):
+                        ended = await container.wait()
+                except builtins.TimeoutError:
+                    raise InvalidError(f"compiling took longer than {TIMEOUT_S:.0f} s") from None
             if ended.status != 0 or ended.oom:
                 raise InvalidError(f"the image's Python, run by itself, {ended.describe()}")
             await allocation.detach_upper()
             assert allocation.root is not None, held.id
-            collect = partial(apply_upper, before, allocation.root.upper, images.cas, sync=False)
-            after = await finish_in_thread(collect)
-        return Tree(after.lookup(_WHEEL))
+            if not os.path.lexists(allocation.root.upper / _WHEEL.decode()):
+                return files  # None of its modules could be compiled.
+            written = await unpacked.take(allocation.root.upper, [_WHEEL])
+        return await asyncio.to_thread(lambda: with_plain_directories(merge_layer(files, written)))
 
 
 class _Compiling(Workload):

@@ -19,12 +19,14 @@ from hostd.fs import CAS, Node, Tree, blob_file, directory, place, small_file
 from hostd.fs.erofs_format import INLINE_MAX
 from hostd.fs.image import source_mtime_ns
 from hostd.fs.tree import facts_of, split
-from hostd.ids import digest
+from hostd.ids import Digest, digest
 
 FILES_MAX = 500_000
 BYTES_MAX = 32 << 30
 """Of a wheel, packed or not."""
-_DEPTH_MAX = 100
+DEPTH_MAX = 100
+INSTALLERS_OWN = (b".dist-info", b".data")
+"""The installer writes those of a wheel's top directories whose names end so."""
 _PIECE_BYTES = 1 << 20
 
 
@@ -47,7 +49,7 @@ def read_wheel(path: Path, cas: CAS) -> Tree:
                 name = entry.filename.encode()
                 parts = name.split(b"/")
                 is_plain = all(0 < len(part) < 200 and part not in (b".", b"..") for part in parts)
-                if not is_plain or len(parts) > _DEPTH_MAX or tree.lookup(name) is not None:
+                if not is_plain or len(parts) > DEPTH_MAX or tree.lookup(name) is not None:
                     raise InvalidError(
                         f"its name {entry.filename!r:.80} is unusual, or there twice"
                     )
@@ -61,12 +63,12 @@ def _file(archive: zipfile.ZipFile, entry: zipfile.ZipInfo, cas: CAS) -> Node:
     if entry.compress_type not in (zipfile.ZIP_STORED, zipfile.ZIP_DEFLATED):
         raise InvalidError("its compression is unusual")
     given = entry.external_attr >> 16
-    mode = 0o755 if stat.S_ISREG(given) and given & 0o111 else 0o644
+    is_executable = stat.S_ISREG(given) and bool(given & 0o111)
     with archive.open(entry) as source:
         data = source.read(_PIECE_BYTES)
         if len(data) <= INLINE_MAX:
             name = digest(blake3(data).hexdigest())
-            return small_file(data, mode, mtime_ns=source_mtime_ns(name))
+            return file_node(name, len(data), data, is_executable=is_executable)
         if len(data) < _PIECE_BYTES:
             name, size = cas.put_bytes(data, sync=False), len(data)
         else:
@@ -75,17 +77,32 @@ def _file(archive: zipfile.ZipFile, entry: zipfile.ZipInfo, cas: CAS) -> Node:
                     writer.write(data)
                     data = source.read(_PIECE_BYTES)
                 name, size = writer.commit(), writer.size
+    return file_node(name, size, None, is_executable=is_executable)
+
+
+def file_node(name: Digest, size: int, inline: bytes | None, *, is_executable: bool) -> Node:
+    """Return the node of a wheel's file, which has pip's permissions and its content's time."""
+    mode = 0o755 if is_executable else 0o644
+    if inline is not None:
+        return small_file(inline, mode, mtime_ns=source_mtime_ns(name))
     return blob_file(name, size, mode, mtime_ns=source_mtime_ns(name))
 
 
 def with_plain_directories(files: Tree) -> Tree:
-    """Return the same files in new directories, whose times follow from their content."""
+    """Return the same files in directories whose times follow from their content.
+
+    A directory that is so already is kept, and with it its part of the index.
+    """
+    root = files.root
     children = {
         name: with_plain_directories(Tree(child)).root if child.is_dir else child
-        for name, child in files.root.children.items()
+        for name, child in root.children.items()
     }
     mtime_ns = max((child.mtime_ns for child in children.values()), default=0)
-    return Tree(directory(children=children, mtime_ns=mtime_ns))
+    plain = directory(children=children, mtime_ns=mtime_ns)
+    if not root.implicit and children == root.children and facts_of(plain) == facts_of(root):
+        return files
+    return Tree(plain)
 
 
 def part_of(wheel: Tree, *, is_added: bool) -> Tree:
@@ -93,7 +110,7 @@ def part_of(wheel: Tree, *, is_added: bool) -> Tree:
     children = {
         name: node
         for name, node in wheel.root.children.items()
-        if name.endswith((b".dist-info", b".data")) != is_added
+        if name.endswith(INSTALLERS_OWN) != is_added
     }
     return Tree(directory(children=children))
 

@@ -12,7 +12,7 @@ import hashlib
 import os
 import re
 import shutil
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Annotated, Literal
@@ -26,12 +26,13 @@ from hostd.build.order import StepOrder
 from hostd.build.projects import installs_wheels
 from hostd.build.python import wheel_files
 from hostd.build.python.bytecode import Compiler, Python
+from hostd.build.python.unpacked_files import UnpackedFiles
 from hostd.build.python.wheel_entry import Entry, RecentEntries
 from hostd.build.site import Site
 from hostd.errors import Error, InvalidError
 from hostd.fs import ImageStore, Tree
 from hostd.fs.durable import storage_errors
-from hostd.ids import Digest, ImageId
+from hostd.ids import Digest, hex_of
 from hostd.log import get_logger
 from hostd.model import ImageConfig
 from hostd.runtime import BindMount
@@ -60,13 +61,25 @@ _Sha256 = Annotated[str, msgspec.Meta(pattern=r"^[0-9a-f]{64}\Z")]
 _Folder = Annotated[str, msgspec.Meta(pattern=r"^/[^\x00]*\Z", max_length=1024)]
 
 
+class _Unpacked(msgspec.Struct, frozen=True):
+    """A wheel that uv has unpacked into its cache."""
+
+    archive: _Folder
+    """Its directory, as the step sees it."""
+    folder: _Folder
+    """The directory into which it is installed."""
+    noted: _Sha256 | None = None
+    """The name that the store has given it before."""
+
+
 class _Request(msgspec.Struct, frozen=True):
-    ask: Literal["begin", "find", "stub", "keep", "keep_packed", "prepare", "add", "give_up"]
+    ask: Literal["begin", "find", "stub", "keep", "take", "prepare", "add", "give_up"]
     size: Annotated[int, msgspec.Meta(ge=0, le=wheel_files.BYTES_MAX)] = 0
     """Of the archive that follows ``keep``."""
     sha256: _Sha256 = "0" * 64
     python: Python | None = None
     wheels: tuple[tuple[_Sha256, _Folder], ...] = ()
+    unpacked: Annotated[tuple[_Unpacked, ...], msgspec.Meta(max_length=_WHEELS_MAX)] = ()
     why: str = ""
 
 
@@ -101,7 +114,7 @@ class Wheels:
     ) -> AsyncIterator[Installation]:
         """Answer one step for as long as the block lasts."""
         folder, socket = self.scratch / order.held.id, self.run_dir / order.held.id
-        installation = Installation(self, order.parent, site, folder, say)
+        installation = Installation(self, order, site, folder, say)
         installation.mounts = [
             BindMount(source=folder / "shown", target=TARGET),
             BindMount(source=socket, target=f"{TARGET}.sock"),
@@ -147,27 +160,28 @@ class Wheels:
         checked.update(unknown)
         return entry
 
-    async def save(self, key: str, tree: Tree) -> Entry:
+    async def save(self, tree: Tree) -> Entry:
         """Store a new entry, which is on disk after the next ``CAS.sync``."""
         image = await asyncio.to_thread(self.images.save, tree, ImageConfig(), sync=False)
-        entry = await asyncio.to_thread(Entry, image, tree)
-        self.recent.add(key, entry)
-        return entry
+        return await asyncio.to_thread(Entry, image, tree)
 
 
 class Installation:
     """What one step has asked of the wheel store."""
 
     def __init__(
-        self, wheels: Wheels, parent: ImageId, site: Site, folder: Path, say: Callable[[str], None]
+        self, wheels: Wheels, order: StepOrder, site: Site, folder: Path, say: Callable[[str], None]
     ) -> None:
         self.mounts: list[BindMount] = []
+        self.cache: Path | None = None
+        """The directory of the host that the step sees at ``PACKAGES_DIR``."""
         self.added_paths: set[bytes] = set()
         """Where the wheels' files will be. uv leaves a link at each, which need not be read."""
         self.why_not: str | None = "the image's python3 is missing, or older than 3.8"
         """Why the plain command must run instead; None while the step goes well."""
         self._wheels = wheels
-        self._parent = parent
+        self._parent = order.parent
+        self._unpacked = UnpackedFiles(wheels.images, order.held.owner)
         self._site = site
         self._folder = folder
         self._say = say
@@ -175,10 +189,13 @@ class Installation:
         self._entries: dict[str, Entry] = {}
         """Found or made, by key."""
         self._new: set[str] = set()
+        self._has_taken_files = False
+        """Those may have repaired an entry that is not new."""
         self._checked: set[Digest] = set()
         self._added: list[tuple[bytes, Entry]] = []
         self._compilers = asyncio.Semaphore(_COMPILERS_MAX)
         self._taking_compilers = asyncio.Lock()
+        self._reading_compiler = asyncio.Lock()
         self._compiler: Compiler | None = None
         self._compiling: dict[tuple[str, str, str], asyncio.Task[tuple[Entry, Entry]]] = {}
         self._compiled_files: list[int] = []
@@ -224,7 +241,7 @@ class Installation:
         """
         await self.close()  # No entry may be added between the sync and the notes.
         tree = await asyncio.to_thread(self._complete, tree)
-        if self._new:
+        if self._new or self._has_taken_files:
             await asyncio.to_thread(self._wheels.images.cas.sync)
         note = self._wheels.layers.note
         # Those that were found too: an entry lasts for a time after its last use.
@@ -249,11 +266,13 @@ class Installation:
             case "stub":
                 return {"is_known": await self._write_stub(request.sha256)}
             case "keep":
-                return {"sha256": await self._keep(_pieces(reader, request.size), is_wheel=True)}
-            case "keep_packed":
-                return {"sha256": await self._keep(_framed_pieces(reader), is_wheel=False)}
+                return {"sha256": await self._keep(_pieces(reader, request.size))}
+            case "take":
+                async with asyncio.TaskGroup() as group:
+                    taking = [group.create_task(self._take(e, request)) for e in request.unpacked]
+                return {"wheels": [each.result() for each in taking]}
             case "prepare":
-                await self._begin_compiling(request)
+                await self._begin_compiling(request.python, request.wheels)
                 return {}
             case "add":
                 return {"wheels": await self._add(request)}
@@ -266,10 +285,10 @@ class Installation:
             self._entries[key] = found
         return self._entries.get(key)
 
-    async def _save(self, key: str, tree: Tree) -> Entry:
-        self._entries[key] = await self._wheels.save(key, tree)
+    def _note_new(self, key: str, entry: Entry) -> None:
+        self._wheels.recent.add(key, entry)
+        self._entries[key] = entry
         self._new.add(key)
-        return self._entries[key]
 
     async def _write_stub(self, sha256: str) -> bool:
         found = await self._find(_key(sha256))
@@ -278,29 +297,58 @@ class Installation:
             await finish_in_thread(lambda: wheel_files.write_stub(found.tree, cas, path))
         return found is not None
 
-    async def _keep(self, pieces: AsyncIterator[bytes], *, is_wheel: bool) -> str:
+    async def _keep(self, pieces: AsyncIterator[bytes]) -> str:
         path = self._folder / "archive"
-        # No index names an archive that the step has packed, so a faster hash can stand in.
-        hasher = hashlib.sha256() if is_wheel else blake3()
+        hasher = hashlib.sha256()
         with path.open("wb") as file:
             async for piece in pieces:
                 await asyncio.to_thread(hasher.update, piece)
                 await finish_in_thread(lambda: file.write(piece))  # noqa: B023 - awaited here
         key, cas = _key(hasher.hexdigest()), self._wheels.images.cas
         if await self._find(key) is None:
-            await self._save(key, await finish_in_thread(lambda: wheel_files.read_wheel(path, cas)))
+            tree = await finish_in_thread(lambda: wheel_files.read_wheel(path, cas))
+            self._note_new(key, await self._wheels.save(tree))
         path.unlink()
         return hasher.hexdigest()
 
-    async def _begin_compiling(self, request: _Request) -> list[asyncio.Task[tuple[Entry, Entry]]]:
-        """Return a task for each wheel. It runs while the step sends the next wheels."""
-        if not request.wheels or request.python is None:
+    async def _take(self, wheel: _Unpacked, request: _Request) -> dict[str, str]:
+        """Have an unpacked wheel in the store, begin to compile it, and return the answer."""
+        name = wheel.noted
+        try:
+            if name is None or await self._find(_key(name)) is None:
+                name = await self._keep_unpacked(wheel.archive)
+        except Error as error:
+            return {"error": error.text}
+        with contextlib.suppress(Error):  # ``add`` meets the same error, and reports it.
+            await self._begin_compiling(request.python, [(name, wheel.folder)])
+        return {"sha256": name}
+
+    async def _keep_unpacked(self, archive: str) -> str:
+        """Store a directory of uv's cache, and return its name, which is the hash of its index."""
+        if self.cache is None or not archive.startswith(f"{PACKAGES_DIR}/"):
+            raise InvalidError(f"UV_CACHE_DIR is not below {PACKAGES_DIR}")
+        top = os.fsencode(archive.removeprefix(f"{PACKAGES_DIR}/")).split(b"/")
+        self._has_taken_files = True
+        tree = await self._unpacked.take(self.cache, top, skipped=wheel_files.INSTALLERS_OWN)
+        entry = await self._wheels.save(wheel_files.part_of(tree, is_added=True))
+        manifest = await asyncio.to_thread(self._wheels.images.manifest, entry.image)
+        name = entry.content_key = hex_of(Digest(manifest.index))
+        if await self._find(_key(name)) is None:
+            self._note_new(_key(name), entry)
+        return name
+
+    async def _begin_compiling(
+        self, python: Python | None, wheels: Sequence[tuple[str, str]]
+    ) -> list[asyncio.Task[tuple[Entry, Entry]]]:
+        """Return a task for each wheel. It runs while the next wheels are stored."""
+        if not wheels or python is None:
             return []
-        if self._compiler is None or self._compiler.python != request.python:
-            parent = await asyncio.to_thread(self._wheels.images.tree, self._parent)
-            self._compiler = await asyncio.to_thread(Compiler.of, parent, request.python)
+        async with self._reading_compiler:
+            if self._compiler is None or self._compiler.python != python:
+                parent = await asyncio.to_thread(self._wheels.images.tree, self._parent)
+                self._compiler = await asyncio.to_thread(Compiler.of, parent, python)
         tasks = []
-        for sha256, folder in request.wheels:
+        for sha256, folder in wheels:
             key = (self._compiler.key, sha256, folder)
             if key not in self._compiling:
                 if len(self._compiling) >= _WHEELS_MAX:
@@ -311,7 +359,7 @@ class Installation:
         return tasks
 
     async def _add(self, request: _Request) -> list[dict[str, list[str]]]:
-        tasks = await self._begin_compiling(request)
+        tasks = await self._begin_compiling(request.python, request.wheels)
         if not tasks:
             return []
         answer = []
@@ -340,20 +388,28 @@ class Installation:
         done = await self._find(key)
         if done is None:
             processes = min(_COMPILERS_MAX, 1 + modules // _FILES_PER_COMPILER)
-            async with contextlib.AsyncExitStack() as stack:
-                async with self._taking_compilers:  # Two wheels must not wait for each other's.
-                    for _ in range(processes):
-                        await stack.enter_async_context(self._compilers)
-                tree = await compiler.compile(
-                    wheel_files.part_of(found.tree, is_added=True),
-                    folder,
-                    processes=processes,
-                    images=wheels.images,
-                    allocations=wheels.allocations,
-                )
-            done = await self._save(key, tree)
+            tree = await compiler.compile(
+                wheel_files.part_of(found.tree, is_added=True),
+                folder,
+                processes=processes,
+                turn=self._turn_of(processes),
+                images=wheels.images,
+                allocations=wheels.allocations,
+                unpacked=self._unpacked,
+            )
+            done = await wheels.save(tree)
+            self._note_new(key, done)
             self._compiled_files.append(modules)
         return found, done
+
+    @contextlib.asynccontextmanager
+    async def _turn_of(self, processes: int) -> AsyncIterator[None]:
+        """Hold so many of the step's compiling processes."""
+        async with contextlib.AsyncExitStack() as stack:
+            async with self._taking_compilers:  # Two wheels must not wait for each other's.
+                for _ in range(processes):
+                    await stack.enter_async_context(self._compilers)
+            yield
 
 
 async def _pieces(reader: asyncio.StreamReader, size: int) -> AsyncIterator[bytes]:
@@ -361,17 +417,6 @@ async def _pieces(reader: asyncio.StreamReader, size: int) -> AsyncIterator[byte
         piece = await reader.readexactly(min(size, _REQUEST_BYTES_MAX))
         size -= len(piece)
         yield piece
-
-
-async def _framed_pieces(reader: asyncio.StreamReader) -> AsyncIterator[bytes]:
-    """Yield an archive whose parts each follow their length. The length 0 ends it."""
-    total = 0
-    while size := int.from_bytes(await reader.readexactly(4), "big"):
-        total += size
-        if total > wheel_files.BYTES_MAX:
-            raise ValueError("the archive is too large")
-        async for piece in _pieces(reader, size):
-            yield piece
 
 
 def _key(*parts: str) -> str:

@@ -14,7 +14,7 @@ import sys
 import zipfile
 from pathlib import Path
 
-from hostd.runner.wheel_step import Daemon, is_added, linked_wheels, obstacle, say, sha256_of
+from hostd.runner.wheel_step import Daemon, add_wheels, is_added, obstacle, say, sha256_of
 
 _LOCKED_WHEEL = re.compile(r'file = "([^"/]+\.whl)", hash = "sha256:([0-9a-f]{64})"')
 
@@ -27,7 +27,7 @@ def main() -> None:
         daemon.give_up(why)
     try:
         wheels = _of_poetry(daemon, *map(Path, sys.argv[1:])) if sys.argv[1:] else []
-        daemon.add(wheels + linked_wheels(daemon))
+        add_wheels(daemon, wheels)
     except (OSError, ValueError, csv.Error, zipfile.BadZipFile) as error:
         daemon.give_up(f"what was installed cannot be read: {error}")
 

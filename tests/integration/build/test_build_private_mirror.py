@@ -1,5 +1,6 @@
 """A package index with a private address: build steps reach it, and nothing else that is private."""
 
+import asyncio
 import contextlib
 import hashlib
 import http.server
@@ -11,7 +12,7 @@ import pytest
 
 from hostd.config import BuildConfig
 from hostd.errors import DockerfileError, ImageBuildError
-from hostd.model import Dockerfile, From, Run
+from hostd.model import BuildRequest, Dockerfile, From, Recipe, Run
 from tests.integration.build.workshop import open_workshop
 from tests.support.addresses import addresses_on_a_device
 
@@ -99,3 +100,32 @@ async def test_step_installs_from_the_sites_private_index(private_addresses, tmp
             )
     assert isinstance(failure, ImageBuildError)
     assert "No route to host" in failure.text or "refused" in failure.text, failure.text
+
+
+async def test_a_step_begins_before_the_resolver_answers_and_reaches_the_index_afterwards(
+    private_addresses, tmp_path, monkeypatch
+):
+    has_begun = asyncio.Event()
+    has_ended = asyncio.Event()
+
+    async def resolve(names):
+        """Answer for the index once the step runs, and for the other name never."""
+        if names == ["index.lab"]:
+            await has_begun.wait()
+            return {"index.lab": [private_addresses[0]]}
+        await has_ended.wait()
+        return {}
+
+    monkeypatch.setattr("hostd.build.reach.resolve", resolve)
+    env = {"PIP_INDEX_URL": "http://index.lab/", "PIP_EXTRA_INDEX_URL": "http://dead.lab/"}
+    with serving(private_addresses[0]) as index:
+        fetch = f"python -c \"import urllib.request as u; u.urlopen('{index}/', timeout=5)\""
+        step = Run(command=f"{fetch} && exit 1; echo refused; until {fetch}; do sleep 0.1; done")
+        config = BuildConfig(inherit_site=False, env=env)
+        async with open_workshop(tmp_path / "data", config) as workshop, asyncio.timeout(120):
+            recipe = Recipe(steps=[From(image="debian_slim"), step])
+            async for event in workshop.builder.build(BuildRequest(recipe=recipe)).events():
+                if event.text == "refused":
+                    has_begun.set()
+            has_ended.set()
+    assert event.image_id is not None, event
