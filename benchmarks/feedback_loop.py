@@ -35,6 +35,7 @@ SMALL = {
     "files": 200,
     "packages": ["idna"],
     "more": ["six"],
+    "more_elsewhere": ["cycler"],
     "imports": "import idna",
 }
 APP = "import hostd\napp = hostd.App('tiny')\n@app.function()\ndef f():\n    return {}\n"
@@ -148,6 +149,21 @@ def received_mb(lab: Lab, number: int) -> float:
     return int(table.partition("eth0:")[2].split()[0]) / 1e6
 
 
+def processor_s(lab: Lab) -> list[float]:
+    """Return the processor time of each daemon's own process, without its pool and containers."""
+    used = []
+    for host in lab.hosts:
+        assert host.process is not None
+        fields = Path(f"/proc/{host.process.pid}/stat").read_text().rpartition(")")[2].split()
+        used.append((int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK"))
+    return used
+
+
+def busiest_daemon_s(lab: Lab, before: list[float]) -> float:
+    """Return the most processor time that one daemon has used since ``processor_s``."""
+    return max(now - then for now, then in zip(processor_s(lab), before, strict=True))
+
+
 def environments(laptop: Laptop, given: argparse.Namespace, part: str) -> Rows:
     """Time a first image, one more package, and the first imports on other hosts."""
     lab, top = laptop.lab, laptop.top
@@ -156,7 +172,7 @@ def environments(laptop: Laptop, given: argparse.Namespace, part: str) -> Rows:
     uv = (top / "uv/bin/uv", "--no-config", "--cache-dir", top / "uv-cache")
     laptop.run(*uv, "venv", "--python", sys.executable, top / "venv")
 
-    def build(packages: list[str]) -> dict[str, float]:
+    def build(packages: list[str], host: int = 1) -> dict[str, float]:
         if part == "uv-project":
             (laptop.project / "uv.toml").write_text("no-index = true\n")
         # With an option for the index in the list, a project is installed by pip.
@@ -165,18 +181,26 @@ def environments(laptop: Laptop, given: argparse.Namespace, part: str) -> Rows:
         install = ("pip", "install", "--no-index", "--python", top / "venv", "--compile-bytecode")
         uv_s = laptop.run(*uv, *install, *packages)
         before_mb = stored_mb(lab)
-        took_s = laptop.job(1, *options, "true")
-        megabytes = stored_mb(lab) - before_mb
-        return {"s": took_s, "uv_s": uv_s, "vs_uv": ratio(took_s, uv_s), "stored_mb": megabytes}
+        before = processor_s(lab)
+        took_s = laptop.job(host, *options, "true")
+        row = {"s": took_s, "uv_s": uv_s, "vs_uv": ratio(took_s, uv_s)}
+        row["daemon_s"] = busiest_daemon_s(lab, before)
+        lab.wait_for_copies()  # They would slow the next measurement down.
+        row["daemon_with_copies_s"] = busiest_daemon_s(lab, before)
+        return {**row, "stored_mb": stored_mb(lab) - before_mb}
 
-    def add_package(packages: list[str]) -> dict[str, float]:
+    def add_package(packages: list[str], host: int) -> dict[str, float]:
         pip = (sys.executable, "-m", "pip", "--python", top / "venv")
         pip_s = 0.0 if part == "uv-project" else laptop.run(*pip, "install", "--dry-run", *packages)
-        plain_s = statistics.median(laptop.job(1, "true") for _ in range(3))
-        row = build(packages)
+        plain_s = statistics.median(laptop.job(host, "true") for _ in range(3))
+        row = build(packages, host)
         row |= largest_index(lab)
         row |= {"plain_submit_s": plain_s, "vs_plain_submit": ratio(row["s"], plain_s)}
         return {**row, "pip_resolves_s": pip_s} if pip_s else row
+
+    def add_packages(installed: list[str], more: list[str], host: int) -> dict[str, float]:
+        rows = [add_package(installed + more[: n + 1], host) for n in range(len(more))]
+        return {key: statistics.median(row[key] for row in rows) for key in rows[0]}
 
     def first_import(number: int) -> dict[str, float]:
         words = (*options, "python", "-c", given.imports)
@@ -194,10 +218,12 @@ def environments(laptop: Laptop, given: argparse.Namespace, part: str) -> Rows:
     yield "first image", build(given.packages)
     for number in range(1, min(4, given.hosts)) if part == "requirements" else ():
         yield f"first import on host {number}", first_import(number)
-    rows = [add_package(given.packages + given.more[: n + 1]) for n in range(len(given.more))]
-    yield "one more package", {key: statistics.median(row[key] for row in rows) for key in rows[0]}
+    yield "one more package", add_packages(given.packages, given.more, 1)
     if part == "requirements":
         yield "first import on a new host after one more package", first_import(given.hosts)
+    laptop.job(2, *options, "true")
+    row = add_packages(given.packages + given.more, given.more_elsewhere, 2)
+    yield "one more package, with the job on another host", row
 
 
 def dataset(laptop: Laptop, given: argparse.Namespace) -> Rows:
@@ -215,9 +241,11 @@ def dataset(laptop: Laptop, given: argparse.Namespace) -> Rows:
     # The laptop and the receiving host each compute the SHA-256 of every file.
     content = os.urandom(FILE_BYTES)
     hashes_s = timed(lambda: [hashlib.sha256(content).digest() for _ in range(2 * given.files)])
+    before = processor_s(laptop.lab)
     took_s = laptop.hostctl("volume", "put", "data", data, "/data")
+    used = {"s": took_s, "daemon_s": busiest_daemon_s(laptop.lab, before)}
     floors = {"two_rsyncs_s": rsyncs_s, "link_s": link_s, "hashes_s": hashes_s}
-    yield "volume put", {"s": took_s, **floors, "vs_floor": ratio(took_s, max(rsyncs_s, link_s))}
+    yield "volume put", {**used, **floors, "vs_floor": ratio(took_s, max(rsyncs_s, link_s))}
     program = ("python", "-c", EPOCHS, given.files)
     laptop.job(given.hosts, "--no-files", "--volume", "data:/d:ro", *program)
     first_s, second_s = map(float, laptop.output.split())
@@ -283,6 +311,12 @@ def main() -> None:
         "--more", nargs="+", default=["einops", "six", "toolz"], help="added one at a time"
     )
     parser.add_argument(
+        "--more-elsewhere",
+        nargs="+",
+        default=["cycler", "iniconfig", "pluggy"],
+        help="added after those, with the job on another host",
+    )
+    parser.add_argument(
         "--imports", default="import torch; from transformers import AutoModel, Trainer"
     )
     if parser.parse_args().small:
@@ -291,9 +325,8 @@ def main() -> None:
     with tempfile.TemporaryDirectory(prefix="loop-wheels-") as wheels:
         if set(given.parts) - {"laptop", "dataset"}:
             download = [sys.executable, "-m", "pip", "download", "-q", "-d", f"{wheels}/files"]
-            subprocess.run(
-                [*download, f"uv=={TESTED['uv']}", *given.packages, *given.more], check=True
-            )
+            packages = [*given.packages, *given.more, *given.more_elsewhere]
+            subprocess.run([*download, f"uv=={TESTED['uv']}", *packages], check=True)
             offer_wheels(Path(wheels))
         figures = measure(given)
     report("feedback_loop", {"hosts": given.hosts, "packages": given.packages, **figures})
