@@ -89,6 +89,12 @@ def allocate_ahead(fd: int, size: int) -> None:
     checked(c.fallocate64(fd, _FALLOC_KEEP_SIZE, ctypes.c_int64(0), ctypes.c_int64(size)))
 
 
+def begin_write_back(fd: int) -> None:
+    """Have the disk begin to write a file (sync_file_range(2)). The next sync reports errors."""
+    write = 2  # SYNC_FILE_RANGE_WRITE
+    c.sync_file_range(fd, ctypes.c_int64(0), ctypes.c_int64(0), write)
+
+
 def punch_hole(fd: int, offset: int, size: int) -> None:
     """Free the blocks of a range, which then reads as zeros: fallocate(2)."""
     mode = _FALLOC_KEEP_SIZE | _FALLOC_PUNCH_HOLE

@@ -9,7 +9,8 @@ from typing import TYPE_CHECKING, Final, Self
 
 from blake3 import blake3
 
-from hostd.errors import BlobCorruptError, PayloadTooLargeError
+from hostd import libc
+from hostd.errors import BlobCorruptError, BlobMissingError, PayloadTooLargeError
 from hostd.fs.disks.directory import StoreDirectory
 from hostd.fs.durable import storage_errors, sync_directory
 from hostd.fs.stamps import stamp_of
@@ -22,6 +23,8 @@ BLOB_MODE: Final = 0o444
 """Of every blob: a layer's files take their attributes from the index, never from here."""
 HOLE_BYTES_MIN: Final = 64 << 10
 """So many zeros in one write become a hole, so that a sparse file stays small in every store."""
+WRITE_BACK_BYTES: Final = 32 << 20
+"""The disk begins to write after so much, so that the final sync has little left to wait for."""
 _ZEROS: Final = bytes(8 << 20)
 
 
@@ -58,6 +61,8 @@ class BlobWriter:
         self._hasher = blake3(max_threads=1)
         self.size = 0
         self._may_move = within is None
+        self._final_path = ""
+        self._written_back = 0
         self._begin(within or cas.directory_for(0))
 
     def _begin(self, directory: StoreDirectory) -> None:
@@ -98,6 +103,22 @@ class BlobWriter:
         self._hasher.update(data)
         with storage_errors():
             write_sparse(self._fd, data)
+        if self._sync and self.size - self._written_back >= WRITE_BACK_BYTES:
+            libc.begin_write_back(self._fd)
+            self._written_back = self.size
+
+    def open_written(self) -> int:
+        """Return a descriptor of what was written, also after ``commit``. Any thread may call this.
+
+        Raises:
+            BlobMissingError: the blob was given up.
+        """
+        with suppress(FileNotFoundError):
+            return os.open(self._path, os.O_RDONLY | os.O_CLOEXEC)
+        try:
+            return os.open(self._final_path, os.O_RDONLY | os.O_CLOEXEC)
+        except FileNotFoundError:
+            raise BlobMissingError("the unfinished blob was given up") from None
 
     def _make_room(self, more: int) -> None:
         """Go on in another directory if this one is full and another has room for all of it."""
@@ -139,6 +160,7 @@ class BlobWriter:
         with storage_errors():
             if self._sync:
                 os.fdatasync(self._fd)
+            self._final_path = self._directory.file(name)
             status = self._cas.adopt(name, self._path)
             self._path = ""
             if self._sync:
