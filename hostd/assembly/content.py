@@ -116,6 +116,7 @@ class Content:
         """Let other hosts fetch content from this one."""
         cluster = self._state.cluster
         blobs = BlobServer(self.cas, self.images, self.fetcher, keeper)
+        blobs.open_upload = self.storage.streams.open_file
         cluster.offer(partial(self._join_blobs, blobs))
         cluster.offer(self.storage.offer)
         cluster.offer(partial(offer_staging, self.prefetcher.stage))
@@ -133,7 +134,7 @@ class Content:
     def _join_blobs(self, server: BlobServer, peers: Peers) -> None:
         """Let hosts have each other's blobs; the bucket is asked last."""
         server.offer(peers)
-        hosts = sources_of(peers, self.storage.holders.placements)
+        hosts = sources_of(peers, self.storage.holders)
         self.fetcher.sources = [*blob_sources(self._state.config), *hosts, *self._buckets()]
 
     def _buckets(self) -> list[BlobSource]:

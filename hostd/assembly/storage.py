@@ -17,9 +17,12 @@ from hostd.peer.storage.holder import Holder
 from hostd.peer.storage.holders import Holders
 from hostd.peer.storage.lab_inventory import LabInventory
 from hostd.peer.storage.lab_view import LabView
+from hostd.peer.storage.moves import Moves
 from hostd.peer.storage.placement import Placements
 from hostd.peer.storage.repair import Repair
 from hostd.peer.storage.replicated_images import ReplicatedImages
+from hostd.peer.storage.upload_streams import UploadStreams
+from hostd.peer.storage.uploaded_copies import UploadedCopies
 from hostd.store import Store
 
 
@@ -53,10 +56,14 @@ class Storage:
         self.inventory = LabInventory(store, clock, self.holders)
         self.inventory.roots = [StateRoots(store, clock)]
         self.counter = CopyCounter(self.holders, self.inventory)
-        self.repair = Repair(self.holders, self.inventory, self.counter)
         self.keeper = StoreKeeper(
             self.local, fetcher, LabView(self.holders, self.inventory), deleted
         )
+        self.uploaded = UploadedCopies(self.holders, self.copies, self.keeper)
+        self.streams = UploadStreams(self.holders, self.copies, self.uploaded)
+        moves = Moves(self.holders, self.uploaded)
+        self.repair = Repair(self.holders, self.inventory, self.counter, moves)
+        self.keeper.evictor.place_on_owners = self.copies.place_on_owners
         here.room, self.copies.count_soon = self.keeper.room, self.repair.count_soon
         self.keeper.room.replicate = self.copies.place_elsewhere
         self.copies.is_counted = self.counter.has_enough_copies
@@ -73,3 +80,6 @@ class Storage:
             self.holders.here.offer(peers)
             self.inventory.offer(peers)
             self.repair.offer(peers)
+            self.holders.transfers.offer(peers)
+            self.uploaded.offer(peers)
+            self.streams.offer(peers)

@@ -533,9 +533,13 @@ class CAS:
         self.sync()
         return True
 
+    def unsynced(self, digests: Iterable[Digest]) -> list[Digest]:
+        """Return those that this process has stored without ``sync``, and has not synced since."""
+        held = self._stamps.held_keys()
+        return [name for name in digests if _key(name) in held] if held else []
+
     def _sync(self, needed: Collection[StoreDirectory]) -> bool:
-        held = self._stamps.take_held()
-        with storage_errors():
+        with self._stamps.taking_held() as held, storage_errors():
             syncfs(self._home.scratch.fd)
             is_complete = self.disks.sync_added(needed)
         if is_complete:  # Otherwise the next process hashes these blobs again.

@@ -57,10 +57,10 @@ class StoreKeeper:
         """Make a keeper; ``deleted`` is awaited when blobs were deleted on purpose."""
         self._local, self._images, self._cas = local, local.images, local.cas
         self._collector = Collector(local, lab, deleted)
-        self._evictor = Evictor(local, lab, deleted)
+        self.evictor = Evictor(local, lab, deleted)
         self._scrubber = Scrubber(self._cas, fetcher)
         self._partials, self._mover = fetcher.partials, Mover(self._cas, deleted)
-        self.room = RoomMaker(local, self._collector, self._evictor, self._partials, self._mover)
+        self.room = RoomMaker(local, self._collector, self.evictor, self._partials, self._mover)
 
     async def run(self) -> None:
         """Look after the store for ever."""
@@ -102,7 +102,7 @@ class StoreKeeper:
         )
         if not spare:
             return done
-        more = await self._evictor.evict(lambda: sys.maxsize, Pressure.ASKED, dry_run=dry_run)
+        more = await self.evictor.evict(lambda: sys.maxsize, Pressure.ASKED, dry_run=dry_run)
         kept = max(done.kept - more.blobs, 0)
         return replace(
             done, blobs=done.blobs + more.blobs, bytes=done.bytes + more.bytes, kept=kept
@@ -114,9 +114,12 @@ class StoreKeeper:
             grace_s=GRACE_S, uploads_kept_s=UPLOADS_KEPT_S, released=blobs
         )
 
-    async def drop_spare(self, blobs: Collection[Digest]) -> None:
-        """Drop this host's copies of these blobs, unless it owns them or their owners lack them."""
-        await self._evictor.drop_spare(blobs)
+    async def drop_spare(self, blobs: Collection[Digest], *, of_any_host: bool = False) -> None:
+        """Drop this host's copies of blobs that it does not own, and that their owners have.
+
+        With ``of_any_host``, enough copies on other hosts than the owners will do.
+        """
+        await self.evictor.drop_spare(blobs, of_any_host=of_any_host)
 
     async def free(self, free_bytes: int) -> None:
         """Delete garbage, replaced checkpoints and spare copies until the data disk has so much."""
@@ -128,7 +131,7 @@ class StoreKeeper:
         if not local.budget_bytes or await local.in_thread(local.used_bytes) <= local.budget_bytes:
             return Evicted()
         target = int(local.budget_bytes * LOW_MARK)
-        done = await self._evictor.evict(
+        done = await self.evictor.evict(
             lambda: local.estimated_bytes() - target, Pressure.BLOCKED, is_for_budget=True
         )
         local.note_dropped(await self._partials.shed(local.estimated_bytes() - target))

@@ -23,6 +23,7 @@ import os
 import sys
 import threading
 from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from struct import Struct
 from typing import Final
@@ -105,6 +106,7 @@ class Stamps:
         self._age = _EARLIER
         """Of the records from there on."""
         self._held: list[tuple[bytes, bytes]] = []
+        self._syncing: dict[int, list[tuple[bytes, bytes]]] = {}
 
     def is_known(self, key: bytes) -> bool:
         """Whether there is any stamp of this blob: without one it needs no look at its file."""
@@ -126,7 +128,7 @@ class Stamps:
         """Note stamps of blobs that this process has just hashed (or written).
 
         ``persist=False`` is for blobs that were not synced: their stamps end with this process,
-        unless whoever syncs takes them with ``take_held`` before and records them after it.
+        unless whoever syncs takes them with ``taking_held`` before and records them after it.
         """
         pairs = list(pairs)
         known = self._load()
@@ -137,11 +139,23 @@ class Stamps:
             elif pairs:
                 self._append(b"".join(key + stamp for key, stamp in pairs))
 
-    def take_held(self) -> list[tuple[bytes, bytes]]:
-        """The stamps of what was not synced so far; they are the caller's now."""
+    @contextmanager
+    def taking_held(self) -> Iterator[list[tuple[bytes, bytes]]]:
+        """Yield the stamps of what was not synced so far, to a block that syncs it."""
         with self._lock:
             held, self._held = self._held, []
-        return held
+            self._syncing[id(held)] = held
+        try:
+            yield held
+        finally:
+            with self._lock:
+                del self._syncing[id(held)]
+
+    def held_keys(self) -> set[bytes]:
+        """Return the blobs that this process has stored, and whose sync has not ended."""
+        with self._lock:
+            lists = [list(each) for each in (self._held, *self._syncing.values())]
+        return {key for each in lists for key, _ in each}
 
     def forget(self, key: bytes) -> None:
         """The blob is gone or damaged."""

@@ -35,6 +35,7 @@ from collections.abc import (
     Mapping,
     Sequence,
 )
+from contextlib import AbstractContextManager
 from contextvars import ContextVar
 from dataclasses import dataclass
 from pathlib import Path
@@ -59,6 +60,7 @@ if TYPE_CHECKING:
     from hostd.fs import CAS, Fetcher, ImageStore, StoreKeeper
     from hostd.fs.fetching.partial_blob import PartialBlob
     from hostd.peer.peers import Peers
+    from hostd.peer.storage.holders import Holders
     from hostd.peer.storage.placement import Placements
 
 log = get_logger(__name__)
@@ -126,6 +128,8 @@ class BlobServer:
         self._images = images
         self._fetcher = fetcher
         self._keeper = keeper
+        self.open_upload: Callable[[Digest], int | None] = lambda _: None
+        """Opens an upload that is still arriving, by the key of its stream."""
         self._sending_bytes = 0
         self._lock = threading.Lock()
 
@@ -161,7 +165,7 @@ class BlobServer:
 
     def open(self, part: Part) -> tuple[int, int]:
         """For ``bulk.py``: a descriptor and the length of a part of a blob."""
-        file = self._open(part)
+        file = self.open_upload(part.digest) or self._open(part)
         rest = max(os.fstat(file).st_size - part.offset, 0)
         return file, rest if part.length is None else min(rest, part.length)
 
@@ -227,13 +231,15 @@ def from_guest(host_id: HostId) -> Iterator[None]:
         _guest.reset(token)
 
 
-def sources_of(peers: Peers, placements: Placements | None = None) -> list[PeerSource]:
+def sources_of(peers: Peers, holders: Holders | None = None) -> list[PeerSource]:
     """Other hosts as sources of blobs, the nearest first."""
-    return (
-        [SiteSource(peers), PeerSource(peers)]
-        if peers.is_guest
-        else [PeerSource(peers, placements)]
-    )
+    if peers.is_guest:
+        return [SiteSource(peers), PeerSource(peers)]
+    if holders is None:
+        return [PeerSource(peers)]
+    source = PeerSource(peers, holders.placements)
+    source.reporting = holders.transfers.awaited
+    return [source]
 
 
 class PeerSource:
@@ -243,6 +249,8 @@ class PeerSource:
 
     def __init__(self, peers: Peers, placements: Placements | None = None) -> None:
         """``placements`` knows the names and the health of the hosts. A guest has none."""
+        self.reporting: Callable[[HostId], AbstractContextManager[object]] = contextlib.nullcontext
+        """Surrounds each transfer from a host, so that the repair's moves give way to it."""
         self._peers = peers
         self._placements = placements
         self._known: OrderedDict[Digest, _Known] = OrderedDict()
@@ -314,7 +322,8 @@ class PeerSource:
         """Give up on a holder that falls silent, and sooner if others are left."""
         try:
             async with self._transfers.watch(current_watch().limit_s / (1 if is_last else 2)):
-                yield
+                with self.reporting(host_id):
+                    yield
         except builtins.TimeoutError:
             self._stalled_until_s[host_id] = time.monotonic() + RETURN_S
             raise ConnectionError(f"host {host_id} fell silent") from None

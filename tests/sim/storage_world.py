@@ -9,7 +9,7 @@ from collections import Counter
 
 from hostd.fs.reclaim.partitions import partition_of
 from hostd.fs.reclaim.rules import DeletionRules, Sweep
-from hostd.peer.storage.layout import assign, next_holders
+from hostd.peer.storage.layout import assign, holders_first, next_holders
 from hostd.peer.storage.placement import Placement
 from hostd.peer.storage.tally import Conditions, tally
 from hostd.store.files.storage_layout import Layout
@@ -93,13 +93,20 @@ class World:
     def save(self, writer, host, blob):
         earlier, self.relied_on[writer] = self.named.get(writer), set()
         host.blobs[blob] = self.now_s
-        order, holders, unable = self.order(blob), set(), set()
+        held = yield from self.likely_holders(host, blob)
+        order, holders, unable = holders_first(self.order(blob), held), set(), set()
+        destroyed = self.destroyed[blob]
         while targets := next_holders(order, holders, unable, self.replicas):
             for name in targets:
                 yield
                 (holders if self.take(name, blob, writer) else unable).add(name)
             if not any(each.is_up for each in self.holders(blob)):
                 break
+        if len(holders) == self.replicas:
+            left = sum(blob not in each.uncounted for each in self.holders(blob))
+            assert left + self.destroyed[blob] - destroyed >= self.replicas, "too few copies count"
+            owners = self.placements[-1].owners(partition_of(blob))
+            self.events["acknowledged by others"] += not holders <= set(owners)
         if earlier not in (None, blob):
             yield
             for each in self.holders(earlier):
@@ -108,6 +115,35 @@ class World:
         yield
         self.named[writer] = blob
         del self.relied_on[writer]
+
+    def likely_holders(self, host, blob):
+        """Return the hosts whose copies a writer tries to rely on. They may be gone by then."""
+        if self.dice.random() < 0.2:  # A small write goes straight to its owners.
+            return set()
+        held = set() if host.is_full else {host.name}
+        follower = self.dice.choice(list(self.hosts.values()))
+        if self.dice.random() < 0.5 and follower.is_up and not follower.is_full:
+            follower.blobs[blob] = self.now_s  # An upload was streamed there.
+            held.add(follower.name)
+        if self.dice.random() < 0.5:
+            held.update(each.name for each in self.holders(blob) if each.is_up)
+        yield
+        return held
+
+    def pass_on(self, blob):
+        """A host that needs room has the owners take a copy that counts."""
+        order, holders, unable = self.order(blob), set(), set()
+        while targets := next_holders(order, holders, unable, self.replicas):
+            for name in targets:
+                yield
+                (holders if self.take(name, blob) else unable).add(name)
+        self.events["passed on"] += 1
+
+    def make_room(self, host, blob, **pressure):
+        yield from self.evict(host, blob, **pressure)
+        if blob in host.blobs and self.dice.random() < 0.3:
+            yield from self.pass_on(blob)
+            yield from self.evict(host, blob, **pressure)
 
     def read(self, host, blob):
         if blob not in host.blobs and any(each.is_up for each in self.holders(blob)):
@@ -208,7 +244,7 @@ class World:
             self.read(anybody, blob)
         elif roll < 0.6:
             hard = dice.random()
-            work = self.evict(holder, blob, of_any_host=hard > 0.3, is_last_resort=hard > 0.6)
+            work = self.make_room(holder, blob, of_any_host=hard > 0.3, is_last_resort=hard > 0.6)
             self.begin(("evict", holder.name), work)
         elif roll < 0.8:
             self.begin(("collect", holder.name), self.collect(holder))

@@ -53,7 +53,8 @@ def tell(seeds, rules_class=rules.DeletionRules):
 def test_the_laws_hold():
     events = tell(SEEDS)
     print(dict(events))
-    for kind in ("evicted", "collected", "repaired", "died in a repair"):
+    kinds = ("evicted", "collected", "repaired", "died in a repair")
+    for kind in (*kinds, "acknowledged by others", "passed on"):
         assert events[kind], f"no story has {kind}"
 
 

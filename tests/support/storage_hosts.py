@@ -25,6 +25,12 @@ async def nothing(*_):
     return None
 
 
+async def until(is_true):
+    async with asyncio.timeout(60):
+        while not is_true():  # noqa: ASYNC110
+            await asyncio.sleep(0.01)
+
+
 async def no_uploads(*_):
     return set()
 
@@ -69,6 +75,7 @@ def storage_of(
         unwell_hosts=lambda: Cluster.unwell_hosts(cluster),
         is_guest=bool(peers and peers.is_guest),
         is_elected=own == leader,
+        leader=lambda: leader,
         wait_leader=lambda: asyncio.sleep(0, leader),
     )
     storage = Storage(
@@ -97,10 +104,12 @@ class StorageHost:
         self.storage = storage_of(
             self.images, self.fetcher, peers=peers, external=self.bucket, **shared
         )
-        hosts = sources_of(peers, self.storage.holders.placements)
+        hosts = sources_of(peers, self.storage.holders)
         self.fetcher.sources = [*hosts, *filter(None, [self.bucket])]
         self.keeper, self.copies = self.storage.keeper, self.storage.copies
-        BlobServer(self.cas, self.images, self.fetcher, self.keeper).offer(peers)
+        server = BlobServer(self.cas, self.images, self.fetcher, self.keeper)
+        server.open_upload = self.storage.streams.open_file
+        server.offer(peers)
         self.set_free(10**9)
 
     def set_free(self, size):
@@ -129,9 +138,7 @@ class StorageLab:
         meet(*(each.peers for each in present))
         for host in set(self.hosts) - set(present):
             meet(host.peers)
-        async with asyncio.timeout(60):
-            while any(len(each.peers.lab) != len(present) - 1 for each in present):  # noqa: ASYNC110
-                await asyncio.sleep(0.01)
+        await until(lambda: all(len(each.peers.lab) == len(present) - 1 for each in present))
 
     def set_unwell(self, *unwell):
         stalled = (Condition(part="data", path="/data", since_us=1),)

@@ -3,6 +3,8 @@
 Caches go before owned copies, unused ones before those of mounted images, and old ones first. A
 file that a process has open stays, and so do the indexes that this host works with. A container
 whose file was dropped notices nothing but a fetch when it reads the file again.
+
+A copy that has acknowledged a write in place of an owner's goes last, after the owner has got it.
 """
 
 from __future__ import annotations
@@ -11,16 +13,18 @@ import asyncio
 import enum
 import fcntl
 import heapq
+import math
 import os
 import signal
 import time
+from collections import deque
 from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from hostd.errors import Error
+from hostd.errors import BlobMissingError, Error
 from hostd.fs.reclaim.lab import Duty, Lab
 from hostd.fs.reclaim.local_store import BLOCK_BYTES, LocalStore
 from hostd.fs.reclaim.partitions import PARTITIONS, paced, partition_of
@@ -30,6 +34,8 @@ ASKED_MAX: Final = 2_000
 """Blobs in one question to other hosts."""
 CANDIDATES_MAX: Final = 100_000
 """One scan of the store keeps so many in memory."""
+PASSED_BYTES_MAX: Final = 256 << 20
+"""So much is passed on to its owners at a time, so that room comes step by step."""
 JUST_USED_S: Final = 2.0
 """Whoever has fetched a blob opens it within this time."""
 SETTLED_S: Final = 600.0
@@ -79,6 +85,10 @@ class _Attempt:
     pressure: Pressure
     done: Evicted
     is_dry: bool = False
+    of_any_host: bool = False
+    """Copies on hosts that come after this one in a blob's order count too."""
+    relied_on: list[_Candidate] = field(default_factory=list)
+    """Copies that stay because they count, although this host does not own them."""
 
 
 class Evictor:
@@ -89,6 +99,7 @@ class Evictor:
         self._local, self._lab, self._deleted = local, lab, deleted
         self._cas, self._images = local.cas, local.images
         self._lock = asyncio.Lock()
+        self.place_on_owners: Callable[[Mapping[Digest, int]], Awaitable[None]] | None = None
 
     async def evict(
         self,
@@ -114,14 +125,42 @@ class Evictor:
                     await self._drop(attempt, found[start : start + ASKED_MAX], wanted)
             if len(found) < CANDIDATES_MAX:
                 break
+        if not dry_run:
+            await self._pass_on(attempt, lacking)
         return attempt.done
 
+    async def _pass_on(self, attempt: _Attempt, lacking: Callable[[], int]) -> None:
+        """Have the owners take the copies that count, and drop them by the usual rule."""
+        replaced = set(self._local.rules.replaced())
+        rest = deque(each for each in attempt.relied_on if each.name not in replaced)
+        while rest and self.place_on_owners is not None and (wanted := lacking()) > 0:
+            some, size = list[_Candidate](), 0
+            while rest and size < min(wanted, PASSED_BYTES_MAX) and len(some) < ASKED_MAX:
+                some.append(rest.popleft())
+                size += some[-1].size
+            before = attempt.done.blobs
+            await self.place_on_owners(await self._local.in_thread(self._sizes_of, some))
+            await self._drop(attempt, some, wanted)
+            if attempt.done.blobs == before:  # The owners are full or away.
+                return
+
+    def _sizes_of(self, copies: Iterable[_Candidate]) -> dict[Digest, int]:
+        sizes = {}
+        for each in copies:
+            with suppress(BlobMissingError):
+                sizes[each.name] = self._cas.size(each.name)
+        return sizes
+
     async def drop_spare(
-        self, names: Collection[Digest], pressure: Pressure = Pressure.HIGH
+        self,
+        names: Collection[Digest],
+        pressure: Pressure = Pressure.HIGH,
+        *,
+        of_any_host: bool = False,
     ) -> Evicted:
-        """Drop those of these copies that their owners have, however new they are."""
+        """Drop those of these copies that their owners, or any hosts, have, even new ones."""
         duty = await self._lab.duty()
-        attempt = _Attempt(duty, pressure, Evicted())
+        attempt = _Attempt(duty, pressure, Evicted(), of_any_host=of_any_host)
         owned = duty.owned if pressure < Pressure.FULL else ()
         spare = [name for name in names if partition_of(name) not in owned]
         if duty.has_other_holders and not duty.is_upgrading and spare:
@@ -191,7 +230,7 @@ class Evictor:
             rules.begin_dropping(names)
             confirmed: dict[str, int] = {}
             try:
-                of_any_host = attempt.pressure >= Pressure.FULL
+                of_any_host = attempt.of_any_host or attempt.pressure >= Pressure.FULL
                 confirmed |= await self._lab.confirmations(names, of_any_host=of_any_host)
                 await self._local.in_thread(self._delete, attempt, copies, confirmed, wanted)
             finally:
@@ -224,6 +263,15 @@ class Evictor:
                     if not attempt.is_dry:
                         self._cas.delete(each.name)
                         rules.forget(each.name)
+            if self._is_relied_on(attempt, each, confirmed.get(each.name, 0)):
+                attempt.relied_on.append(each)
+
+    def _is_relied_on(self, attempt: _Attempt, copy: _Candidate, confirmed: int) -> bool:
+        """Tell a copy that counts from a build step's file, of which no other host needs one."""
+        if copy.is_owned or confirmed >= attempt.duty.copies:
+            return False
+        has_counted = confirmed > 0 or self._local.secured_at_s(copy.name) > -math.inf
+        return has_counted and len(attempt.relied_on) < CANDIDATES_MAX
 
     def _count(self, attempt: _Attempt, size: int) -> None:
         attempt.done.blobs += 1

@@ -103,6 +103,10 @@ class LocalStore:
             return self.images.saved_at_ns(ImageId(name)) > 0
         return self.cas.has(Digest(name))
 
+    def unsynced(self, names: Collection[str]) -> set[str]:
+        """Return the blobs among these that were stored without a sync, as fetched ones are."""
+        return set(self.cas.unsynced(Digest(name) for name in names if not is_image(name)))
+
     def make_durable(self, names: Collection[str]) -> None:
         """Sync the disks, unless all of these are older than the last sync. Blocks."""
         offset_ns = time.time_ns() - time.monotonic_ns()

@@ -1,8 +1,10 @@
-"""Brings new content to its owners before it is acknowledged.
+"""Gives new content enough durable copies before it is acknowledged.
 
-The writer orders each owner to fetch what it lacks. An owner that is full or absent passes to the
-next host in the partition's order. With too few hosts the write is acknowledged all the same, since
-work must go on: the writer's copy stays, and the leader counts and repairs what is lacking.
+The copies that hosts have already count, the writer's too if it has spare room. The writer orders
+owners to fetch those that lack, and the repair later moves the others to their owners. An owner
+that is full or absent passes to the next host in the partition's order. With too few hosts the
+write is acknowledged all the same, since work must go on: the writer's copy stays, and the leader
+counts and repairs what is lacking.
 
 Guests never count. They get no copies, and what they make is brought to the lab (``take``).
 """
@@ -11,6 +13,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import math
 import time
 from collections.abc import Callable, Collection, Iterable, Mapping
 from typing import TYPE_CHECKING, Final
@@ -20,6 +23,7 @@ from hostd.fs.arrival import have_index
 from hostd.fs.garbage import Needed
 from hostd.fs.reclaim.collector import NAMING_S
 from hostd.fs.reclaim.image_parts import Difference, difference
+from hostd.fs.reclaim.partitions import is_image, paced
 from hostd.fs.reclaim.rules import REPLACED_BYTES_MIN
 from hostd.ids import Digest, HostId, ImageId, is_guest
 from hostd.log import get_logger
@@ -28,7 +32,6 @@ from hostd.peer.storage import messages
 from hostd.peer.storage.external import FOR_NAMING_S
 from hostd.peer.storage.holders import Holders
 from hostd.peer.storage.messages import Content, Names, Nothing, Order, batches
-from hostd.peer.storage.placement import Placement
 from hostd.peer.storage.placing import Placing
 from hostd.peer.storage.replicated_images import ReplicatedImages
 
@@ -41,6 +44,8 @@ CONFIRM_AGAIN_S: Final = 30.0
 """A save that took longer asks for all copies once more, which renews their grace period."""
 BATCH_BYTES_MAX: Final = 64 << 30
 """Large, so that the owners of different files fetch at the same time."""
+OWNERS_ONLY_BYTES_MAX: Final = 256 << 10
+"""So little goes straight to all its owners: that takes no longer, and spares a later move."""
 HAND_OVER_S: Final = 600.0
 """A leaving host waits so long for the leader's count. The copying has no limit."""
 
@@ -67,13 +72,15 @@ class Copies:
         after: ImageId | None = None,
         writer: str = "",
         is_new: bool = False,
+        streamed_to: Collection[HostId] = (),
     ) -> list[Error]:
-        """Return when the owners have this content, which may lie on any host.
+        """Return when enough hosts have this content durably. It may lie on any host.
 
         Args:
             after: an image that the state names. What the images share with it is not checked.
             writer: who replaces ``after``, one save at a time. What it drops may go soon.
             is_new: the lab has just been searched for these blobs in vain.
+            streamed_to: hosts that have got these blobs while they arrived here.
 
         Returns:
             Why some of it has too few copies. The leader has been told.
@@ -99,7 +106,7 @@ class Copies:
             replaced += (name for name, size in removed.items() if size >= REPLACED_BYTES_MIN)
         if placements.has_older_hosts:
             return await self._secure_among_older(Content([*images], [*blobs]), sizes)
-        errors = await self._place_all(sizes, writer, is_alone=is_alone, is_new=is_new)
+        errors = await self._place_all(sizes, writer, streamed_to, is_alone=is_alone, is_new=is_new)
         if writer and (replaced := [name for name in replaced if name not in sizes]):
             await self._holders.tell_replaced(Names(replaced, writer))
         if not errors and after is None and not writer:
@@ -119,9 +126,22 @@ class Copies:
         if is_alone or placements.has_older_hosts or is_guest(self._holders.host_id):
             return
         for batch in batches(dict(sizes.items()), BATCH_BYTES_MAX):
-            await self._place(
-                await placements.current(), batch, "", avoided=[self._holders.host_id]
-            )
+            await self._place(Order(batch, ""), {}, avoided=[self._holders.host_id])
+
+    async def place_on_owners(self, sizes: Mapping[Digest, int]) -> None:
+        """Move copies ahead of the repair, because this host needs the room of its own."""
+        if self._placements.counts_any_holder and not is_guest(self._holders.host_id):
+            await self._place(Order(dict(sizes.items()), may_make_room=False), {})
+
+    async def counts_own_copies(self) -> bool:
+        """Return whether this host's copy of a large write counts, whoever owns it."""
+        placement = await self._placements.current()
+        return (
+            self._placements.counts_any_holder
+            and placement.copies > placement.external_copies
+            and self._holders.host_id in placement.capacities
+            and self._holders.here.has_spare_room()
+        )
 
     async def _is_secured(self, image: ImageId) -> bool:
         since_s = time.monotonic() - NAMING_S
@@ -144,7 +164,13 @@ class Copies:
         return await asyncio.to_thread(difference, self._images, image, None)
 
     async def _place_all(
-        self, sizes: dict[str, int], writer: str, *, is_alone: bool, is_new: bool
+        self,
+        sizes: dict[str, int],
+        writer: str,
+        streamed_to: Collection[HostId],
+        *,
+        is_alone: bool,
+        is_new: bool,
     ) -> list[Error]:
         clock, reasons = asyncio.get_running_loop().time, set[str]()
         for _ in range(2):
@@ -152,11 +178,39 @@ class Copies:
             for batch in batches(sizes, BATCH_BYTES_MAX):
                 self._holders.here.hold(batch, writer)
                 if not is_alone:
-                    placement = await self._placements.current()
-                    reasons |= await self._place(placement, batch, writer, is_new=is_new)
+                    held = await self._held(batch, streamed_to)
+                    reasons |= await self._place(Order(batch, writer), held, is_new=is_new)
             if reasons or clock() - began_s < CONFIRM_AGAIN_S:
                 break
         return self._report(reasons)
+
+    async def _held(
+        self, sizes: Mapping[str, int], streamed_to: Collection[HostId]
+    ) -> dict[str, tuple[HostId, ...]]:
+        """Return for each name the hosts that have it, and whose copies may count."""
+        is_size_known = all(size or is_image(name) for name, size in sizes.items())
+        is_small = is_size_known and sum(sizes.values()) <= OWNERS_ONLY_BYTES_MAX
+        placement = await self._placements.current()
+        if is_small or not self._placements.counts_any_holder:
+            return {}
+        if placement.copies <= placement.external_copies and self._placements.external:
+            return {}
+        local = self._local
+
+        def look() -> tuple[set[str], list[str]]:
+            here = {e for e in paced(sizes) if local.has(e) and not local.rules.is_borrowed(e)}
+            # No other host has what was made here, and what no write has relied on yet.
+            made = {e for e in paced(here) if is_image(e) or local.secured_at_s(e) == -math.inf}
+            return here, [name for name in sizes if name not in made]
+
+        here, older = await local.in_thread(look)
+        held = dict.fromkeys(sizes, tuple(streamed_to))
+        if await self.counts_own_copies():
+            held |= dict.fromkeys(here, (self._holders.host_id, *streamed_to))
+        for host, found in (await self._holders.survey(older) if older else {}).items():
+            for name in found.names:
+                held[name] += (host,)
+        return held
 
     def _report(self, reasons: Collection[str]) -> list[Error]:
         if reasons:
@@ -166,17 +220,17 @@ class Copies:
 
     async def _place(
         self,
-        placement: Placement,
-        sizes: Mapping[str, int],
-        writer: str,
+        batch: Order,
+        held: Mapping[str, tuple[HostId, ...]],
         *,
         avoided: Collection[HostId] = (),
         is_new: bool = False,
     ) -> set[str]:
         """Order copies until each name has enough or no host is left; return why some lack any."""
+        placement, sizes = await self._placements.current(), batch.sizes
         exported, failures = await self._export(sizes, is_new=is_new)
         wanted = {e: placement.copies - placement.external_copies * (e in exported) for e in sizes}
-        placing = Placing(self._holders, placement, Order(dict(sizes), writer), wanted)
+        placing = Placing(self._holders, placement, batch, wanted, held)
         return failures | await placing.run(avoided)
 
     async def _export(

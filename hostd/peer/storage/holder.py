@@ -41,6 +41,7 @@ from hostd.peer.storage.messages import (
     Summary,
     Taken,
 )
+from hostd.peer.storage.transfers import unawaited
 
 if TYPE_CHECKING:
     from hostd.fs import Fetcher
@@ -110,19 +111,19 @@ class Holder:
             taking.cancel()
 
     async def take(self, order: Order, *, is_writer: bool = False) -> Taken:
-        """Have copies durably, as far as there is room. A writer has synced its own files."""
+        """Have copies durably, as far as there is room."""
         if order.is_for_external:
             return await self.export(order.sizes)
         local, sizes = self.local, order.sizes
-        refused = await self._without_room(sizes, is_writer=is_writer)
+        refused = await self._without_room(order, is_writer=is_writer)
         accepted = sizes.keys() - refused
         self.hold({name: sizes[name] for name in accepted}, order.writer)
         # No await since the room was checked: two orders must not both count on the same bytes.
-        with self._reserving(sum(sizes[name] for name in accepted)):
+        with self.reserving(sum(sizes[name] for name in accepted)):
             here, why = await local.in_thread(local.keep, accepted), ""
         if absent := {name: sizes[name] for name in accepted - here}:
             try:
-                with self._reserving(sum(absent.values())):
+                with self.reserving(sum(absent.values())), unawaited(order.writer is None):
                     await self.fetch(absent)
             except StorageFullError:
                 refused |= absent.keys()
@@ -133,13 +134,24 @@ class Holder:
                 unfit = {e for e in arrived if not sizes[e] and local.rules.is_borrowed(e)}
                 arrived, refused = arrived - unfit, refused | unfit
             here |= await local.in_thread(local.keep, arrived)
-        if unsynced := here & absent.keys() if is_writer else here:
+        unsynced = here
+        if is_writer:  # A writer has synced its own files, but not what it has only fetched.
+            unsynced = await local.in_thread(local.unsynced, here) | (here & absent.keys())
+        if unsynced:
             await local.in_sync_thread(local.make_durable, unsynced)
         why = why or ("it has no room" if refused - here else "")
         return Taken(list(refused - here), list(accepted - here - refused), why)
 
+    def has_spare_room(self, size: int = 0) -> bool:
+        """Return whether this host can keep so many more bytes until their owners have them.
+
+        They would be passed on when a job needs their room, so they leave it a second working room.
+        """
+        return self.local.room_bytes() - self._arriving_bytes - size >= self.local.working_bytes()
+
     @contextlib.contextmanager
-    def _reserving(self, size: int) -> Iterator[None]:
+    def reserving(self, size: int) -> Iterator[None]:
+        """Count bytes that are about to arrive as taken."""
         self._arriving_bytes += size
         try:
             yield
@@ -153,9 +165,9 @@ class Holder:
             if writer is not None and not is_image(name) and not 0 < size < REPLACED_BYTES_MIN:
                 self.local.rules.hold(name, writer, now_s)
 
-    async def _without_room(self, sizes: Mapping[str, int], *, is_writer: bool) -> set[str]:
+    async def _without_room(self, order: Order, *, is_writer: bool) -> set[str]:
         """Make room for the copies that are new to this host, and return those that do not fit."""
-        local = self.local
+        local, sizes = self.local, order.sizes
 
         def room() -> int:
             return local.room_bytes() - self._arriving_bytes
@@ -176,7 +188,8 @@ class Holder:
             return set()
         new = await local.in_thread(costs)
         largest = self._cas.largest_blob_bytes()
-        if (fitting := [size for size in new.values() if size <= largest]) and self.room:
+        fitting = [size for size in new.values() if size <= largest]
+        if fitting and self.room and order.may_make_room:
             await self.room.make_room(lambda: sum(fitting) - room(), Pressure.HIGH)
         refused, left = set(), room()
         for name in sorted(new, key=new.__getitem__):

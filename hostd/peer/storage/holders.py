@@ -30,6 +30,7 @@ from hostd.peer.storage.messages import (
     Taken,
 )
 from hostd.peer.storage.placement import Placements
+from hostd.peer.storage.transfers import Transfers
 from hostd.store.files.storage_layout import SCHEMA
 
 if TYPE_CHECKING:
@@ -41,6 +42,8 @@ SILENCE_S: Final = 180.0
 """An order fails when its host reports no progress for so long; it may wait for room meanwhile."""
 HEALTH_EVERY_S: Final = 0.5
 """Whoever waits for a host checks this often whether it is unwell."""
+SURVEY_S: Final = 1.0
+"""A writer does not wait longer to learn which hosts have copies, since others can make them."""
 BRING_S: Final = 3600.0
 """Hosts of earlier releases report no progress."""
 Q = TypeVar("Q", bound=msgspec.Struct)
@@ -62,6 +65,7 @@ class Holders:
     def __init__(self, placements: Placements, here: Holder) -> None:
         self.placements, self.here = placements, here
         self.host_id = placements.cluster.host_id
+        self.transfers = Transfers(placements)
 
     @property
     def peers(self) -> Peers:
@@ -194,6 +198,17 @@ class Holders:
                 except (Error, OSError):
                     is_certain = False
         return Found(found, is_certain)
+
+    async def survey(self, names: list[str]) -> dict[HostId, Names]:
+        """Return which of the names each other well host has, if it answers at once."""
+
+        async def ask(host: HostId) -> Names:
+            return await self.peers.request(
+                host, messages.FIND, Names(names), Names, timeout_s=SURVEY_S
+            )
+
+        placements = self.placements
+        return await ask_all(placements.present() - {self.host_id, *placements.unwell()}, ask)
 
     async def in_use_elsewhere(self, names: list[str]) -> set[str]:
         """Return those that the work of other connected hosts needs."""

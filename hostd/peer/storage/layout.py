@@ -123,6 +123,11 @@ def preference(owners: Owners, capacities: Mapping[HostId, int]) -> Owners:
     return (*(host for host in owners if capacities.get(host)), *sorted(others, key=distance))
 
 
+def holders_first(order: Sequence[HostId], holders: Container[HostId]) -> Owners:
+    """Return the order in which a writer asks for copies: first the hosts that have the blob."""
+    return tuple(sorted(order, key=lambda host: host not in holders))
+
+
 def next_holders(
     order: Sequence[HostId], holders: Container[HostId], unable: Collection[HostId], copies: int
 ) -> list[HostId]:

@@ -21,6 +21,9 @@ READ_NEEDS: Final = "storage.read_needs"
 NEEDS: Final = "storage.needs"
 COUNT_SOON: Final = "storage.count_soon"
 HANDED_OVER: Final = "storage.handed_over"
+STREAM: Final = "storage.stream"
+BUSY: Final = "storage.busy"
+MOVED: Final = "storage.moved"
 BRING: Final = "content.bring"
 """Hosts of releases before 0.4.0 know only this one."""
 
@@ -47,6 +50,8 @@ class Order(msgspec.Struct, frozen=True):
     """Who is about to name them in the state; None for a repair."""
     is_for_external: bool = False
     """The host puts them into the external store instead."""
+    may_make_room: bool = True
+    """This is false if the sender is making room itself: two hosts must not wait for each other."""
 
 
 class Taken(msgspec.Struct, frozen=True):

@@ -1,5 +1,6 @@
 """Orders the copies of one batch of new content, and goes round hosts that are unwell.
 
+Hosts that already have a blob come first in its order, so that only the lacking copies travel.
 An unwell host comes last in each blob's order, also if it becomes unwell while it works on its
 copies. Its order stays open while stand-ins are asked, and whoever answers first counts. If no well
 host can stand in, the writer waits for the unwell one, so no acknowledgement has fewer copies.
@@ -12,10 +13,12 @@ from collections import defaultdict
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, replace
 
+from msgspec import structs
+
 from hostd.fs.reclaim.partitions import partition_of
 from hostd.ids import HostId
 from hostd.peer.storage.holders import HEALTH_EVERY_S, SILENCE_S, Holders
-from hostd.peer.storage.layout import next_holders
+from hostd.peer.storage.layout import holders_first, next_holders
 from hostd.peer.storage.messages import Order, Taken
 from hostd.peer.storage.placement import Placement
 
@@ -35,17 +38,30 @@ class Placing:
     """The state of one batch. Use it from the event loop, and once."""
 
     def __init__(
-        self, holders: Holders, placement: Placement, batch: Order, wanted: Mapping[str, int]
+        self,
+        holders: Holders,
+        placement: Placement,
+        batch: Order,
+        wanted: Mapping[str, int],
+        held: Mapping[str, tuple[HostId, ...]],
     ) -> None:
-        """``wanted`` says how many hosts must have each name of the batch."""
+        """Plan a batch.
+
+        Args:
+            wanted: how many hosts must have each name of the batch.
+            held: the hosts that probably have a name. Each must still confirm its copy.
+        """
         self._holders = holders
         self._placements = holders.placements
         self._placement = placement
         self._batch = batch
         alike = defaultdict(set)
         for name, copies in wanted.items():
-            alike[placement.order(partition_of(name)), copies].add(name)
-        self._groups = [_Group(names, order, copies) for (order, copies), names in alike.items()]
+            alike[placement.order(partition_of(name)), held.get(name, ()), copies].add(name)
+        self._groups = [
+            _Group(names, holders_first(order, hosts), copies)
+            for (order, hosts, copies), names in alike.items()
+        ]
         self._asked: dict[HostId, set[str]] = defaultdict(set)
         self._open: dict[asyncio.Task[Taken], tuple[HostId, set[str]]] = {}
         self._reasons: set[str] = set()
@@ -92,7 +108,7 @@ class Placing:
         if names:
             self._asked[host] |= names
             sizes = {name: size for name, size in self._batch.sizes.items() if name in names}
-            ordering = self._holders.order(host, Order(sizes, self._batch.writer))
+            ordering = self._holders.order(host, structs.replace(self._batch, sizes=sizes))
             self._open[asyncio.get_running_loop().create_task(ordering)] = host, names
 
     def _note(self, host: HostId, names: set[str], taken: Taken) -> None:

@@ -1,7 +1,8 @@
 """Makes the copies that a count has found lacking or misplaced. The leader runs it.
 
 Blobs with the fewest copies come first. Each host works on one order at a time and rests between
-orders, which leaves its link and its disk to jobs.
+orders, which leaves its link and its disk to jobs. Blobs that have enough copies also give way to
+people's transfers (``moves.py``).
 """
 
 from __future__ import annotations
@@ -10,7 +11,8 @@ import asyncio
 import contextlib
 import time
 from collections import defaultdict
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
+from itertools import islice
 from typing import TYPE_CHECKING, Final
 
 from hostd.clock import scaled
@@ -22,6 +24,7 @@ from hostd.peer.storage.counting import CopyCounter, Count
 from hostd.peer.storage.holders import Holders
 from hostd.peer.storage.lab_inventory import LabInventory
 from hostd.peer.storage.messages import Nothing, Order
+from hostd.peer.storage.moves import Moves
 from hostd.peer.storage.tally import Move
 from hostd.units import size_text
 
@@ -46,7 +49,10 @@ REPAIR_REST, MOVE_REST = 0.25, 1.0
 class Repair:
     """Counts and repairs. Use it from the event loop."""
 
-    def __init__(self, holders: Holders, inventory: LabInventory, counter: CopyCounter) -> None:
+    def __init__(
+        self, holders: Holders, inventory: LabInventory, counter: CopyCounter, moves: Moves
+    ) -> None:
+        self._moves = moves
         self._holders, self._placements = holders, holders.placements
         self._inventory, self._counter = inventory, counter
         self.copied_bytes = 0
@@ -141,8 +147,10 @@ class Repair:
         until_s = time.monotonic() + max(ROUND_S, 4 * count.took_s)
         goes_on = False
         for have in sorted(queues):
-            rest = REPAIR_REST if have < copies else MOVE_REST
-            work = (self._work(*key, sizes, rest, until_s) for key, sizes in queues[have].items())
+            work = (
+                self._work(host, moves, until_s, is_export=is_export, is_lacking=have < copies)
+                for (host, is_export), moves in queues[have].items()
+            )
             if goes_on := any(await asyncio.gather(*work)) or self._counter.full() != full:
                 break
         # Copies that are acknowledged and then not found must not keep the leader busy.
@@ -151,17 +159,32 @@ class Repair:
         return goes_on
 
     async def _work(
-        self, host: HostId, is_export: bool, sizes: Mapping[str, int], rest: float, until_s: float
+        self,
+        host: HostId,
+        moves: dict[str, Move],
+        until_s: float,
+        *,
+        is_export: bool,
+        is_lacking: bool,
     ) -> bool:
         """Give one host its orders, and return whether it has made any copy."""
         has_copied, took_s, external = False, 0.0, self._placements.external
         who = external.name if external and is_export else f"host {self._placements.name_of(host)}"
-        for batch in messages.batches(sizes):
-            await asyncio.sleep(min(rest * took_s, ROUND_S))
+        while moves:
+            await asyncio.sleep(min((REPAIR_REST if is_lacking else MOVE_REST) * took_s, ROUND_S))
             if (began_s := time.monotonic()) > until_s and took_s:
                 break
-            taken = await self._holders.order(host, Order(batch, is_for_external=is_export))
+            if is_lacking or is_export:
+                first = islice(moves.values(), messages.ORDER_NAMES_MAX)
+                batch = next(messages.batches({each.name: each.size for each in first}))
+                taken = await self._holders.order(host, Order(batch, is_for_external=is_export))
+            elif (done := await self._moves.next_order(host, moves, until_s)) is not None:
+                batch, taken = done
+            else:
+                break
             took_s = time.monotonic() - began_s
+            for name in batch:
+                del moves[name]
             copied = batch.keys() - {*taken.without_room, *taken.missing}
             self.copied_bytes += sum(batch[name] for name in copied)
             has_copied |= bool(copied)
@@ -201,10 +224,10 @@ class Repair:
 
 def _queues(
     moves: Sequence[Move], copies: int
-) -> dict[int, dict[tuple[HostId, bool], dict[str, int]]]:
+) -> dict[int, dict[tuple[HostId, bool], dict[str, Move]]]:
     """Group moves by the copies that their blobs have, and then by who carries them out."""
-    found: dict[int, dict[tuple[HostId, bool], dict[str, int]]] = defaultdict(dict)
+    found: dict[int, dict[tuple[HostId, bool], dict[str, Move]]] = defaultdict(dict)
     for each in moves:
         queue = found[min(each.copies, copies)].setdefault((each.host, each.is_for_external), {})
-        queue[each.name] = each.size
+        queue[each.name] = each
     return found

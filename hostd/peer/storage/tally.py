@@ -28,6 +28,8 @@ class Move(NamedTuple):
     host: HostId
     is_for_external: bool = False
     """The host has the blob, and puts it into the external store."""
+    sources: tuple[HostId, ...] = ()
+    """The hosts from which the blob can be fetched."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -127,7 +129,7 @@ def tally(
                 _unplaced(partition, sizes, holders, wanted, placement).items()
             ):
                 targets = _targets(partition, size, holders, wanted, held, conditions)
-                moves += (Move(staying, name, size, host) for host in targets)
+                moves += (Move(staying, name, size, host, sources=holders) for host in targets)
         found.count("moving", {each.name: each.size for each in moves})
         found.moves = heapq.nsmallest(LISTED_MAX, found.moves + moves)
     return found

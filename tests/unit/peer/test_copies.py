@@ -112,16 +112,25 @@ async def test_hosts_that_drop_the_same_blobs_at_once_leave_enough(tmp_path):
         assert {len(lab.holders(blob)) for blob in blobs} == {2}
 
 
-@pytest.mark.parametrize("why", ["damaged", "open", "uncounted"])
+async def test_a_cache_goes_only_after_an_owner_with_a_damaged_copy_has_got_it(tmp_path):
+    async with storage_lab(tmp_path, 3) as lab:
+        writer = lab.hosts[0]
+        await lab.save(writer, blobs := writer.write(60))
+        blob, *_ = [each for each in blobs if writer not in await lab.owners(each)]
+        path = (await lab.owners(blob)).pop().cas.path(blob)
+        path.chmod(0o600)
+        path.write_bytes(b"rotten")
+        await writer.keeper.collect(spare=True)
+        assert lab.holders(blob) == await lab.owners(blob)
+        assert all(host.cas.verify(blob) for host in lab.holders(blob))
+
+
+@pytest.mark.parametrize("why", ["open", "uncounted"])
 async def test_a_cache_stays(tmp_path, why):
     async with storage_lab(tmp_path, 3, is_counted=why != "uncounted") as lab:
         writer = lab.hosts[0]
         await lab.save(writer, blobs := writer.write(60))
         blob, other, *_ = [each for each in blobs if writer not in await lab.owners(each)]
-        if why == "damaged":
-            path = (await lab.owners(blob)).pop().cas.path(blob)
-            path.chmod(0o600)
-            path.write_bytes(b"rotten")
         with writer.cas.path(blob).open("rb") if why == "open" else nullcontext():
             await writer.keeper.collect(spare=True)
         assert writer.cas.has(blob)

@@ -35,7 +35,7 @@ async def reader_and_others_blobs(lab, count):
     """Return a host that has just fetched one blob, and blobs that only their owners have."""
     writer, reader = lab.hosts[0], lab.hosts[-1]
     blobs = writer.write(count)
-    await writer.copies.secure(blobs=blobs)
+    await writer.copies.place_on_owners(dict.fromkeys(blobs, 2_000))
     await writer.keeper.drop_spare(blobs)
     first, *rest = [each for each in blobs if not reader.cas.has(each)]
     await reader.storage.holders.placements.current()
@@ -46,7 +46,7 @@ async def reader_and_others_blobs(lab, count):
 async def test_owners_fetch_a_small_write_from_its_writer(tmp_path, asked):
     async with storage_lab(tmp_path, 4) as lab:
         writer = lab.hosts[0]
-        blobs = writer.write(3 * BATCH_BLOBS_MAX)
+        blobs = writer.write(3 * BATCH_BLOBS_MAX, 1_000)
         assert await writer.copies.secure(blobs=blobs) == []
         assert asked == set()
         for blob in blobs:
