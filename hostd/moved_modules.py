@@ -13,6 +13,7 @@ from importlib.util import find_spec
 from types import ModuleType
 
 MOVED = {
+    "hostd.api.bodies.upload_quota": "hostd.api.bodies.upload_admission",
     "hostd.assembly.directories": "hostd.peer.directories",
     "hostd.build.base_apt": "hostd.build.debian.base_apt",
     "hostd.build.base_archive": "hostd.build.debian.base_archive",

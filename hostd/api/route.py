@@ -75,7 +75,7 @@ class Route:
     without_leader: bool = False
     """While nobody leads, the host that is asked answers from its own copy of the state."""
     asks_leader: bool = False
-    """The host that is asked carries the session, and its handler asks the leader for the rest."""
+    """The host that is asked carries the session or the data, and asks the leader for the rest."""
     containers: Guard | None = None
     """Code in containers may use the route too, as far as this guard allows (see ``border``)."""
     rule: Rule | None = None

@@ -21,7 +21,7 @@ from hostd.api.auth.openid import OPENID, OpenID
 from hostd.api.auth.parts import AUTH_PARTS, AuthParts
 from hostd.api.binding import Parts, bind, part_of
 from hostd.api.bodies.checks import check_body
-from hostd.api.bodies.upload_quota import keep_quotas
+from hostd.api.bodies.upload_admission import admit_upload
 from hostd.api.heartbeats import send_heartbeats
 from hostd.api.links.epoch import state_epoch
 from hostd.api.links.table import LINKS, Links
@@ -39,6 +39,7 @@ from hostd.api.route import (
 )
 from hostd.api.routes import events, image_files, live, queues, status, stream
 from hostd.api.shared_views import VIEWS
+from hostd.api.transfer_reports import report_transfer
 from hostd.config import Config
 from hostd.control.access.identities import Identities
 from hostd.control.access.renewal import Renewals
@@ -83,12 +84,13 @@ def application(parts: Parts) -> web.Application:
     middlewares: list[Handler] = [
         admit,
         send_heartbeats,
+        report_transfer,
         workspace_sync.commit_first,
         pass_on,
         keep_border,
         events.note_changes,
         owner_rules.keep_owners,
-        keep_quotas,
+        admit_upload,
     ]
     app = web.Application(
         middlewares=[answer_problems, *(web.middleware(bind(each, parts)) for each in middlewares)],

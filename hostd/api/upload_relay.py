@@ -16,13 +16,13 @@ from hostd.errors import StorageFullError
 
 
 def is_relayed(request: web.Request) -> bool:
-    """Return whether the leader has checked this upload, and has chosen this host for it."""
+    """Return whether another host has had this upload admitted, and has chosen this one for it."""
     return HERE in request.headers and is_from_host(request)
 
 
 @dataclass(frozen=True)
 class UploadRelay:
-    """Lets the chosen host run the handler of an upload. The leader only carries the bytes."""
+    """Lets the chosen host run the handler of an upload. This one only carries the bytes."""
 
     hosts: UploadHosts
     forwarder: Forwarder

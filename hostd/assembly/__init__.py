@@ -106,6 +106,7 @@ class Assembly:
         state.cluster.offer(scheduling.monitor.offer)
         state.cluster.offer(self.upgrades.offer)
         state.cluster.offer(self.control.upload_hosts.offer)
+        state.cluster.offer(self.control.upload_admission.offer)
         state.cluster.offer(self.control.home_copies.offer)
         host.gpu_guard.look()  # Only now has the table all that an earlier daemon left.
         scheduling.monitor.refresh_here()

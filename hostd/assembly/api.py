@@ -79,6 +79,7 @@ def api_parts(daemon: Assembly) -> Parts:
         addresses,
         forwarder,
         rights,
+        content.storage.holders.transfers,
         Answering(state.store, state.cluster, state.lifecycle, forwarder, rights),
         UploadRelay(control.upload_hosts, forwarder),
         DiskProbe(

@@ -76,6 +76,7 @@ from hostd.control.settings.lab_settings import LabSettings
 from hostd.control.settings.retention import Retention
 from hostd.control.storage.accounts.accounts import StorageAccounts
 from hostd.control.storage.accounts.attribution import Attribution
+from hostd.control.storage.accounts.upload_admission import UploadAdmission
 from hostd.control.storage.accounts.upload_quotas import UploadQuotas
 from hostd.control.storage.attempt_release import AttemptRelease
 from hostd.control.storage.backups import Backups
@@ -167,9 +168,10 @@ class Control:
     ) -> None:
         """Wire dicts, queues, secrets and volumes."""
         store, clock, cluster = state.store, state.clock, state.cluster
-        unfinished = UnfinishedUploads(content.cas)
+        unfinished = UnfinishedUploads(content.cas, content.storage.streams)
+        uploaded = content.storage.uploaded
         self.uploads = Uploads(
-            store, clock, cluster, content.cas, content.fs, content.copies, unfinished, self._keeper
+            store, clock, cluster, content.cas, content.fs, content.copies, unfinished, uploaded
         )
         self.upload_hosts = UploadHosts(
             state.config, state.host_id, cluster, content.cas, unfinished
@@ -523,6 +525,7 @@ class Control:
             store, clock, state.history, content.fs, storage.local, storage.keeper, storage.holders
         )
         self.upload_quotas = UploadQuotas(store, self.storage_accounts, host.volumes)
+        self.upload_admission = UploadAdmission(state.cluster, state.identities, self.upload_quotas)
         self.disk_report = DiskReport(
             state.config, store, state.cluster, content.cas, work.agent, attribution
         )

@@ -79,7 +79,8 @@ async def list_missing(
         # A file that is refused stays missing. Its own upload finds room, or gets the error.
         with suppress(Error):
             async with quotas.admitting(sender.owner, len(enclosed[name])):
-                await uploads.store_upload(sender, name, _one_piece(enclosed[name]), None)
+                content = enclosed[name]
+                await uploads.store_upload(sender, name, _one_piece(content), None, len(content))
             stored.add(name)
 
     if enclosed.keys() >= set(missing):  # Otherwise an upload follows, which takes them in a group.
@@ -91,7 +92,14 @@ async def _one_piece(content: bytes) -> AsyncIterator[bytes]:
     yield content
 
 
-@route("POST /blobs", grows=True, query=(RESTORE,), reply=GroupReply, containers=unguarded)
+@route(
+    "POST /blobs",
+    grows=True,
+    asks_leader=True,
+    query=(RESTORE,),
+    reply=GroupReply,
+    containers=unguarded,
+)
 async def put_blobs(
     uploads: Uploads, relay: UploadRelay, request: web.Request
 ) -> web.StreamResponse:
@@ -102,7 +110,9 @@ async def put_blobs(
     sender = _sender_of(request)
 
     async def store() -> web.Response:
-        files = await uploads.store_group(sender, _batches_of_pieces(request))
+        files = await uploads.store_group(
+            sender, _batches_of_pieces(request), request.content_length
+        )
         return reply(GroupReply(files=files))
 
     return await relay.answer(request, store, size=request.content_length)
@@ -117,6 +127,7 @@ async def get_unfinished_upload(hosts: UploadHosts, owner: Uploader, name: str) 
 @route(
     "PUT /blobs/{digest}",
     grows=True,
+    asks_leader=True,
     query=(("offset", "the body begins at this byte; what arrives is kept for an hour"), RESTORE),
     reply=BlobReply,
     containers=unguarded,
@@ -134,7 +145,7 @@ async def put_blob(
 
     async def store() -> web.Response:
         chunks = (b"".join(pieces) async for pieces in _batches_of_pieces(request))
-        return reply(await uploads.store_upload(sender, name, chunks, offset))
+        return reply(await uploads.store_upload(sender, name, chunks, offset, size))
 
     return await relay.answer(request, store, size=size, name=name, offset=offset or 0)
 

@@ -1,8 +1,8 @@
 """Chooses the host on whose disk an upload arrives.
 
 A blob's owners follow from its BLAKE3, which is known only after its last byte. So each upload
-first lies whole on one host, which then brings it to the owners. That host is the leader if the
-upload is small for its disk, and otherwise the host with the most room.
+lies whole on one host, which passes it on while it arrives. That is the host that the client has
+reached if the upload is small for its disk, and otherwise the host with the most room.
 """
 
 from __future__ import annotations
@@ -29,8 +29,8 @@ from hostd.units import spell_memory
 
 SERVICE: Final = "upload.room"
 ASK_S, MAKE_ROOM_S = 10.0, 150.0
-LEADER_SHARE: Final = 4
-"""The leader asks nobody while its uploads take at most one part in so many of its room."""
+OWN_SHARE: Final = 4
+"""A host asks nobody while its uploads take at most one part in so many of its room."""
 FULL_HINT: Final = (
     "delete what you do not need, and send it again; an admin sees what fills the disks with"
     " hostctl disk --lab, and frees them with hostctl cas gc"
@@ -79,7 +79,7 @@ class UploadHosts:
         peers.answer(SERVICE, Question, self._answer)
 
     async def kept_bytes(self, owner: str, name: str) -> int:
-        """Return how much of an unfinished upload has arrived, also under an earlier leader."""
+        """Return how much of an unfinished upload has arrived, on whichever host."""
         return max(each.kept_bytes for each in (await self._ask(Question(owner, name))).values())
 
     async def limits(self) -> UploadLimits:
@@ -127,7 +127,7 @@ class UploadHosts:
 
     async def _choose(self, size: int | None, question: Question, offset: int) -> HostId:
         here = self._room(question).free_bytes
-        is_small = size is not None and (self._arriving[self.own] + size) * LEADER_SHARE <= here
+        is_small = size is not None and (self._arriving[self.own] + size) * OWN_SHARE <= here
         if is_small and not offset:
             return self.own
         rooms = await self._ask(question)

@@ -5,23 +5,25 @@ from __future__ import annotations
 import asyncio
 import re
 from collections.abc import AsyncIterable, Callable, Collection, Iterable, Mapping, Sequence
-from contextlib import suppress
+from contextlib import aclosing, suppress
 from dataclasses import dataclass
 from functools import cached_property
 from typing import NamedTuple, TypeVar
 
 from hostd.clock import Clock
 from hostd.control.objects.unfinished_uploads import UnfinishedUploads
-from hostd.control.objects.upload_groups import UploadGroups
+from hostd.control.objects.upload_groups import UploadGroup
 from hostd.control.objects.used_uploads import UsedUploads
-from hostd.errors import BlobMissingError, InvalidError, NotFoundError
-from hostd.fs import CAS, FileSystem, StoreKeeper
+from hostd.errors import BlobMissingError, Error, InvalidError, NotFoundError
+from hostd.fs import CAS, FileSystem
 from hostd.fs.erofs_format import INLINE_MAX
 from hostd.fs.image import UNDESCRIBED, Described, SourceEntry
 from hostd.ids import Digest, is_digest
 from hostd.model import BlobReply, SourceFile, Value
 from hostd.peer import Cluster
+from hostd.peer.storage.arriving_copies import ArrivingCopies
 from hostd.peer.storage.copies import Copies
+from hostd.peer.storage.uploaded_copies import UploadedCopies
 from hostd.store import RecordUploads, Store, Upload
 from hostd.store.access import uploaders
 
@@ -53,11 +55,7 @@ class Uploads:
     fs: FileSystem
     copies: Copies
     unfinished: UnfinishedUploads
-    keeper: StoreKeeper
-
-    @cached_property
-    def _groups(self) -> UploadGroups:
-        return UploadGroups(self.cas)
+    uploaded: UploadedCopies
 
     @cached_property
     def used(self) -> UsedUploads:
@@ -65,7 +63,12 @@ class Uploads:
         return UsedUploads(self.clock)
 
     async def store_upload(
-        self, sender: Sender, name: str, chunks: AsyncIterable[bytes], offset: int | None
+        self,
+        sender: Sender,
+        name: str,
+        chunks: AsyncIterable[bytes],
+        offset: int | None,
+        body_bytes: int | None,
     ) -> BlobReply:
         """Stream an upload into the content store; it is kept only when it hashes to its name."""
         if not (is_digest(name) if sender.is_restore else _SHA256.fullmatch(name)):
@@ -73,23 +76,42 @@ class Uploads:
             raise InvalidError(
                 f"upload name {name[:80]!r} is not {kind}: and 64 hexadecimal digits"
             )
-        digest, size = await self.unfinished.receive(sender.owner, name, chunks, offset)
-        await self._deliver(sender, (Upload(name, digest, size),))
+        whole = await self.unfinished.receive(sender.owner, name, chunks, offset, body_bytes)
+        errors = await self.copies.secure(blobs=[whole.blob], is_new=True, streamed_to=whole.hosts)
+        upload = Upload(name, whole.blob, whole.size_bytes)
+        await self._acknowledge(sender, (upload,), errors, is_streamed=bool(whole.hosts))
         self.unfinished.forget_whole(sender.owner, name)
-        return BlobReply(digest=digest, size_bytes=size)
+        return BlobReply(digest=whole.blob, size_bytes=whole.size_bytes)
 
-    async def store_group(self, sender: Sender, body: AsyncIterable[Sequence[bytes]]) -> int:
+    async def store_group(
+        self, sender: Sender, body: AsyncIterable[Sequence[bytes]], body_bytes: int | None
+    ) -> int:
         """Store the small files of one request together, all or none, and return their number."""
-        uploads = await self._groups.store(body, by_blake3=sender.is_restore)
-        if uploads:
-            await self._deliver(sender, uploads)
+        group = UploadGroup(self.cas, sender.owner, body_bytes or 0, by_blake3=sender.is_restore)
+        uploads: list[Upload] = []
+        async with ArrivingCopies(self.copies) as arriving, aclosing(group.store(body)) as stored:
+            async for some in stored:
+                uploads += some
+                arriving.add(each.digest for each in some)
+            if not uploads:
+                return 0
+            arriving.begin_last()
+            await group.sync(uploads)
+            errors = await arriving.finish()
+        await self._acknowledge(sender, tuple(uploads), errors)
         return len(uploads)
 
-    async def _deliver(self, sender: Sender, uploads: tuple[Upload, ...]) -> None:
-        """Bring what has arrived on this host to its owners, and record it."""
-        blobs = [each.digest for each in uploads]
+    async def _acknowledge(
+        self,
+        sender: Sender,
+        uploads: tuple[Upload, ...],
+        errors: Sequence[Error],
+        *,
+        is_streamed: bool = False,
+    ) -> None:
+        """Record what has arrived and has got its copies. ``errors`` say why some lack any."""
         is_large = sum(each.size_bytes for each in uploads) > CACHED_BYTES_MAX
-        if await self.copies.secure(blobs=blobs, is_new=True) and is_large:
+        if errors and is_large:
             sender.warn(
                 "some of the upload has too few copies, because hosts are full or away;"
                 " hostctl cluster check shows which"
@@ -97,12 +119,12 @@ class Uploads:
         if not sender.is_restore:
             await self._record(sender.owner, uploads)
         if is_large:
-            await self.drop_spare(blobs)
+            await self.drop_spare((each.digest for each in uploads), is_streamed=is_streamed)
 
-    async def drop_spare(self, blobs: Iterable[Digest]) -> None:
-        """Drop this host's copies of uploads that their owners have."""
+    async def drop_spare(self, blobs: Iterable[Digest], *, is_streamed: bool = False) -> None:
+        """Drop this host's copies of uploads, as soon as their owners have them."""
         if not self.cluster.is_alone:
-            await self.keeper.drop_spare(set(blobs))
+            await self.uploaded.release(set(blobs), is_streamed=is_streamed)
 
     async def _record(self, owner: str, uploads: tuple[Upload, ...]) -> None:
         at_us = self.clock.wall_us()

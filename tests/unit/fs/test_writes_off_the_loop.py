@@ -43,7 +43,7 @@ async def test_an_upload_is_stored_and_dropped_by_threads(tmp_path, monkeypatch)
     threads = watch_writes(monkeypatch)
     with pytest.raises(BlobCorruptError):
         await uploads.receive("ann", empty, body(b"other"), 0)
-    blob, _ = await uploads.receive("ann", empty, body(), 0)
+    blob = (await uploads.receive("ann", empty, body(), 0)).blob
     assert cas.size(blob) == 0
     assert [each for each in (tmp_path / "tmp").rglob("*") if each.is_file()] == []
     assert threading.current_thread() not in threads

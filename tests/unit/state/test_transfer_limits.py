@@ -85,11 +85,11 @@ def test_a_file_whose_copying_was_interrupted_is_not_sent_again(host, monkeypatc
     data, client = os.urandom(5_000), Client.shared()
     name = f"sha256:{hashlib.sha256(data).hexdigest()}"
 
-    async def interrupt(*_):
+    async def interrupt(*_, **__):
         raise ConnectionError("the leader was lost")
 
     with monkeypatch.context() as patch, pytest.raises(ConnectionError):
-        patch.setattr(Uploads, "_deliver", interrupt)
+        patch.setattr(Uploads, "_acknowledge", interrupt)
         client.upload(f"/api/v1/blobs/{name}?offset=0", iter([data]), 5_000, method="PUT")
     assert client.request("GET", f"/api/v1/blobs/{name}/unfinished") == {"size_bytes": 5_000}
     stored = client.upload(f"/api/v1/blobs/{name}?offset=5000", iter([]), 0, method="PUT")

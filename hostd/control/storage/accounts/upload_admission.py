@@ -1,0 +1,90 @@
+"""Lets the leader admit an upload that another host takes.
+
+The host opens a channel and names the person and the size. The leader checks that person's rights
+and quota, and holds a part of the quota until the channel ends. It sees no byte of the upload,
+which therefore goes on if the leader is lost.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import AsyncIterator
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from hostd.control.access.identities import Identities
+from hostd.control.access.standing import Standing
+from hostd.control.storage.accounts.upload_quotas import UploadQuotas
+from hostd.errors import AuthError, ConnectionError
+from hostd.ids import HostId
+from hostd.model import Identity
+from hostd.peer import Cluster, Peers
+from hostd.store.stalls import STALL_WAIT_S
+
+if TYPE_CHECKING:
+    from hostd.peer.channel import Channel
+
+SERVICE: Final = "upload.admit"
+ANSWER_S: Final = STALL_WAIT_S + 30.0
+"""The leader confirms its lead first, for which it may have to wait for the voters' disks."""
+
+
+class Request(msgspec.Struct, frozen=True):
+    """Asks whether a person may upload so many bytes; None if the client has not stated them."""
+
+    who: Identity
+    size_bytes: int | None
+
+
+@dataclass(frozen=True)
+class UploadAdmission:
+    """Asks the leader, and answers for it."""
+
+    cluster: Cluster
+    identities: Identities
+    quotas: UploadQuotas
+
+    def offer(self, peers: Peers) -> None:
+        """Register the leader's service."""
+        peers.serve(SERVICE, self._admit)
+
+    @contextlib.asynccontextmanager
+    async def admitted_by(self, leader: HostId, request: Request) -> AsyncIterator[None]:
+        """Have the leader admit the upload that the block receives.
+
+        Raises:
+            AuthError, QuotaExceededError, InvalidError: the leader has refused it.
+            ConnectionError: that host does not answer as the leader.
+        """
+        assert self.cluster.peers is not None, "a host that is alone leads"
+        channel = self.cluster.peers.open(leader, SERVICE)
+        try:
+            channel.send_nowait(msgspec.msgpack.encode(request))
+            try:
+                async with asyncio.timeout(ANSWER_S):
+                    is_admitted = await channel.receive() is not None
+            except TimeoutError:
+                is_admitted = False
+            if not is_admitted:
+                raise ConnectionError("the leader has not answered whether the upload may begin")
+            yield
+        except BaseException:
+            channel.reset()
+            raise
+        channel.end()  # An end without a reset tells the leader that the upload is stored.
+
+    async def _admit(self, channel: Channel) -> None:
+        request = msgspec.msgpack.decode(await channel.receive() or b"", type=Request)
+        who = request.who
+        if self.cluster.leads:
+            await self.identities.store.barrier()
+        if not self.cluster.leads:
+            raise ConnectionError("the leader has changed")
+        if not await Standing.of(who, who.role).holds(self.identities):
+            raise AuthError(f"the access of {who.name} has ended")
+        async with self.quotas.admitting(who.name, request.size_bytes):
+            channel.send_nowait(b"")
+            await channel.receive()  # The other host ends the upload of a client that falls silent.
