@@ -4,7 +4,8 @@ Where the kernel serves images, an index is mounted at <run_dir>/images/<id>, as
 laid out in a tmpfs; in the FUSE way hostd-fs is told to serve it. Roots of one host may use both.
 Before that, every blob of the image is looked at: a blob whose stamp is as it was when it was last
 hashed is whole (4 µs), any other is hashed, and what is damaged or missing is fetched, all of it at
-the same time. Blobs that the check of another image found whole are skipped until one is touched.
+the same time. Blobs that the check of another image found whole are skipped until one is touched,
+and so are those that it found absent until they arrive.
 A large image is checked by ``checking/large_images.py`` instead.
 
 Concurrency: on the daemon's loop. Each image has a lock, held while it is checked, mounted or let
@@ -49,6 +50,9 @@ AT_ONCE_ENTRIES_MAX = 1_000
 
 WHOLE_BLOBS_MAX = 50_000
 """So many blobs are remembered as whole from one image's check to the next, in about 8 MiB."""
+
+ABSENT_BLOBS_MIN = 1_000
+"""From so many on, an image's absent blobs are remembered for the check of its next version."""
 
 LOOKS_ON_LOOP = 1_000
 """The stamps of more blobs are looked up in a thread."""
@@ -124,6 +128,8 @@ class ImageLayers:
         self.finish_checks = self._large.finish_checks
         self._whole: set[Digest] = set()
         """Blobs that a check found whole and hashed. Touching any blob replaces this set."""
+        self._absent: frozenset[Digest] = frozenset()
+        """The blobs that the last check with many absent ones did not find."""
 
     def adopt(self, mode: FSMode) -> None:
         """In a thread, before anything else: go on with the mounts of an earlier daemon."""
@@ -274,6 +280,7 @@ class ImageLayers:
 
     def _check_all_again(self) -> None:
         self._whole = set()
+        self._absent = frozenset()
         for layer in self._layers.values():
             layer.is_checked = False
 
@@ -319,7 +326,9 @@ class ImageLayers:
         whole = self._whole  # A job's files are mostly those of the job before.
         blobs = self._images.blobs(image)
         digests = await asyncio.to_thread(lambda: [each for each in blobs if each not in whole])
-        invalid = await asyncio.to_thread(self._cas.invalid, digests, is_wanted=False)
+        invalid = await asyncio.to_thread(self._invalid, digests)
+        if len(invalid) >= ABSENT_BLOBS_MIN and whole is self._whole:  # No blob was touched.
+            self._absent = frozenset(invalid)
         if invalid and not (self._fetcher.sources or self._cas.disks.silent()):
             raise self._explained(image, invalid)
         if invalid:
@@ -337,6 +346,15 @@ class ImageLayers:
         if unhashed:
             self._fetcher.spawn(hash_slowly(self._cas, self._fetcher, finding, unhashed))
         return list(invalid), [finding]
+
+    def _invalid(self, digests: list[Digest]) -> list[Digest]:
+        """In a thread: do ``CAS.invalid``, without a look for blobs that are still absent."""
+        # The store hashes every blob that it takes in. Only an added disk brings unhashed ones.
+        if not self._absent or not self._fetcher.sources or self._cas.disks.added:
+            return self._cas.invalid(digests, is_wanted=False)
+        absent = set(self._cas.unhashed(self._absent.intersection(digests)))
+        others = (each for each in digests if each not in absent)
+        return [*self._cas.invalid(others, is_wanted=False), *absent]
 
     async def _have_index(self, image: ImageId) -> None:
         try:

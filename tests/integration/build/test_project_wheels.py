@@ -8,7 +8,7 @@ import pytest
 import hostd
 from hostd.model.projects import ProjectPlan, SetUpProject
 from hostd.runner.project.tool_versions import TESTED
-from tests.integration.build.wheel_index import differences, wheel
+from tests.integration.build.wheel_index import SITE, differences, wheel
 from tests.integration.build.wheel_lab import WITHOUT, open_lab
 
 pytestmark = pytest.mark.anyio
@@ -132,3 +132,17 @@ async def test_a_built_wheel_and_a_wheel_of_the_project_stay_out_of_the_store(la
         files["r.txt"] += "\n--find-links ."
     _, said = await build(lab, plan, files)
     assert "wheels from the store:" not in said
+
+
+@pytest.mark.long
+async def test_a_wheel_with_a_link_in_uvs_cache_is_installed_without_the_store(lab):
+    lab.packages.update([wheel("planted", "1", {"planted/m.py": "M = 1\n"})])
+    project = project_of(lab, "uv pip", {"planted": 1})
+    await build(lab, *project)
+    plant = "cd $UV_CACHE_DIR/archive-v*/*/planted && ln -s m.py x.py"
+    await lab.build(hostd.Image.debian_slim().run_commands(f"rm -r $UV_CACHE_DIR-stored; {plant}"))
+
+    image, said = await build(lab, *project)
+
+    assert "planted is copied from uv's cache: 'planted/x.py' is not a regular file" in said
+    assert lab.workshop.read(image, f"{SITE}/planted/m.py") == b"M = 1\n"

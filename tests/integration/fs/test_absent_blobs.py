@@ -8,7 +8,7 @@ import errno
 import os
 import shutil
 import subprocess
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 
 import pytest
@@ -237,3 +237,30 @@ async def test_chunks_that_were_collected_as_garbage_are_fetched_again(
         for offset in (0, CHUNK_BYTES + CHUNK_BYTES // 2):
             found = await asyncio.to_thread(range_of, model, offset, 9)
             assert found == range_of(tree / "model", offset, 9)
+
+
+async def test_the_next_image_looks_only_at_blobs_that_are_new_or_have_arrived(
+    host: Host, source: Path, tmp_path: Path, mode: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("hostd.fs.layers.ABSENT_BLOBS_MIN", 1)
+    cas = CAS(tmp_path / "away" / "cas")
+    there = Host(tmp_path / "away", tmp_path, cas, ImageStore(cas, tmp_path / "away" / "images"))
+    first = there.save(source)
+    (source / "new").write_bytes(os.urandom(3_000))
+    second = there.save(source)
+    absent, arrived, new = (there.blob_of(second, e) for e in (b"/big", b"/dir/other", b"/new"))
+    looked_at: set[Digest] = set()
+    invalid = host.cas.invalid
+
+    def note_and_look(digests: Iterable[Digest], **options: bool) -> list[Digest]:
+        names = list(digests)
+        looked_at.update(names)
+        return invalid(names, **options)
+
+    async with host.running(mode, sources=[DirectorySource(cas.objects)]) as fs:
+        await fs.mount_rootfs("first", [first])
+        await fs.have_blob(arrived)
+        monkeypatch.setattr(host.cas, "invalid", note_and_look)
+        root = await fs.mount_rootfs("second", [second])
+        assert looked_at & {absent, arrived, new} == {arrived, new}
+        assert await run_at((root.path / "big").read_bytes) == (source / "big").read_bytes()
