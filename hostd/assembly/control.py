@@ -154,7 +154,7 @@ class Control:
         self.served_models = ServedModels(work.dispatcher, self.deployments)
         self.model_usage = ModelUsage(state.store, state.clock)
         self._wire_cloud(state, scheduling)
-        self._wire_storage(state, content)
+        self._wire_storage(state, content, work)
         self._wire_accounts(state, content, host, scheduling, work)
         for name in WORK_KINDS:
             self.work_index.kinds[name] = make_kind(name, state, scheduling, work, self)
@@ -482,10 +482,10 @@ class Control:
             store, clock, self.leading, self.cloud_credentials, self.cloud_pools, self.pool_editor
         )
 
-    def _wire_storage(self, state: State, content: Content) -> None:
+    def _wire_storage(self, state: State, content: Content, work: Work) -> None:
         """Wire the checks and backups of what is stored."""
         config, store, cluster = state.config, state.store, state.cluster
-        self.content_check = ContentCheck(store, state.sealer, self.copy_reports)
+        self.content_check = ContentCheck(store, state.sealer, self.copy_reports, work.builder.replication)
         self.upload_expiry = UploadExpiry(
             store, state.clock, content.copies.locate, self.uploads.used
         )

@@ -39,6 +39,7 @@ from hostd.build import Builder
 from hostd.compat.v0_2 import function_notes, rowless_work
 from hostd.compat.v0_4 import unrecorded_layers
 from hostd.control.access.guest_grants import GuestGrants
+from hostd.control.images.lab_images import ImageCopies
 from hostd.control.storage.holdings import AppRoots
 from hostd.control.work.placer import Placer
 from hostd.control.work.step_places import StepPlaces
@@ -425,6 +426,13 @@ class Work:
             allocations=host.allocations,
             placer=self.step_places,
             finished=content.secure,
+            lab=ImageCopies(
+                content.images,
+                content.fs,
+                content.copies,
+                content.storage.holders,
+                scheduling.allocator.ledger,
+            ),
             cas=content.cas,
             images=content.images,
             store=state.store,

@@ -18,6 +18,7 @@ import shutil
 from collections import OrderedDict
 from collections.abc import AsyncGenerator, Awaitable, Callable, Collection
 from dataclasses import replace
+from enum import Enum
 from pathlib import Path
 
 from hostd.build.agents import Agents
@@ -34,9 +35,10 @@ from hostd.build.ownership import Claim, record_claim
 from hostd.build.projects import Reports
 from hostd.build.pulling import Puller
 from hostd.build.recipe import request_key
+from hostd.build.replication import Availability, LabImages, Replication
 from hostd.build.repositories import Repositories
 from hostd.build.resolution import Bases
-from hostd.build.stage import Shop, step_of
+from hostd.build.stage import Shop, not_cached, step_of
 from hostd.build.summary import Summary
 from hostd.clock import Clock
 from hostd.config import BuildConfig
@@ -73,6 +75,17 @@ FINISHED_MAX = 50
 
 Work = Callable[["Build"], Awaitable[ImageId]]
 """What is done; gives the image that it was about."""
+
+
+class Mode(Enum):
+    """When a build counts as done."""
+
+    REPLICATED = "replicated"
+    """The image has its copies."""
+    LOCAL = "local"
+    """A new image is durable on this host, and its copies have begun."""
+    LOOKUP = "lookup"
+    """As ``REPLICATED``, but the build fails rather than run a command or wait for a new image."""
 
 
 class Build:
@@ -137,6 +150,11 @@ class Build:
             self._task.cancel()
         await asyncio.wait([self._task], timeout=CANCEL_WAIT_S)
 
+    async def cancel_if_unread(self, reason: str) -> None:
+        """End the build at once, unless somebody else still follows it."""
+        if self._readers == 0 and not self.log.is_closed:
+            await self.cancel(reason)
+
     def _set_timer(self) -> None:
         if self._timer is not None:
             self._timer.cancel()
@@ -167,8 +185,10 @@ class Builder:
         data_dir: Path,
         run_dir: Path,
         finished: Callable[[ImageId], Awaitable[None]] | None = None,
+        lab: LabImages | None = None,
     ) -> None:
-        """``finished`` is awaited with each image before its build or import counts as done."""
+        """``finished`` is awaited with each snapshot or import before it counts as done."""
+        self.replication = Replication(lab)
         fs = allocations.fs
         self._finished_image = finished
         self.on_ended: Callable[[BuildInfo], None] = lambda _: None
@@ -260,12 +280,14 @@ class Builder:
         *,
         has_own_names: bool = False,
         is_unlisted: bool = False,
+        mode: Mode = Mode.REPLICATED,
     ) -> Build:
         """Begin a build, or join the identical one that runs; failures are events of its log.
 
         Args:
             has_own_names: a name in the recipe may mean another image to other people.
             is_unlisted: the image is of a project, so other members' lists leave it out.
+            mode: a build that gives its image a name always waits for the copies.
 
         Raises:
             ConflictError: the builder does not run (any more).
@@ -274,7 +296,10 @@ class Builder:
         who = requester or Requester()
         if has_own_names:
             key += f" of {who.owner}"
-        build = self._begin(key, lambda build: self._make(build, request, who), who.owner)
+        if mode is Mode.LOCAL and request.name:
+            mode = Mode.REPLICATED
+        key += f" {mode.value}"
+        build = self._begin(key, lambda build: self._make(build, request, who, mode), who.owner)
         steps = request.recipe.steps
         claim = Claim(
             who.owner,
@@ -427,7 +452,45 @@ class Builder:
         while len(self._finished) > FINISHED_MAX:
             self._finished.popitem(last=False)
 
-    async def _make(self, build: Build, request: BuildRequest, requester: Requester) -> ImageId:
+    async def forget_unreadable(self, image: ImageId) -> bool:
+        """Drop an image from the cache, with those of its steps that the lab cannot read either.
+
+        Returns:
+            Whether even the image that they all started from is unreadable.
+        """
+        for each in (image, *reversed(await self._layers.ancestors(image))):
+            if await self.replication.availability(each) is Availability.WHOLE:
+                return False
+            await self._layers.forget(each)
+        return True
+
+    async def _replicated(self, build: Build, shop: Shop, mode: Mode) -> ImageId:
+        """Make or find an image, and wait for its copies as far as the mode asks for that."""
+        replication = self.replication
+        image = await make_image(shop)
+        if not (build.summary.is_news or image in replication.copying):
+            if await replication.replicate(image) or not await self._is_unreadable(image, shop):
+                return image
+            # Its host was lost before the copies were complete.
+            await self.forget_unreadable(image)
+            image = await make_image(shop)
+        if mode is Mode.LOOKUP and image in replication.copying:
+            raise not_cached()
+        if mode is Mode.LOCAL and self._group is not None:
+            replication.begin(image, self._group)
+        else:
+            await replication.replicate(image)
+        return image
+
+    async def _is_unreadable(self, image: ImageId, shop: Shop) -> bool:
+        """Return whether a cached image lacks content that its steps can make again."""
+        if all(isinstance(step, From) for step in shop.request.recipe.steps):
+            return False
+        return await self.replication.availability(image) is not Availability.WHOLE
+
+    async def _make(
+        self, build: Build, request: BuildRequest, requester: Requester, mode: Mode
+    ) -> ImageId:
         build.recipe = request.recipe
         shop = Shop(
             request=request,
@@ -442,11 +505,12 @@ class Builder:
             repositories=self._repositories,
             reports=self._reports,
             places=self._places,
+            is_lookup=mode is Mode.LOOKUP,
         )
-        image = await make_image(shop)
+        image = await self._replicated(build, shop, mode)
         if isinstance(request.recipe.steps[-1], SetUpProject):
             build.report = await self._reports.of_image(image)
-        await asyncio.gather(self._secure(image), self.note_use(image, requester.owner))
+        await self.note_use(image, requester.owner)
         # Names that came with requests which joined meanwhile are given as well.
         while build.claims:
             claim = build.claims.pop(0)

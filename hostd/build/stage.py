@@ -71,6 +71,11 @@ def step_of(
     events.add("step_done", text=text, stage=stage, step=number, steps=count, duration_us=took_us)
 
 
+def not_cached() -> CancelledError:
+    """Return the error of a build that may only look into the cache, and finds no image there."""
+    return CancelledError("the image is not in the cache", needs_build=True)
+
+
 @dataclass(slots=True, kw_only=True)
 class Shop:
     """What the stages of a build share."""
@@ -87,6 +92,8 @@ class Shop:
     repositories: Repositories
     reports: Reports
     places: asyncio.Semaphore
+    is_lookup: bool = False
+    """The build ends with the field ``needs_build`` before it runs a command or makes a base."""
     damaged: ImageId | None = None
     """An image whose content was found damaged when it was used."""
     _has_place: bool = False
@@ -94,6 +101,8 @@ class Shop:
 
     async def take_place(self) -> None:
         """Wait until this build may run a command or make a base image; nothing else waits."""
+        if self.is_lookup:
+            raise not_cached()
         async with self._taking:
             if not self._has_place:
                 if self.places.locked():

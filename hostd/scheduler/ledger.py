@@ -287,6 +287,8 @@ class Ledger:
         self.unused: set[str] = set()
         self.volumes: dict[VolumeUse, Whereabouts] = {}
         """Where the volumes of waiting jobs are; empty on a single host."""
+        self.new_images: dict[str, tuple[HostId, int]] = {}
+        """The images that are still being copied, each with the host that has it and its size."""
         self.lab = NOTHING
         """All hosts together, also those that are away."""
         self.all_gpus: Kind = frozenset()

@@ -74,6 +74,13 @@ def distances(
     return {key: sum(map(weight, presences(volumes, key, known))) for key in host_ids}
 
 
+def with_new_image(
+    known: Mapping[HostId, int], host_ids: Iterable[HostId], source: HostId, size_bytes: int
+) -> dict[HostId, int]:
+    """Return the ``distances`` with the weight of an image that only one host has so far."""
+    return {key: known.get(key, 0) + (0 if key == source else size_bytes) for key in host_ids}
+
+
 def is_coming(presence: Presence) -> bool:
     """Return whether a host lacks a part that is worth waiting for, and can fetch it."""
     return presence.state in ("absent", "fetching") and weight(presence) > 0

@@ -341,6 +341,9 @@ class _Pass:
         distances = None
         if request.volumes:
             distances = locality.distances(request.volumes, ledger.accounts, ledger.volumes)
+        if request.kind == "job" and request.image in ledger.new_images:
+            source, size = ledger.new_images[request.image]
+            distances = locality.with_new_image(distances or {}, ledger.accounts, source, size)
         for _ in range(request.count):
             candidates = self._candidates(request, free, bound)
             if request.constraints.is_spread:

@@ -10,7 +10,8 @@ a shared GPU. Of hosts with equally many free GPUs, a container with several get
 they are closest to each other.
 
 Volumes cost more than all of that. A container with GPUs goes where the least of its volumes is
-missing, and for one without GPUs that host counts as less loaded.
+missing, and for one without GPUs that host counts as less loaded. A job's new image counts like a
+volume for as long as only the host that built it has it.
 
 Cloud instances come after the lab, and the fullest of them first, so that the others empty.
 """

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from contextlib import closing, suppress
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Literal
 
 from hostd.errors import ConnectionError, DockerfileError, Error, ImageBuildError, from_problem
 from hostd.sdk.asking import repeat_steps
@@ -30,25 +30,28 @@ def build_steps(
     images: int = 1,
     agents: Agents | None = None,
     is_unlisted: bool = False,
+    mode: Literal["local", "lookup"] | None = None,
 ) -> Steps[str]:
     """Send a BuildRequest whose files are uploaded already, and return the id of the image.
 
     Args:
         client: of the host that builds.
-        request: the BuildRequest record.
+        request: the BuildRequest record. It gets the whole context if the host asks for that.
         observer: told of every event.
         source: what the request was made from.
         image: the number of this image among ``images``, for the observer.
         images: how many are built one after another.
         agents: of SSH, that the steps may use.
         is_unlisted: the image is of a project, so other members' lists leave it out.
+        mode: ``local`` does not wait for the copies of a new image, and ``lookup`` builds none.
 
     Raises:
         ImageBuildError: a step failed; the text has the last lines of its output.
         Error: the host refused the recipe, or the connection broke.
     """
     place = (image, images)
-    path = "/api/v1/builds?unlisted=1" if is_unlisted else "/api/v1/builds"
+    query = "&".join(f"{flag}=1" for flag in ("unlisted" if is_unlisted else None, mode) if flag)
+    path = f"/api/v1/builds?{query}" if query else "/api/v1/builds"
 
     def run(wanted: dict[str, object]) -> Steps[str]:
         # Steps that were finished are cached: a build goes on where a lost host had left it.
@@ -63,9 +66,9 @@ def build_steps(
     from hostd.sdk.upload import Contents
 
     contents = Contents()
-    whole = with_whole_context(request, source, contents)
+    request.update(with_whole_context(request, source, contents))
     contents.upload(client, observer)
-    return (yield from run(whole))
+    return (yield from run(request))
 
 
 def build_whole(client: Client, image: Image, *, verbose: bool, name: str | None = None) -> str:
@@ -134,11 +137,12 @@ def _follow(
                     yield from consume(events, lambda _: None)
                 return str(event["image_id"])
             elif kind == "failed":
-                raise _with_output(from_problem(event["problem"]), tail, event.get("build_id"))
+                raise with_output(from_problem(event["problem"]), tail, event.get("build_id"))
     raise ConnectionError("the log of a build ended without its result")
 
 
-def _with_output(error: Error, tail: list[str], build_id: str | None) -> Error:
+def with_output(error: Error, tail: list[str], build_id: str | None) -> Error:
+    """Return the error of a failed step together with the last lines of its output."""
     if not isinstance(error, ImageBuildError):
         return error
     text = "\n".join([error.text, *(f"    {line}" for line in tail)])

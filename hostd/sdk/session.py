@@ -151,7 +151,7 @@ class Session:
         with closing(EarlyStream(self._connect)) as early:
             if self.client.url:
                 early.begin()
-            specs = yield from self.prepare()
+            specs = yield from self.prepare(waits_for_copies=False)
             # First the stream, then the app: from its first moment on the app has an owner.
             self._stream = early.take()
         try:
@@ -160,11 +160,11 @@ class Session:
             self._stream.close()
             raise
 
-    def prepare(self) -> Steps[list[dict[str, object]]]:
+    def prepare(self, *, waits_for_copies: bool = True) -> Steps[list[dict[str, object]]]:
         """Build images and upload code; what the host must know of the functions."""
         if any(f.includes_source and f.__module__ == "__main__" for f in self._functions):
             bring_script()
-        image_ids = yield from self._build_images()
+        image_ids = yield from self._build_images(waits_for_copies=waits_for_copies)
         specs = [self._spec(function, image_ids) for function in self._functions]
         self._contents.upload(self.client, self._observer)
         return specs
@@ -208,7 +208,7 @@ class Session:
             self.client, on_logs=self._observer.logs, on_container=self._observer.container
         )
 
-    def _build_images(self) -> Steps[dict[int, str]]:
+    def _build_images(self, *, waits_for_copies: bool) -> Steps[dict[int, str]]:
         """The id of every image in use, by the identity of its Image object."""
         images = {id(image): image for image in map(self._images.of, self._functions)}
         requests = {
@@ -228,6 +228,7 @@ class Session:
                     images[key],
                     image=len(built) + 1,
                     images=len(requests),
+                    mode=None if waits_for_copies else "local",
                 )
                 warn_if_unused(self.client, images[key], built[text])
             found[key] = built[text]

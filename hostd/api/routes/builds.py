@@ -18,6 +18,7 @@ from hostd.api.forwarding import Forwarder, outlast_lead_if
 from hostd.api.route import LINES, body_of, line_of, route, start_lines
 from hostd.api.routes.calls import LIMIT_DEFAULT, LIMIT_MAX, number_of
 from hostd.build import Build, Builder
+from hostd.build.service import Mode
 from hostd.control.hosts.host_client import HERE
 from hostd.control.images.build_history import BuildHistory
 from hostd.control.images.builds import for_older_hosts, with_own_cache, with_secrets
@@ -38,7 +39,11 @@ from hostd.store import Store
     containers=plain_build,
     reply=BuildEvent,
     media=LINES,
-    query=(("unlisted", "1: it is of a project, so leave it out of other members' lists"),),
+    query=(
+        ("unlisted", "1: it is of a project, so leave it out of other members' lists"),
+        ("local", "1: answer when a new image is on one host, while its copies are made"),
+        ("lookup", "1: fail with the field needs_build, unless the cache has the image"),
+    ),
     rule=owner_rules.build,
     event="asked for an image",
 )
@@ -66,12 +71,25 @@ async def build_image(
     if wanted.name:
         warn_of_replacement(request, names, wanted.name)
     is_unlisted = request.query.get("unlisted") == "1"
-    build = builder.build(wanted, requester, has_own_names=bool(names.own), is_unlisted=is_unlisted)
+    build = builder.build(
+        wanted,
+        requester,
+        has_own_names=bool(names.own),
+        is_unlisted=is_unlisted,
+        mode=_mode_of(store, request),
+    )
     if store.all_hosts_know(6):  # An older leader would give its further steps no places.
         # Most requests find their image in the cache. They lose nothing by asking the next leader,
         # while here they might wait for the hung disk that has cost this host the lead.
         outlast_lead_if(lifecycle, request, lambda: build.summary.is_news)
     return await follow(request, build)
+
+
+def _mode_of(store: Store, request: web.Request) -> Mode:
+    if request.query.get("lookup") == "1":
+        return Mode.LOOKUP
+    is_local = request.query.get("local") == "1" and store.all_hosts_know(7)
+    return Mode.LOCAL if is_local else Mode.REPLICATED
 
 
 def _bases_of(wanted: BuildRequest) -> list[str]:

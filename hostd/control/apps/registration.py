@@ -73,7 +73,7 @@ class Registration:
         for spec in request.functions:
             if spec.schedule is not None:
                 calendar.check(spec.schedule)
-            image = await self.known_image(spec.image_id)
+            image = await self.known_image(spec.image_id, waits_for_copies=is_deployed)
             key = (image, tuple(spec.source))
             if key not in layers:
                 layers[key] = await self.layers_of(image, tuple(spec.source))
@@ -83,8 +83,11 @@ class Registration:
             )
         return definitions
 
-    async def known_image(self, ref: str, who: str = "") -> ImageId:
+    async def known_image(self, ref: str, who: str = "", *, waits_for_copies: bool = True) -> ImageId:
         """The image that an id, an id's beginning or a name means to a person.
+
+        Args:
+            waits_for_copies: of an image that was just built for a job or for ``hostctl run``.
 
         Raises:
             NotFoundError: no image of this host.
@@ -92,6 +95,8 @@ class Registration:
         image = ImageId((await image_row(self.store, ref, who)).id)
         if self.lab is None:
             await self.builder.note_use(image)
+        if waits_for_copies:
+            await self.builder.replication.wait(image)
         return image
 
     async def layers_of(self, image: ImageId, files: tuple[SourceFile, ...]) -> tuple[ImageId, ...]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import secrets
 import shlex
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 
 from msgspec.structs import replace
@@ -14,9 +15,10 @@ from hostd.config import Config
 from hostd.control.jobs.job_views import Found
 from hostd.control.jobs.jobs import Jobs, check_program, refuse_call, require_0_3
 from hostd.control.pipelines.submission import refuse_template
-from hostd.errors import ConflictError, Error, NotFoundError
+from hostd.errors import BlobError, ConflictError, Error, NotFoundError
 from hostd.fs import FileSystem, ImageStore
-from hostd.ids import new_id
+from hostd.fs.fetching.away import HolderAwayError
+from hostd.ids import ImageId, new_id
 from hostd.jobs.controller import DAY_US, JobController
 from hostd.jobs.options import index_text, parse_array, signal_text
 from hostd.jobs.revisions import as_run, form_at
@@ -216,9 +218,16 @@ class Provenance:
     async def keep(self, found: Found, *, is_kept: bool) -> None:
         """Protect a whole job from expiry, or end that."""
         require_0_3(self.store, "keeping a job")
+        if is_kept and found.row.layers:
+            await self._replicate(found.row.layers[-1])
         await self.store.propose(
             KeepJob(at_us=self.clock.wall_us(), id=found.row.id, is_kept=is_kept)
         )
+
+    async def _replicate(self, image: ImageId) -> None:
+        """Return when a job's image has its copies, which its start has not waited for."""
+        with suppress(BlobError, NotFoundError, HolderAwayError):  # Its files are worth keeping.
+            await self.jobs.registration.builder.replication.replicate(image)
 
     async def replay(
         self, found: Found, program: JobProgram, new: str, who: Identity

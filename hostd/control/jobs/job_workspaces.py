@@ -98,6 +98,7 @@ class JobWorkspaces:
         if row.program.workspace and is_owner:
             request = replace(request, has_home_of_job=True)
         self.placer.check_workspace(who.name, request)
+        await self.workspaces.registration.builder.replication.wait(row.layers[-1])
         layer = await self._code(row.layers)
         ranks = await self.store.jobs.files_by_rank(row.id, position)
         for files in reversed(ranks.values()):  # Those of rank 0 lie on top.

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 import msgspec
 
 from hostd.backup.restoring import named
+from hostd.build.replication import Replication
 from hostd.control.storage import saves
 from hostd.control.storage.copy_reports import CopyReports
 from hostd.errors import Error, InvalidError
@@ -32,14 +33,32 @@ class ContentCheck:
     store: Store
     sealer: Sealer
     reports: CopyReports
+    replication: Replication
 
     async def findings(self, *, is_fresh: bool, with_paths: bool) -> list[DoctorCheck]:
         """Return the findings. Unless they must be fresh, they are those of the last count."""
         report = await self.reports.report(is_fresh=is_fresh, with_paths=with_paths)
         return [
             *self.reports.findings(report),
+            *self._new_images(),
             *await saves.findings(self.store),
             *await self._keys(),
+        ]
+
+    def _new_images(self) -> list[DoctorCheck]:
+        if not (images := sorted(self.replication.copying)):
+            return []
+        holders = self.reports.holders
+        host = holders.placements.name_of(holders.host_id)
+        return [
+            DoctorCheck(
+                id="new_images",
+                status="warn",
+                found=f"being copied from host {host}, which built it:"
+                f" image {named(images[:NAMED_MAX], len(images))}",
+                why="if that host is lost first, the jobs that use it need another build",
+                fix="wait for the copies",
+            )
         ]
 
     def offer(self, peers: Peers) -> None:
