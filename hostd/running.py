@@ -339,6 +339,7 @@ def _leader_loops(daemon: Assembly) -> list[Loop]:
         control.live_volumes.run,
         control.job_origins.run,
         control.job_inputs.run,
+        control.job_images.run,
         control.rereader.run,
         partial(expire_snapshots, store, clock),
         control.schedules.run,

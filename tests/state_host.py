@@ -18,6 +18,7 @@ from hostd.api.server import application
 from hostd.assembly.api import api_parts
 from hostd.assembly.control import Control
 from hostd.assembly.storage import Storage
+from hostd.build.replication import Replication
 from hostd.clock import Clock, SystemClock
 from hostd.config import Config
 from hostd.control.access.identities import Identities
@@ -150,7 +151,9 @@ class StateHost:
         )
         # The guards ask every kind of work, so apps and builds must be able to say "none".
         parts.dispatcher = Scheduler(launcher=None, clock=self.clock, allocator=parts.allocator)
-        parts.builder = SimpleNamespace(open_builds=list, running=list)
+        parts.builder = SimpleNamespace(
+            open_builds=list, running=list, replication=Replication(None)
+        )
         parts.job_results = Parts(saving=parts)
         vars(parts).update(given)
         parts.config = copy.copy(parts.config)

@@ -41,12 +41,15 @@ from hostd.control.hosts.upgrades import ClusterUpgrades
 from hostd.control.images.build_history import BuildHistory
 from hostd.control.images.image_expiry import ImageExpiry
 from hostd.control.images.images import ImageCatalog
+from hostd.control.jobs.build_logs import BuildLogs
 from hostd.control.jobs.job_curves import JobCurves
 from hostd.control.jobs.job_diff import JobDiffs
 from hostd.control.jobs.job_files import JobFiles
+from hostd.control.jobs.job_images import JobImages
 from hostd.control.jobs.job_layer import JobLayers
 from hostd.control.jobs.job_origins import JobOrigins
 from hostd.control.jobs.job_provenance import Provenance
+from hostd.control.jobs.job_recipes import JobRecipes
 from hostd.control.jobs.job_updates import JobUpdates
 from hostd.control.jobs.job_views import JobViews
 from hostd.control.jobs.job_workspaces import JobWorkspaces
@@ -149,7 +152,7 @@ class Control:
         self._wire_settings(state)
         self._wire_jobs(state, content, host, scheduling, work)
         self._wire_containers(state, content, host, scheduling, work)
-        self._wire_job_changes(state, content, work)
+        self._wire_job_changes(state, content, host, work)
         self._wire_apps(state, content, host, work)
         self.served_models = ServedModels(work.dispatcher, self.deployments)
         self.model_usage = ModelUsage(state.store, state.clock)
@@ -299,7 +302,9 @@ class Control:
             SharedDirectories(store, content.images, content.fs, content.copies, self.live_places),
             WorkspaceJobs(store, content.images, content.fs, self.home_copies),
             self.cuda_reader,
+            JobRecipes(store, state.sealer, content.copies),
         )
+        self.build_logs = BuildLogs(work.jobs)
         self.jobs_as_calls = JobsAsCalls(
             store, clock, host.runtime, work.dispatcher, work.jobs, self.job_views
         )
@@ -364,7 +369,7 @@ class Control:
             work.jobs,
         )
         self.log_reader = LogReader(
-            store, cluster, state.logs, work.dispatcher, work.builder, attempt_logs
+            store, cluster, state.logs, work.dispatcher, work.builder, attempt_logs, self.build_logs
         )
         self.guest_requests = GuestRequests(
             store,
@@ -381,7 +386,7 @@ class Control:
             work.guests,
         )
 
-    def _wire_job_changes(self, state: State, content: Content, work: Work) -> None:
+    def _wire_job_changes(self, state: State, content: Content, host: Host, work: Work) -> None:
         """Wire what mends a job, and what traces its results."""
         store, clock, images, fs = state.store, state.clock, content.images, content.fs
         self.job_workspaces = JobWorkspaces(
@@ -394,6 +399,16 @@ class Control:
         self.job_updates = JobUpdates(store, clock, work.jobs, self.jobs, self.job_workspaces)
         self.provenance = Provenance(state.config, store, clock, images, fs, work.jobs, self.jobs)
         self.job_inputs = JobInputs(store, clock, images, content.copies, work.jobs, self.job_files)
+        self.job_images = JobImages(
+            store,
+            clock,
+            host.attachments,
+            work.builder,
+            work.jobs,
+            self.jobs,
+            self.job_updates,
+            self.build_logs,
+        )
         self.shared_jobs = SharedJobs(store, clock)
         self.job_rights = JobRights(store, self.host_directories)
         runs = ScheduledJobs(store, self.jobs, self.job_rights)
@@ -485,7 +500,9 @@ class Control:
     def _wire_storage(self, state: State, content: Content, work: Work) -> None:
         """Wire the checks and backups of what is stored."""
         config, store, cluster = state.config, state.store, state.cluster
-        self.content_check = ContentCheck(store, state.sealer, self.copy_reports, work.builder.replication)
+        self.content_check = ContentCheck(
+            store, state.sealer, self.copy_reports, work.builder.replication
+        )
         self.upload_expiry = UploadExpiry(
             store, state.clock, content.copies.locate, self.uploads.used
         )

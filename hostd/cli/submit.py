@@ -194,7 +194,8 @@ def command(
     shown = progress(settings)
     try:
         with shown.shown():
-            new = finish(submit(settings.client(), job, shown, timeout_s=settings.timeout_s))
+            client, timeout_s = settings.client(), settings.timeout_s
+            new = finish(submit(client, job, shown, timeout_s=timeout_s, tell=shown.say))
     except NotFoundError as error:
         if error.fields.get("option") == "command":
             error.exit_status = NO_SUCH_PROGRAM

@@ -332,6 +332,8 @@ class JobAttempt(Attempt, Workload):
             return self._ended("lost", "was lost: its host was rebooted")
         if row.number > 1:
             self.say(f"attempt {row.number} starts on host {parts.host_name()}")
+        if warning := self._job.program.image_warning:
+            self.say(warning)
         try:
             async with asyncio.timeout(0 if self._stop else None) as self._starting:
                 await self._start_when_readable()

@@ -69,6 +69,8 @@ class JobController:
         """None: this host does not lead, or has not read them yet."""
         self.has_due_inputs = asyncio.Event()
         """Is set when ``OpenJobs.due_inputs`` has a job."""
+        self.has_due_images = asyncio.Event()
+        """The same for ``OpenJobs.due_images``."""
         self._is_ready = asyncio.Event()
         self._has_decisions = asyncio.Event()
         self._reading = asyncio.Lock()
@@ -263,6 +265,8 @@ class JobController:
             jobs.stored(decisions)
             if jobs.due_inputs:
                 self.has_due_inputs.set()
+            if jobs.due_images:
+                self.has_due_images.set()
             for host_id in decisions.hosts:
                 self._wakeups.wake("agent", host_id)
             for job in decisions.jobs:

@@ -184,6 +184,13 @@ class Job:
         elif task.state == "running":
             self._put(index, replace(task, losses=LOSSES_MAX, reason=reason))
 
+    def fail_waiting(self, reason: str) -> None:
+        """Fail all tasks that neither run nor have ended."""
+        for index in self.array.indexes:
+            if (task := self.task(index)).state in ("held", "queued"):
+                failed = replace(task, state="failed", outcome="failed", reason=reason)
+                self._put(index, replace(failed, exit_status=None))
+
     def requeue_without_attempt(self, running: Iterable[int]) -> None:
         """Queue the tasks that count as running besides these: their attempt was never stored."""
         lost = {index for index, task in self.tasks.items() if task.state == "running"}

@@ -50,6 +50,16 @@ class Running:
     checkpoint_at_us: int = 0
 
 
+@dataclass(slots=True, eq=False)
+class ImageWait:
+    """A job with a recipe starts no attempt until its image is built, or is found readable."""
+
+    reason: str = "hostd checks whether its image can be read"
+    is_asked: bool = False
+    is_dropped: bool = False
+    """The job has ended meanwhile."""
+
+
 class OpenJobs:
     """The jobs that have not ended, or whose end is not stored yet."""
 
@@ -72,6 +82,9 @@ class OpenJobs:
         """The jobs whose inputs may be empty, each with whether they have been asked for."""
         self.due_inputs: deque[Job] = deque()
         """Whoever takes a job from here fills its inputs, and then calls ``inputs_filled``."""
+        self.without_image: dict[Job, ImageWait] = {}
+        self.due_images: deque[tuple[Job, ImageWait]] = deque()
+        """Whoever takes a job from here answers with ``image_ready`` or ``image_failed``."""
         self._allocator = allocator
         self._clock = clock
         self._host = host
@@ -111,6 +124,7 @@ class OpenJobs:
         self._defer(job)
         if job.terms.has_inputs and not attempts:
             self.without_inputs[job] = False
+        self._doubt_image(job)
         self._follow(job, attempts)
         for row in attempts:
             if row.host_id in self._allocator.ledger.accounts and not row.ended_at_us:
@@ -121,7 +135,7 @@ class OpenJobs:
                     self._allocator.mark_stopping(row.container_id)
         if job.tasks and not job.terms.function_id:
             job.requeue_without_attempt(row.position for row in attempts)
-        if job.tasks or job.terms.has_inputs or not job.status.is_released:
+        if job.tasks or job.terms.has_inputs or job.terms.recipe or not job.status.is_released:
             self._evaluate(job, None)
             self.changed(job)
         else:
@@ -172,6 +186,8 @@ class OpenJobs:
         if running.ranks:
             row = end_of_gang([each.row for each in running.ranks], job.terms.ends_with)
         job.settle(row)
+        if row.outcome != "preempted" and job.task(row.position).state == "queued":
+            self._doubt_image(job)
         self.decisions.settled += (each.row.container_id for each in running.ranks or [running])
         if row.outcome == "preempted" and job.task(row.position).state == "queued":
             task = f"task {row.position} " if job.terms.array else ""
@@ -229,6 +245,7 @@ class OpenJobs:
         if had_ended:
             self.add(job, targets)
         else:
+            self._doubt_image(job)
             self._evaluate(job, None)
         self.changed(job)
 
@@ -310,7 +327,42 @@ class OpenJobs:
             self.without_inputs[job] = True
             self.due_inputs.append(job)
 
+    def image_ready(self, job: Job, wait: ImageWait, revision: Revision | None = None) -> None:
+        """Let a job start. The revision has its image, if that was built just now."""
+        if self.is_closed or self.without_image.get(job) is not wait:
+            return
+        del self.without_image[job]
+        if not job.terms.image_id:  # Like any wait in which it could not start, this earns no age.
+            job.status = replace(job.status, queued_at_us=self._clock.wall_us())
+        if revision is not None:
+            self.revise(job, revision)
+        self.changed(job)
+
+    def image_failed(self, job: Job, wait: ImageWait, reason: str) -> None:
+        """Fail the tasks that wait for an image which cannot be built."""
+        if not self.is_closed and self.without_image.get(job) is wait:
+            del self.without_image[job]
+            job.fail_waiting(reason)
+            self.changed(job)
+
+    def _doubt_image(self, job: Job) -> None:
+        """Have a job's image seen to before its next attempt, if the leader can build that."""
+        if job.terms.recipe and job not in self.without_image:
+            wait = self.without_image[job] = ImageWait()
+            if not job.terms.image_id:
+                wait.reason = "its image is being built"
+
+    def _ask_for_image(self, job: Job, wait: ImageWait) -> None:
+        if job.has_ended or job.status.is_cancelled:
+            wait.is_dropped = True
+            del self.without_image[job]
+        elif not wait.is_asked and (not job.terms.image_id or job.wanted or job in self._overdue):
+            wait.is_asked = True
+            self.due_images.append((job, wait))
+
     def _copies(self, job: Job) -> int:
+        if job in self.without_image:
+            return 0
         is_early = job in self._paused or job in self._deferred or job in self.without_inputs
         return (0 if is_early else job.wanted) + len(self._overdue.get(job, ()))
 
@@ -364,6 +416,8 @@ class OpenJobs:
         if finding == "drained":
             self.stop(row.container_id, "interrupted", f"was interrupted: {host.cause(finding)}")
         is_overdue = finding == "overdue"
+        if is_overdue and running not in self._overdue.get(job, ()):
+            self._doubt_image(job)
         cannot_move = row.stop is not None or job.status.is_held or bool(running.ranks)
         if finding == "removed" or (finding == "overdue" and cannot_move):
             self._lose(running, host.cause(finding))
@@ -407,6 +461,8 @@ class OpenJobs:
                 self._deferred.pop(job, None)
             if job in self.without_inputs:
                 self._ask_for_inputs(job)
+            if (wait := self.without_image.get(job)) is not None:
+                self._ask_for_image(job, wait)
             self.waiting.update(job)
             concerned = self.dependencies.changed(job, indexes)
             is_whole = job.status.is_cancelled  # Its pending tasks have no rows that changed.

@@ -17,6 +17,7 @@ from hostd.model.cloud import CloudMode
 from hostd.model.files import SourceFile
 from hostd.model.gangs import NODES_MAX, GangEnd, GangNetwork, needs_of
 from hostd.model.hosts import LabelMap
+from hostd.model.job_builds import JobRecipe
 from hostd.model.job_causes import FailureCause
 from hostd.model.objects import Mount, VolumeMount
 from hostd.model.schedules import Schedule
@@ -110,6 +111,8 @@ class NewJob(Record, frozen=True, kw_only=True):
     name: Name
     environment: Name = "main"
     image_id: str
+    recipe: JobRecipe | None = None
+    """The leader builds the image while the job is queued. Then ``image_id`` is empty."""
     source: list[SourceFile] = []
     """Files that lie over the image; they belong to the image's user."""
     times_ns: dict[str, int] = {}
@@ -198,6 +201,8 @@ class JobTerms(Struct, frozen=True, kw_only=True, omit_defaults=True):
     labels: tuple[tuple[str, str], ...] = ()
     cloud: CloudMode = "auto"
     image_id: str = ""
+    recipe: str = ""
+    """The blob from which the leader builds the image. Until then the job has no layers."""
     time_s: float = TIME_S
     begin_at_us: int = 0
     """No task starts before this time."""
@@ -271,6 +276,18 @@ class JobProgram(Struct, frozen=True, kw_only=True, omit_defaults=True):
     replay_of: str = ""
     """The job or task that it repeats."""
     is_warm: bool = False
+    lost_image: str = ""
+    """The image that the job had before the lab lost it, and built the present one."""
+
+    @property
+    def image_warning(self) -> str:
+        """What each attempt and each replay says if the image was built again."""
+        if not self.lost_image:
+            return ""
+        return (
+            f"warning: the job's image {self.lost_image} was lost and has been built again, so its"
+            " packages may differ"
+        )
 
     def input_volumes(self) -> dict[str, str]:
         """Return the id of each input's volume, by its path."""
@@ -395,6 +412,8 @@ class JobDetails(JobInfo, frozen=True, kw_only=True):
     """In the answer to a submission: what its owner should know."""
     code_id: str = ""
     """Only the answer to a submission has this id of its files, which ``UnchangedFiles`` takes."""
+    takes_recipe: bool = False
+    """In the answer to a dry run: the caller may submit the job with a recipe for its image."""
 
 
 class JobList(Reply, frozen=True, kw_only=True):

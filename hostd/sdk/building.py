@@ -20,7 +20,7 @@ TAIL_LINES = 20
 """Output of a failed step that its error shows."""
 
 
-def build_steps(
+def build_steps(  # noqa: PLR0913 - the options of one request
     client: Client,
     request: dict[str, object],
     observer: Observer,

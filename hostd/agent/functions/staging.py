@@ -42,6 +42,7 @@ MODULES = (
     "cuda.py",
     "gpu_kinds.py",
     "names.py",
+    "project_inputs.py",
     "moved_modules.py",
 )
 PACKAGES = ("sdk", "runner", "slurm")

@@ -159,6 +159,7 @@ async def new_job(
     beyond = {
         "a schedule, which would go on after it": wanted.schedule is not None,
         "a workspace": bool(wanted.workspace),
+        "a recipe in place of an image": wanted.recipe is not None,
         "--class urgent": wanted.work_class == "urgent",
         "the network": function.spec.block_network,
         "the host's network": wanted.network == "host" and not (terms and terms.network == "host"),

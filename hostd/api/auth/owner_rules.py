@@ -223,7 +223,11 @@ async def tunnel_owner(containers: Containers, request: web.Request) -> None:
 
 async def build(request: web.Request) -> None:
     """Refuse steps with secrets or volumes that the caller may not use."""
-    wanted = await body_of(request, BuildRequest)
+    await check_build(request, await body_of(request, BuildRequest))
+
+
+async def check_build(request: web.Request, wanted: BuildRequest) -> None:
+    """Apply the rule ``build`` to one request, which may be a part of a job's recipe."""
     steps = [step for step in wanted.recipe.steps if isinstance(step, CommandStep)]
     secrets = [*filter(None, [wanted.registry_secret]), *(e for s in steps for e in s.secrets)]
     for project in wanted.recipe.steps:

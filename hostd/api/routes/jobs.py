@@ -4,15 +4,17 @@ from __future__ import annotations
 
 import asyncio
 import re
+from contextlib import aclosing
 from typing import get_args
 
 from aiohttp import web
 from msgspec.structs import replace
 
-from hostd.api.auth.admission import Who, owner_of
+from hostd.api.auth.admission import Who, caller_of, owner_of
 from hostd.api.auth.border import own_job
-from hostd.api.auth.job_access import admitted, check_may_queue, new_job
+from hostd.api.auth.job_access import admitted, check_may_queue, job_reader, new_job
 from hostd.api.auth.names import requested_job
+from hostd.api.auth.owner_rules import check_build
 from hostd.api.auth.ownership import check_objects, check_owner
 from hostd.api.auth.unix_identity import (
     author_of,
@@ -20,11 +22,12 @@ from hostd.api.auth.unix_identity import (
     check_home_owner,
     has_host_directories,
 )
-from hostd.api.route import IS_LEADERLESS, body_of, reply, route
+from hostd.api.route import IS_LEADERLESS, LINES, body_of, line_of, reply, route, start_lines
 from hostd.api.routes.calls import number_of
 from hostd.api.routes.volume_conflicts import with_conflicts
 from hostd.api.shared_views import shared_view
 from hostd.config import Config
+from hostd.control.jobs.build_logs import BuildLog, BuildLogs
 from hostd.control.jobs.job_updates import JobUpdates, changes_program
 from hostd.control.jobs.job_views import Found, JobFilter, JobViews
 from hostd.control.jobs.job_workspaces import JobWorkspaces
@@ -37,6 +40,7 @@ from hostd.control.work.slurm_jobs import SlurmJobs
 from hostd.errors import InvalidError
 from hostd.functions.schedules import Schedules
 from hostd.jobs.controller import JobController
+from hostd.model.job_builds import JobBuildEvent
 from hostd.model.jobs import (
     JobDetails,
     JobList,
@@ -78,6 +82,9 @@ async def submit_job(
     if wanted.slurm is None:  # Else mail that cannot be sent is a note.
         check_notify(config, wanted.notify)
     wanted = await admitted(request, wanted)
+    if wanted.recipe is not None:
+        for each in wanted.recipe.requests():
+            await check_build(request, each)
     await accounts.count_ended_jobs(owner_of(request))
     is_dry = request.query.get("dry_run") == "1"
     if wanted.slurm is None:
@@ -87,6 +94,8 @@ async def submit_job(
         job = await slurm_jobs.submit(wanted, author_of(request), None, is_dry=is_dry)
     if wanted.schedule is not None:
         schedules.look()
+    if is_dry and caller_of(request) is None:  # Code in containers has its own rules for builds.
+        job = replace(job, takes_recipe=jobs.recipes.are_known)
     return reply(job, status=200 if is_dry else 201)
 
 
@@ -160,6 +169,42 @@ async def show_job(
     if deleted := await store.earlier_attempts.notices(found.row.id, found.position):
         details = replace(details, notes=[*details.notes, *deleted])
     return details
+
+
+@route(
+    "GET /jobs/{id}/build",
+    reply=JobBuildEvent,
+    media=LINES,
+    rule=job_reader,
+    query=(("agent", "1: the job's owner answers the questions of its steps to an SSH agent"),),
+)
+async def follow_job_build(
+    store: Store,
+    job_controller: JobController,
+    build_logs: BuildLogs,
+    request: web.Request,
+    ref: str,
+) -> web.StreamResponse:
+    """Follow the build of a job's image, from its start until the job has an image or has ended.
+
+    The build goes on without a reader, unless it needs an SSH agent.
+    """
+    row = (await requested_job(store, request, ref)).row
+    await job_controller.catch_up()
+    log = await build_logs.find(row.id)
+    if log is None or log.is_interrupted:
+        log = BuildLog.of_outcome(await store.jobs.get(row.id) or row)
+    lends_agent = request.query.get("agent") == "1" and row.owner == author_of(request)
+    response = await start_lines(request)
+    log.agent_readers += lends_agent
+    try:
+        async with aclosing(log.read()) as pages:
+            async for page in pages:
+                await response.write(b"".join(map(line_of, page)))
+    finally:
+        log.agent_readers -= lends_agent
+    await response.write_eof()
+    return response
 
 
 async def _own(store: Store, request: web.Request) -> Found:

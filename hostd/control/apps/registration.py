@@ -83,7 +83,9 @@ class Registration:
             )
         return definitions
 
-    async def known_image(self, ref: str, who: str = "", *, waits_for_copies: bool = True) -> ImageId:
+    async def known_image(
+        self, ref: str, who: str = "", *, waits_for_copies: bool = True
+    ) -> ImageId:
         """The image that an id, an id's beginning or a name means to a person.
 
         Args:

@@ -27,9 +27,11 @@ class ImageCopies:
     ledger: Ledger
 
     async def replicate(self, image: ImageId) -> bool:
+        """Copy an image to other hosts, and return whether it has got all its copies."""
         return not await self.copies.secure(images=[image])
 
     async def availability(self, image: ImageId) -> Availability:
+        """Search the lab for an image's content, without fetching its files."""
         try:
             await self.fs.have_index(image)
             blobs = (await asyncio.to_thread(difference, self.images, image, None)).added
@@ -43,6 +45,7 @@ class ImageCopies:
         return Availability.LOST if found.is_certain else Availability.AWAY
 
     def set_copying(self, image: ImageId, *, is_copying: bool) -> None:
+        """Let the scheduler prefer this host for an image that only this host has."""
         host_id = self.holders.host_id
         if not is_copying:
             self.ledger.new_images.pop(image, None)

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from itertools import islice
 
 from hostd.control.jobs.job_provenance import git_text, last_reads, options_of, unrecorded
-from hostd.control.jobs.job_views import Found
+from hostd.control.jobs.job_views import Found, refuse_unbuilt
 from hostd.control.jobs.jobs import refuse_call
 from hostd.fs import FileSystem, ImageStore, Node, Tree
 from hostd.fs.tree import merge_layer
@@ -48,6 +48,7 @@ class JobDiffs:
         both = first, second
         for each in both:
             refuse_call(each, "record of its code")
+            refuse_unbuilt(each, "a comparison")
         is_own = first.row.owner == second.row.owner == who
         options = _differences(*[await self._options(each) for each in both])
         options += [

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from hostd.clock import Clock
 from hostd.config import Config
-from hostd.control.jobs.job_views import Found
+from hostd.control.jobs.job_views import Found, refuse_unbuilt
 from hostd.control.jobs.jobs import Jobs, check_program, refuse_call, require_0_3
 from hostd.control.pipelines.submission import refuse_template
 from hostd.errors import BlobError, ConflictError, Error, NotFoundError
@@ -218,6 +218,8 @@ class Provenance:
     async def keep(self, found: Found, *, is_kept: bool) -> None:
         """Protect a whole job from expiry, or end that."""
         require_0_3(self.store, "keeping a job")
+        if is_kept and not found.row.status.ended_at_us:
+            refuse_unbuilt(found, "hostctl job keep")
         if is_kept and found.row.layers:
             await self._replicate(found.row.layers[-1])
         await self.store.propose(
@@ -243,6 +245,7 @@ class Provenance:
         refuse_call(found, "replay")
         require_0_3(self.store, "replaying a job")
         refuse_template(found, "replay")
+        refuse_unbuilt(found, "a replay")
         check_program(program.command, program.env)
         user_id = who.user_id if program.allow_submit else ""
         program = replace(program, submitted_by="", template_id="", user_id=user_id)
@@ -251,6 +254,8 @@ class Provenance:
             if (known.owner, known.program.replay_of) != (who.name, found.id):
                 raise ConflictError(f"another job has the id {new}")
             return known, []
+        if who.name != row.owner:  # The recipe may have its owner's credentials.
+            row = row._replace(terms=replace(row.terms, recipe=""))
         reads = await self.store.job_volumes.read_by(row.id, found.position)
         await self._check_stored(found._replace(row=row), reads)
         array = row.terms.array if found.position is None else str(found.position)
@@ -292,6 +297,8 @@ class Provenance:
         added = await self.store.jobs.get(new)
         assert added is not None, new
         notes = _notes(row, reads, command.copies)
+        if row.program.image_warning:
+            notes.append(row.program.image_warning)
         notes += await self.jobs.cuda_notes(terms, row.program, row.layers)
         for copy in command.copies:
             if (live := await self.store.live_volumes.get(copy.of_id)) and not live.job_id:
@@ -335,6 +342,8 @@ class Provenance:
             )
         chosen = replayed_reads(reads)
         needed = {row.layers[-1]: f"its image {row.layers[-1]}", row.layers[0]: "its code"}
+        if row.terms.recipe and await self.store.images.find(row.layers[-1]) is not None:
+            del needed[row.layers[-1]]  # If it is lost, the replay builds it again.
         needed |= dict.fromkeys(row.layers[1:-1], "the files of its workspace")
         for mount in row.program.mounts:
             if not isinstance(mount, VolumeMount):

@@ -10,7 +10,7 @@ from weakref import WeakValueDictionary
 from msgspec.structs import asdict, replace
 
 from hostd.clock import Clock
-from hostd.control.jobs.job_views import Found
+from hostd.control.jobs.job_views import Found, refuse_unbuilt
 from hostd.control.jobs.job_workspaces import JobWorkspaces, check_volumes_exist
 from hostd.control.jobs.jobs import (
     Jobs,
@@ -86,6 +86,8 @@ class JobUpdates:
             return await outdated_inputs(self.store, found.row)
         refuse_call(found, "update")
         new_code = wanted.source is not None or wanted.takes_workspace
+        if new_code or wanted.image_id is not None:
+            refuse_unbuilt(found, "changing its code or its packages")
         if new_code and await self.store.live_volumes.of_job(found.row.id):
             raise ConflictError(
                 f"the code of {found.title} lies in its shared directory, among its results",
@@ -102,8 +104,12 @@ class JobUpdates:
         # The client may run in one of those workspaces, and end with it.
         return await asyncio.shield(self._alone(found, wanted, who))
 
+    def lock(self, job_id: str) -> asyncio.Lock:
+        """Return the lock that is held from reading a job until its revision is stored."""
+        return self._locks.setdefault(job_id, asyncio.Lock())
+
     async def _alone(self, found: Found, wanted: JobUpdate, who: str) -> list[str]:
-        async with self._locks.setdefault(found.row.id, asyncio.Lock()):
+        async with self.lock(found.row.id):
             if (row := await self.store.jobs.get(found.row.id)) is None:
                 raise NotFoundError(f"job {found.row.id} has just been deleted")
             found, revision = found._replace(row=row), self._revision(row, wanted, who)
@@ -203,6 +209,8 @@ class JobUpdates:
             await self.jobs.copies.secure(images=[code])
             program = replace(program, git=wanted.git)
         terms = replace(revision.terms, image_id=image)
+        if image != revision.layers[-1]:
+            terms, program = replace(terms, recipe=""), replace(program, lost_image="")
         return replace(revision, layers=(code, *middle, image), terms=terms, program=program)
 
     async def _hidden_code(self, found: Found, revision: Revision) -> list[str]:

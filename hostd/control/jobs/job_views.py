@@ -55,6 +55,20 @@ class Found(NamedTuple):
         return f"job {self.row.name} ({self.id})"
 
 
+def refuse_unbuilt(found: Found, what: str) -> None:
+    """Refuse something that needs the image or the code of a job whose image is not built."""
+    row = found.row
+    if row.terms.recipe and not row.layers:
+        has_ended = row.status.ended_at_us > 0
+        raise ConflictError(
+            f"{what} needs the image of {found.title}, which "
+            + ("was never built" if has_ended else "is still being built"),
+            hint=f"submit the job again, or let hostctl job rerun {row.id} repeat its build"
+            if has_ended
+            else f"hostctl logs -f {row.id} follows the build",
+        )
+
+
 async def jobs_named(store: Store, ref: str, who: str) -> list[JobRow]:
     """Return the jobs that ``NAME`` or ``OWNER/NAME`` means to a person, with the latest first."""
     for name, owner in meanings(ref, who):
@@ -259,6 +273,8 @@ class _Present:
             return None, f"copies of it run{when}; hostctl schedule history lists them", None
         if job.status.is_held:
             return None, f"it {job.status.reason}; hostctl job release lets it start", None
+        if (image := self._jobs.without_image.get(job)) is not None and image.is_asked:
+            return None, image.reason, None
         if (begin_us := job.terms.begin_at_us) > self.now_us:
             left = spell_duration((begin_us - self.now_us) / 1e6)
             return None, f"its --begin is {spell_moment(begin_us / 1e6)}, in {left}", None

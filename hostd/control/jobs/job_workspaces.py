@@ -17,7 +17,7 @@ from msgspec.structs import replace
 
 from hostd.agent.functions.function_spec import OUTPUT_TARGET
 from hostd.clock import Clock
-from hostd.control.jobs.job_views import Found
+from hostd.control.jobs.job_views import Found, refuse_unbuilt
 from hostd.control.jobs.jobs import refuse_call, require_0_3, require_0_5
 from hostd.control.storage.saves import FIX, lacks_last_files, unsaved_of_job, unsaved_text
 from hostd.control.work.placer import Placer
@@ -129,6 +129,7 @@ class JobWorkspaces:
     async def _ended_task(self, found: Found) -> tuple[int, int]:
         """Return the index of the task that is meant, and how many attempts it has had."""
         refuse_call(found, "open")
+        refuse_unbuilt(found, "hostctl job open")
         row = found.row
         if row.program.workspace:
             require_0_5(self.store, "opening a job from a workspace")

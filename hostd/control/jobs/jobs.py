@@ -16,6 +16,7 @@ from hostd.control.apps.registration import Registration
 from hostd.control.gpus.cuda_reader import CUDAReader
 from hostd.control.jobs.job_entrypoint import job_entrypoint
 from hostd.control.jobs.job_layer import JobLayers
+from hostd.control.jobs.job_recipes import JobRecipes, StoredRecipe
 from hostd.control.jobs.job_views import Found, JobFilter, JobViews, resolve_job
 from hostd.control.pipelines.submission import (
     input_notes,
@@ -51,7 +52,9 @@ from hostd.scheduler.bound_to_lab import cloud_mode
 from hostd.scheduler.loop import Allocator
 from hostd.scheduler.request import AllocationRequest, volume_ids_of
 from hostd.store import Store
+from hostd.store.files.live_volumes import Place
 from hostd.store.files.purging import PurgeJob
+from hostd.store.files.workspaces import WorkspaceRow
 from hostd.store.work import job_actions
 from hostd.store.work.job_records import JobRow
 from hostd.store.work.jobs import AddJob, JobStatus
@@ -83,6 +86,7 @@ class Jobs:
     shared_directories: SharedDirectories
     workspaces: WorkspaceJobs
     cuda_reader: CUDAReader
+    recipes: JobRecipes
 
     async def submit(
         self,
@@ -105,6 +109,8 @@ class Jobs:
             if (known.owner, known.name) != (owner, wanted.name):
                 raise ConflictError(f"another job has the id {wanted.id}")
             return await self.job_views.details_of(Found(known), forecasts=False)
+        if wanted.recipe is not None:
+            self.recipes.check(wanted, wanted.recipe)
         workspace, notes = None, list[str]()
         if wanted.workspace:
             if slurm is not None and slurm.user is not None:
@@ -125,22 +131,14 @@ class Jobs:
         notes += await self._queue_notes(request, wanted) + pipeline_notes(command, wanted)
         notes += await input_notes(store, command)
         if not is_dry:
-            layers = await self._layers(wanted, owner, is_as_user=command.terms.is_as_user)
-            before, said = job_entrypoint(wanted, self.images.manifest(layers[-1]).config)
-            program = replace(command.program, command=(*before, *wanted.command))
-            check_arguments(program)
-            command, notes = replace(command, program=program), notes + said
-            if workspace is not None:
-                snapshot = await self.workspaces.snapshot(workspace)
-                layers, notes = (layers[0], *snapshot.layers, layers[-1]), notes + snapshot.notes
-            elif checks_program and not before and not (wanted.each and "{" in wanted.command[0]):
-                await self.job_layers.check_program(layers[-1], wanted)
-            command = replace(
-                command, layers=layers, terms=replace(command.terms, image_id=layers[-1])
-            )
-            notes += await self.cuda_notes(command.terms, command.program, layers)
-            if place is not None:
-                command = await shared.add_to(command, place, now_us=self.clock.wall_us())
+            if wanted.recipe is not None:
+                blob = await self.recipes.save(wanted, wanted.recipe, checks_program=checks_program)
+                command = replace(command, terms=replace(command.terms, recipe=blob))
+            else:
+                command, said = await self._with_root(
+                    command, wanted, workspace, place, checks_program=checks_program
+                )
+                notes += said
             await store.propose(replace(command, at_us=self.clock.wall_us()))
             await self.job_controller.catch_up()
         fixed = command.id, command.name, owner, command.environment, command.at_us
@@ -148,7 +146,64 @@ class Jobs:
             0, *fixed, command.terms, command.program, (), command.dependency, command.status
         )
         details = await self.job_views.details_of(Found(row), forecasts=False)
-        return replace(details, notes=notes, code_id="" if is_dry else command.layers[0])
+        return replace(details, notes=notes, code_id=next(iter(command.layers), ""))
+
+    async def _with_root(
+        self,
+        command: AddJob,
+        wanted: NewJob,
+        workspace: WorkspaceRow | None,
+        place: Place | None,
+        *,
+        checks_program: bool,
+    ) -> tuple[AddJob, list[str]]:
+        """Return a job with its layers and with all that depends on its image, and notes."""
+        layers = await self._layers(wanted, command)
+        before, notes = job_entrypoint(wanted, self.images.manifest(layers[-1]).config)
+        program = replace(command.program, command=(*before, *wanted.command))
+        check_arguments(program)
+        if workspace is not None:
+            snapshot = await self.workspaces.snapshot(workspace)
+            layers, notes = (layers[0], *snapshot.layers, layers[-1]), notes + snapshot.notes
+        elif checks_program and not before and not (wanted.each and "{" in wanted.command[0]):
+            await self.job_layers.check_program(layers[-1], wanted)
+        terms = replace(command.terms, image_id=layers[-1])
+        command = replace(command, program=program, layers=layers, terms=terms)
+        notes += await self.cuda_notes(terms, program, layers)
+        if place is not None:
+            now_us = self.clock.wall_us()
+            command = await self.shared_directories.add_to(command, place, now_us=now_us)
+        return command, notes
+
+    async def with_built_image(
+        self, row: JobRow, stored: StoredRecipe, image: ImageId
+    ) -> tuple[AddJob, list[str]]:
+        """Complete a queued job as ``submit`` does one whose image exists. Nothing is queued."""
+        command = AddJob(
+            at_us=row.submitted_at_us,
+            id=row.id,
+            name=row.name,
+            owner=row.owner,
+            environment=row.environment,
+            terms=row.terms,
+            program=row.program,
+            layers=(),
+        )
+        # Its owner may have changed these since the submission.
+        wanted = replace(
+            stored.job,
+            image_id=image,
+            command=list(row.program.command),
+            env=row.program.env,
+            gpu=list(row.terms.gpu),
+            mounts=list(row.program.mounts),
+        )
+        place = None
+        if wanted.has_shared_directory:
+            place = await self.shared_directories.place_for(_request(command))
+        return await self._with_root(
+            command, wanted, None, place, checks_program=stored.checks_program
+        )
 
     def _with_sweep(self, wanted: NewJob, slurm: SlurmJob | None) -> NewJob:
         """Return a job with the array that its ``--each`` needs."""
@@ -171,7 +226,7 @@ class Jobs:
         self, terms: JobTerms, program: JobProgram, layers: Sequence[str]
     ) -> list[str]:
         """Return a warning or a note if the CUDA of a job's image does not suit all its GPUs."""
-        if not terms.gpu:
+        if not (terms.gpu and layers):
             return []
         request = dataclasses.replace(
             request_of("", "", "", terms, at_us=0, priority=0, copies=1),
@@ -180,15 +235,16 @@ class Jobs:
         )
         return await self.cuda_reader.notes(request)
 
-    async def _layers(self, wanted: NewJob, owner: str, *, is_as_user: bool) -> tuple[ImageId, ...]:
-        """Of a job's root, top first, and on enough hosts."""
-        if is_as_user:  # Its host's own directories are mounted on an empty one.
+    async def _layers(self, wanted: NewJob, job: AddJob) -> tuple[ImageId, ...]:
+        """Of a job's root, top first. All but an image with a recipe are on enough hosts."""
+        if job.terms.is_as_user:  # Its host's own directories are mounted on an empty one.
             empty = await asyncio.to_thread(self.images.source_index, [])
             await self.copies.secure(images=[empty])
             return (empty,)
-        layers = await self.job_layers.job_layers(
-            await self.registration.known_image(wanted.image_id, owner), wanted, owner
+        image = await self.registration.known_image(
+            wanted.image_id, job.owner, waits_for_copies=not job.terms.recipe
         )
+        layers = await self.job_layers.job_layers(image, wanted, job.owner)
         await self.copies.secure(images=layers[:-1])
         return layers
 

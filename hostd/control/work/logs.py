@@ -17,6 +17,7 @@ import msgspec
 from hostd.agent.logs.holder import SCHEMA
 from hostd.build import Builder
 from hostd.control.hosts.host_client import host_session
+from hostd.control.jobs.build_logs import BuildLog, BuildLogs
 from hostd.control.work.attempt_logs import AttemptLogs
 from hostd.errors import NotFoundError
 from hostd.functions import Scheduler
@@ -60,6 +61,7 @@ class LogReader:
     dispatcher: Scheduler
     builder: Builder
     attempt_logs: AttemptLogs
+    build_logs: BuildLogs
 
     async def read(self, query: LogQuery) -> AsyncGenerator[Sequence[LogLine], None]:
         """Yield the last lines of a job, sandbox, shell, container, call, function, app or build.
@@ -71,6 +73,10 @@ class LogReader:
             ConflictError: it begins several ids.
         """
         if (log := await self.attempt_logs.find_log(query.ref)) is not None:
+            if (build := await self.build_logs.in_place_of_output(log.work_id)) is not None:
+                async with aclosing(_of_job_build(build, log.work_id, query)) as pages:
+                    async for page in pages:
+                        yield page
             pages = self.attempt_logs.read(
                 log if query.rank is None else log.of_rank(query.rank),
                 query.lines,
@@ -92,7 +98,8 @@ class LogReader:
         """Return whether every host of the lab can read a log without the leader."""
         if not self.store.all_hosts_know(SCHEMA) or self.attempt_logs.access.older_hosts():
             return False
-        return await self.attempt_logs.find_log(log_id) is not None
+        log = await self.attempt_logs.find_log(log_id)
+        return log is not None and await self.build_logs.in_place_of_output(log.work_id) is None
 
     async def _of_build(self, query: LogQuery) -> AsyncGenerator[LogLine, None]:
         """Yield the whole log of one of the last builds."""
@@ -170,6 +177,31 @@ class LogReader:
 
         hosts = [each for each in peers.lab if among is None or each in among]
         return [each for each in await asyncio.gather(*map(ask, hosts)) if each is not None]
+
+
+async def _of_job_build(
+    build: BuildLog, job_id: str, query: LogQuery
+) -> AsyncGenerator[Sequence[LogLine], None]:
+    """Yield the log of the build that a job waits for. No line counts as the job's own output."""
+    wanted, is_first = query.lines, True
+    async with aclosing(build.read(follow=query.follow)) as pages:
+        async for page in pages:
+            lines = [
+                LogLine(
+                    at_us=event.at_us,
+                    container_id=job_id,
+                    stream="system",
+                    text=event.text if event.kind == "line" else f"=> {event.text}",
+                    call_id=job_id,
+                )
+                for each in page
+                if (event := each.build) is not None
+                and event.kind in ("step", "line")
+                and wanted.since_us <= event.at_us <= (wanted.until_us or event.at_us)
+                and wanted.text.lower() in event.text.lower()
+            ]
+            yield lines[max(len(lines) - wanted.count, 0) :] if is_first else lines
+            is_first = False
 
 
 async def _one_by_one(lines: AsyncGenerator[LogLine, None]) -> AsyncGenerator[list[LogLine], None]:

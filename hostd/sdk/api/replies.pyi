@@ -854,6 +854,14 @@ class JobAttemptInfo(TypedDict):
     cpu_s: float
     waits_until_us: int | None
 
+class JobBuildEvent(TypedDict):
+    build: BuildEvent | None
+    report: ProjectReport | None
+    warning: str
+    is_last: bool
+    problem: dict[str, Any] | None
+    notes: list[str]
+
 class JobChange(TypedDict):
     at_us: int
     user: str
@@ -916,6 +924,7 @@ class JobDetails(TypedDict):
     causes: list[FailureCause]
     notes: list[str]
     code_id: str
+    takes_recipe: bool
 
 class JobDiff(TypedDict):
     first: str

@@ -16,6 +16,9 @@ from hostd.sdk.submission.job_image import job_image
 
 CONSTRAINTS = "/.hostd/own-packages.txt"
 NOWHERE = "/.hostd/needs-your-own-package"
+OLD_PIP = "Links are not allowed as constraints"
+OWN_PACKAGE_WARNING = "a dependency asks for your own package, so it gets your copy"
+OLD_PIP_WARNING = "the image's pip is too old to keep your own packages' names from the index"
 
 
 def with_shortcut(step: ProjectStep, files: Sequence[str], packages: Sequence[str]) -> ProjectStep:
@@ -35,4 +38,4 @@ def needs_own_package(error: ImageBuildError) -> bool:
 
 def has_old_pip(error: ImageBuildError) -> bool:
     """Return whether the image has pip 20.3 or 21.0, which refuse paths as constraints."""
-    return "Links are not allowed as constraints" in str(error.fields.get("output"))
+    return OLD_PIP in str(error.fields.get("output"))

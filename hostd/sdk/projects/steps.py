@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import hashlib
-import json
 import os
 import posixpath
 from collections.abc import Mapping, Sequence
@@ -11,6 +9,7 @@ from functools import cached_property
 from typing import TYPE_CHECKING, Any
 
 from hostd.errors import VersionMismatchError
+from hostd.project_inputs import input_digests
 from hostd.sdk.source import Entry
 
 if TYPE_CHECKING:
@@ -19,11 +18,6 @@ if TYPE_CHECKING:
     from hostd.sdk.upload import Contents
 
 GIT_TIMEOUT_S = 20.0
-
-
-def digest_of(*facts: object) -> str:
-    """Return a digest of values that JSON can hold."""
-    return hashlib.sha256(json.dumps(facts, sort_keys=True).encode()).hexdigest()
 
 
 class Sources:
@@ -54,23 +48,14 @@ class Sources:
 
     def digests(self, paths: Sequence[str], contents: Contents) -> dict[str, str]:
         """Return the present values for the ``inputs`` of a step's report."""
-        found = dict.fromkeys(paths, "")
-        names: dict[str, set[str]] = {}
-        for path in paths:
+
+        def file_digest(path: str) -> str | None:
             entry = self.entries.get(path)
-            if entry is not None and entry.kind == "file":
-                found[path] = str(contents.describe([entry])[0]["digest"])
-            else:
-                names[path] = set()
-        for path in self.entries if names else ():
-            while path:
-                path, _, name = path.rpartition("/")
-                if path in names:
-                    names[path].add(name)
-        for path, listed in names.items():
-            if listed:
-                found[path] = contents.add_bytes("\0".join(sorted(listed)).encode())
-        return found
+            if entry is None or entry.kind != "file":
+                return None
+            return str(contents.describe([entry])[0]["digest"])
+
+        return input_digests(paths, self.entries, file_digest)
 
     def git_tag(self) -> str:
         """Return the nearest tag that looks like a version, or a version that stands for none."""

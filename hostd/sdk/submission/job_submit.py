@@ -1,4 +1,4 @@
-"""Submits a job: the cluster checks it, then its image is built, its files go up, it is queued."""
+"""Submits a job: the cluster checks it, its files go up, it is queued, and its image is built."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from hostd.sdk.submission.job_options import OPTIONS
 from hostd.sdk.waiting import finish
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Callable, Sequence
 
     from hostd.sdk.api.request import Call
     from hostd.sdk.client import Client
@@ -48,14 +48,22 @@ def check(client: Client, job: JobDraft, *, timeout_s: float = REQUEST_TIMEOUT_S
 
 
 def submit(
-    client: Client, job: JobDraft, observer: Observer, *, timeout_s: float = REQUEST_TIMEOUT_S
+    client: Client,
+    job: JobDraft,
+    observer: Observer,
+    *,
+    timeout_s: float = REQUEST_TIMEOUT_S,
+    tell: Callable[[str], None] = lambda _: None,
 ) -> Steps[Submitted]:
-    """Queue a job.
+    """Queue a job, and return when it has its image. An interruption before that cancels it.
+
+    Args:
+        tell: takes a note that must not wait for the end of the build.
 
     Raises:
         Error: the cluster refuses it, or its image cannot be built.
     """
-    from hostd.sdk.projects.building import build
+    from hostd.sdk.projects.building import build, look_up
     from hostd.sdk.submission.job_git import git_state
     from hostd.sdk.submission.job_source import JobSource
 
@@ -66,10 +74,14 @@ def submit(
         if records_sources := older.records_job_sources(checked[1]):
             request["git"] = git_state(job.files, notes.append, is_in_place=job.is_in_place)
         environment = job.options["environment"]
+        unbuilt = None
         if not job.options["workspace"]:
-            request["image_id"] = yield from build(
-                client, job.image, observer, job.warn, environment
-            )
+            find = look_up if checked[0]["takes_recipe"] else build
+            found = yield from find(client, job.image, observer, job.warn, environment)
+            if isinstance(found, str):
+                request["image_id"] = found
+            else:
+                unbuilt, request["recipe"] = found, found.recipe
         request["id"] = new_id("fc")
 
         def post(files: dict[str, Any]) -> JobDetails | None:
@@ -79,7 +91,17 @@ def submit(
             return posted[0] if posted else None
 
         source = JobSource(client, observer, job, request["image_id"] or "workspace")
-        answer = source.send(post, takes_receipts=records_sources)
+        if unbuilt is not None:
+            from hostd.sdk.submission.job_build import BuildFollower, cancelled_if_interrupted
+
+            with cancelled_if_interrupted(client, request["id"]):
+                answer = source.send(post, takes_receipts=False)
+                assert answer is not None, "a cluster that takes recipes has a queue"
+                tell(_queued_note(answer, needs_agent=unbuilt.agents is not None))
+                follower = BuildFollower(client, observer, job.warn, unbuilt.agents)
+                notes += yield from follower.follow(answer["id"])
+        else:
+            answer = source.send(post, takes_receipts=records_sources)
         if answer:
             return Submitted(answer["id"], [*answer["notes"], *notes])
     from hostd.sdk.submission.job_as_call import spawn
@@ -92,6 +114,13 @@ def submit(
             memory=lambda _: f"--memory {job.options['memory']}",
             gpu=lambda _: f"--gpus {job.options['gpus'] or 1}",
         ) from None
+
+
+def _queued_note(job: JobDetails, *, needs_agent: bool) -> str:
+    queued = f"job {job['id']} ({job['name']}) is queued while its image is built"
+    if needs_agent:
+        return f"{queued}; the build needs your SSH agent, so keep this command running"
+    return f"{queued}; Ctrl-C cancels it, and closing the terminal does not"
 
 
 def _post(

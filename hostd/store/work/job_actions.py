@@ -17,6 +17,7 @@ from hostd.model.jobs import JobProgram, JobTerms
 from hostd.store.change import Domain
 from hostd.store.reading import Reader
 from hostd.store.work import jobs
+from hostd.store.work.job_replays import NEVER_US
 
 SCHEMA = 4
 ALL_TASKS = -1
@@ -99,12 +100,24 @@ def _change(db: sqlite3.Connection, index: int, command: ChangeJobsWithActions) 
         _revise(db, each)
 
 
+_IS_UNBUILT = (
+    "SELECT 1 FROM jobs WHERE id = ? AND layers = '[]' AND json_extract(terms, '$.recipe') != ''"
+)
+
+
 def _revise(db: sqlite3.Connection, new: Revision) -> None:
-    db.execute(
-        "INSERT OR IGNORE INTO job_revisions"
-        " SELECT id, ?, ?, terms, program, layers FROM jobs WHERE id = ?",
-        (new.at_us, new.user, new.job_id),
-    )
+    if db.execute(_IS_UNBUILT, (new.job_id,)).fetchone() is None:
+        db.execute(
+            "INSERT OR IGNORE INTO job_revisions"
+            " SELECT id, ?, ?, terms, program, layers FROM jobs WHERE id = ?",
+            (new.at_us, new.user, new.job_id),
+        )
+    else:  # Nothing has run in that form. A shared directory comes with the image, and stays.
+        db.execute(
+            "UPDATE objects SET expires_at_us = ?"
+            " WHERE id IN (SELECT volume_id FROM live_volumes WHERE job_id = ?)",
+            (NEVER_US, new.job_id),
+        )
     texts = (msgspec.json.encode(each).decode() for each in (new.terms, new.program, new.layers))
     db.execute(
         "UPDATE jobs SET terms = ?, program = ?, layers = ? WHERE id = ?", (*texts, new.job_id)

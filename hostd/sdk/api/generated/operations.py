@@ -82,6 +82,7 @@ OPERATIONS = {
     "find_origins": "GET /api/v1/origins OriginList",
     "find_origins_of_content": "POST /api/v1/origins OriginList",
     "finish_sign_in": "POST /api/v1/sign-in/finish SignedIn",
+    "follow_job_build": "GET /api/v1/jobs/{}/build JobBuildEvent",
     "get_blob": "GET /api/v1/blobs/{}",
     "get_entry": "POST /api/v1/dicts/{}/get DictFound",
     "get_unfinished_upload": "GET /api/v1/blobs/{}/unfinished UnfinishedUpload",
