@@ -67,7 +67,13 @@ WAIT_S_MAX = 30 * 86_400.0
 """Sockets take no infinite timeout."""
 HEARTBEATS_PER_TIMEOUT = 4
 """A timeout limits silence: during long work a host sends ``100 Continue`` as often as asked."""
-_REPEATABLE_POSTS = ("/api/v1/blobs/missing", "/api/v1/builds", "/api/v1/jobs?dry_run=1")
+_REPEATABLE_POSTS = (
+    "/api/v1/blobs/missing",
+    "/api/v1/builds",
+    "/api/v1/builds?local=1",
+    "/api/v1/builds?lookup=1",
+    "/api/v1/jobs?dry_run=1",
+)
 """Like a GET, these do no harm if two hosts get them."""
 
 
