@@ -4,8 +4,9 @@ A blob's owners follow from its hash, which is known only after its last byte. S
 any host that has spare room, and that host passes it on to a third if the lab keeps more copies.
 
     sender ── Offer ─────────▶ holder
+           ◀─ (empty) ────────          it has the room
            ── Written ───────▶          reads up to that size from the sender's file (``bulk.py``)
-           ◀─ (empty) ────────          and so on, until ``is_whole``
+           ◀─ (empty) ────────          has written that step; a few are under way at once
            ◀─ hosts ──────────          the holder and those after it, which have stored the blob
 
 The sender's file is the buffer: a slow holder slows no client, and when a holder fails, the next
@@ -44,8 +45,8 @@ if TYPE_CHECKING:
 
 log = get_logger(__name__)
 
-STEP_BYTES: Final = 8 << 20
-"""A holder reads at most so much at a time, and has two such steps in its memory."""
+STEP_BYTES, STEPS_AT_ONCE = 4 << 20, 4
+"""A holder has so much in memory. With one step at a time, the link would idle between steps."""
 READ_SILENCE_S: Final = 30.0
 PAUSE_S_MAX: Final = 2 * 3600.0
 """A sender keeps an upload that broke off for less than this time."""
@@ -109,25 +110,32 @@ class Stream:
     async def _feed(self, host: HostId, offer: Offer) -> list[HostId]:
         channel = self._holders.peers.open(host, messages.STREAM)
         try:
-            await _ask(channel, offer)
-            sent = Written(0, is_whole=False)
-            while True:
-                while self._written == sent:
-                    self._changed.clear()
-                    await self._changed.wait()
-                if self._written.size_bytes > sent.size_bytes + STEP_BYTES:
-                    sent = Written(sent.size_bytes + STEP_BYTES, is_whole=False)
-                else:
-                    sent = self._written
-                answer = await _ask(channel, sent)
-                if sent.is_whole:
-                    return msgspec.msgpack.decode(answer, type=list[HostId])
+            channel.send_nowait(msgspec.msgpack.encode(offer))
+            await _answer(channel)
+            sent, unanswered = Written(0, is_whole=False), 0
+            while not sent.is_whole:
+                if unanswered == STEPS_AT_ONCE:
+                    await _answer(channel)
+                    unanswered -= 1
+                sent = await self._step_after(sent)
+                channel.send_nowait(msgspec.msgpack.encode(sent))
+                unanswered += 1
+            for _ in range(unanswered):
+                await _answer(channel)
+            return msgspec.msgpack.decode(await _answer(channel), type=list[HostId])
         finally:
             channel.reset()
 
+    async def _step_after(self, sent: Written) -> Written:
+        while self._written == sent:  # The upload's own limits end this wait.
+            self._changed.clear()
+            await self._changed.wait()
+        if self._written.size_bytes > sent.size_bytes + STEP_BYTES:
+            return Written(sent.size_bytes + STEP_BYTES, is_whole=False)
+        return self._written
 
-async def _ask(channel: Channel, message: msgspec.Struct) -> bytes:
-    channel.send_nowait(msgspec.msgpack.encode(message))
+
+async def _answer(channel: Channel) -> bytes:
     if (answer := await asyncio.wait_for(channel.receive(), SILENCE_S)) is None:
         raise ConnectionError("it gave no answer")
     return answer
@@ -211,44 +219,53 @@ class UploadStreams:
         thread: ThreadPoolExecutor,
         onward: Stream | None,
     ) -> None:
-        """Write each step while the next one is read, until the file is whole."""
+        """Read the steps side by side as the sender announces them, and write them in order."""
         loop = asyncio.get_running_loop()
+        steps = asyncio.Queue[tuple[asyncio.Task[_Pieces], Written]]()
+        watchdog = Watchdog()
 
-        async def write(pieces: _Pieces, upto: Written) -> None:
-            await loop.run_in_executor(thread, _write_all, writer, pieces)
-            if onward is not None:
-                onward.note_written(upto.size_bytes, is_whole=upto.is_whole)
+        async def begin_reads(tasks: asyncio.TaskGroup) -> None:
+            upto = Written(0, is_whole=False)
+            while not upto.is_whole:
+                message, at = (
+                    await asyncio.wait_for(channel.receive(), PAUSE_S_MAX),
+                    upto.size_bytes,
+                )
+                upto = msgspec.msgpack.decode(message or b"", type=Written)
+                part = Part(offer.key, at, upto.size_bytes - at)
+                reading = tasks.create_task(self._read(channel.host_id, part, watchdog))
+                steps.put_nowait((reading, upto))
 
-        read = Written(0, is_whole=False)
-        writing = loop.create_task(write(_Pieces(), read))
-        try:
-            while not read.is_whole:
-                self._check_room(lacking := max(offer.size_bytes - read.size_bytes, 0))
+        async def write_steps() -> None:
+            upto = Written(0, is_whole=False)
+            while not upto.is_whole:
+                self._check_room(lacking := max(offer.size_bytes - upto.size_bytes, 0))
                 with self._holders.here.reserving(lacking):
                     channel.send_nowait(b"")
-                    pieces, read = await self._read_step(channel, offer.key, read.size_bytes)
-                    await writing
-                writing = loop.create_task(write(pieces, read))
-            await writing
-        finally:
-            if not writing.cancel() and not writing.cancelled():
-                writing.exception()  # The stream has already failed, or has raised this.
+                    reading, upto = await steps.get()
+                    await loop.run_in_executor(thread, _write_all, writer, await reading)
+                if onward is not None:
+                    onward.note_written(upto.size_bytes, is_whole=upto.is_whole)
+            channel.send_nowait(b"")
 
-    async def _read_step(self, channel: Channel, key: Digest, at: int) -> tuple[_Pieces, Written]:
         try:
-            message = await asyncio.wait_for(channel.receive(), PAUSE_S_MAX)
-            upto, pieces = msgspec.msgpack.decode(message or b"", type=Written), _Pieces()
-            if upto.size_bytes == at:
-                return pieces, upto
-            part, sender = Part(key, at, upto.size_bytes - at), channel.host_id
+            async with asyncio.TaskGroup() as tasks:
+                tasks.create_task(begin_reads(tasks))
+                tasks.create_task(write_steps())
+        except ExceptionGroup as failures:
+            if isinstance(failures.exceptions[0], TimeoutError):
+                raise ConnectionError("the host that takes the upload fell silent") from None
+            raise failures.exceptions[0] from None
+
+    async def _read(self, sender: HostId, part: Part, watchdog: Watchdog) -> _Pieces:
+        pieces = _Pieces()
+        if part.length:
             with self._holders.transfers.awaited(sender):
-                async with Watchdog().watch(READ_SILENCE_S):
+                async with watchdog.watch(READ_SILENCE_S):
                     await self._holders.peers.bulk.read(sender, [part], lambda _: pieces)
-        except TimeoutError:
-            raise ConnectionError("the host that takes the upload fell silent") from None
         if sum(map(len, pieces)) != part.length:
             raise BlobMissingError("the host that takes the upload has given it up")
-        return pieces, upto
+        return pieces
 
     def _check_room(self, size_bytes: int) -> None:
         if not self._holders.here.has_spare_room(size_bytes):
