@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections import defaultdict
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from typing import Final
 
 from hostd.clock import scaled
@@ -20,7 +20,7 @@ from hostd.peer.storage.messages import Names, Order, Taken
 from hostd.peer.storage.tally import Move
 from hostd.peer.storage.uploaded_copies import UploadedCopies
 
-WATCH_S: Final = 0.1
+WATCH_S: Final = 0.2
 DEFERRED_S_MAX: Final = scaled(600.0)
 """After so long, a host gets one order although it is busy. A busy lab must move copies too."""
 
@@ -34,9 +34,9 @@ class Moves:
         self._deferred_at_s: dict[HostId, float] = {}
 
     async def next_order(
-        self, host: HostId, moves: Mapping[str, Move], until_s: float
+        self, host: HostId, moves: Mapping[str, Move], is_over: Callable[[], bool]
     ) -> tuple[dict[str, int], Taken] | None:
-        """Have a host take some of these blobs. Return None if it got no turn in time."""
+        """Have a host take some of these blobs. Return None if the round ends before its turn."""
         by_sources = await asyncio.to_thread(_by_sources, moves.values())
         while True:
             deferred_at_s = self._deferred_at_s.setdefault(host, time.monotonic())
@@ -50,7 +50,7 @@ class Moves:
                     moved = batch.keys() - {*taken.without_room, *taken.missing}
                     await self._notify_sources([moves[name] for name in moved])
                     return batch, taken
-            if time.monotonic() > until_s:
+            if is_over():
                 return None
             await asyncio.sleep(WATCH_S)
 

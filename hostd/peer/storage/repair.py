@@ -12,8 +12,9 @@ import contextlib
 import time
 from collections import defaultdict
 from collections.abc import Sequence
+from functools import partial
 from itertools import islice
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from hostd.clock import scaled
 from hostd.errors import ConflictError, Error
@@ -25,7 +26,7 @@ from hostd.peer.storage.holders import Holders
 from hostd.peer.storage.lab_inventory import LabInventory
 from hostd.peer.storage.messages import Nothing, Order
 from hostd.peer.storage.moves import Moves
-from hostd.peer.storage.tally import Move
+from hostd.peer.storage.tally import LISTED_MAX, Move
 from hostd.units import size_text
 
 if TYPE_CHECKING:
@@ -46,6 +47,13 @@ REPAIR_REST, MOVE_REST = 0.25, 1.0
 """A host rests for this part of an order's time: less if the blobs lack copies."""
 
 
+class _Round(NamedTuple):
+    """The orders that follow from one count."""
+
+    until_s: float
+    present: set[HostId]
+
+
 class Repair:
     """Counts and repairs. Use it from the event loop."""
 
@@ -61,6 +69,8 @@ class Repair:
         """Why holders have failed their last order, by their names."""
         self._is_due = False
         self._is_stuck = False
+        self._has_caught_up = False
+        """The last round has found no lacking copy, and has made every move that is due."""
         self._last_moves: list[Move] = []
         self._leader_wanted = asyncio.Event()
 
@@ -104,6 +114,8 @@ class Repair:
                 try:
                     count = await self._counter.count()
                     took_s, goes_on = count.took_s, await self.repair_once(count)
+                    # In a lab that keeps saving, each count finds a few moves. They can wait.
+                    goes_on &= not self._has_caught_up
                 except (Error, OSError) as error:
                     log.warning("copies are not counted", why=str(error))
                     took_s, goes_on, self._is_due = 1.0, False, True
@@ -145,14 +157,21 @@ class Repair:
         copies, full = count.conditions.placement.copies, self._counter.full()
         queues = await asyncio.to_thread(_queues, count.total.moves, copies)
         until_s = time.monotonic() + max(ROUND_S, 4 * count.took_s)
+        current = _Round(until_s, self._placements.present())
         goes_on = False
         for have in sorted(queues):
             work = (
-                self._work(host, moves, until_s, is_export=is_export, is_lacking=have < copies)
+                self._work(host, moves, current, is_export=is_export, is_lacking=have < copies)
                 for (host, is_export), moves in queues[have].items()
             )
             if goes_on := any(await asyncio.gather(*work)) or self._counter.full() != full:
                 break
+        self._has_caught_up = (
+            list(queues) == [copies]
+            and not any(queues[copies].values())
+            and len(count.total.moves) < LISTED_MAX
+            and not self.problems
+        )
         # Copies that are acknowledged and then not found must not keep the leader busy.
         goes_on &= count.total.moves != self._last_moves
         self._is_stuck, self._last_moves = not goes_on, count.total.moves if goes_on else []
@@ -162,7 +181,7 @@ class Repair:
         self,
         host: HostId,
         moves: dict[str, Move],
-        until_s: float,
+        current: _Round,
         *,
         is_export: bool,
         is_lacking: bool,
@@ -172,13 +191,13 @@ class Repair:
         who = external.name if external and is_export else f"host {self._placements.name_of(host)}"
         while moves:
             await asyncio.sleep(min((REPAIR_REST if is_lacking else MOVE_REST) * took_s, ROUND_S))
-            if (began_s := time.monotonic()) > until_s and took_s:
+            if (began_s := time.monotonic()) > current.until_s and took_s:
                 break
             if is_lacking or is_export:
                 first = islice(moves.values(), messages.ORDER_NAMES_MAX)
                 batch = next(messages.batches({each.name: each.size for each in first}))
                 taken = await self._holders.order(host, Order(batch, is_for_external=is_export))
-            elif (done := await self._moves.next_order(host, moves, until_s)) is not None:
+            elif done := await self._moves.next_order(host, moves, partial(self._is_over, current)):
                 batch, taken = done
             else:
                 break
@@ -197,6 +216,11 @@ class Repair:
                     self._counter.note_full(host, min(batch[name] for name in taken.without_room))
                 break
         return has_copied
+
+    def _is_over(self, current: _Round) -> bool:
+        """Return whether moves must stop waiting for their turn, because copies may be lacking."""
+        has_news = self._is_due or self._placements.present() != current.present
+        return has_news or time.monotonic() > current.until_s
 
     def obstacles(self, count: Count) -> list[str]:
         """Return sentences that say what keeps the repair from making copies."""
