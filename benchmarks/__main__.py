@@ -17,8 +17,8 @@ from tests.support.resume.journal import current_revision
 
 ROOT = Path(__file__).resolve().parent.parent
 RESULTS = ".test-data/benchmarks"
-LEFT_OUT = ("__main__", "peer_calls", "feedback_loop", "queue_replay")
-"""``peer_calls`` is a part of ``comparison``. The last two need files that the user supplies."""
+LEFT_OUT = ("__main__", "peer_calls", "data_paths", "feedback_loop", "queue_replay")
+"""``peer_calls`` and ``data_paths`` are parts of others. The last two need the user's files."""
 OPTIONS = {
     "absent_volume": ["--files 10000"],
     "against_release": ["--rounds 3 --starts 20"],

@@ -19,12 +19,13 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+from benchmarks.data_paths import crossings
 from benchmarks.measure import ratio, report, timed
 from hostd.runner.project.tool_versions import TESTED
 from tests.cluster.lab import Lab
 from tests.daemon_process import ROOT
 
-PARTS = ("laptop", "dataset", "requirements", "uv-project", "project")
+PARTS = ("laptop", "dataset", "paths", "requirements", "uv-project", "project")
 ROUND_TRIP_S = 0.05
 MBIT_PER_S = 1_000
 FILE_BYTES = 20_000
@@ -33,6 +34,8 @@ SMALL = {
     "hosts": 2,
     "rounds": 1,
     "files": 200,
+    "turns": 1,
+    "path_megabytes": 4,
     "packages": ["idna"],
     "more": ["six"],
     "more_elsewhere": ["cycler"],
@@ -260,8 +263,7 @@ def cluster(hosts: int) -> Iterator[Laptop]:
         laptop = Laptop(lab, Path(top))
         laptop.job(1, "true")
         lab.wait_for_copies()
-        for number in range(1, hosts + 1):
-            lab.throttle(number, MBIT_PER_S)
+        lab.throttle_both_ways(MBIT_PER_S)
         yield laptop
 
 
@@ -271,11 +273,11 @@ def measure(given: argparse.Namespace) -> dict[str, dict[str, dict[str, float]]]
     parts = [part for part in PARTS if part in given.parts]
     while parts:
         with cluster(given.hosts) as laptop:
-            has_built = False
-            while parts and not has_built:
+            is_spent = False
+            while parts and not is_spent:
                 part = parts.pop(0)
-                other = {"laptop": round_trips, "dataset": dataset}.get(part)
-                has_built = other is None
+                other = {"laptop": round_trips, "dataset": dataset, "paths": crossings}.get(part)
+                is_spent = other in (None, crossings)  # The lab has wheels, or slow links.
                 rows = other(laptop, given) if other else environments(laptop, given, part)
                 for name, row in rows:
                     figures[part][name] = {key: round(value, 2) for key, value in row.items()}
@@ -306,6 +308,8 @@ def main() -> None:
     parser.add_argument("--hosts", type=int, choices=range(2, 10), default=5)
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--files", type=int, default=20_000)
+    parser.add_argument("--turns", type=int, default=3, help="of the part paths")
+    parser.add_argument("--path-megabytes", type=int, default=64, help="the data of each path")
     parser.add_argument("--packages", nargs="+", default=["torch==2.13.0+cpu", "transformers"])
     parser.add_argument(
         "--more", nargs="+", default=["einops", "six", "toolz"], help="added one at a time"
@@ -323,7 +327,7 @@ def main() -> None:
         parser.set_defaults(**SMALL)
     given = parser.parse_args()
     with tempfile.TemporaryDirectory(prefix="loop-wheels-") as wheels:
-        if set(given.parts) - {"laptop", "dataset"}:
+        if set(given.parts) - {"laptop", "dataset", "paths"}:
             download = [sys.executable, "-m", "pip", "download", "-q", "-d", f"{wheels}/files"]
             packages = [*given.packages, *given.more, *given.more_elsewhere]
             subprocess.run([*download, f"uv=={TESTED['uv']}", *packages], check=True)

@@ -201,6 +201,15 @@ class Lab:
         words = f"tc qdisc replace dev p{number} root {limit}".split()
         _run("ip", "netns", "exec", self._names[0], *words)
 
+    def throttle_both_ways(self, mbit_per_s: int) -> None:
+        """Limit what each host, and the machine outside, receives and sends."""
+        limit = f"root tbf rate {mbit_per_s}mbit burst 64k latency 50ms".split()
+        for number, name in enumerate(self._names):
+            device = "eth0" if number else "br0"
+            _run("ip", "netns", "exec", name, "tc", "qdisc", "replace", "dev", device, *limit)
+            if number:
+                self.throttle(number, mbit_per_s)
+
     def deafen(self, number: int) -> None:
         """Let a host hear nobody; what it says arrives."""
         chain = "add table inet deaf; add chain inet deaf hears { type filter hook input priority -500; }"
