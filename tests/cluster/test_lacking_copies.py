@@ -53,6 +53,7 @@ def test_a_lack_of_copies_and_a_lost_file_are_shown_everywhere():
 def test_the_last_copy_is_given_up_only_by_force_and_a_host_that_leaves_hands_it_over():
     with SmallLab(3, settings={"peer.replicas": 1}) as lab:
         shards, third = put_shards(lab), lab.id(3)
+        lab.ctl("cas", "gc")  # The host that took the upload passes its copies on to their owners.
         for content in shards.values():
             for spare in lab.holders(content)[:-1]:
                 lab.blob_path(spare, content).unlink()
