@@ -99,6 +99,11 @@ class Reports:
         """The attempts whose ends wait here."""
         return frozenset(self._pending.ends)
 
+    @property
+    def waiting_ends(self) -> list[AttemptEnd]:
+        """The ends of those attempts."""
+        return list(self._pending.ends.values())
+
     def begun(self, container_id: ContainerId, at_us: int) -> None:
         """An attempt's command has started."""
         self._pending.begun[container_id] = at_us

@@ -54,6 +54,7 @@ from hostd.functions.durable import DurableCalls
 from hostd.ids import Digest
 from hostd.jobs.attempt import Jobs
 from hostd.jobs.controller import JobController
+from hostd.jobs.exits import Exits
 from hostd.jobs.results.collector import HostResults
 from hostd.jobs.saved_state import KeptAttempt
 from hostd.jobs.saving import JobLayer, JobOrigin, SavingParts
@@ -263,6 +264,7 @@ class Work:
             refused=scheduling.monitor.refused,
             kept_days=partial(state.settings.retention_days, "limits.job_days"),
         )
+        scheduling.monitor.on_exited = self.jobs.note_exited
         self.single_attempts = rowless_work.AllSingleAttempts(
             store=state.store,
             sealer=state.sealer,
@@ -300,6 +302,10 @@ class Work:
             reports=parts.reports,
         )
         self.job_results = HostResults(saving, state.logs, host.attachments)
+        scheduling = self._scheduling
+        exits = Exits(parts.reports, scheduling.allocator.release, scheduling.monitor.notify_leader)
+        host.reporter.exited = exits.listed
+        host.reporter.unsent_bytes = exits.unsent_bytes
         jobs = Jobs(
             parts=parts,
             store=state.store,
@@ -308,7 +314,7 @@ class Work:
             templates=self.launcher.templates,
             saving=saving,
             results=self.job_results,
-            on_ended=self._scheduling.allocator.release,
+            exits=exits,
         )
         self.sandboxes = rowless_work.AllSandboxes(
             parts,

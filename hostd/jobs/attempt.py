@@ -14,7 +14,7 @@ import dataclasses
 import os
 import signal
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -49,6 +49,7 @@ from hostd.jobs.earlier_attempts import (
     wait_for_late_files,
 )
 from hostd.jobs.error_line import LINES_READ
+from hostd.jobs.exits import Exits
 from hostd.jobs.input_changes import KEPT_AT
 from hostd.jobs.not_results import not_kept_of_home, not_results
 from hostd.jobs.results.collector import Collector, HostResults
@@ -108,8 +109,7 @@ class Jobs:
     templates: Templates
     saving: SavingParts
     results: HostResults
-    on_ended: Callable[[str], None]
-    """The processes of this container have ended."""
+    exits: Exits
 
     async def attempts(self, rows: Sequence[JobAttemptRow]) -> list[Attempt]:
         """Return an attempt for each row whose job is still there."""
@@ -142,6 +142,8 @@ class JobAttempt(Attempt, Workload):
         self.output = self
         self.allocation.on_root_added = self._keep_root
         self.allocation.requeue = self._requeue
+        if kept is not None and kept.end is not None:
+            self.allocation.ended_at_us = kept.end.ended_at_us
         self.logged_until_us = self.log.inherited_until_us
         self._jobs = jobs
         self._job = job._replace(program=program_of_task(job.program, row.position))
@@ -207,7 +209,7 @@ class JobAttempt(Attempt, Workload):
         if kept is None or root is None:
             assert end is not None, self.id
             await self.allocation.stop()
-            self._release()
+            await self._release(end)
             # Only the layer of a lost attempt is recovered (``JobLayer.save``).
             if self._is_adopted and end.outcome != "lost":
                 return self._ended("lost", "was lost: its mounts went while hostd was away")
@@ -238,7 +240,7 @@ class JobAttempt(Attempt, Workload):
             has_ended.set()
             self._keep()
             await self.allocation.stop()
-            self._release()
+            await self._release(end)
         await self._report_import_time(kept, end)
         await self.allocation.wait_evicted()
         await results.read_rest(has_succeeded=end.outcome == "succeeded")
@@ -301,9 +303,11 @@ class JobAttempt(Attempt, Workload):
         if self._saved_layer is not None:
             await finish_in_thread(self._saved_layer.record.remove)
 
-    def _release(self) -> None:
-        self.allocation.release()
-        self._jobs.on_ended(self.id)
+    async def _release(self, end: AttemptEnd) -> None:
+        allocation, exits = self.allocation, self._jobs.exits
+        allocation.release()
+        allocation.stack.callback(exits.remove, self.id)
+        await exits.add(end, self._parts.allocations.uppers_of(allocation))
 
     def _ended(self, outcome: JobOutcome, reason: str, *, is_plain: bool = False) -> AttemptEnd:
         if self._is_given_up and outcome == "lost":

@@ -21,6 +21,7 @@ from hostd.jobs.decisions import Decisions
 from hostd.jobs.job import Job
 from hostd.jobs.open_jobs import OpenJobs
 from hostd.log import get_logger
+from hostd.model.allocations import ExitedAttempt
 from hostd.scheduler.loop import Allocator
 from hostd.store import Store
 from hostd.store.files import attempt_files
@@ -80,6 +81,17 @@ class JobController:
         self._failure: Error | None = None
         self._writing: Decisions | None = None
         self._watchers: dict[str, set[asyncio.Event]] = {}
+        self._exited: dict[HostId, Sequence[ExitedAttempt]] = {}
+        """From the hosts' latest reports, which a new leader takes before it reads the jobs."""
+
+    def note_exited(self, host_id: HostId, attempts: Sequence[ExitedAttempt]) -> None:
+        """Take a host's list of the attempts whose processes have ended."""
+        self._exited.pop(host_id, None)
+        if attempts:
+            self._exited[host_id] = attempts
+        if self.current is not None:
+            for each in attempts:
+                self.current.note_exit(host_id, each)
 
     # --- for the API -----------------------------------------------------------------------------
 
@@ -195,6 +207,9 @@ class JobController:
             for row in await self._store.jobs.unsettled():
                 attempts.setdefault(row.job_id, []).append(row)
             await self._read_new(jobs, attempts)
+            for host_id, exited in self._exited.items():
+                for each in exited:
+                    jobs.note_exit(host_id, each)
             self._allocator.on_preempt = jobs.preempt
             self.current, self._failure = jobs, None
             self._is_ready.set()
@@ -278,7 +293,7 @@ class JobController:
             await asyncio.sleep(TICK_S)
             jobs.tick()
             if tick % UNSAVED_EVERY_TICKS == 0 and jobs.running:
-                # Their ends wait for their files, which must not keep their GPUs from others.
+                # Hosts of releases before 0.6.0 name an exited attempt only when its save fails.
                 for ended in await self._store.saves.ended_writers():
                     if ended in jobs.running:
                         self._allocator.release(ended)

@@ -23,6 +23,7 @@ from hostd.jobs.gang_ends import end_of_gang, ends_gang
 from hostd.jobs.job import Job, host_paths_of, overlay_of, volumes_of
 from hostd.jobs.options import parse_dependency
 from hostd.jobs.waiting import WaitingJobs, request_for
+from hostd.model.allocations import ExitedAttempt
 from hostd.model.jobs import JobEvent, StopCause
 from hostd.scheduler.loop import Allocator
 from hostd.scheduler.plan import Placement, Start
@@ -48,6 +49,8 @@ class Running:
     ranks: list[Running] = field(default_factory=list)
     """Of a gang all, in their order. They are settled together, when the last has ended."""
     checkpoint_at_us: int = 0
+    has_exited: bool = False
+    """Its processes have ended and its allocation is free, but its end waits for its files."""
 
 
 @dataclass(slots=True, eq=False)
@@ -193,6 +196,20 @@ class OpenJobs:
             task = f"task {row.position} " if job.terms.array else ""
             self.decisions.notices.append((job.id, "preempted", task + row.reason))
         return row
+
+    def note_exit(self, host_id: HostId, exited: ExitedAttempt) -> None:
+        """Free the allocation of an attempt whose host is saving its last files."""
+        running = self.running.get(ContainerId(exited.container_id))
+        if running is None or running.has_exited or running.row.host_id != host_id:
+            return
+        running.has_exited = True
+        self._allocator.release(exited.container_id)
+        # The other ranks would hold their GPUs for as long as this one's files take.
+        row = replace(running.row, outcome=exited.outcome)
+        if running.ranks and ends_gang(row, running.job.terms.ends_with):
+            for each in running.ranks:
+                if not each.has_exited:
+                    self._stop(each, "stopped", f"was ended: rank {row.rank} {exited.reason}")
 
     def note_checkpoint(self, container_id: ContainerId, at_us: int) -> None:
         """Take the time at which a running attempt has last saved a checkpoint."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Literal
+from typing import Literal, NamedTuple
 
 from hostd.model.base import Reply
 
@@ -45,6 +45,15 @@ class HeldAllocation(Reply, frozen=True, kw_only=True):
     """Of each of them, which it shares with others; 0: it has them for itself."""
     ends_by_us: int | None = None
     """Wall clock at which its time limit ends it; None: it has none."""
+
+
+class ExitedAttempt(NamedTuple):
+    """An attempt whose processes have ended. It holds nothing, and its end waits for its files."""
+
+    container_id: str
+    outcome: str
+    """A success still becomes a failure if the files cannot be saved."""
+    reason: str
 
 
 class WaitingRequest(Reply, frozen=True, kw_only=True):

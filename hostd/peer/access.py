@@ -58,6 +58,7 @@ SERVICES: Mapping[str, Caller] = {
     "gpu.order": _LAB,
     "host.account": _LAB,
     "host.admit": _LAB,
+    "host.changed": _LAB,
     "host.directories": _LAB,
     "host.hello": _LAB,
     "host.leave": _LAB,

@@ -14,7 +14,7 @@ import psutil
 
 from hostd.config import LimitsConfig
 from hostd.model import GPU, GPUUse
-from hostd.model.allocations import HeldAllocation
+from hostd.model.allocations import ExitedAttempt, HeldAllocation
 from hostd.model.health import Condition
 from hostd.model.hosts import GPUHandUse, GPUHold, GPUOutage
 
@@ -89,6 +89,10 @@ class HostReport(msgspec.Struct, frozen=True, array_like=True):
     longest_loop_pause_s: float | None = None
     history_version: int | None = None
     """The leader asks for the host's events only when this has changed."""
+    exited: Sequence[ExitedAttempt] = ()
+    """Releases before 0.6.0 name none, so their jobs keep their resources until they are saved."""
+    unsent_bytes: int = 0
+    """The disk space of the ended jobs whose last files are on their way to other hosts."""
 
 
 class Reporter:
@@ -119,6 +123,8 @@ class Reporter:
         self.conditions: Callable[[], tuple[Condition, ...]] = tuple
         self.loop_paused_s: Callable[[], float] = float
         self.longest_loop_pause_s: Callable[[], float] = float
+        self.exited: Callable[[], Sequence[ExitedAttempt]] = tuple
+        self.unsent_bytes: Callable[[], int] = int
         self.history_version: Callable[[], int] = int
         self.hear_leader: Callable[[HostId, Sequence[str]], None] = lambda *_: None
         self._allocations = allocations
@@ -146,6 +152,8 @@ class Reporter:
             self._cpu_share, self._measured_s = psutil.cpu_percent() / 100, now_s
         held = list(self._allocations())
         others = (each for each in held if each.kind not in ("function", "job"))
+        if unsent_bytes := self.unsent_bytes():
+            wanted_disk_bytes = max(wanted_disk_bytes, self.disk_reserve_bytes + 2 * unsent_bytes)
         return HostReport(
             cpu_count=cores,
             cpu_used=self._cpu_share * cores,
@@ -176,6 +184,8 @@ class Reporter:
             loop_paused_s=self.loop_paused_s(),
             longest_loop_pause_s=self.longest_loop_pause_s(),
             idle_jobs=self.idle_jobs() if with_allocations else {},
+            exited=self.exited() if with_allocations else (),
+            unsent_bytes=unsent_bytes,
         )
 
     def offer(self, peers: Peers) -> None:

@@ -271,6 +271,8 @@ class Allocation:
         """The part of ``gpu_count`` that counts for people who use its GPUs by hand."""
         self.unified_bytes = 0
         """The host's memory that it holds through a GPU, which its cgroup does not count."""
+        self.ended_at_us: int | None = None
+        """Is set if its processes ended under an earlier daemon. It costs nothing after that."""
         self.disk_mib = 0
         """What it has asked for."""
         self.saved_directories: Sequence[str] = ()

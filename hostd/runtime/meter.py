@@ -204,7 +204,7 @@ class Meter:
             cores=held.cpu,
             gpus=entry.allocation.gpu_count - entry.gpus_lost_sum / (entry.gpu_samples or 1),
             since_us=entry.since_us,
-            until_us=self._clock.wall_us(),
+            until_us=entry.allocation.ended_at_us or self._clock.wall_us(),
             cpu_s=0.0 if container is None else container.usage().cpu_s,
             gpu_busy=entry.gpu_busy_sum / (entry.gpu_samples or 1),
             has_ended=has_ended,

@@ -62,6 +62,8 @@ class Host:
     disk_free_mib: int = 0
     is_disk_full: bool = False
     """Only the state's reserve is free, so a container that writes would be ended."""
+    has_unsent_files: bool = False
+    """The disk counts as full only until the files of ended jobs have reached other hosts."""
     is_disk_short: bool = False
     """Little more than the reserve is free, so other hosts are preferred."""
     cpu_used: float = 0.0

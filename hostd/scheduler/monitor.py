@@ -14,7 +14,7 @@ from hostd.config import LimitsConfig
 from hostd.errors import Error
 from hostd.ids import HostId, is_guest
 from hostd.log import get_logger
-from hostd.model.allocations import HeldAllocation
+from hostd.model.allocations import ExitedAttempt, HeldAllocation
 from hostd.model.disk import headroom_of
 from hostd.model.gangs import HOST_NETWORK, RDMA
 from hostd.model.hosts import MEMORY_SHARE, shareable_beside
@@ -24,10 +24,12 @@ from hostd.scheduler.loop import Allocator
 from hostd.scheduler.resources import NOTHING, Resources
 
 if TYPE_CHECKING:
-    from hostd.peer import Cluster, Peers
+    from hostd.peer import Channel, Cluster, Peers
 
 log = get_logger(__name__)
 
+CHANGED = "host.changed"
+"""A host asks the leader to take its report before the next round."""
 MIB = 2**20
 MEMORY_STEPS = 64
 """Other programs' memory counts in so many steps, since the ledger is recounted at each change."""
@@ -84,6 +86,8 @@ class HostMonitor:
         self._wake = asyncio.Event()
         self.check_guest: Callable[[HostId, HostReport], Awaitable[HostReport]] | None = None
         """Cuts a guest's report down to what was placed there."""
+        self.on_exited: Callable[[HostId, Sequence[ExitedAttempt]], None] = lambda *_: None
+        """Is given that part of each report that the leader takes."""
         self.refresh_here()
 
     @property
@@ -95,6 +99,20 @@ class HostMonitor:
     def offer(self, peers: Peers) -> None:
         """Follow the connections to other hosts."""
         peers.watch(self._connection_changed)
+        peers.serve(CHANGED, self._hear_change)
+
+    def notify_leader(self) -> None:
+        """Have the leader take this host's report. If that is lost, the next round does it."""
+        cluster = self._cluster
+        if cluster.leads:
+            self.refresh_here()
+        elif cluster.peers is not None and not cluster.is_guest and (leader := cluster.leader()):
+            with contextlib.suppress(Error):
+                cluster.peers.open(leader, CHANGED).end()
+
+    async def _hear_change(self, channel: Channel) -> None:
+        if self._cluster.leads:
+            await self.refresh(channel.host_id)
 
     async def run(self) -> None:
         """Ask every other second, and when a host connects, until cancelled."""
@@ -233,6 +251,7 @@ class HostMonitor:
         self._allocator.ledger.note_images(host_id, report.images)
         if asked_us is not None:
             self._allocator.reconcile(host_id, _allocations(report), asked_us=asked_us)
+            self.on_exited(host_id, report.exited)
 
     def _set(self, host_id: HostId) -> None:
         row, report = self._cluster.hosts.get(host_id), self._reports.get(host_id)
@@ -241,6 +260,7 @@ class HostMonitor:
         closed = _CLOSED.get(row.state, "") if row is not None else ""
         if closed and row is not None and row.reason:
             closed += f" ({row.reason})"
+        has_unsent_files = report is not None and _is_filled_by_unsent(report)
         host = Host(
             id=host_id,
             name=row.name if row is not None else "this host" if is_here else host_id,
@@ -254,7 +274,8 @@ class HostMonitor:
             is_leader=is_here,
             disk_mib=report.disk_bytes // MIB if report is not None else 0,
             disk_free_mib=_room_bytes(report) // MIB if report is not None else 0,
-            is_disk_full=report is not None and _is_disk_full(report),
+            is_disk_full=has_unsent_files or (report is not None and _is_disk_full(report)),
+            has_unsent_files=has_unsent_files,
             is_disk_short=report is not None and _is_disk_short(report),
             cpu_used=report.cpu_used if report is not None else 0.0,
         )
@@ -325,8 +346,18 @@ def _room_bytes(report: HostReport) -> int:
 
 def _is_disk_full(report: HostReport) -> bool:
     """Caches need no allowance here: a host drops them long before it has so little room."""
-    reserve = report.disk_reserve_bytes
-    return report.disk_free_bytes < reserve + max(MIB, _headroom(report) // FULL_SHARE)
+    return report.disk_free_bytes < _least_free_bytes(report)
+
+
+def _is_filled_by_unsent(report: HostReport) -> bool:
+    """Return whether the disk would be full if new jobs wrote as much as the ended ones have."""
+    if report.unsent_bytes < MIB:
+        return False
+    return _room_bytes(report) - report.unsent_bytes < _least_free_bytes(report)
+
+
+def _least_free_bytes(report: HostReport) -> int:
+    return report.disk_reserve_bytes + max(MIB, _headroom(report) // FULL_SHARE)
 
 
 def _is_disk_short(report: HostReport) -> bool:

@@ -266,6 +266,8 @@ def _why_closed(request: AllocationRequest, host: Host) -> str:
         return f"{host.name} is {host.closed}"
     if hung := feasible.hung_directory(request.constraints, host):
         return f"on {host.name}, {hung.text}"
+    if host.has_unsent_files:
+        return f"the disk of {host.name} is too full until the files of its ended jobs are saved"
     if host.is_disk_full:
         return f"the disk of {host.name} is full (hostctl disk shows what fills it)"
     needed_mib = request.constraints.disk_mib

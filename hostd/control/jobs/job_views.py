@@ -252,6 +252,9 @@ class _Present:
         for each in running:
             if each.waits_until_us is not None:
                 return self.absence(each)
+        if running and all(each.has_exited for each in running):
+            hosts = sorted({self._job_controller.host(each.row.host_id).name for each in running})
+            return f"its processes have ended, and its files are being saved from {_some(hosts)}"
         stopped = next((each.row for each in running if each.row.stop), None)
         return f"it {stopped.stop_reason}, and is being stopped" if stopped else ""
 
@@ -262,7 +265,8 @@ class _Present:
         then = f"for {left_s:.0f} s more" if left_s > 0 else "until another host has room"
         if running.ranks:
             then = f"for {max(left_s, 0):.0f} s more"
-        return f"it waits for host {name}, which does not answer and may still run it, {then}"
+        doubt = "has its last files" if running.has_exited else "may still run it"
+        return f"it waits for host {name}, which does not answer and {doubt}, {then}"
 
     def _wait(self, job: Job, position: int | None) -> tuple[int | None, str, str | None]:
         """Return the place, the reason and the scheduler's obstacle of what waits of a job."""

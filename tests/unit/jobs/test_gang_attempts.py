@@ -4,6 +4,7 @@ import pytest
 
 from hostd.errors import NoCapacityError
 from hostd.jobs.waiting import request_for
+from hostd.model.allocations import ExitedAttempt
 from tests.fakes.job_lab import JobLab
 from tests.fakes.unlike_hosts import host
 
@@ -22,6 +23,50 @@ def end(lab, name, outcomes):
     for rank, outcome in outcomes.items():
         lab.report(next(each for each in running(lab, name) if each.rank == rank), outcome)
         lab.settle()
+
+
+def exit_rank(lab, name, rank, outcome, *, host_id=None):
+    """A host says that a rank's processes have ended, and goes on saving its files."""
+    row = next(each for each in running(lab, name) if each.rank == rank)
+    lab.open.note_exit(host_id or row.host_id, ExitedAttempt(row.container_id, outcome, outcome))
+    lab.settle()
+
+
+def test_a_failed_rank_stops_the_others_before_its_files_are_saved(lab):
+    lab.submit("gang", nodes=3, cpu=2)
+    exit_rank(lab, "gang", 1, "failed")
+    assert [each.stop for each in running(lab, "gang")] == ["stopped", None, "stopped"]
+    end(lab, "gang", {0: "stopped", 2: "stopped"})
+    assert lab.states("gang") == ["running"]
+    end(lab, "gang", {1: "failed"})
+    assert lab.status("gang").reason == "failed (rank 1)"
+
+
+def test_a_rank_that_has_succeeded_makes_room_and_stops_nobody(lab):
+    lab.submit("gang", nodes=3, cpu=2)
+    lab.submit("next", cpu=2)
+    exit_rank(lab, "gang", 1, "succeeded")
+    assert lab.states("gang", "next") == ["running", "running"]
+    assert [each.stop for each in running(lab, "gang")] == [None] * 3
+
+
+def test_only_its_own_host_can_say_that_a_rank_has_exited(lab):
+    lab.submit("gang", nodes=3, cpu=2)
+    exit_rank(lab, "gang", 1, "failed", host_id=running(lab, "gang")[0].host_id)
+    assert len(lab.allocator.ledger.allocations) == 3
+
+
+def test_preempted_ranks_make_room_at_once_and_start_again_only_after_their_files(lab):
+    lab.submit("gang", nodes=3, cpu=2, work_class="scavenger")
+    lab.submit("taker", cpu=2, owner="bo")
+    assert {each.stop for each in running(lab, "gang")} == {"preempted"}
+    for rank in range(3):
+        exit_rank(lab, "gang", rank, "preempted")
+    lab.end("taker")
+    lab.settle(5)
+    assert {each.number for each in lab.attempts("gang")} == {1}
+    end(lab, "gang", dict.fromkeys(range(3), "preempted"))
+    assert {each.number for each in running(lab, "gang")} == {2}
 
 
 def test_all_ranks_start_or_none(lab):
