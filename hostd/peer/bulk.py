@@ -23,9 +23,11 @@ else here runs in threads.
 from __future__ import annotations
 
 import asyncio
+import fcntl
 import os
 import socket
 import ssl
+import termios
 import threading
 import time
 from collections import Counter
@@ -72,6 +74,7 @@ TC_PRIO_BULK = 2
 
 _REQUEST = Struct(">I")
 _LENGTH = Struct(">q")
+_COUNT = Struct("i")
 _ABSENT = -1
 
 
@@ -161,6 +164,15 @@ class BulkServer:
             target=self._run_swapped, args=(guest, self.shelf), name="hostd-bulk-out", daemon=True
         ).start()
 
+    def queued_bytes(self) -> int:
+        """Return what the kernel has yet to deliver. Its buffers can hold most of a chunk."""
+        total = 0
+        for connection in tuple(self._open):
+            with suppress(OSError, ValueError):  # Its thread has just closed it.
+                answer = fcntl.ioctl(connection, termios.TIOCOUTQ, bytes(_COUNT.size))
+                total += _COUNT.unpack(answer)[0]
+        return total
+
     def close(self, host_id: HostId | None = None) -> None:
         """End the connections of a host, or all."""
         for connection, who in tuple(self._open.items()):
@@ -245,7 +257,7 @@ class _Outgoing:
         _LENGTH.pack_into(self._buffer, self._filled, length)
         self._filled += _LENGTH.size
 
-    def file(self, descriptor: int, offset: int, length: int) -> None:
+    def file(self, descriptor: int, offset: int, length: int, done: Callable[[int], None]) -> None:
         if length > BUFFER_BYTES:
             self.flush()  # Pages and records then begin where the buffer does, on both sides.
         while length > 0:
@@ -256,6 +268,7 @@ class _Outgoing:
             self._filled, offset, length = self._filled + count, offset + count, length - count
             if self._filled == BUFFER_BYTES:
                 self.flush()
+            done(count)
 
     def flush(self) -> None:
         self._count(self._filled)
@@ -271,12 +284,19 @@ def _give(part: Part, shelf: Shelf, out: _Outgoing) -> None:
     except BlobMissingError:
         out.length(_ABSENT)
         return
+    left = length
+
+    def done(count: int) -> None:
+        nonlocal left
+        left -= count
+        shelf.sending(-count)
+
     shelf.sending(length)
     try:
         out.length(length)
-        out.file(descriptor, part.offset, length)
+        out.file(descriptor, part.offset, length, done)
     finally:
-        shelf.sending(-length)
+        shelf.sending(-left)
         os.close(descriptor)
 
 

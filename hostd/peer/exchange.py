@@ -53,6 +53,7 @@ from hostd.ids import Digest, HostId, ImageId, is_guest
 from hostd.log import get_logger
 from hostd.peer.bulk import Part
 from hostd.peer.channel import Channel, Priority
+from hostd.peer.chunk_turns import ChunkTurns, Turn
 from hostd.peer.holder_speeds import HolderSpeeds
 from hostd.peer.likely_holders import LikelyHolders
 
@@ -76,8 +77,16 @@ LATECOMERS_S = 0.01
 KNOWN_MAX = 50_000
 KNOWN_S = 10.0
 """How many answers are remembered, and how long: a holder may delete a blob meanwhile."""
-KNOWN_BIG_S = 1.0
+KNOWN_BIG_S = 0.5
 """Of big blobs: others may be fetching it too, and have more of it every second."""
+KNOWN_SHARED_S, KNOWN_SHARED_S_MAX = 0.1, 1.0
+"""Of big blobs that other hosts are fetching: each chunk should come from whoever is free now."""
+SHARERS_S = 0.15
+"""So long may the hosts that are fetching a blob take to answer, since their links are full."""
+BUSY_BYTES = 256 * 1024
+"""A holder that has more than this to send to other hosts is busy."""
+FOLLOW_S = 3.0
+"""So long may a chunk be awaited from a host that is still receiving it."""
 
 RETURN_S = 30.0
 """A host that fell silent is asked last, and such a guest not at all, for this long."""
@@ -118,6 +127,8 @@ class Holdings(msgspec.Struct, frozen=True, array_like=True):
     """Of each."""
     arriving: dict[Digest, bytes] = {}
     """Big blobs of which it has a part: a bit for each chunk, the lowest first."""
+    coming: dict[Digest, list[int]] = {}
+    """The chunks of those blobs that it is receiving now. Releases before 0.6.0 name none."""
 
 
 class BlobServer:
@@ -131,6 +142,7 @@ class BlobServer:
         self.open_upload: Callable[[Digest], int | None] = lambda _: None
         """Opens an upload that is still arriving, by the key of its stream."""
         self._sending_bytes = 0
+        self._queued_bytes: Callable[[], int] = int
         self._lock = threading.Lock()
 
     def offer(self, peers: Peers) -> None:
@@ -141,6 +153,7 @@ class BlobServer:
         peers.serve(CHUNKS, self._chunk_list)
         peers.serve(MANIFEST, self._manifest)
         peers.bulk_server.shelf = self
+        self._queued_bytes = peers.bulk_server.queued_bytes
 
     def _holdings(self, digests: Iterable[Digest]) -> Holdings:
         # A look at the file system is microseconds: cheaper than a thread.
@@ -148,7 +161,8 @@ class BlobServer:
         for d in digests:
             with contextlib.suppress(BlobMissingError):
                 sizes[d] = self._cas.size(d)
-        return Holdings(list(sizes), self._sending_bytes, list(sizes.values()))
+        sending_bytes = self._sending_bytes + self._queued_bytes()
+        return Holdings(list(sizes), sending_bytes, list(sizes.values()))
 
     async def _have(self, _host: HostId, names: Names) -> Holdings:
         digests = names.digests[:BATCH_BLOBS_MAX]
@@ -156,8 +170,13 @@ class BlobServer:
         found = self._holdings(digests)
         if not found.digests and (silent := self._cas.disks.silent()):
             raise HolderAwayError.of("its store", silent)
+        sources = [each for each in self._fetcher.sources if isinstance(each, PeerSource)]
         return msgspec.structs.replace(
-            found, arriving={d: _bits(part) for d, part in arriving.items()}
+            found,
+            arriving={d: _bits(part) for d, part in arriving.items()},
+            coming={
+                d: [number for each in sources for number in each.receiving(d)] for d in arriving
+            },
         )
 
     async def _keep(self, _host: HostId, names: Names) -> Holdings:
@@ -273,6 +292,8 @@ class PeerSource:
         """Hosts that fell silent in a transfer are asked last until then."""
         self._transfers = Watchdog()
         self._speeds = HolderSpeeds()
+        self._turns: dict[Digest, ChunkTurns] = {}
+        self._reading: dict[_Tally, _Transfer] = {}
 
     def _hosts(self) -> tuple[HostId, ...]:
         """Who is asked."""
@@ -284,6 +305,52 @@ class PeerSource:
     ) -> None:
         """Read it from the best holder; when that one is lost, go on with the next."""
         tally = _Tally(sink)
+        # A guest's way to the lab is long, and takes many connections to fill.
+        if length is None or length < BULK_MIN or self._peers.is_guest or _guest.get() is not None:
+            await self._fetch(d, tally, offset, length)
+            return
+        turns = self._turns.setdefault(d, ChunkTurns())
+        try:
+            async with turns.take(Turn(length, lambda: tally.size)):
+                await self._wait_for_sharer(d, offset // CHUNK_BYTES, turns.asking)
+                await self._fetch(d, tally, offset, length)
+        finally:
+            if not turns.users:
+                del self._turns[d]
+
+    def receiving(self, d: Digest) -> list[int]:
+        """Return the numbers of the chunks of a blob that are on their way to this host."""
+        parts = (each.part for each in self._reading.values())
+        return [each.offset // CHUNK_BYTES for each in parts if each.digest == d and each.length]
+
+    async def _wait_for_sharer(self, d: Digest, chunk: int, asking: asyncio.Lock) -> None:
+        """Wait while all holders of a chunk are busy, and another host is about to have it.
+
+        Hosts that read a file in step would otherwise share its owners' links from its first chunk
+        to its last. The wait puts this host a chunk behind, and from then on the other one has each
+        chunk in time. A host that waits is not receiving, so no two hosts wait for each other.
+        """
+        until_s = time.monotonic() + min(FOLLOW_S, current_watch().limit_s / 4)
+        while time.monotonic() < until_s:
+            async with asking:
+                await self._learn([d])
+            known = self._known.get(d)
+            if known is None or not self._is_coming_elsewhere(d, known, chunk):
+                return
+            holders = self._holders(d, chunk)
+            if not holders or self._sending.get(holders[0], 0) < BUSY_BYTES:
+                return
+            await asyncio.sleep(KNOWN_SHARED_S)
+
+    def _is_coming_elsewhere(self, d: Digest, known: _Known, chunk: int) -> bool:
+        """Return whether another host is receiving a chunk, or is about to ask for it."""
+        if chunk in known.coming:
+            return True
+        # Hosts that are exactly in step ask at the same moment. The smallest id goes first.
+        first = known.coming.get(chunk - 1)
+        return first is not None and first < self._peers.host_id and chunk - 1 in self.receiving(d)
+
+    async def _fetch(self, d: Digest, tally: _Tally, offset: int, length: int | None) -> None:
         senders = _remember(self._senders, (d, offset), set[HostId](), SENDERS_MAX)
         if length is None and not offset and await self._read_from_likely(d, tally, senders):
             return
@@ -291,15 +358,16 @@ class PeerSource:
         await self._learn([d])
         size = self._known[d].size - offset if length is None and d in self._known else length or 0
         if length is None:
-            announce_size(sink, size)
+            announce_size(tally.sink, size)
         holders = self._holders(d, chunk=offset // CHUNK_BYTES if length else None)
         failed: set[HostId] = set()
         for host_id in holders:
             rest = None if length is None else length - tally.size
             began_s, queued = time.monotonic(), self._asked.get(host_id, 0)
+            part = Part(d, offset + tally.size, rest)
+            self._reading[tally] = _Transfer(host_id, part, tally.size)
             try:
                 with _counted(self._asked, host_id, size), tally.noting(host_id, senders):
-                    part = Part(d, offset + tally.size, rest)
                     async with self._transfer(host_id, is_last=host_id == holders[-1]):
                         await self._read(host_id, part, tally, is_large=size >= BULK_MIN)
             except (ConnectionError, BlobMissingError) as error:
@@ -314,6 +382,8 @@ class PeerSource:
                     self._speeds.note(host_id, size + beside, time.monotonic() - began_s)
                 self._latest = host_id, asyncio.get_running_loop().time() + LATEST_S
                 return
+            finally:
+                del self._reading[tally]
         self._known.pop(d, None)
         raise self._missing(f"blob {d}", set(asked) - failed - self._silent)
 
@@ -590,15 +660,31 @@ class PeerSource:
         stalled = self._stalled()
         slowness = self._speeds.slowness()
 
+        # The holder whose chunk is about to end goes on. Two would overfill this host's link.
+        ending = {
+            each.host_id: left
+            for tally, each in self._reading.items()
+            if (left := each.left(tally)) * 2 < (each.part.length or 0)
+        }
+
         def rank(each: HostId) -> tuple[bool, bool, bool, float]:
-            duration = (self._load(each) + CHUNK_BYTES) * slowness.get(each, 1.0)
+            load = self._load(each) - (ending[each] + BUSY_BYTES if each in ending else 0)
+            if known.hosts[each] != _ALL:  # Whole copies are left to whoever reads furthest ahead.
+                load -= BUSY_BYTES // 2
+            duration = (load + CHUNK_BYTES) * slowness.get(each, 1.0)
             return each in damaged, each in stalled, is_guest(each), duration
 
         return sorted(there, key=rank)
 
     def _load(self, host_id: HostId) -> int:
         """Bytes that a host has to send first."""
-        return self._sending.get(host_id, 0) + self._asked.get(host_id, 0)
+        return self._sending.get(host_id, 0) + self._awaited(host_id)
+
+    def _awaited(self, host_id: HostId) -> int:
+        """Return how many bytes a host has yet to send to this one."""
+        transfers = self._reading.items()
+        arrived = sum(tally.size - e.before for tally, e in transfers if e.host_id == host_id)
+        return max(self._asked.get(host_id, 0) - arrived, 0)
 
     async def _learn(self, digests: Sequence[Digest]) -> None:
         """Ask all hosts for those whose holders are not known."""
@@ -614,6 +700,7 @@ class PeerSource:
 
         async def ask(host_id: HostId) -> None:
             nonlocal silent
+            awaited = self._awaited(host_id)
             with contextlib.suppress(Error):
                 answers[host_id] = await self._peers.request(
                     host_id,
@@ -623,6 +710,8 @@ class PeerSource:
                     priority=Priority.URGENT,
                     timeout_s=ASK_TIMEOUT_S,
                 )
+                own = max(awaited, self._awaited(host_id))
+                self._sending[host_id] = max(answers[host_id].sending_bytes - own, 0)
             silent -= 1
             (self._silent.discard if host_id in answers else self._silent.add)(host_id)
             has_all = host_id in answers and len(answers[host_id].digests) == len(names)
@@ -634,7 +723,10 @@ class PeerSource:
             reading = tasks.create_task(self._likely.read_layout())
             await enough.wait()
             if silent:
-                await asyncio.wait(asking, timeout=LATECOMERS_S)
+                is_shared = any(each.arriving for each in answers.values()) or any(
+                    self._known[d].is_shared for d in names if d in self._known
+                )
+                await asyncio.wait(asking, timeout=SHARERS_S if is_shared else LATECOMERS_S)
             for task in (*asking, reading):
                 task.cancel()
         self._likely.note_answers(answers)
@@ -643,8 +735,6 @@ class PeerSource:
     def _note_holdings(
         self, names: Sequence[Digest], answers: dict[HostId, Holdings], now_s: float
     ) -> None:
-        for host_id, answer in answers.items():
-            self._sending[host_id] = max(answer.sending_bytes - self._asked.get(host_id, 0), 0)
         sizes = {host_id: _sizes(each) for host_id, each in answers.items()}
         for d in names:
             chunks: dict[HostId, int] = {}
@@ -659,7 +749,13 @@ class PeerSource:
                     # A holder whose link we fill answers late, and is a holder all the same.
                     chunks |= {e: n for e, n in self._known[d].hosts.items() if e not in answers}
                 known_s = KNOWN_S if size < BIG_BLOB_MIN else KNOWN_BIG_S
-                self._known[d] = _Known(now_s + known_s, chunks, size)
+                is_shared = any(each != _ALL for each in chunks.values())
+                coming: dict[int, HostId] = {}
+                if is_shared:
+                    known_s = _shared_known_s(len(answers), size)
+                    for host_id in sorted(answers.keys() - self._stalled(), reverse=True):
+                        coming |= dict.fromkeys(answers[host_id].coming.get(d, ()), host_id)
+                self._known[d] = _Known(now_s + known_s, chunks, size, is_shared, coming)
         while len(self._known) > KNOWN_MAX:
             self._known.popitem(last=False)
 
@@ -708,6 +804,24 @@ class _Known:
     """And which chunks each has, as bits."""
     size: int
     """0 when nobody has all of it."""
+    is_shared: bool
+    """Other hosts have parts of it, and so are probably fetching it too."""
+    coming: Mapping[int, HostId]
+    """The chunks that they are receiving, each with the smallest id among its receivers."""
+
+
+@dataclass(frozen=True, slots=True)
+class _Transfer:
+    """A part that one holder is sending to this host."""
+
+    host_id: HostId
+    part: Part
+    before: int
+    """What earlier holders had sent of the same request."""
+
+    def left(self, tally: _Tally) -> int:
+        """Return how many bytes of a part with a length have yet to arrive."""
+        return max((self.part.length or 0) - (tally.size - self.before), 0)
 
 
 _ALL = -1
@@ -718,11 +832,11 @@ class _Tally:
     """Counts what goes into a sink."""
 
     def __init__(self, sink: Sink) -> None:
-        self._sink = sink
+        self.sink = sink
         self.size = 0
 
     def write(self, data: Bytes) -> None:
-        self._sink.write(data)
+        self.sink.write(data)
         self.size += len(data)
 
     @contextlib.contextmanager
@@ -754,6 +868,12 @@ def _remember(table: OrderedDict[K, V], key: K, value: V, limit: int) -> V:
     if len(table) > limit:
         table.popitem(last=False)
     return value
+
+
+def _shared_known_s(host_count: int, size: int) -> float:
+    """Return how long answers about a shared blob count. They cost more with hosts and chunks."""
+    factor = max(1, host_count / 10, size / (1_000 * CHUNK_BYTES))
+    return min(KNOWN_SHARED_S * factor, KNOWN_SHARED_S_MAX)
 
 
 def _bits(blob: PartialBlob) -> bytes:

@@ -14,16 +14,17 @@ from pathlib import Path
 import pytest
 
 from hostd.errors import BlobCorruptError, BlobMissingError
-from hostd.fs import CAS, Fetcher, ImageStore
+from hostd.fs import CAS, Fetcher
 from hostd.fs.chunks import BIG_BLOB_MIN, CHUNK_BYTES, ChunkStore
 from hostd.fs.fetching.away import HolderAwayError
 from hostd.fs.sources import Bytes
 from hostd.ids import Digest, HostId, digest
-from hostd.peer import exchange, likely_holders
+from hostd.peer import chunk_turns, exchange, likely_holders
 from hostd.peer.bulk import GREETING, Part
-from hostd.peer.exchange import BULK_MIN, BlobServer, PeerSource
+from hostd.peer.exchange import BULK_MIN, PeerSource
 from hostd.peer.peers import Peers
 from tests.integration.fs.fs_host import until
+from tests.support.blob_servers import fetching_store
 from tests.unit.peer.hosts_on_loopback import hosts, meet
 
 BIG = os.urandom(3 * BULK_MIN + 5)
@@ -46,15 +47,6 @@ class Sink:
 def store(directory: Path, peers: Peers) -> CAS:
     """Content that the host offers to the others."""
     return fetching_store(directory, peers)[0]
-
-
-def fetching_store(directory: Path, peers: Peers) -> tuple[CAS, Fetcher]:
-    """The same, and what gets more of it from them."""
-    cas = CAS(directory)
-    fetcher = Fetcher(cas, [PeerSource(peers)], 30.0)
-    images = ImageStore(cas, directory / "images")
-    BlobServer(cas, images, fetcher, None).offer(peers)  # type: ignore[arg-type]  # promises nothing
-    return cas, fetcher
 
 
 @asynccontextmanager
@@ -339,6 +331,7 @@ async def test_chunks_are_shared_among_holders_except_a_slow_one(
     monkeypatch.setattr(exchange, "LATECOMERS_S", 60.0)
     monkeypatch.setattr(exchange, "ASK_TIMEOUT_S", 60.0)
     monkeypatch.setattr(exchange, "KNOWN_S", 600.0)
+    monkeypatch.setattr(chunk_turns, "STALL_S", -1.0)  # All start at once, as on a fast link.
     async with asker_and_holders(tmp_path, 3) as (asker, holders, stores):
         (name,), source = {cas.put_bytes(BIG) for cas in stores}, PeerSource(asker)
         await source._learn([name])
