@@ -22,6 +22,7 @@ from aiohttp import web
 
 from hostd.api.auth.admission import caller_of, identity_of, is_from_host, warn
 from hostd.api.auth.open_access import OpenAccess
+from hostd.api.downloads import Downloads
 from hostd.api.forwarding import RELAYED, Forwarder, container_of, leading
 from hostd.api.problems import Handler
 from hostd.api.route import IS_LEADERLESS, LEADER_TO_ASK, Route, endpoint_of
@@ -72,6 +73,7 @@ class Answering:
     lifecycle: Lifecycle
     forwarder: Forwarder
     rights: KnownRights
+    downloads: Downloads
 
     @cached_property
     def _sessions(self) -> OpenAccess:
@@ -128,6 +130,8 @@ class Answering:
             if route.asks_leader and _is_admitted_here(request) and self.store.all_hosts_know(6):
                 request[LEADER_TO_ASK] = leader
                 return await handler(request)
+            if route.sends_files and not self.cluster.is_guest:
+                return await self.downloads.ask_leader(request, leader)
             return await self.forwarder.ask_leader(request, leader)
         if not await self._confirm_lead(route, request):
             return None

@@ -13,13 +13,16 @@ from hostd.api.route import whole_number
 from hostd.control.hosts.host_client import HEARTBEAT
 from hostd.errors import InvalidError
 from hostd.fs import Node
-from hostd.fs.fetching.window import in_order
+from hostd.fs.fetching.window import buffered, in_order
 from hostd.fs.streaming.reader import SMALL_BYTES, ContentReader, blob_sizes, groups
 from hostd.fs.versions.pieces import pieces_of
 from hostd.fs.volumes import content_tag
+from hostd.proxy import BEGUN
 
 GROUPS_AT_ONCE = 3
 """Other hosts read the next groups of small files while one is sent."""
+BUFFERED_BYTES = 8 << 20
+"""So much is read from other hosts ahead of the client, so that both links are busy at once."""
 OFFSET_QUERY = (("offset", "of a single file: leave out so many bytes, which its line repeats"),)
 _BYTES = "application/octet-stream"
 
@@ -27,7 +30,7 @@ _BYTES = "application/octet-stream"
 class StoredFile(NamedTuple):
     """A regular file, and the record that describes it to the client."""
 
-    record: msgspec.Struct
+    record: msgspec.Struct | Mapping[str, object]
     node: Node
 
 
@@ -55,7 +58,8 @@ async def send_content(
     # A stream of a client before 0.4.0 notices that it was cut off only if it comes in chunks.
     if HEARTBEAT in request.headers or request.headers.get("Content-Type") != _BYTES:
         response.content_length = len(part)
-    return await send_stream(request, response, reader.file(node, part.start, part.stop))
+    parts = reader.file(node, part.start, part.stop)
+    return await send_stream(request, response, _read_ahead(reader, parts))
 
 
 def _range_of(request: web.Request, tag: str) -> slice | None:
@@ -76,7 +80,12 @@ async def send_files(
     if offset and len(files) > 1:
         raise InvalidError("an offset needs a request for a single file")
     response = web.StreamResponse(headers={"Content-Type": _BYTES})
-    return await send_stream(request, response, _records(reader, files, offset))
+    parts = _records(reader, files, offset)
+    return await send_stream(request, response, _read_ahead(reader, parts))
+
+
+def _read_ahead(reader: ContentReader, parts: AsyncGenerator[bytes]) -> AsyncGenerator[bytes]:
+    return buffered(parts, BUFFERED_BYTES) if reader.fetcher.sources else parts
 
 
 async def send_stream(
@@ -90,6 +99,7 @@ async def send_stream(
     async with aclosing(parts):
         first = await anext(parts, b"")
         await response.prepare(request)
+        request[BEGUN] = True  # From here on, the request cannot be repeated.
         await response.write(first)
         async for part in parts:
             await response.write(part)

@@ -12,7 +12,7 @@ and a browser takes its answers for data, not for pages of the API's origin.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
@@ -200,6 +200,7 @@ class Forwarder:
         path: str = "",
         target: Literal["api", "web"] = "api",
         more: dict[str, str] | None = None,
+        inspect: Callable[[aiohttp.ClientResponse], Awaitable[None]] | None = None,
     ) -> web.StreamResponse:
         """Let another host answer.
 
@@ -237,6 +238,7 @@ class Forwarder:
                 message_bytes_max=WEB_MESSAGE_BYTES_MAX if target == "web" else 0,
                 ping_s=WEB_PING_S if target == "web" else None,
                 close_code=self._close_code if target == "api" else None,
+                inspect=inspect,
             )
             try:
                 return await host.pass_on(request, path or request.raw_path, headers)

@@ -76,6 +76,8 @@ class Route:
     """While nobody leads, the host that is asked answers from its own copy of the state."""
     asks_leader: bool = False
     """The host that is asked carries the session or the data, and asks the leader for the rest."""
+    sends_files: bool = False
+    """The leader describes stored files, and the host that is asked sends them (``downloads``)."""
     containers: Guard | None = None
     """Code in containers may use the route too, as far as this guard allows (see ``border``)."""
     rule: Rule | None = None
@@ -114,6 +116,7 @@ class _Options(TypedDict, total=False):
     state_only: bool
     without_leader: bool
     asks_leader: bool
+    sends_files: bool
     containers: Guard
     rule: Rule
     on_host: Detour

@@ -15,6 +15,7 @@ from hostd.api.auth.content_access import ContentAccess
 from hostd.api.auth.parts import AuthParts
 from hostd.api.auth.workspace_passes import WorkspacePasses
 from hostd.api.binding import Parts, part_of
+from hostd.api.downloads import Downloads
 from hostd.api.entrance import Entrance
 from hostd.api.forwarding import Forwarder
 from hostd.api.gateway.model_gate import ModelGate
@@ -75,12 +76,14 @@ def api_parts(daemon: Assembly) -> Parts:
     forwarder = Forwarder(state.cluster, state.lab, state.lifecycle, addresses, state.config.socket)
     rights = KnownRights(state.config, state.cluster, state.identities)
     sign_ins = FailedSignIns(state.clock, lambda event: state.history.record_event(event))
+    downloads = Downloads(content.fs.reader, control.leases, forwarder)
     own = (
+        downloads,
         addresses,
         forwarder,
         rights,
         content.storage.holders.transfers,
-        Answering(state.store, state.cluster, state.lifecycle, forwarder, rights),
+        Answering(state.store, state.cluster, state.lifecycle, forwarder, rights, downloads),
         UploadRelay(control.upload_hosts, forwarder),
         DiskProbe(
             partial(touch_store, content.cas),
@@ -113,7 +116,7 @@ def api_parts(daemon: Assembly) -> Parts:
         ),
         sign_ins,
         ModelGate(control.served_models, control.model_usage, state.identities, sign_ins),
-        CallFiles(state.store, content.fs.reader, control.job_files, control.calls),
+        CallFiles(state.store, downloads, control.job_files, control.calls),
         ContentAccess(
             state.store, state.clock, work.dispatcher, TreeSearch(content.images, content.fetcher)
         ),

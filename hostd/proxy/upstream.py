@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from dataclasses import KW_ONLY, dataclass
 from typing import Any
 
@@ -133,6 +133,8 @@ class Upstream:
     """How often the client of a silent WebSocket is pinged."""
     close_code: Callable[[], int] | None = None
     """Returns the code with which the server's WebSocket is closed, in place of the client's."""
+    inspect: Callable[[aiohttp.ClientResponse], Awaitable[None]] | None = None
+    """Sees an answer first, and raises if the client shall not get it."""
 
     async def pass_on(
         self, request: web.BaseRequest, target: str, headers: Headers
@@ -142,6 +144,8 @@ class Upstream:
             return await self._pass_websocket(request, target, headers)
         body = await body_of(request)
         async with await self.send(request.method, target, headers, body) as answer:
+            if self.inspect is not None:
+                await self.inspect(answer)
             return await pass_answer(request, answer, self.answer_headers(answer.headers))
 
     async def send(

@@ -11,6 +11,7 @@ from aiohttp import web
 from hostd.api.auth import owner_rules
 from hostd.api.auth.admission import OPEN_ACCESS, caller_of, standing_of
 from hostd.api.auth.border import own_call, unguarded
+from hostd.api.downloads import Downloads
 from hostd.api.route import V1, body_of, route
 from hostd.api.routes.job_files import send_file
 from hostd.clock import Clock
@@ -21,7 +22,6 @@ from hostd.control.apps.calls import Calls
 from hostd.control.jobs.job_files import JobFiles
 from hostd.errors import NotFoundError, PermissionDeniedError
 from hostd.fs import Node
-from hostd.fs.streaming.reader import ContentReader
 from hostd.fs.tree import blob_file
 from hostd.model import ArtifactInfo, ArtifactLink, ArtifactLinkRequest, NewArtifacts
 from hostd.peer.listener import welcome
@@ -54,7 +54,7 @@ class CallFiles:
     """Finds and sends the files of calls. A job's are those that it wrote to ``$HOSTD_OUTPUT``."""
 
     store: Store
-    reader: ContentReader
+    downloads: Downloads
     job_files: JobFiles
     calls: Calls
 
@@ -85,11 +85,11 @@ class CallFiles:
         if found is not None and not found[0].terms.function_id:
             return await self.job_files.one_file(*found, path, outputs=True)
         blob = await self.store.artifacts.blob(call_id, path)
-        return blob_file(blob, await self.reader.size_of(blob))
+        return blob_file(blob, await self.downloads.reader.size_of(blob))
 
     async def send(self, request: web.Request, call_id: str, path: str) -> web.StreamResponse:
         """Answer a request with one file of a call."""
-        return await send_file(self.reader, request, path, await self.file(call_id, path))
+        return await send_file(self.downloads, request, path, await self.file(call_id, path))
 
     async def _job(self, ref: str) -> tuple[JobRow, int | None] | None:
         """Return the job and index that an id names, if it names a job."""
@@ -107,6 +107,7 @@ async def list_artifacts(files: CallFiles, ref: str) -> list[ArtifactInfo]:
 
 @route(
     "GET /calls/{id}/artifacts/file",
+    sends_files=True,
     grows=True,
     media="application/octet-stream",
     query=(_PATH,),

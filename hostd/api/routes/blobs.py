@@ -15,7 +15,7 @@ from hostd.api.auth.admission import warn
 from hostd.api.auth.border import unguarded
 from hostd.api.auth.content_access import ContentAccess
 from hostd.api.auth.unix_identity import author_of, is_admin
-from hostd.api.file_stream import send_content
+from hostd.api.downloads import Downloads
 from hostd.api.links.grace import grace_of
 from hostd.api.route import reply, route, whole_number
 from hostd.api.upload_relay import UploadRelay
@@ -29,7 +29,6 @@ from hostd.errors import (
     InvalidError,
     PermissionDeniedError,
 )
-from hostd.fs.streaming.reader import ContentReader
 from hostd.fs.tree import blob_file
 from hostd.ids import Digest, is_digest
 from hostd.model import BlobReply, MissingReply, MissingRequest
@@ -169,9 +168,15 @@ async def _batches_of_pieces(request: web.Request) -> AsyncIterator[list[bytes]]
     yield pieces
 
 
-@route("GET /blobs/{digest}", grows=True, media="application/octet-stream", containers=unguarded)
+@route(
+    "GET /blobs/{digest}",
+    grows=True,
+    sends_files=True,
+    media="application/octet-stream",
+    containers=unguarded,
+)
 async def get_blob(
-    content: ContentAccess, reader: ContentReader, request: web.Request, name: str
+    content: ContentAccess, downloads: Downloads, request: web.Request, name: str
 ) -> web.StreamResponse:
     """Download a blob."""
     if not is_digest(name):
@@ -180,5 +185,5 @@ async def get_blob(
         raise BlobMissingError(
             f"blob {name} is not among the content that you may read", digest=name
         )
-    node = blob_file(Digest(name), await reader.size_of(Digest(name)))
-    return await send_content(reader, request, node, {})
+    node = blob_file(Digest(name), await downloads.reader.size_of(Digest(name)))
+    return await downloads.send_content(request, node, {})

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from functools import partial
 from urllib.parse import quote
 
 from aiohttp import web
@@ -12,14 +11,14 @@ from hostd.api.auth.border import own_job
 from hostd.api.auth.job_access import job_reader, opened_job
 from hostd.api.auth.names import requested_job
 from hostd.api.auth.ownership import acts_for
-from hostd.api.file_stream import OFFSET_QUERY, StoredFile, send_content, send_files
+from hostd.api.downloads import Downloads
+from hostd.api.file_stream import OFFSET_QUERY, StoredFile
 from hostd.api.route import route
 from hostd.api.routes.calls import number_of
 from hostd.control.jobs.job_files import JobFiles, lease_of, no_such_file
 from hostd.control.storage.leases import Leases
 from hostd.control.storage.saves import lacks_last_files, unsaved_of_job, unsaved_text
 from hostd.fs import Node
-from hostd.fs.streaming.reader import ContentReader
 from hostd.model.job_files import JobFileList, JobFileSelection
 from hostd.store import Store
 
@@ -85,6 +84,7 @@ async def list_job_files(
 
 @route(
     "GET /jobs/{id}/files/content",
+    sends_files=True,
     grows=True,
     media="application/octet-stream",
     query=(("path", "as the list has it"),),
@@ -92,17 +92,17 @@ async def list_job_files(
     rule=job_reader,
 )
 async def read_job_file(
-    store: Store, reader: ContentReader, job_files: JobFiles, request: web.Request, ref: str
+    store: Store, downloads: Downloads, job_files: JobFiles, request: web.Request, ref: str
 ) -> web.StreamResponse:
     """Download a file of a job."""
     path = request.query.get("path", "")
     job, index = await opened_job(store, request, ref)
     node = await job_files.one_file(job, index, path, with_home=acts_for(request, job.owner))
-    return await send_file(reader, request, path, node)
+    return await send_file(downloads, request, path, node)
 
 
 async def send_file(
-    reader: ContentReader, request: web.Request, path: str, node: Node
+    downloads: Downloads, request: web.Request, path: str, node: Node
 ) -> web.StreamResponse:
     """Always as a download: a page of a user's would run in the origin of the web UI."""
     headers = {
@@ -110,11 +110,12 @@ async def send_file(
         "X-Content-Type-Options": "nosniff",
         "Cache-Control": "no-store",
     }
-    return await send_content(reader, request, node, headers)
+    return await downloads.send_content(request, node, headers)
 
 
 @route(
     "POST /jobs/{id}/files/batch",
+    sends_files=True,
     grows=True,
     media="application/octet-stream",
     query=(("save", "the leased_save of a listing; none: the newest files"), *OFFSET_QUERY),
@@ -125,9 +126,8 @@ async def send_file(
 )
 async def read_job_files(
     store: Store,
-    reader: ContentReader,
+    downloads: Downloads,
     job_files: JobFiles,
-    leases: Leases,
     request: web.Request,
     ref: str,
     body: JobFileSelection,
@@ -144,5 +144,4 @@ async def read_job_files(
         saved = await job_files.saved_layers(job, index)
     found = await job_files.entries(job, index, saved=saved, with_home=acts_for(request, job.owner))
     files = [StoredFile(e.shown(), e.node) for e in found if e.is_file and e.path in wanted]
-    send = partial(send_files, reader, request, files)
-    return await (leases.during(lease_of(job, saved), send) if name else send())
+    return await downloads.send_files(request, files, lease_of(job, saved) if name else None)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import os
-from functools import partial
 from itertools import islice
 
 import msgspec
@@ -14,14 +13,14 @@ from hostd.api.auth import owner_rules
 from hostd.api.auth.admission import Owner, RequestId, caller_of, owner_of, warn, workspace_of
 from hostd.api.auth.border import own_object, unguarded
 from hostd.api.auth.unix_identity import author_of
-from hostd.api.file_stream import OFFSET_QUERY, StoredFile, send_content, send_files
+from hostd.api.downloads import Downloads
+from hostd.api.file_stream import OFFSET_QUERY, StoredFile
 from hostd.api.route import reply, route, whole_number
 from hostd.control.objects.volume_reads import OpenVersion, VolumeReads
 from hostd.control.objects.volumes import Volumes
 from hostd.control.storage.accounts.upload_quotas import UploadQuotas
 from hostd.control.storage.leases import Lease, Leases
 from hostd.errors import InvalidError
-from hostd.fs.streaming.reader import ContentReader
 from hostd.fs.volumes import find, listing, regular_files
 from hostd.ids import ContainerId
 from hostd.model import (
@@ -126,6 +125,7 @@ def _place_of(cursor: str) -> tuple[int | None, str]:
 
 @route(
     "POST /volumes/{id}/files/batch",
+    sends_files=True,
     grows=True,
     media="application/octet-stream",
     query=(AT[1], LEASE, CONFLICT, *OFFSET_QUERY),
@@ -135,9 +135,8 @@ def _place_of(cursor: str) -> tuple[int | None, str]:
     event="downloaded files of {}",
 )
 async def read_volume_files(
-    reader: ContentReader,
+    downloads: Downloads,
     reads: VolumeReads,
-    leases: Leases,
     request: web.Request,
     volume_id: str,
     wanted: JobFileSelection,
@@ -150,12 +149,13 @@ async def read_volume_files(
     files = await asyncio.to_thread(
         lambda: [StoredFile(*each) for each in regular_files(version.tree, wanted.paths)]
     )
-    send = partial(send_files, reader, request, files)
-    return await (leases.during(version.lease, send) if "lease" in request.query else send())
+    lease = version.lease if "lease" in request.query else None
+    return await downloads.send_files(request, files, lease)
 
 
 @route(
     "GET /volumes/{id}/content",
+    sends_files=True,
     reads_volumes=True,
     media="application/octet-stream",
     query=(*AT, ("offset", "first byte"), ("length", "how many bytes"), LEASE, CONFLICT),
@@ -163,7 +163,7 @@ async def read_volume_files(
     rule=owner_rules.object_user,
 )
 async def read_volume_file(
-    reader: ContentReader,
+    downloads: Downloads,
     reads: VolumeReads,
     leases: Leases,
     request: web.Request,
@@ -185,7 +185,7 @@ async def read_volume_file(
     may_go_on = "lease" in request.query and (start > 0 or length <= node.size)
     if may_go_on and await leases.renew(version.lease):
         headers[LEASED_VERSION] = str(version.number)
-    return await send_content(reader, request, node, headers, start=start, end=start + length)
+    return await downloads.send_content(request, node, headers, start=start, end=start + length)
 
 
 @route(

@@ -2,19 +2,17 @@
 
 from __future__ import annotations
 
-from functools import partial
-
 from aiohttp import web
 
 from hostd.api.auth.admission import Who, check_may
 from hostd.api.auth.names import image_names_for, warn_of_replacement
 from hostd.api.auth.ownership import check_attachments
-from hostd.api.file_stream import OFFSET_QUERY, StoredFile, send_files
+from hostd.api.downloads import Downloads
+from hostd.api.file_stream import OFFSET_QUERY, StoredFile
 from hostd.api.route import IS_LEADERLESS, route
 from hostd.control.work.homes.files import WorkspaceFiles
 from hostd.control.work.homes.images import WorkspaceImages
 from hostd.control.work.workspaces import WorkspaceControl
-from hostd.fs.streaming.reader import ContentReader
 from hostd.ids import ImageId
 from hostd.model.job_files import JobFileSelection
 from hostd.model.workspaces import (
@@ -145,6 +143,7 @@ async def list_workspace_files(
 
 @route(
     "POST /workspaces/{id}/files/batch",
+    sends_files=True,
     grows=True,
     media="application/octet-stream",
     query=(("save", "the save of a listing"), *OFFSET_QUERY),
@@ -152,7 +151,7 @@ async def list_workspace_files(
 )
 async def read_workspace_files(
     files: WorkspaceFiles,
-    reader: ContentReader,
+    downloads: Downloads,
     request: web.Request,
     who: Who,
     ref: str,
@@ -163,7 +162,7 @@ async def read_workspace_files(
     lease = await files.lease_of(row, request.query.get("save", ""))
     found = await files.entries(ImageId(lease.content), min(wanted) if len(wanted) == 1 else "")
     chosen = [StoredFile(e.shown(), e.node) for e in found if e.is_file and e.path in wanted]
-    return await files.leases.during(lease, partial(send_files, reader, request, chosen))
+    return await downloads.send_files(request, chosen, lease)
 
 
 @route("POST /workspaces/{id}/image", grows=True, status=201, event="made an image of workspace {}")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from collections import deque
 from collections.abc import AsyncGenerator, Callable, Coroutine, Iterable
 from typing import Any, TypeVar
@@ -32,3 +33,38 @@ async def in_order(
         for task in running:
             task.cancel()
         await asyncio.gather(*running, return_exceptions=True)
+
+
+async def buffered(parts: AsyncGenerator[bytes], bytes_max: int) -> AsyncGenerator[bytes]:
+    """Yield the same parts, and go on reading them while the consumer is busy.
+
+    The reading pauses while ``bytes_max`` wait. An error is raised after the parts before it.
+    """
+    waiting: asyncio.Queue[bytes | None] = asyncio.Queue()
+    has_room = asyncio.Event()
+    size = 0
+
+    async def read() -> None:
+        nonlocal size
+        try:
+            async with contextlib.aclosing(parts):
+                async for part in parts:
+                    waiting.put_nowait(part)
+                    size += len(part)
+                    if size >= bytes_max:
+                        has_room.clear()
+                        await has_room.wait()
+        finally:
+            waiting.put_nowait(None)
+
+    reading = asyncio.get_running_loop().create_task(read())
+    try:
+        while (part := await waiting.get()) is not None:
+            size -= len(part)
+            if size < bytes_max:
+                has_room.set()
+            yield part
+        await reading
+    finally:
+        reading.cancel()
+        await asyncio.gather(reading, return_exceptions=True)
