@@ -156,6 +156,7 @@ async def test_a_move_is_broken_off_for_a_transfer_and_goes_on_after_it(tmp_path
     async with storage_lab(tmp_path, 4) as lab:
         writer, fetch, stuck = lab.hosts[3], Holder.fetch, set()
         blobs = await saved_by(lab, writer)
+        await lab.leader.counter.count()  # The first count fetches the index.
         await until(lambda: not lab.leader.holders.transfers.busy_hosts())
 
         async def endless(holder, _sizes):
