@@ -131,10 +131,10 @@ def test_a_volume_is_fetched_while_its_job_waits_for_the_gpu(lab, tmp_path):
 
 
 def test_a_job_goes_to_the_host_that_has_its_volume(lab):
-    """The second host has written it. Without the volume the leader would be preferred."""
-    second, name = host_id_of(lab.hosts[1]), "written"
+    """The leader has lost its copy, and would be preferred if it had one."""
+    second, name, size = host_id_of(lab.hosts[1]), "written", 100_000_001
     hostctl(lab, "volume", "create", name)
-    write = "sh", "-c", "head -c 10000000 /dev/urandom > /data/file"
+    write = "sh", "-c", f"head -c {size} /dev/urandom > /data/file"
     assert (
         ended(lab, submit(lab, "--host", second, "--volume", f"{name}:/data", *write))
         == "succeeded"
@@ -145,8 +145,15 @@ def test_a_job_goes_to_the_host_that_has_its_volume(lab):
         assert ended(lab, reader) == "succeeded"
         return job(lab, reader)["attempts"][0]["host_id"]
 
-    # On an overloaded machine the hosts' first answers may come too late for a job.
-    wait_for("a reader on the second host", lambda: host_of_a_reader() == second)
+    blobs = lab.hosts[0].data_dir.glob("cas/objects/*/*")
+    (copy,) = (each for each in blobs if each.stat().st_size == size)
+    lab.throttle(1, SLOW_MBIT)  # The repair then needs over a minute for the copy.
+    try:
+        copy.unlink()
+        # On an overloaded machine the hosts' first answers may come too late for a job.
+        wait_for("a reader on the second host", lambda: host_of_a_reader() == second)
+    finally:
+        lab.throttle(1, None)
 
 
 def test_a_job_starts_without_a_volume_that_does_not_fit_the_disk(lab, tmp_path):
