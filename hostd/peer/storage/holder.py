@@ -119,11 +119,11 @@ class Holder:
         accepted = sizes.keys() - refused
         self.hold({name: sizes[name] for name in accepted}, order.writer)
         # No await since the room was checked: two orders must not both count on the same bytes.
-        with self.reserving(sum(sizes[name] for name in accepted)):
+        with self._reserving(sum(sizes[name] for name in accepted)):
             here, why = await local.in_thread(local.keep, accepted), ""
         if absent := {name: sizes[name] for name in accepted - here}:
             try:
-                with self.reserving(sum(absent.values())), unawaited(order.writer is None):
+                with self._reserving(sum(absent.values())), unawaited(order.writer is None):
                     await self.fetch(absent)
             except StorageFullError:
                 refused |= absent.keys()
@@ -150,7 +150,7 @@ class Holder:
         return self.local.room_bytes() - self._arriving_bytes - size >= self.local.working_bytes()
 
     @contextlib.contextmanager
-    def reserving(self, size: int) -> Iterator[None]:
+    def _reserving(self, size: int) -> Iterator[None]:
         """Count bytes that are about to arrive as taken."""
         self._arriving_bytes += size
         try:

@@ -33,6 +33,10 @@ class Moves:
         self._uploaded = uploaded
         self._deferred_at_s: dict[HostId, float] = {}
 
+    def forget_waits(self) -> None:
+        """Note that no move is due, so that a later one does not count as overdue."""
+        self._deferred_at_s.clear()
+
     async def next_order(
         self, host: HostId, moves: Mapping[str, Move], is_over: Callable[[], bool]
     ) -> tuple[dict[str, int], Taken] | None:

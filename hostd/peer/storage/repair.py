@@ -151,6 +151,7 @@ class Repair:
         """Carry out a count's most urgent moves. Return whether another round may get further."""
         if not count.total.moves:
             self._is_stuck, self._last_moves = False, []
+            self._moves.forget_waits()
             if not (count.total.blobs["lacking"] or count.total.kept_back):
                 self.copied_bytes, self.problems = 0, {}
             return False

@@ -136,7 +136,9 @@ class Stream:
 
 
 async def _answer(channel: Channel) -> bytes:
-    if (answer := await asyncio.wait_for(channel.receive(), SILENCE_S)) is None:
+    async with asyncio.timeout(SILENCE_S):  # ``wait_for`` can swallow a cancellation.
+        answer = await channel.receive()
+    if answer is None:
         raise ConnectionError("it gave no answer")
     return answer
 
@@ -227,10 +229,9 @@ class UploadStreams:
         async def begin_reads(tasks: asyncio.TaskGroup) -> None:
             upto = Written(0, is_whole=False)
             while not upto.is_whole:
-                message, at = (
-                    await asyncio.wait_for(channel.receive(), PAUSE_S_MAX),
-                    upto.size_bytes,
-                )
+                async with asyncio.timeout(PAUSE_S_MAX):
+                    message = await channel.receive()
+                at = upto.size_bytes
                 upto = msgspec.msgpack.decode(message or b"", type=Written)
                 part = Part(offer.key, at, upto.size_bytes - at)
                 reading = tasks.create_task(self._read(channel.host_id, part, watchdog))
@@ -239,11 +240,12 @@ class UploadStreams:
         async def write_steps() -> None:
             upto = Written(0, is_whole=False)
             while not upto.is_whole:
-                self._check_room(lacking := max(offer.size_bytes - upto.size_bytes, 0))
-                with self._holders.here.reserving(lacking):
-                    channel.send_nowait(b"")
-                    reading, upto = await steps.get()
-                    await loop.run_in_executor(thread, _write_all, writer, await reading)
+                channel.send_nowait(b"")
+                reading, written = await steps.get()
+                # The rest is checked but not reserved, because a client may never send it.
+                self._check_room(max(offer.size_bytes - upto.size_bytes, 0))
+                await loop.run_in_executor(thread, _write_all, writer, await reading)
+                upto = written
                 if onward is not None:
                     onward.note_written(upto.size_bytes, is_whole=upto.is_whole)
             channel.send_nowait(b"")

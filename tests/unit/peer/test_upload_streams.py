@@ -118,3 +118,13 @@ async def test_a_follower_goes_on_with_an_upload_that_is_resumed(tmp_path):
             await upload.task
         assert await upload.secure(await upload.send(rest(), HALF)) == {upload.receiver, follower}
         assert sum(upload.receiver.peers.bulk_server.sent_bytes.values()) < len(CONTENT) * 1.01
+
+
+async def test_an_upload_that_pauses_keeps_no_room_from_its_follower(tmp_path):
+    async with storage_lab(tmp_path, 2) as lab:
+        upload = Upload(lab)
+        (follower,) = await upload.followers(1)
+        follower.set_free(follower.storage.local.working_bytes() + HALF // 2)
+        assert await upload.receiver.copies.secure(blobs=upload.receiver.write(3)) == []
+        upload.rest.set_result(CONTENT[HALF:])
+        await upload.task
