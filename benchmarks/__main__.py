@@ -40,7 +40,12 @@ OPTIONS = {
     ],
     "live_volumes": ["--rounds 4"],
     "logs": ["--lines 70000"],
-    "many_hosts": ["idle --against 0.5.0 --seconds 30", "busy --seconds 30", "faults --hosts 32"],
+    "many_hosts": [
+        "idle kills --hosts 3 --seconds 5 --against 0.5.0",
+        "idle --against 0.5.0 --seconds 30",
+        "busy --seconds 30",
+        "faults --hosts 32",
+    ],
     "placement_rate": ["--rounds 1"],
     "projects": ["--builds 1"],
     "remote_model": ["--rounds 1"],
