@@ -1,6 +1,6 @@
 """A function's pool: its waiting inputs, its containers, and which input goes where.
 
-Everything an input passes through here is O(1). Inputs wait in one line per function, oldest first.
+Everything an input passes through here is O(1). Inputs wait in one line per function (``line``).
 The container that became idle last is used first, so that the others stay idle and can be ended.
 
 What a container may have at a time:

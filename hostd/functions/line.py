@@ -1,29 +1,32 @@
 """The inputs of one function that wait for a container, in the order they will run.
 
-Oldest first; but inputs of nested calls go before all others, the deepest first. A container waits
-for each of them, and running the deepest first keeps the number of such containers small: a
-recursion is worked off like a stack, not level by level.
+Calls take turns, one input each, so a large map does not keep a later call waiting until its end.
+The inputs of one call run oldest first.
+
+Inputs of nested calls go before all others, the deepest first. A container waits for each of them,
+and running the deepest first keeps the number of such containers small: a recursion is worked off
+like a stack, not level by level.
 """
 
 from __future__ import annotations
 
-from collections import deque
-from collections.abc import Collection, Iterator
-from itertools import chain
+from collections import OrderedDict, deque
+from collections.abc import Collection, Iterable, Iterator
 
 from hostd.functions.calls import Call, Input, InputPhase
 
+_Turns = OrderedDict[Call, deque[Input]]
+"""The waiting inputs of each call. The first call has the next turn."""
+
 
 class Line:
-    """Waiting inputs. Everything is O(1) for calls that are not nested."""
+    """Waiting inputs. Adding and taking one is O(1) for calls that are not nested."""
 
-    __slots__ = ("_by_depth", "_flat", "absent", "count", "nested")
+    __slots__ = ("_by_depth", "absent", "count", "nested")
 
     def __init__(self) -> None:
-        self._flat: deque[Input] = deque()
-        """Inputs of calls made by clients; those that are not QUEUED any more are skipped."""
-        self._by_depth: dict[int, deque[Input]] = {}
-        """The same for nested calls."""
+        self._by_depth: dict[int, _Turns] = {0: OrderedDict()}
+        """Clients' calls have depth 0. Inputs that are not QUEUED any more are skipped."""
         self.absent: dict[Input, str] = {}
         """Inputs that wait for a silent host and not in the line, with their containers there."""
         self.count = 0
@@ -31,65 +34,68 @@ class Line:
         """How many of them belong to nested calls."""
 
     def append(self, entry: Input) -> None:
-        """Put an input at the end."""
-        if entry.call.depth:
-            self._lane(entry).append(entry)
-            return
-        entry.phase = InputPhase.QUEUED
-        self.count += 1
-        self._flat.append(entry)
+        """Put an input behind the others of its call."""
+        self._lane(entry).append(entry)
 
     def append_first(self, entry: Input) -> None:
         """Put an input back at the front: it waited its time already."""
+        call = entry.call
         self._lane(entry).appendleft(entry)
+        self._by_depth[call.depth].move_to_end(call, last=False)
 
     def _lane(self, entry: Input) -> deque[Input]:
+        """Count an input as waiting, and return the waiting inputs of its call."""
         entry.phase = InputPhase.QUEUED
         self.count += 1
-        depth = entry.call.depth
-        if not depth:
-            return self._flat
-        self.nested += 1
-        return self._by_depth.setdefault(depth, deque())
+        call = entry.call
+        if call.depth:
+            self.nested += 1
+            self._by_depth.setdefault(call.depth, OrderedDict())
+        turns = self._by_depth[call.depth]
+        if (lane := turns.get(call)) is None:
+            lane = turns[call] = deque()
+        return lane
 
     def deepen(self, calls: Collection[Call], depth: int) -> None:
         """Let the waiting inputs of these calls go where those of calls at this depth go."""
         moved = [entry for entry in self if entry.call in calls]
-        for lane in (self._flat, *self._by_depth.values()):
-            kept = [entry for entry in lane if entry.call not in calls]
-            lane.clear()
-            lane.extend(kept)
         for entry in moved:
             self.count -= 1
             self.nested -= entry.call.depth > 0
         for call in calls:
+            if call.depth in self._by_depth:
+                self._by_depth[call.depth].pop(call, None)
             call.depth = depth
         for entry in moved:
             self.append(entry)
 
     def take(self) -> Input:
-        """Remove the first input; there must be one."""
+        """Remove the first input; there must be one. Its call goes behind the other calls."""
         assert self.count > 0
-        self.count -= 1
-        if not self.nested:
-            while (entry := self._flat.popleft()).phase is not InputPhase.QUEUED:
-                pass
-            return entry
-        self.nested -= 1
         while True:
-            depth = max(self._by_depth)
-            lane = self._by_depth[depth]
-            while lane:
-                if (entry := lane.popleft()).phase is InputPhase.QUEUED:
-                    return entry
+            depth = max(self._by_depth) if self.nested else 0
+            turns = self._by_depth[depth]
+            while turns:
+                call, lane = turns.popitem(last=False)
+                while lane:
+                    if (entry := lane.popleft()).phase is InputPhase.QUEUED:
+                        if lane:
+                            turns[call] = lane
+                        self.count -= 1
+                        self.nested -= depth > 0
+                        return entry
+            assert depth > 0, self.count
             del self._by_depth[depth]
 
     def remove(self, entry: Input) -> None:
         """Take out an input that waits, wherever it is."""
-        depth = entry.call.depth
-        (self._by_depth[depth] if depth else self._flat).remove(entry)
+        call = entry.call
+        turns = self._by_depth[call.depth]
+        turns[call].remove(entry)
+        if not turns[call]:
+            del turns[call]
         self.count -= 1
-        self.nested -= depth > 0
+        self.nested -= call.depth > 0
 
     def drop(self, entry: Input) -> None:
         """Note that a waiting input is not to run."""
@@ -99,17 +105,26 @@ class Line:
         if entry.call.depth:
             self.nested -= 1
         if not self.count:
-            self._flat.clear()
-            self._by_depth.clear()
+            self._by_depth = {0: OrderedDict()}
 
     def __iter__(self) -> Iterator[Input]:
-        """The inputs in their order."""
-        lanes = (self._by_depth[depth] for depth in sorted(self._by_depth, reverse=True))
-        entries = chain(chain.from_iterable(lanes), self._flat)
-        return (entry for entry in entries if entry.phase is InputPhase.QUEUED)
+        """The inputs in their order. Finding the first does not visit the others."""
+        for depth in sorted(self._by_depth, reverse=True):
+            lanes: Iterable[Iterator[Input]] = map(_waiting, self._by_depth[depth].values())
+            while lanes:
+                next_round = []
+                for lane in lanes:
+                    if (entry := next(lane, None)) is not None:
+                        next_round.append(lane)
+                        yield entry
+                lanes = next_round
 
     def check(self) -> None:
         """Assert that the counts are right."""
         waiting = list(self)
         assert self.count == len(waiting), self.count
         assert self.nested == sum(entry.call.depth > 0 for entry in waiting), self.nested
+
+
+def _waiting(lane: deque[Input]) -> Iterator[Input]:
+    return (entry for entry in lane if entry.phase is InputPhase.QUEUED)
