@@ -39,7 +39,7 @@ from hostd.runtime.rules.ending import end_programs
 from hostd.runtime.shim import Shim
 from hostd.runtime.spawn import Process, Stdio
 from hostd.runtime.spec import ContainerExit, ContainerSpec, Usage
-from hostd.runtime.streams import Pipes, Streams, set_size
+from hostd.runtime.streams import Pipes, Streams, Take, set_size
 
 log = get_logger(__name__)
 
@@ -86,9 +86,9 @@ class ExecProcess:
         self._streams = streams
         self.pid = process.pid
 
-    async def read(self, mark: Callable[[bool], None] | None = None) -> tuple[str, bytes] | None:
+    async def read(self, take: Take | None = None) -> tuple[str, bytes] | None:
         """The next piece of output and its stream (``stdout``, ``stderr``); None at the end."""
-        return await self._streams.read(mark)
+        return await self._streams.read(take)
 
     async def write(self, data: bytes) -> bool:
         """Give the program input; False when it reads no more."""

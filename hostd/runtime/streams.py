@@ -24,6 +24,9 @@ WRITE_TIMEOUT_S = 60.0
 
 _END_OF_FILE = b"\x04"
 
+Take = Callable[[str, int], bytes]
+"""Reads a piece of the stream with this name from this descriptor, without waiting."""
+
 
 def _wake(future: asyncio.Future[None], *_: object) -> None:
     if not future.done():
@@ -96,28 +99,24 @@ class Streams:
         """Those of the outputs, and that of the input if it has its own."""
         return list(self._outputs.values()), None if self.is_terminal else self._stdin
 
-    async def read(self, mark: Callable[[bool], None] | None = None) -> tuple[str, bytes] | None:
+    async def read(self, take: Take | None = None) -> tuple[str, bytes] | None:
         """The next piece and its stream; None when the process has ended and all is read.
 
         A child that lives on with the streams of an ended process does not hold this up.
 
         Args:
-            mark: is called with True before bytes are taken, and with False if there were none.
+            take: is called in place of ``os.read``.
         """
         while True:
             # The order matters: what a process wrote before it ended is there when we see its end.
             over = self._exited.done()
-            if mark is not None:
-                mark(True)
             for stream, fd in list(self._outputs.items()):
-                data = _read_now(fd)
+                data = _read_now(stream, fd, take)
                 if data:
                     self._outputs[stream] = self._outputs.pop(stream)  # The others come first next.
                     return stream, data
                 if data == b"":
                     self._forget(stream)
-            if mark is not None:
-                mark(False)
             if over or not self._outputs:
                 return None
             await wait_readable(self._outputs.values(), self._exited, timeout_s=None)
@@ -193,10 +192,10 @@ def set_size(fd: int, rows: int, columns: int) -> None:
         fcntl.ioctl(fd, termios.TIOCSWINSZ, struct.pack("HHHH", rows, columns, 0, 0))
 
 
-def _read_now(fd: int) -> bytes | None:
+def _read_now(stream: str, fd: int, take: Take | None) -> bytes | None:
     """Bytes, b"" at the end, or None when there is nothing yet."""
     try:
-        return os.read(fd, CHUNK_BYTES)
+        return os.read(fd, CHUNK_BYTES) if take is None else take(stream, fd)
     except BlockingIOError:
         return None
     except OSError as error:

@@ -3,10 +3,16 @@
     header | ring of stdout | ring of stderr | what the command is
 
 The rings have what the spools keep. Pages that were never written cost nothing.
+
+Output moves from a pipe into its ring with one splice(2), which also advances the file's position.
+The shim's descriptor shares that position, so the next daemon sees how many bytes a killed one has
+taken. A terminal cannot be spliced to a file. Its output is read and then written, and the next
+daemon only learns that a piece may be missing.
 """
 
 from __future__ import annotations
 
+import errno
 import os
 import struct
 
@@ -14,10 +20,14 @@ import msgspec
 
 from hostd import libc
 from hostd.agent.entry.spool import BYTES_MAX
+from hostd.runtime.streams import CHUNK_BYTES
 
 _HEADER = struct.Struct("<QQ?i")
 """Bytes written to stdout and to stderr, whether it has ended, its return code. Until it has
-ended, the last field is 1 while the daemon reads from the command."""
+ended, the last field says what the daemon is doing: nothing (0), ``_READING`` or ``_SPLICING``."""
+_READING = 1
+_SPLICING = (2, 3)
+"""One value for each stream."""
 _COMMAND_AT = _HEADER.size + 2 * BYTES_MAX
 
 
@@ -53,16 +63,52 @@ class Journal:
         out, err, has_ended, returncode = _HEADER.unpack(os.pread(fd, _HEADER.size, 0))
         self._ends: list[int] = [out, err]
         self.returncode: int | None = returncode if has_ended else None
-        self.was_reading = not has_ended and bool(returncode)
+        self.was_reading = not has_ended and returncode == _READING
+        self._can_splice = True
+        if not has_ended and returncode in _SPLICING:
+            stream = _SPLICING.index(returncode)
+            self._ends[stream] += os.lseek(fd, 0, os.SEEK_CUR) - self._next_offset(stream)
+            self._mark(0)
 
     @classmethod
     def new(cls, command: Command) -> Journal:
         """Of a command that has written nothing yet."""
         return cls(memory_file(msgspec.msgpack.encode(command), _COMMAND_AT))
 
-    def mark_reading(self, is_reading: bool) -> None:
-        """Note that bytes may be on their way from the command to this file; ``write`` ends it."""
-        os.pwrite(self.fd, _HEADER.pack(*self._ends, False, is_reading), 0)
+    def take(self, stream: int, source: int) -> bytes:
+        """Move a piece of output here from a descriptor, and return it as ``os.read`` would."""
+        try:
+            if self._can_splice:
+                try:
+                    return self._splice(stream, source)
+                except OSError as error:
+                    if error.errno != errno.EINVAL:
+                        raise
+                    self._can_splice = False
+            self._mark(_READING)
+            data = os.read(source, CHUNK_BYTES)
+            self.write(stream, data)
+            return data
+        except OSError:
+            self._mark(0)
+            raise
+
+    def _splice(self, stream: int, pipe: int) -> bytes:
+        offset = self._next_offset(stream)
+        room = BYTES_MAX - self._ends[stream] % BYTES_MAX
+        # The position is set first, because the mark tells the next daemon to rely on it.
+        os.lseek(self.fd, offset, os.SEEK_SET)
+        self._mark(_SPLICING[stream])
+        count = os.splice(pipe, self.fd, min(CHUNK_BYTES, room), flags=os.SPLICE_F_NONBLOCK)
+        self._ends[stream] += count
+        self._mark(0)
+        return os.pread(self.fd, count, offset)
+
+    def _next_offset(self, stream: int) -> int:
+        return _HEADER.size + stream * BYTES_MAX + self._ends[stream] % BYTES_MAX
+
+    def _mark(self, activity: int) -> None:
+        os.pwrite(self.fd, _HEADER.pack(*self._ends, False, activity), 0)
 
     def write(self, stream: int, data: bytes) -> None:
         """Add a piece of output, of at most BYTES_MAX."""
@@ -71,7 +117,7 @@ class Journal:
         if rest := data[BYTES_MAX - at :]:
             os.pwrite(self.fd, rest, ring)
         self._ends[stream] += len(data)
-        os.pwrite(self.fd, _HEADER.pack(*self._ends, False, 0), 0)
+        self._mark(0)
 
     def read(self, stream: int) -> tuple[int, bytes]:
         """The number of the first byte that is kept, and all from there on."""

@@ -15,6 +15,7 @@ from hostd.runtime import Container, ExecProcess
 from hostd.runtime.container import LastingProcess
 from hostd.runtime.logs.lines import STREAMS, Recorder
 from hostd.runtime.shim import Shim
+from hostd.runtime.streams import CHUNK_BYTES
 
 TIMED_OUT = -1
 """Return code of a command whose own time was over, as Modal has it."""
@@ -41,7 +42,7 @@ class LastingCommand:
         self.returncode: int | None = None
         self.pid = process.pid if process is not None else 0
         self.may_lack_output = journal.was_reading
-        """An earlier daemon was killed while it had output that was not in the journal yet."""
+        """An earlier daemon was killed while a terminal's output was on its way to the journal."""
         self._recorder: Recorder | None = None
         self._journal = journal
         self._process = process
@@ -103,17 +104,22 @@ class LastingCommand:
     async def _gather(self, process: ExecProcess) -> int:
         deadline_s = self._journal.command.deadline_s
         async with asyncio.timeout(None if deadline_s is None else time_left_s(deadline_s)):
-            while (piece := await process.read(self._journal.mark_reading)) is not None:
+            while (piece := await process.read(self._take)) is not None:
                 stream, data = STREAMS.index(piece[0]), piece[1]
                 if self._journal.command.is_piped[stream]:
-                    # No await since the read: a restart loses nothing.
-                    self._journal.write(stream, data)
                     if self._recorder is not None:
                         self._recorder.streams[piece[0]].add(data)
                     await self.spool(piece[0]).write(data)
                     if self._recorder is not None:
                         await self._recorder.hand_on_paced(piece[0])
             return await process.wait()
+
+    def _take(self, name: str, source: int) -> bytes:
+        """Read a piece of output through the journal, unless nobody wants that stream."""
+        stream = STREAMS.index(name)
+        if self._journal.command.is_piped[stream]:
+            return self._journal.take(stream, source)
+        return os.read(source, CHUNK_BYTES)
 
     async def wait(self) -> int:
         """Its return code, once it has ended."""
