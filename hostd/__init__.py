@@ -19,6 +19,7 @@ if TYPE_CHECKING:
     from hostd.sdk.context import current_function_call_id as current_function_call_id
     from hostd.sdk.context import current_input_id as current_input_id
     from hostd.sdk.context import is_local as is_local
+    from hostd.sdk.context import stop_fetching_inputs as stop_fetching_inputs
     from hostd.sdk.dicts import Dict as Dict
     from hostd.sdk.dockerignore import FilePatternMatcher as FilePatternMatcher
     from hostd.sdk.entrypoint import LocalEntrypoint as LocalEntrypoint
@@ -89,6 +90,7 @@ _HOMES = {
     "Volume": "hostd.sdk.volumes",
     "current_function_call_id": "hostd.sdk.context",
     "current_input_id": "hostd.sdk.context",
+    "stop_fetching_inputs": "hostd.sdk.context",
     "Cls": "hostd.sdk.cls",
     "batched": "hostd.sdk.marks",
     "concurrent": "hostd.sdk.marks",

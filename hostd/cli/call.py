@@ -69,7 +69,9 @@ def command(
     if lines is not None and arguments is not None:
         raise click.UsageError("arguments come from JSON or from --map, not from both")
     given = read_stdin() if arguments == "-" else arguments or "{}"
-    common = {"parameters": _parsed(parameters), "wait_s": 0, "callback_url": callback_url}
+    # A call with any wait gets the error of a failed start, and a spawned one waits through it.
+    wait_s = 0 if spawn else 0.001
+    common = {"parameters": _parsed(parameters), "wait_s": wait_s, "callback_url": callback_url}
     path = _path(settings, function)
     waiting: deque[str] = deque()
     for value in [_parsed(given)] if lines is None else _values(lines):

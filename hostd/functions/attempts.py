@@ -19,7 +19,7 @@ from typing import Protocol
 import msgspec
 from msgspec.structs import replace
 
-from hostd.agent.functions.events import is_lost
+from hostd.agent.functions.events import DECLINED, LOST, is_lost
 from hostd.agent.functions.survivors import LONG_US, is_exclusive, streaming_methods
 from hostd.clock import Clock
 from hostd.compat.v0_1 import patience as patience_of_0_1
@@ -617,6 +617,9 @@ def outcome_of(status: OutputStatus, fields: Sequence[bytes]) -> tuple[AttemptOu
         return "failed", f"{kind}: {message}" if message else kind
     if status != "failed":
         return "succeeded", ""
-    if is_lost(status, fields):
+    if fields[0] == LOST:
         return "lost", "it broke off with a connection to its container"
-    return "failed", str(msgspec.json.decode(fields[0]).get("detail", ""))
+    detail = str(msgspec.json.decode(fields[0]).get("detail", ""))
+    if fields[0] == DECLINED:
+        return "interrupted", detail
+    return "lost" if is_lost(status, fields) else "failed", detail

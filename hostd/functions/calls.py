@@ -91,8 +91,10 @@ class Input:
     __slots__ = (
         "absence",
         "attempts",
+        "batch_size",
         "call",
         "container",
+        "failed_in",
         "failures",
         "index",
         "is_tracked",
@@ -124,6 +126,10 @@ class Input:
         self.token = 0
         """Names the attempt that runs; 0: none."""
         self.failures = 0
+        self.failed_in = ""
+        """The container in which it has failed last, which its retry avoids."""
+        self.batch_size = 0
+        """Of the batch in which it has run last."""
         self.losses = 0
         self.yielded = call.yielded_before
         """How many of its values were delivered. After the first, it must not run again."""
@@ -197,6 +203,7 @@ class Call:
         "function_name",
         "id",
         "inputs",
+        "is_awaited",
         "is_durable",
         "is_last",
         "is_tracked",
@@ -235,6 +242,8 @@ class Call:
         """How many values of its generator were delivered under that id."""
         self.is_durable = False
         """It is in the store, and so will its results be."""
+        self.is_awaited = False
+        """It is durable, but its caller has asked for the result at once, as ``remote`` does."""
         self.is_tracked = pool.is_exclusive
         """Durable or exclusive: attempts that may run long are recorded before they start."""
         self.session = ""

@@ -8,6 +8,7 @@ from functools import partial
 from hostd.clock import Clock
 from hostd.compat.v0_1 import job_spec
 from hostd.errors import Error, FunctionTimeoutError
+from hostd.functions.allocation import Phase
 from hostd.functions.attempts import Attempts
 from hostd.functions.calls import Input
 from hostd.functions.container import Container
@@ -45,7 +46,7 @@ class Deadlines:
         container.deadline_timer = None
         pool, now_us = container.pool, self._clock.monotonic_us()
         first = next(container.wanted(), None)
-        if container.is_closed or not container.in_flight:
+        if container.allocation.phase is Phase.STOPPING or not container.in_flight:
             return
         if first is None or not (pool.is_shared or first[0] == next(iter(container.in_flight))):
             # It is cancelled and ends soon; the one behind it has its own time.

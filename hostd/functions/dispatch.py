@@ -28,7 +28,7 @@ from hostd.errors import Error
 from hostd.functions.affinity import Affinity
 from hostd.functions.allocation import Phase
 from hostd.functions.autoscaler import Limits, Load, containers_to_start
-from hostd.functions.calls import CallState, Input, InputPhase
+from hostd.functions.calls import Call, CallState, Input, InputPhase
 from hostd.functions.container import Container
 from hostd.functions.line import Line
 from hostd.ids import ContainerId
@@ -130,6 +130,8 @@ class Pool:
         self.samples = 0
         self.failures = 0
         """Containers in a row that ended without having answered anything."""
+        self.failing_since_us = 0
+        """When the first of them ended."""
         self.retry_start_us = 0
         """No start before this time."""
         self.last_failure: Error | None = None
@@ -348,10 +350,9 @@ class Pool:
         """Containers that take inputs."""
         return len(self.containers) - self.starting - self.stopping
 
-    @property
-    def can_answer(self) -> bool:
-        """Whether one of its containers takes inputs, or one of its stand-in."""
-        return bool(self.ready or (self.stand_in is not None and self.stand_in.ready))
+    def stand_in_serves(self, call: Call) -> bool:
+        """Return whether containers of an earlier version are there for the inputs of a call."""
+        return self.stand_in is not None and self.stand_in.ready > 0
 
     def launched(self, container: Container) -> None:
         """A container is being started."""

@@ -12,14 +12,14 @@ from __future__ import annotations
 
 import itertools
 from collections import OrderedDict
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 from itertools import zip_longest
 from typing import Literal
 
 import msgspec
 
-from hostd.agent.functions.events import LOST, is_lost
+from hostd.agent.functions.events import DECLINED, GPU_BROKEN, LOST, is_lost
 from hostd.clock import Clock, scaled
 from hostd.compat.v0_1 import job_spec
 from hostd.errors import (
@@ -29,7 +29,7 @@ from hostd.errors import (
     Error,
     ResourceExhaustedError,
 )
-from hostd.functions import call_phases, failures, generators
+from hostd.functions import call_phases, failed_starts, failures, generators
 from hostd.functions.adoption import Adoption, Unclaimed
 from hostd.functions.allocation import LAUNCHING, Advanced, BecameReady, Phase
 from hostd.functions.answers import Answers
@@ -43,6 +43,7 @@ from hostd.functions.failure_log import FailureLog
 from hostd.functions.fleet import Fleet
 from hostd.functions.nesting import Nesting
 from hostd.functions.ports import ContainerHandle, ContainerLauncher, LogWriter
+from hostd.functions.retrying import RetryPlacement, fill_batch
 from hostd.functions.rollouts import Rollouts
 from hostd.functions.views import container_info
 from hostd.functions.writers import Writers
@@ -118,6 +119,7 @@ class Engine:
             allocator=allocator,
         )
         self.rollouts = Rollouts(self.fleet, clock, timers, pump=self.pump)
+        self._retries = RetryPlacement(clock, timers, pump=self.pump)
         self.nesting = Nesting(self.fleet, take_back_waiting=self.take_back_waiting, pump=self.pump)
         self.attempts = Attempts(
             clock, find=self.answers.find_input, tell=self._tell, run_again=self._run_again
@@ -167,9 +169,8 @@ class Engine:
             pool.line.append(entry)
         refusal = self.fleet.refusal(pool)
         if refusal is not None:
-            self.refuse_waiting(pool, refusal)
-        else:
-            self.pump(pool)
+            self.refuse_waiting(pool, refusal, entries)
+        self.pump(pool)
 
     def _await_generator(self, entry: Input) -> None:
         """Fail a resumed generator that runs nowhere, once all connected hosts could say so."""
@@ -255,16 +256,34 @@ class Engine:
                 self.fleet.scale_soon(pool)
                 return
             if not pool.is_shared or not pool.manner.batch_max:
-                entry = line.take()
-                if entry.call.session:
-                    container = container.pool.affinity.choose(entry.call.session, container)
-                self._send(container, entry, now_us)
+                self._place(line.take(), container, now_us)
             elif pool.queued >= pool.manner.batch_max or now_us >= pool.batch_due_us():
-                for left in reversed(range(min(pool.queued, pool.manner.batch_max))):
-                    self._send(container, pool.line.take(), now_us, goes_on=left > 0)
+                self._place(
+                    line.take(), container, now_us, lambda: line.take() if line.count else None
+                )
             else:
                 self._linger(pool, pool.batch_due_us() - now_us)
                 return
+
+    def _place(
+        self,
+        entry: Input,
+        free: Container,
+        now_us: int,
+        take: Callable[[], Input | None] = lambda: None,
+    ) -> None:
+        """Send an input to a free container, or to a better one. ``take`` fills its batch."""
+        if entry.call.session:
+            free = free.pool.affinity.choose(entry.call.session, free)
+        container = self._retries.choose(entry, free) if entry.failed_in else free
+        if container is None:
+            return
+        if not container.pool.manner.batch_max:
+            self._send(container, entry, now_us)
+            return
+        batch = fill_batch(entry, container.pool, take)
+        for each in batch:
+            self._send(container, each, now_us, goes_on=each is not batch[-1])
 
     def _linger(self, pool: Pool, wait_us: int) -> None:
         """Wait for more inputs of a batch."""
@@ -335,10 +354,13 @@ class Engine:
         end(container, "it hung with too many inputs")
         self.fleet.scale_soon(container.pool)
 
-    def refuse_waiting(self, pool: Pool, error: Error) -> None:
-        """Answer every waiting input of a function with an error."""
-        while pool.queued:
-            self.answers.refuse(pool.line.take(), error)
+    def refuse_waiting(self, pool: Pool, error: Error, entries: Iterable[Input]) -> None:
+        """Answer these queued inputs with the error of a start, unless they may wait."""
+        now_us = self._clock.monotonic_us()
+        for entry in [each for each in entries if not failed_starts.is_spared(each.call, now_us)]:
+            if entry.phase is InputPhase.QUEUED:  # A sink may have ended its call meanwhile.
+                entry.call.pool.line.remove(entry)
+                self.answers.refuse(entry, error)
         self.fleet.scale_soon(pool)
 
     # --- containers answer (ContainerEvents) ---------------------------------------------------
@@ -355,9 +377,23 @@ class Engine:
         container = self.fleet.containers.get(container_id)
         if container is None or token not in container.in_flight:
             return  # Taken back before: one outcome counts.
+        if timings.is_retiring and not container.is_closed:
+            self.fleet.drain(container, "it has stopped taking inputs")
+            self.fleet.scale_soon(container.pool)
         if status == "yield":
             self._pass_on(container.in_flight[token], token, timings.values_before, fields)
-            return
+        else:
+            self._finish(container, token, status, fields, timings)
+
+    def _finish(
+        self,
+        container: Container,
+        token: int,
+        status: OutputStatus,
+        fields: Sequence[bytes],
+        timings: InputTimings,
+    ) -> None:
+        """Handle the last output of an input that is in its container."""
         value_count = timings.values_before or 0
         wanted = container.in_flight[token]
         is_wanted = wanted.token == token
@@ -369,21 +405,20 @@ class Engine:
         now_us = self._clock.monotonic_us()
         pool = container.pool
         is_recorded = token in self.attempts.open
-        if is_wanted:
+        has_run = status != "failed" or fields[0] != DECLINED
+        if is_wanted and has_run:
             call_phases.note_attempt(wanted, container, now_us, timings)
             self._failures.answered(container, wanted, status, fields)
-        if is_recorded or status != "ok":
+            wanted.failed_in = container.id if status == "raised" else ""
+        if is_recorded or (status != "ok" and has_run):
             self._end_attempt(container, token, *outcome_of(status, fields))
         if container.children:
             self.nesting.answered(container, token)
         entry = pool.take_back(container, token, now_us)
         if container.children:
             self.nesting.look_at(container)
-        pool.note_run(timings)
-        if pool.failures or pool.crashes:
-            pool.failures, pool.retry_start_us, pool.last_failure = 0, 0, None
-            failures.note_sign_of_life(container, now_us)
-        container.inputs_done += 1
+        if has_run:
+            _note_answer(container, timings, now_us)
         container.has_succeeded = pool.limits.single_use and status == "ok"
         is_done = pool.limits.single_use or (container.is_closed and not container.in_flight)
         if is_recorded and is_done and entry is not None and entry.call.is_durable:
@@ -414,11 +449,16 @@ class Engine:
             self.pump(pool)
         elif status != "failed":
             self.answers.deliver(entry, status, fields, is_failure=False)
+        elif fields[0] == DECLINED and not entry.yielded:
+            entry.call.pool.line.append_first(entry)
+            self.pump(entry.call.pool)
         elif is_lost(status, fields):
             pool = entry.call.pool
+            why = "its host was restarted or cut off"
+            if fields[0] == GPU_BROKEN:
+                why = "a CUDA error broke the GPU of its container"
             error = ConnectionError(
-                f"input {entry.index} of {pool.name} broke off: its host was restarted or cut off",
-                hint="call it again",
+                f"input {entry.index} of {pool.name} broke off: {why}", hint="call it again"
             )
             self.answers.did_not_succeed(entry, Cause.LOST, error)
             self.pump(pool)
@@ -438,6 +478,8 @@ class Engine:
     def _next(self, container: Container, now_us: int) -> None:
         """A container has answered: the next input, or rest, or the end."""
         pool = container.pool
+        if self._retries.waiting:
+            self._retries.offer(container)
         if container.is_closed:
             if not container.in_flight and container.allocation.phase is Phase.DRAINING:
                 self.fleet.stop(container, "drained")
@@ -452,7 +494,7 @@ class Engine:
             while line.count and len(container.in_flight) < depth and not container.is_closed:
                 if pool.excess and not container.in_flight and not pool.may_begin:
                     break
-                self._send(container, line.take(), now_us)
+                self._place(line.take(), container, now_us)
         if not container.in_flight and not container.is_closed:
             self.fleet.watch_idle(pool)
 
@@ -484,6 +526,7 @@ class Engine:
         pool = container.pool
         pool.became_ready(container, now_us)
         self.fleet.watch_idle(pool)
+        self._retries.offer(container)
         self.rollouts.advance(pool)
         self.pump(pool)
         self.fleet.scale(pool)
@@ -550,7 +593,7 @@ class Engine:
         elif failure is not None and self.fleet.start_failed(pool, failure):
             if not container.ready_us:
                 call_phases.note_failed_start(container, failure, self._clock.monotonic_us())
-            self.refuse_waiting(pool, failure)
+            self.refuse_waiting(pool, failure, pool.line)
         self.pump(pool)
         self.fleet.scale(pool)
 
@@ -604,6 +647,7 @@ class Engine:
         else:
             self.fleet.drain(container, f"an input ran longer than {span(pool.timeout_us)}")
         for each in late:
+            each.failed_in = container.id
             call_phases.note_attempt(each, container, self._clock.monotonic_us())
             self._failures.timed_out(container, each, error)
             self._end_attempt(container, each.token, "timed_out", error.text)
@@ -740,6 +784,16 @@ class Engine:
             for token, entry in container.in_flight.items()
         )
         assert running == waited_for, (running, waited_for)
+
+
+def _note_answer(container: Container, timings: InputTimings, now_us: int) -> None:
+    """Learn from an input that has run how long they take, and that the function works."""
+    pool = container.pool
+    pool.note_run(timings)
+    container.inputs_done += 1
+    if pool.failures or pool.crashes:
+        pool.failures, pool.retry_start_us, pool.last_failure = 0, 0, None
+        failures.note_sign_of_life(container, now_us)
 
 
 def _handle(container: Container) -> ContainerHandle:

@@ -15,6 +15,7 @@ from hostd.functions.allocation import tell
 from hostd.functions.calls import Call, CallState, Input, InputPhase
 from hostd.functions.container import Container
 from hostd.functions.dispatch import Pool
+from hostd.functions.failed_starts import wait_left_us
 from hostd.functions.failures import headline
 from hostd.functions.waterfall import LAUNCH_PHASES
 from hostd.model import AttemptInfo, CallInfo, ContainerInfo, Explanation
@@ -169,7 +170,24 @@ def why_open(call: Call, host: HostView) -> str:
     if (waiting := host.waiting(call.pool.function.id)) is not None:
         among = f"; {ordinal(place)} of its function's inputs" if place > 1 else ""
         in_line = f" ({ordinal(waiting.place)} in the queue{among})"
-    return f"is queued for {waited}{in_line}: {why_pool_waits(call.pool, host)}"
+    why = why_pool_waits(call.pool, host) + _through_failed_starts(call, host)
+    return f"is queued for {waited}{in_line}: {why}"
+
+
+def _through_failed_starts(call: Call, host: HostView) -> str:
+    """Say for how long a durable call waits for a function whose containers do not start."""
+    pool, left_us = call.pool, wait_left_us(call, host.now_us)
+    if pool.last_failure is None or pool.ready or not left_us:
+        return ""
+    # During the back-off, the sentence names the error already.
+    error = (
+        ""
+        if pool.is_held_by == "backoff"
+        else f"; the last start failed ({headline(pool.last_failure)})"
+    )
+    return (
+        f"{error}; it waits another {span(left_us)} for a container that starts, or a new version"
+    )
 
 
 def _why_running(call: Call, running: list[Input], host: HostView) -> str:

@@ -9,8 +9,10 @@ from hostd.errors import Error
 from hostd.functions.calls import Call
 from hostd.functions.container import Container
 from hostd.functions.dispatch import Pool
+from hostd.functions.failed_starts import DURABLE_WAIT_US, has_waiting_backlog
 from hostd.model.problems import AppProblem
 from hostd.runner.missing import hint_for
+from hostd.units import spell_microseconds as span
 
 TRACEBACK_CHARS_MAX = 16_000
 LOOP_CRASHES = 2
@@ -75,6 +77,8 @@ def crash_loop(pool: Pool, now_us: int) -> AppProblem | None:
         return None
     container_id, at_us, error = pool.last_crash
     meanwhile = "; the previous version still answers" if pool.stand_in is not None else ""
+    if has_waiting_backlog(pool, now_us):
+        meanwhile += f"; its spawned inputs wait for up to {span(DURABLE_WAIT_US)}"
     return AppProblem(
         id=pool.function.id,
         kind="crash_loop",

@@ -364,13 +364,15 @@ class Fleet:
 
     def start_failed(self, pool: Pool, error: Error) -> bool:
         """Note a container that ended without use; whether waiting inputs must be failed now."""
+        if not pool.failures or pool.ready:
+            pool.failing_since_us = self._clock.monotonic_us()
         pool.failures += 1
         pool.last_failure = error
         pool.retry_start_us = self._clock.monotonic_us() + backoff_us(pool.failures)
         count = pool.failures
         log.info("container did not start", function=pool.name, failures=count, why=str(error))
         # Containers that run prove that it can work.
-        return not pool.can_answer and _is_certain(pool, error)
+        return not pool.ready and _is_certain(pool, error)
 
     def start_lost(self, pool: Pool) -> None:
         """A container went with its host before it was of use: nothing against the function."""
@@ -384,7 +386,7 @@ class Fleet:
     def refusal(self, pool: Pool) -> Error | None:
         """Why a new input need not wait: its function's containers fail to start these days."""
         error = pool.last_failure
-        if error is None or pool.can_answer or pool.starting:
+        if error is None or pool.ready or pool.starting:
             return None
         is_recent = self._clock.monotonic_us() < pool.retry_start_us
         return error if is_recent and _is_certain(pool, error) else None

@@ -6,6 +6,7 @@ answer back, is ready when all are, and has ended when all have: the end of one 
 
 from __future__ import annotations
 
+import dataclasses
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
@@ -88,6 +89,8 @@ class Ranks:
         self._function = function
         self._unready = set(self.ids)
         self._inputs: dict[int, _Input] = {}
+        self._is_retiring = False
+        """Some rank begins no further inputs, so the whole gang must be replaced."""
         self._is_ending = False
         self._has_unsent = False
         """The engine has given it an input since it began to end."""
@@ -240,6 +243,7 @@ class Ranks:
     ) -> None:
         """Rank 0's is the answer. What another rank raises goes to its log."""
         found, is_first = self._inputs.get(token), container_id == self.ids[0]
+        self._is_retiring = self._is_retiring or timings.is_retiring
         if status == "raised" and not is_first:
             self._raised(container_id, found, fields)
         if found is None or (status == "yield" and not is_first):
@@ -281,7 +285,9 @@ class Ranks:
         if found.running and found.answer[0] != "ok" and not self._is_ending:
             self._summary = "rank 0 has failed, and the others may wait for it"
             self.stop()
-        self._parts.events.input_output(self.ids[0], token, *found.answer)
+        status, fields, timings = found.answer
+        timings = dataclasses.replace(timings, is_retiring=self._is_retiring)
+        self._parts.events.input_output(self.ids[0], token, status, fields, timings)
 
     def container_exited(
         self, container_id: ContainerId, error: Error | None, summary: str

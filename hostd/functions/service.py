@@ -537,6 +537,14 @@ class Scheduler:
                 hint="pass paths or blobs instead of large arguments",
             )
 
+    def mark_awaited(self, call_id: CallId) -> None:
+        """Let an open durable call get the error of a failed start at once, like any other call."""
+        engine = self._engine
+        if (call := engine.answers.calls.get(call_id)) is not None:
+            call.is_awaited = True
+            if (refusal := engine.fleet.refusal(call.pool)) is not None:
+                engine.refuse_waiting(call.pool, refusal, call.inputs.values())
+
     def cancel_call(self, call_id: CallId, reason: str) -> None:
         """End a call: waiting inputs are dropped, running ones interrupted. Nothing if it ended."""
         call = self._engine.answers.calls.get(call_id)

@@ -380,6 +380,8 @@ class FunctionDefinition:
     """Set for one container: the owner of its app, who has named its mounts."""
     gang: Gang | None = field(default=None, compare=False)
     """Set for one container of a clustered function."""
+    is_deployed: bool = field(default=False, compare=False)
+    """Its app is deployed, so a later version may mend it."""
 
     @property
     def base_id(self) -> FunctionId:
@@ -396,3 +398,5 @@ class InputTimings:
     output_store_us: int = 0
     values_before: int | None = None
     """How many values a generator had yielded before this output, if its host counts them."""
+    is_retiring: bool = False
+    """The container begins no further inputs, and asks to be replaced."""

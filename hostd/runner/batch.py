@@ -8,7 +8,7 @@ from time import monotonic_ns
 
 from hostd.runner import values, wire
 from hostd.runner.cancel import cancellation
-from hostd.runner.serve import failed, timings
+from hostd.runner.serve import admit, failed, timings
 
 
 class Batches:
@@ -39,6 +39,7 @@ class Batches:
         try:
             if all(map(cancel.wanted, tokens)):
                 raise cancellation()
+            admit()
             function, _ = runner.find(method)
             args, kwargs = _as_lists(function, inputs)
             loaded = monotonic_ns()

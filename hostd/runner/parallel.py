@@ -16,7 +16,7 @@ from time import monotonic_ns, sleep
 from hostd.runner import context, values, wire
 from hostd.runner.cancel import cancellation, is_cancellation
 from hostd.runner.load import needs_loop
-from hostd.runner.serve import failed, flush, timings
+from hostd.runner.serve import admit, failed, flush, timings
 
 END_WAIT_S = 2.0
 """For interrupted inputs to end when the container does."""
@@ -102,6 +102,7 @@ class Parallel:
         try:
             if self._cancel.wanted(token):
                 raise cancellation()
+            admit()
             function, streams = runner.find(method)
             args, kwargs, packed = values.arguments(payload, runner.name, function)
             del payload
@@ -122,7 +123,7 @@ class Parallel:
             kind, fields = failed(error.code, error.text, error.hint)
         except BaseException as error:  # the user's function may raise anything
             ran = monotonic_ns()
-            kind, fields = runner.raised(token, error)
+            kind, fields = self._raised(token, method, error)
         if self._running.pop(token, None) is None and kind == wire.OK and self._threads:
             _let_strike()
         if runner.output.is_used():
@@ -131,6 +132,15 @@ class Parallel:
             else:
                 runner.output.attach([input_id], True)
         self._send(kind, token, (timings(begun, loaded, ran), *fields))
+
+    def _raised(self, token, method, error):
+        """Of the inputs that one CUDA error strikes, only the first fails. The others run again."""
+        if context.is_gpu_broken and not self._runner.find(method)[1]:  # A stream cannot run again.
+            from hostd.runner.gpu_errors import is_sticky
+
+            if is_sticky(error):
+                return failed(wire.GPU_BROKEN, "", "")
+        return self._runner.raised(token, error)
 
     def _cancelled(self, token):
         now = monotonic_ns()

@@ -9,6 +9,7 @@ flush comes first so that the daemon finds every line in the pipes when the answ
 import faulthandler
 import sys
 from posix import F_OK, _exit, access, getpid
+from posix import write as os_write
 from time import monotonic_ns, sleep
 
 from hostd.runner import context, values, wire
@@ -194,6 +195,7 @@ class Runner:
         try:
             if self._cancel.wanted(token):
                 raise cancellation()
+            admit()
             function, streams = self._function, self._streams
             if len(method):
                 function, streams = self.find(method)
@@ -278,8 +280,11 @@ class Runner:
         """The kind and fields that tell of an exception."""
         if is_cancellation(error) and self._cancel.wanted(token):
             return failed("cancelled", "the input was cancelled", "")
-        from hostd.runner import outcome
+        from hostd.runner import gpu_errors, outcome
 
+        if not context.is_gpu_broken and gpu_errors.is_sticky(error):
+            context.is_gpu_broken = context.is_retiring = True
+            os_write(2, b"hostd: this process cannot recover from its CUDA error; the container is replaced\n")
         _, *fields = outcome.raised(error)
         return wire.RAISED, (outcome.to_text(outcome.kinds(error)), *fields)
 
@@ -298,6 +303,13 @@ def _throw(iterator):
     raise cancellation()
 
 
+def admit():
+    """Let an input begin, unless the container retires."""
+    if context.is_retiring and context.has_begun:
+        raise values.PayloadError(wire.DECLINED, "")
+    context.has_begun = True
+
+
 def failed(code, text, hint):
     """The kind and fields of a failure that is not the user's exception."""
     from hostd.runner.outcome import to_text
@@ -307,8 +319,10 @@ def failed(code, text, hint):
 
 def timings(begun, loaded, ran):
     """The first field of every answer, from CLOCK_MONOTONIC in ns."""
-    now = monotonic_ns()
-    return wire.TIMINGS.pack((loaded - begun) // 1000, (ran - loaded) // 1000, (now - ran) // 1000)
+    last = (monotonic_ns() - ran) // 1000
+    if context.is_retiring:
+        last |= wire.RETIRING
+    return wire.TIMINGS.pack((loaded - begun) // 1000, (ran - loaded) // 1000, last)
 
 
 def flush():

@@ -67,6 +67,10 @@ LOADED = Struct(">QQQ")
 """CLOCK_MONOTONIC in ns: LOAD received, function there, enter hooks done."""
 TIMINGS = Struct(">QQQ")
 """Microseconds: unpickling the input, running, pickling the result."""
+RETIRING = 1 << 63
+"""This bit of the last timing says that the runner begins no further inputs."""
+DECLINED, GPU_BROKEN = "declined", "gpu_broken"
+"""Codes of FAILED from a retiring runner: the input was not begun; a neighbour broke its GPU."""
 
 CANCEL_SLOTS = 1024
 CANCEL_CELL_BYTES = CANCEL_SLOTS * 8

@@ -57,6 +57,21 @@ def current_function_call_id() -> str | None:
     return _of_runner("call_id")
 
 
+def stop_fetching_inputs() -> None:
+    """Let this container finish the inputs that it runs, and have a new one take the others.
+
+    Raises:
+        InvalidError: this code does not run in a function's container.
+    """
+    runner = sys.modules.get("hostd.runner.context")
+    if runner is None or is_local():
+        raise InvalidError(
+            "stop_fetching_inputs() works only in a function's container",
+            hint="call it in code that runs with remote(), or check hostd.is_local() first",
+        )
+    vars(runner)["is_retiring"] = True
+
+
 def _of_runner(name: str) -> str | None:
     # The runner has loaded this module already; where it has not, there is no input.
     runner = sys.modules.get("hostd.runner.context")

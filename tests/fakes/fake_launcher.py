@@ -55,6 +55,7 @@ class FakeContainer:
         self.has_exited = False
         self.on_input: Callable[[FakeContainer, int], None] | None = None
         self.refuses: Error | None = None
+        self.is_retiring = False
 
     # --- what the scheduler calls ---
 
@@ -128,7 +129,8 @@ class FakeContainer:
         if status != "yield":
             self.inputs.pop(key, None)
         values = fields or ((payload,) if status in ("ok", "yield") else ())
-        self.events.input_output(self.id, key, status, values, InputTimings(run_us=run_us))
+        timings = InputTimings(run_us=run_us, is_retiring=self.is_retiring)
+        self.events.input_output(self.id, key, status, values, timings)
 
     def raise_error(self, kind: str = "ValueError", text: str = "no", run_us: int = 5_000) -> None:
         self.answer("raised", kind.encode(), text.encode(), b"traceback", b"", run_us=run_us)

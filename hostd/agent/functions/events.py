@@ -12,11 +12,15 @@ from hostd.model import InputTimings, OutputStatus
 LOST = b'{"code":"unreachable","detail":"the input was lost with a connection to its container"}'
 """The field of a ``failed`` output that is nobody's fault: the container goes on, and the input may
 run again. No runner can say this."""
+DECLINED = b'{"code":"unreachable","detail":"its container had stopped taking inputs"}'
+"""The same for an input that a retiring container has not begun."""
+GPU_BROKEN = b'{"code":"unreachable","detail":"a CUDA error broke the GPU of its container"}'
+"""The same for an input that ran beside the first one to raise a sticky CUDA error."""
 
 
 def is_lost(status: OutputStatus, fields: Sequence[bytes]) -> bool:
-    """Whether an output is ``LOST``."""
-    return status == "failed" and fields[0] == LOST
+    """Whether an output is nobody's fault, so that its input may run again."""
+    return status == "failed" and fields[0] in (LOST, DECLINED, GPU_BROKEN)
 
 
 class ContainerEvents(Protocol):

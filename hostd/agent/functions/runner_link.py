@@ -19,6 +19,7 @@ from typing import Protocol, cast
 import msgspec
 
 from hostd import errors
+from hostd.agent.functions.events import DECLINED, GPU_BROKEN
 from hostd.agent.functions.runner_frames import Frame, FrameDecoder, ProtocolViolation
 from hostd.agent.functions.shared_memory import Mailbox, SharedMemory
 from hostd.clock import Clock
@@ -48,6 +49,7 @@ _FAILED_CODES = {
         errors.InvalidError,
     )
 }
+_OF_RETIRING = {wire.DECLINED: DECLINED, wire.GPU_BROKEN: GPU_BROKEN}
 _LOAD_CODES = {
     cls.code: cls
     for cls in (
@@ -350,7 +352,7 @@ class RunnerLink(asyncio.BufferedProtocol):
         if status != "yield":
             self.last_answered = self.inputs.pop(frame.token)
         timings = _timings(frame.fields[0], self._clock.monotonic_us() - held.sent_us)
-        fields = _output_fields(frame)
+        fields = _output_fields(frame, is_retiring=timings.is_retiring)
         if fields and is_reference(fields[0]) and (mailbox := self._mailbox()):
             try:
                 fields[0] = mailbox.opened(fields[0])
@@ -408,13 +410,19 @@ def _timings(field: bytes, elapsed_us: int) -> InputTimings:
     """As measured by the runner, but never more than has passed since the input was sent."""
     left = max(elapsed_us, 0)
     parts = []
-    for value in wire.TIMINGS.unpack(field):
+    load_us, run_us, last = wire.TIMINGS.unpack(field)
+    for value in (load_us, run_us, last & ~wire.RETIRING):
         parts.append(min(value, left))
         left -= parts[-1]
-    return InputTimings(input_load_us=parts[0], run_us=parts[1], output_store_us=parts[2])
+    return InputTimings(
+        input_load_us=parts[0],
+        run_us=parts[1],
+        output_store_us=parts[2],
+        is_retiring=last >= wire.RETIRING,
+    )
 
 
-def _output_fields(frame: Frame) -> list[bytes]:
+def _output_fields(frame: Frame, *, is_retiring: bool) -> list[bytes]:
     """The fields as model.OutputStatus describes them."""
     fields = frame.fields[1:]
     if frame.kind == wire.RAISED:
@@ -422,6 +430,8 @@ def _output_fields(frame: Frame) -> list[bytes]:
             _text(field)
     elif frame.kind == wire.FAILED:
         code, text, hint = map(_text, fields)
+        if is_retiring and code in _OF_RETIRING:
+            return [_OF_RETIRING[code]]
         cls = _FAILED_CODES.get(code)
         if cls is None:
             raise ProtocolViolation(f"failure with the code {code!r}")

@@ -82,13 +82,16 @@ class JSONCalls:
             await asyncio.to_thread(check_arguments, name, signature, call)
         if call.callback_url:
             await signing_key(self.attachments, function.spec.secrets)
-        return await self.durable.spawn(
+        call_id = await self.durable.spawn(
             _reference(function, method, call),
             [payload],
             key=call.key,
             callback_url=call.callback_url,
             owner=owner,
         )
+        if call.wait_s:
+            self.dispatcher.mark_awaited(call_id)
+        return call_id
 
     async def result_of(self, row: CallRow) -> JSONResult:
         """How a call has ended, with what its code returned or raised.

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 from dataclasses import dataclass
 
 from msgspec import UNSET
@@ -78,9 +79,8 @@ class Registration:
             if key not in layers:
                 layers[key] = await self.layers_of(image, tuple(spec.source))
             addressed = with_address(on_copy(app_id, spec), request, is_deployed=is_deployed)
-            definitions.append(
-                await self._define(app_id, request.environment, addressed, layers[key])
-            )
+            defined = await self._define(app_id, request.environment, addressed, layers[key])
+            definitions.append(dataclasses.replace(defined, is_deployed=is_deployed))
         return definitions
 
     async def known_image(

@@ -119,8 +119,7 @@ REFUSED = {
         Sandbox.processes Sandbox.logs sandbox.ProcessManager sandbox.SidecarContainer
         sandbox.SidecarManager""",
     "`@concurrent` and `single_use_containers` say how many inputs a container takes": """
-        experimental.stop_fetching_inputs experimental.get_local_input_concurrency
-        experimental.set_local_input_concurrency""",
+        experimental.get_local_input_concurrency experimental.set_local_input_concurrency""",
     "cancel a call or stop its container to try that": "exception.simulate_preemption",
     "`modal serve` does that": "serving.* runner.serve_update",
     "it is a part of the inner workings of Modal's client": """

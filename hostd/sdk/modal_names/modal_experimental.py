@@ -8,6 +8,7 @@ from hostd.sdk import clusters
 from hostd.sdk.app import App
 from hostd.sdk.arguments import with_modal_keywords
 from hostd.sdk.context import environment_of
+from hostd.sdk.context import stop_fetching_inputs as stop_fetching_inputs
 from hostd.sdk.twin import Both, also_in_loops
 
 if TYPE_CHECKING:
