@@ -3,17 +3,22 @@
 from __future__ import annotations
 
 import json
-import sys
 from functools import partial
+from typing import TYPE_CHECKING, cast
 
 import click
 
+from hostd.cli.amounts import Duration
 from hostd.cli.endpoint import addresses
 from hostd.cli.group import Command
 from hostd.cli.loading import chosen_apps, load
 from hostd.cli.progress import progress
+from hostd.cli.rollout import report_rollout, wait_for_rollout
 from hostd.cli.settings import Settings, environment_option, modal_option
 from hostd.errors import InvalidError
+
+if TYPE_CHECKING:
+    from hostd.sdk.api.replies import Deployment
 
 
 @click.command(cls=Command)
@@ -28,6 +33,13 @@ from hostd.errors import InvalidError
     default="rolling",
     help="Running inputs finish in the old version (rolling) or restart in the new (recreate).",
 )
+@click.option(
+    "--wait",
+    "wait_s",
+    type=Duration(),
+    default="2m",
+    help="How long to wait for a version that replaces running containers (default: 2m; 0: not).",
+)
 @click.argument("ref", metavar="FILE[::APP]")
 @click.pass_obj
 def command(
@@ -38,11 +50,13 @@ def command(
     environment: str | None,
     tag: str,
     strategy: str,
+    wait_s: float,
 ) -> None:
     """Publish an app, so that its functions stay callable.
 
-    An unchanged version is not published again. hostctl app history lists the versions, and hostctl
-    app rollback returns to an earlier one.
+    If the version replaces running containers, the command waits until it has started, and fails if
+    it does not. An unchanged version is not published again. hostctl app history lists the
+    versions, and hostctl app rollback returns to an earlier one.
     """
     apps = chosen_apps(*load(ref, as_module=as_module))
     if name is not None and len(apps) > 1:
@@ -59,24 +73,25 @@ def command(
                 observer=shown,
             )
         assert app.deployment is not None
-        _print(settings, app.deployment)
+        # A daemon before 0.6.0 does not know the last two fields, and older ones not the first.
+        known = {"rolling_out": [], "starting": [], "failed_starts": [], **app.deployment}
+        deployment = wait_for_rollout(settings, cast("Deployment", known), wait_s)
+        _print(settings, deployment)
         if settings.output == "table":
             for line in addresses(settings, [str(app.app_id)]):
                 print(line)
+        report_rollout(settings, deployment)
 
 
-def _print(settings: Settings, deployment: dict[str, object]) -> None:
+def _print(settings: Settings, deployment: Deployment) -> None:
     app = deployment["app"]
-    assert isinstance(app, dict)
     if settings.output in ("json", "jsonl"):
         print(json.dumps(deployment, indent=2 if settings.output == "json" else None))
     elif settings.output == "id":
         print(app["id"])
+    elif deployment["failed_starts"]:
+        print(f"{app['name']} version {deployment['version']} is published as {app['id']}")
     elif deployment["is_changed"]:
         print(f"{app['name']} version {deployment['version']} runs as {app['id']}")
     else:
         print(f"{app['name']} is unchanged: version {deployment['version']} runs already")
-    names = deployment.get("rolling_out")
-    for name in names if isinstance(names, list) and not settings.quiet else ():
-        note = f"note: the previous version of {name} answers until the new server is ready"
-        print(note, file=sys.stderr)

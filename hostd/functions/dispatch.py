@@ -20,9 +20,10 @@ from __future__ import annotations
 
 import math
 from dataclasses import dataclass, replace
+from enum import Enum, auto
 from typing import TYPE_CHECKING
 
-from hostd.agent.functions.survivors import is_exclusive, server_methods
+from hostd.agent.functions.survivors import is_exclusive, server_methods, web_methods
 from hostd.clock import Clock
 from hostd.errors import Error
 from hostd.functions.affinity import Affinity
@@ -79,6 +80,15 @@ class Manner:
             is_shared=is_shared,
             may_send_ahead=not (spec.single_use or streams or is_shared or spec.size > 1),
         )
+
+
+class Trial(Enum):
+    """Whether a version that has replaced running containers starts; see ``rollouts``."""
+
+    NONE = auto()
+    """It has started, or nobody asks."""
+    WANTED = auto()
+    FAILED = auto()
 
 
 class Pool:
@@ -143,7 +153,13 @@ class Pool:
         self.successor: Pool | None = None
         """The pool of the app's newer version, which has this one's line."""
         self.stand_in: Pool | None = None
-        """An earlier version of a server, which answers until this one's containers are ready."""
+        """An earlier version, which answers until this one's containers are ready."""
+        self.trial = Trial.NONE
+        self.replaced_us = 0
+        """When a rolling deployment has replaced it."""
+        self.earlier_calls: frozenset[str] = frozenset()
+        """The origins of the calls that were open then."""
+        self.web_methods = web_methods(spec)
         self.is_server = bool(server_methods(spec))
         self.is_held_by = ""
         """What keeps it from asking for the containers that it should have, in words."""
@@ -352,7 +368,16 @@ class Pool:
 
     def stand_in_serves(self, call: Call) -> bool:
         """Return whether containers of an earlier version are there for the inputs of a call."""
-        return self.stand_in is not None and self.stand_in.ready > 0
+        old = self.stand_in
+        return old is not None and old.ready > 0 and old.still_serves(call)
+
+    def still_serves(self, call: Call) -> bool:
+        """Return whether this replaced version may run a call: a web request, or an earlier one."""
+        if call.method in call.pool.web_methods:
+            return call.method in self.web_methods
+        # A durable call may have been waiting in the store.
+        is_stored_earlier = call.is_durable and call.begun_us < self.replaced_us
+        return is_stored_earlier or call.origin in self.earlier_calls
 
     def launched(self, container: Container) -> None:
         """A container is being started."""
@@ -362,6 +387,7 @@ class Pool:
     def became_ready(self, container: Container, now_us: int) -> None:
         """A starting container takes inputs now."""
         self.starting -= 1
+        self.trial = Trial.NONE
         container.ready_us = container.idle_us = now_us
         took_us = now_us - container.allocation.begun_us
         known = self.start_us
@@ -412,8 +438,10 @@ class Pool:
     def missing(self, now_us: int) -> int:
         """How many containers should be started now."""
         load, limits = self.load(now_us), self.limits
-        if self.stand_in is not None:
-            limits = replace(limits, min_containers=max(limits.min_containers, self.stand_in.ready))
+        if self.stand_in is not None or self.trial is Trial.WANTED:
+            # One container at a time is enough to find out whether a failing version has recovered.
+            least = self.stand_in.ready if self.stand_in and not self.last_failure else 1
+            limits = replace(limits, min_containers=max(limits.min_containers, least))
         count = containers_to_start(
             load, limits, starting=self.starting, ready=self.ready, stopping=self.stopping
         )

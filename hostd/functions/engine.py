@@ -118,7 +118,9 @@ class Engine:
             logs=logs,
             allocator=allocator,
         )
-        self.rollouts = Rollouts(self.fleet, clock, timers, pump=self.pump)
+        self.rollouts = Rollouts(
+            self.fleet, clock, timers, calls=self.answers.calls, pump=self.pump
+        )
         self._retries = RetryPlacement(clock, timers, pump=self.pump)
         self.nesting = Nesting(self.fleet, take_back_waiting=self.take_back_waiting, pump=self.pump)
         self.attempts = Attempts(
@@ -249,9 +251,12 @@ class Engine:
             pool = pool.successor
         now_us = self._clock.monotonic_us()
         line = pool.line
+        if (old := pool.stand_in) is not None:
+            take = partial(line.take_of, old.still_serves)
+            while (container := old.free_container()) and (entry := take()):
+                self._place(entry, container, now_us, take)
         while line.count:
-            container = pool.stand_in and pool.stand_in.free_container()
-            container = container or pool.free_container()
+            container = pool.free_container()
             if container is None:
                 self.fleet.scale_soon(pool)
                 return

@@ -42,7 +42,7 @@ from hostd.functions.allocation import (
 from hostd.functions.autoscaler import START_FAILURES_MAX, backoff_us
 from hostd.functions.calls import Input
 from hostd.functions.container import Container
-from hostd.functions.dispatch import Pool
+from hostd.functions.dispatch import Pool, Trial
 from hostd.functions.gangs import GangParts, Ranks
 from hostd.functions.ports import ContainerLauncher, LogWriter, Survivor
 from hostd.ids import ContainerId, made_at_us, new_id
@@ -371,6 +371,9 @@ class Fleet:
         pool.retry_start_us = self._clock.monotonic_us() + backoff_us(pool.failures)
         count = pool.failures
         log.info("container did not start", function=pool.name, failures=count, why=str(error))
+        is_decided = not pool.starting or count >= START_FAILURES_MAX
+        if pool.trial is Trial.WANTED and is_decided and _is_certain(pool, error):
+            pool.trial = Trial.FAILED
         # Containers that run prove that it can work.
         return not pool.ready and _is_certain(pool, error)
 

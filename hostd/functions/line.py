@@ -11,7 +11,7 @@ like a stack, not level by level.
 from __future__ import annotations
 
 from collections import OrderedDict, deque
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 
 from hostd.functions.calls import Call, Input, InputPhase
 
@@ -86,6 +86,17 @@ class Line:
                         return entry
             assert depth > 0, self.count
             del self._by_depth[depth]
+
+    def take_of(self, is_wanted: Callable[[Call], bool]) -> Input | None:
+        """Remove the first input of those calls that are wanted, if they have one. O(calls)."""
+        for depth in sorted(self._by_depth, reverse=True):
+            turns = self._by_depth[depth]
+            for call, lane in turns.items():
+                if is_wanted(call) and (entry := next(_waiting(lane), None)) is not None:
+                    turns.move_to_end(call)
+                    self.remove(entry)
+                    return entry
+        return None
 
     def remove(self, entry: Input) -> None:
         """Take out an input that waits, wherever it is."""

@@ -2,7 +2,7 @@
 
 Functions keep their ids. What waits in a function's line moves over to its new pool; what runs ends
 where it is (rolling) or is interrupted and runs again in the new version (recreate). The old
-containers of a server go on answering until the new ones are ready (``rollouts``).
+containers serve web requests and earlier calls until the new ones are ready (``rollouts``).
 """
 
 from __future__ import annotations

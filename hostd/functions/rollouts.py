@@ -1,25 +1,34 @@
-"""Ends the containers of a function's old version. Those of a server go on until it is replaced.
+"""Ends the containers of a function's old version, and keeps those that are still of use.
 
-A model server needs minutes to start. In a rolling deployment its old pool therefore becomes the
-*stand-in* of the new one: it starts no containers, and those that it has take inputs from the new
-pool's line. The new pool asks for as many containers as the stand-in has.
+A new version may need minutes to start, or never start. In a rolling deployment the old pool
+therefore becomes the *stand-in* of the new one: it starts no containers, and those that it has take
+web requests and the inputs of earlier calls from the new pool's line. Calls that are made after the
+deployment wait for the new version. The new pool asks for as many containers as the stand-in has.
+
+A version that replaces containers is also *on trial*: it starts one container without waiting for
+an input, so that whoever has deployed it learns whether it starts.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 
-from hostd.agent.functions.survivors import server_methods
 from hostd.clock import Clock
 from hostd.functions import autoscaler
+from hostd.functions.calls import Call
 from hostd.functions.container import Container
-from hostd.functions.dispatch import Pool
+from hostd.functions.dispatch import Pool, Trial
+from hostd.functions.failures import headline
 from hostd.functions.fleet import Fleet
+from hostd.ids import CallId
+from hostd.model.apps import FailedStart
 from hostd.scheduler.timers import Timers
 
 CHECK_EVERY_S = 1.0
 """A new version that has got no place in this time needs that of an old container."""
+TRIAL_PLACE_WAIT_S = 600.0
+"""A trial that has got no place in this time is given up."""
 REPLACED = "a newer version takes its place"
 
 
@@ -27,31 +36,69 @@ class Rollouts:
     """Retires pools. Runs on the event loop, between two awaits."""
 
     def __init__(
-        self, fleet: Fleet, clock: Clock, timers: Timers, *, pump: Callable[[Pool], None]
+        self,
+        fleet: Fleet,
+        clock: Clock,
+        timers: Timers,
+        *,
+        calls: Mapping[CallId, Call],
+        pump: Callable[[Pool], None],
     ) -> None:
+        """``calls`` always holds the open calls."""
         self._fleet = fleet
         self._clock = clock
         self._timers = timers
+        self._calls = calls
         self._pump = pump
 
     def retire(self, old: Pool, new: Pool | None, *, recreate: bool, reason: str) -> None:
         """Close a pool and its own stand-in. One of the two may stand in for ``new``."""
         pools, old.stand_in = [each for each in (old.stand_in, old) if each is not None], None
+        if new is None or recreate or old.limits.single_use or new.limits.single_use:
+            for pool in pools:
+                self._close(pool, reason, recreate=recreate)
+            return
+        old.replaced_us = self._clock.monotonic_us()
+        old.earlier_calls = frozenset(call.origin for call in self._calls_of(new))
+        if old.trial is not Trial.NONE or any(each.ready or each.starting for each in pools):
+            new.trial = Trial.WANTED
+            self._timers.call_later(TRIAL_PLACE_WAIT_S, partial(self._give_up_trial, new))
         for pool in pools:
-            if new is not None and not recreate and _can_stand_in(pool, new):
+            if new.stand_in is None and self._is_of_use(pool, new):
                 new.stand_in = pool
                 ready = [each for each in pool.containers.values() if each.is_ready]
                 self._fleet.close_pool(pool, reason, spare=ready + _busy(pool))
+                pool.stuck_timer = None  # That has cancelled it, and it may be needed again.
                 self._timers.call_later(CHECK_EVERY_S, partial(self._check, new, was_waiting=False))
             else:
-                self._close(pool, reason, recreate=recreate)
+                self._close(pool, reason, recreate=False)
 
     def advance(self, pool: Pool) -> None:
-        """End a pool's stand-in when that has no container left, or the pool's own are ready."""
+        """End a pool's stand-in when that is of no more use, or the pool's own are ready."""
         old = pool.stand_in
-        if old is not None and (not old.ready or (pool.ready and not pool.starting)):
+        if old is None:
+            return
+        if (pool.ready and not pool.starting) or not self._is_of_use(old, pool):
             pool.stand_in = None
             self._close(old, REPLACED, recreate=False)
+        elif pool.ready and (most := pool.limits.max_containers) is not None:
+            for _ in range(min(old.ready + pool.ready - most, old.ready)):
+                self._end_one(old, REPLACED)
+
+    def _calls_of(self, pool: Pool) -> Iterable[Call]:
+        return (call for call in self._calls.values() if call.pool is pool)
+
+    def _is_of_use(self, old: Pool, new: Pool) -> bool:
+        """Return whether an old version has containers, and may get inputs for them."""
+        if not old.ready:
+            return False
+        has_endpoint = not old.web_methods.isdisjoint(new.web_methods)
+        return has_endpoint or any(map(old.still_serves, self._calls_of(new)))
+
+    def _give_up_trial(self, pool: Pool) -> None:
+        if pool.trial is Trial.WANTED and not pool.starting and not pool.is_closed:
+            pool.trial = Trial.NONE
+            self._fleet.scale(pool)
 
     def _check(self, pool: Pool, *, was_waiting: bool) -> None:
         """Let idle old containers end in their time, and make room for a new one that has none."""
@@ -70,15 +117,19 @@ class Rollouts:
             self._fleet.stop(container, f"idle for {(now_us - container.idle_us) / 1e6:.0f} s")
         # After a failed start the old version is all that works, so it keeps its place.
         is_waiting = not (pool.containers or pool.last_failure or old.stopping)
-        ready = [each for each in old.containers.values() if each.is_ready]
-        if is_waiting and was_waiting and ready:
-            container = min(ready, key=lambda each: len(each.in_flight))
-            end = self._fleet.drain if container.in_flight else self._fleet.stop
-            end(container, "a newer version needs its place")
+        if is_waiting and was_waiting and old.ready:
+            self._end_one(old, "a newer version needs its place")
         self.advance(pool)
         self._timers.call_later(CHECK_EVERY_S, partial(self._check, pool, was_waiting=is_waiting))
         self._pump(pool)
         self._fleet.scale(pool)
+
+    def _end_one(self, old: Pool, reason: str) -> None:
+        """End the ready container that has the fewest inputs, after it has answered them."""
+        ready = (each for each in old.containers.values() if each.is_ready)
+        container = min(ready, key=lambda each: len(each.in_flight))
+        end = self._fleet.drain if container.in_flight else self._fleet.stop
+        end(container, reason)
 
     def _close(self, pool: Pool, reason: str, *, recreate: bool) -> None:
         busy = [] if recreate else _busy(pool)
@@ -92,10 +143,24 @@ def _busy(pool: Pool) -> list[Container]:
     return [each for each in pool.containers.values() if each.in_flight]
 
 
-def _can_stand_in(old: Pool, new: Pool) -> bool:
-    """Return whether all inputs of the new version are requests that the old servers can take."""
-    spec = new.function.spec
-    entries = {each.name for each in spec.methods} if spec.is_class else {""}
-    is_served = entries == server_methods(spec) and entries <= server_methods(old.function.spec)
-    is_reused = not (old.limits.single_use or new.limits.single_use)
-    return bool(old.ready and entries and is_served and is_reused) and new.stand_in is None
+def rolling_out(pools: Iterable[Pool]) -> list[str]:
+    """Return the functions for which an earlier version still answers."""
+    return sorted({pool.function.spec.name for pool in pools if pool.stand_in is not None})
+
+
+def starting(pools: Iterable[Pool]) -> list[str]:
+    """Return the functions that are on trial, and have neither started nor failed yet."""
+    return sorted({pool.function.spec.name for pool in pools if pool.trial is Trial.WANTED})
+
+
+def failed_starts(pools: Iterable[Pool]) -> list[FailedStart]:
+    """Return the functions whose trial has failed, and which have not started since."""
+    return [
+        FailedStart(
+            function=pool.function.spec.name,
+            text=headline(pool.last_failure),
+            container_id=pool.last_crash[0] if pool.last_crash else "",
+        )
+        for pool in pools
+        if pool.trial is Trial.FAILED and pool.last_failure is not None
+    ]

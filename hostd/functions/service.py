@@ -223,11 +223,10 @@ class Scheduler:
         pools = {each.id: Pool(each, app.name, self._clock, app.owner) for each in definitions}
         replace_pools(self._engine, app, pools, recreate=recreate, reason=reason)
 
-    def servers_rolling_out(self, app_id: AppId) -> list[str]:
-        """Return the functions of an app for which an earlier version still answers."""
+    def pools_of(self, app_id: AppId) -> list[Pool]:
+        """Return the pools of an app's newest version, of which ``rollouts`` tells the progress."""
         app = self._engine.apps.running.get(app_id)
-        pools = app.pools.values() if app is not None else ()
-        return [pool.function.spec.name for pool in pools if pool.stand_in is not None]
+        return list(app.pools.values()) if app is not None else []
 
     def check_possible(self, functions: Sequence[FunctionDefinition]) -> None:
         """Refuse functions that ask for more than this host has: NoCapacityError."""

@@ -315,6 +315,16 @@ class AppInfo(Reply, frozen=True, kw_only=True):
     """Who ran or deployed it; empty: it is everybody's."""
 
 
+class FailedStart(Reply, frozen=True, kw_only=True):
+    """A function whose new version has replaced running containers, and does not start."""
+
+    function: str
+    text: str
+    """The first line of the last error."""
+    container_id: str
+    """Its log tells more."""
+
+
 class Deployment(Reply, frozen=True, kw_only=True):
     """A deployed app."""
 
@@ -323,7 +333,10 @@ class Deployment(Reply, frozen=True, kw_only=True):
     is_changed: bool
     """False: the version ran already, nothing happened."""
     rolling_out: list[str] = []
-    """The servers whose previous version answers until this one is ready."""
+    """The functions whose previous version answers until this one is ready."""
+    starting: list[str] = []
+    """The functions whose containers this version replaces, until it has started or failed."""
+    failed_starts: list[FailedStart] = []
 
 
 class FunctionVariant(Record, frozen=True, kw_only=True):

@@ -64,6 +64,12 @@ def generator_methods(spec: FunctionSpec) -> frozenset[str]:
     return frozenset(methods | {""} if spec.is_generator and spec.web is None else methods)
 
 
+def web_methods(spec: FunctionSpec) -> frozenset[str]:
+    """Return the web endpoints among the methods; ``""`` stands for a function itself."""
+    webs = {"": spec.web, **{each.name: each.web for each in spec.methods}}
+    return frozenset(name for name, web in webs.items() if web is not None)
+
+
 def server_methods(spec: FunctionSpec) -> frozenset[str]:
     """Return the methods with a ``@web_server``; ``""`` stands for a function itself."""
     webs = {"": spec.web, **{each.name: each.web for each in spec.methods}}

@@ -24,7 +24,7 @@ from hostd.control.notify.webhook import check_keys
 from hostd.control.objects.repeats import repeatable
 from hostd.control.objects.values import Uploads
 from hostd.errors import ConflictError, Error, NotFoundError
-from hostd.functions import Scheduler
+from hostd.functions import Scheduler, rollouts
 from hostd.functions.schedules import Schedules
 from hostd.ids import AppId, FunctionId, new_id
 from hostd.log import get_logger
@@ -330,11 +330,14 @@ class Deployments:
 
     async def deployment_of(self, row: AppRow, *, is_changed: bool) -> Deployment:
         """A deployed app as the API shows it."""
+        pools = self.dispatcher.pools_of(row.id)
         return Deployment(
             app=await self.apps.describe(self.dispatcher.app(row.id)),
             version=row.version,
             is_changed=is_changed,
-            rolling_out=self.dispatcher.servers_rolling_out(row.id),
+            rolling_out=rollouts.rolling_out(pools),
+            starting=rollouts.starting(pools),
+            failed_starts=rollouts.failed_starts(pools),
         )
 
     async def _row_of(self, ref: str) -> AppRow:

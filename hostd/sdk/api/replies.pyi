@@ -395,6 +395,8 @@ class Deployment(TypedDict):
     version: int
     is_changed: bool
     rolling_out: list[str]
+    starting: list[str]
+    failed_starts: list[FailedStart]
 
 class DictEntry(TypedDict):
     key: str
@@ -493,6 +495,11 @@ class Explanation(TypedDict):
     phases_us: dict[str, int]
     wall_us: int
     attempts: list[AttemptInfo]
+
+class FailedStart(TypedDict):
+    function: str
+    text: str
+    container_id: str
 
 class FailureCause(TypedDict):
     code: str

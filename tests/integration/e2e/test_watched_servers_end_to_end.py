@@ -62,7 +62,7 @@ def deploy(daemon: DaemonProcess, program: Callable[[str], Path]) -> Iterator[De
     def run(version: str, path: str | None = None, kind: str = FUNCTION, timeout: int = 600) -> str:
         head = f"import subprocess, hostd\napp = hostd.App('watched')\nSERVER = {SERVER!r}\n"
         text = head + kind.format(version=version, path=path, timeout=timeout)
-        done = daemon.hostctl("deploy", str(program(text)))
+        done = daemon.hostctl("deploy", "--wait", "0", str(program(text)))
         assert done.returncode == 0, done.stderr
         return done.stderr
 

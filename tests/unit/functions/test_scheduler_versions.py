@@ -30,9 +30,9 @@ async def test_rolling_lets_a_running_input_end_and_gives_the_next_to_the_new_ve
     new = one.launcher.last
     assert new is not old
     assert not old.is_told_to_end
+    new.ready()
     old.answer()
     assert old.is_told_to_end
-    new.ready()
     assert new.payload == b"waits"
     new.answer()
     old.exit()

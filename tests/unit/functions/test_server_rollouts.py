@@ -10,6 +10,7 @@ import pytest
 
 from hostd.errors import ContainerExitedError, FunctionImportError
 from hostd.functions.failures import STEADY_US
+from hostd.functions.rollouts import rolling_out
 from hostd.ids import AppId, FunctionId
 from hostd.model import WebSpec
 from tests.fakes.cluster_of_one import ClusterOfOne
@@ -102,10 +103,10 @@ async def test_an_idle_old_version_ends_in_its_time(one: ClusterOfOne) -> None:
     deploy(one, function)
     one.advance(12)
     assert old.is_told_to_end
-    assert one.scheduler.servers_rolling_out(AppId(one.app_id)) == []
+    assert rolling_out(one.scheduler.pools_of(AppId(one.app_id))) == []
 
 
-@pytest.mark.parametrize("change", [{"recreate": True}, {"web": WebSpec(kind="asgi")}])
+@pytest.mark.parametrize("change", [{"recreate": True}, {"web": None}])
 async def test_recreate_or_another_kind_of_function_ends_it_at_once(
     one: ClusterOfOne, change: dict[str, Any]
 ) -> None:
