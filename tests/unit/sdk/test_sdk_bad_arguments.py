@@ -367,7 +367,7 @@ TABLE: dict[str, list[Call]] = {
     ],
 }
 WITHOUT_ARGUMENTS = {
-    "current_function_call_id", "current_input_id", "enable_output", "exception", "is_local",
+    "current_function_call_id", "current_input_id", "stop_fetching_inputs", "enable_output", "exception", "is_local",
 }  # fmt: skip
 ELSEWHERE = {
     "FilePatternMatcher", "LocalEntrypoint", "Tunnel", "forward", "load_ipython_extension",
