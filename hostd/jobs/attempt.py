@@ -30,6 +30,7 @@ from hostd.agent.functions.templates import Templates
 from hostd.agent.held_ends import without_files
 from hostd.agent.saved_state import SavedContainer
 from hostd.errors import (
+    BlobMissingError,
     ConnectionError,
     ContainerStartError,
     Error,
@@ -599,11 +600,25 @@ class JobAttempt(Attempt, Workload):
         is_unexplained = exited.shortage is None or isinstance(exited.shortage, ConnectionError)
         if named.outcome == "failed" and is_unexplained and self.allocation.has_suspect_mounts():
             named = ends.End("interrupted", f"was interrupted: {mount_guard.LOST}")
+        elif named.outcome == "failed" and await self._has_read_lost_image():
+            named = ends.after_lost_image(named, can_be_built=bool(self._job.terms.recipe))
         named = await self._with_hand_uses(named)
         kept.is_ended_by_shortage = named.is_shortage
         end = self._ended(named.outcome, named.reason, is_plain=named.is_plain)
         status = exited.status if named.status is None else named.status
         return replace(end, exit_status=status, peak_bytes=exited.peak_bytes, cpu_s=exited.cpu_s)
+
+    async def _has_read_lost_image(self) -> bool:
+        """Return whether a read has failed, since the start, on a lost file of the job's image."""
+        root = self.allocation.root
+        failure = self._parts.allocations.fs.fetch_failure(since=root) if root else None
+        if not isinstance(failure, BlobMissingError):
+            return False
+        try:
+            blobs = await asyncio.to_thread(self._jobs.images.blob_sizes, self._job.layers[-1])
+        except Error:
+            return False
+        return failure.fields.get("blob") in blobs
 
     async def _with_hand_uses(self, end: ends.End) -> ends.End:
         """Name those who have crowded a failed job out of its GPUs."""

@@ -125,3 +125,11 @@ def _warning_signal(job: JobRow, kept: KeptAttempt) -> str:
     if warning is None or job.program.slurm is not None:
         return ""
     return warning.name if kept.is_warned or kept.was_warned else ""
+
+
+def after_lost_image(end: End, *, can_be_built: bool) -> End:
+    """Name the end of an attempt that has failed after it could not read a file of its image."""
+    cause = "the lab has lost a file of its image"
+    if can_be_built:  # An interruption uses no retry, and the leader sees to the image next.
+        return End("interrupted", f"was interrupted: {cause}")
+    return end._replace(reason=f"{end.reason}; {cause}, so build that again", is_plain=False)

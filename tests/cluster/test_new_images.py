@@ -115,3 +115,22 @@ def test_a_job_fails_with_the_reason_if_its_image_cannot_be_built_again():
         done = lab.try_ctl("attach", job)
         assert done.returncode != 0
         assert f"its image {image} is lost, and cannot be built again" in done.stderr
+
+
+def test_a_job_that_reads_a_lost_file_of_its_image_runs_again_without_a_retry():
+    with SmallLab(2, settings={"peer.replicas": 1}) as lab:
+        script = "echo begun; until [ -e /tmp/go -o $HOSTD_ATTEMPT = 2 ]; do sleep 0.1; done"
+        place = "--host", lab.id(2)
+        job = submit(lab, *place, "sh", "-c", f"{script}; md5sum /big", megabytes=1)
+        wait_for("the first attempt", lambda: "begun" in lab.ctl("logs", job))
+        lost = job_of(lab, job)["image_id"]
+        wait_for("the image's copies", lambda: not new_images(lab))
+        for host in lab.hosts:
+            for path in host.data_dir.glob("cas/objects/*/*"):
+                if path.stat().st_size == 10**6 + 9000:
+                    path.unlink()
+        lab.try_ctl("exec", job, "--", "touch", "/tmp/go")
+
+        assert_built_again(lab, job, lost)
+        outcomes = [each["outcome"] for each in job_of(lab, job)["attempts"]]
+        assert outcomes == ["interrupted", "succeeded"]
