@@ -27,6 +27,7 @@ from hostd.api.file_stream import send_content
 from hostd.api.route import body_of, route, whole_number
 from hostd.api.routes.blobs import READ_BYTES
 from hostd.control.jobs.job_curves import JobCurves
+from hostd.control.jobs.build_logs import BuildLogs
 from hostd.control.jobs.job_diff import JobDiffs
 from hostd.control.jobs.job_origins import JobOrigins
 from hostd.control.jobs.job_provenance import Provenance
@@ -111,11 +112,15 @@ async def diff_jobs(store: Store, diffs: JobDiffs, request: web.Request, ref: st
     "POST /jobs/{id}/keep", grows=True, request=JobKeeping, event="changed whether job {} is kept"
 )
 async def keep_job(
-    store: Store, provenance: Provenance, request: web.Request, ref: str
+    store: Store, provenance: Provenance, builds: BuildLogs, request: web.Request, ref: str
 ) -> JobProvenance:
     """Protect a job, its files and what it ran on from expiry, or end that."""
     found = await _owned(store, request, ref)
-    await provenance.keep(found, is_kept=(await body_of(request, JobKeeping)).is_kept)
+    is_kept = (await body_of(request, JobKeeping)).is_kept
+    if is_kept and not found.row.layers:
+        await builds.wait_ended(found.row.id)
+        found = await _owned(store, request, ref)
+    await provenance.keep(found, is_kept=is_kept)
     return await provenance.of(found)
 
 

@@ -106,6 +106,12 @@ class BuildLogs:
             await asyncio.sleep(LOOK_S)
         raise ConnectionError(f"the leader has not begun to build the image of job {job_id}")
 
+    async def wait_ended(self, job_id: str) -> None:
+        """Return when no build of a job's first image is under way. The build has the limits."""
+        if (log := await self.find(job_id)) is not None:
+            async for _ in log.read():
+                pass
+
     async def in_place_of_output(self, job_id: str) -> BuildLog | None:
         """Return the log of a build that has not given its job an image, for ``hostctl logs``."""
         log = await self.find(job_id)

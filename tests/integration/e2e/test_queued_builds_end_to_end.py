@@ -6,6 +6,7 @@ import secrets
 import signal
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -90,10 +91,17 @@ def test_a_job_waits_in_the_queue_and_outlives_its_terminal(ada):
     wait_for("the build's line", lambda: "begun" in "".join(_both(ada.run("logs", job))))
     for words in (("job", "show"), ("job", "get", "--list"), ("job", "update", "--time", "2h")):
         ada.run(*words[:2], job, *words[2:])
-    for verb in ("keep", "replay", "open"):
+    for verb in ("replay", "open"):
         done = ada.daemon.hostctl("job", verb, job, env=ada.env)
         assert "is still being built" in done.stderr
-    gate.open()
+    with ThreadPoolExecutor(1) as threads:
+        keeping = threads.submit(ada.run, "job", "keep", job)
+        ada.run("job", "show", job)
+        is_early = keeping.done()
+        gate.open()
+        keeping.result()
+    assert not is_early
+    assert job in ada.run("job", "keep").stdout
     assert ada.run("attach", job).stdout == f"{gate.mark}\n"
     assert shown(ada, job)["time_s"] == 7_200
     assert "begun" not in "".join(_both(ada.run("logs", job)))
