@@ -85,7 +85,7 @@ class Mode(Enum):
     LOCAL = "local"
     """A new image is durable on this host, and its copies have begun."""
     LOOKUP = "lookup"
-    """As ``REPLICATED``, but the build fails rather than run a command or wait for a new image."""
+    """The image has its copies. The build fails rather than run a command or wait for those."""
 
 
 class Build:

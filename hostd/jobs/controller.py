@@ -82,7 +82,7 @@ class JobController:
         self._writing: Decisions | None = None
         self._watchers: dict[str, set[asyncio.Event]] = {}
         self._exited: dict[HostId, Sequence[ExitedAttempt]] = {}
-        """From the hosts' latest reports, which a new leader takes before it reads the jobs."""
+        """The hosts' latest reports name these. A new leader has them before it reads jobs."""
 
     def note_exited(self, host_id: HostId, attempts: Sequence[ExitedAttempt]) -> None:
         """Take a host's list of the attempts whose processes have ended."""

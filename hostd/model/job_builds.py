@@ -32,7 +32,7 @@ class BuildPart(Record, frozen=True, kw_only=True):
     """One build of a job's image. A project's step ends a part, because its report is needed."""
 
     request: BuildRequest
-    """In every part but the first, the result of the one before replaces the first step."""
+    """The result of the part before, if there is one, replaces this request's first step."""
     files: Annotated[int, Meta(ge=0)] | None = None
     """Which of the recipe's lists of files its project's step gets."""
     shortcut: Shortcut | None = None

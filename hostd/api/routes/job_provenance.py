@@ -26,8 +26,8 @@ from hostd.api.auth.unix_identity import check_home_owner
 from hostd.api.file_stream import send_content
 from hostd.api.route import body_of, route, whole_number
 from hostd.api.routes.blobs import READ_BYTES
-from hostd.control.jobs.job_curves import JobCurves
 from hostd.control.jobs.build_logs import BuildLogs
+from hostd.control.jobs.job_curves import JobCurves
 from hostd.control.jobs.job_diff import JobDiffs
 from hostd.control.jobs.job_origins import JobOrigins
 from hostd.control.jobs.job_provenance import Provenance

@@ -190,7 +190,7 @@ class Installation:
         """Found or made, by key."""
         self._new: set[str] = set()
         self._has_taken_files = False
-        """Those may have repaired an entry that is not new."""
+        """Files that were taken may have repaired an entry that is not new."""
         self._checked: set[Digest] = set()
         self._added: list[tuple[bytes, Entry]] = []
         self._compilers = asyncio.Semaphore(_COMPILERS_MAX)

@@ -236,7 +236,7 @@ class Jobs:
         return await self.cuda_reader.notes(request)
 
     async def _layers(self, wanted: NewJob, job: AddJob) -> tuple[ImageId, ...]:
-        """Of a job's root, top first. All but an image with a recipe are on enough hosts."""
+        """Return a job's layers, top first. All but an image with a recipe have their copies."""
         if job.terms.is_as_user:  # Its host's own directories are mounted on an empty one.
             empty = await asyncio.to_thread(self.images.source_index, [])
             await self.copies.secure(images=[empty])
