@@ -80,7 +80,7 @@ KNOWN_S = 10.0
 KNOWN_BIG_S = 0.5
 """Of big blobs: others may be fetching it too, and have more of it every second."""
 KNOWN_SHARED_S, KNOWN_SHARED_S_MAX = 0.1, 1.0
-"""Answers on a blob that others are fetching count briefly, so that each chunk finds a free host."""
+"""Answers on a blob that others are fetching count briefly, so each chunk finds a free host."""
 SHARERS_S = 0.15
 """So long may the hosts that are fetching a blob take to answer, since their links are full."""
 BUSY_BYTES = 256 * 1024
