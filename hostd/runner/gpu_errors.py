@@ -54,7 +54,7 @@ _NAMES = (
 def is_sticky(error: BaseException) -> bool:
     """Return whether an exception, or one that has led to it, reports such an error."""
     for _ in range(CHAIN_MAX):
-        text = f"{type_name(error)} {message(error)}".lower()
+        text = f"{type_name(error)} {message(error)}".lower()  # type: ignore[no-untyped-call]
         if "cuda" in text and any(each in text for each in _DESCRIPTIONS):
             return True
         joined = text.replace("_", "")
