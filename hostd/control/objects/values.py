@@ -92,7 +92,7 @@ class Uploads:
         async with ArrivingCopies(self.copies) as arriving, aclosing(group.store(body)) as stored:
             async for some in stored:
                 uploads += some
-                arriving.add(each.digest for each in some)
+                arriving.add({each.digest: each.size_bytes for each in some})
             if not uploads:
                 return 0
             arriving.begin_last()

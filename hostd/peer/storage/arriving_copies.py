@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Iterable
+from collections.abc import Mapping
 from typing import Final, Self
 
 from hostd.errors import Error
@@ -21,8 +21,8 @@ class ArrivingCopies:
     def __init__(self, copies: Copies) -> None:
         self._copies = copies
         self._blobs: list[Digest] = []
-        self._ordered = 0
-        """So many of the blobs were handed to a task."""
+        self._unordered: dict[Digest, int] = {}
+        """No task has got these blobs yet. The values are their sizes."""
         self._began_s = self._ordered_at_s = time.monotonic()
         self._tasks: list[asyncio.Task[list[Error]]] = []
 
@@ -34,9 +34,10 @@ class ArrivingCopies:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
 
-    def add(self, blobs: Iterable[Digest]) -> None:
-        """Take blobs that this host has just stored."""
-        self._blobs += blobs
+    def add(self, sizes: Mapping[Digest, int]) -> None:
+        """Take blobs that this host has just stored, with their sizes."""
+        self._blobs += sizes
+        self._unordered |= sizes
         is_idle = not self._tasks or self._tasks[-1].done()
         if is_idle and time.monotonic() - self._ordered_at_s >= ORDER_EVERY_S:
             self._order_rest()
@@ -54,7 +55,8 @@ class ArrivingCopies:
         return errors
 
     def _order_rest(self) -> None:
-        if rest := self._blobs[self._ordered :]:
-            self._ordered, self._ordered_at_s = len(self._blobs), time.monotonic()
-            securing = self._copies.secure(blobs=rest, is_new=True)
+        if self._unordered:
+            securing = self._copies.secure_stored(self._unordered)
+            self._unordered = {}
+            self._ordered_at_s = time.monotonic()
             self._tasks.append(asyncio.get_running_loop().create_task(securing))

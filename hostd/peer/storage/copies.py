@@ -113,6 +113,18 @@ class Copies:
             await self._note_secured(images, began_s)
         return errors
 
+    async def secure_stored(self, sizes: Mapping[Digest, int]) -> list[Error]:
+        """Do what ``secure`` does for new blobs that this host has just stored.
+
+        The caller knows their sizes and that they are here, so only this host's own order looks at
+        each file.
+        """
+        placements = self._placements
+        if placements.has_older_hosts or len(placements.members()) == 1:
+            return await self.secure(blobs=sizes.keys(), is_new=True)
+        named: dict[str, int] = dict(sizes.items())
+        return await self._place_all(named, "", (), is_alone=False, is_new=True, is_here=True)
+
     async def _note_secured(self, images: Collection[ImageId], at_s: float) -> None:
         self._secured_at_s |= dict.fromkeys(images, at_s)
         if self.replicated is not None:
@@ -171,6 +183,7 @@ class Copies:
         *,
         is_alone: bool,
         is_new: bool,
+        is_here: bool = False,
     ) -> list[Error]:
         clock, reasons = asyncio.get_running_loop().time, set[str]()
         for _ in range(2):
@@ -178,14 +191,14 @@ class Copies:
             for batch in batches(sizes, BATCH_BYTES_MAX):
                 self._holders.here.hold(batch, writer)
                 if not is_alone:
-                    held = await self._held(batch, streamed_to)
+                    held = await self._held(batch, streamed_to, is_here=is_here)
                     reasons |= await self._place(Order(batch, writer), held, is_new=is_new)
             if reasons or clock() - began_s < CONFIRM_AGAIN_S:
                 break
         return self._report(reasons)
 
     async def _held(
-        self, sizes: Mapping[str, int], streamed_to: Collection[HostId]
+        self, sizes: Mapping[str, int], streamed_to: Collection[HostId], *, is_here: bool
     ) -> dict[str, tuple[HostId, ...]]:
         """Return for each name the hosts that have it, and whose copies may count."""
         is_size_known = all(size or is_image(name) for name, size in sizes.items())
@@ -203,7 +216,7 @@ class Copies:
             made = {e for e in paced(here) if is_image(e) or local.secured_at_s(e) == -math.inf}
             return here, [name for name in sizes if name not in made]
 
-        here, older = await local.in_thread(look)
+        here, older = (set(sizes), []) if is_here else await local.in_thread(look)
         held = dict.fromkeys(sizes, tuple(streamed_to))
         if await self.counts_own_copies():
             held |= dict.fromkeys(here, (self._holders.host_id, *streamed_to))
