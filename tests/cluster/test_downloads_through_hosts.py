@@ -96,3 +96,17 @@ def test_the_leader_sends_what_the_host_cannot_reach(lab, data):
         assert download(lab, data) == contents(data)
     finally:
         lab.heal()
+
+
+@pytest.mark.long
+def test_a_download_outlasts_the_leader(lab, data):
+    assert lab.leader() is lab.host(1)
+    volume = json.loads(lab.ctl("volume", "show", "set", "-o", "json"))
+    route = f"/api/v1/volumes/{volume['id']}/content?path={data.name}/shard-0000"
+    chunks = lab.host(4).client().chunks("GET", route)
+    first = next(chunks)
+    lab.host(1).kill9()
+    try:
+        assert blake3(b"".join([first, *chunks])).digest() == contents(data)["shard-0000"]
+    finally:
+        lab.host(1).start()
