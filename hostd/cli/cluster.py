@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 MEMBERS = "/api/v1/cluster/members"
 POLICY = "/api/v1/cluster/policy"
-SWITCHES = ("ownership", "preemption", "slurm")
+SWITCHES = ("ownership", "preemption", "slurm", "function_preemption")
 LEADER = "/api/v1/cluster/leader"
 COLUMNS: Columns = (
     ("MEMBER", lambda item: item["id"]),
@@ -80,10 +80,10 @@ def set_setting(settings: Settings, key: str, value: str) -> None:
     hostctl cluster settings lists the keys. With - as VALUE, the value is asked for or read from
     standard input, which keeps a password out of the shell's history.
 
-    Three switches take on or off. Without ownership, everything is shared: every user may stop,
+    Four switches take on or off. Without ownership, everything is shared: every user may stop,
     enter and delete the work of others, and use their secrets. Without preemption the queue stops
-    no running job to make room. With slurm all Unix users of the hosts may run jobs as themselves,
-    with sbatch and srun.
+    no running job to make room, and without function_preemption no container of a function. With
+    slurm all Unix users of the hosts may run jobs as themselves, with sbatch and srun.
     """
     if key in SWITCHES:
         if value not in ("on", "off"):

@@ -128,7 +128,7 @@ class Answers:
         if not isinstance(verdict, Again):
             return False
         self.retries += 1
-        if cause is Cause.LOST:
+        if cause in (Cause.LOST, Cause.PREEMPTED):
             pool.line.append_first(entry)
         elif verdict.delay_s > 0:
             self._delay(entry, verdict.delay_s)

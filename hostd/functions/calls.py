@@ -15,6 +15,7 @@ What is tried again:
   back-off, while nothing of a generator was delivered.
 - lost, since we ended its container for another reason (an operator, a neighbour's timeout): at
   once, not counted, at most ``LOSSES_MAX`` times.
+- preempted: at once, not counted, however often.
 - ``failed`` (a result that cannot be pickled, …): never, it would fail again.
 """
 
@@ -70,6 +71,7 @@ class Cause(StrEnum):
     TIMED_OUT = "timed_out"
     DIED = "died"
     LOST = "lost"
+    PREEMPTED = "preempted"
     FAILED = "failed"
 
 
@@ -163,6 +165,8 @@ class Input:
 
     def verdict(self, cause: Cause, retries: Retries) -> Again | Final:
         """Whether it runs again; counts the attempt."""
+        if cause is Cause.PREEMPTED:
+            return Final() if self.yielded else Again(0.0)
         if cause is Cause.LOST:
             self.losses += 1
             return Again(0.0) if self.losses <= LOSSES_MAX and not self.yielded else Final()

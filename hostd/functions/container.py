@@ -9,7 +9,7 @@ from hostd.errors import Error
 from hostd.functions.allocation import Allocation, Phase
 from hostd.functions.calls import Input
 from hostd.ids import ContainerId
-from hostd.model import RunnerInput
+from hostd.model import OutputStatus, RunnerInput
 
 if TYPE_CHECKING:
     from hostd.functions.dispatch import Pool
@@ -38,6 +38,7 @@ class Container:
         "inputs_done",
         "inputs_sent",
         "is_closed",
+        "is_preempted",
         "is_waiting",
         "launch_phases_us",
         "pool",
@@ -76,6 +77,8 @@ class Container:
         """Its one input, of a single-use container: its age tells how long such work takes."""
         self.is_closed = False
         """Takes no more inputs: it ends, or shall."""
+        self.is_preempted = False
+        """It ends because its owner has borrowed. Its inputs run again, and that is no retry."""
         self.children: dict[int, int] = {}
         """Open calls that its inputs made, by the token of the input."""
         self.is_waiting = False
@@ -118,6 +121,16 @@ class Container:
         if self.allocation.phase is Phase.DRAINING:
             return Phase.STOPPING.value
         return self.allocation.phase.value
+
+    def accepts(self, token: int, status: OutputStatus) -> bool:
+        """Return whether an output counts.
+
+        That of an input which was taken back does not. Neither does an exception that the SIGTERM
+        of a preemption may have caused: the input runs again when its container is gone.
+        """
+        if status == "raised" and self.is_preempted and self.allocation.phase is Phase.STOPPING:
+            return False
+        return token in self.in_flight
 
     def wanted(self) -> Iterator[tuple[int, Input]]:
         """Inputs in it that somebody still waits for."""

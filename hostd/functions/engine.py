@@ -380,8 +380,8 @@ class Engine:
     ) -> None:
         """An input was answered, wholly or (``yield``) in part."""
         container = self.fleet.containers.get(container_id)
-        if container is None or token not in container.in_flight:
-            return  # Taken back before: one outcome counts.
+        if container is None or not container.accepts(token, status):
+            return
         if timings.is_retiring and not container.is_closed:
             self.fleet.drain(container, "it has stopped taking inputs")
             self.fleet.scale_soon(container.pool)
@@ -589,7 +589,8 @@ class Engine:
             # Without an error, and without our asking, its host has stopped it on the way out.
             is_host_lost = error is None or isinstance(error, ConnectionError)
             by_itself = was_running and before is Phase.READY and not is_host_lost
-            self.answers.did_not_succeed(entry, Cause.DIED if by_itself else Cause.LOST, died)
+            lost = Cause.PREEMPTED if container.is_preempted else Cause.LOST
+            self.answers.did_not_succeed(entry, Cause.DIED if by_itself else lost, died)
         failure = container.start_failure or (died if was_useless else None)
         if failure is died and (error is None or "host_id" in error.fields):
             self.fleet.start_lost(pool)

@@ -186,16 +186,30 @@ class Fleet:
 
     def reclaimable(self) -> Sequence[Reclaimable]:
         """The containers that may make way for other work."""
-        return requests.reclaimable(self.containers.values())
+        wall_offset_us = self._clock.wall_us() - self._clock.monotonic_us()
+        return requests.reclaimable(self.containers.values(), wall_offset_us)
 
     def reclaim(self, order: Reclaim) -> None:
-        """End one of them: at once if it is idle, else after its inputs."""
+        """End one of them: at once if it is idle or preempted, else after its inputs."""
         container = self.find(ContainerId(order.allocation_id))
         reason = f"{order.request.title} needs its place"
-        if container is not None and container.in_flight:
+        if container is not None and order.is_preemption:
+            self._preempt(container, order)
+        elif container is not None and container.in_flight:
             self.drain(container, reason)
         elif container is not None:
             self.stop(container, f"idle, and {reason}")
+
+    def _preempt(self, container: Container, order: Reclaim) -> None:
+        container.is_preempted = True
+        reason = f"preempted for {order.request.title}"
+        if requests.has_stream(container):
+            self.drain(container, reason)
+        else:
+            self.allocator.mark_stopping(order.allocation_id)
+            # This reason replaces that of an earlier drain: it is why the input runs again.
+            container.allocation = replace(container.allocation, reason="")
+            self.stop(container, reason)
 
     def set_waiting(self, container: Container, *, waits: bool) -> None:
         """A container begins to wait for calls that it made, or goes on."""
@@ -260,7 +274,8 @@ class Fleet:
             container.handle = self._launcher.resume(container_id, self._events)
         container.host_id = host_id = self._launcher.host_of(container_id)
         age_us = now_us - survivor.inputs[0].sent_us if survivor.inputs else 0
-        placement = Placement(host_id, tuple(survivor.gpus))
+        gang = survivor.function.gang
+        placement = Placement(host_id, tuple(survivor.gpus), gang=gang.id if gang else "")
         self.allocator.adopt(container_id, request, placement, age_us=age_us)
         self.on_followed(container)
         self._announce(container, container.state)

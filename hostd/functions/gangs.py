@@ -121,7 +121,8 @@ class Ranks:
                 self._inputs.get(held.token, _Input(set())).running.add(each)
             self.handles[each] = launcher.resume(each, self)
             if each != self.ids[0]:
-                placement = Placement(launcher.host_of(each), tuple(survivors[each].gpus))
+                gpus = tuple(survivors[each].gpus)
+                placement = Placement(launcher.host_of(each), gpus, gang=self.gang.id)
                 self._parts.allocator.adopt(each, request, placement, age_us=0)
         return self
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+from hostd.agent.functions.survivors import streaming_methods
 from hostd.functions.allocation import Phase
 from hostd.functions.calls import Input
 from hostd.functions.container import Container
@@ -23,6 +24,7 @@ from hostd.scheduler.request import (
     directories_of,
     volume_ids_of,
 )
+from hostd.scheduler.running_inputs import RunningInputs
 
 
 def kind_of(spec: FunctionSpec) -> AllocationKind:
@@ -77,6 +79,7 @@ def request_of(
         time_limit_s=spec.timeout_s if spec.single_use else None,
         yields_within_s=None if spec.min_containers or spec.inputs_max > 1 else spec.timeout_s,
         is_paced=spec.size == 1,  # A gang may need more starts at once than a host allows.
+        is_preemptible=kind_of(spec) == "function" and not spec.nonpreemptible,
     )
 
 
@@ -120,8 +123,33 @@ def _next_input_at_us(container: Container) -> int | None:
     return _came_at_us(head)
 
 
-def reclaimable(containers: Iterable[Container]) -> list[Reclaimable]:
-    """Those that end already, idle ones, and busy ones that would take another input."""
+def has_stream(container: Container) -> bool:
+    """Return whether it runs a generator or a web request, which could not run again."""
+    streams = streaming_methods(container.pool.function.spec)
+    return bool(streams) and any(e.call.method in streams for e in container.in_flight.values())
+
+
+def _running_inputs(container: Container, wall_offset_us: int) -> RunningInputs | None:
+    if not container.in_flight:
+        return None
+    last_began_us = next(reversed(container.begun_us.values()), container.head_us)
+    is_streaming = has_stream(container)
+    return RunningInputs(
+        first_began_us=container.head_us + wall_offset_us,
+        last_began_us=last_began_us + wall_offset_us,
+        usual_us=container.pool.run_us,
+        timeout_us=container.pool.timeout_us,
+        has_stream=is_streaming,
+        is_preempted=container.is_preempted and is_streaming,
+    )
+
+
+def reclaimable(containers: Iterable[Container], wall_offset_us: int) -> list[Reclaimable]:
+    """List the containers that have started, each with the way in which it can make room.
+
+    Args:
+        wall_offset_us: what must be added to a monotonic time for that of the wall clock.
+    """
     holders: dict[Pool, Holder] = {}
     seen: dict[Pool, int] = {}
     found: list[Reclaimable] = []
@@ -136,12 +164,13 @@ def reclaimable(containers: Iterable[Container]) -> list[Reclaimable]:
         elif not container.in_flight:
             stage, order = Stage.IDLE, container.idle_us
         elif pool.limits.single_use:
-            continue
+            stage, order = Stage.BORROWED, 0
         else:  # The newest of the function that has most.
             seen[pool] = seen.get(pool, 0) + 1
             stage, order = Stage.BUSY, -seen[pool]
         if stage > Stage.IDLE and container.children:
-            continue  # It may be waiting for the very request that would wait for its end.
+            # It may be waiting for the very request that would wait for its end.
+            stage, order = Stage.BORROWED, 0
         if pool not in holders:
             holders[pool] = Holder(
                 request_id=pool.function.id,
@@ -150,5 +179,6 @@ def reclaimable(containers: Iterable[Container]) -> list[Reclaimable]:
                 next_input_at_us=_next_input_at_us(container),
             )
         ids = container.handle.ids if isinstance(container.handle, Ranks) else (container.id,)
-        found += (Reclaimable(stage, order, each, holders[pool]) for each in ids)
+        inputs = None if stage is Stage.STOPPING else _running_inputs(container, wall_offset_us)
+        found += (Reclaimable(stage, order, each, holders[pool], inputs=inputs) for each in ids)
     return found

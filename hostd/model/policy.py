@@ -6,7 +6,7 @@ from hostd.model.base import Record, Reply
 
 
 class Policy(Reply, frozen=True, kw_only=True):
-    """The first two are on in a new cluster, and off in one that hostd 0.1.0 made."""
+    """All but ``slurm`` are on in a new cluster, and off in one that is older than the switch."""
 
     ownership: bool = False
     """Owners' rules hold; off: all is shared."""
@@ -14,6 +14,8 @@ class Policy(Reply, frozen=True, kw_only=True):
     """The queue may stop running jobs to make room."""
     slurm: bool = False
     """The Unix users of the hosts may use Slurm's commands."""
+    function_preemption: bool = False
+    """While ``preemption`` is on, it also applies to the containers of functions."""
 
 
 class PolicyChange(Record, frozen=True, kw_only=True):
@@ -22,3 +24,4 @@ class PolicyChange(Record, frozen=True, kw_only=True):
     ownership: bool | None = None
     preemption: bool | None = None
     slurm: bool | None = None
+    function_preemption: bool | None = None

@@ -17,10 +17,10 @@ from hostd.model.allocations import StartRange
 from hostd.scheduler.fair_share import Standings
 from hostd.scheduler.ledger import Allocation, Host, Ledger
 from hostd.scheduler.locality import Locality
-from hostd.scheduler.plan import History, Plan, plan
+from hostd.scheduler.plan import History, Plan, Reclaim, plan
 from hostd.scheduler.queue import Queue
 from hostd.scheduler.reasons import Cause
-from hostd.scheduler.reclaim import Reclaimable, Stage
+from hostd.scheduler.reclaim import Reclaimable, Stage, running_inputs
 from hostd.scheduler.request import AllocationRequest, Tier, title
 from hostd.scheduler.rules import Rules
 
@@ -72,10 +72,17 @@ class Future:
         self._ends: dict[str, float] = {}
         for each in snapshot.allocations:
             self._enter(each)
-        for one in snapshot.reclaimable:
-            if one.id in self._ends and one.stage < Stage.BUSY and not one.is_permanent:
+        self._learned = self._unlearned = 0
+        """Ends so far whose time was learned, and those that are a time limit."""
+        self._functions = {each.id: each for each in snapshot.reclaimable if each.id in self._ends}
+        self._usual_ends: set[str] = set()
+        """The draining containers whose end is expected from the usual time of their inputs."""
+        for one in self._functions.values():
+            is_spare = one.stage is Stage.IDLE and not (one.holder and one.holder.kept)
+            if one.stage is Stage.DRAINING:
+                self._drain(one)
+            elif one.stage is Stage.STOPPING or is_spare:
                 self._ends[one.id] = self._now_us
-        self._busy = [each for each in snapshot.reclaimable if each.stage is Stage.BUSY]
         order = self._queue.in_order(
             self._standings(), self._ledger.cost, self._history.durations, now_us=self._now_us
         )
@@ -84,8 +91,6 @@ class Future:
         self._plan = Plan()
         self._after = ""
         """The work that ended last."""
-        self._learned = self._unlearned = 0
-        """Ends so far whose time was learned, and those that are a time limit."""
 
     def run(self, may_go_on: Callable[[], bool]) -> dict[str, Forecast]:
         """The forecast of each request; a coarse one for those that are left when told to stop."""
@@ -139,7 +144,7 @@ class Future:
         """One pass; whether it has ended something, so that another must follow."""
         queue, ledger, now_us = self._queue, self._ledger, self._now_us
         self._plan = plan(
-            queue, ledger, self._history, lambda: self._busy, now_us=now_us, rules=self._rules
+            queue, ledger, self._history, self._reclaimable, now_us=now_us, rules=self._rules
         )
         for start in self._plan.starts:
             request = start.request
@@ -155,17 +160,54 @@ class Future:
             if (heir := queue.get(request_id)) is not None:
                 queue.put(heir.as_heir(copies))
         for each in self._plan.reclaims:
-            victim = self._end(each.allocation_id)
-            self._after = f"when {_title(victim)} has made way"
-            if each.is_preemption and victim.request is not None and victim.request.is_preemptible:
-                again = replace(victim.request, id=victim.gang, copies=1, tier=Tier.FIRST, heirs=0)
-                queue.put(again)
+            self._make_way(each)
         return bool(self._plan.reclaims)
+
+    def _reclaimable(self) -> list[Reclaimable]:
+        return list(self._functions.values())
+
+    def _make_way(self, order: Reclaim) -> None:
+        """End a container at once, or let a function's finish its inputs."""
+        if (container := self._functions.get(order.allocation_id)) is not None:
+            self._close(container)
+            inputs = container.inputs
+            self._unlearned += inputs is not None  # They may end by themselves at any time.
+            if inputs is not None and (inputs.has_stream or not order.is_preemption):
+                if container.stage is not Stage.DRAINING and self._now_us > self._begin_us:
+                    inputs = inputs._replace(last_began_us=self._now_us)  # It has taken others.
+                inputs = inputs._replace(is_preempted=order.is_preemption)
+                self._drain(container._replace(stage=Stage.DRAINING, inputs=inputs))
+                return
+        victim = self._end(order.allocation_id)
+        self._after = f"when {_title(victim)} has made way"
+        if order.is_preemption and victim.request is not None and victim.request.is_preemptible:
+            again = replace(victim.request, id=victim.gang, copies=1, tier=Tier.FIRST, heirs=0)
+            self._queue.put(again)
+
+    def _close(self, container: Reclaimable) -> None:
+        """Count one container less for its function, which keeps its minimum and its last one."""
+        if (holder := container.holder) is not None and container.is_new:
+            smaller = replace(holder, ready=holder.ready - 1)
+            for key, each in self._functions.items():
+                if each.holder is holder:
+                    self._functions[key] = each._replace(holder=smaller)
+
+    def _drain(self, container: Reclaimable) -> None:
+        """Let a container end with its inputs: in their usual time, or else at their timeout."""
+        self._functions[container.id] = container
+        end_us: float = self._now_us
+        if (inputs := container.inputs) is not None:
+            end_us = inputs.last_began_us + inputs.timeout_us
+            if (usual_end_us := inputs.usual_end_us(self._now_us)) is not None:
+                end_us = usual_end_us
+                self._usual_ends.add(container.id)
+        self._ends[container.id] = max(end_us, self._now_us)
 
     def _end(self, allocation_id: str) -> Allocation:
         allocation = self._ledger.allocations[allocation_id]
         self._ledger.release(allocation_id)
         del self._ends[allocation_id]
+        self._functions.pop(allocation_id, None)
         return allocation
 
     def _next_event_us(self) -> float:
@@ -174,7 +216,11 @@ class Future:
         if self._rules.preempts and len(owners) > 1:
             after_us = round(self._rules.preempt_after_s * 1e6)
             jobs = (each for each in self._ledger.allocations.values() if each.may_be_preempted)
-            times += [at for each in jobs if (at := each.started_at_us + after_us) > self._now_us]
+            due = [e.started_at_us + after_us for e in jobs if self._rules.covers(e.request)]
+            if self._rules.preempts_functions:
+                busy = running_inputs(self._functions.values()).values()
+                due += [each.slow_from_us(self._rules) for each in busy]
+            times += [at_us for at_us in due if at_us > self._now_us]
         return max(min(times, default=math.inf), self._now_us)
 
     def _advance(self, to_us: int) -> None:
@@ -183,7 +229,8 @@ class Future:
             ended = self._end(key)
             self._after = f"after {_title(ended)}"
             if to_us > self._begin_us:
-                is_learned = self._history.durations.knows(ended.likeness)
+                is_usual = key in self._usual_ends
+                is_learned = is_usual or self._history.durations.knows(ended.likeness)
                 self._learned += is_learned
                 self._unlearned += not is_learned
         for host in (host for at_us, host in self._booting if at_us <= to_us):

@@ -49,7 +49,7 @@ from hostd.scheduler.plan import History, Placement, Plan, Reclaim, Start, plan
 from hostd.scheduler.pools import Cloud
 from hostd.scheduler.queue import Queue
 from hostd.scheduler.reasons import Cause
-from hostd.scheduler.reclaim import Reclaimable
+from hostd.scheduler.reclaim import Reclaimable, running_inputs
 from hostd.scheduler.request import ALL_POOLS, AllocationRequest, LiveTie, Software, Tier, VolumeUse
 from hostd.scheduler.rules import Rules, check_caps
 from hostd.scheduler.timers import GuardedTimers, LoopTimers, Timer, Timers
@@ -107,7 +107,7 @@ class Allocator:
         self.reading_rules = asyncio.Lock()
         """Held by whoever reads the rules in order to set them."""
         self.on_preempt: Callable[[str, AllocationRequest], None] = lambda _id, _taker: None
-        """Ends a container of a request with ``is_preemptible``, for the request that follows."""
+        """Ends a job's container for the request that follows. The reclaimer ends a function's."""
         self.on_unused: Callable[[str, AllocationRequest], None] = lambda _id, _taker: None
         """The same for a container of ``set_unused``."""
         self.on_volumes: Callable[[Sequence[VolumeUse]], None] = lambda _volumes: None
@@ -308,8 +308,10 @@ class Allocator:
 
     def preemption_notes(self, job_id: str) -> list[str]:
         """Return whether a job is spared from preemption, or waits for jobs that are."""
-        now_us = self._clock.wall_us()
-        return preemption_notes(job_id, self.queue, self.ledger, self.rules, now_us=now_us)
+        now_us, inputs = self._clock.wall_us(), running_inputs(self._reclaimable())
+        return preemption_notes(
+            job_id, self.queue, self.ledger, self.rules, now_us=now_us, inputs=inputs
+        )
 
     async def forecast(self, request_ids: Collection[str]) -> dict[str, StartRange]:
         """When those of the requests that wait are expected to start."""
@@ -402,7 +404,7 @@ class Allocator:
                 ``take`` for each container, unless it wants none any more.
         """
         request, earlier = self._placed(request), self.queue.get(request.id)
-        if earlier is not None and request.tier is Tier.FIRST:
+        if earlier is not None and request.tier in (Tier.FIRST, Tier.FURTHER):
             request = request.as_heir(min(earlier.heirs, request.copies))
         if earlier != request:
             self.queue.put(request)
@@ -599,7 +601,7 @@ class Allocator:
                 self._ended.popitem(last=False)
 
     def mark_stopping(self, allocation_id: str) -> None:
-        """A job's container is ending, so that nobody else need end for its room."""
+        """A job or a preempted container is ending, so that nobody else need end for its room."""
         allocation = self.ledger.allocations.get(allocation_id)
         if allocation is not None and not allocation.is_stopping:
             self.ledger.put(replace(allocation, is_stopping=True))
@@ -753,7 +755,8 @@ class Allocator:
                 if (heir := self.queue.get(request_id)) is not None:
                     self.queue.put(heir.as_heir(copies))
             for each in self._plan.reclaims:
-                if each.is_preemption:
+                victim = self.ledger.allocations.get(each.allocation_id)
+                if each.is_preemption and (victim is None or victim.held.kind != "function"):
                     self.mark_stopping(each.allocation_id)
                     is_unused = each.allocation_id in self.ledger.unused
                     (self.on_unused if is_unused else self.on_preempt)(

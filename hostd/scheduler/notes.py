@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+
 from hostd.scheduler import sparing
 from hostd.scheduler.ledger import Ledger
 from hostd.scheduler.queue import Queue
@@ -9,6 +11,7 @@ from hostd.scheduler.reasons import unit_of
 from hostd.scheduler.request import AllocationRequest
 from hostd.scheduler.resources import Kind, add_to, amount
 from hostd.scheduler.rules import Caps, Rules
+from hostd.scheduler.running_inputs import RunningInputs
 from hostd.scheduler.shares import Shares
 from hostd.units import spell_limit
 
@@ -54,7 +57,13 @@ def notes_for(
 
 
 def preemption_notes(
-    job_id: str, queue: Queue, ledger: Ledger, rules: Rules, *, now_us: int
+    job_id: str,
+    queue: Queue,
+    ledger: Ledger,
+    rules: Rules,
+    *,
+    now_us: int,
+    inputs: Mapping[str, RunningInputs],
 ) -> list[str]:
     """Return what ``explain`` says about the sparing of a job, and of those that it waits for."""
     running = [e for e in ledger.allocations.values() if e.request and e.request.id == job_id]
@@ -72,7 +81,7 @@ def preemption_notes(
         )
     if waiting is not None and waiting.work_class not in ("urgent", "scavenger"):
         shares = Shares(ledger, queue, rules)
-        at_stake = sparing.held_at_stake(ledger, rules, now_us)
+        at_stake = sparing.held_at_stake(ledger, rules, now_us, inputs)
         borrowers = {
             owner
             for kind in ledger.asked(waiting.shape)

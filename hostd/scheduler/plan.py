@@ -9,9 +9,9 @@ A request that fits may still wait for its volumes (``locality.py``).
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, field
-from functools import cached_property
+from functools import cache, cached_property
 from itertools import islice
 
 from hostd.ids import HostId
@@ -44,6 +44,8 @@ HOSTS_COMPARED_MAX = 8
 _Price = tuple[Stage, int, float, int, int]
 _Shares = list[tuple[HostId, Resources]]
 """What each container of a request takes, and where."""
+_Way = tuple[Taker | None, Collection[str]]
+"""One way to make room: the right to preempt, and the containers that are too slow to wait for."""
 _Bound = tuple[Reservation, ...]
 """The reservations that a request must leave alone."""
 
@@ -64,7 +66,7 @@ class Reclaim:
     request: AllocationRequest
     """That needs its room."""
     is_preemption: bool
-    """It ends at once, and its work starts again later. Otherwise it ends after its inputs."""
+    """It ends at once, but for streams, and its work starts again. Otherwise its inputs finish."""
 
 
 @dataclass(slots=True)
@@ -154,9 +156,9 @@ class _Pass:
         self._rules = rules
         self._caps = Caps(rules, ledger.gpus_held, ledger.size)
         self._shares = Shares(ledger, queue, rules)
-        self._borrowed = Borrowed(ledger, self._shares, rules, now_us)
+        self._list_reclaimable = cache(reclaimable)
+        self._borrowed = Borrowed(ledger, self._shares, rules, now_us, self._list_reclaimable)
         self._durations = history.durations
-        self._list_reclaimable = reclaimable
         self._now_us = now_us
         self._free = {host_id: account.free for host_id, account in ledger.accounts.items()}
         self._free_soon = dict(self._free)
@@ -174,7 +176,23 @@ class _Pass:
     @cached_property
     def _reclaimable(self) -> Sequence[Reclaimable]:
         jobs = jobs_that_give_way(self._ledger, self._rules, now_us=self._now_us)
-        return [*jobs, *self._list_reclaimable()]
+        functions = (
+            each
+            for each in self._list_reclaimable()
+            if each.stage is not Stage.BORROWED and each.id not in self._ledger.stopping
+        )
+        return [*jobs, *functions]
+
+    @cached_property
+    def _slow(self) -> set[str]:
+        """The containers of functions for whose inputs a request waits only as a last resort."""
+        if not self._rules.preempts_functions:
+            return set()
+        return {
+            each.id
+            for each in self._list_reclaimable()
+            if each.inputs is not None and each.inputs.is_slow(self._rules, self._now_us)
+        }
 
     @cached_property
     def _ends(self) -> Ends:
@@ -428,9 +446,10 @@ class _Pass:
         shape: Shape,
         candidates: list[Candidate],
         chosen: Sequence[Reclaimable],
-        taker: Taker | None,
+        way: _Way,
     ) -> list[tuple[_Price, HostId, tuple[list[Reclaimable], Resources]]]:
         """The hosts on which room can be made for one more container, with price and victims."""
+        taker, slow = way
         victims, hosts = self._victims, self._victims.may_suffice(shape, taker)
         if taker is None:
             tried = [
@@ -444,7 +463,7 @@ class _Pass:
         options = (
             (_price(found[0]), each[0].host.id, found)
             for each in tried
-            if (found := victims.needed(request, shape, each, chosen, taker))
+            if (found := victims.needed(request, shape, each, chosen, taker, slow))
         )
         return list(islice(options, HOSTS_COMPARED_MAX if taker else None))
 
@@ -455,11 +474,14 @@ class _Pass:
         soon = self._free_soon
         victims: list[Reclaimable] = []
         hosts: list[Account] = []
+        ways: list[_Way] = [(taker, ()) for taker in (None, *takers)]
+        if self._slow:
+            ways = [(taker, self._slow) for taker in (None, *takers)] + ways
         for _ in range(request.count):
             candidates = self._candidates(request, soon, bound)
             if request.constraints.is_spread:
                 candidates = _without(candidates, {each.host.id for each in hosts})
-            tries = (self._options(request, shape, candidates, victims, t) for t in (None, *takers))
+            tries = (self._options(request, shape, candidates, victims, way) for way in ways)
             options = next(filter(None, tries), None)
             if not options:
                 return None
@@ -480,6 +502,8 @@ class _Pass:
         for each in victims:
             if each.is_new:
                 self._end(each, request)
+            elif self._borrowed.counts_as_job(ending := self._ledger.allocations[each.id]):
+                self._borrowed.note_preempted(ending)
         return Reason(Cause.STARTS if is_paced else Cause.RECLAIM, host=hosts[0].host)
 
     def _end(self, victim: Reclaimable, request: AllocationRequest) -> None:
@@ -495,7 +519,8 @@ class _Pass:
         self._ended.add(first.gang)
         others = allocations.values() if first.members > 1 else [first]
         for each in (one for one in others if one.gang == first.gang and not one.is_stopping):
-            self.plan.reclaims.append(Reclaim(each.id, request, is_preemption=True))
+            if victim.inputs is None or not victim.inputs.is_preempted:
+                self.plan.reclaims.append(Reclaim(each.id, request, is_preemption=True))
             if not each.is_scavenger:
                 self._borrowed.note_preempted(each)
 

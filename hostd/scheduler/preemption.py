@@ -2,21 +2,23 @@
 
 A job is preempted only while its owner holds more than a share of what the request lacks. So it
 cannot take its room back, and nothing swings. ``sparing.py`` protects jobs that would lose much.
+With ``Rules.preempts_functions``, each container of a function counts as one job.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import cached_property
 
 from hostd.scheduler import sparing
 from hostd.scheduler.feasible import lacks_gpus
 from hostd.scheduler.ledger import Allocation, Ledger
-from hostd.scheduler.reclaim import Offer, Reclaimable, Stage
+from hostd.scheduler.reclaim import Offer, Reclaimable, Stage, running_inputs
 from hostd.scheduler.request import AllocationRequest, Shape, Tier
 from hostd.scheduler.resources import Amounts, Kind, Resources, add_to, amount, amounts_of
 from hostd.scheduler.rules import Rules
+from hostd.scheduler.running_inputs import RunningInputs
 from hostd.scheduler.shares import DIGITS, Shares
 
 RESTART_US = 60_000_000
@@ -37,22 +39,32 @@ def jobs_that_give_way(ledger: Ledger, rules: Rules, *, now_us: int) -> list[Rec
     return found
 
 
-def _loss(job: Allocation, ledger: Ledger, rules: Rules, now_us: int) -> float:
+def _loss(
+    job: Allocation, ledger: Ledger, rules: Rules, now_us: int, inputs: RunningInputs | None = None
+) -> float:
     """The work that a preemption would waste."""
     saved_at_us = 0 if sparing.starts_over(job.request, rules) else job.saved_at_us
-    unsaved_us = max(now_us - max(job.started_at_us, saved_at_us), 0)
+    unsaved_us = max(min(sparing.run_us(job, now_us, inputs), now_us - saved_at_us), 0)
     return (unsaved_us + RESTART_US) * ledger.costs[job.id] * job.members
 
 
 class Borrowed:
     """The jobs of owners who are beyond their share, while one pass takes them."""
 
-    def __init__(self, ledger: Ledger, shares: Shares, rules: Rules, now_us: int) -> None:
+    def __init__(
+        self,
+        ledger: Ledger,
+        shares: Shares,
+        rules: Rules,
+        now_us: int,
+        list_functions: Callable[[], Sequence[Reclaimable]],
+    ) -> None:
         self.ledger = ledger
         self.shares = shares
         self.now_us = now_us
         self._rules = rules
-        self._offers: dict[tuple[frozenset[str], bool], Offer] = {}
+        self._list_functions = list_functions
+        self._offers: dict[tuple[frozenset[str], bool, bool], Offer] = {}
 
     def takers(self, request: AllocationRequest, shape: Shape, *, is_next: bool) -> list[Taker]:
         """The rights of a request to end jobs, to be tried in turn; often it has none.
@@ -60,8 +72,10 @@ class Borrowed:
         Args:
             is_next: no reservation binds it, so what was backfilled before it must give way.
         """
-        is_entitled = request.tier is not Tier.FURTHER and request.work_class != "scavenger"
-        if not (self._rules.preempts and is_entitled):
+        is_further = request.tier is Tier.FURTHER
+        if not self._rules.preempts or request.work_class == "scavenger":
+            return []
+        if is_further and not self._has_lasting_backlog(request):
             return []
         shares, owner, wanted = self.shares, request.owner, self.ledger.asked(shape)
         if not (borrowed := {kind: n for kind, n in wanted.items() if shares.borrowers(kind)}):
@@ -75,17 +89,29 @@ class Borrowed:
         if not borrowers:
             return []
         beyond = [] if is_urgent else shares.excess(owner, wanted)
-        offer = self._offer(
-            borrowers, needs_gpus=all(kind <= self.ledger.all_gpus for kind in kinds)
-        )
+        needs_gpus = all(kind <= self.ledger.all_gpus for kind in kinds)
+        offer = self._offer(borrowers, needs_gpus=needs_gpus, only_functions=is_further)
         return [
             Taker(self, request, offer, wanted, beyond, firsts, late, is_last_resort=is_last)
             for is_last in ((False, True) if firsts else (False,))
         ]
 
+    def _has_lasting_backlog(self, request: AllocationRequest) -> bool:
+        """Return whether a function that has containers may preempt those of other functions.
+
+        A burst of calls passes before a preemption would help it, so the inputs must have waited.
+        """
+        waited_us = self.now_us - request.submitted_at_us
+        return self._rules.preempts_functions and waited_us >= self._rules.preempt_after_s * 1e6
+
+    def counts_as_job(self, allocation: Allocation) -> bool:
+        """Return whether this is a function's container whose end the shares have yet to count."""
+        is_function = allocation.held.kind == "function"
+        return is_function and self._rules.preempts_functions and not allocation.is_stopping
+
     def has_much_to_lose(self, job: Allocation) -> bool:
         """Return whether a job is spared while its owner is within the bound."""
-        return sparing.has_much_to_lose(job, self._rules, self.now_us)
+        return sparing.has_much_to_lose(job, self._rules, self.now_us, self._inputs.get(job.id))
 
     def exceeds_bound(self, owner: str, kind: Kind, ending: Sequence[Allocation]) -> bool:
         """Return whether an owner has more such jobs than are spared, without those that end."""
@@ -103,7 +129,16 @@ class Borrowed:
 
     @cached_property
     def _at_stake(self) -> dict[str, dict[Kind, float]]:
-        return sparing.held_at_stake(self.ledger, self._rules, self.now_us)
+        return sparing.held_at_stake(self.ledger, self._rules, self.now_us, self._inputs)
+
+    @cached_property
+    def _inputs(self) -> dict[str, RunningInputs]:
+        return running_inputs(self._list_functions()) if self._rules.preempts_functions else {}
+
+    @cached_property
+    def _stages(self) -> dict[str, Stage]:
+        listed = self._list_functions() if self._rules.preempts_functions else ()
+        return {each.id: each.stage for each in listed}
 
     @cached_property
     def _late(self) -> dict[str, frozenset[str]]:
@@ -114,18 +149,23 @@ class Borrowed:
                 found[lease.request_id] = found.get(lease.request_id, frozenset()) | {job.id}
         return found
 
-    def _offer(self, borrowers: frozenset[str], *, needs_gpus: bool) -> Offer:
-        if (key := (borrowers, needs_gpus)) not in self._offers:
+    def _offer(self, borrowers: frozenset[str], *, needs_gpus: bool, only_functions: bool) -> Offer:
+        if (key := (borrowers, needs_gpus, only_functions)) not in self._offers:
             own: dict[str, list[Allocation]] = {}
             for each in self.ledger.allocations.values():
                 is_useful = each.held.owner in borrowers and (each.held.gpus or not needs_gpus)
                 if (
                     is_useful
                     and each.may_be_preempted
+                    and self._rules.covers(each.request)
                     and not (each.is_scavenger or each.is_unused)
+                    and self._stages.get(each.id) is not Stage.STOPPING
                 ):
                     own.setdefault(each.held.owner, []).append(each)
             jobs = (each for running in own.values() for each in self._ranked(running))
+            if only_functions:
+                allocations = self.ledger.allocations
+                jobs = (each for each in jobs if allocations[each.id].held.kind == "function")
             self._offers[key] = Offer(jobs, self.ledger)
         return self._offers[key]
 
@@ -136,7 +176,7 @@ class Borrowed:
         whose protection ends.
         """
         begun_us = self.now_us - self._rules.preempt_after_s * 1e6
-        foremost = min(running, key=lambda j: (-j.priority, j.submitted_at_us, j.started_at_us))
+        foremost = min(running, key=self._precedence)
         jobs = [job for job in running if job.started_at_us <= begun_us]
         if len(jobs) < len(running):
             jobs = [job for job in jobs if job.gang != foremost.gang]
@@ -144,9 +184,18 @@ class Borrowed:
         found = []
         for job in jobs:
             order = levels[job.priority] + (job.members > 1) + 2 * (job.gang == foremost.gang)
-            loss = _loss(job, self.ledger, self._rules, self.now_us)
-            found.append(Reclaimable(Stage.BORROWED, order, job.id, loss=loss))
+            inputs = self._inputs.get(job.id)
+            loss = _loss(job, self.ledger, self._rules, self.now_us, inputs)
+            if inputs is not None and inputs.has_stream:
+                # Its room comes late. But once it is preempted, no other may end in its place.
+                order = -1 if inputs.is_preempted else order + 1
+            found.append(Reclaimable(Stage.BORROWED, order, job.id, loss=loss, inputs=inputs))
         return found
+
+    def _precedence(self, job: Allocation) -> tuple[bool, int, int, int]:
+        """Sort an owner's foremost job first. An idle or draining container is never that."""
+        is_dispensable = self._stages.get(job.id) in (Stage.IDLE, Stage.DRAINING)
+        return is_dispensable, -job.priority, job.submitted_at_us, job.started_at_us
 
 
 @dataclass(frozen=True, slots=True)
@@ -183,6 +232,10 @@ class Taker:
         """Whether a job makes way for what is lacking, besides those that are chosen."""
         ledger, shares = self.borrowed.ledger, self.borrowed.shares
         job = ledger.allocations[each.id]
+        if job.request is not None and job.request.id == self.request.id:
+            return False  # Another caller has started this container of the same function.
+        if job.is_lending and self.request.tier is Tier.NESTED:
+            return False  # It may be waiting for this very request.
         may_be_spared = self.request.work_class != "urgent" and self.borrowed.has_much_to_lose(job)
         # That a job has outlived its estimate is no reason to waste a long run.
         is_late = each.id in self.late and not may_be_spared
@@ -190,7 +243,12 @@ class Taker:
             return False
         owner, lost = job.held.owner, dict[Kind, float]()
         ending: list[Allocation] = []
-        others = (ledger.allocations[one.id] for one in chosen if one.stage is Stage.BORROWED)
+        others = (
+            ledger.allocations[one.id]
+            for one in chosen
+            if one.stage is Stage.BORROWED
+            or self.borrowed.counts_as_job(ledger.allocations[one.id])
+        )
         for other in {one.gang: one for one in others if one.held.owner == owner}.values():
             if other.gang == job.gang:
                 return True  # It ends anyway.

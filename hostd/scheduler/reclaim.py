@@ -8,7 +8,7 @@ ended unless the whole request fits.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass
 from enum import IntEnum
 from functools import reduce
@@ -21,6 +21,7 @@ from hostd.scheduler.ledger import Account, Ledger
 from hostd.scheduler.rank import Candidate
 from hostd.scheduler.request import AllocationRequest, Shape, Tier
 from hostd.scheduler.resources import NOTHING, Resources
+from hostd.scheduler.running_inputs import RunningInputs
 
 if TYPE_CHECKING:
     from hostd.scheduler.preemption import Taker
@@ -37,6 +38,7 @@ class Stage(IntEnum):
     """From here on work that loses what it has not saved."""
     UNUSED = 5
     BORROWED = 6
+    """A function lists a container with this stage if nothing but a preemption may end it."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True, eq=False)
@@ -64,6 +66,8 @@ class Reclaimable(NamedTuple):
     """None: it is no function's."""
     loss: float = 0
     """The work that its end would waste."""
+    inputs: RunningInputs | None = None
+    """Of a function's container that is busy."""
 
     def turn(self) -> tuple[Stage, int, float, str]:
         """The order in which they are taken."""
@@ -78,6 +82,11 @@ class Reclaimable(NamedTuple):
     def is_permanent(self) -> bool:
         """Whether ``min_containers`` keeps it, so that nobody should wait for its end."""
         return self.is_new and self.holder is not None and self.holder.ready <= self.holder.kept
+
+
+def running_inputs(reclaimable: Iterable[Reclaimable]) -> dict[str, RunningInputs]:
+    """Return the inputs of the busy ones, by container."""
+    return {each.id: each.inputs for each in reclaimable if each.inputs is not None}
 
 
 class Offer:
@@ -135,6 +144,7 @@ class Victims:
         candidate: Candidate,
         chosen: Sequence[Reclaimable],
         taker: Taker | None,
+        slow: Collection[str],
     ) -> tuple[list[Reclaimable], Resources] | None:
         """Who must end for one container to fit a host, and what is free then; None: it cannot.
 
@@ -142,9 +152,10 @@ class Victims:
             candidate: the host, and what is free there without any more of them.
             chosen: for other containers of the same request.
             taker: its right to end borrowed jobs.
+            slow: containers of functions for whose inputs it shall not wait.
         """
         account, free = candidate
-        there = self._offer.by_host.get(account.host.id, [])
+        there = [e for e in self._offer.by_host.get(account.host.id, ()) if e.id not in slow]
         if taker is not None:
             there = there + taker.offer.by_host.get(account.host.id, [])
         wanted = self._ledger.cost(shape) * request.count
@@ -154,7 +165,8 @@ class Victims:
             part = account.shares[each.id]
             if each.stage > last or each.id in self._used or not helps(shape, free, part):
                 continue
-            if each in (others := [*chosen, *found]):
+            others = [*chosen, *found]
+            if any(other.id == each.id for other in others):  # Both offers may have a function's.
                 continue
             if taker is not None and each.stage is Stage.BORROWED:
                 yields = taker.may_end(each, taker.lacking(free), others)

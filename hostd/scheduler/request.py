@@ -191,7 +191,7 @@ class AllocationRequest:
     is_paced: bool = False
     """Its containers count against their host's bound on simultaneous starts until ready."""
     is_preemptible: bool = False
-    """Its requester ends a container when ``Allocator.on_preempt`` asks; its class says when."""
+    """Its requester ends a container when the allocator asks; its class and the rules say when."""
     is_resumable: bool = False
     """After a preemption, it continues from its last checkpoint."""
     heirs: int = 0
@@ -230,7 +230,8 @@ class AllocationRequest:
         demand = self.demand
         size = f"{self.kind} {self.count} {demand.cpu} {demand.memory_mib} {demand.gpu}"
         named = f"{size} {self.owner}/{_RANDOM_END.sub('', self.name)}"
-        return (self.id, named, size) if self.is_preemptible else (named, size)
+        is_array = self.is_preemptible and self.kind != "function"
+        return (self.id, named, size) if is_array else (named, size)
 
     @property
     def title(self) -> str:
@@ -270,7 +271,7 @@ class AllocationRequest:
 
     def as_heir(self, copies: int) -> AllocationRequest:
         """The same request, after jobs were preempted for so many more of its copies."""
-        if not copies or self.tier not in (Tier.FIRST, Tier.HEIR):
+        if not copies or self.tier is Tier.NESTED:
             return self
         return replace(self, tier=Tier.HEIR, heirs=self.heirs + copies)
 

@@ -38,12 +38,20 @@ class Rules:
     over_quota: Mapping[str, str] = field(default_factory=dict)
     """Why the jobs of these owners wait: they store more than their quota."""
     preempts: bool = True
+    preempts_functions: bool = False
+    """The containers of functions count as jobs that would start over. It needs ``preempts``."""
     preempt_after_s: float = 600
     """A job that is no scavenger runs so long before it may be preempted."""
     spare_after_s: float = 7_200
     """A job that is not resumable is spared once it has run so long. 0: all count as resumable."""
     data_wait_s: float = 600
     """A job with GPUs waits for its volumes until it has been queued for so long."""
+
+    def covers(self, request: AllocationRequest | None) -> bool:
+        """Return whether the rules of preemption apply to a request's containers."""
+        if request is None or not request.is_preemptible:
+            return False
+        return request.kind != "function" or self.preempts_functions
 
     def of(self, party: Party) -> ShareRule:
         """The rule of a user or group."""

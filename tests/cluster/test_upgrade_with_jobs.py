@@ -72,7 +72,8 @@ def test_jobs_of_the_release_keep_their_processes(tmp_path, monkeypatch):
         leader.kill9()
         leader.start()
         policy = ask(asked.client(), "GET", "/api/v1/cluster/policy")
-        assert policy == {"ownership": False, "preemption": False, "slurm": False}
+        assert policy.keys() >= {"ownership", "preemption", "slurm"}
+        assert not any(policy.values())
         jobs.assert_untouched(lab, works)
         for work in works:
             work.finish(asked)

@@ -143,7 +143,7 @@ async def show_policy(store: Store) -> Policy:
 async def change_policy(
     store: Store, settings: LabSettings, request: web.Request, wanted: PolicyChange
 ) -> Policy:
-    """Turn ownership, preemption or Slurm's commands on or off."""
+    """Turn ownership, the preemption of jobs or of functions, or Slurm's commands on or off."""
     words = {True: "on", False: "off"}
     changes = [
         f"{key} from {words[getattr(store.policy, key)]} to {words[getattr(wanted, key)]}"

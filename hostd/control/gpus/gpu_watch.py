@@ -366,7 +366,8 @@ def _checked(fault: Fault, attempts: dict[str, JobAttemptRow]) -> Fault:
 
 def _is_job(allocation: Allocation) -> bool:
     """Whether the job controller has it, and would run it again."""
-    return allocation.request is not None and allocation.request.is_preemptible
+    request = allocation.request
+    return request is not None and request.is_preemptible and request.kind != "function"
 
 
 def _longest(holds: list[GPUHold]) -> float:

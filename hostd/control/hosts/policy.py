@@ -6,7 +6,8 @@ from hostd.clock import Clock
 from hostd.model import DoctorCheck
 from hostd.model.policy import Policy
 from hostd.store import Store
-from hostd.store.access.policy import SetPolicy
+from hostd.store.access.policy import FUNCTION_PREEMPTION, SetPolicy
+from hostd.store.lab.settings import SetLabSetting
 
 
 async def begin_policy(store: Store, clock: Clock) -> None:
@@ -17,6 +18,9 @@ async def begin_policy(store: Store, clock: Clock) -> None:
     # Every daemon records its host as soon as it runs.
     if not (await store.hosts.all(removed=True) or await store.users.all()):
         await store.propose(SetPolicy(at_us=clock.wall_us(), ownership=True, preemption=True))
+        await store.propose(
+            SetLabSetting(at_us=clock.wall_us(), key=FUNCTION_PREEMPTION, value="on", changed_by="")
+        )
 
 
 def findings(policy: Policy) -> list[DoctorCheck]:
@@ -38,5 +42,13 @@ def findings(policy: Policy) -> list[DoctorCheck]:
             found="off: running jobs are never preempted",
             why="whoever has borrowed idle GPUs keeps them until the job ends",
             fix="hostctl cluster set preemption on",
+        )
+    elif not policy.function_preemption:
+        preemption = DoctorCheck(
+            id="preemption",
+            status="warn",
+            found="only for jobs: the containers of functions are never preempted",
+            why="a function keeps borrowed GPUs until its inputs end, and min_containers for good",
+            fix="hostctl cluster set function_preemption on",
         )
     return [ownership, preemption]

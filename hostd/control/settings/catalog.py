@@ -56,6 +56,7 @@ SWITCHES = {
     "ownership": "Whether users are kept from each other's work and secrets.",
     "preemption": "Whether the queue may stop running jobs to make room.",
     "slurm": "Whether all Unix users of the hosts may use Slurm's commands.",
+    "function_preemption": "Whether preemption also applies to the containers of functions.",
 }
 _MAIL = ("mail.server",)
 SETTINGS = {

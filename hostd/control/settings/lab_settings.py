@@ -1,4 +1,4 @@
-"""Shows and changes the lab's settings and its three switches. It runs on the leader."""
+"""Shows and changes the lab's settings and its switches. It runs on the leader."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from hostd.errors import ConflictError, InvalidError, VersionMismatchError
 from hostd.model.lab_settings import LabSetting, SettingEffect
 from hostd.model.policy import PolicyChange
 from hostd.store import Sealer, Store
-from hostd.store.access.policy import SetPolicy
+from hostd.store.access.policy import FUNCTION_PREEMPTION, SetPolicy
 from hostd.store.lab.settings import SCHEMA, SetLabSetting
 
 _BOOLEANS = ("true", "false")
@@ -41,6 +41,8 @@ class LabSettings:
     async def list_all(self) -> list[LabSetting]:
         """Return the switches and then the settings, each with its source."""
         view, rows = await self.follower.refresh(), await self.store.settings.all()
+        # No admin has changed the switch that a new lab begins with.
+        rows = {key: row for key, row in rows.items() if row.changed_by or key not in SWITCHES}
         found = [self._switch(key, is_changed=key in rows) for key in SWITCHES]
         found += [self._setting(key, view) for key in SETTINGS]
         return [
@@ -101,9 +103,17 @@ class LabSettings:
 
     async def change_policy(self, wanted: PolicyChange, admin: str) -> None:
         """Turn switches on or off. The queue follows at once."""
-        await self.store.propose(SetPolicy(at_us=self.clock.wall_us(), **asdict(wanted)))
+        switches = asdict(wanted)
+        if (for_functions := switches.pop(FUNCTION_PREEMPTION)) is not None:
+            if not self.store.all_hosts_know(7):
+                raise VersionMismatchError(
+                    f"{FUNCTION_PREEMPTION} cannot be set until all hosts run hostd 0.6.0 or later",
+                    hint="finish the upgrade: hostctl upgrade status",
+                )
+            await self._record(FUNCTION_PREEMPTION, "on" if for_functions else "off", admin)
+        await self.store.propose(SetPolicy(at_us=self.clock.wall_us(), **switches))
         await self.shares.load_rules()
-        for key, is_on in asdict(wanted).items():
+        for key, is_on in switches.items():
             if is_on is not None and self.store.all_hosts_know(SCHEMA):
                 await self._record(key, None, admin)
 

@@ -45,7 +45,14 @@ class Shares:
             rules = replace(
                 allocator.rules, users=users, groups=groups, gpu_hours=hours, gpu_names=names
             )
-            allocator.set_rules(replace(rules, preempts=store.policy.preemption, over_quota=over))
+            policy = store.policy
+            rules = replace(
+                rules,
+                preempts=policy.preemption,
+                preempts_functions=policy.preemption and policy.function_preemption,
+                over_quota=over,
+            )
+            allocator.set_rules(rules)
 
     async def _gpu_hours(self) -> dict[str, float]:
         since_us = self.clock.wall_us() - (GPU_HOURS_DAYS - 1) * DAY_US

@@ -1281,6 +1281,7 @@ class Policy(TypedDict):
     ownership: bool
     preemption: bool
     slurm: bool
+    function_preemption: bool
 
 class Pool(TypedDict):
     name: str

@@ -15,6 +15,8 @@ CREATE TABLE policy (
     slurm       INTEGER NOT NULL
 ) STRICT;
 """
+FUNCTION_PREEMPTION = "function_preemption"
+"""This switch is a row of ``lab_settings``, which earlier releases keep without reading it."""
 
 
 class SetPolicy(Change, frozen=True, kw_only=True):
@@ -28,7 +30,14 @@ class SetPolicy(Change, frozen=True, kw_only=True):
 def policy_of(db: sqlite3.Connection) -> Policy:
     """The policy of an open state database."""
     row = db.execute("SELECT ownership, preemption, slurm FROM policy").fetchone() or (0, 0, 0)
-    return Policy(ownership=bool(row[0]), preemption=bool(row[1]), slurm=bool(row[2]))
+    query = "SELECT value FROM lab_settings WHERE key = ?"
+    functions = db.execute(query, (FUNCTION_PREEMPTION,)).fetchone()
+    return Policy(
+        ownership=bool(row[0]),
+        preemption=bool(row[1]),
+        slurm=bool(row[2]),
+        function_preemption=functions is not None and functions[0] == "on",
+    )
 
 
 def _set(db: sqlite3.Connection, _index: int, command: SetPolicy) -> None:

@@ -29,7 +29,9 @@ ROLES = {"ada": "user", "bob": "user", "olga": "operator"}
 def host(tmp_path_factory: pytest.TempPathFactory) -> Iterator[StateHost]:
     with StateHost(tmp_path_factory.mktemp("h")) as running:
         running.do(begin_policy(running.parts.store, running.clock))
-        assert running.parts.store.policy == Policy(ownership=True, preemption=True)
+        assert running.parts.store.policy == Policy(
+            ownership=True, preemption=True, function_preemption=True
+        )
         yield running
 
 
@@ -194,7 +196,7 @@ def test_commands_make_share_and_list_secrets_and_volumes(hostctl, ask):
 
     hostctl("olga", "cluster", "set", "ownership", "off", status=denied)
     shown = hostctl("api-token", "cluster", "set", "ownership", "off").split()
-    assert shown == ["ownership", "off", "preemption", "on", "slurm", "off"]
+    assert shown[:6] == ["ownership", "off", "preemption", "on", "slurm", "off"]
     assert "all is shared" in hostctl("ada", "volume", "create", "open", "--private")
 
 
@@ -207,12 +209,25 @@ def test_dicts_are_everybodys(ask):
     assert ask("bob", "DELETE", f"/objects/{thing['id']}")["owner"] == ""
 
 
+def test_an_admin_turns_the_preemption_of_functions_on(tmp_path):
+    with StateHost(tmp_path) as host:
+        parts = host.parts
+        host.do(parts.store.propose(SetPolicy(at_us=1, preemption=True)))
+        assert not parts.store.policy.function_preemption
+        host.do(parts.lab_settings.change("function_preemption", "on", "root"))
+        assert parts.allocator.rules.preempts_functions
+        assert findings(parts.store.policy)[1].status == "ok"
+        host.do(parts.lab_settings.change("preemption", "off", "root"))
+        assert not parts.allocator.rules.preempts_functions
+
+
 def test_policy_outlives_a_restart_and_doctor_names_what_is_off(tmp_path):
     with StateHost(tmp_path) as host:
         host.do(host.parts.store.propose(SetPolicy(at_us=1, preemption=True)))
         host.restart()
         shared, preemption = findings(host.parts.store.policy)
-    assert (shared.status, shared.found, preemption.status) == ("warn", "all is shared", "ok")
+    assert (shared.status, shared.found, preemption.status) == ("warn", "all is shared", "warn")
+    assert preemption.fix == "hostctl cluster set function_preemption on"
     assert shared.fix == "hostctl cluster set ownership on"
     assert findings(Policy())[1].fix == "hostctl cluster set preemption on"
 
