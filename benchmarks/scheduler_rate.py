@@ -56,6 +56,9 @@ class EchoContainer:
 
     kill = stop
 
+    def pressure(self) -> None:
+        return None
+
     def usage(self) -> None:
         return None
 

@@ -8,6 +8,10 @@ of 10,000 no-ops then runs in one or two containers instead of filling the host 
 
 The running time is an average of what was measured, or the mean age of what runs now, whichever is
 longer: a function that turned slow is noticed before any of its inputs has come back.
+
+Where a start is costly, that holds before any input has come back, too: one container starts alone,
+and others follow as its first input turns out to be long. ``footprint.py`` limits the result by
+what the hosts have left.
 """
 
 from __future__ import annotations
@@ -26,6 +30,7 @@ BACKOFF_MAX_US = 30_000_000
 """For containers that do not start: who fixes the cause waits this long at most."""
 FIRST_STARTS = 4
 """Containers of a function whose inputs nobody has timed yet; two more for each that is ready."""
+SLOW_START_US = 2_000_000
 START_FAILURES_MAX = 3
 """Starts that failed in a row for a reason of the host's before the waiting inputs are failed."""
 
@@ -54,6 +59,16 @@ class Load:
     """Mean time since the running inputs were begun."""
     start_us: float | None = None
     """Recent mean time from decision to ready; None: none was started yet."""
+    may_load_model: bool = False
+    """It takes a GPU, or is a class, whose start may run ``@enter`` hooks."""
+    is_nested: bool = False
+    """Containers wait for some of the queued inputs."""
+
+    @property
+    def has_costly_start(self) -> bool:
+        """Whether no container should be started on the mere guess that inputs are long."""
+        is_slow = self.start_us is not None and self.start_us >= SLOW_START_US
+        return (self.may_load_model or is_slow) and not self.is_nested
 
 
 def desired_containers(load: Load, limits: Limits) -> int:
@@ -71,9 +86,9 @@ def desired_containers(load: Load, limits: Limits) -> int:
 
 def _for_queue(load: Load, limits: Limits) -> int:
     """Containers beyond the busy ones that the queued inputs deserve."""
-    if load.run_us is None or limits.single_use:
+    if limits.single_use or (load.run_us is None and not load.has_costly_start):
         return load.queued
-    each_us = max(load.run_us, load.age_us)
+    each_us = max(load.run_us or 0.0, load.age_us)
     horizon_us = max(load.start_us or START_US_DEFAULT, START_US_MIN)
     by_work = math.ceil((load.queued + load.running) * each_us / horizon_us)
     return min(load.queued, max(by_work - load.running, 0 if load.running else 1))

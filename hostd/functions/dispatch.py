@@ -31,8 +31,9 @@ from hostd.functions.allocation import Phase
 from hostd.functions.autoscaler import Limits, Load, containers_to_start
 from hostd.functions.calls import Call, CallState, Input, InputPhase
 from hostd.functions.container import Container
+from hostd.functions.footprint import Footprint, Shortage
 from hostd.functions.line import Line
-from hostd.ids import ContainerId
+from hostd.ids import ContainerId, HostId
 from hostd.model import FunctionDefinition, FunctionSpec, InputTimings
 from hostd.model.apps import JOB_MODULE
 
@@ -163,6 +164,9 @@ class Pool:
         self.is_server = bool(server_methods(spec))
         self.is_held_by = ""
         """What keeps it from asking for the containers that it should have, in words."""
+        self.footprint = Footprint()
+        self.exhausted: dict[HostId, Shortage] = {}
+        """The hosts that get no further container of it at present."""
         self.scale_timer: Timer | None = None
         self.scale_due_us = 0
         self.idle_timer: Timer | None = None
@@ -473,6 +477,8 @@ class Pool:
             run_us=self.run_us,
             age_us=age_us,
             start_us=self.start_us,
+            may_load_model=bool(self.function.spec.gpu) or self.function.spec.is_class,
+            is_nested=self.line.nested > 0,
         )
 
     def check(self) -> None:

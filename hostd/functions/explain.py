@@ -202,6 +202,8 @@ def _why_running(call: Call, running: list[Input], host: HostView) -> str:
     more = ""
     if queued and (waiting := host.waiting(call.pool.function.id)) is not None:
         more = f". One more container is {ordinal(waiting.place)} in the queue: {waiting.reason}"
+    elif queued and (lack := _what_hosts_lack(call.pool)):
+        more = f". It gets no more containers, because {lack}"
     return (
         f"runs {len(running)} of {len(call.inputs)} open inputs ({call.done} answered,"
         f" {queued} waiting); the oldest for {since} of at most {limit} in {container.id}{more}"
@@ -233,6 +235,8 @@ def why_pool_waits(pool: Pool, host: HostView) -> str:
         return f"all {most} containers that max_containers allows are busy{_longest(pool, host)}"
     if pool.starting:
         return _why_starting(pool, host)
+    if lack := _what_hosts_lack(pool):
+        return f"{pool.busy} containers are busy, and {lack}"
     if most is not None and pool.line.absent and not pool.missing(host.now_us):
         return f"of the {most} containers that max_containers allows, some are on a silent host"
     if (waiting := host.waiting(pool.function.id)) is not None:
@@ -240,6 +244,14 @@ def why_pool_waits(pool: Pool, host: HostView) -> str:
     if pool.stopping and not pool.ready:
         return f"{pool.stopping} containers must end before a new one may start"
     return f"{pool.busy} of {pool.ready} containers are busy{_longest(pool, host)}"
+
+
+def _what_hosts_lack(pool: Pool) -> str:
+    """Say why the autoscaler adds no container; empty if the hosts' load is not the reason."""
+    shortages = sorted({*pool.exhausted.values()} - {"measurement"})
+    if pool.is_held_by != "exhausted" or not shortages:
+        return ""
+    return f"no host has free {' or '.join(shortages)} for another"
 
 
 def _why_starting(pool: Pool, host: HostView) -> str:

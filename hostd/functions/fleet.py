@@ -28,7 +28,7 @@ from hostd.errors import (
     ResourceExhaustedError,
     TimeoutError,
 )
-from hostd.functions import allocation, autoscaler, requests
+from hostd.functions import allocation, autoscaler, footprint, requests
 from hostd.functions.allocation import (
     Announce,
     EndStartTimer,
@@ -176,13 +176,22 @@ class Fleet:
         if missing and now_us < pool.retry_start_us:
             pool.is_held_by = "backoff"
             self._scale_later(pool, (pool.retry_start_us - now_us) / 1e6)
+        pool.exhausted = {}
+        if missing and not pool.is_held_by and footprint.may_be_held(pool):
+            request, ledger = requests.next_request(pool, 1, at_us=0), self.allocator.ledger
+            pool.exhausted, is_held = footprint.exhausted_hosts(pool, request, ledger, now_us)
+            pool.is_held_by = "exhausted" if is_held else ""
+            if pool.exhausted:
+                self._scale_later(pool, footprint.LOOK_EVERY_S)
         return 0 if pool.is_held_by else missing
 
     def _granted(self, pool: Pool, start: Start) -> None:
-        if self._missing(pool):
-            self._launch(pool, start)
-        else:  # Its own containers were faster.
+        if not self._missing(pool):  # Its own containers were faster.
             self.allocator.withdraw(pool.function.id)
+        elif any(each.host_id in pool.exhausted for each in start.placements):
+            self._ask(pool)  # The earlier starts of this pass have filled that host.
+        else:
+            self._launch(pool, start)
 
     def reclaimable(self) -> Sequence[Reclaimable]:
         """The containers that may make way for other work."""

@@ -26,6 +26,7 @@ from hostd.functions.ports import (
 )
 from hostd.ids import ContainerId
 from hostd.model import ContainerInfo, FunctionDefinition, InputTimings, OutputStatus, RunnerInput
+from hostd.runtime.pressure import Pressure
 from hostd.scheduler.loop import Allocator
 from hostd.scheduler.plan import Placement
 from hostd.scheduler.request import AllocationRequest
@@ -174,6 +175,10 @@ class Ranks:
     def usage(self) -> ContainerUsage | None:
         """Of rank 0."""
         return first.usage() if (first := self.handles.get(self.ids[0])) is not None else None
+
+    def pressure(self) -> Pressure | None:
+        """Of rank 0."""
+        return first.pressure() if (first := self.handles.get(self.ids[0])) is not None else None
 
     def send_input(self, entry: RunnerInput) -> None:
         """Hand it to all ranks; a web request to rank 0 alone."""

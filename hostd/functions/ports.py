@@ -19,6 +19,7 @@ from hostd.model import (
     OutputStatus,
     RunnerInput,
 )
+from hostd.runtime.pressure import Pressure
 from hostd.scheduler.plan import Placement
 
 
@@ -93,6 +94,9 @@ class ContainerHandle(Protocol):
 
     def kill(self) -> None:
         """End it at once. ``container_exited`` follows."""
+
+    def pressure(self) -> Pressure | None:
+        """What it asks of its host's cores and memory; None if that is not known."""
 
     def usage(self) -> ContainerUsage | None:
         """None when it has none yet, or no more."""

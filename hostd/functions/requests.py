@@ -10,6 +10,7 @@ from hostd.functions.calls import Input
 from hostd.functions.container import Container
 from hostd.functions.dispatch import Pool
 from hostd.functions.gangs import Ranks
+from hostd.ids import HostId
 from hostd.model import FunctionDefinition, FunctionSpec, VolumeMount
 from hostd.model.allocations import AllocationKind
 from hostd.model.apps import JOB_MODULE
@@ -51,6 +52,7 @@ def request_of(
     at_us: int = 0,
     tier: Tier = Tier.FIRST,
     copies: int = 1,
+    exhausted: tuple[HostId, ...] = (),
 ) -> AllocationRequest:
     """The request for containers of a function; it has the function's id."""
     spec = function.spec
@@ -68,6 +70,7 @@ def request_of(
             disk_mib=spec.disk_mib or 0,
             needs=spec.needs,
             directories=directories_of(spec.mounts),
+            exhausted=exhausted,
         ),
         cloud=wish_of(spec),
         volume_ids=volume_ids_of(spec.mounts),
@@ -95,6 +98,7 @@ def next_request(pool: Pool, copies: int, *, at_us: int) -> AllocationRequest:
         at_us=at_us if first is None else _came_at_us(first),
         tier=Tier.NESTED if pool.line.nested else tier,
         copies=copies,
+        exhausted=tuple(pool.exhausted),
     )
 
 

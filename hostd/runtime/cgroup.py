@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import Literal
 
 from hostd import kernel
+from hostd.runtime.pressure import Pressure, count_runnable
 from hostd.runtime.small_files import read_text, write_bytes
 from hostd.runtime.spec import Usage
 
@@ -304,6 +305,16 @@ class Cgroup:
             return _read_int(accounting / "cpuacct.usage") / 1e9
         unified = self._paths.get(UNIFIED)
         return _read_field(unified / "cpu.stat", "usage_usec") / 1e6 if unified else 0.0
+
+    def pressure(self) -> Pressure:
+        """What the container asks of its host now."""
+        threads: list[str] = []
+        with contextlib.suppress(OSError):  # It has ended.
+            if (path := self._paths.get("memory")) is not None:
+                threads = read_text(path / "tasks").split()
+            elif (path := self._paths.get(UNIFIED)) is not None:
+                threads = read_text(path / "cgroup.threads").split()
+        return Pressure(self._cpu_s(), count_runnable(threads), self.held_bytes())
 
     def _pids(self) -> int:
         path = self._paths.get("pids") or self._paths.get(UNIFIED)

@@ -34,6 +34,7 @@ from hostd.runtime.oci.bundle import HostLimits, process_object
 from hostd.runtime.oci.oci import OCIRuntime, Parent
 from hostd.runtime.oci.pty import console_socket
 from hostd.runtime.oci.rootfs import User, check_cwd
+from hostd.runtime.pressure import Pressure
 from hostd.runtime.processes import describe
 from hostd.runtime.rules.ending import end_programs
 from hostd.runtime.shim import Shim
@@ -422,6 +423,10 @@ class Container:
         if self.is_running:
             self._last_usage = self._cgroup.usage()
         return self._last_usage
+
+    def pressure(self) -> Pressure | None:
+        """What it asks of its host now; None once it has ended."""
+        return self._cgroup.pressure() if self.is_running else None
 
     def processes(self) -> list[ContainerProcess]:
         """Everything that runs in it. Reads /proc: in a thread."""

@@ -33,6 +33,7 @@ def matches(constraints: Constraints, host: Host) -> bool:
     return (
         constraints.only_host in (None, host.id)
         and host.id not in constraints.unfit
+        and host.id not in constraints.exhausted
         and not constraints.data_away
         and (
             not constraints.hosts

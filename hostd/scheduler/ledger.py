@@ -68,6 +68,8 @@ class Host:
     """Little more than the reserve is free, so other hosts are preferred."""
     cpu_used: float = 0.0
     """Cores that were busy lately, whoever used them."""
+    memory_free_mib: int = 0
+    """What programs could have got at its last report."""
     withheld: frozenset[str] = frozenset()
     """Its GPUs that are given to nobody. Work that needs them waits."""
     by_hand: tuple[HandUse, ...] = ()

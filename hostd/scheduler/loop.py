@@ -673,7 +673,8 @@ class Allocator:
 
     def _matters(self, before: Host, host: Host) -> bool:
         """Whether the difference can change who waits: load and free disk differ all the time."""
-        if replace(before, cpu_used=host.cpu_used, disk_free_mib=host.disk_free_mib) != host:
+        loaded = replace(before, cpu_used=host.cpu_used, memory_free_mib=host.memory_free_mib)
+        if replace(loaded, disk_free_mib=host.disk_free_mib) != host:
             return True
         least, most = sorted((before.disk_free_mib, host.disk_free_mib))
         return any(least < shape.constraints.disk_mib <= most for _, shape in self.queue.lines)

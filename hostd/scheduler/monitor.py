@@ -278,6 +278,7 @@ class HostMonitor:
             has_unsent_files=has_unsent_files,
             is_disk_short=report is not None and _is_disk_short(report),
             cpu_used=report.cpu_used if report is not None else 0.0,
+            memory_free_mib=report.memory_free_bytes // MIB if report is not None else 0,
         )
         self._allocator.set_host(host if report is None else without_taken(host, report))
 

@@ -97,6 +97,8 @@ class Constraints(NamedTuple):
     """The host directories that it mounts. It takes no host on which one of them hangs."""
     data_away: str = ""
     """Why no host can read its data at present. The allocator works it out."""
+    exhausted: tuple[HostId, ...] = ()
+    """Hosts whose cores or memory are too busy for one more container of this function."""
 
 
 class Software(NamedTuple):

@@ -19,6 +19,7 @@ from hostd.model import (
     OutputStatus,
     RunnerInput,
 )
+from hostd.runtime.pressure import Pressure
 
 PHASES_US = {"image_index": 1_000, "mount": 2_000, "boot": 30_000, "import": 50_000}
 
@@ -88,6 +89,9 @@ class FakeContainer:
 
     def kill(self) -> None:
         self.kills += 1
+
+    def pressure(self) -> Pressure | None:
+        return Pressure(0.5)
 
     def usage(self) -> FakeUsage | None:
         return None if self.has_exited else FakeUsage()

@@ -75,6 +75,7 @@ from hostd.runtime.network.gang_variables import gang_defaults, gang_variables
 from hostd.runtime.network.refusals import GENERAL_HINT
 from hostd.runtime.oci import oom_order
 from hostd.runtime.patience import boot_id
+from hostd.runtime.pressure import Pressure
 from hostd.runtime.spec import ContainerExit, ContainerSpec, Usage
 
 if TYPE_CHECKING:
@@ -216,6 +217,10 @@ class FunctionContainer(Workload):
     def usage(self) -> Usage | None:
         """What it uses now, or used last; None before there is a container."""
         return self._container.usage() if self._container is not None else None
+
+    def pressure(self) -> Pressure | None:
+        """What it asks of its host now; None while there is no container."""
+        return self._container.pressure() if self._container is not None else None
 
     # --- its life ------------------------------------------------------------------------------
 

@@ -53,6 +53,7 @@ from hostd.peer import Channel, Peers
 from hostd.runtime.logs.backlog import SEGMENT_BYTES, SEGMENT_LINES
 from hostd.runtime.logs.logstore import LogStore
 from hostd.runtime.logs.pacing import Pace
+from hostd.runtime.pressure import Pressure
 from hostd.runtime.spec import OutputSink
 
 RECONNECT_S = 10.0
@@ -72,6 +73,8 @@ class RemoteUsage:
 
     memory_bytes: int
     cpu_s: float
+    pressure: Pressure
+    told_at_s: float
 
 
 async def run_step(peers: Peers, host_id: HostId, order: bytes, output: OutputSink) -> ImageId:
@@ -165,6 +168,12 @@ class RemoteContainer:
     def usage(self) -> RemoteUsage | None:
         """None until its host has told."""
         return self._usage
+
+    def pressure(self) -> Pressure | None:
+        """None until its host has told."""
+        if (usage := self._usage) is None:
+            return None
+        return usage.pressure._replace(age_s=time.monotonic() - usage.told_at_s)
 
     def _send(self, order: RunnerInput | CancelInput | Stop | Kill) -> None:
         if self._listens and self._channel is not None and not self._channel.is_broken:
@@ -328,6 +337,7 @@ class RemoteContainer:
                 events.container_state(self.id, state)
             case Ready(phases_us):
                 events.container_ready(self.id, phases_us)
-            case Used(pid, memory_bytes, cpu_s):
+            case Used(pid, memory_bytes, cpu_s, runnable, held_bytes):
                 self.pid = pid
-                self._usage = RemoteUsage(memory_bytes, cpu_s)
+                pressure = Pressure(cpu_s, runnable, held_bytes)
+                self._usage = RemoteUsage(memory_bytes, cpu_s, pressure, time.monotonic())

@@ -46,10 +46,13 @@ from hostd.errors import (
 from hostd.ids import ContainerId, HostId, ImageId
 from hostd.model import HeldInput, InputTimings, OutputStatus, RunnerInput
 from hostd.peer import Channel, Cluster, Peers
+from hostd.runtime.pressure import Pressure
 from hostd.runtime.spec import OutputSink
 
 LOOK_S = 0.02
 USED_EVERY_S = 2.0
+FIRST_USED_AFTER_S = (0.02, 0.1, 0.2, 0.4)
+"""The pauses after a container is ready. The leader starts no more until it has a measurement."""
 UNSURE_BYTES_MAX = 16 * 2**20
 """Of older answers that are kept until then, for each container."""
 
@@ -201,11 +204,19 @@ def _do(order: Order, handle: FunctionContainer, reporter: _Reporter) -> None:
 
 
 async def _tell_usage(channel: Channel, handle: FunctionContainer, reporter: _Reporter) -> None:
+    first_pauses_s = iter(FIRST_USED_AFTER_S)
     while True:
-        await asyncio.sleep(USED_EVERY_S)
+        if reporter.ready.is_set():
+            await asyncio.sleep(next(first_pauses_s, USED_EVERY_S))
+        else:
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(USED_EVERY_S):
+                    await reporter.ready.wait()
         reporter.forget_arrived()
         if (usage := handle.usage()) is not None:
-            channel.send_nowait(_encode(Used(handle.pid, usage.memory_bytes, usage.cpu_s)))
+            pressure = handle.pressure() or Pressure(usage.cpu_s)
+            figures = usage.memory_bytes, usage.cpu_s, pressure.runnable, pressure.held_bytes
+            channel.send_nowait(_encode(Used(handle.pid, *figures)))
 
 
 class _Reporter:
@@ -215,6 +226,7 @@ class _Reporter:
         self.acknowledge = acknowledge
         self.over = asyncio.Event()
         """It has exited, or nobody listens."""
+        self.ready = asyncio.Event()
         self.inputs: dict[int, HeldInput] = {}
         """Those that it sent and that have no last answer."""
         self._channel = channel
@@ -254,6 +266,7 @@ class _Reporter:
 
     def container_ready(self, _container_id: ContainerId, phases_us: Mapping[str, int]) -> None:
         self.tell(Ready(dict(phases_us)))
+        self.ready.set()
 
     def input_output(
         self,

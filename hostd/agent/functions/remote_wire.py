@@ -109,11 +109,14 @@ class Line(msgspec.Struct, frozen=True, array_like=True, tag="line"):
 
 
 class Used(msgspec.Struct, frozen=True, array_like=True, tag="used"):
-    """What it uses; told every other second."""
+    """What it uses; told every other second, and more often just after its start."""
 
     pid: int | None
     memory_bytes: int
     cpu_s: float
+    runnable: int = 0
+    held_bytes: int = 0
+    """Both as in ``Pressure``. A host before 0.6.0 tells neither."""
 
 
 class Exited(msgspec.Struct, frozen=True, array_like=True, tag="exited"):

@@ -209,18 +209,6 @@ def test_dicts_are_everybodys(ask):
     assert ask("bob", "DELETE", f"/objects/{thing['id']}")["owner"] == ""
 
 
-def test_an_admin_turns_the_preemption_of_functions_on(tmp_path):
-    with StateHost(tmp_path) as host:
-        parts = host.parts
-        host.do(parts.store.propose(SetPolicy(at_us=1, preemption=True)))
-        assert not parts.store.policy.function_preemption
-        host.do(parts.lab_settings.change("function_preemption", "on", "root"))
-        assert parts.allocator.rules.preempts_functions
-        assert findings(parts.store.policy)[1].status == "ok"
-        host.do(parts.lab_settings.change("preemption", "off", "root"))
-        assert not parts.allocator.rules.preempts_functions
-
-
 def test_policy_outlives_a_restart_and_doctor_names_what_is_off(tmp_path):
     with StateHost(tmp_path) as host:
         host.do(host.parts.store.propose(SetPolicy(at_us=1, preemption=True)))

@@ -69,6 +69,16 @@ def test_list_says_who_changed_a_value(cluster, key, value):
     assert re.search(rf"{key} {value} [\d-]+ [\d:]+ by \S+ lab", cluster("settings"))
 
 
+def test_functions_are_preempted_only_while_both_switches_are_on(host, cluster):
+    cluster("set", "preemption", "on")
+    assert not host.parts.allocator.rules.preempts_functions
+    cluster("set", "function_preemption", "on")
+    assert host.parts.allocator.rules.preempts_functions
+    assert listed(cluster, "function_preemption")["value"] == "on"
+    cluster("set", "preemption", "off")
+    assert not host.parts.allocator.rules.preempts_functions
+
+
 def test_wrong_keys_and_values_are_refused_with_the_reason(host, cluster):
     for key, value, reason in [
         ("limits.job_day", "3", "did you mean limits.job_days?"),

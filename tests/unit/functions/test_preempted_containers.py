@@ -216,7 +216,7 @@ async def test_a_generator_finishes_first_and_no_other_container_ends_in_its_pla
     function = lab.function(gpu=["ANY:1"], timeout_s=DAY, is_generator=True, min_containers=4)
     lab.start_containers()
     for _ in range(4):
-        lab.call(function, b"x", kind="generator")
+        lab.call(function, b"x", kind="gen")
     lab.wait(11 * MINUTE)
     lab.submit()
     lab.wait(HOUR)
