@@ -51,6 +51,8 @@ class EchoContainer:
 
     def cancel_input(self, token: int) -> None: ...
 
+    def print_stacks(self) -> None: ...
+
     def stop(self, *, grace_s: float | None = None) -> None:
         self.events.container_exited(self.id, None, "stopped")
 

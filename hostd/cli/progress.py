@@ -20,6 +20,7 @@ from hostd.cli.units import age, duration, plain
 from hostd.cli.waiting import QueueWatcher
 
 if TYPE_CHECKING:
+    from hostd.cli.debugger import Debugger
     from hostd.sdk.transfer import Transfer
 
 STARTING = ("pulling", "creating", "starting", "warming")
@@ -58,6 +59,8 @@ class Progress:
         self.transfer: Optional[Transfer] = None
         self._containers: dict[str, str] = {}
         self._started: set[str] = set()
+        self.debugger: Optional[Debugger] = None
+        """It gets the lines with which containers announce a breakpoint."""
 
     # --- images --------------------------------------------------------------------------------
 
@@ -146,7 +149,10 @@ class Progress:
 
     def logs(self, event: Mapping[str, Any]) -> None:
         """Write the lines of containers."""
-        for is_stdout, lines in groupby(event["lines"], lambda line: line["stream"] == "stdout"):
+        shown = event["lines"]
+        if self.debugger is not None:
+            shown = [line for line in shown if not self.debugger.takes(line)]
+        for is_stdout, lines in groupby(shown, lambda line: line["stream"] == "stdout"):
             target = sys.stdout if is_stdout else sys.stderr
             _write(target, "".join(f"{line['text']}\n" for line in lines))
         if event.get("lost"):
@@ -221,6 +227,8 @@ class LiveProgress(Progress):
 
     def compose(self, width: int) -> Sequence[str]:
         """The lines that show what is going on now."""
+        if self.debugger is not None and self.debugger.is_attached:
+            return []
         spin = SPINNER[int(time.monotonic() * 10) % len(SPINNER)]
         lines = []
         steps = list(self.running_steps.values())

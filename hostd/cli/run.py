@@ -13,7 +13,7 @@ import click
 from hostd.cli.group import Command
 from hostd.cli.loading import find, is_plain_script, is_web, load
 from hostd.cli.progress import Progress, progress
-from hostd.cli.settings import Settings, in_environment, modal_option
+from hostd.cli.settings import Settings, in_environment, is_terminal, modal_option
 from hostd.cli.units import duration
 from hostd.cli.user_code import UserCodeError, is_remote, text_of
 from hostd.errors import ConflictError, ConnectionError, Error, InvalidError
@@ -71,7 +71,9 @@ def command(
     NAME is a local entrypoint, which runs here, or a function, which runs in a container and whose
     value is printed. Without NAME, it runs the only entrypoint, or the only function, or main.
     Everything after FILE is passed to your program, and hostctl run sweep.py --help lists its
-    flags. With --modal, a script without functions runs as Python would run it.
+    flags. At a terminal, breakpoint() in a function opens a debugger.
+
+    With --modal, a script without functions runs as Python would run it.
     """
     if is_modal() and not as_module and is_plain_script(ref):
         _run_script(ref, words)
@@ -167,6 +169,8 @@ def _run(
 ) -> object:
     shown = progress(settings)
     client = settings.client()
+    if not detach and is_terminal(sys.stdin):
+        _offer_debugger(settings, target, shown)
     try:
         with shown.shown(), target.app.run(name=name, client=client, observer=shown, detach=detach):
             try:
@@ -181,6 +185,18 @@ def _run(
     except Exception as error:
         status = REMOTE_RAISED if is_remote(error) else 1
         raise UserCodeError(text_of(error), status) from error
+
+
+def _offer_debugger(settings: Settings, target: Target, shown: Progress) -> None:
+    """Let ``breakpoint()`` in the app's functions use this terminal."""
+    from hostd.cli.debugger import Debugger, has_terminal
+    from hostd.runner.debugging import VARIABLE
+
+    if has_terminal():
+        shown.debugger = Debugger(settings)
+        for function in target.app.registered_functions.values():
+            own: Any = function.fields.get("env") or {}
+            function.fields["env"] = {**own, VARIABLE: "1"}
 
 
 def _call(

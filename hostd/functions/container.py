@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 from hostd.errors import Error
 from hostd.functions.allocation import Allocation, Phase
 from hostd.functions.calls import Input
+from hostd.functions.stacks import StackDump
 from hostd.ids import ContainerId
 from hostd.model import OutputStatus, RunnerInput
 
@@ -43,6 +44,7 @@ class Container:
         "launch_phases_us",
         "pool",
         "ready_us",
+        "stack_dump",
         "start_failure",
         "start_timer",
         "states_us",
@@ -85,6 +87,8 @@ class Container:
         """It only waits for such calls; see ``nesting``."""
         self.start_failure: Error | None = None
         """Why the scheduler itself ended the start."""
+        self.stack_dump: StackDump | None = None
+        """What it has said of its stacks, since an input came close to its timeout."""
         self.start_timer: Timer | None = None
         self.deadline_timer: Timer | None = None
         self.cancel_timer: Timer | None = None

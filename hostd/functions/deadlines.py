@@ -13,12 +13,15 @@ from hostd.functions.attempts import Attempts
 from hostd.functions.calls import Input
 from hostd.functions.container import Container
 from hostd.functions.dispatch import Pool
+from hostd.functions.stacks import StackDump
 from hostd.model.apps import JOB_MODULE
 from hostd.scheduler.timers import Timers
 from hostd.units import spell_microseconds as span
 
 KEPT_ANSWER_US = 1_000_000
 """For an answer that a host has kept to arrive, before its input counts as late."""
+STACK_LEAD_MAX_US = 1_000_000
+"""A container is asked for its stacks so long before a timeout, so that the error does not wait."""
 
 
 class Deadlines:
@@ -37,7 +40,9 @@ class Deadlines:
         self._on_late = on_late
 
     def watch(self, container: Container, delay_us: int) -> None:
-        """Look at the container's oldest input after so long."""
+        """Look at the container's oldest input after so long, or when its stack is due."""
+        pool = container.pool
+        delay_us = min(delay_us, pool.timeout_us - _stack_lead_us(pool))
         container.deadline_timer = self._timers.call_later(
             delay_us / 1e6, partial(self._look, container)
         )
@@ -55,20 +60,47 @@ class Deadlines:
         token, entry = first
         begun_us = container.begun_us.get(token, container.head_us)
         left_us = begun_us + pool.timeout_us - now_us
-        if left_us > 0:
+        if left_us > _stack_lead_us(pool):
+            self.watch(container, left_us - _stack_lead_us(pool))
+        elif left_us > 0:
+            # One dump serves all inputs that run side by side and are late together.
+            if _recent_dump(container, now_us) is None:
+                _ask_for_stacks(container, now_us)
             self.watch(container, left_us)
         elif self._attempts.is_silent(token):  # It may have ended in time.
             self.watch(container, KEPT_ANSWER_US)
         else:
+            if container.stack_dump is not None and container.stack_dump.asked_us < begun_us:
+                container.stack_dump = None  # It shows an earlier input.
             self._on_late(container, entry)
+
+
+def _stack_lead_us(pool: Pool) -> int:
+    return min(pool.timeout_us // 4, STACK_LEAD_MAX_US)
+
+
+def _recent_dump(container: Container, now_us: int) -> StackDump | None:
+    dump = container.stack_dump
+    is_recent = dump is not None and now_us - dump.asked_us <= 2 * _stack_lead_us(container.pool)
+    return dump if is_recent else None
+
+
+def _ask_for_stacks(container: Container, now_us: int) -> None:
+    if container.handle is not None and container.pool.function.spec.module != JOB_MODULE:
+        container.stack_dump = StackDump(now_us)
+        container.handle.print_stacks()
 
 
 def timeout_error(pool: Pool, entry: Input) -> Error:
     """What the caller of a late input gets."""
     if pool.function.spec.module == JOB_MODULE:
         return job_spec.time_limit_error(pool.function.spec)
+    text = f"input {entry.index} of {pool.name} ran longer than timeout={span(pool.timeout_us)}"
+    dump = entry.container.stack_dump if entry.container is not None else None
+    if dump is not None and (stacks := dump.text()):
+        text += f"\nshortly before, its container was here (most recent call last):\n{stacks}"
     return FunctionTimeoutError(
-        f"input {entry.index} of {pool.name} ran longer than timeout={span(pool.timeout_us)}",
+        text,
         hint="raise timeout= of the function, or make its inputs smaller",
         timeout_s=pool.timeout_us / 1e6,
     )

@@ -543,6 +543,9 @@ class Engine:
         container, ranks = self.fleet.find(container_id), self.fleet.gangs.members.get(container_id)
         if container is None:
             return
+        dump = container.stack_dump if container_id == container.id else None
+        if dump is not None and stream == "stderr" and dump.take(text):
+            return
         head = container.speaker
         line = LogLine(
             at_us=at_us,

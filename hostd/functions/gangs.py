@@ -203,6 +203,11 @@ class Ranks:
             for each in found.running & self.handles.keys():
                 self.handles[each].cancel_input(token)
 
+    def print_stacks(self) -> None:
+        """Ask rank 0, whose answer counts."""
+        if (first := self.handles.get(self.ids[0])) is not None:
+            first.print_stacks()
+
     def stop(self, *, grace_s: float | None = None) -> None:
         """End all: SIGTERM, then SIGKILL."""
         self._is_ending = True

@@ -89,6 +89,9 @@ class ContainerHandle(Protocol):
     def cancel_input(self, token: int) -> None:
         """Interrupt it, or keep it from starting; an output follows in both cases."""
 
+    def print_stacks(self) -> None:
+        """Let its runner print the stacks of its threads to standard error, and go on."""
+
     def stop(self, *, grace_s: float | None = None) -> None:
         """End it: SIGTERM, then SIGKILL. ``container_exited`` follows."""
 

@@ -6,6 +6,8 @@ background tasks and open connections of the user's stay alive.
 
 import asyncio
 
+from hostd.runner import task_stacks
+
 DRAIN_S = 1.0
 """How long background tasks may take to end when the container ends."""
 
@@ -17,6 +19,7 @@ class Loop:
         self._cancel = cancel
         self._loop = asyncio.new_event_loop()
         asyncio.set_event_loop(self._loop)
+        task_stacks.print_at_signal(self._loop)
 
     def run(self, coroutine):
         """Run it as a task of its own and return its result; a cancel of the input cancels the task."""

@@ -223,7 +223,7 @@ def _unpickled(request):
             request.name,
             error.name,
         )
-        hint = _install_hint(error.name or "")
+        hint = _same_version_hint(error) or _install_hint(error.name or "")
         raise LoadError("not_deserializable", text, error, hint) from error
     except BaseException as error:  # unpickling runs user code
         text = "function %s cannot be unpickled: %s: %s" % (
@@ -231,7 +231,13 @@ def _unpickled(request):
             type(error).__name__,
             _text(error),
         )
-        raise LoadError("not_deserializable", text, error) from error
+        raise LoadError("not_deserializable", text, error, _same_version_hint(error)) from error
+
+
+def _same_version_hint(error):
+    from hostd.runner.missing import same_version_hint
+
+    return same_version_hint(error)
 
 
 def _text(error):

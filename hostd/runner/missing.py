@@ -3,6 +3,8 @@
 Standard library only: the runner, the SDK and the daemon use it.
 """
 
+import sys
+
 PACKAGES = {
     "bs4": "beautifulsoup4",
     "Bio": "biopython",
@@ -65,6 +67,36 @@ def install_hint(module: str) -> str:
             " otherwise add its package to the image with .pip_install(…)"
         )
     return f"add it to the image, for example with .pip_install({package_of(module)!r})"
+
+
+def other_version_of(error: BaseException) -> str:
+    """Name the package of which a pickle needs another version than this process has imported.
+
+    Returns:
+        Its name and the version here, such as ``numpy 1.24.4``. Empty if that is not the error.
+    """
+    words = str(error).split("'")
+    module = ""
+    if isinstance(error, ModuleNotFoundError) and "." in (error.name or ""):
+        module = error.name or ""
+    elif isinstance(error, AttributeError) and " on <module " in words[:-1]:
+        module = words[words.index(" on <module ") + 1]
+    elif isinstance(error, AttributeError) and words[0] == "module " and len(words) > 1:
+        module = words[1]  # This is the wording of Python 3.14.
+    top = module.partition(".")[0]
+    version = getattr(sys.modules.get(top), "__version__", None)
+    return f"{PACKAGES.get(top, top)} {version}" if isinstance(version, str) else ""
+
+
+def same_version_hint(error: BaseException) -> str:
+    """For a pickle that a container cannot open; empty unless a package's version is the cause."""
+    if not (found := other_version_of(error)):
+        return ""
+    package = found.partition(" ")[0]
+    return (
+        f"the image has {found}, and the caller has another version; use the same on both sides,"
+        f" for example with .pip_install('{package}==VERSION')"
+    )
 
 
 def hint_for(kind: str, message: str) -> str:

@@ -8,6 +8,7 @@ flush comes first so that the daemon finds every line in the pipes when the answ
 
 import faulthandler
 import sys
+from _signal import SIGURG
 from posix import F_OK, _exit, access, getpid
 from posix import write as os_write
 from time import monotonic_ns, sleep
@@ -42,6 +43,9 @@ class Runner:
         from hostd.runner import load
 
         self._cancel.install()  # before user code, which may put its own handlers in their place
+        # This handler is written in C, so it also answers while an extension module hangs.
+        faulthandler.register(SIGURG, file=2)
+        sys.breakpointhook = _breakpoint
         if request.source:
             sys.path[0] = request.source
         sys.argv[:] = [request.name]
@@ -290,6 +294,13 @@ class Runner:
 
 
 _END = object()
+
+
+def _breakpoint(*args, **kwargs):
+    """What ``breakpoint()`` calls. The debugger is loaded only then."""
+    from hostd.runner.debugger import stop_at
+
+    return stop_at(sys._getframe(1), args, kwargs)
 
 
 def _throw(iterator):

@@ -56,24 +56,28 @@ def arguments(payload, name, function, is_batched=False):
         return (*_json_arguments(payload, name, function, is_batched), _json_result)
     try:
         args, kwargs = unpack(payload)
-    except ModuleNotFoundError as error:
+    except Exception as error:
+        raise _not_deserializable(error, name) from None
+    return args, kwargs, result
+
+
+def _not_deserializable(error, name):
+    from hostd.runner.missing import install_hint, same_version_hint
+
+    hint = same_version_hint(error)
+    if isinstance(error, ModuleNotFoundError):
         text = "an argument of %s needs module %s, which the image does not have" % (
             name,
             error.name,
         )
-        hint = (
-            "add it to the image, for example with .pip_install(%r)"
-            % ((error.name or "").partition(".")[0])
-        )
-        raise PayloadError("not_deserializable", text, hint) from None
-    except Exception as error:
+        hint = hint or install_hint((error.name or "").partition(".")[0])
+    else:
         text = "the arguments of %s cannot be unpickled: %s: %s" % (
             name,
             type(error).__name__,
             error,
         )
-        raise PayloadError("not_deserializable", text, version_hint()) from None
-    return args, kwargs, result
+    return PayloadError("not_deserializable", text, hint or version_hint())
 
 
 def _json_arguments(payload, name, function, is_batched):

@@ -19,7 +19,7 @@ from hostd.sdk.marks import (
     refuse_bare,
     with_notes,
 )
-from hostd.sdk.naming import as_name, class_name, function_name
+from hostd.sdk.naming import as_name, class_name, function_name, is_from_prompt
 from hostd.sdk.options import check_image, check_name, flag, function_fields, refuse_unsupported
 from hostd.sdk.twin import also_in_loops, both, both_static, both_waiting
 
@@ -253,7 +253,7 @@ class App:
                 image=image,
                 fields=with_notes(fields, plain, getattr(raw, "fields", {})),
                 is_generator=is_generator,
-                is_serialized=serialized,
+                is_serialized=serialized or is_from_prompt(plain),
                 includes_source=includes,
             )
             check_sharing(made.name, made.fields, streams=made.is_generator)
@@ -328,7 +328,7 @@ class App:
                 image=image,
                 fields=class_fields(raw, fields),
                 is_generator=False,
-                is_serialized=serialized,
+                is_serialized=serialized or is_from_prompt(raw),
                 includes_source=includes,
             )
             self._register(service)

@@ -2,7 +2,7 @@
 
 A script that runs as ``__main__`` here is an ordinary module there: ``python sweep.py`` becomes
 module ``sweep``, ``python -m lab.sweep`` becomes ``lab.sweep``. A prompt or a notebook has no
-module: its functions travel by value (``serialized=True``).
+module: its functions travel by value, as with ``serialized=True``.
 """
 
 from __future__ import annotations

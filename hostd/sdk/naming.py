@@ -15,6 +15,12 @@ if TYPE_CHECKING:
     from typing import Any
 
 
+def is_from_prompt(raw: Any) -> bool:
+    """Return whether a notebook or a prompt has defined this, so that it must travel by value."""
+    is_in_main = getattr(raw, "__module__", None) == "__main__"
+    return is_in_main and is_local() and container_name("__main__") is None
+
+
 def function_name(raw: Any, name: str | None, *, serialized: bool) -> str:
     """The name of a function in its app.
 
@@ -63,8 +69,10 @@ def check_importable(kind: str, raw: Any, qualname: str) -> None:
     """Refuse what a container could not import by name.
 
     Raises:
-        InvalidError: it is inside a function, or was defined at a prompt.
+        InvalidError: it is inside a function, or belongs to no module.
     """
+    if is_from_prompt(raw):
+        return
     decorator = "cls" if kind == "class" else kind
     hint = f"@app.{decorator}(serialized=True) sends the {kind} by value"
     if "<lambda>" in qualname or "<locals>" in qualname:
@@ -75,7 +83,7 @@ def check_importable(kind: str, raw: Any, qualname: str) -> None:
     module = getattr(raw, "__module__", None) or "__main__"
     if container_name(module) is None or module not in sys.modules:
         raise InvalidError(
-            f"{kind} {qualname} was defined at a prompt or in a notebook: "
+            f"{kind} {qualname} belongs to no module that was imported: "
             "there is no file that containers could import",
             hint=hint,
         )

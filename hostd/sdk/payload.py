@@ -27,7 +27,7 @@ from hostd.errors import (
 )
 from hostd.runner.envelope import LARGE_BYTES_MIN, pack
 from hostd.runner.envelope import unpack as unpack_envelope
-from hostd.runner.missing import UNKNOWN, package_of
+from hostd.runner.missing import UNKNOWN, other_version_of, package_of
 from hostd.sdk.entry_module import script_name
 from hostd.sdk.reference import ByValue, named_in_main, resolve, resolve_raw
 from hostd.sdk.remote_traceback import with_frames
@@ -258,6 +258,11 @@ def _too_large(what: str, size: int) -> PayloadTooLargeError:
 def _hint(error: Exception) -> str:
     if isinstance(error, VersionMismatchError) and error.hint:
         return error.hint
+    if found := other_version_of(error):
+        return (
+            f"this side has {found}, and the image has another version;"
+            " use the same on both sides, or return plain values"
+        )
     if isinstance(error, ModuleNotFoundError) and error.name:
         if (package := package_of(error.name)) == UNKNOWN:
             return f"make {error.name} importable here, or return plain values"

@@ -10,7 +10,7 @@ from hostd.sdk.arguments import checked_class, refusing
 from hostd.sdk.cls import Cls, class_fields
 from hostd.sdk.function import Function
 from hostd.sdk.marks import INPUTS_MAX, Method, at_most, own_notes
-from hostd.sdk.naming import class_name
+from hostd.sdk.naming import class_name, is_from_prompt
 from hostd.sdk.options import (
     TIMEOUT_S_MAX,
     check_name,
@@ -158,7 +158,7 @@ def server_decorator(app: App, given: Mapping[str, Any]) -> Callable[[type], Ser
             image=options.get("image"),
             fields=class_fields(raw, fields),
             is_generator=False,
-            is_serialized=is_serialized,
+            is_serialized=is_serialized or is_from_prompt(raw),
             includes_source=app.includes_source if includes is None else includes,
         )
         endpoint = Cls(raw, service)().method(METHOD)

@@ -46,6 +46,8 @@ class FakeContainer:
         self.ids: dict[int, str] = {}
         """Of all inputs, by token."""
         self.sent: list[bytes] = []
+        self.stacks: list[str] = []
+        """What it prints when it is asked for them."""
         self.methods: list[str] = []
         self.batches: list[int] = []
         """How many had been sent at the end of each batch."""
@@ -80,6 +82,10 @@ class FakeContainer:
     @property
     def held(self) -> dict[int, HeldInput]:
         return {token: HeldInput(token, self.ids[token], 0) for token in self.inputs}
+
+    def print_stacks(self) -> None:
+        for text in self.stacks:
+            self.line(text, "stderr")
 
     def cancel_input(self, token: int) -> None:
         self.cancelled.append(token)

@@ -201,6 +201,11 @@ class FunctionContainer(Workload):
         if self._stage is Stage.READY and self._container is not None:
             self._container.signal(signal.SIGUSR1)
 
+    def print_stacks(self) -> None:
+        """Ask the runner for its stacks. One of an earlier release ignores this signal."""
+        if self._stage is Stage.READY and self._container is not None:
+            self._container.signal(signal.SIGURG)
+
     def stop(self, *, grace_s: float | None = None) -> None:
         """End it: SIGTERM, then SIGKILL. ``container_exited`` follows."""
         usual_s = (

@@ -151,6 +151,10 @@ class RemoteContainer:
         """Interrupt it, or keep it from starting."""
         self._send(CancelInput(token))
 
+    def print_stacks(self) -> None:
+        """Ask its runner for its stacks."""
+        self._send(CancelInput(0, prints_stacks=True))
+
     def leave(self) -> None:
         """Let the next leader have it; nothing is told of it any more."""
         self._is_left = True

@@ -191,6 +191,8 @@ def _do(order: Order, handle: FunctionContainer, reporter: _Reporter) -> None:
                 reporter.tell(Output(entry.token, "failed", [failed], InputTimings()))
             else:
                 reporter.note(handle, entry.token)
+        case CancelInput(prints_stacks=True):
+            handle.print_stacks()
         case CancelInput(token):
             handle.cancel_input(token)
         case Stop(grace_s):

@@ -58,6 +58,8 @@ class CancelInput(msgspec.Struct, frozen=True, array_like=True, tag="cancel"):
     """As ``ContainerHandle.cancel_input``."""
 
     token: int
+    prints_stacks: bool = False
+    """It means ``print_stacks`` instead. The token is 0, so a host before 0.6.0 ignores it."""
 
 
 class Stop(msgspec.Struct, frozen=True, array_like=True, tag="stop"):

@@ -105,25 +105,15 @@ with app.run():
 
 
 @pytest.mark.slow
-def test_functions_of_a_prompt_travel_by_value(api: FakeAPI, tmp_path: Path) -> None:
-    out = run(api, ["-"], tmp_path, PROMPT.format(decorator="@app.function(serialized=True)"))
+@pytest.mark.parametrize("decorator", ["@app.function()", "@app.function(serialized=True)"])
+def test_functions_of_a_prompt_travel_by_value(
+    api: FakeAPI, tmp_path: Path, decorator: str
+) -> None:
+    out = run(api, ["-"], tmp_path, PROMPT.format(decorator=decorator))
     assert out == "102 107\n"
     (app,) = api.apps.values()
     assert app["functions"][0]["python_version"] == "{}.{}".format(*sys.version_info)
     assert app["functions"][0]["source"] == []
-
-
-@pytest.mark.slow
-def test_functions_of_a_prompt_that_are_not_serialized_get_the_hint(
-    api: FakeAPI, tmp_path: Path
-) -> None:
-    text = PROMPT.format(decorator="@app.function()")
-    environ = {**os.environ, "PYTHONPATH": str(ROOT)}
-    done = subprocess.run(
-        [sys.executable, "-"], env=environ, cwd=tmp_path, input=text, capture_output=True,
-        text=True, timeout=WAIT_S, check=False,
-    )  # fmt: skip
-    assert "InvalidError: function add was defined at a prompt or in a notebook" in done.stderr
 
 
 NOTEBOOK = """
