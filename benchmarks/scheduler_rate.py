@@ -53,6 +53,8 @@ class EchoContainer:
 
     def print_stacks(self) -> None: ...
 
+    def pause_input(self, token: int, *, is_paused: bool) -> None: ...
+
     def stop(self, *, grace_s: float | None = None) -> None:
         self.events.container_exited(self.id, None, "stopped")
 

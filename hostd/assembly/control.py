@@ -21,6 +21,7 @@ from hostd.control.access.job_rights import JobRights
 from hostd.control.access.users import Users
 from hostd.control.apps.apps import Apps
 from hostd.control.apps.artifacts import Artifacts
+from hostd.control.apps.call_retries import CallRetries
 from hostd.control.apps.calls import Calls
 from hostd.control.apps.custom_domains import CustomDomains
 from hostd.control.apps.deployments import Deployments
@@ -463,6 +464,9 @@ class Control:
             self.live_requests,
         )
         self.earlier_versions = EarlierVersions(store, clock, work.dispatcher, self.deployments)
+        self.call_retries = CallRetries(
+            store, self.calls, work.dispatcher, work.durable, self.deployments
+        )
         self.json_calls = JSONCalls(store, host.attachments, work.dispatcher, work.durable)
         self.results = Results(store, clock, work.dispatcher, work.durable, self.jobs_as_calls)
         self.callbacks = Callbacks(store, clock, host.attachments, self.webhooks, self.json_calls)

@@ -110,7 +110,7 @@ COMMANDS: dict[str, tuple[str, str, str]] = {
         "Separate apps, data and secrets: dev, prod.",
         "Functions and apps",
     ),
-    "calls": ("calls", "Look at function calls and cancel them.", "Functions and apps"),
+    "calls": ("calls", "Look at function calls, cancel and retry them.", "Functions and apps"),
     "container": ("container", "Look into containers: processes and files.", "The cluster"),
     "sandbox": (
         "sandbox",

@@ -1,4 +1,4 @@
-"""hostctl calls: list, show, cancel; their inputs, graphs and artifacts."""
+"""hostctl calls: list, show, cancel, retry; their inputs, graphs and artifacts."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def cancel_call(settings: Settings, call: str) -> Mapping[str, Any]:
 
 @click.group(cls=CommandGroup)
 def command() -> None:
-    """Look at function calls and cancel them."""
+    """Look at function calls, cancel and retry them."""
 
 
 @command.command("list")
@@ -199,3 +199,18 @@ def cancel(settings: Settings, call: str) -> None:
     """Cancel a call."""
     record = cancel_call(settings, call)
     print_record(settings, record, [("cancelled", record["id"])])
+
+
+@command.command("retry")
+@click.argument("call")
+@click.pass_obj
+def retry(settings: Settings, call: str) -> None:
+    """Run the failed and cancelled inputs of a durable call again.
+
+    The call keeps its id and its other results. The inputs run in the current version of a deployed
+    app, and a detached app that has ended by itself is started again.
+    """
+    from hostd.sdk.api import routes
+
+    record = settings.api.call(routes.retry_call(call))
+    print_record(settings, record, [("retried", record["id"]), ("inputs", f"{record['inputs']:,}")])

@@ -60,6 +60,9 @@ def _report_message(error: BaseException, settings: Settings) -> int:
         return _report_usage(error)
     if isinstance(error, Error):
         _say(f"error: {error.text}")
+        for note in getattr(error, "__notes__", ()):
+            if not str(note).startswith("hint: "):  # It names the input of a map, for example.
+                _say(str(note))
         if error.hint and not settings.quiet:
             _say(f"hint: {_with_links(error.hint, settings)}")
         return error.exit_status

@@ -156,11 +156,12 @@ class Adoption:
             return
         if held.input_id:
             self._attempts.follow(container, held.token)
-        if asked is not None and asked.phase in (InputPhase.QUEUED, InputPhase.ABSENT):
+        waiting = (InputPhase.QUEUED, InputPhase.ABSENT, InputPhase.PAUSED)
+        if asked is not None and asked.phase in waiting:
             # Its caller was faster than whoever brought the app, or its host, back.
             if asked.phase is InputPhase.QUEUED:
                 asked.call.pool.line.remove(asked)
-            else:
+            elif asked.phase is InputPhase.ABSENT:
                 asked.stop_waiting()
             pool.claim(container, asked, held.token)
             self._attempts.lift_fences(held.token)

@@ -6,8 +6,8 @@ changed before any sink is called. A sink may therefore call the scheduler back.
 
 from __future__ import annotations
 
-from collections import OrderedDict
-from collections.abc import Callable, Sequence
+from collections import Counter, OrderedDict
+from collections.abc import Callable, Iterable, Sequence
 
 import msgspec
 
@@ -60,6 +60,21 @@ class Answers:
         self.retries = 0
         self.bytes_held = 0
         """Arguments of all inputs that are not answered."""
+        self.bytes_held_by: Counter[str] = Counter()
+        """The same for each owner."""
+        self.durable_bytes_held: Counter[tuple[str, str]] = Counter()
+        """The same for the durable calls of each owner and function."""
+
+    def hold(self, call: Call, size: int) -> None:
+        """Count arguments of a call that are in memory; a negative size gives them back."""
+        self.bytes_held += size
+        self.bytes_held_by[call.owner] += size
+        call.bytes_held += size
+        if call.is_durable:
+            key = call.owner, call.function_id
+            self.durable_bytes_held[key] += size
+            if not self.durable_bytes_held[key]:
+                del self.durable_bytes_held[key]
 
     def open(self, call: Call) -> None:
         """Begin a call."""
@@ -87,7 +102,7 @@ class Answers:
     ) -> None:
         """Hand the one answer of an input to its caller."""
         call = entry.call
-        self.bytes_held -= len(entry.payload)
+        self.hold(call, -len(entry.payload))
         call.answered(entry, is_failure=is_failure)
         self.inputs_done += 1
         call.sink.outputs(call.id, entry.index, status, fields)
@@ -167,7 +182,7 @@ class Answers:
         Returns:
             The inputs that were running: their containers still work on them.
         """
-        running = self._let_go(call)
+        running = self._let_go(call, call.inputs.values())
         problem = to_problem(error) if error is not None else None
         if problem is not None:
             self._note_error(call, problem)
@@ -182,9 +197,16 @@ class Answers:
         call.sink.done(call.id, problem, call.phases_us, call.start)
         return running
 
-    def _let_go(self, call: Call) -> list[Input]:
+    def drop(self, call: Call, entries: Sequence[Input]) -> list[Input]:
+        """Take inputs out of an open call without an answer, and return those that were running."""
+        for entry in entries:
+            del call.inputs[entry.index]
+        call.dropped += len(entries)
+        return self._let_go(call, entries)
+
+    def _let_go(self, call: Call, entries: Iterable[Input]) -> list[Input]:
         running = []
-        for entry in call.inputs.values():
+        for entry in entries:
             if entry.phase is InputPhase.QUEUED:
                 call.pool.line.drop(entry)
             elif entry.phase is InputPhase.RUNNING:
@@ -193,7 +215,7 @@ class Answers:
                 entry.timer.cancel()
                 entry.timer = None
             entry.phase = InputPhase.DROPPED
-            self.bytes_held -= len(entry.payload)
+            self.hold(call, -len(entry.payload))
             entry.payload = b""
         return running
 

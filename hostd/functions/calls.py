@@ -9,6 +9,7 @@ comes later (a late result, the exit of its container) finds it answered and is 
       |          v    -> DROPPED      the call ended before the input did
       +------ DELAYED                 a retry waits for its time
       +------ ABSENT                  it may still run on a host that is silent (``attempts``)
+      +------ PAUSED                  out of the line until its caller takes results (``credit``)
 
 What is tried again:
 - ``raised`` and timed out, and the container died under it: by the function's ``retries``, with
@@ -50,6 +51,7 @@ class InputPhase(StrEnum):
     RUNNING = "running"
     DELAYED = "delayed"
     ABSENT = "absent"
+    PAUSED = "paused"
     ANSWERED = "answered"
     DROPPED = "dropped"
 
@@ -102,6 +104,8 @@ class Input:
         "is_tracked",
         "losses",
         "number",
+        "paused_at_us",
+        "paused_us",
         "payload",
         "phase",
         "queued_us",
@@ -145,6 +149,19 @@ class Input:
         """In attempts without success, and in the pauses after them."""
         self.absence = ""
         """While its host is silent: a sentence that says so."""
+        self.paused_at_us: int | None = None
+        """Since when its generator waits for the caller to take values."""
+        self.paused_us = 0
+        """How long its earlier pauses took."""
+
+    def set_paused(self, now_us: int, *, is_paused: bool) -> None:
+        """Note that its generator is paused, or goes on."""
+        self.paused_us = self.paused_for_us(now_us)
+        self.paused_at_us = now_us if is_paused else None
+
+    def paused_for_us(self, now_us: int) -> int:
+        """Return how long its generator was paused in all, which counts toward no timeout."""
+        return self.paused_us + (0 if self.paused_at_us is None else now_us - self.paused_at_us)
 
     def wait_for_host(self, container_id: str) -> None:
         """Stay out of the line: it may run in this container; empty: nobody knows where."""
@@ -195,11 +212,14 @@ class Call:
 
     __slots__ = (
         "app_id",
+        "argument_bytes",
         "begun_us",
+        "bytes_held",
         "container_id",
         "created_at_us",
         "depth",
         "done",
+        "dropped",
         "ended_us",
         "error",
         "failed",
@@ -210,6 +230,7 @@ class Call:
         "is_awaited",
         "is_durable",
         "is_last",
+        "is_paused",
         "is_tracked",
         "kind",
         "method",
@@ -227,7 +248,7 @@ class Call:
         "yielded_before",
     )
 
-    def __init__(
+    def __init__(  # noqa: PLR0915 - one line for each field
         self,
         call_id: CallId,
         kind: str,
@@ -278,6 +299,14 @@ class Call:
         self.done = 0
         """Answered, in whatever way."""
         self.failed = 0
+        self.dropped = 0
+        """Inputs that were cancelled without an answer, because an earlier one had failed."""
+        self.bytes_held = 0
+        """The arguments of the unanswered inputs."""
+        self.argument_bytes = 0
+        """The mean size of the inputs that came last."""
+        self.is_paused = False
+        """Its caller has not taken enough of its results; see ``credit``."""
         self.is_last = False
         """No more inputs will come."""
         self.phases_us: dict[str, int] = {}
@@ -337,7 +366,7 @@ class Call:
         if not self.is_open:
             assert not self.inputs, self.id
             return
-        assert self.done + len(self.inputs) == self.total, self.id
+        assert self.done + self.dropped + len(self.inputs) == self.total, self.id
         assert not self.is_complete, f"{self.id} is complete and open"
         for index, entry in self.inputs.items():
             assert entry.index == index, (self.id, index)

@@ -22,6 +22,8 @@ KEPT_ANSWER_US = 1_000_000
 """For an answer that a host has kept to arrive, before its input counts as late."""
 STACK_LEAD_MAX_US = 1_000_000
 """A container is asked for its stacks so long before a timeout, so that the error does not wait."""
+PAUSED_LOOK_US = 100_000
+"""The time that a paused generator has left stands still, however short it is."""
 
 
 class Deadlines:
@@ -57,10 +59,17 @@ class Deadlines:
             # It is cancelled and ends soon; the one behind it has its own time.
             self.watch(container, min(pool.timeout_us, 1_000_000))
             return
-        token, entry = first
-        begun_us = container.begun_us.get(token, container.head_us)
-        left_us = begun_us + pool.timeout_us - now_us
-        if left_us > _stack_lead_us(pool):
+
+        def time_left_us(running: tuple[int, Input]) -> int:
+            begun_us = container.begun_us.get(running[0], container.head_us)
+            return begun_us + running[1].paused_for_us(now_us) + pool.timeout_us - now_us
+
+        # A generator that was paused may have more time left than an input that began after it.
+        token, entry = min(container.wanted(), key=time_left_us) if pool.is_shared else first
+        left_us = time_left_us((token, entry))
+        if left_us > 0 and entry.paused_at_us is not None:
+            self.watch(container, max(left_us - _stack_lead_us(pool), PAUSED_LOOK_US))
+        elif left_us > _stack_lead_us(pool):
             self.watch(container, left_us - _stack_lead_us(pool))
         elif left_us > 0:
             # One dump serves all inputs that run side by side and are late together.
@@ -70,6 +79,7 @@ class Deadlines:
         elif self._attempts.is_silent(token):  # It may have ended in time.
             self.watch(container, KEPT_ANSWER_US)
         else:
+            begun_us = container.begun_us.get(token, container.head_us)
             if container.stack_dump is not None and container.stack_dump.asked_us < begun_us:
                 container.stack_dump = None  # It shows an earlier input.
             self._on_late(container, entry)

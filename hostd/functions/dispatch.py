@@ -139,6 +139,8 @@ class Pool:
         self.run_us: float | None = None
         self.start_us: float | None = None
         self.samples = 0
+        self.has_large_results = False
+        """Sending one takes long. An input behind it would be taken back, and might run twice."""
         self.failures = 0
         """Containers in a row that ended without having answered anything."""
         self.failing_since_us = 0
@@ -197,7 +199,7 @@ class Pool:
         run_us = self.run_us
         if not self.may_send_ahead or run_us is None or run_us >= FAST_US:
             return 1
-        if self.samples < FAST_SAMPLES_MIN:
+        if self.samples < FAST_SAMPLES_MIN or self.has_large_results:
             return 1
         return max(2, min(IN_FLIGHT_MAX, int(FAST_US / max(run_us, 1.0))))
 

@@ -5,8 +5,9 @@ any other, with this module as its caller, which writes the results to the store
 starts takes up what is open there: inputs without a result run (again), those with one do not.
 
 Not every open call is in memory: of one function ``ACTIVE_MAX`` are given to the scheduler, of one
-call ``OUTSTANDING_MAX`` inputs. The others wait in the store, and one task, the feeder, brings them
-as room appears. Everything runs on the event loop.
+call ``OUTSTANDING_MAX`` inputs, and of one user and function a window of bytes (``credit.py``). The
+others wait in the store, and one task, the feeder, brings them as room appears. A map pauses while
+its results wait for the store. Everything runs on the event loop.
 """
 
 from __future__ import annotations
@@ -15,12 +16,14 @@ import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
+from functools import partial
 from typing import TYPE_CHECKING, Any, Literal
 
 from hostd.clock import Clock, retention_time_us
 from hostd.errors import (
     BlobError,
     CancelledError,
+    ConflictError,
     DaemonStoppedError,
     Error,
     InvalidError,
@@ -30,12 +33,15 @@ from hostd.errors import (
 )
 from hostd.fs.fetching.away import HolderAwayError
 from hostd.functions.adoption import CLAIM_S
+from hostd.functions.credit import LOOK_S, Flow, cost_of
 from hostd.functions.journal import Blobs, Journal
-from hostd.ids import CallId, FunctionId, new_id
+from hostd.ids import AppId, CallId, FunctionId, new_id
 from hostd.log import get_logger
+from hostd.model.stream import WINDOW_BYTES_MIN
 from hostd.store import Store
 from hostd.store.callbacks import Callback
 from hostd.store.calls import CallRow, Ending, ExpireCalls, NewCall, NewInputs, Payload, Result
+from hostd.store.work.call_retries import RetryCall
 
 if TYPE_CHECKING:
     from hostd.functions.service import Scheduler
@@ -47,6 +53,8 @@ ACTIVE_MAX = 1_000
 """Calls of one function that are in memory; the others wait in the store."""
 OUTSTANDING_MAX = 1_000
 """Inputs of one call that the scheduler has (its own bound)."""
+PAGE_INPUTS = 128
+"""One read from the store has at most so many inputs, which may take 256 KiB each."""
 DAY_US = 86_400 * 1_000_000
 CALLS_KEPT_DAYS = 30
 """After it, even that the call existed is forgotten; not before its results."""
@@ -67,6 +75,12 @@ class _Lane:
     """Open calls up to this number are in memory or were."""
     has_more: bool = False
     """The store may have open calls beyond it."""
+    has_reopened: bool = False
+    """A call before ``after`` may be open again."""
+    waiting_for_room: dict[_Running, None] = field(default_factory=dict)
+    """The calls whose next inputs do not fit into the window, in the order of their turns."""
+    argument_bytes: int = 0
+    """Of the input that was read last."""
 
 
 @dataclass(slots=True, eq=False)
@@ -88,6 +102,12 @@ class _Running:
     next: int = 0
     """Inputs from this position on were not read from the store."""
     has_more: bool = False
+    flow: Flow | None = None
+    """From when the scheduler knows it."""
+    is_awaited: bool = False
+    """A container waits for it, so it gets on although other calls have filled the window."""
+    failed_at: int | None = None
+    """The inputs after this one are cancelled."""
 
     def outputs(
         self, _call_id: CallId, index: int, status: OutputStatus, fields: Sequence[bytes]
@@ -98,6 +118,8 @@ class _Running:
         result = Result(
             self.id, self.positions[index], status, tuple(map(len, fields)), Payload(data)
         )
+        if self.kind == "map" and self.flow is not None:
+            self.flow.note_result(index, cost_of([data]))
         self.owner.keep(self, result)
 
     def done(
@@ -135,6 +157,8 @@ class DurableCalls:
         self._waiters: dict[CallId, set[asyncio.Event]] = {}
         self._clients_back_us = 0
         """On the monotonic clock: until then apps of clients may be absent and come back."""
+        self._abandoned: dict[CallId, int] = {}
+        """The maps whose clients went before the last input, and until when these may come back."""
 
     async def run(self) -> None:
         """Take up what is open in the store, then go on until cancelled."""
@@ -147,11 +171,13 @@ class DurableCalls:
                 tasks.create_task(self._journal.run())
                 tasks.create_task(self._feed())
                 tasks.create_task(self._expire())
+                tasks.create_task(self._end_abandoned())
         finally:
             # Whoever leads next finds them in the store.
             self._lanes.clear()
             self._running.clear()
             self._hungry.clear()
+            self._abandoned.clear()
 
     # --- what others call ----------------------------------------------------------------------
 
@@ -226,7 +252,13 @@ class DurableCalls:
                     self._forget(running)
             elif is_direct:
                 running.created_at_us = batch.at_us
-                self._begin(running, list(enumerate(payloads)), last=True)
+                own = self._lane(function_id)
+                own.argument_bytes = len(payloads[-1]) if payloads else own.argument_bytes
+                if own.waiting_for_room or self._room_bytes(running) <= 0:
+                    own.waiting_for_room[running] = None
+                    self._wake.set()
+                else:
+                    self._begin(running, list(enumerate(payloads)), last=True)
             else:
                 self._lane(function_id).has_more = True
                 self._wake.set()
@@ -238,7 +270,12 @@ class DurableCalls:
     async def add_inputs(
         self, call_id: CallId, first: int, payloads: Sequence[bytes], *, last: bool
     ) -> None:
-        """Give a call more inputs, from a position on; returns when the store has them."""
+        """Give a call more inputs, from a position on; returns when the store has them.
+
+        Raises:
+            ConflictError: the call has ended without them.
+        """
+        self._abandoned.pop(call_id, None)
         batch = self._journal.batch(sum(map(len, payloads)))
         batch.inputs.append(NewInputs(call_id, first, tuple(map(Payload, payloads)), last))
 
@@ -249,6 +286,23 @@ class DurableCalls:
 
         batch.afterwards.append(go_on)
         await asyncio.shield(batch.written)
+        row = await self._store.calls.find(call_id)
+        if row.inputs < first + len(payloads):
+            why = row.problem["detail"] if row.problem else "its client had sent the last one"
+            raise ConflictError(f"call {call_id} takes no inputs after {row.inputs}: {why}")
+
+    def note_abandoned(self, call_id: CallId, grace_s: float) -> None:
+        """End a map whose client has gone before the last input, once the others are answered."""
+        self._abandoned[call_id] = self._clock.monotonic_us() + round(grace_s * 1e6)
+
+    def cancel_after(self, call_id: CallId, position: int) -> None:
+        """Cancel the inputs that follow a failed one. The call ends when the earlier ones have."""
+        running = self._running.get(call_id)
+        # Just after a change of leader, earlier inputs may still wait in the store. Then the
+        # client cancels the whole call when it has their results.
+        if running is not None and running.is_open and running.next > position:
+            running.failed_at = position
+            self._scheduler.cancel_after(call_id, position)
 
     async def cancel(self, call_id: CallId, reason: str) -> None:
         """End a call; nothing when it has ended.
@@ -265,17 +319,52 @@ class DurableCalls:
         else:
             error = CancelledError(f"call {call_id} was cancelled: {reason}")
             self._journal.batch().endings.append(Ending(call_id, to_problem(error)))
+            if running is not None:  # The feeder forgets it when it sees the end.
+                self._journal.batch().afterwards.append(lambda: self._want_more(running))
         # The ending is in this batch, or was in one before it.
         batch = self._journal.batch()
         batch.afterwards.append(lambda: self._tell([call_id]))
         await asyncio.shield(batch.written)
 
+    async def settled(self, call_id: CallId) -> CallRow:
+        """Return a call's row once the store has what has happened to it so far."""
+        await asyncio.shield(self._journal.batch().written)
+        return await self._store.calls.find(call_id)
+
+    async def retry(self, row: CallRow, app_id: AppId, function_id: FunctionId) -> None:
+        """Run the failed and cancelled inputs of a call that has ended, with this function.
+
+        Raises:
+            ConflictError: the arguments of its failed inputs were not kept.
+        """
+        # The end of the earlier run must be through the journal, or it would end this one.
+        await self.settled(row.id)
+        if (earlier := self._running.get(row.id)) is not None and not earlier.is_open:
+            self._forget(earlier)
+        command = RetryCall(
+            at_us=self._clock.wall_us(),
+            call=row.id,
+            ended_at_us=row.ended_at_us,
+            app_id=app_id,
+            function_id=function_id,
+        )
+        try:
+            await self._store.propose(command)
+        finally:  # It may be written although whoever asked has gone.
+            self._scheduler.forget_ended(row.id)
+            lane = self._lane(function_id)
+            lane.has_more = lane.has_reopened = True
+            self._wake.set()
+
     async def hurry(self, call_ids: Iterable[CallId]) -> None:
         """Hand calls that still wait in the store to the scheduler now: a container needs them."""
         for row in await self._store.calls.find_all(list(call_ids)):
-            if row.ended_at_us or row.id in self._running:
+            if (known := self._running.get(row.id)) is not None:
+                known.is_awaited = True
+                self._wake.set()
+            if row.ended_at_us or known is not None:
                 continue
-            running = _Running(self, row.id, row.function_id, row.kind)
+            running = _Running(self, row.id, row.function_id, row.kind, is_awaited=True)
             self._running[row.id] = running
             self._lane(row.function_id).active += 1
             await self._feed_call(running)
@@ -320,6 +409,10 @@ class DurableCalls:
         batch = self._journal.batch(len(result.fields.data))
         batch.results.append(result)
         batch.afterwards.append(lambda: self._tell([result.call]))
+        if running.kind == "map" and running.flow is not None:
+            batch.afterwards.append(partial(running.flow.note_taken, cost_of([result.fields.data])))
+        if self._lane(running.function_id).waiting_for_room:
+            self._wake.set()
         if running.has_more and len(running.positions) - running.answered < OUTSTANDING_MAX // 2:
             self._want_more(running)
 
@@ -328,6 +421,9 @@ class DurableCalls:
         running.is_open = False
         if problem is not None and problem.get("code") == DaemonStoppedError.code:
             return  # It stays open in the store, and goes on when the daemon is back.
+        if problem is None and running.failed_at is not None:
+            text = f"the inputs after {running.failed_at} were cancelled, because it has failed"
+            problem = to_problem(CancelledError(text))
         batch = self._journal.batch()
         if problem is not None:
             batch.endings.append(Ending(running.id, problem))
@@ -335,10 +431,12 @@ class DurableCalls:
         batch.afterwards.append(lambda: self._forget(running))
 
     def _forget(self, running: _Running) -> None:
-        if self._running.pop(running.id, None) is None:
+        if self._running.get(running.id) is not running:
             return
+        del self._running[running.id]
         self._hungry.discard(running)
         lane = self._lane(running.function_id)
+        lane.waiting_for_room.pop(running, None)
         lane.active -= 1
         if lane.active == 0 or (lane.has_more and lane.active <= ACTIVE_MAX // 2):
             self._wake.set()
@@ -374,6 +472,7 @@ class DurableCalls:
                     owner=running.user,
                 )
                 running.is_open = True
+                running.flow = self._scheduler.flow_of(running.id)
             running.positions += [position for position, _ in inputs]
             running.next = inputs[-1][0] + 1 if inputs else running.next
             self._scheduler.add_inputs(
@@ -396,9 +495,16 @@ class DurableCalls:
     async def _feed(self) -> None:
         """Bring what waits in the store, whenever there is room for it."""
         while True:
-            await self._wake.wait()
+            # A window also grows with its function's containers, which nothing announces.
+            is_short = any(lane.waiting_for_room for lane in self._lanes.values())
+            with suppress(TimeoutError):
+                async with asyncio.timeout(LOOK_S if is_short else None):
+                    await self._wake.wait()
             self._wake.clear()
             for function_id, lane in list(self._lanes.items()):
+                for running in tuple(lane.waiting_for_room):
+                    if running in lane.waiting_for_room and self._room_bytes(running) > 0:
+                        await self._feed_call(running)
                 if lane.has_more and lane.active <= ACTIVE_MAX // 2:
                     await self._feed_lane(function_id, lane)
                 if lane.active == 0 and not lane.has_more:
@@ -409,6 +515,8 @@ class DurableCalls:
     async def _feed_lane(self, function_id: FunctionId, lane: _Lane) -> None:
         room = ACTIVE_MAX - lane.active
         lane.has_more = False  # Before the read: whoever adds one meanwhile sets it again.
+        if lane.has_reopened:
+            lane.after, lane.has_reopened = 0, False
         rows = await self._store.calls.open(function_id, after=lane.after, limit=room)
         lane.has_more = lane.has_more or len(rows) == room
         for row in rows:
@@ -422,18 +530,20 @@ class DurableCalls:
 
     async def _feed_call(self, running: _Running) -> None:
         """Read the next inputs of a call and hand them over."""
+        if self._running.get(running.id) is not running:
+            return
         running.has_more = False  # As above.
+        self._lane(running.function_id).waiting_for_room.pop(running, None)
         row = await self._store.calls.find(running.id)
         if row.ended_at_us:
             self._forget(running)
             return
         running.created_at_us, running.user = row.created_at_us, row.owner
-        if not await self._has_function(row):
+        if not await self._has_function(running, row):
             return
         room = OUTSTANDING_MAX - (len(running.positions) - running.answered)
-        found = await self._store.calls.unanswered(running.id, first=running.next, limit=room)
         try:
-            inputs = [(position, await self.payload(payload)) for position, payload in found]
+            inputs, is_all = await self._read_inputs(running, room)
         except HolderAwayError as error:
             log.info("a durable call waits", call=running.id, error=str(error))
             asyncio.get_running_loop().call_later(RETRY_DELAY_S, self._want_more, running)
@@ -441,14 +551,69 @@ class DurableCalls:
         except BlobError as error:
             self.ended(running, to_problem(error))
             return
-        is_all = len(found) < room
-        running.has_more = running.has_more or not is_all
+        has_ended = running.flow is not None and not running.is_open
+        is_forgotten = self._running.get(running.id) is not running
+        if has_ended or is_forgotten or running.failed_at is not None:
+            return  # That may have happened while the inputs were read.
+        if not is_all and len(inputs) < room:
+            self._lane(running.function_id).waiting_for_room[running] = None
+            self._wake.set()
+        else:
+            running.has_more = running.has_more or not is_all
         if inputs or (is_all and row.is_last):
             self._begin(running, inputs, last=is_all and row.is_last)
 
-    async def _has_function(self, row: CallRow) -> bool:
+    def _room_bytes(self, running: _Running) -> int:
+        size = self._lane(running.function_id).argument_bytes
+        try:
+            room = self._scheduler.room_for_stored(running.user, running.function_id, size)
+        except NotFoundError:
+            return WINDOW_BYTES_MIN  # The next step finds out what has become of its app.
+        if not running.is_awaited:
+            return room
+        held = running.flow.call.bytes_held if running.flow is not None else 0
+        return max(room, WINDOW_BYTES_MIN - held)
+
+    async def _read_inputs(
+        self, running: _Running, count_max: int
+    ) -> tuple[list[tuple[int, bytes]], bool]:
+        """Return the next inputs that there is room for, and whether the store has no others."""
+        inputs: list[tuple[int, bytes]] = []
+        room_bytes = self._room_bytes(running)
+        size = self._lane(running.function_id).argument_bytes
+        while len(inputs) < count_max and room_bytes > 0:
+            first = inputs[-1][0] + 1 if inputs else running.next
+            # One more than will fit, to learn whether that is the end.
+            limit = min(count_max - len(inputs), PAGE_INPUTS, room_bytes // max(size, 1) + 2)
+            found = await self._store.calls.unanswered(running.id, first=first, limit=limit)
+            for position, payload in found:
+                if room_bytes <= 0:
+                    return inputs, False
+                data = await self.payload(payload)
+                inputs.append((position, data))
+                self._lane(running.function_id).argument_bytes = size = len(data)
+                room_bytes -= size
+            if len(found) < limit:
+                return inputs, True
+        return inputs, False
+
+    async def _end_abandoned(self) -> None:
+        while True:
+            await asyncio.sleep(RETRY_DELAY_S)
+            now_us = self._clock.monotonic_us()
+            due = [each for each, until_us in self._abandoned.items() if until_us <= now_us]
+            rows = await self._store.calls.known(due) if due else {}
+            for call_id in due:
+                row = rows.get(call_id)
+                if row is None or row.is_last or row.ended_at_us:
+                    self._abandoned.pop(call_id, None)
+                elif row.answered == row.inputs and call_id in self._abandoned:
+                    reason = f"its client went away after it had sent {row.inputs} inputs"
+                    with suppress(Error):  # The next round tries again.
+                        await self.cancel(call_id, reason)
+
+    async def _has_function(self, running: _Running, row: CallRow) -> bool:
         """Whether a call can run now; one whose app has gone for good ends."""
-        running = self._running[row.id]
         try:
             self._scheduler.definition(row.function_id)
         except NotFoundError:

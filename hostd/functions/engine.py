@@ -153,7 +153,7 @@ class Engine:
         entries = [
             call.add(payload, now_us, number) for payload, number in zip_longest(payloads, numbers)
         ]
-        self.answers.bytes_held += sum(map(len, payloads))
+        self.answers.hold(call, sum(map(len, payloads)))
         if has_past := self.attempts.has_past:
             for entry in entries:
                 self.attempts.restore(entry)
@@ -168,7 +168,10 @@ class Engine:
         if self.writers.inherited:
             self.writers.note_asked(entries)
         for entry in entries:
-            pool.line.append(entry)
+            if call.is_paused:
+                entry.phase = InputPhase.PAUSED
+            else:
+                pool.line.append(entry)
         refusal = self.fleet.refusal(pool)
         if refusal is not None:
             self.refuse_waiting(pool, refusal, entries)
@@ -680,6 +683,18 @@ class Engine:
             container = entry.container
             assert container is not None, call.id
             self._interrupt(container, entry)
+        self.fleet.scale_soon(call.pool)
+
+    def cancel_inputs(self, call: Call, entries: Sequence[Input], reason: str) -> None:
+        """Cancel some inputs of an open call. They get no answer."""
+        for entry in entries:
+            if entry.phase is InputPhase.ABSENT:
+                self.attempts.drop(entry, reason)
+            elif entry.container is not None and entry.token in self.attempts.open:
+                self._end_attempt(entry.container, entry.token, "cancelled", reason)
+        for entry in self.answers.drop(call, entries):
+            assert entry.container is not None, call.id
+            self._interrupt(entry.container, entry)
         self.fleet.scale_soon(call.pool)
 
     def drop_absent(self, call: Call, reason: str | None) -> None:

@@ -158,6 +158,9 @@ def why_open(call: Call, host: HostView) -> str:
         which = f"has {len(absent)} inputs on silent hosts; input {absent[0].number} "
         return f"{which if call.kind == 'map' else ''}{absent[0].absence}"
     running = [each for each in call.inputs.values() if each.phase is InputPhase.RUNNING]
+    if call.is_paused and (call.kind == "gen" or not running):
+        taker = "the store" if call.is_durable else "its caller"
+        return f"is paused until {taker} has taken more of its results; no timeout runs meanwhile"
     if running:
         return _why_running(call, running, host)
     delayed = [each for each in call.inputs.values() if each.phase is InputPhase.DELAYED]

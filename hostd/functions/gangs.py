@@ -208,6 +208,11 @@ class Ranks:
         if (first := self.handles.get(self.ids[0])) is not None:
             first.print_stacks()
 
+    def pause_input(self, token: int, *, is_paused: bool) -> None:
+        """Pause or resume the generator of rank 0, whose values are the answer."""
+        if (first := self.handles.get(self.ids[0])) is not None:
+            first.pause_input(token, is_paused=is_paused)
+
     def stop(self, *, grace_s: float | None = None) -> None:
         """End all: SIGTERM, then SIGKILL."""
         self._is_ending = True

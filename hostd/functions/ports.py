@@ -92,6 +92,9 @@ class ContainerHandle(Protocol):
     def print_stacks(self) -> None:
         """Let its runner print the stacks of its threads to standard error, and go on."""
 
+    def pause_input(self, token: int, *, is_paused: bool) -> None:
+        """Make a generator wait at its next ``yield``, or let it go on."""
+
     def stop(self, *, grace_s: float | None = None) -> None:
         """End it: SIGTERM, then SIGKILL. ``container_exited`` follows."""
 

@@ -30,7 +30,8 @@ from hostd.errors import (
 from hostd.functions import failures, tuning
 from hostd.functions.apps import App
 from hostd.functions.attempts import Attempts
-from hostd.functions.calls import Call
+from hostd.functions.calls import Call, InputPhase
+from hostd.functions.credit import Credit, Flow
 from hostd.functions.dispatch import Pool
 from hostd.functions.endpoints import Endpoints
 from hostd.functions.engine import Engine
@@ -68,7 +69,7 @@ log = get_logger(__name__)
 DRAIN_TIMEOUT_S = 20.0
 """For containers to end when the daemon stops: the stop grace (10 s) and the clean-up after it."""
 PAYLOAD_BYTES_HELD_MAX = 2 * 2**30
-"""Arguments of all unanswered inputs together; they are in the daemon's memory."""
+"""Of one user's unanswered inputs. Calls under flow control (``credit.py``) stay far below it."""
 APPS_MAX = 1_000
 """Running at a time: each holds its functions' pools."""
 
@@ -108,6 +109,7 @@ class Scheduler:
         self._engine = self._make_engine()
         self.attempts: Attempts = self._engine.attempts
         self.writers = self._engine.writers
+        self._credit = Credit(self._engine, self._timers)
         self.endpoints = Endpoints(self._engine.apps)
         self._variants = Variants(self._engine)
         self.job_containers: dict[ContainerId, tuple[FunctionDefinition, str]] = {}
@@ -508,6 +510,7 @@ class Scheduler:
         self._check_inputs(call, payloads)
         call.is_last = last
         if payloads:
+            call.argument_bytes = sum(map(len, payloads)) // len(payloads)
             self._engine.add(call, payloads, numbers)
         elif call.is_complete:
             self._engine.answers.end(call, None)
@@ -528,12 +531,12 @@ class Scheduler:
             raise PayloadTooLargeError(
                 f"an input is {largest} bytes, at most {PAYLOAD_BYTES_MAX} fit"
             )
-        held = self._engine.answers.bytes_held + size
+        held = self._engine.answers.bytes_held_by[call.owner] + size
         if held > PAYLOAD_BYTES_HELD_MAX:
             raise ResourceExhaustedError(
-                f"arguments of unanswered inputs would take {held} bytes of the daemon's memory,"
+                f"your unanswered inputs would take {held} bytes of the daemon's memory,"
                 f" at most {PAYLOAD_BYTES_HELD_MAX} may",
-                hint="pass paths or blobs instead of large arguments",
+                hint="map() and spawn() of hostd 0.6.0 or later wait for room; or pass paths",
             )
 
     def mark_awaited(self, call_id: CallId) -> None:
@@ -544,11 +547,36 @@ class Scheduler:
             if (refusal := engine.fleet.refusal(call.pool)) is not None:
                 engine.refuse_waiting(call.pool, refusal, call.inputs.values())
 
+    def flow_of(self, call_id: CallId) -> Flow:
+        """Put a call that was just opened under flow control; see ``credit``."""
+        return self._credit.open(self._engine.answers.calls[call_id])
+
+    def room_for_stored(self, owner: str, function_id: FunctionId, argument_bytes: int) -> int:
+        """Return how many bytes of a user's durable inputs to read now; NotFoundError."""
+        pool = self._variants.find(function_id)[0]
+        return self._credit.room_for_stored(owner, pool, argument_bytes)
+
+    def cancel_after(self, call_id: CallId, number: int) -> None:
+        """Cancel the inputs of a map that follow a failed one. It ends when the others have."""
+        call = self._engine.answers.calls.get(call_id)
+        if call is None:
+            return
+        call.is_last = True
+        later = [entry for entry in call.inputs.values() if entry.number > number]
+        self._engine.cancel_inputs(call, later, f"input {number} has failed")
+        if call.is_complete:
+            self._engine.answers.end(call, None)
+
     def cancel_call(self, call_id: CallId, reason: str) -> None:
         """End a call: waiting inputs are dropped, running ones interrupted. Nothing if it ended."""
         call = self._engine.answers.calls.get(call_id)
         if call is not None:
             self._engine.end_call(call, CancelledError(f"call {call_id} was cancelled: {reason}"))
+
+    def forget_ended(self, call_id: CallId) -> None:
+        """Free the id of a durable call that has ended and is about to run again."""
+        self._engine.answers.recent.pop(call_id, None)
+        self._engine.answers.outcomes.pop(call_id, None)
 
     def cancel_queued(self, reference: str, call_id: str = "") -> None:
         """Cancel a function's queued inputs, or those of one call. Running inputs go on."""
@@ -558,6 +586,11 @@ class Scheduler:
             if call_id in ("", entry.call.id, entry.call.origin) and entry.call.is_open:
                 pool.line.remove(entry)
                 self._engine.answers.refuse(entry, error)
+        for call in [each for each in self._engine.answers.calls.values() if each.is_paused]:
+            if call.pool is pool and call_id in ("", call.id, call.origin):
+                for entry in list(call.inputs.values()):
+                    if entry.phase is InputPhase.PAUSED:
+                        self._engine.answers.refuse(entry, error)
         self._engine.fleet.scale_soon(pool)
 
     def owners_of_call(self, call_id: str) -> set[str]:

@@ -124,6 +124,15 @@ class WantedResults(Record, frozen=True, kw_only=True):
     """Before this input; None: to the last."""
 
 
+class RetriedCall(Reply, frozen=True, kw_only=True):
+    """A durable call that runs again."""
+
+    id: str
+    app_id: str
+    inputs: int
+    """How many of its inputs had failed or were cancelled."""
+
+
 class ResultsRequest(Record, frozen=True, kw_only=True):
     """Ask for results of durable calls; the reply comes as soon as one is there."""
 

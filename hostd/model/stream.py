@@ -19,6 +19,11 @@ from hostd.model.containers import LogLine
 # the concatenation of the payloads whose sizes the header lists. Payloads are opaque: pickles made
 # by the client and opened in the container, and the other way round.
 
+WINDOW_BYTES_MIN = 2**20
+"""The window of a call for arguments until a ``Window`` says more, and its least for results."""
+RESULT_OVERHEAD_BYTES = 512
+"""What a result takes of a window besides its fields."""
+
 
 class Attach(Record, frozen=True, kw_only=True, tag_field="t", tag="attach"):
     """Follow an app: its logs come on this stream."""
@@ -90,13 +95,31 @@ class Cancel(Record, frozen=True, kw_only=True, tag_field="t", tag="cancel"):
     call: str
 
 
+class CancelAfter(Record, frozen=True, kw_only=True, tag_field="t", tag="cancel_after"):
+    """Cancel the inputs of a map that follow a failed one. They get no answer, and no more come."""
+
+    call: str
+    number: Annotated[int, Meta(ge=0)]
+    """Of the failed input."""
+
+
+class Taken(Record, frozen=True, kw_only=True, tag_field="t", tag="taken"):
+    """The client's code has taken further results of a map or generator."""
+
+    call: str
+    size_bytes: Annotated[int, Meta(ge=0)]
+    """Their fields, and ``RESULT_OVERHEAD_BYTES`` for each."""
+
+
 class Ping(Record, frozen=True, kw_only=True, tag_field="t", tag="ping"):
     """Answered by pong with the same value."""
 
     value: int
 
 
-ClientMessage = Attach | CallOpen | Inputs | Spawn | SpawnInputs | Cancel | Ping
+ClientMessage = (
+    Attach | CallOpen | Inputs | Spawn | SpawnInputs | Cancel | CancelAfter | Taken | Ping
+)
 
 OutputStatus = Literal["ok", "raised", "failed", "yield", "end"]
 """ok, yield: one pickled value. raised: type name, message, traceback text (all UTF-8), a pickled
@@ -148,6 +171,23 @@ class ContainerEvent(msgspec.Struct, frozen=True, kw_only=True, tag_field="t", t
     reason: str = ""
 
 
+class Window(msgspec.Struct, frozen=True, kw_only=True, tag_field="t", tag="window"):
+    """The client may send an input of a map while the unanswered ones take fewer bytes than this.
+
+    A client that asks with ``?credit=1`` first gets one without a call. Only a daemon that sends
+    it understands ``Taken`` and ``CancelAfter``.
+    """
+
+    call: str
+    size_bytes: int
+
+
+class Blocking(msgspec.Struct, frozen=True, kw_only=True, tag_field="t", tag="blocking"):
+    """A paused generator keeps another call from running, so its values must be taken."""
+
+    call: str
+
+
 class Pong(msgspec.Struct, frozen=True, kw_only=True, tag_field="t", tag="pong"):
     """Answer to ping."""
 
@@ -160,4 +200,4 @@ class StreamError(msgspec.Struct, frozen=True, kw_only=True, tag_field="t", tag=
     problem: dict[str, object]
 
 
-ServerMessage = Outputs | CallDone | Logs | ContainerEvent | Pong | StreamError
+ServerMessage = Outputs | CallDone | Logs | ContainerEvent | Window | Blocking | Pong | StreamError

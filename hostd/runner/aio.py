@@ -7,6 +7,7 @@ background tasks and open connections of the user's stay alive.
 import asyncio
 
 from hostd.runner import task_stacks
+from hostd.runner.cancel import PAUSE_S
 
 DRAIN_S = 1.0
 """How long background tasks may take to end when the container ends."""
@@ -30,16 +31,14 @@ class Loop:
         finally:
             self._cancel.interrupt = None
 
-    def stream(self, generator, emit):
+    def stream(self, token, generator, emit):
         """Hand every value of an async generator to ``emit``, all in one task as its user expects."""
 
         async def drive():
             try:
                 async for value in generator:
                     emit(value)
-                    await asyncio.sleep(
-                        0
-                    )  # a cancel must get through to a generator that never waits
+                    await self.pause(token)
             finally:
                 close = getattr(generator, "aclose", None)
                 if close is not None:
@@ -78,9 +77,11 @@ class Loop:
         except asyncio.CancelledError:
             pass
 
-    async def pause(self):
-        """Let other tasks run."""
+    async def pause(self, token):
+        """After a value: let other tasks run and a cancel get through, and wait while paused."""
         await asyncio.sleep(0)
+        while self._cancel.is_paused(token):
+            await asyncio.sleep(PAUSE_S)
 
     def sleep(self, seconds):
         """Let tasks run for so long."""

@@ -21,7 +21,10 @@ from _signal import (
 from posix import O_CLOEXEC, O_RDONLY, pread, register_at_fork
 from posix import open as open_file
 
-from hostd.runner.wire import CANCEL_CELL, CANCEL_CELL_BYTES
+from hostd.runner.wire import CANCEL_CELL, CANCEL_CELL_BYTES, TOKEN
+
+PAUSE_S = 0.005
+"""How often a paused generator looks whether it may go on."""
 
 
 class Cancellation:
@@ -77,6 +80,11 @@ class Cancellation:
     def wanted(self, token):
         """Whether this input is to be cancelled."""
         return token in self.tokens
+
+    def is_paused(self, token):
+        """Whether this generator shall wait for its caller. A cancelled one shall not."""
+        listed = pread(self._cell, CANCEL_CELL_BYTES, CANCEL_CELL_BYTES)
+        return bool(listed) and (token,) in TOKEN.iter_unpack(listed) and not self.wanted(token)
 
     def _on_cancel(self, number, frame):
         self.refresh()

@@ -14,7 +14,7 @@ from _queue import SimpleQueue
 from time import monotonic_ns, sleep
 
 from hostd.runner import context, values, wire
-from hostd.runner.cancel import cancellation, is_cancellation
+from hostd.runner.cancel import PAUSE_S, cancellation, is_cancellation
 from hostd.runner.load import needs_loop
 from hostd.runner.serve import admit, failed, flush, timings
 
@@ -151,10 +151,12 @@ class Parallel:
         if hasattr(type(iterator), "__aiter__"):
             async for value in iterator:
                 self._yield(token, value)
-                await self._loop.pause()  # others run, and a cancel gets through
+                await self._loop.pause(token)
             return
         for value in iterator:
             self._yield(token, value)
+            while self._cancel.is_paused(token):
+                sleep(PAUSE_S)
             if self._cancel.wanted(token):
                 raise cancellation()
 

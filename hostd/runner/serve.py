@@ -15,7 +15,7 @@ from time import monotonic_ns, sleep
 
 from hostd.runner import context, values, wire
 from hostd.runner.artifacts import OutputDirectory
-from hostd.runner.cancel import Cancellation, cancellation, is_cancellation
+from hostd.runner.cancel import PAUSE_S, Cancellation, cancellation, is_cancellation
 
 
 class Runner:
@@ -258,7 +258,7 @@ class Runner:
             cancel = self._cancel
             try:
                 cancel.running = token
-                self.event_loop().stream(iterator, lambda value: self._yield(token, value))
+                self.event_loop().stream(token, iterator, lambda value: self._yield(token, value))
             finally:
                 cancel.running = 0
             return
@@ -269,6 +269,8 @@ class Runner:
             if value is _END:
                 return
             self._yield(token, value)
+            while self._cancel.is_paused(token):
+                sleep(PAUSE_S)
             if self._cancel.wanted(token):
                 _throw(iterator)
 

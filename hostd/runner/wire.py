@@ -78,6 +78,8 @@ CANCEL_CELL_BYTES = CANCEL_SLOTS * 8
 
 A signal says that the file changed. A frame could lie behind a large input that nobody reads while
 user code runs, and a signal alone could hit the input after the one that was meant.
+
+Behind the ring, the file lists the tokens of the generators that are paused.
 """
 CANCEL_CELL = Struct(">%dQ" % CANCEL_SLOTS)
 

@@ -141,7 +141,7 @@ class FunctionCall(Generic[R_co]):
         """
         whole_number("index", index, 0, INPUTS_MAX)
         wanted = {"call": self.object_id, "first": index, "end": index + 1}
-        call, items = yield from _ask(self.client, [wanted], timeout)
+        call, items = yield from ask_for_results(self.client, [wanted], timeout)
         if items:
             return _value(items[0], is_polled=timeout is not None)  # type: ignore[no-any-return]  # a pickled R_co
         raise _why_nothing(call[0], index, is_polled=timeout is not None)
@@ -153,13 +153,13 @@ class FunctionCall(Generic[R_co]):
         waiting: dict[int, Item] = {}
         while end is None or position < end:
             if position in waiting:
-                yield _value(waiting.pop(position))
+                yield _value_in_map(self.object_id, waiting.pop(position))
                 position += 1
                 continue
             # With later ones here already, only the next one is worth a wait.
             until = position + 1 if waiting else end
             wanted = {"call": self.object_id, "first": position, "end": until}
-            calls, items = yield from _ask(self.client, [wanted], None)
+            calls, items = yield from ask_for_results(self.client, [wanted], None)
             waiting.update({item[1]: item for item in items})
             call = calls[0]
             if not items:
@@ -170,7 +170,9 @@ class FunctionCall(Generic[R_co]):
     @both
     def num_inputs(self) -> int:
         """How many inputs it has."""
-        calls, _ = finish(_ask(self.client, [{"call": self.object_id, "first": 0, "end": 0}], 0))
+        calls, _ = finish(
+            ask_for_results(self.client, [{"call": self.object_id, "first": 0, "end": 0}], 0)
+        )
         return int(calls[0]["inputs"])
 
     @both
@@ -215,7 +217,7 @@ class FunctionCall(Generic[R_co]):
             wanted = [
                 {"call": function_calls[place].object_id, "first": 0, "end": 1} for place in asked
             ]
-            calls, items = yield from _ask(
+            calls, items = yield from ask_for_results(
                 function_calls[asked[0]].client, wanted, None, least=len(asked)
             )
             for item in items:
@@ -230,7 +232,7 @@ class FunctionCall(Generic[R_co]):
         return f"<hostd.FunctionCall {self.object_id}>"
 
 
-def _ask(
+def ask_for_results(
     client: Client, wanted: list[dict[str, Any]], timeout: float | None, *, least: int = 1
 ) -> Steps[tuple[list[dict[str, Any]], list[Item]]]:
     """How far these calls are, and the results that are wanted, once there is one."""
@@ -262,6 +264,15 @@ def _ask(
             return calls, items
 
 
+def progress_of(
+    client: Client, wanted: list[dict[str, Any]], timeout_s: float
+) -> list[dict[str, Any]]:
+    """Ask once how far these calls are, and do not wait for a host that is away."""
+    body = {"wanted": wanted, "wait_s": 0}
+    steps = client.request_steps("POST", "/api/v1/results", body, timeout=timeout_s)
+    return _parse(finish(steps))[0]
+
+
 def _parse(data: bytes) -> tuple[list[dict[str, Any]], list[Item]]:
     at = 4 + int.from_bytes(data[:4], "big")
     header = json.loads(data[4:at])
@@ -283,6 +294,16 @@ def _value(item: Item, *, is_polled: bool = False) -> Any:
     if status == "ok":
         return unpack(fields[0])
     raise failure_of(status, fields, is_polled=is_polled)
+
+
+def _value_in_map(call_id: str, item: Item) -> Any:
+    from hostd.sdk.calling import failure_of
+    from hostd.sdk.failed_input import name_input
+
+    _, position, status, fields = item
+    if status == "ok":
+        return _value(item)
+    raise name_input(failure_of(status, fields), position, f"call {call_id}")
 
 
 def _why_nothing(call: dict[str, Any], index: int, *, is_polled: bool = False) -> Error:

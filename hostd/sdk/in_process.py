@@ -44,6 +44,7 @@ class _Here:
 
     client = None
     error = None
+    has_credit = False
 
     def __init__(self, function: Function[Any, Any, Any]) -> None:
         self._function = function
@@ -64,6 +65,13 @@ class _Here:
         inputs = self._inputs.pop(call_id, None)
         if inputs is not None:
             inputs.put(None)
+
+    def taken(self, call_id: str, size_bytes: int) -> None:
+        """Do nothing: no producer is paused here."""
+
+    def cancel_after(self, call_id: str, number: int) -> None:
+        """Cancel a map whose input has failed. The inputs before it have been answered."""
+        self.cancel(call_id)
 
     def later(self, job: Callable[[], None]) -> None:
         """Do it now: nothing here waits for a host."""

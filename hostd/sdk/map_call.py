@@ -10,7 +10,8 @@
 
 Bounds: ``OUTSTANDING_MAX`` inputs sent and not answered, or answered and not yet taken by the
 consumer, together; ``QUEUED_BYTES_MAX`` of them not sent yet, and one more; ``HELD_MAX`` results
-that wait for an earlier one.
+that wait for an earlier one. In bytes, the host says how much of the arguments may be unanswered,
+and it pauses the map while the consumer has not taken enough results (``receipts.py``).
 """
 
 from __future__ import annotations
@@ -20,6 +21,8 @@ from typing import TYPE_CHECKING
 
 from hostd.errors import InternalError, from_problem
 from hostd.sdk.calling import new_call_id
+from hostd.sdk.failed_input import SHOWN_BYTES_MAX
+from hostd.sdk.receipts import WINDOW_BYTES_MIN, Receipts
 
 if TYPE_CHECKING:
     from typing import Any
@@ -38,6 +41,8 @@ HELD_MAX = 10_000
 """Results behind a slow first one: ten windows may overtake it."""
 QUEUED_BYTES_MAX = 32 << 20
 """Pickled and not sent: enough to keep a fast network busy while the next one is pickled."""
+UNTOLD_WINDOW_BYTES = 1 << 30
+"""A host before 0.6.0 names no window, and refuses inputs beyond twice as much."""
 FRAME_INPUTS_MAX = 64
 FRAME_BYTES_MAX = 1 << 20
 """Of the inputs of one message, unless a single one is larger: other calls share the connection."""
@@ -46,12 +51,24 @@ FRAME_BYTES_MAX = 1 << 20
 class MapCall:
     """The state of one map; see the module for who calls what from where."""
 
-    def __init__(self, target: Target, *, pump: Flag, consumer: Flag) -> None:
+    def __init__(
+        self, target: Target, *, pump: Flag, consumer: Flag, stops_at_failure: bool = False
+    ) -> None:
+        self._stops_at_failure = stops_at_failure
         self._target = target
         self._pump = pump
         self._consumer = consumer
         self._lock = threading.Lock()
         self.call_id = new_call_id()
+        self.receipts = Receipts(target, self.call_id)
+        self.outstanding_max = OUTSTANDING_MAX
+        self._window_bytes = 0
+        """As the host has said; 0 until then."""
+        self._unanswered: dict[int, bytes | int] = {}
+        """The payload of each input if it is small enough to be shown, else its size."""
+        self._unanswered_bytes = 0
+        self.failed: dict[int, bytes | None] = {}
+        """The inputs that have stopped the map, with their payloads if those are small."""
         self._queued: list[bytes] = []
         self._queued_bytes = 0
         self._sent = 0
@@ -80,11 +97,17 @@ class MapCall:
     def put(self, payload: bytes) -> bool:
         """Queue an input; whether another may follow at once, within the room."""
         with self._lock:
+            if self.failed:
+                return False
+            size = len(payload)
+            index = self._sent + len(self._queued)
+            self._unanswered[index] = payload if size <= SHOWN_BYTES_MAX else size
+            self._unanswered_bytes += size
             self._queued.append(payload)
-            self._queued_bytes += len(payload)
+            self._queued_bytes += size
             self._outstanding += 1
             is_first = len(self._queued) == 1
-            goes_on = self._queued_bytes < QUEUED_BYTES_MAX
+            goes_on = self._queued_bytes < QUEUED_BYTES_MAX and not self._is_window_full()
         if is_first:
             self._target.stream.later(self.send_queued)
         return goes_on and not self.is_closed
@@ -92,6 +115,8 @@ class MapCall:
     def finish(self, error: BaseException | None = None) -> None:
         """The iterator has ended, or raised."""
         with self._lock:
+            if self.failed:
+                return
             self._is_last = True
             self.total = self._sent + len(self._queued)
             is_sent = self.total > 0
@@ -106,7 +131,7 @@ class MapCall:
         """Send a frame of what is queued, and come back for more: others get their turn between."""
         with self._lock:
             is_ending = self._is_last and not self._is_last_sent
-            if self.is_closed or not (self._queued or is_ending):
+            if self.is_closed or self.failed or not (self._queued or is_ending):
                 return
             header, payloads = self._next_frame()
             has_more = bool(self._queued)
@@ -122,15 +147,28 @@ class MapCall:
             self._arrived += items
             self._outstanding -= len(items)
             was_empty = len(self._arrived) == len(items)
+            was_full = self._is_window_full()
+            stops_at = self._note_answers(items)
+        if stops_at is not None:
+            stream = self._target.stream
+            # After the frame that the writer thread may be sending now.
+            stream.later(lambda: stream.cancel_after(self.call_id, stops_at))
         if was_empty:
             self._consumer.raise_()
+        if was_full:
+            self._pump.raise_()
+
+    def steer(self, header: dict[str, Any]) -> None:
+        """The host has said how many bytes of arguments may be unanswered."""
+        self._window_bytes = header["size_bytes"]
+        self._pump.raise_()
 
     def done(self, problem: dict[str, Any] | None) -> None:
         """The call has ended."""
         with self._lock:
             if problem is not None:
                 self._fail(from_problem(problem))
-            elif self._outstanding > 0 or not self._is_last:
+            elif not self.failed and (self._outstanding > 0 or not self._is_last):
                 self._fail(
                     InternalError(f"the call ended with {self._outstanding} inputs unanswered")
                 )
@@ -188,9 +226,29 @@ class MapCall:
     # --- under the lock -----------------------------------------------------------------------
 
     def _room(self) -> int:
-        free = OUTSTANDING_MAX - self._outstanding - len(self._arrived)
+        free = self.outstanding_max - self._outstanding - len(self._arrived)
         is_blocked = self.held >= HELD_MAX or self._queued_bytes >= QUEUED_BYTES_MAX
-        return 0 if is_blocked or free < REFILL else free
+        if is_blocked or free < REFILL or self.failed or self._is_window_full():
+            return 0
+        return free
+
+    def _is_window_full(self) -> bool:
+        if self._unanswered_bytes < WINDOW_BYTES_MIN:
+            return False
+        untold = WINDOW_BYTES_MIN if self._target.stream.has_credit else UNTOLD_WINDOW_BYTES
+        return self._unanswered_bytes >= (self._window_bytes or untold)
+
+    def _note_answers(self, items: list[Item]) -> int | None:
+        """Give back the arguments' bytes. Return the input after which all shall be cancelled."""
+        stops_at = None
+        for index, status, _ in items:
+            kept = self._unanswered.pop(index, 0)
+            self._unanswered_bytes -= kept if isinstance(kept, int) else len(kept)
+            if status != "ok" and self._stops_at_failure:
+                if index < min(self.failed, default=index + 1):
+                    stops_at = index
+                self.failed[index] = None if isinstance(kept, int) else kept
+        return stops_at
 
     def _next_frame(self) -> tuple[bytes, list[bytes]]:
         count = self._frame_size()

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 
 from hostd.sdk import options
 from hostd.sdk.calling import failure_of, refuse_generator, target_of
+from hostd.sdk.failed_input import name_input
 from hostd.sdk.flag import LoopFlag, ThreadFlag
 from hostd.sdk.map_call import MapCall
 from hostd.sdk.payload import pack_input, unpack
@@ -30,9 +31,10 @@ if TYPE_CHECKING:
 class _Order:
     """Turns results in the order of their arrival into values in the order that was asked for."""
 
-    def __init__(self, *, is_ordered: bool, returns_exceptions: bool) -> None:
+    def __init__(self, name: str, *, is_ordered: bool, returns_exceptions: bool) -> None:
+        self._name = name
         self._is_ordered = is_ordered
-        self._returns_exceptions = returns_exceptions
+        self.returns_exceptions = returns_exceptions
         self._held: dict[int, Item] = {}
         self.count = 0
         """Values given so far; the index of the next one, when in order."""
@@ -42,29 +44,34 @@ class _Order:
         """Results that wait for an earlier one."""
         return len(self._held)
 
-    def values(self, items: list[Item]) -> Iterator[Any]:
+    def values(self, call: MapCall, items: list[Item]) -> Iterator[Any]:
         """The values that may be given now.
 
         Raises:
-            Exception: a failure, unless exceptions are values; it does not wait for its turn.
+            Exception: a failure, in its turn, unless exceptions are values.
         """
-        for item in items:
-            index, status, fields = item
-            if status != "ok" and not self._returns_exceptions:
-                raise failure_of(status, fields)
-            if self._is_ordered and index != self.count:
-                self._held[index] = item
+        items.reverse()
+        while items:  # A result that was given must not stay in the list, since its credit is back.
+            item: Item | None = items.pop()
+            if item is not None and self._is_ordered and item[0] != self.count:
+                self._held[item[0]] = item
                 continue
-            following: Item | None = item
-            while following is not None:
+            while item is not None:
+                value = self._value(call, item)
                 self.count += 1
-                yield _value(following)
-                following = self._held.pop(self.count, None) if self._held else None
+                yield value
+                item = self._held.pop(self.count, None) if self._held else None
 
-
-def _value(item: Item) -> Any:
-    _, status, fields = item
-    return unpack(fields[0]) if status == "ok" else failure_of(status, fields)
+    def _value(self, call: MapCall, item: Item) -> Any:
+        index, status, fields = item
+        call.receipts.note(fields)
+        if status == "ok":
+            return unpack(fields[0])
+        failure = failure_of(status, fields)
+        if self.returns_exceptions:
+            return failure
+        where = f"{self._name} in call {call.call_id}"
+        raise name_input(failure, index, where, call.failed.get(index))
 
 
 def map_inputs(
@@ -77,9 +84,8 @@ def map_inputs(
 ) -> Iterator[Any]:
     """Check now, run when the first result is asked for."""
     warn_if_in_loop(function.name, "map")
-    target = target_of(function)
-    refuse_generator(function, "map")
-    order = _order_of(order_outputs, return_exceptions)
+    target = _target_of_map(function)
+    order = _order_of(function.name, order_outputs, return_exceptions)
     return _consume(target, inputs, _packer(function, kwargs), order)
 
 
@@ -92,14 +98,24 @@ def map_inputs_async(
     return_exceptions: bool,
 ) -> AsyncIterator[Any]:
     """The same for ``async for``."""
-    target = target_of(function)
-    refuse_generator(function, "map")
-    order = _order_of(order_outputs, return_exceptions)
+    target = _target_of_map(function)
+    order = _order_of(function.name, order_outputs, return_exceptions)
     return _consume_async(target, inputs, _packer(function, kwargs), order)
 
 
-def _order_of(order_outputs: object, return_exceptions: object) -> _Order:
+def _target_of_map(function: Function[Any, Any, Any]) -> Target:
+    target = target_of(function)
+    refuse_generator(function, "map")
+    if getattr(target.stream, "on_detached_map", None) is None:
+        return target
+    from hostd.sdk.detached_map import detached_target
+
+    return detached_target(function, target)
+
+
+def _order_of(name: str, order_outputs: object, return_exceptions: object) -> _Order:
     return _Order(
+        name,
         is_ordered=options.flag("order_outputs", order_outputs),
         returns_exceptions=options.flag("return_exceptions", return_exceptions),
     )
@@ -112,7 +128,9 @@ def _packer(function: Function[Any, Any, Any], kwargs: Mapping[str, Any]) -> Pac
 
 def _consume(target: Target, inputs: Iterable[Any], pack: Pack, order: _Order) -> Iterator[Any]:
     pump_flag, flag = ThreadFlag(), ThreadFlag()
-    call = MapCall(target, pump=pump_flag, consumer=flag)
+    call = MapCall(
+        target, pump=pump_flag, consumer=flag, stops_at_failure=not order.returns_exceptions
+    )
     target.stream.add(call.call_id, call)
     try:
         start_pump(call, pump_flag, inputs, pack)
@@ -121,8 +139,9 @@ def _consume(target: Target, inputs: Iterable[Any], pack: Pack, order: _Order) -
             items = call.take(order.held)
             if call.is_over(order.count, items):
                 return
-            yield from order.values(items)
-            if not items:
+            if items:
+                yield from order.values(call, items)
+            else:
                 flag.wait()
     finally:
         call.close(is_done=order.count == call.total)
@@ -134,7 +153,12 @@ async def _consume_async(
     flag = LoopFlag()
     thread_flag, loop_flag = ThreadFlag(), LoopFlag()
     is_async = isinstance(inputs, AsyncIterable)
-    call = MapCall(target, pump=loop_flag if is_async else thread_flag, consumer=flag)
+    call = MapCall(
+        target,
+        pump=loop_flag if is_async else thread_flag,
+        consumer=flag,
+        stops_at_failure=not order.returns_exceptions,
+    )
     pump: AsyncPump | None = None
     target.stream.add(call.call_id, call)
     try:
@@ -147,10 +171,10 @@ async def _consume_async(
             items = call.take(order.held)
             if call.is_over(order.count, items):
                 return
-            for value in order.values(items):
-                yield value
             if not items:
                 await flag.wait()
+            for value in order.values(call, items):
+                yield value
     finally:
         call.close(is_done=order.count == call.total)
         if pump is not None:

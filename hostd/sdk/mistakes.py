@@ -13,6 +13,7 @@ from functools import cache
 from types import TracebackType
 
 from hostd.runner.missing import UNKNOWN, install_hint, package_of
+from hostd.sdk.failed_input import PREFIX as MAP_PREFIX
 from hostd.sdk.image import DEBIAN_PYTHON
 from hostd.sdk.pythons.image_choice import OWN_PYTHON
 
@@ -71,7 +72,9 @@ def print_notes_of_uncaught_errors() -> None:
     ) -> None:
         previous(kind, error, frames)
         notes = map(str, getattr(error, "__notes__", ()))
-        sys.stderr.writelines(f"{each}\n" for each in notes if each.startswith(PREFIX))
+        sys.stderr.writelines(
+            f"{each}\n" for each in notes if each.startswith((PREFIX, MAP_PREFIX))
+        )
 
     sys.excepthook = print_error
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import sys
 from contextlib import closing
 from typing import TYPE_CHECKING
 
@@ -185,12 +186,26 @@ class Session:
                 # What was cancelled last must be on its way before the connection closes.
                 self._stream.flush(FLUSH_TIMEOUT_S)
                 if not self._is_detached:
+                    self._warn_of_spawned_calls(self._stream)
                     self._request_stop(reason)
         finally:
             # Also when Ctrl-C comes a second time: this alone stops the app.
             self._stream.close()
             self.client.close()
         self._observer.stopped(self.app_id)
+
+    def _warn_of_spawned_calls(self, stream: SteadyStream) -> None:
+        if stream.spawned:
+            from hostd.sdk.spawning import warn_of_unfinished
+
+            warn_of_unfinished(stream, STOP_TIMEOUT_S)
+
+    def _tell_of_map(self, function: str, call_id: str) -> None:
+        text = f"the map of {function} keeps its results · hostctl attach {call_id}"
+        if (say := getattr(self._observer, "say", None)) is not None:
+            say(text)
+        else:
+            sys.stderr.write(f"{text}\n")
 
     def _request_stop(self, reason: str) -> None:
         try:
@@ -283,6 +298,8 @@ class Session:
             return {ids[name]: found[name] for name in ids}
 
         self._stream.revive = revive
+        if self._is_detached:
+            self._stream.on_detached_map = self._tell_of_map
         self._app.session = self
         self._observer.running(self.app_id, self._name)
 

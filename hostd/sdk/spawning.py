@@ -7,27 +7,28 @@ open whether the call exists; the call's id is made here, so the message can be 
 from __future__ import annotations
 
 import json
+import sys
 import time
 from concurrent.futures import Future
-from itertools import islice
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from hostd.errors import ConnectionError, from_problem
+from hostd.errors import ConnectionError, Error, from_problem
 from hostd.sdk.calling import new_call_id, refuse_generator, target_of
 from hostd.sdk.context import current_function_call_id
-from hostd.sdk.function_call import FunctionCall
+from hostd.sdk.failed_input import add_note
+from hostd.sdk.function_call import FunctionCall, progress_of
 from hostd.sdk.payload import pack_input
 from hostd.sdk.platform.waits import result_of
 from hostd.sdk.shared import shared_stream
+from hostd.sdk.steady import SteadyStream
 from hostd.sdk.twin import warn_if_in_loop
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
     from typing import Any
 
-    from hostd.errors import Error
     from hostd.sdk.function import Function
-    from hostd.sdk.steady import SteadyStream
     from hostd.sdk.stream import Stream
 
 INPUTS_PER_MESSAGE = 512
@@ -113,32 +114,75 @@ def spawn_map(
     warn_if_in_loop(function.name, "spawn_map")
     refuse_generator(function, "spawn_map")
     call_id = new_call_id()
+    spawned, size = 0, 0
+    chunk: list[bytes] = []
     payloads = (pack_input(function, args, kwargs) for args in inputs)
-    first = 0
-    chunk = _chunk(payloads)
     while True:
-        following = _chunk(payloads)
-        sizes, last = [len(payload) for payload in chunk], not following
-        if first == 0:
-            header = _spawn_header(function, call_id, sizes, last=last, is_map=True)
-        else:
-            message = {"t": "spawn_inputs", "call": call_id, "first": first, "last": last}
-            header = json.dumps({**message, "sizes": sizes}).encode()
-        _send(function, call_id, header, chunk)
-        if last:
+        try:
+            payload = next(payloads, None)
+        except BaseException as error:
+            if spawned:
+                _close_after(error, function, call_id, spawned, chunk)
+            raise
+        if payload is None:
+            spawn_inputs(function, call_id, spawned, chunk, last=True)
             return _call_of(function, call_id)
-        first += len(chunk)
-        chunk = following
-
-
-def _chunk(payloads: Iterable[bytes]) -> list[bytes]:
-    chunk, size = [], 0
-    for payload in islice(payloads, INPUTS_PER_MESSAGE):
+        if len(chunk) >= INPUTS_PER_MESSAGE or size >= BYTES_PER_MESSAGE:
+            spawn_inputs(function, call_id, spawned, chunk, last=False)
+            spawned += len(chunk)
+            chunk, size = [], 0
         chunk.append(payload)
         size += len(payload)
-        if size >= BYTES_PER_MESSAGE:
-            break
-    return chunk
+
+
+def spawn_inputs(
+    function: Function[Any, Any, Any],
+    call_id: str,
+    first: int,
+    payloads: Sequence[bytes],
+    *,
+    last: bool,
+) -> None:
+    """Store inputs of a durable map. Those from position 0 begin it."""
+    sizes = [len(payload) for payload in payloads]
+    if first == 0:
+        header = _spawn_header(function, call_id, sizes, last=last, is_map=True)
+    else:
+        message = {"t": "spawn_inputs", "call": call_id, "first": first, "last": last}
+        header = json.dumps({**message, "sizes": sizes}).encode()
+    _send(function, call_id, header, payloads)
+
+
+def _close_after(
+    error: BaseException,
+    function: Function[Any, Any, Any],
+    call_id: str,
+    spawned: int,
+    chunk: list[bytes],
+) -> None:
+    """Let a map end with the inputs that its iterator gave before it raised."""
+    with suppress(Error):  # The host then ends the call when this client has gone.
+        spawn_inputs(function, call_id, spawned, chunk, last=True)
+        spawned += len(chunk)
+        _call_of(function, call_id)
+    add_note(error, f"the {spawned} inputs before this error were spawned as call {call_id}")
+
+
+def warn_of_unfinished(stream: SteadyStream, timeout_s: float) -> None:
+    """Say which spawned calls are about to be cancelled with their app."""
+    wanted = [{"call": each, "first": 0, "end": 0} for each in stream.spawned]
+    try:
+        calls = progress_of(stream.client, wanted, timeout_s)
+    except Error:
+        return  # What has ended the connection says more.
+    if unfinished := [each for each in calls if not each["has_ended"]]:
+        inputs = sum(each["inputs"] - each["answered"] for each in unfinished)
+        others = f" and {len(unfinished) - 1} more" if len(unfinished) > 1 else ""
+        sys.stderr.write(
+            f"warning: the app stops, which cancels the spawned call {unfinished[0]['id']}{others}"
+            f" (inputs without a result: {inputs}); to let them finish, use hostctl run --detach"
+            " or app.run(detach=True), or wait for their results\n"
+        )
 
 
 def _spawn_header(
@@ -195,4 +239,7 @@ def _send_once(
 
 
 def _call_of(function: Function[Any, Any, Any], call_id: str) -> FunctionCall[Any]:
-    return FunctionCall(call_id, client=target_of(function).stream.client)
+    stream = target_of(function).stream
+    if isinstance(stream, SteadyStream):
+        stream.spawned.append(call_id)
+    return FunctionCall(call_id, client=stream.client)

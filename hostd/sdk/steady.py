@@ -31,7 +31,7 @@ from hostd.errors import (
 )
 from hostd.ids import new_id
 from hostd.sdk.interrupting import is_final
-from hostd.sdk.stream import Stream
+from hostd.sdk.stream import Stream, steer
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -52,6 +52,7 @@ _ID_BYTES = 29
 _NUMBERED = '{"t":"inputs","numbers":%s,"call":"'
 _LAST = b'"last":true'
 CONTAINERS_REMEMBERED = 10_000
+SPAWNED_REMEMBERED = 500
 
 
 class _Call:
@@ -98,6 +99,10 @@ class _Call:
             else:
                 self.waiting.pop(index, None)
         self.call.outputs(items)
+
+    def steer(self, header: dict[str, Any]) -> None:
+        """The host controls the flow."""
+        steer(self.call, header)
 
     def done(self, problem: dict[str, Any] | None) -> None:
         """The call has ended; when the host only stops, another one goes on with it."""
@@ -147,6 +152,10 @@ class SteadyStream:
         self.client = client
         self.revive: Callable[[Stream], dict[str, str]] | None = None
         """Makes the app again on a new connection; old ids to new ones. None: it cannot be."""
+        self.on_detached_map: Callable[[str, str], None] | None = None
+        """Of a detached app: is told the function and the call of each map that begins."""
+        self.spawned: deque[str] = deque(maxlen=SPAWNED_REMEMBERED)
+        """The latest calls that were spawned through this stream."""
         self._on_logs = on_logs
         self._latest_us: dict[str, int] = {}
         """Of each container, the time of its last line; that of the quietest comes first."""
@@ -165,6 +174,11 @@ class SteadyStream:
     def error(self) -> Error | None:
         """Why the stream has ended for good; None while it is open."""
         return self._error
+
+    @property
+    def has_credit(self) -> bool:
+        """Whether the present host controls the flow."""
+        return self._stream.has_credit
 
     def add(self, call_id: str, call: OpenCall) -> None:
         """Deliver the results of a call here from now on.
@@ -191,6 +205,20 @@ class SteadyStream:
             name = self._names.pop(call_id, call_id)
             if self._calls.pop(call_id, None) is not None:
                 self._stream.cancel(name)
+
+    def taken(self, call_id: str, size_bytes: int) -> None:
+        """Tell the host that the user's code has taken further results of a call."""
+        with self._lock:
+            self._stream.taken(self._names.get(call_id, call_id), size_bytes)
+
+    def cancel_after(self, call_id: str, number: int) -> None:
+        """Cancel the inputs of a map that follow a failed one, and never send them again."""
+        with self._lock:
+            if (known := self._calls.get(call_id)) is not None and known.opening:
+                known.is_last = True
+                for index in [each for each in list(known.waiting) if each > number]:
+                    known.waiting.pop(index, None)
+            self._stream.cancel_after(self._names.get(call_id, call_id), number)
 
     def send(self, header: bytes, payloads: Sequence[Buffer] = ()) -> None:
         """Send a message now, from this thread; should the connection be lost, it is sent again.

@@ -76,6 +76,8 @@ class Stream:
         self._lock = threading.Lock()
         """Of ``_calls`` and ``_error``: a call is added before the loss, or learns of it."""
         self._error: Error | None = None
+        self.has_credit = False
+        """The host has said that it controls the flow, which one before 0.6.0 does not."""
         self._jobs: queue.SimpleQueue[Callable[[], None] | None] = queue.SimpleQueue()
         socket.answer_ping = lambda payload: self.later(lambda: socket.pong(payload))
         self._threads = [
@@ -94,12 +96,12 @@ class Stream:
         on_container: Callable[[dict[str, Any]], None],
     ) -> Stream:
         """Connect to the client's host."""
-        memory, path = None, "/api/v1/stream"
+        memory, path = None, "/api/v1/stream?credit=1"
         if client.memory_path is not None:
             key = int.from_bytes(os.urandom(7), "big") | 1
             with suppress(OSError):
                 memory = Mailbox(client.memory_path, key)
-                path += f"?memory={key}"
+                path += f"&memory={key}"
         try:
             socket = client.websocket(path, timeout=REOPEN_TIMEOUT_S)
         except BaseException:
@@ -163,6 +165,18 @@ class Stream:
         """Cancel a call and forget it; safe to call when it has ended."""
         if self.drop(call_id) and self._error is None:
             header = f'{{"t":"cancel","call":"{call_id}"}}'.encode()
+            self.later(lambda: self.send(header))
+
+    def taken(self, call_id: str, size_bytes: int) -> None:
+        """Tell the host that the user's code has taken further results of a call."""
+        if self.has_credit and call_id in self._calls:
+            header = f'{{"t":"taken","call":"{call_id}","size_bytes":{size_bytes}}}'.encode()
+            self.later(lambda: self.send(header))
+
+    def cancel_after(self, call_id: str, number: int) -> None:
+        """Cancel the inputs of a map that follow a failed one, if the host can do that."""
+        if self.has_credit:
+            header = f'{{"t":"cancel_after","call":"{call_id}","number":{number}}}'.encode()
             self.later(lambda: self.send(header))
 
     def flush(self, timeout_s: float) -> None:
@@ -235,6 +249,9 @@ class Stream:
                 call = self._calls.pop(header["call"], None)
             if call is not None:
                 call.done(header.get("problem"))
+        elif kind in ("window", "blocking"):
+            self.has_credit = True
+            steer(self._calls.get(header["call"]), header)
         elif kind == "logs":
             self._on_logs(header)
         elif kind == "container":
@@ -261,6 +278,12 @@ class Stream:
             except Exception as error:  # noqa: BLE001 - the root of a thread: it fails the calls
                 self._lose(ConnectionError(f"the stream broke: {type(error).__name__}: {error}"))
                 self._socket.abort()
+
+
+def steer(call: OpenCall | None, header: dict[str, Any]) -> None:
+    """Pass a message of flow control to a map or generator. Other calls get none."""
+    if (method := getattr(call, "steer", None)) is not None:
+        method(header)
 
 
 def _items(

@@ -23,9 +23,12 @@ from hostd.store.callbacks import Callback, add_callback
 from hostd.store.change import Change, Domain
 from hostd.store.reading import Reader
 from hostd.store.work.attempts import expire_attempts
+from hostd.store.work.call_retries import expire_arguments, keep_arguments
 
 INLINE_BYTES_MAX = 256 * 1024
 """Larger arguments and results are blobs: every voter writes what is in a command."""
+READ_BYTES_MAX = 32 * 2**20
+"""One read of results ends when those in the rows themselves take so much."""
 
 TABLES = """
 CREATE TABLE calls (
@@ -236,6 +239,8 @@ def _add_inputs(db: sqlite3.Connection, inputs: NewInputs, rows: list[_InputRow]
 
 def _answer(db: sqlite3.Connection, result: Result) -> bool:
     """Whether this is the first result of the input, and its call is open."""
+    if result.status != "ok":
+        keep_arguments(db, result.call, result.position)
     changed = db.execute(
         "UPDATE call_inputs SET payload = NULL, blob = ?, status = ?, sizes = ?, result = ?"
         " WHERE call_id = ? AND position = ? AND status IS NULL"
@@ -276,6 +281,7 @@ def _expire_calls(db: sqlite3.Connection, _index: int, command: ExpireCalls) -> 
     )
     db.execute("DELETE FROM callbacks WHERE call_id NOT IN (SELECT id FROM calls)")
     db.execute("DELETE FROM artifacts WHERE at_us < ?", (command.results_before_us,))
+    expire_arguments(db)
     expire_attempts(db, command.results_before_us)
     return expired
 
@@ -409,6 +415,22 @@ class Calls:
         )
         return [(row[0], Payload(row[1] or b"", row[2])) for row in rows]
 
+    async def runs(
+        self, call_id: str
+    ) -> list[tuple[Literal["queued", "succeeded", "failed"], int]]:
+        """Return the states of a call's inputs in order, each with how many in a row have it."""
+        rows = await self._reader.rows(
+            "SELECT state, count(*) FROM ("
+            " SELECT state, position,"
+            " position - row_number() OVER (PARTITION BY state ORDER BY position) AS run FROM ("
+            "  SELECT position, CASE WHEN status IS NULL THEN 'queued'"
+            "  WHEN status = 'ok' THEN 'succeeded' ELSE 'failed' END AS state"
+            "  FROM call_inputs WHERE call_id = ?)"
+            ") GROUP BY state, run ORDER BY min(position)",
+            (call_id,),
+        )
+        return [(row[0], row[1]) for row in rows]
+
     async def find_all(self, call_ids: Sequence[str]) -> list[CallRow]:
         """Calls by their whole ids, in this order; see ``find``."""
         found = await self.known(call_ids)
@@ -429,20 +451,25 @@ class Calls:
 
         Args:
             wanted: call, first input, and the one after the last.
-            limit: of all results together.
+            limit: of all results together; see also ``READ_BYTES_MAX``.
 
         Returns:
             Each with the place of its call in ``wanted``.
         """
         rows = await self._reader.rows(
-            "SELECT want.key, position, status, sizes, result, blob"
+            "SELECT place, position, status, sizes, result, blob FROM ("
+            " SELECT place, id, sum(size) OVER (ORDER BY place, at) - size AS bytes_before FROM ("
+            " SELECT want.key AS place, position AS at, call_inputs.rowid AS id,"
+            " coalesce(length(result), 0) AS size"
             # This order of loops: one look into the index for each call that is wanted.
             " FROM json_each(?) AS want CROSS JOIN call_inputs"
             " WHERE call_id = json_extract(want.value, '$[0]')"
             " AND position >= json_extract(want.value, '$[1]')"
             " AND position < json_extract(want.value, '$[2]')"
-            " AND status IS NOT NULL ORDER BY want.key, position LIMIT ?",
-            (_json(wanted), limit),
+            " AND status IS NOT NULL ORDER BY want.key, position LIMIT ?)"
+            ") AS found CROSS JOIN call_inputs ON call_inputs.rowid = found.id"
+            " WHERE bytes_before < ? ORDER BY place, position",
+            (_json(wanted), limit, READ_BYTES_MAX),
         )
         return [
             (

@@ -78,6 +78,7 @@ from hostd.store.rollback import records as rollback_records
 from hostd.store.work import (
     attempt_orders,
     attempts,
+    call_retries,
     job_actions,
     job_import_times,
     job_logs,
@@ -163,6 +164,7 @@ DOMAINS: tuple[Domain, ...] = (
     attempt_files.DOMAIN,
     earlier_attempts.DOMAIN,
     attempt_results.DOMAIN,
+    call_retries.DOMAIN,
     once.domain(lambda db, index, data: apply(db, index, decode(data))),
 )
 

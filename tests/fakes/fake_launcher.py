@@ -52,6 +52,7 @@ class FakeContainer:
         self.batches: list[int] = []
         """How many had been sent at the end of each batch."""
         self.cancelled: list[int] = []
+        self.paused: set[int] = set()
         self.stop_calls: list[float | None] = []
         self.kills = 0
         self.is_ready = False
@@ -89,6 +90,9 @@ class FakeContainer:
 
     def cancel_input(self, token: int) -> None:
         self.cancelled.append(token)
+
+    def pause_input(self, token: int, *, is_paused: bool) -> None:
+        (self.paused.add if is_paused else self.paused.discard)(token)
 
     def stop(self, *, grace_s: float | None = None) -> None:
         self.stop_calls.append(grace_s)

@@ -267,6 +267,7 @@ class Custody:
         by_token = {token: _as_offered(held, output) for token, (held, output) in unsure.items()}
         by_token |= ward.handle.held
         if ward.values is not None:
+            ward.handle.discount_pauses()
             by_token |= ward.handle.generators
         inputs = list(by_token.values())
         ward.leave([output for _, output in unsure.values()])

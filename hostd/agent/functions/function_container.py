@@ -128,6 +128,9 @@ class FunctionContainer(Workload):
         self.generators: dict[int, HeldInput] = {}
         """The generators that run, with the ids that a next leader gets, but no next daemon."""
         self._wait_s = workshop.config.runtime.outlive_s
+        self._paused_us: dict[int, int] = {}
+        """Since when each of them is paused, by token."""
+        self._is_congested = False
         self._socket: RunnerSocket | None = None
         self._web: socket.socket | None = None
         self._container: Container | None = None
@@ -205,6 +208,33 @@ class FunctionContainer(Workload):
         """Ask the runner for its stacks. One of an earlier release ignores this signal."""
         if self._stage is Stage.READY and self._container is not None:
             self._container.signal(signal.SIGURG)
+
+    def pause_input(self, token: int, *, is_paused: bool) -> None:
+        """Make a generator wait at its next ``yield``, or let it go on."""
+        self.discount_pauses()
+        if is_paused and token in self.generators:
+            self._paused_us[token] = self._shop.clock.monotonic_us()
+        elif self._paused_us.pop(token, None) is None:
+            return
+        self._mark_paused()
+
+    def set_congested(self, *, is_congested: bool) -> None:
+        """Make all generators wait while the network to the leader is slower than they are."""
+        self._is_congested = is_congested
+        self._mark_paused()
+
+    def _mark_paused(self) -> None:
+        if self._socket is not None:
+            self._socket.mark_paused(self.generators if self._is_congested else self._paused_us)
+
+    def discount_pauses(self) -> None:
+        """Move the start of paused generators on, from which a next leader counts their timeout."""
+        now_us = self._shop.clock.monotonic_us()
+        for token, since_us in self._paused_us.items():
+            held = self.generators[token]
+            sent_us = held.sent_us + now_us - since_us
+            self.generators[token] = msgspec.structs.replace(held, sent_us=sent_us)
+            self._paused_us[token] = now_us
 
     def stop(self, *, grace_s: float | None = None) -> None:
         """End it: SIGTERM, then SIGKILL. ``container_exited`` follows."""
@@ -604,6 +634,8 @@ class FunctionContainer(Workload):
         elif not self._is_reported:
             self._events.input_output(self.id, token, status, fields, timings)
         if status != "yield":
+            if token in self._paused_us:
+                self.pause_input(token, is_paused=False)
             self.generators.pop(token, None)
 
     def link_closed(self, violation: str | None) -> None:

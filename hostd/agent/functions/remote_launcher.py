@@ -28,6 +28,7 @@ from hostd.agent.functions.remote_wire import (
     Launch,
     Line,
     Output,
+    PauseInput,
     Ready,
     Report,
     Resume,
@@ -136,11 +137,12 @@ class RemoteContainer:
         """Streams that ran when a connection was lost."""
         self._listens = True
         """Not from the loss of the connection until its host has said which inputs it has."""
-        self._unsent: list[CancelInput | Stop | Kill] = []
+        self._unsent: list[CancelInput | PauseInput | Stop | Kill] = []
         """Other orders of that time."""
         self._logged_until_us = 0
         """The time of its last line that has arrived."""
         self._will_acknowledge = False
+        self._can_pause = False
 
     def send_input(self, entry: RunnerInput) -> None:
         """Hand over an input."""
@@ -154,6 +156,10 @@ class RemoteContainer:
     def print_stacks(self) -> None:
         """Ask its runner for its stacks."""
         self._send(CancelInput(0, prints_stacks=True))
+
+    def pause_input(self, token: int, *, is_paused: bool) -> None:
+        """Make a generator wait at its next ``yield``, or let it go on."""
+        self._send(PauseInput(token, is_paused))
 
     def leave(self) -> None:
         """Let the next leader have it; nothing is told of it any more."""
@@ -179,9 +185,10 @@ class RemoteContainer:
             return None
         return usage.pressure._replace(age_s=time.monotonic() - usage.told_at_s)
 
-    def _send(self, order: RunnerInput | CancelInput | Stop | Kill) -> None:
+    def _send(self, order: RunnerInput | CancelInput | PauseInput | Stop | Kill) -> None:
         if self._listens and self._channel is not None and not self._channel.is_broken:
-            self._channel.send_nowait(_encode(order))
+            if self._can_pause or not isinstance(order, PauseInput):
+                self._channel.send_nowait(_encode(order))
         elif not isinstance(order, RunnerInput):
             self._unsent.append(order)
 
@@ -208,7 +215,7 @@ class RemoteContainer:
             ConnectionError: the host cannot be reached.
         """
         self._listens = False
-        self._open(Resume(self.id, self._logged_until_us))
+        self._open(Resume(self.id, self._logged_until_us, pauses=True))
 
     def _open(self, order: Launch | Resume) -> None:
         self._channel = self._peers.open(self.host_id, RUN)
@@ -326,7 +333,8 @@ class RemoteContainer:
                     self._inputs.pop(token, None)
                     self._inherited.pop(token, None)
                 events.input_output(self.id, token, status, fields, timings)
-            case Resumed(tokens):
+            case Resumed(tokens, can_pause):
+                self._can_pause = can_pause
                 self._catch_up(tokens, events)
             case Line(stream, text, at_us, is_kept):
                 if not self._is_left:  # Else it is the next leader's to store.
@@ -339,7 +347,8 @@ class RemoteContainer:
                         )
             case State(state):
                 events.container_state(self.id, state)
-            case Ready(phases_us):
+            case Ready(phases_us, can_pause):
+                self._can_pause = can_pause
                 events.container_ready(self.id, phases_us)
             case Used(pid, memory_bytes, cpu_s, runnable, held_bytes):
                 self.pid = pid

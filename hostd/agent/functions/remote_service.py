@@ -26,6 +26,7 @@ from hostd.agent.functions.remote_wire import (
     Line,
     Order,
     Output,
+    PauseInput,
     Ready,
     Report,
     Resume,
@@ -55,6 +56,8 @@ FIRST_USED_AFTER_S = (0.02, 0.1, 0.2, 0.4)
 """The pauses after a container is ready. The leader starts no more until it has a measurement."""
 UNSURE_BYTES_MAX = 16 * 2**20
 """Of older answers that are kept until then, for each container."""
+UNSENT_BYTES_MAX = 8 * 2**20
+"""A container's generators wait while more than this waits for the network to the leader."""
 
 _encode = msgspec.msgpack.Encoder().encode
 # Any: a union is no type that mypy accepts as an argument.
@@ -136,6 +139,7 @@ class ContainerService:
                 helpers = [
                     tasks.create_task(_obey(channel, handle, reporter)),
                     tasks.create_task(_tell_usage(channel, handle, reporter)),
+                    tasks.create_task(_wait_for_network(channel, handle, reporter)),
                 ]
                 await reporter.over.wait()
                 for helper in helpers:
@@ -169,8 +173,11 @@ class ContainerService:
         if left is None:
             raise NotFoundError(f"container {container_id} does not wait for anybody")
         reporter.inputs.update((each.token, each) for each in left.inputs)
-        reporter.tell(Resumed([each.token for each in left.inputs]))
-        return self._custody.resume_after(container_id, reporter, order.logged_until_us)
+        reporter.tell(Resumed([each.token for each in left.inputs], can_pause=True))
+        handle = self._custody.resume_after(container_id, reporter, order.logged_until_us)
+        for each in () if order.pauses else left.inputs:
+            handle.pause_input(each.token, is_paused=False)
+        return handle
 
 
 async def _obey(channel: Channel, handle: FunctionContainer, reporter: _Reporter) -> None:
@@ -195,6 +202,8 @@ def _do(order: Order, handle: FunctionContainer, reporter: _Reporter) -> None:
             handle.print_stacks()
         case CancelInput(token):
             handle.cancel_input(token)
+        case PauseInput(token, is_paused):
+            handle.pause_input(token, is_paused=is_paused)
         case Stop(grace_s):
             handle.stop(grace_s=grace_s)
         case Kill():
@@ -221,6 +230,20 @@ async def _tell_usage(channel: Channel, handle: FunctionContainer, reporter: _Re
             channel.send_nowait(_encode(Used(handle.pid, *figures)))
 
 
+async def _wait_for_network(
+    channel: Channel, handle: FunctionContainer, reporter: _Reporter
+) -> None:
+    while True:
+        await reporter.congested.wait()
+        try:
+            while channel.pending_bytes > UNSENT_BYTES_MAX // 2:
+                handle.set_congested(is_congested=True)  # Also for a generator that has just begun.
+                await asyncio.sleep(LOOK_S / 4)
+        finally:
+            handle.set_congested(is_congested=False)
+        reporter.congested.clear()
+
+
 class _Reporter:
     """``ContainerEvents`` that go to the leader."""
 
@@ -229,6 +252,7 @@ class _Reporter:
         self.over = asyncio.Event()
         """It has exited, or nobody listens."""
         self.ready = asyncio.Event()
+        self.congested = asyncio.Event()
         self.inputs: dict[int, HeldInput] = {}
         """Those that it sent and that have no last answer."""
         self._channel = channel
@@ -267,7 +291,7 @@ class _Reporter:
         self.tell(State(state))
 
     def container_ready(self, _container_id: ContainerId, phases_us: Mapping[str, int]) -> None:
-        self.tell(Ready(dict(phases_us)))
+        self.tell(Ready(dict(phases_us), can_pause=True))
         self.ready.set()
 
     def input_output(
@@ -280,6 +304,8 @@ class _Reporter:
     ) -> None:
         output = Output(token, status, list(fields), timings)
         self.tell(output)
+        if status == "yield" and self._channel.pending_bytes > UNSENT_BYTES_MAX:
+            self.congested.set()
         if status != "yield" and (held := self.inputs.pop(token, None)) is not None:
             size = sum(map(len, fields))
             self._answers.append((self._loop.time(), held, output, size))

@@ -36,6 +36,8 @@ class Resume(msgspec.Struct, frozen=True, array_like=True, tag="resume"):
     container_id: ContainerId
     logged_until_us: int | None = None
     """The leader has its lines until then, and sends ``Acknowledge``. None: hostd 0.1.0."""
+    pauses: bool = False
+    """The leader sends ``PauseInput``, and so resumes the generators that it finds paused."""
 
 
 class RunStep(msgspec.Struct, frozen=True, array_like=True, tag="step"):
@@ -62,6 +64,13 @@ class CancelInput(msgspec.Struct, frozen=True, array_like=True, tag="cancel"):
     """It means ``print_stacks`` instead. The token is 0, so a host before 0.6.0 ignores it."""
 
 
+class PauseInput(msgspec.Struct, frozen=True, array_like=True, tag="pause"):
+    """As ``ContainerHandle.pause_input``. Only for a host that has said ``can_pause``."""
+
+    token: int
+    is_paused: bool
+
+
 class Stop(msgspec.Struct, frozen=True, array_like=True, tag="stop"):
     """As ``ContainerHandle.stop``; no grace: the host's own."""
 
@@ -77,6 +86,7 @@ class Resumed(msgspec.Struct, frozen=True, array_like=True, tag="resumed"):
 
     tokens: list[int]
     """Inputs that it has, or whose answers follow; others never arrived."""
+    can_pause: bool = False
 
 
 class State(msgspec.Struct, frozen=True, array_like=True, tag="state"):
@@ -89,6 +99,8 @@ class Ready(msgspec.Struct, frozen=True, array_like=True, tag="ready"):
     """As ``ContainerEvents.container_ready``."""
 
     phases_us: dict[str, int]
+    can_pause: bool = False
+    """The host knows ``PauseInput``, which one before 0.6.0 does not."""
 
 
 class Output(msgspec.Struct, frozen=True, array_like=True, tag="output"):
@@ -128,7 +140,9 @@ class Exited(msgspec.Struct, frozen=True, array_like=True, tag="exited"):
     summary: str
 
 
-Order = Launch | Resume | RunStep | RunnerInput | CancelInput | Stop | Kill | Acknowledge
+Order = (
+    Launch | Resume | RunStep | RunnerInput | CancelInput | PauseInput | Stop | Kill | Acknowledge
+)
 Report = Resumed | State | Ready | Output | Line | Used | Exited
 
 

@@ -11,7 +11,7 @@ import asyncio
 import os
 import socket
 import stat
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Protocol, cast
@@ -481,6 +481,8 @@ class RunnerSocket:
             os.fchmod(self._cell, stat.S_IRUSR | stat.S_IWUSR | stat.S_IRGRP | stat.S_IROTH)
             if not is_adopted:
                 os.pwrite(self._cell, bytes(wire.CANCEL_CELL_BYTES), 0)
+            else:
+                self.mark_paused(())  # Generators end with the daemon that began them.
         except BaseException:
             self.close()
             raise
@@ -503,6 +505,13 @@ class RunnerSocket:
         slot = self._cancelled % wire.CANCEL_SLOTS
         self._cancelled += 1
         os.pwrite(self._cell, token.to_bytes(8, "big"), slot * 8)
+
+    def mark_paused(self, tokens: Iterable[int]) -> None:
+        """Write which generators shall wait. The runner looks after each value."""
+        listed = b"".join(map(wire.TOKEN.pack, tokens))
+        if self._cell >= 0:
+            os.pwrite(self._cell, listed, wire.CANCEL_CELL_BYTES)
+            os.ftruncate(self._cell, wire.CANCEL_CELL_BYTES + len(listed))
 
     def close(self) -> None:
         """Give the descriptors back; idempotent."""

@@ -23,6 +23,7 @@ from hostd.api.auth.ownership import (
     check_write,
     is_exempt,
 )
+from hostd.api.auth.unix_identity import check_new_code
 from hostd.api.problems import Handler
 from hostd.api.route import body_of, endpoint_of
 from hostd.clock import Clock
@@ -51,6 +52,7 @@ from hostd.model import (
 from hostd.model.images import CommandStep
 from hostd.model.projects import SetUpProject
 from hostd.store import Store
+from hostd.store.apps import AppRow
 
 
 async def keep_owners(request: web.Request, handler: Handler) -> web.StreamResponse:
@@ -141,6 +143,13 @@ async def rollback(store: Store, dispatcher: Scheduler, apps: Apps, request: web
         specs = (await store.apps.definition(row.id, version)).specs()
         again = DeployRequest(name=row.name, environment=row.environment, functions=specs)
         await _check_deployed(store, dispatcher, request, again)
+
+
+async def check_restart(request: web.Request, app: AppRow, wanted: DeployRequest) -> None:
+    """Allow only the owner of an ended app to start it again, and only if they could run it now."""
+    check_owner(request, app.owner, f"app {app.name} ({app.id})")
+    await _check_specs(request, wanted.functions)
+    check_new_code(request, app.owner, wanted.functions)
 
 
 async def variant(request: web.Request) -> None:

@@ -7,12 +7,15 @@ from aiohttp import web
 from hostd.api.auth import owner_rules
 from hostd.api.auth.admission import Owner
 from hostd.api.auth.border import own_call
+from hostd.api.auth.ownership import check_variant
 from hostd.api.route import reply_list, route, whole_number
 from hostd.api.shared_views import shared_view
+from hostd.control.apps.call_retries import CallRetries
 from hostd.control.apps.calls import Calls
 from hostd.errors import InvalidError
 from hostd.functions import CallFilter
 from hostd.model import CallDetails, CallInfo, CallInputs, CallNode
+from hostd.model.calls import RetriedCall
 
 LIMIT_DEFAULT = 50
 LIMIT_MAX = 1_000
@@ -89,3 +92,19 @@ async def show_graph(calls: Calls, call_id: str) -> CallNode:
 async def cancel_call(calls: Calls, owner: Owner, ref: str) -> CallInfo:
     """Cancel a call."""
     return await calls.cancel(ref, owner)
+
+
+@route(
+    "POST /calls/{id}/retry",
+    reads_volumes=True,
+    rule=owner_rules.call_owner,
+    event="retried call {}",
+)
+async def retry_call(retries: CallRetries, request: web.Request, ref: str) -> RetriedCall:
+    """Run the failed and cancelled inputs of a durable call again."""
+    call = await retries.find(ref)
+    if (ended_app := await retries.ended_app(call)) is not None:
+        await owner_rules.check_restart(request, *ended_app)
+    app_id, function_id = await retries.function_of(call, ended_app)
+    await check_variant(request, function_id)
+    return await retries.retry(call, app_id, function_id)

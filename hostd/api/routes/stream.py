@@ -10,8 +10,10 @@ together. When the client goes, its calls are cancelled and the apps it attached
 When it is the host in between that goes, both wait ``CLAIM_S`` for the client to come another way.
 Only a call with options may need the state to be checked; the messages after it wait for that.
 
-Bounds: inputs by ``INPUTS_OUTSTANDING_MAX`` per call (the dispatcher refuses more), log lines by
-``LOG_LINES_MAX`` (older ones are counted as lost), a message by ``MESSAGE_BYTES_MAX``.
+Bounds: arguments and results of maps and generators by their windows (``functions/credit.py``),
+inputs by ``INPUTS_OUTSTANDING_MAX`` per call (the dispatcher refuses more), log lines by
+``LOG_LINES_MAX`` (older ones are counted as lost), a message by ``MESSAGE_BYTES_MAX``. A client
+before 0.6.0 reports nothing, so its results count as taken when the socket has room for them.
 """
 
 from __future__ import annotations
@@ -39,9 +41,17 @@ from hostd.api.problems import problem_of
 from hostd.api.route import route
 from hostd.api.websocket import Buffer, ServerSocket
 from hostd.control.apps.deployments import Deployments
-from hostd.errors import ConnectionError, Error, InvalidError, PermissionDeniedError, to_problem
+from hostd.errors import (
+    ConnectionError,
+    Error,
+    InvalidError,
+    NotFoundError,
+    PermissionDeniedError,
+    to_problem,
+)
 from hostd.functions import Scheduler
 from hostd.functions.adoption import CLAIM_S
+from hostd.functions.credit import Flow, cost_of
 from hostd.functions.durable import DurableCalls
 from hostd.ids import AppId, CallId, ContainerId, FunctionId
 from hostd.model import (
@@ -64,12 +74,15 @@ from hostd.model import (
     SpawnInputs,
     StreamError,
 )
+from hostd.model.stream import WINDOW_BYTES_MIN, Blocking, CancelAfter, Taken, Window
 from hostd.store import Store
 
 MESSAGE_BYTES_MAX = PAYLOAD_BYTES_MAX + 2**20
 LOG_LINES_MAX = 20_000
 """Of one app, waiting for a slow client: some megabytes."""
 OUTPUTS_PER_MESSAGE_MAX = 256
+OUTPUT_BYTES_PER_MESSAGE_MAX = 2**19
+"""A larger result goes alone. A client can free a message only as a whole."""
 VIEW_BYTES_MIN = 64 * 1024
 """Payloads of this size stay where they were received; smaller ones are cheaper to copy."""
 
@@ -136,16 +149,24 @@ class _Outbox:
         self._call: CallId | None = None
         self._items: list[Output] = []
         self._fields: list[bytes] = []
+        self._field_bytes = 0
         self._logs: dict[str, list[LogLine]] = {}
         self._lost: dict[str, int] = {}
 
     def output(
         self, call_id: CallId, index: int, status: OutputStatus, fields: Sequence[bytes]
     ) -> None:
-        if call_id != self._call or len(self._items) >= OUTPUTS_PER_MESSAGE_MAX:
+        sizes = [len(field) for field in fields]
+        size = sum(sizes)
+        if (
+            call_id != self._call
+            or len(self._items) >= OUTPUTS_PER_MESSAGE_MAX
+            or self._field_bytes + size > OUTPUT_BYTES_PER_MESSAGE_MAX
+        ):
             self._seal_outputs()
             self._call = call_id
-        self._items.append(Output(index, status, [len(field) for field in fields]))
+        self._items.append(Output(index, status, sizes))
+        self._field_bytes += size
         self._fields.extend(fields)
         self._on_filled()
 
@@ -173,7 +194,7 @@ class _Outbox:
     def _seal_outputs(self) -> None:
         if self._call is not None and self._items:
             self._messages.append(pack(Outputs(call=self._call, items=self._items), self._fields))
-            self._items, self._fields = [], []
+            self._items, self._fields, self._field_bytes = [], [], 0
         self._call = None
 
     def _seal_logs(self) -> None:
@@ -199,6 +220,7 @@ class ClientStream:
         owner: str = "",
         memory_key: str = "",
         is_relayed: bool = False,
+        reports_taken: bool = False,
     ) -> None:
         """``memory_key``: what the client calls its mailbox (``shared_memory.py``)."""
         self._request = request
@@ -220,6 +242,11 @@ class ClientStream:
         self._outbox = _Outbox(self._flush_soon)
         self._will_flush = False
         self._calls: set[CallId] = set()
+        self._flows: dict[CallId, Flow] = {}
+        """Of the open maps and generators."""
+        self._reports_taken = reports_taken
+        self._feeding: set[CallId] = set()
+        """The durable maps that have not got their last input from this client."""
         self._apps: set[AppId] = set()
         self._is_relayed = is_relayed
         self._tasks: asyncio.TaskGroup
@@ -231,6 +258,8 @@ class ClientStream:
                 self._tasks = tasks
                 self._socket.on_message = self._receive
                 self._socket.on_writable = self._flush
+                if self._reports_taken:
+                    self._socket.send(pack(Window(call="", size_bytes=WINDOW_BYTES_MIN)))
                 self._socket.begin()
                 await self._socket.wait_closed()
         finally:
@@ -280,6 +309,8 @@ class ClientStream:
         if self._socket.may_write:
             for message in self._outbox.take():
                 self._socket.send(message)
+            for flow in () if self._reports_taken else tuple(self._flows.values()):
+                flow.note_taken(flow.untaken_bytes)
 
     def end(self) -> None:
         """Close it; what the dispatcher told it last is sent before."""
@@ -315,6 +346,11 @@ class ClientStream:
                 if self._caller is None or call_id in self._calls:
                     self._check_call(call_id)
                     self._dispatcher.cancel_call(call_id, "cancelled by the client")
+            case Taken():
+                if (flow := self._flows.get(CallId(header.call))) is not None:
+                    flow.note_taken(header.size_bytes)
+            case CancelAfter():
+                self._cancel_after(header)
             case Attach():
                 self._attach(AppId(header.app), owns=header.owns)
             case Ping():
@@ -344,8 +380,17 @@ class ClientStream:
             self._outbox.message(CallDone(call=call_id, problem=to_problem(problem_of(error))))
             return
         self._calls.add(call_id)
+        if header.kind != "unary":
+            self._control_flow(call_id)
         if payloads or header.last:
             self._add(call_id, payloads, header)
+
+    def _control_flow(self, call_id: CallId) -> None:
+        flow = self._flows[call_id] = self._dispatcher.flow_of(call_id)
+        if self._reports_taken:
+            send = self._outbox.message
+            flow.on_window = lambda size: send(Window(call=call_id, size_bytes=size))
+            flow.on_blocking = lambda: send(Blocking(call=call_id))
 
     def _owner_now(self, call_id: str | None = None) -> str:
         """A container works for one user after the other, on the same stream."""
@@ -370,6 +415,8 @@ class ClientStream:
         if header.numbers and len(header.numbers) != len(payloads):
             raise InvalidError(f"{len(payloads)} inputs came with {len(header.numbers)} numbers")
         self._dispatcher.add_inputs(call_id, payloads, last=header.last, numbers=header.numbers)
+        if (flow := self._flows.get(call_id)) is not None:
+            flow.note_inputs()
 
     async def _spawn(self, header: Spawn | SpawnInputs, payloads: list[bytes]) -> None:
         """Make a durable call, or more of its inputs, and say so. It does not end with us."""
@@ -390,18 +437,42 @@ class ClientStream:
                     last=header.last,
                 )
             else:
-                if self._caller is not None or not is_exempt(self._request):
-                    row = await self._store.calls.find(call_id)
-                    check_owner(self._request, row.owner, f"call {row.id}")
-                    await check_apps(self._store, self._dispatcher, self._caller, row.app_id)
+                await self._check_durable(call_id)
                 await durable.add_inputs(call_id, header.first, payloads, last=header.last)
                 known = call_id
         except Error as error:
             self._outbox.message(CallDone(call=call_id, problem=to_problem(problem_of(error))))
             return
+        if header.last:
+            self._feeding.discard(call_id)
+        elif known == call_id:
+            self._feeding.add(call_id)
         if known != call_id:
             self._outbox.output(call_id, 0, "ok", [known.encode()])
         self._outbox.message(CallDone(call=call_id))
+
+    async def _check_durable(self, call_id: CallId) -> None:
+        """Refuse to change another user's durable call."""
+        if self._caller is not None or not is_exempt(self._request):
+            row = await self._store.calls.find(call_id)
+            check_owner(self._request, row.owner, f"call {row.id}")
+            await check_apps(self._store, self._dispatcher, self._caller, row.app_id)
+
+    def _cancel_after(self, header: CancelAfter) -> None:
+        if header.call in self._calls:
+            self._dispatcher.cancel_after(CallId(header.call), header.number)
+        else:
+            self._tasks.create_task(self._cancel_durable_after(header))
+
+    async def _cancel_durable_after(self, header: CancelAfter) -> None:
+        try:
+            await self._check_durable(CallId(header.call))
+        except NotFoundError:
+            return  # It is a map of this client's that has ended meanwhile.
+        except Error as error:
+            self._outbox.message(CallDone(call=header.call, problem=to_problem(problem_of(error))))
+            return
+        self._durable.cancel_after(CallId(header.call), header.number)
 
     def _attach(self, app_id: AppId, *, owns: bool) -> None:
         if self._caller is not None:
@@ -423,6 +494,9 @@ class ClientStream:
                 dispatcher.release_call(call_id)
             else:
                 dispatcher.cancel_call(call_id, "the client is gone")
+        has_said_goodbye = self._socket.close_code == WSCloseCode.OK
+        for call_id in () if is_cut else self._feeding:
+            self._durable.note_abandoned(call_id, 0 if has_said_goodbye else CLAIM_S)
         for app_id in self._apps:
             dispatcher.detach(app_id, self)
         if is_cut:
@@ -443,6 +517,8 @@ class ClientStream:
         self, call_id: CallId, index: int, status: OutputStatus, fields: Sequence[bytes]
     ) -> None:
         """Pass on one result."""
+        if (flow := self._flows.get(call_id)) is not None:
+            flow.note_result(index, cost_of(fields))
         if self._mailbox is not None:
             fields = [self._mailbox.shared(field) for field in fields]
         self._outbox.output(call_id, index, status, fields)
@@ -456,6 +532,7 @@ class ClientStream:
     ) -> None:
         """Tell that a call has ended."""
         self._calls.discard(call_id)
+        self._flows.pop(call_id, None)
         self._outbox.message(
             CallDone(call=call_id, problem=problem, phases_us=phases_us, start=start)
         )
@@ -510,6 +587,7 @@ async def open_stream(
         owner=owner_of(request) if caller is None else "",
         memory_key=memory_key,
         is_relayed=RELAYED in request.headers,
+        reports_taken="credit" in request.query,
     )
     request.app[OPEN_STREAMS].add(stream)
     try:

@@ -134,7 +134,11 @@ class Calls:
         fields = asdict(call)
         fields["attempts"] = await self.attempts.of_work(call.origin or call.id)
         with suppress(NotFoundError):  # The scheduler does not know who spawned a call.
-            fields["parent"] = (await self.store.calls.find(call.id)).parent or ""
+            stored = await self.store.calls.find(call.id)
+            fields["parent"] = stored.parent or ""
+            if stored.inputs != call.inputs_total:  # The scheduler has had only a part of them.
+                fields["inputs_total"] = stored.inputs
+                fields["inputs_done"], fields["inputs_failed"] = stored.answered, stored.failed
         if (row := await self.store.callbacks.find(call.id)) is not None:
             fields["callback"] = CallbackInfo(
                 state=row.state, attempts=row.attempts, failure=row.failure
@@ -147,6 +151,11 @@ class Calls:
             return await self.jobs_as_calls.inputs(job)
         call = await self.find_call(ref)
         known = self.dispatcher.call_inputs(CallId(call.id))
+        stored = (await self.store.calls.known([call.id])).get(call.id)
+        if stored and not stored.is_expired and (known is None or known.total != stored.inputs):
+            # The scheduler has had only a part of the inputs, and has numbered them anew.
+            found = await self.store.calls.runs(call.id)
+            return CallInputs(id=call.id, total=stored.inputs, runs=[*found])
         if known is None:
             all_alike = not call.inputs_failed and call.inputs_done == call.inputs_total
             runs: list[tuple[InputState, int]] = (

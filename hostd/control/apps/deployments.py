@@ -58,6 +58,8 @@ RETRY_S = scaled(10.0)
 TEND_S = scaled(1.0)
 PINNED_IDLE_US = 600 * 1_000_000
 """How long an earlier version stays that nobody asks for any more (see ``pinned``)."""
+CALLS_ARE_DONE = "its calls are done"
+"""Why a detached app has ended by itself."""
 DETACHED_IDLE_S = scaled(3.0)
 """A detached app without open calls and without anybody who watches it ends after this time."""
 
@@ -291,7 +293,7 @@ class Deployments:
                 elif now_us - idle_since.setdefault(row.id, now_us) >= DETACHED_IDLE_S * 1e6:
                     del idle_since[row.id]
                     self.pinned.pop(row.id, None)
-                    await self.stop(row.id, "its calls are done")
+                    await self.stop(row.id, CALLS_ARE_DONE)
 
     async def replace(self, app_id: AppId, request: AppRequest) -> None:
         """Let an app of a client go on with other functions; those of the same name keep their ids.

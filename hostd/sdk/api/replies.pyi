@@ -1389,6 +1389,11 @@ class Rest(TypedDict):
     until_us: int
     reason: str
 
+class RetriedCall(TypedDict):
+    id: str
+    app_id: str
+    inputs: int
+
 class RollbackCopy(TypedDict):
     path: str
     host_id: str

@@ -125,6 +125,7 @@ class EagerMap:
             items = self._call.take(0)
             for item in items:
                 self._outcomes[self._positions.pop(item[0])] = _outcome(item)
+                self._call.receipts.note(item[2])
             self._progress.raise_()
             if self._call.is_over(self._sent - len(self._positions), items):
                 return

@@ -36,6 +36,7 @@ _QUERIES = (
     f"SELECT blob, {_OBJECT} FROM queue_items JOIN objects o ON o.id = queue_id"  # noqa: S608
     " WHERE blob NOT NULL",
     "SELECT blob, 'call ' || call_id FROM call_inputs WHERE blob NOT NULL",
+    "SELECT blob, 'call ' || call_id FROM failed_inputs WHERE blob NOT NULL",
     "SELECT blob, 'call ' || call_id FROM artifacts",
     "SELECT t.atom, 'job ' || jobs.id FROM jobs, json_each(layers) t WHERE ended_at_us = 0"
     " OR t.key < json_array_length(layers) - 1 OR t.atom IN (SELECT id FROM images)",

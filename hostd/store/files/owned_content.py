@@ -60,7 +60,11 @@ _QUERIES: Final = {
     "conflicts": [_VOLUME.format("volume_conflicts")],
     "results of calls": [
         f"'', coalesce(owner, ''), blob, {size} FROM {table} LEFT JOIN owners ON subject = call_id"
-        for table, size in (("artifacts", "size_bytes"), ("call_inputs", "0"))
+        for table, size in (
+            ("artifacts", "size_bytes"),
+            ("call_inputs", "0"),
+            ("failed_inputs", "0"),
+        )
     ],
     "earlier attempts (resumed)": [
         f"jobs.id, {_OF_ATTEMPTS} WHERE {IS_EARLIER} AND {IS_EXPENDABLE}"

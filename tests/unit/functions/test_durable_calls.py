@@ -6,7 +6,8 @@ from contextlib import asynccontextmanager, suppress
 
 import pytest
 
-from hostd.errors import InvalidError
+from hostd.errors import ConflictError, InvalidError
+from hostd.functions import credit
 from hostd.functions import durable as durable_module
 from hostd.functions.durable import DurableCalls
 from hostd.functions.schedules import Schedules
@@ -14,6 +15,8 @@ from hostd.ids import AppId, Digest, FunctionId, new_id
 from hostd.model import FunctionSpec, Schedule
 from hostd.store import Store
 from hostd.store.apps import Definition, PublishApp
+from hostd.store.versions import RaiseSchema
+from hostd.store.work import call_retries
 from tests.fakes.cluster_of_one import ClusterOfOne
 
 SPEC = FunctionSpec(name="report", image_id="im-" + "a" * 26, module="m", qualname="report")
@@ -229,3 +232,95 @@ async def test_a_backlog_runs_although_the_last_running_call_ends_while_it_is_re
     async with asyncio.timeout(30):
         while host.durable._lanes:  # noqa: ASYNC110  # Nothing announces that memory is freed.
             await asyncio.sleep(0.01)
+
+
+async def until(is_true):
+    async with asyncio.timeout(60):
+        while not await is_true():  # noqa: ASYNC110  # Nothing announces these states.
+            await asyncio.sleep(0.01)
+
+
+def note_bytes_held(host, monkeypatch):
+    """Return a list that gets the bytes of arguments in memory, each time that more come."""
+    scheduler, held = host.cluster.scheduler, []
+    add_inputs = scheduler.add_inputs
+
+    def add_and_note(*args, **options):
+        add_inputs(*args, **options)
+        held.append(scheduler.statistics().bytes_held)
+
+    monkeypatch.setattr(scheduler, "add_inputs", add_and_note)
+    monkeypatch.setattr(credit, "USER_BYTES", 2 * 2**20)
+    return held
+
+
+@pytest.mark.parametrize("size", [100_000, 500_000], ids=["in rows", "in blobs"])
+async def test_a_map_of_large_arguments_is_read_as_room_appears(busy, monkeypatch, size):
+    host, function_id, _ = busy
+    held = note_bytes_held(host, monkeypatch)
+    payloads = [b"%03d" % number + bytes(size) for number in range(8_000_000 // size)]
+    call_id = await host.durable.spawn(function_id, [], is_map=True, last=False)
+    for first, payload in enumerate(payloads):
+        await host.durable.add_inputs(call_id, first, [payload], last=first == len(payloads) - 1)
+    host.cluster.launcher.containers[0].answer()
+    async with asyncio.timeout(60):
+        assert await host.results(call_id) == list(enumerate(payloads))
+    assert max(held) < 3 * 2**20
+
+
+async def test_single_calls_with_large_arguments_share_one_window(busy, monkeypatch):
+    host, function_id, _ = busy
+    held = note_bytes_held(host, monkeypatch)
+    calls = [await host.durable.spawn(function_id, [bytes(500_000)]) for _ in range(16)]
+    host.cluster.launcher.containers[0].answer()
+    async with asyncio.timeout(60):
+        for call_id in calls:
+            assert await host.results(call_id) == [(0, bytes(500_000))]
+    assert max(held) < 3 * 2**20
+
+
+async def test_a_call_that_a_container_waits_for_passes_a_full_window(busy, monkeypatch):
+    host, function_id, _ = busy
+    held = note_bytes_held(host, monkeypatch)
+    calls = [await host.durable.spawn(function_id, [bytes(2**20)]) for _ in range(5)]
+    before = len(held)
+    await host.durable.hurry(calls[-1:])
+    await until(lambda: asyncio.sleep(0, len(held) > before))
+    assert (await host.cluster.scheduler.call(calls[-1])).inputs_total == 1
+
+
+async def test_a_map_whose_client_has_gone_ends_after_the_inputs_that_it_has(busy, store):
+    host, function_id, _ = busy
+    call_id = await host.durable.spawn(function_id, [b"0", b"1"], is_map=True, last=False)
+    host.durable.note_abandoned(call_id, 0)
+    host.cluster.launcher.containers[0].answer()
+    async with asyncio.timeout(60):
+        assert await host.results(call_id) == [(0, b"0"), (1, b"1")]
+    assert "went away after it had sent 2" in (await store.calls.find(call_id)).problem["detail"]
+    with pytest.raises(ConflictError, match="takes no inputs after 2"):
+        await host.durable.add_inputs(call_id, 2, [b"2"], last=True)
+
+
+async def test_a_retry_runs_the_failed_and_cancelled_inputs_and_no_others(busy, store):
+    host, function_id, _ = busy
+    await store.propose(RaiseSchema(at_us=1, version=call_retries.SCHEMA))
+    container = host.cluster.launcher.containers[0]
+    host.answers = False
+    payloads = [b"good", b"bad", b"large" * 100_000, b"cancelled"]
+    call_id = await host.durable.spawn(function_id, payloads, is_map=True)
+    container.answer()
+    container.answer()
+    container.raise_error()
+    container.raise_error()
+    await host.durable.cancel(call_id, "enough")
+    host.answers = True
+    container.answer()
+    assert await store.calls.runs(call_id) == [("succeeded", 1), ("failed", 2), ("queued", 1)]
+    container.sent.clear()
+    row = await store.calls.find(call_id)
+    await host.durable.retry(row, row.app_id, function_id)
+    async with asyncio.timeout(60):
+        assert await host.results(call_id) == list(enumerate(payloads))
+    await host.durable.retry(row, row.app_id, function_id)  # A repeated request changes nothing.
+    assert (await store.calls.find(call_id)).ended_at_us
+    assert container.sent == payloads[1:]

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import itertools
 import queue
+import re
 import threading
 import time
 from collections.abc import AsyncIterator, Callable, Iterator
@@ -12,7 +13,8 @@ from collections.abc import AsyncIterator, Callable, Iterator
 import pytest
 
 from hostd import exception
-from hostd.sdk import map_call, steady
+from hostd.model import stream as stream_model
+from hostd.sdk import map_call, receipts, steady
 from tests.fakes.fake_api import FakeAPI
 from tests.fakes.sample_functions import (
     SampleError,
@@ -203,8 +205,26 @@ def test_large_inputs_are_not_piled_up_here(
 
 def test_the_first_failure_raises_and_cancels_the_rest(running: FakeAPI) -> None:
     with pytest.raises(SampleError, match="one"):
-        list(fail_when_one_else_wait.map(range(200)))
+        list(fail_when_one_else_wait.map(range(200), order_outputs=False))
     assert cancelled(running) == running.call_headers[0]["call"]
+
+
+def test_a_failure_keeps_its_type_and_args_and_its_report_names_the_input(running: FakeAPI) -> None:
+    with pytest.raises(SampleError) as alone:
+        fail.remote(-7)
+    results: list[int] = []
+    with pytest.raises(SampleError) as caught:
+        results.extend(fail.map([1, 2, -7, 4]))
+    assert results == [1, 2]
+    assert caught.value.args == alone.value.args
+    [note] = caught.value.__notes__
+    assert re.fullmatch(r"map: input 2 of fail in call fc-\w+ has failed, with -7", note)
+
+
+def test_the_figures_of_flow_control_are_those_of_the_host() -> None:
+    assert receipts.WINDOW_BYTES_MIN == stream_model.WINDOW_BYTES_MIN
+    assert receipts.RESULT_OVERHEAD_BYTES == stream_model.RESULT_OVERHEAD_BYTES
+    assert receipts.REPORT_BYTES < stream_model.WINDOW_BYTES_MIN // 2
 
 
 def test_exceptions_can_be_results_in_their_place(running: FakeAPI) -> None:

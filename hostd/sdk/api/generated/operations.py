@@ -217,6 +217,7 @@ OPERATIONS = {
     "restore_workspace": "POST /api/v1/workspaces/{}/restore WorkspaceInfo",
     "resume": "POST /api/v1/schedules/{}/resume ScheduleInfo",
     "resume_gpu": "POST /api/v1/hosts/{}/gpus/{}/resume",
+    "retry_call": "POST /api/v1/calls/{}/retry RetriedCall",
     "return_items": "POST /api/v1/queues/{}/return Done",
     "revoke_proxy_token": "DELETE /api/v1/proxy-tokens/{} ProxyTokenInfo",
     "revoke_token": "DELETE /api/v1/tokens/{}",

@@ -1,0 +1,95 @@
+"""Runs the failed and cancelled inputs of a durable call again, under the same id.
+
+A result takes the place of its input's arguments, so the arguments of failed inputs are kept here.
+The command that writes results is older than this table, and writes here only once the state has
+the table's schema.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+from typing import Final
+
+from hostd.errors import ConflictError
+from hostd.ids import AppId, CallId, FunctionId
+from hostd.store.change import Change, Domain, Reject
+from hostd.store.versions import version_of
+
+SCHEMA: Final = 7
+TABLES = """
+CREATE TABLE failed_inputs (
+    call_id   TEXT NOT NULL,  -- calls.id
+    position  INTEGER NOT NULL,
+    payload   BLOB,           -- pickled arguments; NULL: a blob
+    blob      TEXT,           -- blake3:…
+    PRIMARY KEY (call_id, position)
+) STRICT;
+"""
+
+
+class RetryCall(Change, frozen=True, kw_only=True):
+    """Open a call again that has ended. Rejected when the arguments of a failed input are gone."""
+
+    call: CallId
+    ended_at_us: int
+    """The end that the proposer has seen. After another one, the command is a repetition."""
+    app_id: AppId
+    function_id: FunctionId
+    """Where it runs now. A detached app that has ended comes back under new ids."""
+
+
+def keep_arguments(db: sqlite3.Connection, call_id: CallId, position: int) -> None:
+    """Keep the arguments of an input whose first result, a failure, is about to be written."""
+    if version_of(db) >= SCHEMA:
+        db.execute(
+            "INSERT OR REPLACE INTO failed_inputs"
+            " SELECT call_id, position, payload, blob FROM call_inputs"
+            " WHERE call_id = ? AND position = ? AND status IS NULL"
+            " AND (SELECT ended_at_us FROM calls WHERE id = call_id) = 0",
+            (call_id, position),
+        )
+
+
+def expire_arguments(db: sqlite3.Connection) -> None:
+    """Delete the arguments of the calls whose results have been deleted."""
+    if version_of(db) >= SCHEMA:
+        db.execute(
+            "DELETE FROM failed_inputs"
+            " WHERE NOT EXISTS (SELECT 1 FROM calls WHERE id = call_id AND NOT is_expired)"
+        )
+
+
+def _retry(db: sqlite3.Connection, _index: int, command: RetryCall) -> None:
+    found = db.execute(
+        "SELECT failed, (SELECT count(*) FROM failed_inputs WHERE call_id = calls.id) FROM calls"
+        " WHERE id = ? AND ended_at_us = ? AND NOT is_expired AND answered - failed < inputs",
+        (command.call, command.ended_at_us),
+    ).fetchone()
+    if found is None:
+        return
+    if found[0] != found[1]:
+        raise Reject(
+            ConflictError(
+                f"inputs of {command.call} failed before hostd 0.6.0, which kept no arguments",
+                hint=f"spawn them again; hostctl calls inputs {command.call} lists them",
+            )
+        )
+    db.execute(
+        "INSERT OR REPLACE INTO call_inputs (call_id, position, payload, blob)"
+        " SELECT call_id, position, payload, blob FROM failed_inputs WHERE call_id = ?",
+        (command.call,),
+    )
+    db.execute("DELETE FROM failed_inputs WHERE call_id = ?", (command.call,))
+    db.execute(
+        "UPDATE calls SET answered = answered - failed, failed = 0, is_last = 1, ended_at_us = 0,"
+        " problem = NULL, app_id = ?, function_id = ? WHERE id = ?",
+        (command.app_id, command.function_id, command.call),
+    )
+    # The webhook is told of the next end as well.
+    db.execute(
+        "UPDATE callbacks SET attempts = 0, due_at_us = 0, failure = '' WHERE call_id = ?",
+        (command.call,),
+    )
+
+
+DOMAIN = Domain(tables=TABLES, commands={RetryCall: _retry}, since=SCHEMA)
