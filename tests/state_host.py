@@ -14,6 +14,7 @@ from typing import Any
 from aiohttp import web
 
 from hostd.agent.functions.credentials import ContainerCredentials
+from hostd.api.gateway.web_leader import WebLeader
 from hostd.api.server import application
 from hostd.assembly.api import api_parts
 from hostd.assembly.control import Control
@@ -72,6 +73,9 @@ class Alone:
 
     def unwell_hosts(self):
         return frozenset()
+
+    def offer(self, _register):
+        """No other host will ever ask."""
 
     def has_leader(self):
         return True
@@ -175,8 +179,9 @@ class StateHost:
         parts.copies = parts.copies or parts.storage.copies
         self.control = Control(parts, parts, parts, parts, parts, None, None, None)
         areas = dict.fromkeys(("state", "content", "host", "scheduling", "work"), parts)
+        web_client = Parts(leader=WebLeader(cluster, lifecycle, store, parts.dispatcher))
         self._runner = web.AppRunner(
-            application(api_parts(Parts(control=self.control, **areas))),
+            application(api_parts(Parts(control=self.control, web_client=web_client, **areas))),
             handler_cancellation=True,
             shutdown_timeout=1,
         )

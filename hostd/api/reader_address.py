@@ -14,7 +14,7 @@ import msgspec
 from aiohttp import web
 from msgspec.structs import replace
 
-from hostd.api.auth.admission import workspace_of
+from hostd.api.auth.admission import caller_of, workspace_of
 from hostd.config import Config
 from hostd.ids import HostId
 from hostd.model import SandboxInfo, Tunnel
@@ -37,6 +37,13 @@ class Reader(msgspec.Struct, frozen=True):
     """The client runs in a workspace, whose loopback is not its host's."""
     models_url: str = ""
     """Where that workspace reaches the served models, if it does."""
+    local_web_url: str = ""
+    """That host's web port on its loopback, if the client runs there, outside of containers."""
+
+    @property
+    def web_origin(self) -> str:
+        """Where the client reaches that host's web port, whoever leads; empty if it does not."""
+        return self.web_url or self.local_web_url
 
 
 class ContainerGateway(Protocol):
@@ -67,11 +74,14 @@ class ReaderAddresses:
         name, listen = self.tls.name_for(asked), self.config.web.listen
         is_open = bool(listen) and is_beyond_loopback(listen)
         is_workspace = isinstance(request, web.Request) and bool(workspace_of(request))
+        is_remote = bool(request.remote) and is_beyond_loopback(f"{request.remote}:0")
+        is_local = not (is_remote or is_workspace or caller_of(request))
         return Reader(
             host_id=self.host_id,
             name=name,
             web_url=self.tls.url_at(listen, name) if is_open else "",
-            is_remote=bool(request.remote) and is_beyond_loopback(f"{request.remote}:0"),
+            is_remote=is_remote,
+            local_web_url=self.tls.url_at(listen) if listen and is_local and not is_open else "",
             is_workspace=is_workspace,
             models_url=self.gateway.models_origin() if is_workspace else "",
         )

@@ -10,6 +10,7 @@ from collections.abc import Callable
 from contextlib import AsyncExitStack
 
 from hostd.api.gateway.web_exchange import WebClient
+from hostd.api.gateway.web_leader import WebLeader
 from hostd.assembly.content import Content
 from hostd.assembly.control import Control
 from hostd.assembly.host import Host, make_runtime
@@ -59,7 +60,8 @@ class Assembly:
         await host.start(survivors.mounts, survivors.live, survivors.gpus())
         scheduling = self.scheduling = Scheduling(state, host)
         work = self.work = Work(state, content, host, scheduling, survivors)
-        self.web_client = WebClient(work.launcher.web, work.dispatcher)
+        web_leader = WebLeader(state.cluster, state.lifecycle, state.store, work.dispatcher)
+        self.web_client = WebClient(work.launcher.web, web_leader, state.host_id)
         storage = content.storage
         self.keeper = storage.keeper
         storage.local.roots = [

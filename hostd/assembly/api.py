@@ -19,6 +19,7 @@ from hostd.api.downloads import Downloads
 from hostd.api.entrance import Entrance
 from hostd.api.forwarding import Forwarder
 from hostd.api.gateway.model_gate import ModelGate
+from hostd.api.gateway.web_admission import WebAdmission
 from hostd.api.gateway.web_exchange import WebClient
 from hostd.api.gateway.web_server import WebServer
 from hostd.api.gateway.workspace_gate import WorkspaceGate
@@ -77,7 +78,19 @@ def api_parts(daemon: Assembly) -> Parts:
     rights = KnownRights(state.config, state.cluster, state.identities)
     sign_ins = FailedSignIns(state.clock, lambda event: state.history.record_event(event))
     downloads = Downloads(content.fs.reader, control.leases, forwarder)
+    web_leader = daemon.web_client.leader
+    web_sign_ins = FailedSignIns(state.clock, lambda event: state.history.record_event(event))
+    web_admission = WebAdmission(
+        state.config,
+        state.clock,
+        web_leader,
+        work.dispatcher,
+        rights,
+        work.credentials,
+        web_sign_ins,
+    )
     own = (
+        web_admission,
         downloads,
         addresses,
         forwarder,
@@ -115,7 +128,14 @@ def api_parts(daemon: Assembly) -> Parts:
             rights,
         ),
         sign_ins,
-        ModelGate(control.served_models, control.model_usage, state.identities, sign_ins),
+        ModelGate(
+            control.served_models,
+            control.model_usage,
+            state.identities,
+            sign_ins,
+            web_leader,
+            web_admission,
+        ),
         CallFiles(state.store, downloads, control.job_files, control.calls),
         ContentAccess(
             state.store, state.clock, work.dispatcher, TreeSearch(content.images, content.fetcher)
@@ -183,14 +203,11 @@ def servers(daemon: Assembly) -> tuple[APIServer, WebServer]:
     state.cluster.offer(part_of(parts, KnownRights).offer)
     endpoints = WebServer(
         state.config,
-        state.clock,
         state.cluster,
-        state.lifecycle,
         state.identities,
         work.credentials,
-        state.history,
         daemon.web_client,
-        work.dispatcher,
+        part_of(parts, WebAdmission),
         state.tls,
         state.certificates,
         part_of(parts, Forwarder),

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Hashable
 from dataclasses import dataclass, field
 
 
@@ -18,5 +18,5 @@ class Lifecycle:
     """Set while this host leads and has all apps."""
     stopping: asyncio.Event = field(default_factory=asyncio.Event)
     """Set from the beginning of a clean stop on."""
-    led: dict[asyncio.Transport, Callable[[], None]] = field(default_factory=dict)
-    """The requests that this host answers as the leader, each with what ends it with the lead."""
+    led: dict[Hashable, Callable[[], None]] = field(default_factory=dict)
+    """The requests and web calls that this host has as the leader, each with what ends it."""

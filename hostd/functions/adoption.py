@@ -8,8 +8,8 @@ cancelled does, and nobody waits for it. When its caller asks for it again, unde
 that comes before the question is kept. The same holds for the inputs of a client that lost the
 host through which it spoke with this one (``release``).
 
-What nobody claims within ``CLAIM_S`` is cancelled; inputs without an id, such as web requests,
-at once. Everything here runs between two awaits.
+What nobody claims within ``CLAIM_S`` is cancelled, and an input without an id at once. A web
+request needs no leader, so it goes on until its timeout. Everything here runs between two awaits.
 """
 
 from __future__ import annotations
@@ -112,7 +112,8 @@ class Adoption:
         for survivor in whole(self._launcher.survivors_of(pool.function.id)):
             if not is_same(survivor.function, pool.function):
                 # Of another version: it finishes long inputs, or ends when nobody has claimed it.
-                if self._attempts.expects(survivor):
+                has_request = any(each.is_request for each in survivor.inputs)
+                if has_request or self._attempts.expects(survivor):
                     self._settle_retired(self._retired_pool(pool, survivor.function), survivor)
                 continue
             container = self._fleet.adopt(pool, survivor)
@@ -150,6 +151,9 @@ class Adoption:
         if self._attempts.is_superseded(held.token, held.input_id):
             self._cancel(container, held.token)
             return
+        if held.is_request:
+            self._keep_request(container, held)
+            return
         asked = self._find(held.input_id) if held.input_id else None
         if asked is not None and _is_foreign(container, asked):
             self._cancel(container, held.token)
@@ -172,6 +176,18 @@ class Adoption:
             self._cancel(container, held.token)
             return
         self._keep(held.input_id, container, held.token)
+
+    def _keep_request(self, container: Container, held: HeldInput) -> None:
+        """Let a web request keep its place in its container, for what is left of its timeout."""
+
+        def time_out() -> None:
+            container.kept_requests.discard(held.token)
+            if held.token in container.in_flight:
+                self._cancel(container, held.token)
+
+        container.kept_requests.add(held.token)
+        age_us = max(self._clock.monotonic_us() - held.sent_us, 0)
+        self._timers.call_later(max(container.pool.timeout_us - age_us, 0) / 1e6, time_out)
 
     def release(self, entry: Input) -> None:
         """Let a running input go on unclaimed: its caller was cut off, and will ask again."""

@@ -41,6 +41,7 @@ class Container:
         "is_closed",
         "is_preempted",
         "is_waiting",
+        "kept_requests",
         "launch_phases_us",
         "pool",
         "ready_us",
@@ -83,6 +84,8 @@ class Container:
         """It ends because its owner has borrowed. Its inputs run again, and that is no retry."""
         self.children: dict[int, int] = {}
         """Open calls that its inputs made, by the token of the input."""
+        self.kept_requests: set[int] = set()
+        """The tokens of web requests that an earlier leader has placed, and that go on."""
         self.is_waiting = False
         """It only waits for such calls; see ``nesting``."""
         self.start_failure: Error | None = None

@@ -726,7 +726,9 @@ class Engine:
         abandoned = [
             token
             for token, entry in container.in_flight.items()
-            if entry.token != token and not self.adoption.awaits(entry, token)
+            if entry.token != token
+            and not self.adoption.awaits(entry, token)
+            and token not in container.kept_requests
         ]
         if not abandoned:
             return

@@ -181,6 +181,8 @@ class HeldInput(msgspec.Struct, frozen=True, array_like=True):
     """Empty: nobody waits for it any more."""
     sent_us: int
     """On the monotonic clock of its host."""
+    is_request: bool = False
+    """It is a web request, whose client may be connected to it without any leader."""
 
 
 class ResultsHeader(Reply, frozen=True, kw_only=True):

@@ -121,7 +121,7 @@ async def _carry_to(channel: Channel, path: Path, target: str) -> None:
     await carry(channel, connection)
 
 
-async def carry(channel: Channel, connection: socket.socket) -> None:
+async def carry(channel: Channel, connection: socket.socket, *, ends_both: bool = False) -> None:
     """Pass on bytes until both sides have ended, or the channel is lost; then close the connection.
 
     No asyncio stream: those forget what they have read when the other end closes in a hurry.
@@ -129,6 +129,7 @@ async def carry(channel: Channel, connection: socket.socket) -> None:
     Args:
         channel: to the other host.
         connection: a socket that does not block.
+        ends_both: once the other side has ended, writes to the socket fail too.
     """
     loop = asyncio.get_running_loop()
 
@@ -149,7 +150,7 @@ async def carry(channel: Channel, connection: socket.socket) -> None:
             with contextlib.suppress(OSError):
                 await loop.sock_sendall(connection, piece)
         with contextlib.suppress(OSError):
-            connection.shutdown(socket.SHUT_WR)
+            connection.shutdown(socket.SHUT_RDWR if ends_both else socket.SHUT_WR)
 
     try:
         async with asyncio.TaskGroup() as tasks:

@@ -1,12 +1,12 @@
 """The lab's address for models works on a host that does not lead, also when the leader dies."""
 
 import json
-from contextlib import suppress
 
 import openai
 import pytest
 
 from tests.cluster.guests import lab_with_guests
+from tests.cluster.jobs import host_id_of
 from tests.cluster.lab import wait_for
 from tests.fakes import model_engine
 from tests.model_lab import chat, client_of, serve
@@ -21,11 +21,13 @@ def word_of(client):
     return json.loads(chat(client, MODEL).choices[0].message.content)["word"]
 
 
-def test_a_follower_passes_streams_on_and_the_key_outlives_the_leader():
+def test_a_follower_passes_streams_on_and_they_outlast_the_leader():
     with lab_with_guests("real", members=3, with_api=True) as lab:
         lab.wait_for_voters()
         asked = lab.members[0]
         leader = lab.leader_but(asked)
+        for host_id in (*map(host_id_of, lab.members[1:]), lab.guests["real"].id):
+            lab.hostctl("host", "cordon", host_id)
         with person(asked, "ada") as ada, client_of(ada) as client:
             ada.run("volume", "create", "engines").check_returncode()
             ada.run("volume", "put", "engines", model_engine.__file__, "e.py").check_returncode()
@@ -47,12 +49,13 @@ def test_a_follower_passes_streams_on_and_the_key_outlives_the_leader():
                 next(stream)
             wait_for("the end", lambda: "client has left" in ada.run("model", "logs", MODEL).stdout)
 
-            def answer():
-                with suppress(openai.InternalServerError):  # There is no leader yet.
-                    return word_of(client)
-
-            leader.kill9()
-            assert wait_for("an answer under the next leader", answer) == "hello"
+            with chat(client, MODEL, "hold", stream=True) as stream:
+                next(stream)
+                leader.kill9()
+                chat(client, MODEL, "release")
+                assert [chunk.choices[0].delta.content for chunk in stream] == ["!"]
+            wait_for("the counts", lambda: usage()[0].startswith(f'"ada","{MODEL}",5,'))
+            assert word_of(client) == "hello"
             with pytest.raises(openai.AuthenticationError):
                 word_of(client.with_options(api_key="wk-wrong.ws-wrong"))
             leader.start()

@@ -46,6 +46,7 @@ from hostd.agent.functions.survivors import (
     generator_methods,
     server_methods,
     streaming_methods,
+    web_methods,
 )
 from hostd.agent.functions.workshop import Workshop
 from hostd.compat.v0_1 import job_spec
@@ -124,6 +125,7 @@ class FunctionContainer(Workload):
         self._link = RunnerLink(self, workshop.clock, held, memory=workshop.memory)
         self._notes = Notes(workshop.run_dir / "ct" / container_id)
         self._streaming = streaming_methods(function.spec)
+        self._web_methods = web_methods(function.spec)
         self._generator_methods = generator_methods(function.spec)
         self.generators: dict[int, HeldInput] = {}
         """The generators that run, with the ids that a next leader gets, but no next daemon."""
@@ -179,7 +181,8 @@ class FunctionContainer(Workload):
         """
         if not self._is_reported:
             streams = entry.method in self._streaming
-            self._link.send_input(entry, streams=streams)
+            is_request = entry.method in self._web_methods
+            self._link.send_input(entry, streams=streams, is_request=is_request)
             if entry.method in self._generator_methods:
                 sent_us = self._link.inputs[entry.token].sent_us
                 self.generators[entry.token] = HeldInput(entry.token, entry.input_id, sent_us)
@@ -192,7 +195,9 @@ class FunctionContainer(Workload):
         if self._is_reported or not self._link.has_input(token):
             return
         # Should its caller ask again, with another daemon: not for this attempt.
-        self._link.inputs[token] = msgspec.structs.replace(self._link.inputs[token], input_id="")
+        self._link.inputs[token] = msgspec.structs.replace(
+            self._link.inputs[token], input_id="", is_request=False
+        )
         if token in self.generators:
             self.generators[token] = self._link.inputs[token]
         self.note_inputs()

@@ -1,16 +1,19 @@
 """Web requests for containers on other hosts.
 
-The leader has the client's request and expects the container that takes it up, under a key
-(``web_hub``). A container on another host connects to that host, which does not know the key: it
-asks the leader, and both sides carry the bytes from then on.
+The host that has the client's request expects the container that takes it up, under a key that
+names this host (``web_hub``). A container on another host connects to that host, which opens a
+channel to the named one, and both sides carry the bytes from then on. If the two are not connected,
+the channel goes to the leader, which passes it on.
 """
 
 from __future__ import annotations
 
+import asyncio
 import socket
 
-from hostd.agent.functions.web_hub import WebHub
+from hostd.agent.functions.web_hub import WebHub, names_host
 from hostd.errors import Error, NotFoundError
+from hostd.ids import HostId, is_guest
 from hostd.log import get_logger
 from hostd.peer import Channel, Cluster, Peers
 from hostd.peer.relay import carry
@@ -18,6 +21,12 @@ from hostd.peer.relay import carry
 log = get_logger(__name__)
 
 TAKE = "web.take"
+
+
+def host_named_by(key: str, cluster: Cluster) -> HostId | None:
+    """Return the other host of the lab that a key names, if it is connected."""
+    connected = cluster.peers.connected if cluster.peers is not None else ()
+    return next((each for each in connected if names_host(key, each) and not is_guest(each)), None)
 
 
 class RemoteWeb:
@@ -33,21 +42,24 @@ class RemoteWeb:
         peers.serve(TAKE, self._take)
 
     async def _bring(self, key: str, connection: socket.socket) -> None:
-        """Carry a connection of a container here to the leader."""
-        peers = self._cluster.peers
-        if peers is None or self._cluster.leads:
+        """Carry a connection of a container to the host that expects it, or else to the leader."""
+        cluster = self._cluster
+        peers, named = cluster.peers, host_named_by(key, cluster)
+        is_ours = names_host(key, cluster.host_id) or (named is None and cluster.leads)
+        if peers is None or is_ours:
             connection.close()  # The request was given up meanwhile.
             return
         connection.setblocking(False)
         try:
-            channel = peers.open(await self._cluster.wait_leader(), TAKE)
+            channel = peers.open(named or await cluster.wait_leader(), TAKE)
         except Error as error:
             log.info("a web request lost its container", why=str(error))
             connection.close()
             return
         channel.send_nowait(key.encode())
         try:
-            await carry(channel, connection)
+            # Under a later leader, this is all that tells the app that its client has left.
+            await carry(channel, connection, ends_both=True)
         finally:
             channel.reset()
 
@@ -56,6 +68,12 @@ class RemoteWeb:
         ours, theirs = socket.socketpair()
         ours.setblocking(False)
         theirs.setblocking(False)
+        if self._cluster.leads and not self._hub.expects(key) and host_named_by(key, self._cluster):
+            with ours, theirs:
+                async with asyncio.TaskGroup() as tasks:
+                    tasks.create_task(self._bring(key, theirs))
+                    await carry(channel, ours)
+            return
         if not self._hub.hand_over(key, theirs):
             ours.close()
             raise NotFoundError("nobody waits for this web request any more")

@@ -196,7 +196,9 @@ class RunnerLink(asyncio.BufferedProtocol):
             if token not in self._unnoted:
                 self._transport_write(frame)
 
-    def send_input(self, entry: RunnerInput, *, streams: bool = False) -> None:
+    def send_input(
+        self, entry: RunnerInput, *, streams: bool = False, is_request: bool = False
+    ) -> None:
         """Hand over an input; several may be in the runner, which begins them in order.
 
         One that ``streams`` is held without its id, so that no other scheduler goes on with it.
@@ -216,7 +218,7 @@ class RunnerLink(asyncio.BufferedProtocol):
         if (is_there and token not in self._unnoted) or not 0 < token < 1 << 64:
             raise ValueError(f"token {token} is in use or not a token")
         input_id = "" if streams else entry.input_id
-        self.inputs[token] = HeldInput(token, input_id, self._clock.monotonic_us())
+        self.inputs[token] = HeldInput(token, input_id, self._clock.monotonic_us(), is_request)
         if is_there:
             return
         more = b"1" if entry.goes_on else b""

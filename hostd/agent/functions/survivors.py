@@ -133,6 +133,8 @@ def with_inputs(run_dir: Path, survivors: Iterable[Survivor]) -> list[Survivor]:
         path = run_dir / "ct" / each.id / "inputs"
         inputs = read_note(path, list[HeldInput]) if path.exists() else []
         if inputs is not None:
+            # The connections of web requests have ended with the daemon.
+            inputs = [msgspec.structs.replace(held, is_request=False) for held in inputs]
             found.append(msgspec.structs.replace(each, inputs=inputs))
     return found
 

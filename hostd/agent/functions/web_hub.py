@@ -3,6 +3,7 @@
 Who has a request for a function gives its input a key and expects the key here. The runner that got
 the input connects to its container's socket and names the key; from then on the connection belongs
 to whoever expected it. Keys are random: a container can only take up what was given to it.
+A key begins with the end of the id of the host that expects it, so other hosts know where it goes.
 """
 
 from __future__ import annotations
@@ -20,6 +21,8 @@ log = get_logger(__name__)
 
 SOCKET_NAME = "web.sock"
 KEY_CHARS = 32
+HOST_CHARS = 8
+"""So many of them name the host."""
 KEY_TIMEOUT_S = 5.0
 """For a runner to name its key after it has connected."""
 BACKLOG = 1_000
@@ -33,11 +36,15 @@ class WebHub:
         self.elsewhere: Callable[[str, socket.socket], Awaitable[None]] | None = None
         """Takes connections whose key nobody here expects; see ``remote_web``."""
 
-    def expect(self) -> tuple[str, asyncio.Future[socket.socket]]:
+    def expect(self, host_id: str) -> tuple[str, asyncio.Future[socket.socket]]:
         """A new key, and the connection that will come for it; ``forget`` it in the end."""
-        key = secrets.token_hex(KEY_CHARS // 2)
+        key = new_key(host_id)
         coming = self._expected[key] = asyncio.get_running_loop().create_future()
         return key, coming
+
+    def expects(self, key: str) -> bool:
+        """Return whether a request on this host waits for the connection with this key."""
+        return key in self._expected
 
     def forget(self, key: str) -> None:
         """Nobody waits for this key any more; a connection that came unseen is closed."""
@@ -85,6 +92,16 @@ class WebHub:
             return False
         coming.set_result(connection)
         return True
+
+
+def new_key(host_id: str) -> str:
+    """Return a key that names a host and cannot be guessed."""
+    return host_id[-HOST_CHARS:] + secrets.token_hex((KEY_CHARS - HOST_CHARS) // 2)
+
+
+def names_host(key: str, host_id: str) -> bool:
+    """Return whether a key names a host. The keys of releases before 0.6.0 name none."""
+    return key[:HOST_CHARS] == host_id[-HOST_CHARS:]
 
 
 def listen(directory: Path) -> socket.socket:

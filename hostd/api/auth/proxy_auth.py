@@ -7,6 +7,7 @@ import hmac
 import re
 from dataclasses import dataclass, field
 
+import msgspec
 from aiohttp import web
 from multidict import CIMultiDict
 
@@ -43,33 +44,42 @@ class Shown:
         return found is not None and may(found.role, "user")
 
 
+class Offer(msgspec.Struct, frozen=True):
+    """The tokens of a request, and what is noted of it if they are wrong."""
+
+    tokens: list[str]
+    address: str = ""
+    what: str = ""
+    is_whole: bool = False
+    """All of the request has arrived."""
+
+    @classmethod
+    def of(cls, request: web.BaseRequest, api_key: str = "") -> Offer:
+        """``api_key`` is a further token to try, such as Anthropic's clients send."""
+        own, key, secret = (request.headers.get(name, "") for name in TOKEN_HEADERS)
+        pair = f"{key}.{secret}" if secret.startswith("ws-") else secret
+        bearer = _bearer(request.headers.get("Authorization", ""))
+        if not (tokens := [each for each in (pair, own, api_key, bearer) if each]):
+            return cls(tokens)
+        # Without an address, another host has passed it on and added that of its client.
+        address = request.remote or request.headers.get("X-Forwarded-For", "").rpartition(" ")[2]
+        return cls(tokens, address, f"{request.method} {request.path}", request.content.is_eof())
+
+
 async def check_proxy_auth(
-    identities: Identities,
-    request: web.BaseRequest,
-    environment: str,
-    sign_ins: FailedSignIns,
-    api_key: str = "",
+    identities: Identities, offer: Offer, environment: str, sign_ins: FailedSignIns
 ) -> Shown:
     """The token that admits a request to the endpoints of an environment.
-
-    Args:
-        api_key: a further token to try. Anthropic's clients send theirs in a header of its own.
 
     Raises:
         AuthError: the request has none.
     """
-    own, key, secret = (request.headers.get(name, "") for name in TOKEN_HEADERS)
-    pair = f"{key}.{secret}" if secret.startswith("ws-") else secret
-    tokens = (pair, own, api_key, _bearer(request.headers.get("Authorization", "")))
-    for token in filter(None, tokens):
+    for token in offer.tokens:
         shown = Shown(token, environment)
         if token.isascii() and await shown.holds(identities):
             return shown
-    if any(tokens):
-        # Without an address, another host has passed it on and added that of its client.
-        address = request.remote or request.headers.get("X-Forwarded-For", "").rpartition(" ")[2]
-        if sign_ins.note(address, "a proxy auth token", f"{request.method} {request.path}"):
-            await asyncio.sleep(scaled(PENALTY_S) if request.content.is_eof() else 0)
+    if offer.tokens and sign_ins.note(offer.address, "a proxy auth token", offer.what):
+        await asyncio.sleep(scaled(PENALTY_S) if offer.is_whole else 0)
     raise AuthError("this endpoint needs a proxy auth token in Modal-Key and Modal-Secret")
 
 

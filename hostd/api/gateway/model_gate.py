@@ -8,6 +8,7 @@ inference are passed on; an engine's own endpoint is closed (``web_server``).
 from __future__ import annotations
 
 import asyncio
+import json
 import re
 import zlib
 from dataclasses import dataclass
@@ -19,7 +20,7 @@ from aiohttp import web
 from multidict import CIMultiDict
 
 from hostd.api.auth.open_access import OpenAccess
-from hostd.api.auth.proxy_auth import PROXY_TOKEN, Shown, check_proxy_auth
+from hostd.api.auth.proxy_auth import PROXY_TOKEN, Offer, Shown, check_proxy_auth
 from hostd.api.bodies.sizes import check_size
 from hostd.api.gateway.model_routes import (
     COMPLETIONS,
@@ -29,14 +30,23 @@ from hostd.api.gateway.model_routes import (
     model_in_form,
 )
 from hostd.api.gateway.model_tokens import TokenCount
+from hostd.api.gateway.web_admission import Answered, WebAdmission
 from hostd.api.gateway.web_exchange import Exchange, SmallResponse, WebClient, session_of
+from hostd.api.gateway.web_leader import (
+    LEADERS_MAX,
+    WAITING_MAX,
+    LeaderLostError,
+    Question,
+    WebLeader,
+)
 from hostd.api.gateway.web_relay import relayed_from
 from hostd.api.problems import shortened
 from hostd.control.access.identities import Identities
 from hostd.control.apps.served_models import ServedModels
 from hostd.control.usage.model_usage import ModelUsage
-from hostd.errors import AuthError, Error, InvalidError, NotFoundError
+from hostd.errors import AuthError, Error, InvalidError, NotFoundError, ResourceExhaustedError
 from hostd.functions.endpoints import Endpoint
+from hostd.ids import FunctionId
 from hostd.log import get_logger
 from hostd.model.served_models import MODELS_PATH, ROUTES_BESIDE_V1, ModelPrompt
 from hostd.peer.listener import welcome
@@ -47,7 +57,6 @@ log = get_logger(__name__)
 
 BODY_BYTES_MAX: Final = 64 << 20
 """Of a request, and of an answer that is no stream; either may hold images or many vectors."""
-WAITING_MAX: Final = 1_000
 REPEAT_AFTER_S: Final = 0.25
 """For a dying engine's port to close after its connections have."""
 EVENTS: Final = "text/event-stream"
@@ -73,23 +82,57 @@ class _RefusedError(Exception):
         super().__init__(shortened(message))
         self.status, self.code = status, code
 
-    def response(self) -> web.Response:
+    def answered(self) -> Answered:
         kind = "server_error" if self.status >= 500 else "invalid_request_error"
         error = {"message": str(self), "type": kind, "param": None, "code": self.code}
-        return web.json_response({"type": "error", "error": error}, status=self.status)
+        return _as_json({"type": "error", "error": error}, self.status)
+
+
+class _Visit(msgspec.Struct, frozen=True):
+    """What the leader needs to know to admit a request."""
+
+    environment: str
+    offer: Offer
+    listed: str | None
+    """The name of the model that a request for the list is about, or empty for all of them."""
+
+
+class _Admitted(msgspec.Struct, frozen=True, tag="admitted"):
+    key: Shown
+    person: str
+
+
+class _Wanted(msgspec.Struct, frozen=True):
+    environment: str
+    model: str | None
+    route: str
+
+
+class _Found(msgspec.Struct, frozen=True, tag="found"):
+    model: str
+    reference: FunctionId
 
 
 @dataclass
 class ModelGate:
-    """Answers at that address, on the leader."""
+    """Answers at that address, on the host that the client has reached.
+
+    The methods ``_admit`` and ``_choose`` run on the leader.
+    """
 
     models: ServedModels
     usage: ModelUsage
     identities: Identities
     sign_ins: FailedSignIns
+    leader: WebLeader
+    admission: WebAdmission
 
     def __post_init__(self) -> None:
         self._access = OpenAccess(self.identities)
+        self._admitting = Question("web.admit_model", _Visit, _Admitted | Answered, self._admit)
+        self._choosing = Question("web.find_model", _Wanted, _Found | Answered, self._choose)
+        self.leader.offer(self._admitting)
+        self.leader.offer(self._choosing)
 
     def takes(self, request: web.BaseRequest) -> bool:
         """Return whether a request that is for no web endpoint is for the models."""
@@ -99,37 +142,54 @@ class ModelGate:
         """Answer a request that it ``takes``; ``client`` leads into containers."""
         found = _PATH.fullmatch(request.path)
         assert found is not None, request.path
-        environment, path = found[1] or "main", found[2]
+        environment, path, listed = found[1] or "main", found[2], None
+        if request.method == "GET" and f"{path}/".startswith("/v1/models/"):
+            listed = path.removeprefix("/v1/models").strip("/")
         try:
-            key = await self._admit(request, environment)
-            with self._access.during(request, key):
-                if request.method == "GET" and f"{path}/".startswith("/v1/models/"):
-                    return self._list(environment, path.removeprefix("/v1/models").strip("/"))
+            if relayed_from(request) not in (None, environment):
+                text = "code in containers reaches the models of its own environment"
+                raise _RefusedError(403, "permission_denied", text)
+            offer = Offer.of(request, request.headers.get("X-Api-Key", ""))
+            admitted = await self.leader.ask(self._admitting, _Visit(environment, offer, listed))
+            if isinstance(admitted, _Admitted) or admitted.status != 401:
+                welcome(request, is_signed_in=True)
+            if isinstance(admitted, Answered):
+                return admitted.response()
+            with self._access.during(request, self.admission.claim(admitted.key)):
                 if request.method != "POST" or (route := engine_route(path)) is None:
                     routes = ", ".join(INFERENCE)
                     text = f"this address has GET /v1/models and POST {routes}, and nothing else"
                     raise _RefusedError(404, "unknown_url", text)
-                return await self._infer(request, client, key, route)
+                return await self._infer(request, client, admitted, route)
         except _RefusedError as refusal:
-            return refusal.response()
+            return refusal.answered().response()
 
-    async def _admit(self, request: web.BaseRequest, environment: str) -> Shown:
-        if relayed_from(request) not in (None, environment):
-            text = "code in containers reaches the models of its own environment"
-            raise _RefusedError(403, "permission_denied", text)
+    async def _admit(self, visit: _Visit) -> _Admitted | Answered:
+        """Check the key. A request for the list gets its whole response here."""
         try:
             key = await check_proxy_auth(
-                self.identities,
-                request,
-                environment,
-                self.sign_ins,
-                request.headers.get("X-Api-Key", ""),
+                self.identities, visit.offer, visit.environment, self.sign_ins
             )
+            if visit.listed is not None:
+                return self._list(visit.environment, visit.listed)
         except AuthError:
             text = "the API key is missing, wrong or revoked; hostctl model key makes one"
-            raise _RefusedError(401, "invalid_api_key", text) from None
-        welcome(request, is_signed_in=True)
-        return key
+            return _RefusedError(401, "invalid_api_key", text).answered()
+        except _RefusedError as refusal:
+            return refusal.answered()
+        return _Admitted(key, await self._person_of(key))
+
+    async def _choose(self, wanted: _Wanted) -> _Found | Answered:
+        model = wanted.model
+        try:
+            if model is None:
+                model = self._only_model(wanted.environment, wanted.route)
+            endpoint = self._find(wanted.environment, model)
+        except _RefusedError as refusal:
+            return refusal.answered()
+        if endpoint.pool.queued >= WAITING_MAX:
+            return _too_many(model).answered()
+        return _Found(model, endpoint.reference)
 
     async def _person_of(self, key: Shown) -> str:
         if pair := PROXY_TOKEN.fullmatch(key.token):
@@ -152,30 +212,29 @@ class ModelGate:
             raise _RefusedError(400, "invalid_request", "the request needs the field model")
         return names[0]
 
-    def _list(self, environment: str, name: str) -> web.Response:
+    def _list(self, environment: str, name: str) -> Answered:
         def described(endpoint: Endpoint) -> dict[str, object]:
             info = self.models.info(endpoint, origin="")
             created = info.created_at_us // 1_000_000
             return {"id": info.id, "object": "model", "created": created, "owned_by": info.owner}
 
         if name:
-            return web.json_response(described(self._find(environment, name)))
+            return _as_json(described(self._find(environment, name)))
         models = sorted(self.models.all().items())
         data = [described(each) for (place, _), each in models if place == environment]
-        return web.json_response({"object": "list", "data": data})
+        return _as_json({"object": "list", "data": data})
 
     async def _infer(
-        self, request: web.BaseRequest, client: WebClient, key: Shown, route: str
+        self, request: web.BaseRequest, client: WebClient, admitted: _Admitted, route: str
     ) -> web.StreamResponse:
         body, hides_usage = await _body_of(request), False
         if _is_form(request, route):
             named = model_in_form(body, request.headers["Content-Type"])
         else:
             named, body, hides_usage = _prepared(body, route)
-        model = named if named is not None else self._only_model(key.environment, route)
-        person = await self._person_of(key)
+        wanted = _Wanted(admitted.key.environment, named, route)
         return await self._ask(
-            request, client, key, model, route, body, person=person, hides_usage=hides_usage
+            request, client, wanted, body, person=admitted.person, hides_usage=hides_usage
         )
 
     async def try_out(
@@ -188,28 +247,29 @@ class ModelGate:
             "stream": True,
             "stream_options": {"include_usage": True},
         }
-        key, body = Shown("", wanted.environment), msgspec.json.encode(chat)
-        route = "/v1/chat/completions"
+        asked = _Wanted(wanted.environment, wanted.model, "/v1/chat/completions")
         try:
-            return await self._ask(request, client, key, wanted.model, route, body, person=person)
+            self._find(wanted.environment, wanted.model)
+            return await self._ask(request, client, asked, msgspec.json.encode(chat), person=person)
         except _RefusedError as refusal:
             if refusal.code == "model_not_found":
                 raise NotFoundError(str(refusal), hint="hostctl model list shows them") from None
-            return refusal.response()
+            return refusal.answered().response()
 
     async def _ask(
         self,
         request: web.BaseRequest,
         client: WebClient,
-        key: Shown,
-        model: str,
-        route: str,
+        wanted: _Wanted,
         body: bytes,
         *,
         person: str,
         hides_usage: bool = False,
     ) -> web.StreamResponse:
-        exchange, answer = await self._send(request, client, key, model, route, body)
+        sent = await self._send(request, client, wanted, body)
+        if isinstance(sent, Answered):
+            return sent.response()
+        model, exchange, answer = sent
         tokens, is_counted = TokenCount(hides_usage=hides_usage), answer.ok
         try:
             async with answer:
@@ -232,34 +292,33 @@ class ModelGate:
                 )
 
     async def _send(
-        self,
-        request: web.BaseRequest,
-        client: WebClient,
-        key: Shown,
-        model: str,
-        route: str,
-        body: bytes,
-    ) -> tuple[Exchange, aiohttp.ClientResponse]:
-        """Return the beginning of the engine's answer.
+        self, request: web.BaseRequest, client: WebClient, wanted: _Wanted, body: bytes
+    ) -> tuple[str, Exchange, aiohttp.ClientResponse] | Answered:
+        """Return the model's name, and the beginning of its engine's answer.
 
         An engine that is dying still accepts connections. Inference changes nothing, so a request
         whose connection broke before any answer is sent once more, which reaches the next engine.
         """
+        route = wanted.route
         headers = CIMultiDict({"Content-Type": "application/json", "Host": "localhost"})
         passed = (*_PASSED_ON, "Content-Type") if _is_form(request, route) else _PASSED_ON
         headers.update({name: request.headers[name] for name in passed if name in request.headers})
-        may_repeat = True
+        may_repeat, leaders = True, 1
         while True:
-            # No await until the call is made: a deployment in between would retire this endpoint.
-            endpoint = self._find(key.environment, model)
-            if endpoint.pool.queued >= WAITING_MAX:
-                text = f"{WAITING_MAX:,} requests wait for model {model} already"
-                raise _RefusedError(429, "rate_limit_exceeded", text)
-            exchange = Exchange(client, endpoint.reference, session=session_of(request))
+            found = await self.leader.ask(self._choosing, wanted)
+            if isinstance(found, Answered):
+                return found
+            model = found.model
+            exchange = Exchange(client, found.reference, session=session_of(request))
             try:
                 answer = await exchange.request("POST", route, headers, body)
             except BaseException as error:
                 exchange.end("the request was given up")
+                if isinstance(error, LeaderLostError) and leaders < LEADERS_MAX:
+                    leaders += 1
+                    continue
+                if isinstance(error, ResourceExhaustedError) and "waiting_max" in error.fields:
+                    raise _too_many(model) from None
                 if not isinstance(error, Error | aiohttp.ClientError | ConnectionError):
                     raise
                 if isinstance(error, Error) or not may_repeat:
@@ -268,7 +327,17 @@ class ModelGate:
                 await asyncio.sleep(REPEAT_AFTER_S)
             else:
                 assert not isinstance(answer, SmallResponse), "only a small request gets one"
-                return exchange, answer
+                return model, exchange, answer
+
+
+def _as_json(document: object, status: int = 200) -> Answered:
+    headers = {"Content-Type": "application/json; charset=utf-8"}
+    return Answered(status, json.dumps(document).encode(), headers)
+
+
+def _too_many(model: str) -> _RefusedError:
+    text = f"{WAITING_MAX:,} requests wait for model {model} already"
+    return _RefusedError(429, "rate_limit_exceeded", text)
 
 
 def _is_form(request: web.BaseRequest, route: str) -> bool:

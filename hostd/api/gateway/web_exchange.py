@@ -3,13 +3,14 @@
 The request is an input of its function, in a call of its own: it waits in the line, starts
 containers, has the function's timeout and is cancelled when its client goes. The container that got
 the input connects to this host (``agent/functions/web_hub.py``); on that connection we are an HTTP
-client. A small request goes whole with the input, and its response may come with the answer: two
-messages on the connection that the container has anyway.
+client. On the leader, a small request goes whole with the input, and its response may come with the
+answer: two messages on the connection that the container has anyway.
 """
 
 from __future__ import annotations
 
 import asyncio
+import hashlib
 import socket
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -24,9 +25,9 @@ from multidict import CIMultiDict, MultiMapping
 from hostd.agent.functions.web_hub import WebHub
 from hostd.api.auth.sessions import COOKIE
 from hostd.api.forwarding import WEB_PING_S
-from hostd.errors import Error, from_problem, to_problem
-from hostd.functions import Scheduler
-from hostd.ids import CallId, FunctionId, new_id
+from hostd.api.gateway.web_leader import LeaderLostError, WebCall, WebLeader
+from hostd.errors import ConnectionError, Error, from_problem, to_problem
+from hostd.ids import CallId, FunctionId, HostId, new_id
 from hostd.model import OutputStatus
 from hostd.proxy import Headers, Upstream, drop_cookies, end_to_end, new_session
 
@@ -66,14 +67,16 @@ class ContainerConnector(aiohttp.BaseConnector):
 class WebClient:
     """Sends requests into containers."""
 
-    def __init__(self, hub: WebHub, scheduler: Scheduler) -> None:
+    def __init__(self, hub: WebHub, leader: WebLeader, host_id: HostId) -> None:
         self.hub = hub
-        self.scheduler = scheduler
+        self.leader = leader
+        self.host_id = host_id
         self.connector = ContainerConnector()
         self.session = new_session(self.connector, connect_s=None)
 
     async def close(self) -> None:
         """End every connection."""
+        await self.leader.close()
         await self.session.close()
 
 
@@ -103,7 +106,7 @@ class Exchange:
         """
         self._client = client
         self._function_id = function_id
-        self._key, self._coming = client.hub.expect()
+        self._key, self._coming = client.hub.expect(client.host_id)
         self._small = small
         self._session = session
         loop = asyncio.get_running_loop()
@@ -125,14 +128,32 @@ class Exchange:
         """
         if not self._is_called:
             self._is_called = True
-            self._call()
+            try:
+                self._call()
+            except Error as error:
+                if not self._ended.done():
+                    self._ended.set_result(error)
+                raise
             self._coming.add_done_callback(self._begin)
         return self._begun
 
     def _call(self) -> None:
-        scheduler, call_id = self._client.scheduler, self.call_id
-        scheduler.open_call(call_id, self._function_id, "unary", self, session=self._session)
-        scheduler.add_inputs(call_id, [_arguments(self._key, self._small)], last=True)
+        payload = _arguments(self._key, self._small)
+        call = WebCall(self.call_id, self._function_id, payload, self._session)
+        self._client.leader.call(call, self, self._lose_leader)
+
+    def _lose_leader(self) -> None:
+        """Nothing more is heard of the call. A request that has its container goes on."""
+        if self._ended.done():
+            return
+        if self._coming.done():
+            self._ended.set_result(None)
+        else:
+            # From here on no container can take it up, so it cannot run twice.
+            self._client.hub.forget(self._key)
+            kind = ConnectionError if self._small else LeaderLostError
+            self._ended.set_result(kind("the leader has changed"))
+        self._begin()
 
     async def response_within(self, limit_s: float | None) -> SmallResponse | None:
         """The response if it comes whole and in time: the usual case, which needs no task."""
@@ -160,8 +181,8 @@ class Exchange:
         await self.begin()
         if self._response is not None:
             return self._response
-        if not self._coming.done():
-            error = self._ended.result()
+        if not self._coming.done() or self._coming.cancelled():
+            error = self._ended.result() if self._ended.done() else None
             raise error or Error("the function did not answer the request")
         self._client.connector.add(self._key, self._coming.result())
         return Upstream(
@@ -191,7 +212,7 @@ class Exchange:
         """Nobody waits for it any more; nothing when it has ended."""
         self._client.hub.forget(self._key)
         if not self._ended.done():
-            self._client.scheduler.cancel_call(self.call_id, reason)
+            self._client.leader.cancel(self.call_id, reason)
 
     # --- what the dispatcher calls -------------------------------------------------------------
 
@@ -223,6 +244,7 @@ class Exchange:
         start: str | None,
     ) -> None:
         """The call has ended: with the response, or without."""
+        self._client.leader.forget(call_id)
         if self._calls_again:  # No server has seen the request, so any method may be repeated.
             self._calls_again, self.call_id = False, CallId(new_id("fc"))
             self._server_deaths += 1
@@ -243,7 +265,8 @@ def session_of(request: web.BaseRequest) -> str:
     name = headers.get("Hostd-Session-Id") or headers.get("Modal-Session-Id")
     if not name and AFFINITY_COOKIE in headers.get("Cookie", ""):
         name = request.cookies.get(AFFINITY_COOKIE)
-    return str(hash(name)) if name else ""
+    # Not hash(): every host must give a session the same name.
+    return hashlib.blake2b(name.encode(errors="replace"), digest_size=8).hexdigest() if name else ""
 
 
 def _arguments(key: str, request: bytes) -> bytes:

@@ -1,4 +1,4 @@
-"""The port of users' web endpoints: finds the function, holds the request until it is answered.
+"""The port of users' web endpoints: has each request admitted, and carries it to its container.
 
 A port of its own, so that no page that a user serves shares an origin with the API or the UI.
 Endpoints are at their custom domains, at ``<label>.<web.domain>`` and at ``/web/<label>/``; those
@@ -12,26 +12,26 @@ a request waits PARKED_S for somebody who asks again.
 from __future__ import annotations
 
 import asyncio
-import math
-import secrets
 import ssl
 from collections.abc import Coroutine
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
 import aiohttp
-import msgspec
 from aiohttp import web
 from multidict import CIMultiDict
 
 from hostd.agent.functions.credentials import ContainerCredentials
+from hostd.agent.functions.remote_web import host_named_by
+from hostd.agent.functions.web_hub import new_key
 from hostd.api.auth.open_access import OpenAccess
-from hostd.api.auth.proxy_auth import check_proxy_auth, drop_tokens
-from hostd.api.forwarding import SET_BY_HOSTS, Forwarder, leading
-from hostd.api.gateway.custom_domains import host_name_of, serve_challenges
+from hostd.api.auth.proxy_auth import drop_tokens
+from hostd.api.forwarding import SET_BY_HOSTS, Forwarder
+from hostd.api.gateway.custom_domains import serve_challenges
 from hostd.api.gateway.model_gate import ModelGate
-from hostd.api.gateway.rate_limit import RateLimits
+from hostd.api.gateway.web_admission import Admitted, Answered, Head, WebAdmission, plain, problem
 from hostd.api.gateway.web_exchange import (
     Exchange,
     SmallResponse,
@@ -40,49 +40,27 @@ from hostd.api.gateway.web_exchange import (
     session_of,
     small_request,
 )
+from hostd.api.gateway.web_leader import LEADERS_MAX, LeaderLostError
 from hostd.api.gateway.web_relay import relayed_from
 from hostd.api.gateway.workspace_gate import WorkspaceGate
-from hostd.clock import Clock
 from hostd.config import Config
 from hostd.control.access.identities import Identities
-from hostd.control.apps.served_models import model_of
-from hostd.control.lifecycle import Lifecycle
-from hostd.errors import ConfigError, Error, ResourceExhaustedError, to_problem
-from hostd.functions import Scheduler
-from hostd.functions.endpoints import Endpoint
+from hostd.errors import ConfigError, Error
 from hostd.log import get_logger
 from hostd.peer import Cluster
 from hostd.peer.certificates import DomainCertificates
 from hostd.peer.listener import Listener, welcome
-from hostd.peer.pace import FailedSignIns
 from hostd.peer.people import PeopleTLS
 from hostd.proxy import body_of, is_websocket, pass_answer, scheme_of, seen_from
-from hostd.store import History
 
 log = get_logger(__name__)
 
-BY_PATH = "/web/"
 Coming = asyncio.Task[aiohttp.ClientResponse | SmallResponse | Exception]
 RESULT_PARAMETER = "__hostd_request"
 PARKED_S = 600.0
-WAITING_MAX = 1_000
-"""Requests of one function that wait for a container."""
 SMALL_BYTES = 64 * 1024
 """A body of known length up to this goes out with its head, in one write."""
 SHUTDOWN_TIMEOUT_S = 2.0
-ENDED = frozenset({"container_exited", "out_of_memory"})
-"""Errors that are a broken upstream to a client of HTTP."""
-
-
-@dataclass(frozen=True, slots=True)
-class Place:
-    """Where a request goes."""
-
-    endpoint: Endpoint
-    target: str
-    """Path and query as the app sees them."""
-    prefix: str
-    """What was taken off the path."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -100,14 +78,11 @@ class WebServer:
     def __init__(  # noqa: PLR0913 - one for each part that it uses
         self,
         config: Config,
-        clock: Clock,
         cluster: Cluster,
-        lifecycle: Lifecycle,
         identities: Identities,
         credentials: ContainerCredentials,
-        history: History,
         client: WebClient,
-        dispatcher: Scheduler,
+        admission: WebAdmission,
         tls: PeopleTLS,
         certificates: DomainCertificates,
         forwarder: Forwarder,
@@ -115,12 +90,10 @@ class WebServer:
         models: ModelGate,
     ) -> None:
         self._socket = config.web_socket
-        self._clock = clock
         self._cluster = cluster
-        self._lifecycle = lifecycle
         self._identities = identities
         self._credentials = credentials
-        self._dispatcher = dispatcher
+        self._admission = admission
         self._tls = tls
         self._certificates = certificates
         self._forwarder = forwarder
@@ -129,9 +102,7 @@ class WebServer:
         self._config = config
         self._client = client
         self._parked: dict[str, Parked] = {}
-        self._rates = RateLimits()
         self._access = OpenAccess(identities)
-        self._sign_ins = FailedSignIns(clock, history.record_event)
         self._listeners: list[Listener] = []
         self._tasks: asyncio.TaskGroup | None = None
         server = web.Server(
@@ -192,96 +163,58 @@ class WebServer:
         try:
             if request.body_exists and _is_small(request):
                 await request.read()  # In a stranger's time, and before anything is spent on it.
-            if not self._cluster.leads:
-                if relayed_from(request) is not None:  # The next leader would not know whose it is.
-                    return _plain(503, "the leader has changed")
-                welcome(request, is_signed_in=False)
-                leader = await self._cluster.wait_leader()
-                return await self._forwarder.forward(request, leader, target="web")
-            with leading(self._lifecycle, request):
-                await self._lifecycle.restored.wait()
-                return await self._serve_here(request)
+            again = request.query.get(RESULT_PARAMETER)
+            for _ in range(LEADERS_MAX - 1 if again is None else 0):
+                # No container has seen the request then, and its body is still here.
+                with suppress(LeaderLostError):
+                    return await self._route(request, again)
+            return await self._route(request, again)
         except Error as error:
             log.info("a web request was not answered", path=request.path, why=error.text)
-            return _problem(error)
+            return problem(error).response()
         except web.RequestPayloadError:
             return _plain(400, "the body of the request cannot be read")
         except (aiohttp.ClientError, ConnectionError) as error:
             log.info("a web function broke off", path=request.path, why=str(error))
             return _plain(502, "the function ended before it answered")
 
-    async def _serve_here(self, request: web.BaseRequest) -> web.StreamResponse:
-        place = self._find(request)
-        if isinstance(place, web.Response):
-            is_for_models = self._models.takes(request)
-            return await self._models.answer(request, self._client) if is_for_models else place
-        if model_of(place.endpoint):  # Its engine has routes that not every user may call.
-            return _plain(403, "a model answers at the lab's address; hostctl model list shows it")
-        if relayed_from(request) not in (None, place.endpoint.pool.function.environment):
-            return _plain(403, "code in containers reaches the endpoints of its own environment")
-        shown, endpoint = None, place.endpoint
-        if endpoint.spec.requires_proxy_auth:
-            environment = endpoint.pool.function.environment
-            shown = await check_proxy_auth(self._identities, request, environment, self._sign_ins)
-        if endpoint.pool.queued >= WAITING_MAX:
-            raise ResourceExhaustedError(f"{WAITING_MAX} requests wait for {endpoint.name} already")
-        welcome(request, is_signed_in=shown is not None)
-        with self._access.during(request, shown):
-            return await self._serve_admitted(request, place)
+    async def _route(self, request: web.BaseRequest, again: str | None) -> web.StreamResponse:
+        """Carry a request, or pass it on to the host that must; ``again`` names a parked one."""
+        cluster = self._cluster
+        if not cluster.leads:
+            if relayed_from(request) is not None:  # The next leader would not know whose it is.
+                return _plain(503, "the leader has changed")
+            welcome(request, is_signed_in=False)
+        if not self._client.leader.may_carry:
+            leader = await cluster.wait_leader()
+            if leader != cluster.host_id:
+                return await self._forwarder.forward(request, leader, target="web")
+        # A parked response stays on the host that the client has reached first.
+        home = host_named_by(again, cluster) if again and self._client.leader.do_all_carry else None
+        if home is not None and relayed_from(request) is None:
+            welcome(request, is_signed_in=False)
+            return await self._forwarder.forward(request, home, target="web")
+        place = await self._admission.admit(Head.of(request, is_repeat=again is not None))
+        if isinstance(place, Answered):
+            if place.status == 404 and self._models.takes(request):
+                return await self._models.answer(request, self._client)
+            return place.response()
+        welcome(request, is_signed_in=place.shown is not None)
+        with self._access.during(request, self._admission.claim(place.shown)):
+            if again is not None:
+                return await self._take_up(request, again)
+            if is_websocket(request):
+                return await self._websocket(request, place)
+            return await self._http(request, place)
 
-    async def _serve_admitted(self, request: web.BaseRequest, place: Place) -> web.StreamResponse:
-        if (again := request.query.get(RESULT_PARAMETER)) is not None:
-            return await self._take_up(request, again)
-        if (rate := place.endpoint.spec.rate_limit) is not None:
-            now_us = self._clock.monotonic_us()
-            if wait_s := self._rates.take(place.endpoint.label, rate, now_us=now_us):
-                error = ResourceExhaustedError(f"this endpoint takes {rate:g} requests a second")
-                return _problem(error, retry_after_s=math.ceil(wait_s))
-        if is_websocket(request):
-            return await self._websocket(request, place)
-        return await self._http(request, place)
-
-    def _find(self, request: web.BaseRequest) -> Place | web.Response:
-        domain, path = self._config.web.domain, request.raw_path
-        if not path.startswith("/"):
-            return _plain(400, "the request names no path")
-        # Addresses end with a slash, and programs add both "x" and "/x" to them.
-        path = path[1:] if path.startswith("//") else path
-        name = host_name_of(request)
-        if "." in name and self._config.web.allows(name):
-            endpoint = self._dispatcher.endpoints.find(name)
-            if endpoint is not None:
-                return Place(endpoint, path, "")
-        if domain:
-            label, _, rest = name.partition(".")
-            if rest == domain:
-                return self._place(label, path, "")
-        if not path.startswith(BY_PATH):
-            return _plain(404, "web endpoints are at /web/<label>/")
-        path, question, query = path.partition("?")
-        label, slash, rest = path[len(BY_PATH) :].partition("/")
-        if not slash:
-            if request.method != "GET" or "Upgrade" in request.headers:  # Few of these follow.
-                return self._place(label, f"/{question}{query}", f"{BY_PATH}{label}")
-            location = f"{BY_PATH}{label}/{question}{query}"
-            return web.Response(status=308, headers={"Location": location})
-        target = f"/{rest.removeprefix('/')}{question}{query}"
-        return self._place(label, target, f"{BY_PATH}{label}")
-
-    def _place(self, label: str, target: str, prefix: str) -> Place | web.Response:
-        endpoint = self._dispatcher.endpoints.find(label)
-        if endpoint is None:
-            return _plain(404, f"there is no web endpoint {label}")
-        return Place(endpoint, target, prefix)
-
-    async def _http(self, request: web.BaseRequest, place: Place) -> web.StreamResponse:
+    async def _http(self, request: web.BaseRequest, place: Admitted) -> web.StreamResponse:
         headers = _request_headers(self._identities, self._credentials, request, place)
         body, small = await body_of(request), b""
-        if _is_small(request) and not isinstance(body, aiohttp.StreamReader):
+        # Another host's request stays out of its input, so that it can wait for the next leader.
+        is_direct = self._cluster.leads and _is_small(request)
+        if is_direct and not isinstance(body, aiohttp.StreamReader):
             small = small_request(request.method, place.target, headers, body or b"")
-        exchange = Exchange(
-            self._client, place.endpoint.reference, small, session=session_of(request)
-        )
+        exchange = Exchange(self._client, place.reference, small, session=session_of(request))
         if small:
             try:
                 whole = await exchange.response_within(self._config.web.redirect_after_s or None)
@@ -323,7 +256,7 @@ class WebServer:
     # --- responses that take long -----------------------------------------------------------------
 
     def _park(self, request: web.BaseRequest, exchange: Exchange, response: Coming) -> web.Response:
-        key = secrets.token_urlsafe(18)
+        key = new_key(self._cluster.host_id)  # The client may ask another host for it.
         timer = asyncio.get_running_loop().call_later(
             PARKED_S, self._drop, key, "nobody asked for the response"
         )
@@ -348,8 +281,8 @@ class WebServer:
 
     # --- WebSockets -------------------------------------------------------------------------------
 
-    async def _websocket(self, request: web.BaseRequest, place: Place) -> web.StreamResponse:
-        exchange = Exchange(self._client, place.endpoint.reference, session=session_of(request))
+    async def _websocket(self, request: web.BaseRequest, place: Admitted) -> web.StreamResponse:
+        exchange = Exchange(self._client, place.reference, session=session_of(request))
         headers = _request_headers(self._identities, self._credentials, request, place)
         is_refused = False
         try:
@@ -400,11 +333,13 @@ def _request_headers(
     identities: Identities,
     credentials: ContainerCredentials,
     request: web.BaseRequest,
-    place: Place,
+    place: Admitted,
 ) -> CIMultiDict[str]:
     headers = forwarded(request.headers, SET_BY_HOSTS)
     if not request.body_exists and request.method not in aiohttp.ClientRequest.GET_METHODS:
         headers.setdefault("Content-Length", "0")  # A host that passes the request on adds it too.
+    if headers.popall("Authorization", None):
+        headers.extend([("Authorization", each) for each in place.authorization])
     drop_tokens(identities, credentials, headers)
     headers["X-Forwarded-For"] = "127.0.0.1" if relayed_from(request) else seen_from(request)
     headers["X-Forwarded-Proto"] = scheme_of(request)
@@ -431,26 +366,4 @@ def _whole(small: SmallResponse) -> web.Response:
 
 
 def _plain(status: int, text: str) -> web.Response:
-    return web.Response(status=status, text=text + "\n")
-
-
-def _problem(error: Error, *, retry_after_s: int = 1) -> web.Response:
-    """What strangers may know of a failure: its kind. The rest is for ``hostctl logs``."""
-    public = {
-        "resource_exhausted": error.text,
-        "unauthenticated": error.text,
-        "function_timed_out": "the function took longer than its timeout",
-        "daemon_stopped": "hostd stops; try again",
-    }
-    unknown = "the function could not answer; hostctl explain APP.FUNCTION says why"
-    text = public.get(error.code, unknown)
-    status = 502 if error.code in ENDED else error.http_status
-    status = 500 if status == 422 else status
-    headers = {"Retry-After": str(retry_after_s)} if status in (429, 503) else None
-    document = to_problem(type(error)(text)) | {"status": status}
-    return web.Response(
-        body=msgspec.json.encode(document),
-        status=status,
-        headers=headers,
-        content_type="application/problem+json",
-    )
+    return plain(status, text).response()

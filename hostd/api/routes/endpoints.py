@@ -16,12 +16,12 @@ from hostd.peer.people import PeopleTLS, scheme_at
 
 
 def url_of(config: WebConfig, tls: PeopleTLS, reader: Reader, label: str) -> str:
-    """Where an endpoint is; empty when this host serves none. Any host passes its requests on."""
+    """Where an endpoint is; empty when this host serves none. Any host takes its requests."""
     if not config.listen:
         return ""
     if config.domain:
         return url_at_domain(config, f"{label}.{config.domain}")
-    return f"{reader.web_url or tls.url_at(config.listen)}/web/{label}/"
+    return f"{reader.web_origin or tls.url_at(config.listen)}/web/{label}/"
 
 
 def url_at_domain(config: WebConfig, domain: str) -> str:
@@ -47,7 +47,7 @@ def _info(
     return EndpointInfo(
         id=endpoint.label,
         url=url_of(config.web, tls, reader, endpoint.label),
-        hint="" if reader.web_url or not port else addresses.loopback_hint(reader, port),
+        hint="" if reader.web_origin or not port else addresses.loopback_hint(reader, port),
         kind=endpoint.spec.kind,
         app_id=pool.function.app_id,
         app=pool.app_name,

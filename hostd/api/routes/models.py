@@ -28,8 +28,10 @@ async def list_models(
     if reader.models_url:
         origin = reader.models_url
     elif listen:
-        origin = reader.web_url or tls.url_at(listen)
-        hint = "" if reader.web_url else addresses.loopback_hint(reader, listen.rpartition(":")[2])
+        origin = reader.web_origin or tls.url_at(listen)
+        hint = (
+            "" if reader.web_origin else addresses.loopback_hint(reader, listen.rpartition(":")[2])
+        )
     return [models.info(each, origin=origin, hint=hint) for _, each in sorted(models.all().items())]
 
 

@@ -277,3 +277,21 @@ def test_a_resumed_generator_that_runs_nowhere_does_not_start_again(one):
     call = resume_generator(one, yielded=2)
     assert "broke off after 2 values" in one.sink.ends[call]["problem"]["detail"]
     assert one.launcher.containers == []
+
+
+@pytest.mark.parametrize("is_old_version", [False, True])
+async def test_a_web_request_goes_on_until_its_timeout(
+    one: Restarted, is_old_version: bool
+) -> None:
+    function = one.definition(timeout_s=300, inputs_max=4)
+    one.leave(one.definition(timeout_s=300, inputs_max=5) if is_old_version else function)
+    (survivor,) = one.launcher.survivors.values()
+    now_us = one.clock.monotonic_us()
+    survivor.inputs[:] = [HeldInput(5, "", now_us - 100_000_000, True), HeldInput(6, "", now_us)]
+    one.take_app(function)
+    container = one.launcher.last
+    container.answer("failed", LOST, token=6)
+    one.advance(190)
+    assert (container.cancelled, container.is_told_to_end) == ([6], False)
+    one.advance(11)
+    assert container.cancelled == [6, 5]
