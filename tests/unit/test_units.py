@@ -51,6 +51,7 @@ DURATION_FLAGS = {
     "calls link --expires": SECOND,
     "cas gc --grace": SECOND,
     **{f"cloud {verb} --{flag}": SECOND for verb in ("add", "set") for flag in ("idle", "burst-after", "lifetime")},
+    "deploy --wait": SECOND,
     "doctor --time-limit": SECOND,
     "function scale --scaledown": SECOND,
     "host drain --deadline": SECOND,
