@@ -132,6 +132,7 @@ class JobAttempt(Attempt, Workload):
         self, jobs: Jobs, job: JobRow, row: JobAttemptRow, kept: KeptAttempt | None = None
     ) -> None:
         """``kept``: an earlier daemon started it."""
+        job = job.of_task(row.position)
         super().__init__(
             jobs.parts,
             kept.held if kept else job.held(row, since_us=jobs.parts.clock.wall_us()),

@@ -11,14 +11,16 @@ dependency is met.
 from __future__ import annotations
 
 import heapq
+from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
+from itertools import chain, islice
 from sys import intern
 
 from msgspec.structs import replace
 
 from hostd.jobs.causes import summary_of
 from hostd.jobs.options import Array, parse_array
-from hostd.model.jobs import JobProgram, JobState
+from hostd.model.jobs import JobProgram, JobState, JobTerms
 from hostd.model.objects import VolumeMount
 from hostd.scheduler.request import Software, VolumeUse, directories_of
 from hostd.store.work.job_records import JobAttemptRow, JobRow, TaskRow
@@ -73,7 +75,7 @@ class Job:
         self._ready: list[int] = []
         """A heap with the tasks that are queued, and some that are so no more."""
         self._cursor = 0
-        """No task before this place in the array is pending."""
+        """No task before this place in the array is pending, unless it has terms of its own."""
         for task in tasks:
             self._put(task.position, task.status)
         self.changed.clear()
@@ -124,17 +126,71 @@ class Job:
         startable = self.count("queued") + (self.pending if status.is_released else 0)
         return max(min(startable, self.array.at_once - self.count("running")), 0)
 
+    def begin_at_us(self, index: int | None) -> int:
+        """Return the earliest start of a task, or for None the first among the waiting tasks."""
+        terms = self.terms
+        if index is not None or not terms.of_tasks:
+            return terms.of_task(index).begin_at_us
+        apart = [each for each in terms.of_tasks if self.task(each).state in ("held", "queued")]
+        times = [terms.of_task(each).begin_at_us for each in apart]
+        if len(apart) < self.count("queued") + self.pending:
+            times.append(terms.begin_at_us)
+        return min(times, default=0)
+
+    def part_of(self, index: int | None) -> int | None:
+        """Return the index of a task that waits apart, as it has terms of its own, or else None."""
+        return index if index in self.terms.of_tasks else None
+
+    def wanted_parts(self, now_us: float) -> dict[int | None, int]:
+        """Return how many tasks would start now if there were room, by ``part_of``."""
+        wanted, terms = self.wanted, self.terms
+        is_due = terms.begin_at_us <= now_us
+        if not (wanted and terms.of_tasks):
+            return {None: wanted} if wanted and is_due else {}
+        states = ("queued", "held") if self.status.is_released else ("queued",)
+        apart = [index for index in terms.of_tasks if self.task(index).state in states]
+        others = self.count("queued") + self.pending * self.status.is_released - len(apart)
+        parts: dict[int | None, int] = {None: others} if others and is_due else {}
+        for index in apart:
+            begin_us = terms.of_tasks[index].begin_at_us
+            if is_due if begin_us is None else begin_us <= now_us:
+                parts[index] = 1
+        if sum(parts.values()) <= wanted:
+            return parts
+        # Under a limit such as %4, tasks get their turns in the usual order.
+        queued = sorted({index for index in self._ready if self.tasks[index].state == "queued"})
+        rest = self.array.indexes[self._cursor :] if self.status.is_released else ()
+        passed = sorted(index for index in apart if not rest or index < rest[0])
+        pending = (index for index in chain(passed, rest) if self.task(index).state == "held")
+        turns = (part for part in map(self.part_of, chain(queued, pending)) if part in parts)
+        return Counter(islice(turns, wanted))
+
     # --- events; ``conclude`` follows each -------------------------------------------------------
 
-    def start(self, now_us: int) -> tuple[int, int]:
-        """Begin an attempt of one of the ``wanted`` tasks; its index and the attempt's number."""
+    def set_terms(self, terms: JobTerms) -> None:
+        """Take changed terms, in which other tasks may wait apart."""
+        self.terms = terms
+        self._cursor = 0
+
+    def _next_together(self) -> int:
+        """Return the next task to start among those that have the array's terms."""
+        apart = self.terms.of_tasks
         while self._ready and self.tasks[self._ready[0]].state != "queued":
             heapq.heappop(self._ready)
-        if self._ready:
-            index = heapq.heappop(self._ready)
-        else:
-            while self.task(index := self.array.indexes[self._cursor]).state != "held":
-                self._cursor += 1
+        if self._ready and self._ready[0] not in apart:
+            return heapq.heappop(self._ready)
+        queued = [e for e in self._ready if e not in apart and self.tasks[e].state == "queued"]
+        if queued:
+            return min(queued)
+        while True:
+            index = self.array.indexes[self._cursor]
+            if self.task(index).state == "held" and index not in apart:
+                return index
+            self._cursor += 1
+
+    def start(self, now_us: int, part: int | None = None) -> tuple[int, int]:
+        """Begin an attempt of one of the ``wanted_parts``; its index and the attempt's number."""
+        index = self._next_together() if part is None else part
         task = self.task(index)
         self._put(index, replace(task, state="running", attempts=task.attempts + 1))
         self.status = replace(self.status, started_at_us=self.status.started_at_us or now_us)
@@ -157,7 +213,8 @@ class Job:
                 outcome, reason = "cancelled", attempt.stop_reason or self.status.reason
         elif outcome in ("failed", "timed_out", "out_of_memory"):
             failures += 1
-            state = "failed" if failures > self.terms.retries else "queued"
+            retries = self.terms.of_task(attempt.position).retries
+            state = "failed" if failures > retries else "queued"
         elif outcome not in ("preempted", "requeued") and attempt.stop is None:
             is_steady = attempt.ended_at_us - attempt.started_at_us >= STEADY_US
             losses = 1 if is_steady else task.losses + 1

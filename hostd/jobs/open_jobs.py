@@ -98,7 +98,7 @@ class OpenJobs:
         self._timed: dict[Job, int] = {}
         """When their dependency may be met."""
         self._deferred: dict[Job, int] = {}
-        """Their earliest start, while that lies ahead."""
+        """The next earliest start of their tasks, while one lies ahead."""
 
     def close(self) -> None:
         """Leave the scheduler's queue; what runs stays in its ledger as the hosts report it."""
@@ -133,7 +133,8 @@ class OpenJobs:
             if row.host_id in self._allocator.ledger.accounts and not row.ended_at_us:
                 placement = Placement(row.host_id, row.gpus, gang=row.gang.id if row.gang else "")
                 age_us = now_us - row.started_at_us
-                self._allocator.adopt(row.container_id, request_for(job), placement, age_us=age_us)
+                request = request_for(job, position=row.position)
+                self._allocator.adopt(row.container_id, request, placement, age_us=age_us)
                 if row.stop is not None:
                     self._allocator.mark_stopping(row.container_id)
         if job.tasks and not job.terms.function_id:
@@ -146,8 +147,10 @@ class OpenJobs:
 
     def _defer(self, job: Job) -> None:
         self._deferred.pop(job, None)
-        if job.terms.begin_at_us > self._clock.wall_us():
-            self._deferred[job] = job.terms.begin_at_us
+        now_us = self._clock.wall_us()
+        own = (each.begin_at_us or 0 for each in job.terms.of_tasks.values())
+        if ahead := [at_us for at_us in (job.terms.begin_at_us, *own) if at_us > now_us]:
+            self._deferred[job] = min(ahead)
 
     def _follow(self, job: Job, attempts: Sequence[JobAttemptRow]) -> None:
         gangs: dict[str, list[Running]] = {}
@@ -266,19 +269,23 @@ class OpenJobs:
             self._evaluate(job, None)
         self.changed(job)
 
-    def revise(self, job: Job, revision: Revision) -> None:
-        """Give a job other options; ``changed`` or ``rerun`` must follow."""
+    def revise(self, job: Job, revision: Revision, index: int | None = None) -> None:
+        """Give a job, or only one task, other options; ``changed`` or ``rerun`` must follow."""
+        if index is not None:
+            self.decisions.actions.append(JobAction(job.id, index, "revised", revision.at_us))
         self.waiting.withdraw(job)
         if job.terms.begin_at_us != revision.terms.begin_at_us:  # Waiting for it earns no age.
             since_us = min(job.queued_at_us, revision.at_us)
             job.status = replace(job.status, queued_at_us=since_us)
-        job.terms, job.volumes = revision.terms, volumes_of(revision.program)
+        job.set_terms(revision.terms)
+        job.volumes = volumes_of(revision.program)
         job.directories = host_paths_of(revision.program)
         job.overlay = overlay_of(revision.layers, revision.program)
         self._defer(job)
         self.decisions.revisions.append(revision)
-        for each in self.attempts_of(job):
-            self._allocator.set_time_limit(each.row.container_id, job.terms.time_s)
+        for each in self.attempts_of(job, index):
+            time_s = job.terms.of_task(each.row.position).time_s
+            self._allocator.set_time_limit(each.row.container_id, time_s)
             self.decisions.hosts.add(each.row.host_id)
 
     def leave_failed_gpu(self, container_id: ContainerId, reason: str) -> None:
@@ -377,31 +384,42 @@ class OpenJobs:
             wait.is_asked = True
             self.due_images.append((job, wait))
 
-    def _copies(self, job: Job) -> int:
+    def _copies(self, job: Job) -> dict[int | None, int]:
         if job in self.without_image:
-            return 0
-        is_early = job in self._paused or job in self._deferred or job in self.without_inputs
-        return (0 if is_early else job.wanted) + len(self._overdue.get(job, ()))
+            return {}
+        is_early = job in self._paused or job in self.without_inputs
+        copies = {} if is_early else self._wanted_parts(job)
+        for each in self._overdue.get(job, ()):
+            part = job.part_of(each.row.position)
+            copies[part] = copies.get(part, 0) + 1
+        return copies
+
+    def _wanted_parts(self, job: Job) -> dict[int | None, int]:
+        # Only ``tick`` lets an earliest start pass, so a clock that is set back strands no job.
+        return job.wanted_parts(self._deferred.get(job, math.inf) - 1)
 
     def _on_start(self, start: Start) -> None:
-        job, now_us = self.jobs[start.request.id], self._clock.wall_us()
-        for absent in self._overdue.get(job, [])[:1]:
+        job_id, _, index = start.request.id.partition("_")
+        job, now_us = self.jobs[job_id], self._clock.wall_us()
+        part = int(index) if index else None
+        overdue = [e for e in self._overdue.get(job, ()) if job.part_of(e.row.position) == part]
+        for absent in overdue[:1]:
             host = self._host(absent.row.host_id)
             if host.is_connected:
                 self._set_overdue(absent, is_overdue=False)
             else:
                 self._lose(absent, host.cause("overdue"), now_us)
-        if job.wanted:
-            self._begin(job, start, now_us)
+        if part in self._wanted_parts(job):
+            self._begin(job, part, start, now_us)
         self.changed(job)
 
-    def _begin(self, job: Job, start: Start, now_us: int) -> None:
+    def _begin(self, job: Job, part: int | None, start: Start, now_us: int) -> None:
         gang, placements = None, list(start.placements)
-        if job.terms.nodes:
+        if job.terms.of_task(part).nodes:
             gang, placements = form_gang(
                 placements, job.terms.network, lambda host_id: self._host(host_id).address
             )
-        task, attempts = job.start(now_us), []
+        task, attempts = job.start(now_us, part), []
         for rank, placement in enumerate(placements):
             container_id = gang.members[rank].container_id if gang else ContainerId(new_id("ct"))
             self._allocator.take(container_id, start.request, placement)
@@ -419,6 +437,7 @@ class OpenJobs:
         for due in (self._paused, self._timed, self._deferred):
             for job in [job for job, due_us in due.items() if due_us <= now_us]:
                 del due[job]
+                self._defer(job)
                 self._evaluate(job, None)
                 self.changed(job)
         hosts = {key: self._host(key) for key in {e.row.host_id for e in self.running.values()}}

@@ -14,8 +14,9 @@ from msgspec.structs import replace
 
 from hostd.errors import InvalidError
 from hostd.jobs.options import parse_array
+from hostd.jobs.replaced_values import values_in
 from hostd.jobs.resuming import line_position
-from hostd.model.jobs import JobProgram, Sweep
+from hostd.model.jobs import JobProgram, Sweep, TaskProgram
 
 VARIABLE_PREFIX = "HOSTD_EACH_"
 CHARS_MAX = 500_000
@@ -31,16 +32,42 @@ def variable_of(name: str) -> str:
     return VARIABLE_PREFIX + re.sub(r"\W", "_", name, flags=re.ASCII).upper()
 
 
-def values_of(program: JobProgram, position: int | None) -> dict[str, str]:
-    """Return the values of a task. A whole job, and a task of a plain array, have none."""
+def _row_of(program: JobProgram, position: int | None) -> dict[str, str]:
     if program.each is None or position is None:
         return {}
     return dict(zip(program.each.names, program.each.rows[position], strict=True))
 
 
+def values_of(program: JobProgram, position: int | None) -> dict[str, str]:
+    """Return the values that a task runs with. A whole job, and a plain array's task, have none.
+
+    A value that a changed variable has replaced is left out, because variables are private.
+    """
+    program, values = program.of_task(position), _row_of(program, position)
+    first = program.placeholders
+    if first is None or not values:
+        return values
+    command = first.command or ()
+    used = values if command == program.command else values_in(program.command, command, values)
+    replaced = set()
+    for variable, text in (first.env or {}).items():
+        if _filled(text, values) != _filled(program.env.get(variable, ""), values):
+            replaced.update(re.findall(_PLACEHOLDER, text))
+    replaced.difference_update(re.findall(_PLACEHOLDER, " ".join((*command, *program.command))))
+    return {name: value for name, value in used.items() if name not in replaced}
+
+
+def placeholders_of(program: JobProgram) -> TaskProgram | None:
+    """Return what a sweep must remember of its submission when its program changes."""
+    if program.each is None or program.placeholders is not None:
+        return program.placeholders
+    env = {name: text for name, text in program.env.items() if re.search(_PLACEHOLDER, text)}
+    return TaskProgram(command=program.command, env=env)
+
+
 def program_of_task(program: JobProgram, position: int | None) -> JobProgram:
-    """Return a program with the values of one task in its command and its variables."""
-    values = values_of(program, position)
+    """Return the program of one task, with its values in its command and its variables."""
+    program, values = program.of_task(position), _row_of(program, position)
     if not values:
         return program
     env = {name: _filled(text, values) for name, text in program.env.items()}

@@ -9,6 +9,7 @@ from __future__ import annotations
 from typing import Annotated, Literal
 
 from msgspec import Meta, Struct
+from msgspec.structs import asdict, replace
 
 from hostd.model.allocations import StartRange, WorkClass
 from hostd.model.apps import GPUWish
@@ -185,6 +186,37 @@ class NewJob(Record, frozen=True, kw_only=True):
     """The command runs as Slurm runs a batch script, with its variables and srun."""
 
 
+def given_fields(record: Struct) -> dict[str, object]:
+    """Return the fields of a record that are not None."""
+    return {name: value for name, value in asdict(record).items() if value is not None}
+
+
+class TaskTerms(Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """The fields of ``JobTerms`` that one task was given. None means that of its array."""
+
+    cpu: float | None = None
+    memory_mib: int | None = None
+    gpu: tuple[str, ...] | None = None
+    nodes: int | None = None
+    hosts: tuple[str, ...] | None = None
+    labels: tuple[tuple[str, str], ...] | None = None
+    cloud: CloudMode | None = None
+    time_s: float | None = None
+    begin_at_us: int | None = None
+    retries: int | None = None
+    is_resumable: bool | None = None
+
+
+class TaskProgram(Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """The fields of ``JobProgram`` that one task was given. None means that of its array."""
+
+    command: tuple[str, ...] | None = None
+    resume_args: tuple[str, ...] | None = None
+    env: dict[str, str] | None = None
+    """These are added to the variables of its array."""
+    grace_s: float | None = None
+
+
 class JobTerms(Struct, frozen=True, kw_only=True, omit_defaults=True):
     """What the leader must know of a job. Jobs with equal terms share one object."""
 
@@ -221,6 +253,14 @@ class JobTerms(Struct, frozen=True, kw_only=True, omit_defaults=True):
     """It runs as its Unix user, by the leave of ``Policy.slurm``."""
     function_id: str = ""
     """Of a job that a client of hostd 0.1.0 submitted: it runs as a call of this function."""
+    of_tasks: dict[int, TaskTerms] = {}
+    """The options of single tasks, by their indexes. They need schema 7."""
+
+    def of_task(self, position: int | None) -> JobTerms:
+        """Return the terms of one task, or for None those of the whole job."""
+        if position is None or not self.of_tasks:
+            return self
+        return replace(self, of_tasks={}, **given_fields(self.of_tasks.get(position, TaskTerms())))
 
     @property
     def cores(self) -> float:
@@ -278,6 +318,31 @@ class JobProgram(Struct, frozen=True, kw_only=True, omit_defaults=True):
     is_warm: bool = False
     lost_image: str = ""
     """The image that the job had before the lab lost it, and built the present one."""
+    of_tasks: dict[int, TaskProgram] = {}
+    """The options of single tasks, by their indexes. They need schema 7."""
+    placeholders: TaskProgram | None = None
+    """A changed sweep keeps its first command here, and its first variables with placeholders."""
+
+    def of_task(self, position: int | None) -> JobProgram:
+        """Return the program of one task, or for None that of the whole job."""
+        if position is None or not self.of_tasks:
+            return self
+        own = self.of_tasks.get(position, TaskProgram())
+        fields = given_fields(own) | {"env": self.env | (own.env or {})}
+        return replace(self, of_tasks={}, **fields)
+
+    def with_variables(self, env: dict[str, str]) -> JobProgram:
+        """Return the program with these variables for all tasks, also for those with their own."""
+        of_tasks = {}
+        for position, own in self.of_tasks.items():
+            rest = {name: text for name, text in (own.env or {}).items() if name not in env}
+            of_tasks[position] = replace(own, env=rest or None)
+        return replace(self, env=self.env | env, of_tasks=of_tasks)
+
+    def variable_names(self) -> list[str]:
+        """Return the names of the variables that the job or any of its tasks was given."""
+        own = (name for each in self.of_tasks.values() for name in each.env or ())
+        return list(dict.fromkeys((*self.env, *own)))
 
     @property
     def image_warning(self) -> str:
@@ -450,7 +515,8 @@ class JobPriority(Record, frozen=True, kw_only=True):
 class JobUpdate(Record, frozen=True, kw_only=True):
     """Change the options of a job; None leaves one as it is. Fields are those of ``NewJob``.
 
-    Only the time limit and the retries can change while a task runs.
+    Only the time limit and the retries can change while a task runs. With the id of a task, the
+    options are for that task alone, but code and image are those of the whole array.
     """
 
     rerun: bool = False

@@ -225,7 +225,8 @@ class Job:
     def update(self, **options: Unpack[JobChange]) -> Steps[None]:
         """Change its options, which are keywords of ``submit``; ``time="+12h"`` adds to its limit.
 
-        Only ``time`` and ``retries`` can change while it runs.
+        Only ``time`` and ``retries`` can change while it runs. The options of a task,
+        ``Job.from_id("ID_3")``, are its own, but code and packages are those of its whole array.
         """
         return self._update(options, rerun=False)
 
@@ -233,7 +234,7 @@ class Job:
     def rerun(self, **options: Unpack[JobChange]) -> Steps[None]:
         """Queue an ended job again with the files that it wrote; of an array, what failed.
 
-        The options are those of ``update``.
+        An array whose tasks have all succeeded is repeated. The options are those of ``update``.
         """
         return self._update(options, rerun=True)
 

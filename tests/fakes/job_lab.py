@@ -4,13 +4,16 @@ import itertools
 import sqlite3
 from types import SimpleNamespace
 
+from msgspec.structs import replace
+
 from hostd.ids import new_id
 from hostd.jobs.controller import JobController
 from hostd.jobs.decisions import Decisions
 from hostd.jobs.job import Job
 from hostd.jobs.open_jobs import HostState, OpenJobs
 from hostd.jobs.options import parse_array
-from hostd.model.jobs import JobProgram, JobTerms
+from hostd.jobs.task_options import for_all_tasks, with_task
+from hostd.model.jobs import JobProgram, JobTerms, JobUpdate
 from hostd.runtime.patience import Patience
 from hostd.store import domains, schema
 from hostd.store.work import job_actions, jobs
@@ -163,6 +166,21 @@ class JobLab:
         }
         self.open.rerun(job, index, targets)
         self.settle()
+
+    def update(self, name, index=None, **terms):
+        """Change the terms of a job or of one task."""
+        row, wanted = at_once(self.records.get(self.ids[name])), JobUpdate(**terms)
+        new = row._replace(terms=replace(row.terms, **terms))
+        new = for_all_tasks(new, wanted) if index is None else with_task(row, index, new, wanted)
+        revision = job_actions.Revision(
+            job_id=row.id,
+            at_us=self.clock.wall_us(),
+            user="ada",
+            terms=new.terms,
+            program=new.program,
+            layers=new.layers,
+        )
+        self.change(name, lambda job: self.open.revise(job, revision, index))
 
     def notices(self):
         names = {job_id: name for name, job_id in self.ids.items()}

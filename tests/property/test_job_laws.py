@@ -82,6 +82,20 @@ class Jobs(RuleBasedStateMachine):
         if not self.lab.job(name := self.pick(number)[0]).has_ended:
             self.lab.change(name, change)
 
+    @has_jobs
+    @rule(number=NUMBERS, index=INDEXES, cpu=st.sampled_from([0.5, 1, 2]))
+    def resize(self, number, index, cpu):
+        name, index = self.pick(number, index)
+        job = self.lab.job(name)
+        if not (job.has_ended or any(self.lab.open.attempts_of(job, index))):
+            self.lab.update(name, index, cpu=cpu)
+
+    @invariant()
+    def each_attempt_holds_what_its_task_asks_for(self):
+        for key, each in self.lab.open.running.items():
+            held = self.lab.allocator.ledger.allocations[key].held
+            assert held.cpu == each.job.terms.of_task(each.row.position).cores
+
     @rule(is_away=st.booleans(), seconds=st.sampled_from([1, 100, 4_000]))
     def let_time_pass(self, is_away=False, seconds=4_000):
         self.lab.away = {"two"} if is_away else set()

@@ -68,14 +68,15 @@ function commandOf(job, edits) {
 export function ChangeJob({ job }) {
   const [edits, setEdits] = useState(/** @type {Record<string, string>} */ ({}));
   const [hasEnded, runs, isTask] = [!!job.ended_at_us, job.state === "running", job.id.includes("_")];
-  if (isTask && !hasEnded) return null;
   const shown = { ...fieldsOf(job), ...edits };
   const bound = (/** @type {string} */ key) => ({ value: shown[key], onInput: (/** @type {any} */ e) => setEdits({ ...edits, [key]: e.target.value }) });
   const number = (/** @type {string} */ label, /** @type {string} */ key, /** @type {object} */ more) => html`<label>${label} <input type="number" required min="0" step="any" ...${more} ...${bound(key)} /></label>`;
+  const scope = isTask ? " Only this task gets the changes." : job.array ? " All tasks of the array get the changes." : "";
+  const thing = isTask ? `task ${job.id.split("_")[1]} of ${job.name}` : `job ${job.name}`;
   const consequence = runs ? "While it runs, only these can change."
     : !hasEnded ? "It keeps its id and goes on waiting."
-    : `It keeps its id, and begins with the files that it has written.${job.array ? " All tasks of the array get these options." : ""}`;
-  return html`<${Action} text=${hasEnded ? "Change and resubmit" : "Change"} what=${`Change ${whose(job.owner, `job ${job.name}`)}`} consequence=${consequence} disabled=${notYours(job.owner)}
+    : "It keeps its id, and begins with the files that it has written.";
+  return html`<${Action} text=${hasEnded ? "Change and resubmit" : "Change"} what=${`Change ${whose(job.owner, thing)}`} consequence=${consequence + scope} disabled=${notYours(job.owner)}
     path=${`/jobs/${job.id}/update`} body=${() => updateOf(job, edits)} done=${`${job.name} is ${hasEnded ? "queued" : "changed"}`} after=${(/** @type {any} */ reply) => (setEdits({}), tellNotes(reply))}
     command=${commandOf(job, edits)}>
     ${runs ? null : html`<label>Command <textarea class="mono" required rows="2" spellcheck=${false} ...${bound("command")}></textarea></label>`}

@@ -135,7 +135,8 @@ async def _job_of(store: Store, caller: ContainerId) -> JobRow | None:
         raise PermissionDeniedError(
             f"job {attempt.job_id} has ended or was cancelled, so it may submit no more jobs"
         )
-    return await store.jobs.get(attempt.job_id)
+    job = await store.jobs.get(attempt.job_id)
+    return None if job is None else job.of_task(attempt.position)
 
 
 async def new_job(

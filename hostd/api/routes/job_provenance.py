@@ -158,7 +158,7 @@ async def replay_job(
         program = await shared.program_for(found, who.name, partial(may_use, request), wanted)
     check_home_owner(request, found.row)
     program = replace(
-        program, env=program.env | wanted.env, secrets=(*program.secrets, *wanted.secrets)
+        program.with_variables(wanted.env), secrets=(*program.secrets, *wanted.secrets)
     )
     # The replay writes to copies, so it need only be allowed to read the volumes.
     directories = [program.directory] if await store.live_volumes.of_job(found.row.id) else []

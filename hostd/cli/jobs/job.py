@@ -291,7 +291,10 @@ def _update(settings: Settings, jobs: Sequence[str], flags: dict[str, Any], *, r
 @_changes
 @click.pass_obj
 def update(settings: Settings, /, jobs: tuple[str, ...], **flags: Any) -> int:
-    """Change the time limit of a running job, or the options of a waiting one."""
+    """Change the time limit of a running job, or the options of a waiting one.
+
+    With a task, such as sweep_3, only that task changes.
+    """
     return _update(settings, jobs, flags, rerun=False)
 
 
@@ -306,10 +309,16 @@ def update(settings: Settings, /, jobs: tuple[str, ...], **flags: Any) -> int:
 )
 @click.pass_obj
 def rerun(settings: Settings, /, jobs: tuple[str, ...], **flags: Any) -> int:
-    """Queue ended jobs again with the files that they wrote; in an array, the unsuccessful tasks.
+    """Queue ended jobs or tasks again, with the files that they wrote.
 
-    Options that you give replace those of the job, and --code replaces its code. The job keeps its
-    id, its log and its checkpoints. It also gets what you have changed in hostctl job open.
+    In an array or a sweep, the tasks that failed or were cancelled run again. If all its tasks have
+    succeeded, all of them run again.
+
+    Options that you give replace those of the job. With a task, such as sweep_3, they change only
+    that task, also while the others run. New code and packages are always for all tasks.
+
+    The job keeps its id, its log and its checkpoints. It also gets what you have changed in
+    hostctl job open.
     """
     return _update(settings, jobs, flags, rerun=True)
 

@@ -132,6 +132,7 @@ class GPUViews:
         if rows is None:
             return holder
         attempt, job = rows
+        job = job.of_task(attempt.position)
         return replace(
             holder,
             job_id=job.task_id(attempt.position),

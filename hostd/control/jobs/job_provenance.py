@@ -149,7 +149,7 @@ class Provenance:
             mount_paths=[each.path for each in row.program.mounts],
             volumes=_volume_reads(row, reads),
             unrecorded=unrecorded(row, reads),
-            changes=await self._changes(found.row),
+            changes=await self._changes(found),
             replay_of=row.program.replay_of,
             is_kept=is_kept,
             expires_at_us=expires_at_us if row.status.ended_at_us and not is_kept else None,
@@ -181,7 +181,7 @@ class Provenance:
         for each in await self.store.jobs.attempts(row.id, found.position, limit=ATTEMPTS_MAX):
             if each.number == number:
                 revisions = await self.store.job_actions.revisions(row.id)
-                return form_at(row, revisions, each.started_at_us)
+                return form_at(row, revisions, each)
         raise NotFoundError(f"{found.title} has no attempt {number}")
 
     async def _runs(self, found: Found, shown: JobRow) -> list[JobRun]:
@@ -191,10 +191,12 @@ class Provenance:
         newest = await self.store.jobs.get(shown.id) or found.row
         attempts = await self.store.jobs.attempts(shown.id, found.position, limit=ATTEMPTS_MAX)
         groups: dict[object, tuple[JobRow, list[JobAttemptRow]]] = {}
+        differs = False
         for each in sorted((e for e in attempts if e.began_at_us), key=lambda e: e.started_at_us):
-            form = form_at(newest, revisions, each.started_at_us)
+            form = form_at(newest, revisions, each)
+            differs |= _program_key(form) != _program_key(shown.of_task(each.position))
             groups.setdefault(_program_key(form), (form, []))[1].append(each)
-        if groups.keys() <= {_program_key(shown)}:
+        if not differs:
             return []
         return [
             JobRun(
@@ -207,13 +209,25 @@ class Provenance:
             for form, group in groups.values()
         ]
 
-    async def _changes(self, row: JobRow) -> list[JobChange]:
+    async def _changes(self, found: Found) -> list[JobChange]:
+        """Return the changes of a job. Those of a task leave out what only its siblings got."""
+        row, position = found
         earlier = await self.store.job_actions.revisions(row.id)
+        actions = await self.store.job_actions.of([row.id]) if earlier else []
+        tasks = {each.at_us: each.position for each in actions if each.code == "revised"}
         forms = [row._replace(terms=e.terms, program=e.program, layers=e.layers) for e in earlier]
-        return [
-            JobChange(at_us=revision.at_us, user=revision.user, what=_changed(old, new))
-            for revision, old, new in zip(earlier, forms, [*forms[1:], row], strict=False)
-        ]
+        changes = []
+        for revision, old, new in zip(earlier, forms, [*forms[1:], row], strict=False):
+            task = tasks.get(revision.at_us)
+            if position is None:
+                what = _changed_in_array(old, new, task)
+            elif task in (None, position):
+                what = _changed(old.of_task(position), new.of_task(position))
+            else:
+                continue
+            what = what or ["its saved files"]
+            changes.append(JobChange(at_us=revision.at_us, user=revision.user, what=what))
+        return changes
 
     async def keep(self, found: Found, *, is_kept: bool) -> None:
         """Protect a whole job from expiry, or end that."""
@@ -260,11 +274,12 @@ class Provenance:
         await self._check_stored(found._replace(row=row), reads)
         array = row.terms.array if found.position is None else str(found.position)
         terms = replace(row.terms, array=array, begin_at_us=0, has_inputs=False)
-        self.jobs.time_limit_s(terms.time_s)
         self.jobs.check_count(await self.job_controller.ready(), who.name)
-        self.jobs.check_possible(
-            request_of(new, row.name, who.name, terms, at_us=0, priority=0, copies=1)
-        )
+        for own in map(terms.of_task, (None, *terms.of_tasks)):
+            self.jobs.time_limit_s(own.time_s)
+            self.jobs.check_possible(
+                request_of(new, row.name, who.name, own, at_us=0, priority=0, copies=1)
+            )
         written = {each.volume_id for each in reads if each.is_written}
         if (shared := await self.store.live_volumes.of_job(row.id)) is not None:
             written.discard(shared.id)  # Its copy gets no name, and goes with the replay.
@@ -405,7 +420,10 @@ def _volume_reads(row: JobRow, reads: Sequence[ReadRow]) -> list[VolumeRead]:
 
 
 def _changed(old: JobRow, new: JobRow) -> list[str]:
-    before, after = options_of(old), options_of(new)
+    # The values of a sweep never change, and may be many.
+    before, after = (
+        options_of(each._replace(program=replace(each.program, each=None))) for each in (old, new)
+    )
     what = [
         f"{name} from {before.get(name, 'none')} to {after.get(name, 'none')}"
         for name in {**before, **after}
@@ -419,7 +437,18 @@ def _changed(old: JobRow, new: JobRow) -> list[str]:
     if old.layers[:-1] != new.layers[:-1]:
         git = git_text(old.program.git)
         what.append(f"the code, which had been {git}" if git else "the code")
-    return what or ["its saved files"]
+    return what
+
+
+def _changed_in_array(old: JobRow, new: JobRow, task: int | None) -> list[str]:
+    """Name what has changed for all tasks, and then what has changed otherwise for single ones."""
+    common = _changed(old, new)
+    own: dict[str, list[int]] = {}
+    for index in sorted({*old.changed_tasks, *new.changed_tasks}) if task is None else [task]:
+        for text in _changed(old.of_task(index), new.of_task(index)):
+            if text not in common:
+                own.setdefault(text, []).append(index)
+    return common + [f"task {index_text(indexes)}: {text}" for text, indexes in own.items()]
 
 
 def _notes(row: JobRow, reads: Sequence[ReadRow], copies: Sequence[VolumeCopy]) -> list[str]:

@@ -7,18 +7,20 @@ import os
 from dataclasses import dataclass, field
 from weakref import WeakValueDictionary
 
-from msgspec.structs import asdict, replace
+from msgspec.structs import replace
 
 from hostd.clock import Clock
 from hostd.control.jobs.job_views import Found, refuse_unbuilt
 from hostd.control.jobs.job_workspaces import JobWorkspaces, check_volumes_exist
 from hostd.control.jobs.jobs import (
+    SCHEMA_0_6,
     Jobs,
     check_arguments,
     check_program,
     refuse_call,
     require_0_3,
     require_0_5,
+    require_0_6,
 )
 from hostd.control.pipelines.inputs import outdated_inputs
 from hostd.control.work.slurm_site import site_of
@@ -27,11 +29,14 @@ from hostd.fs.versions.compare import changed_between
 from hostd.fs.versions.patching import view_of
 from hostd.ids import ImageId
 from hostd.jobs.controller import JobController
-from hostd.jobs.job import Job
+from hostd.jobs.job import ENDED, Job
 from hostd.jobs.mending import with_new_code
 from hostd.jobs.open_jobs import OpenJobs
+from hostd.jobs.options import index_text
+from hostd.jobs.sweeps import placeholders_of, variable_of
+from hostd.jobs.task_options import changed_fields, for_all_tasks, with_task
 from hostd.jobs.waiting import request_of
-from hostd.model.jobs import TIME_S_MAX, JobProgram, JobTerms, JobUpdate, NewJob
+from hostd.model.jobs import TIME_S_MAX, JobProgram, JobTerms, JobUpdate, NewJob, given_fields
 from hostd.scheduler.bound_to_lab import cloud_mode
 from hostd.store import Store
 from hostd.store.work.job_actions import Revision
@@ -46,7 +51,7 @@ _OF_SIZE = frozenset(("cpu", "memory_mib", "gpu", "nodes", "hosts", "labels", "c
 
 
 def _given(wanted: JobUpdate) -> set[str]:
-    return {name for name, value in asdict(wanted).items() if value is not None} - {"rerun"}
+    return set(given_fields(wanted)) - {"rerun"}
 
 
 def changes_program(wanted: JobUpdate) -> bool:
@@ -67,7 +72,7 @@ class JobUpdates:
     """One is held from reading a job until its revision is stored, so that none undoes another."""
 
     async def update(self, found: Found, wanted: JobUpdate, who: str) -> list[str]:
-        """Change a job, and return notes for the user. All tasks of an array share its options.
+        """Change a job or one task, and return notes for the user. All tasks share their code.
 
         A rerun also takes what was changed in the workspaces of ``job open``.
 
@@ -83,7 +88,7 @@ class JobUpdates:
             raise InvalidError("--as-code is for a rerun after hostctl job open")
         if wanted.rerun and not (opened or _given(wanted)):
             await self.jobs.rerun(found, who)
-            return await outdated_inputs(self.store, found.row)
+            return await outdated_inputs(self.store, found.row) + _own_options(found, found.row)
         refuse_call(found, "update")
         new_code = wanted.source is not None or wanted.takes_workspace
         if new_code or wanted.image_id is not None:
@@ -96,11 +101,10 @@ class JobUpdates:
         require_0_3(self.store, "changing a job")
         if not (_given(wanted) or wanted.rerun):
             raise InvalidError("the request changes nothing", hint="give time_s, for example")
-        if found.position is not None and not wanted.rerun:
-            raise InvalidError(
-                "all tasks of an array have the same options",
-                hint=f"name the array: {found.row.id}",
-            )
+        if found.position is not None and changed_fields(wanted):
+            require_0_6(self.store, "changing the options of a single task")
+            if wanted.command is not None:  # The image's ENTRYPOINT may still be put before it.
+                refuse_unbuilt(found, "changing the command of a single task")
         # The client may run in one of those workspaces, and end with it.
         return await asyncio.shield(self._alone(found, wanted, who))
 
@@ -112,17 +116,28 @@ class JobUpdates:
         async with self.lock(found.row.id):
             if (row := await self.store.jobs.get(found.row.id)) is None:
                 raise NotFoundError(f"job {found.row.id} has just been deleted")
-            found, revision = found._replace(row=row), self._revision(row, wanted, who)
+            found = found._replace(row=row)
+            changed = self._changed(found, wanted)
+            revision = Revision(
+                job_id=row.id,
+                at_us=self.clock.wall_us(),
+                user=who,
+                terms=changed.terms,
+                program=changed.program,
+                layers=row.layers,
+            )
             opened = await self.job_workspaces.of(found, who) if wanted.rerun else []
             if opened and (wanted.source is not None or wanted.takes_workspace):
                 raise ConflictError(
                     f"{found.title} has other code in workspace {opened[0][1].name}",
                     hint="leave out --code, or delete that workspace",
                 )
-            if revision.terms.time_s != row.terms.time_s and not wanted.rerun:
-                await self._check_time_left(found, revision.terms.time_s)
+            if "time_s" in changed_fields(wanted) and not wanted.rerun:
+                await self._check_time_left(found, revision.terms)
             notes = await outdated_inputs(self.store, row) if wanted.rerun else []
-            if (new_s := revision.terms.time_s) != (old_s := row.terms.time_s):
+            notes += _own_options(found, changed)
+            old_s, new_s = (each.terms.of_task(found.position).time_s for each in (row, changed))
+            if new_s != old_s:
                 # A bare number means minutes, and "--time 5" must not shorten a run in silence.
                 new, old = spell_limit(new_s), spell_limit(old_s)
                 notes.append(f"its time limit is {new}, and was {old}")
@@ -136,32 +151,36 @@ class JobUpdates:
             revision = await self._with_code(row, revision, wanted)
             if wanted.source is not None:
                 notes += await self._hidden_code(found, revision)
-            notes += await self.jobs.cuda_notes(revision.terms, revision.program, revision.layers)
+            if found.position is not None and revision.layers != row.layers:
+                notes.append("all tasks of the array get this code and these packages")
+            terms = revision.terms.of_task(found.position)
+            notes += await self.jobs.cuda_notes(terms, revision.program, revision.layers)
             await self._store(found, revision, wanted)
             for each in opened:
                 await self.job_workspaces.close(each)
             return notes
 
     async def _store(self, found: Found, revision: Revision, wanted: JobUpdate) -> None:
-        needs_container = _given(wanted) - WHILE_RUNNING or revision.layers != found.row.layers
+        position = found.position
+        has_new_code = revision.layers != found.row.layers
+        needs_container = _given(wanted) - WHILE_RUNNING or has_new_code
+        is_for_task = not has_new_code and self.store.all_hosts_know(SCHEMA_0_6)
+        concerned = position if is_for_task else None
 
         def revise(jobs: OpenJobs, job: Job) -> None:
-            if job.count("running") and needs_container:
-                raise ConflictError(
-                    f"{found._replace(position=None).title} runs, so only its --time and"
-                    " --retries can change",
-                    hint=f"hostctl job cancel {job.id} keeps its files, and"
-                    " hostctl job rerun then takes the changes",
-                )
-            jobs.revise(job, revision)
+            if needs_container and any(jobs.attempts_of(job, concerned)):
+                raise _running_error(found._replace(position=concerned), job, has_new_code)
+            # The attempts that have started until now have the earlier options.
+            jobs.revise(job, replace(revision, at_us=self.clock.wall_us()), concerned)
 
         if wanted.rerun:
             await self.jobs.rerun(found, revision.user, revise)
             return
         async with self.job_controller.changing(found.row) as (jobs, job, _):
-            if job.has_ended or job.status.is_cancelled:
+            has_ended = job.has_ended if position is None else job.task(position).state in ENDED
+            if has_ended or job.status.is_cancelled:
                 raise ConflictError(
-                    f"{found.title} {'has ended' if job.has_ended else 'is being stopped'}",
+                    f"{found.title} {'has ended' if has_ended else 'is being stopped'}",
                     hint="hostctl job rerun takes the same options, and keeps its files",
                 )
             revise(jobs, job)
@@ -241,7 +260,25 @@ class JobUpdates:
         note = f"the job keeps what it has written itself, in the place of your {named}"
         return [note] if paths else []
 
-    def _revision(self, row: JobRow, wanted: JobUpdate, who: str) -> Revision:
+    def _changed(self, found: Found, wanted: JobUpdate) -> JobRow:
+        """Return the whole job with the new options, which are checked for each task."""
+        row, position = found
+        if (wanted.command or wanted.env) and self.store.all_hosts_know(SCHEMA_0_6):
+            program = replace(row.program, placeholders=placeholders_of(row.program))
+            row = row._replace(program=program)
+        if position is None:
+            for each in row.changed_tasks:
+                self._with_options(_as_single(row, each), wanted)
+            return for_all_tasks(self._with_options(row, wanted), wanted)
+        if wanted.nodes is not None and wanted.nodes > 1 >= row.terms.nodes:
+            raise InvalidError(
+                f"the tasks of job {row.id} are no gangs, so a single one cannot have --nodes",
+                hint=f"give --nodes for the whole array, {row.id}",
+            )
+        task = self._with_options(_as_single(row, position), wanted)
+        return with_task(row, position, task, wanted)
+
+    def _with_options(self, row: JobRow, wanted: JobUpdate) -> JobRow:
         given = _given(wanted)
         if row.program.slurm is not None and given & {"cpu", "gpu", "nodes", "command"}:
             raise InvalidError(
@@ -258,14 +295,7 @@ class JobUpdates:
             self.jobs.check_possible(
                 request_of(row.id, row.name, row.owner, terms, at_us=0, priority=0, copies=1)
             )
-        return Revision(
-            job_id=row.id,
-            at_us=self.clock.wall_us(),
-            user=who,
-            terms=terms,
-            program=_program(row, wanted, terms),
-            layers=row.layers,
-        )
+        return row._replace(terms=terms, program=_program(row, wanted, terms))
 
     def _terms(self, row: JobRow, wanted: JobUpdate) -> JobTerms:
         old = row.terms
@@ -306,27 +336,66 @@ class JobUpdates:
             )
         return terms
 
-    async def _check_time_left(self, found: Found, time_s: float) -> None:
-        """Refuse a limit that would end the job at once, or that comes too late for it."""
+    async def _check_time_left(self, found: Found, terms: JobTerms) -> None:
+        """Refuse a limit that would end a task at once, or that comes too late for it."""
         row, now_us = found.row, self.clock.wall_us()
-        ran_s = [
-            (now_us - each.began_at_us) / 1e6
-            for each in await self.store.jobs.unsettled()
-            if each.job_id == row.id and each.began_at_us and not each.ended_at_us
-        ]
-        if ran_s and max(ran_s) >= time_s:
-            raise InvalidError(
-                f"{found.title} has run for {spell_duration(max(ran_s))}, so --time"
-                f" {spell_limit(time_s)} would end it at once",
-                hint="the limit counts from its start; --time +2h adds two hours",
-                option="time",
-            )
-        if ran_s and min(ran_s) >= row.terms.time_s and not row.terms.array:
+        are_over = []
+        for each in await self.store.jobs.unsettled():
+            if each.job_id != row.id or not each.began_at_us or each.ended_at_us:
+                continue
+            old_s, new_s = (e.of_task(each.position).time_s for e in (row.terms, terms))
+            if new_s == old_s:
+                continue
+            ran_s = (now_us - each.began_at_us) / 1e6
+            if ran_s >= new_s:
+                raise InvalidError(
+                    f"{found.title} has run for {spell_duration(ran_s)}, so --time"
+                    f" {spell_limit(new_s)} would end it at once",
+                    hint="the limit counts from its start; --time +2h adds two hours",
+                    option="time",
+                )
+            are_over.append(ran_s >= old_s)
+        is_one_task = found.position is not None or not row.terms.array
+        if is_one_task and are_over and all(are_over):
+            limit = spell_limit(terms.of_task(found.position).time_s)
             raise ConflictError(
                 f"{found.title} has reached its time limit already, and is being stopped",
-                hint=f"after its end, hostctl job rerun {row.id} --time {spell_limit(time_s)}"
+                hint=f"after its end, hostctl job rerun {found.id} --time {limit}"
                 " lets it go on from its files",
             )
+
+
+def _as_single(row: JobRow, position: int) -> JobRow:
+    """Return a task with only its own row of ``--each``, so that checks ignore the other rows."""
+    task = row.of_task(position)
+    if (sweep := row.program.each) is None:
+        return task
+    own = replace(sweep, rows=[sweep.rows[position]])
+    return task._replace(program=replace(task.program, each=own))
+
+
+def _own_options(found: Found, changed: JobRow) -> list[str]:
+    """Return a note if a whole array was named, and some of its tasks differ from it."""
+    if found.position is not None or not changed.changed_tasks:
+        return []
+    return [f"these tasks keep options of their own: {index_text(changed.changed_tasks):.200}"]
+
+
+def _running_error(found: Found, job: Job, has_new_code: bool) -> ConflictError:
+    hint = (
+        f"hostctl job cancel {found.id} keeps its files, and hostctl job rerun then takes the"
+        " changes"
+    )
+    if job.terms.array and has_new_code:
+        hint = f"all its tasks share their code and packages; {hint}"
+    elif job.terms.array and found.position is None:
+        states = ("failed", "queued", "held")
+        others = (e for state in states for e in job.array.indexes if job.task(e).state == state)
+        if (index := next(others, None)) is not None:
+            hint = f"name single tasks that do not run, such as {job.id}_{index}; or {hint}"
+    return ConflictError(
+        f"{found.title} runs, so only its --time and --retries can change", hint=hint
+    )
 
 
 def _resume_args(old: JobProgram, wanted: JobUpdate) -> tuple[str, ...]:
@@ -337,6 +406,12 @@ def _resume_args(old: JobProgram, wanted: JobUpdate) -> tuple[str, ...]:
 
 def _program(row: JobRow, wanted: JobUpdate, terms: JobTerms) -> JobProgram:
     old = row.program
+    for name in old.each.names if old.each is not None else ():
+        if variable_of(name) in (wanted.env or {}):
+            raise InvalidError(
+                f"--env cannot change {variable_of(name)}, which comes from --each",
+                hint="write the other value into --command, or submit a job with it",
+            )
     program = replace(
         old,
         command=tuple(wanted.command or old.command),

@@ -228,7 +228,8 @@ class _Present:
             remarks.append(f"it has left a GPU unused for {spell_duration(unused_s)}")
         if is_whole_array and (waiting := info.tasks.get("queued", 0) + info.tasks.get("held", 0)):
             remarks.append(f"{waiting:,} more tasks wait: {reason}")
-        left_s = max(job.terms.time_s - run_s, 0)
+        oldest = min(running, key=lambda each: each.row.started_at_us, default=None)
+        left_s = max(job.terms.of_task(oldest.row.position if oldest else None).time_s - run_s, 0)
         where = [] if trouble else [f"it runs on {_some(hosts)}" if hosts else "it runs"]
         text, remark = "; ".join([*where, *remarks]), "; ".join(remarks)
         info = replace(info, reason=text, remark=remark, stalled_s=stalled_s)
@@ -279,7 +280,7 @@ class _Present:
             return None, f"it {job.status.reason}; hostctl job release lets it start", None
         if (image := self._jobs.without_image.get(job)) is not None and image.is_asked:
             return None, image.reason, None
-        if (begin_us := job.terms.begin_at_us) > self.now_us:
+        if (begin_us := job.begin_at_us(position)) > self.now_us:
             left = spell_duration((begin_us - self.now_us) / 1e6)
             return None, f"its --begin is {spell_moment(begin_us / 1e6)}, in {left}", None
         is_pending = position is not None and job.task(position).state == "held"
@@ -288,11 +289,13 @@ class _Present:
             return None, self._jobs.dependencies.verdict(job, index, self.now_us).reason, None
         if job in self._jobs.without_inputs:
             return None, "the files of its --input are being gathered", None
-        beyond = self._jobs.waiting.beyond(job)
-        request_id = beyond[1].id if beyond else job.terms.function_id or job.id
+        beyond = self._jobs.waiting.beyond(job, position)
+        part = self._jobs.waiting.part(job, position)
+        request_id = beyond[1].id if beyond else job.terms.function_id or part.id
         if (waiting := allocator.waiting(request_id)) is not None:
             return beyond[0] if beyond else waiting.place, waiting.reason, waiting.obstacle
-        if job.terms.array and job.count("running") >= job.array.at_once:
+        running = job.count("running")
+        if "%" in job.terms.array and running and running + job.wanted >= job.array.at_once:
             return None, f"--array {job.terms.array} lets {job.array.at_once} run at once", None
         again = next((each for each in job.tasks.values() if each.state == "queued"), None)
         return (
@@ -373,7 +376,9 @@ class JobViews:
         for info in infos:
             job = jobs.jobs.get(info.id.partition("_")[0]) if jobs is not None else None
             if jobs is not None and job is not None and info.place is not None:
-                _, last, factor = jobs.waiting.beyond(job) or (0, job, 1.0)
+                index = info.id.partition("_")[2]
+                part = jobs.waiting.part(job, int(index) if index else None)
+                _, last, factor = jobs.waiting.beyond(*part) or (0, part, 1.0)
                 like[info.id] = last.terms.function_id or last.id, factor
         if not like:
             return infos

@@ -155,7 +155,7 @@ class JobWorkspaces:
         return position, task.attempts
 
     def _request(self, found: Found, position: int, attempts: int) -> WorkspaceRequest:
-        row = found.row
+        row = found.row.of_task(position)
         env = {
             **program_of_task(row.program, position).env,
             "HOSTD_OUTPUT": OUTPUT_IN_WORKSPACE,

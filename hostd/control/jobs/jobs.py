@@ -61,6 +61,7 @@ from hostd.store.work.jobs import AddJob, JobStatus
 from hostd.units import memory_text, spell_limit
 
 SCHEMA_0_5 = 6
+SCHEMA_0_6 = 7
 CANCEL_WAIT_S = 1.0
 """For a running job to end, so that the answer mostly tells its last state."""
 CANCELLED_AT_ONCE = 500
@@ -601,6 +602,15 @@ def require_0_5(store: Store, what: str) -> None:
     if not store.all_hosts_know(SCHEMA_0_5):
         raise VersionMismatchError(
             f"{what} needs hostd 0.5.0 on all hosts",
+            hint="the administrator finishes the upgrade: hostctl upgrade status",
+        )
+
+
+def require_0_6(store: Store, what: str) -> None:
+    """Raise VersionMismatchError while a host has an earlier release."""
+    if not store.all_hosts_know(SCHEMA_0_6):
+        raise VersionMismatchError(
+            f"{what} needs hostd 0.6.0 on all hosts",
             hint="the administrator finishes the upgrade: hostctl upgrade status",
         )
 

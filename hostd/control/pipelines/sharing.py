@@ -86,7 +86,8 @@ class SharedJobs:
         missing += await self._missing_secrets(program.secrets, wanted.secrets, may_use)
         missing += [await self._missing_at(row, each, name, may_use) for each in program.mounts]
         if not await self.store.job_readers.has(row, name, with_variables=True):
-            missing += [f"the value of --env {key}" for key in program.env if key not in wanted.env]
+            names = program.variable_names()
+            missing += [f"the value of --env {key}" for key in names if key not in wanted.env]
             missing += ["the variables of its #SBATCH lines"] if program.slurm else []
         return list(filter(None, missing))
 

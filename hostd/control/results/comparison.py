@@ -124,7 +124,7 @@ class Comparisons:
         runs = []
         for position in positions[:most]:
             own = attempts.get(position, [])
-            form = form_at(row, revisions, own[-1].started_at_us) if own else row
+            form = form_at(row, revisions, own[-1]) if own else row.of_task(position)
             state = task_state(job, position) if row.terms.array else row.status.state
             runs.append(_Run(form, position, state, own))
         return runs, len(positions)

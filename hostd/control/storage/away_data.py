@@ -114,7 +114,8 @@ class AwayData:
         for image in request.saved_files:
             if await self._lacks(image):
                 return "its saved files"
-        job = await store.jobs.get(request.id) if request.kind == "job" else None
+        job_id = request.id.partition("_")[0]  # A task with terms of its own waits apart.
+        job = await store.jobs.get(job_id) if request.kind == "job" else None
         if job is not None:
             tasks = await store.jobs.tasks([job.id])
             saved = [each.files for each in tasks if each.files and each.status.state == "queued"]

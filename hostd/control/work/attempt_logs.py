@@ -133,7 +133,8 @@ class AttemptLogs:
             await resolve_job(self.store, f"{job.id}_{index}")  # It refuses a task that is none.
         if job.terms.function_id:
             return None
-        shape = bool(job.terms.array), job.terms.nodes
+        nodes = max(job.terms.of_task(each).nodes for each in (None, *job.terms.of_tasks))
+        shape = bool(job.terms.array), nodes
         return WorkLog(job.id, f"job {job.name}", *shape, index, ref if attempt else "")
 
     async def read(

@@ -38,7 +38,6 @@ from hostd.peer import Cluster
 from hostd.store import Store
 from hostd.store.work.job_actions import JobAction, cancelled_by
 from hostd.store.work.job_records import JobAttemptRow, JobRow, TaskRow
-from hostd.store.work.jobs import TaskStatus
 
 FIRST_PRIORITY = 1_000_000
 FORECASTS_MAX = 1_000
@@ -170,11 +169,13 @@ class _Listing:
         untouched: dict[bool, list[int]] = {}
         for index in indexes if None in positions else sorted(filter(job.array.has, positions)):  # type: ignore[arg-type]
             task = job.task(index)
-            if row.terms.array and not task.attempts and None in positions:
+            has_own = index in row.terms.of_tasks or index in row.program.of_tasks
+            if row.terms.array and not (task.attempts or has_own) and None in positions:
                 untouched.setdefault(task.state in ENDED, []).append(index)
                 continue
             number = task_number(row.number, indexes, index) if row.program.slurm else row.number
-            own = replace(shared, id=number, indexes=str(index) if row.terms.array else "")
+            own = self._shared(row.of_task(index)) if has_own else shared
+            own = replace(own, id=number, indexes=str(index) if row.terms.array else "")
             yield self._in_state(own, job, index, self._ranks[row.id, index])
         for group in untouched.values():
             own = replace(shared, indexes=index_text(group), is_range=True)
@@ -228,7 +229,7 @@ class _Listing:
     ) -> SlurmTask:
         info, task = self._infos.get(job.id), job.task(index)
         if task.state not in (*ENDED, "running"):
-            reason = _wait(job, task, info)
+            reason = _wait(job, index, info)
             return replace(
                 own, reason=reason, why=info.reason if info else "", restarts=task.attempts
             )
@@ -260,12 +261,13 @@ class _Listing:
         )
 
 
-def _wait(job: Job, task: TaskStatus, info: JobInfo | None) -> str:
+def _wait(job: Job, index: int, info: JobInfo | None) -> str:
+    task = job.task(index)
     if job.status.is_held:
         return "JobHeldUser"
     if task.state == "held" and not job.status.is_released:
         return "Dependency"
-    if job.terms.begin_at_us > ids.now_us():
+    if job.terms.of_task(index).begin_at_us > ids.now_us():
         return "BeginTime"
     if job.terms.array and job.count("running") >= job.array.at_once:
         return "JobArrayTaskLimit"

@@ -45,7 +45,9 @@ SELECT job_id, position, rank FROM job_attempts a WHERE container_id = ? AND (en
     NOT EXISTS (SELECT 1 FROM job_attempts later WHERE {_SAME_TASK}
         AND (later.began_at_us > 0 OR (later.ended_at_us = 0 AND later.host_id != a.host_id)))
     AND NOT EXISTS (SELECT 1 FROM job_revisions r
-        WHERE r.job_id = a.job_id AND r.until_us > a.ended_at_us)))
+        WHERE r.job_id = a.job_id AND r.until_us > a.ended_at_us
+        AND NOT EXISTS (SELECT 1 FROM job_actions other WHERE other.position != a.position
+            AND (other.job_id, other.code, other.at_us) = (r.job_id, 'revised', r.until_us)))))
 """  # noqa: S608 - constants
 """Selects an attempt whose task has not gone on without its files, and was not mended since. A
 later attempt on the same host waits for those files before it reads the task's."""

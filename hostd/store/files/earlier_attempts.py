@@ -32,7 +32,9 @@ ATTEMPTS: Final = """attempt_files f CROSS JOIN job_attempts a USING (container_
 IS_EARLIER: Final = """(a.ended_at_us > 0 AND a.number < task.attempts
     AND (f.files = '' OR f.files != task.files) AND NOT EXISTS (SELECT 1 FROM job_rank_files r
         WHERE (r.job_id, r.position, r.rank, r.files) = (a.job_id, a.position, a.rank, f.files)))"""
-IS_EXPENDABLE: Final = "(json_extract(terms, '$.is_resumable') IS 1 AND jobs.id NOT IN kept_jobs)"
+IS_EXPENDABLE: Final = """(jobs.id NOT IN kept_jobs AND 1 IS coalesce(
+    json_extract(terms, '$.of_tasks.' || a.position || '.is_resumable'),
+    json_extract(terms, '$.is_resumable')))"""
 _CHOSEN: Final = """job_attempts a JOIN attempt_files f USING (container_id)
     JOIN job_tasks task USING (job_id, position) JOIN jobs ON jobs.id = a.job_id
     WHERE a.job_id = ?1 AND a.position BETWEEN coalesce(?2, 0) AND coalesce(?2, 1e18)"""

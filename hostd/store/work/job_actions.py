@@ -49,7 +49,9 @@ CREATE TRIGGER revisions_go_with_job AFTER DELETE ON jobs BEGIN
 END;
 """
 
-ActionCode = Literal["cancelled", "rerun", "left_failed_gpu"]
+ActionCode = Literal["cancelled", "rerun", "left_failed_gpu", "revised", "purged"]
+"""revised: the revision of the same time was for this task alone. purged: its files were deleted.
+These two need schema 7."""
 
 
 class JobAction(msgspec.Struct, frozen=True, array_like=True):

@@ -41,18 +41,31 @@ class JobRow(NamedTuple):
         """The id by which the routes of apps, and the log store, know it."""
         return app_id_of(self.id)
 
+    @property
+    def changed_tasks(self) -> list[int]:
+        """The indexes of the tasks that have options of their own."""
+        return sorted({*self.terms.of_tasks, *self.program.of_tasks})
+
+    def of_task(self, position: int | None) -> JobRow:
+        """Return the job with the options of one task. Such a row must not be stored again."""
+        terms, program = self.terms.of_task(position), self.program.of_task(position)
+        if terms.time_s != self.terms.time_s:
+            program = msgspec.structs.replace(program, time_text="")
+        return self._replace(terms=terms, program=program)
+
     def held(self, attempt: JobAttemptRow, *, since_us: int) -> HeldAllocation:
         """Return what one of its attempts holds of its host, with a time limit from then on."""
+        terms = self.terms.of_task(attempt.position)
         return HeldAllocation(
             id=attempt.container_id,
             kind="job",
             owner=self.owner,
             name=self.name,
-            cpu=self.terms.cores,
-            memory_mib=self.terms.memory_mib or 0,
+            cpu=terms.cores,
+            memory_mib=terms.memory_mib or 0,
             gpus=attempt.gpus,
-            gpu_memory_mib=gpu_memory_of(self.terms.gpu),
-            ends_by_us=since_us + round(self.terms.time_s * 1e6),
+            gpu_memory_mib=gpu_memory_of(terms.gpu),
+            ends_by_us=since_us + round(terms.time_s * 1e6),
         )
 
     def with_time_limit(self, time_s: float) -> JobRow:
@@ -100,7 +113,7 @@ class JobAttemptRow(msgspec.Struct, frozen=True, array_like=True):
     cpu_s: float = 0.0
     is_settled: bool = False
     time_s: float | None = None
-    """The present time limit of its job. It is no column, and only ``open_on`` gives it."""
+    """The present time limit of its task. It is no column, and only ``open_on`` gives it."""
 
     @property
     def kind(self) -> AllocationKind:
@@ -415,7 +428,8 @@ class JobRecords:
 
     async def open_on(self, host_id: str) -> list[JobAttemptRow]:
         """The attempts that a host shall run."""
-        time_s = f"coalesce(json_extract(terms, '$.time_s'), {TIME_S})"
+        own = "json_extract(terms, '$.of_tasks.' || position || '.time_s')"
+        time_s = f"coalesce({own}, json_extract(terms, '$.time_s'), {TIME_S})"
         columns = f"*, (SELECT {time_s} FROM jobs WHERE id = job_id)"  # noqa: S608
         where = "NOT is_settled AND host_id = ? AND ended_at_us = 0"
         return await self._attempts(where, host_id, columns=columns)

@@ -2,27 +2,11 @@
 
 from types import SimpleNamespace
 
-from msgspec.structs import replace
-
 from hostd.jobs.saved_state import KeptAttempt
-from hostd.store.work.job_actions import Revision
 from tests.fakes.job_lab import JobLab, at_once
 from tests.fakes.unlike_hosts import host
 
 HOUR_US = 3_600 * 10**6
-
-
-def revise(lab, name, **terms):
-    row = at_once(lab.records.get(lab.ids[name]))
-    revision = Revision(
-        job_id=row.id,
-        at_us=lab.clock.wall_us(),
-        user="ada",
-        terms=replace(row.terms, **terms),
-        program=row.program,
-        layers=row.layers,
-    )
-    lab.change(name, lambda job: lab.open.revise(job, revision))
 
 
 def test_a_job_starts_at_its_begin_under_any_leader_and_holds_nobody_up():
@@ -42,14 +26,14 @@ def test_a_waiting_job_that_shrinks_starts_in_the_room_that_is_left():
     lab.submit("first")
     lab.submit("large", cpu=2)
     assert lab.states("large") == ["queued"]
-    revise(lab, "large", cpu=1)
+    lab.update("large", cpu=1)
     assert lab.states("large") == ["running"]
 
 
 def test_a_new_time_limit_reaches_the_scheduler_the_host_and_the_next_leader():
     lab = JobLab(host("a", cpu=1))
     lab.submit("train", time_s=3_600)
-    revise(lab, "train", time_s=7_200)
+    lab.update("train", time_s=7_200)
     (attempt,) = lab.attempts("train")
     for _ in range(2):
         held = lab.allocator.ledger.allocations[attempt.container_id].held
