@@ -59,6 +59,7 @@ class JobDraft:
             raise InvalidError("--gpu-memory cannot be given with --gpus 0")
         if options["resume_args"] is not None:
             _check_resume_args(self.values["resume_args"], script)
+        _warn_of_totals(options["each"], warn)
         self.name: str = self.values["name"] or _default_name(words)
         self.image = job_image(options["image"], (), ())
         environment = _environment(options, script, warn)
@@ -143,6 +144,14 @@ class JobDraft:
             ]
             hint = f"did you mean {near[-1]}?" if near else None
             raise InvalidError(f"{path} is not a file in {os.getcwd()}", hint=hint)
+
+
+def _warn_of_totals(texts: Sequence[str], warn: Warn) -> None:
+    if texts:
+        from hostd.sdk.submission.job_sweep import row_of_totals
+
+        for text in filter(None, map(row_of_totals, texts)):
+            warn(text)
 
 
 def _check_words(words: Sequence[str]) -> None:

@@ -9,7 +9,7 @@ import math
 import os
 import re
 from collections.abc import Iterable, Mapping, Sequence
-from typing import Any, NamedTuple
+from typing import Any, Literal, NamedTuple
 
 from hostd.errors import InvalidError
 from hostd.sdk.text_files import read_text
@@ -19,6 +19,8 @@ TASKS_MAX = 10_000
 _FORMS = "--each lr=0.1,0.01, or --each runs.csv with a header and a row for each task"
 _VALUE = re.compile(r'\s*(?:"((?:[^"]|"")*)"\s*|([^,]*))(,|\Z)')
 _NUMBER = re.compile(r"[-+]?(?:\d+[.,]?\d*|\.\d+)(?:[eE][-+]?\d+)?")
+_TOTAL = re.compile(r"(?:grand |sub)?totals?:?|gesamt\w*:?|summe:?|合计|总计|合計", re.IGNORECASE)
+_SUMMARY = re.compile(r"(?:sum|mean|average|avg|median|overall):?|Σ", re.IGNORECASE)
 
 
 class _Table(NamedTuple):
@@ -54,6 +56,42 @@ def row_of_units(text: str) -> str:
         f"{text}:{number} becomes a task, but has {', '.join(filter(None, above_numbers)):.80}"
         " where the other rows have numbers; delete the line if it holds units or descriptions"
     )
+
+
+def row_of_totals(text: str) -> str:
+    """Return a warning if an option names a file whose last row looks like a spreadsheet's sums."""
+    rows = _rows(text) if os.path.isfile(text) else []
+    verdict = _totals(rows)
+    if verdict is None:
+        return ""
+    place = f"{text}:{rows[-1][0]}"
+    if verdict == "sure":
+        return f"{place} is left out, because it holds totals; to run it, move it up in the file"
+    return f"{place} becomes a task, but looks like a row of totals; delete the line if it is one"
+
+
+def _totals(rows: Sequence[tuple[int, list[str]]]) -> Literal["sure", "likely"] | None:
+    """Judge the last row. A word is not enough, because "sum" and "total" can be values."""
+    if len(rows) < 4:
+        return None
+    last = rows[-1][1]
+    above = [cells for _, cells in rows[1:-1]]
+    has_sum = has_mean = has_gap = has_stray_label = False
+    for cell, column in zip(itertools.chain(last, itertools.repeat("")), zip(*above)):
+        has_gap |= not cell and all(column)
+        if not all(map(_NUMBER.fullmatch, column)):
+            continue
+        has_stray_label |= bool(_TOTAL.fullmatch(cell) or _SUMMARY.fullmatch(cell))
+        if _NUMBER.fullmatch(cell) and cell not in column:
+            own, *numbers = (float(each.replace(",", ".")) for each in (cell, *column))
+            has_sum |= math.isclose(own, sum(numbers), rel_tol=1e-3)
+            has_mean |= math.isclose(own, sum(numbers) / len(numbers), rel_tol=1e-2)
+    labels = set(last).difference(*above)
+    if any(map(_TOTAL.fullmatch, labels)):
+        return "sure" if has_sum else "likely"
+    if any(map(_SUMMARY.fullmatch, labels)) and (has_sum or has_mean or has_stray_label):
+        return "likely"
+    return "likely" if has_sum and has_gap else None
 
 
 def texts_of(given: Any) -> list[str]:
@@ -112,6 +150,8 @@ def _file(path: str) -> _Table:
     rows = _rows(path)
     if len(rows) < 2:
         raise InvalidError(f"{path} has no row below a header", hint=_FORMS)
+    if _totals(rows) == "sure":
+        rows.pop()
     first, header = rows[0]
     for name in header:
         if re.fullmatch(r"[-+\d.,e]*\d", name) and name[0] != "e":

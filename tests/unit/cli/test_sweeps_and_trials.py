@@ -11,7 +11,7 @@ from hostd.model.jobs import JobProgram, Sweep
 from hostd.sdk.submission.job_arguments import options_of
 from hostd.sdk.submission.job_draft import JobDraft
 from hostd.sdk.submission.job_script import find_script
-from hostd.sdk.submission.job_sweep import sweep_of
+from hostd.sdk.submission.job_sweep import row_of_totals, sweep_of
 
 
 @pytest.fixture(autouse=True)
@@ -100,3 +100,21 @@ def test_a_row_of_units_is_pointed_out(units):
 def test_a_word_among_a_rows_numbers_is_a_value():
     Path("runs.csv").write_text("lr,wait\nauto,4\n1e-3,5\n")
     assert warnings("{lr}", "{wait}", each=["runs.csv"]) == ""
+
+
+@pytest.mark.parametrize(
+    ("last", "tasks", "warning"),
+    [
+        ("Total,,30", 2, "runs.csv:4 is left out"),
+        ("TOTAL:,0.3", 2, "runs.csv:4 is left out"),
+        (",,30", 3, "runs.csv:4 becomes a task"),
+        ("Average,0.15,15", 3, "runs.csv:4 becomes a task"),
+        ("total,0.1,10", 3, "runs.csv:4 becomes a task"),
+        ("sum,0.1,10", 3, ""),
+        ("c,0.3,30", 3, ""),
+    ],
+)
+def test_a_row_of_totals_is_left_out_or_pointed_out(last, tasks, warning):
+    Path("runs.csv").write_text(f"name,lr,epochs\na,0.1,10\nb,0.2,20\n{last}\n")
+    assert len(sweep_of(["runs.csv"])["rows"]) == tasks
+    assert row_of_totals("runs.csv").partition(",")[0] == warning
