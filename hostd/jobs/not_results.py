@@ -32,7 +32,7 @@ _HOME_CACHES: Final = """
     .cache/wandb .cache/whisper .cache/yarn .cache/huggingface/transformers
     .cache/huggingface/metrics .cache/huggingface/evaluate .cache/torch/sentence_transformers
     .cargo/git .cargo/registry .ccache .conda/pkgs .cupy .gradle .keras/datasets .keras/models
-    .local/share/uv .local/share/virtualenv .local/share/wandb .m2 .mamba/pkgs .npm .nv .rustup
+    .local/share/uv .local/share/virtualenv .m2 .mamba/pkgs .npm .nv .rustup
     .triton .vscode-server .cursor-server .wget-hsts .cache/mesa_shader_cache
 """
 _HOME_LOGINS: Final = """
