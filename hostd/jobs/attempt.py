@@ -596,7 +596,8 @@ class JobAttempt(Attempt, Workload):
             grace = "--grace " if stop.grace_s == self._job.program.grace_s else ""
             text = f"it still ran after {stop.signal} and {grace}{stop.grace_s:g}s"
             self.say(f"the job was killed: {text}")
-        output = await self._last_output(kept) if exited.status else []
+        may_tell = exited.status or self._has_written or self._is_adopted
+        output = await self._last_output(kept) if may_tell else []
         named = ends.name_end(self._job, kept, exited, self._not_executed, output)
         is_unexplained = exited.shortage is None or isinstance(exited.shortage, ConnectionError)
         if named.outcome == "failed" and is_unexplained and self.allocation.has_suspect_mounts():

@@ -182,6 +182,13 @@ _RULES = (
         r"|PTX was compiled with an unsupported toolchain",
         "the image's CUDA libraries do not fit this GPU or its driver version",
     ),
+    _Rule(
+        "needs_terminal",
+        r"Inappropriate ioctl for device|\b(?:stty|tput)\b|/dev/tty\b|[Nn]ot a (?:tty|TTY|terminal)"
+        r"|setupterm|Error opening terminal",
+        "a job has no terminal: in place of stty size or os.get_terminal_size(), use"
+        " shutil.get_terminal_size(), which has a default; hostctl shell has a terminal",
+    ),
     _Rule("read_only", r"Read-only file system", _read_only),
     _Rule(
         "cross_device",

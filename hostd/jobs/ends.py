@@ -8,7 +8,8 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from hostd.errors import OutOfMemoryError
-from hostd.jobs.error_line import error_line, last_message, tells_of_lost_peer
+from hostd.jobs.error_line import error_line, final_crash, last_message, tells_of_lost_peer
+from hostd.jobs.hidden_crashes import with_crash
 from hostd.jobs.saved_state import KeptAttempt
 from hostd.model import LogLine
 from hostd.model.jobs import JobOutcome
@@ -64,7 +65,8 @@ def name_end(
     Args:
         output: its last lines; of one that was stopped, those before the signal.
     """
-    status, error = exited.status, error_line(output)
+    status = exited.status
+    error = error_line(output) if status else ""
     if kept.stop is not None and (kept.is_signalled or kept.is_killed):
         # A rank that has raised may take longer to exit than the peer that only lost contact.
         is_for_peer = kept.stop.outcome == "stopped" and tells_of_lost_peer(kept.stop.reason)
@@ -96,7 +98,7 @@ def name_end(
 
 def _name_exit(job: JobRow, kept: KeptAttempt, status: int, output: Sequence[LogLine]) -> End:
     """Name the end of a command that has run, and has exited without an order to stop."""
-    error = error_line(output)
+    error = error_line(output) if status else ""
     text = f"ended with exit status {status}"
     warning = _warning_signal(job, kept)
     if warning in _STOP_SIGNALS:
@@ -112,6 +114,8 @@ def _name_exit(job: JobRow, kept: KeptAttempt, status: int, output: Sequence[Log
         text += f": {error}"
     elif status and (message := last_message(output)):
         text += f"; its last message was: {message}"
+    elif not status and (crash := final_crash(output)):
+        text = with_crash(text, crash)
     return End("failed" if status else "succeeded", text, is_plain=not warning)
 
 

@@ -55,6 +55,22 @@ _LOST_PEER = re.compile(
     r"|NCCL communicator was aborted|collective operation timeout|DistNetworkError|DistStoreError"
     r"|Rendezvous(?:Connection|Closed|Timeout)Error|gloo.*(?:Timed out|Broken pipe)"
 )
+CLOSING_LINES_MAX = 10
+"""So many lines may follow a crash: the rest of its message, and the last words of a script."""
+_TRACEBACK = re.compile(r"Traceback \(most recent call last\)|^(?:Syntax|Indentation|Tab)Error: ")
+_HARMLESS = re.compile(r"Exception ignored |--- Logging error ---|Error in atexit")
+"""Python goes on after the traceback that follows such a line."""
+_CHAINED = re.compile(r"During handling of|The above exception")
+_CRASH = re.compile(
+    r"(?:^|: line \d+: +\d+ |^ +\d+ )"
+    r"(?:Segmentation fault|Bus error|Illegal instruction|Killed|Aborted)(?:$|  | \(core)"
+    r"|^\S+: (?:line )?\d+: \S+: (?:command )?not found$|^\S+\.py: error: |^Execution halted"
+    r"|^\S*python[\d.]*: (?:can't open file|No module named)|^Fatal Python error: "
+)
+_GOES_ON = re.compile(r"\b(?:epoch|step|iter|iteration|loss|acc|accuracy)\W{1,3}\d", re.IGNORECASE)
+_LOGGED = re.compile(r"\b(?:INFO|DEBUG)\b")
+_NO_TERMINAL = re.compile(r"stty: .*(?:Inappropriate ioctl|[Nn]ot a tty)|tput: No value for")
+_EMPTY_ANSWER = re.compile(r"not enough values to unpack|list index out of|with base 10: b?''")
 
 
 class _Error(NamedTuple):
@@ -87,11 +103,46 @@ def error_line(lines: Sequence[LogLine]) -> str:
     recent = [each for each in errors if each.output_after == errors[-1].output_after]
     errors = [each for each in recent if each.is_exception] or recent
     if not errors[-1].worker:
-        return _shortened(errors[-1].text)
+        return _shortened(_with_terminal_error(errors[-1].text, lines))
     # Take the worker that failed first, and the last of its chained exceptions.
     worker = next(each.worker for each in errors if each.worker)
     text = next(each.text for each in reversed(errors) if each.worker == worker)
-    return _shortened(f"worker {worker}: {text}")
+    return _shortened(f"worker {worker}: {_with_terminal_error(text, lines)}")
+
+
+def _with_terminal_error(error: str, lines: Sequence[LogLine]) -> str:
+    """A program that parses the output of ``stty size`` fails with an error that names no cause."""
+    if _EMPTY_ANSWER.search(error):
+        for text in filter(_NO_TERMINAL.match, map(_text, lines[-OUTPUT_AFTER_MAX:])):
+            return f"{error}, after {text}"
+    return error
+
+
+def final_crash(lines: Sequence[LogLine]) -> str:
+    """Return the error if the output ends with a traceback, or with a shell's report of a crash.
+
+    This is for a program whose exit status is 0, so a line that only reads like an error is none.
+    """
+    lines = [each for each in lines if each.stream != "system" and each.text.strip()]
+    texts = [_split(_text(each))[1] for each in lines]
+    end, closing, has_gone_on = len(texts), 0, False
+    for at in reversed(range(end)):
+        text, before = texts[at], texts[at - 1] if at else ""
+        if _TRACEBACK.search(text):
+            if _HARMLESS.search(before):
+                end = at - 1
+            elif not _CHAINED.match(before):
+                return error_line(lines[:end]) or last_message(lines[:end])
+        elif _CRASH.search(text):
+            return error_line(lines[max(at - 3, 0) : at + 1]) or _shortened(text)
+        elif text and text[0] not in "│╰╭" and (not _NOISE.match(text) or _LOGGED.search(text)):
+            closing += 1
+            # An exception's own message may name a step.
+            is_message = before.startswith((" ", "╰")) and _ANY_EXCEPTION.fullmatch(text)
+            has_gone_on = not is_message and bool(_GOES_ON.search(text))
+        if has_gone_on or closing > CLOSING_LINES_MAX:
+            break
+    return ""
 
 
 def last_message(lines: Sequence[LogLine]) -> str:

@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from msgspec.structs import replace
 
 from hostd.jobs.error_line import tells_of_lost_peer
+from hostd.jobs.hidden_crashes import crash_warning
 from hostd.model.gangs import GangEnd
 from hostd.store.work.job_records import JobAttemptRow
 
@@ -23,6 +24,10 @@ def end_of_gang(ranks: Sequence[JobAttemptRow], ends_with: GangEnd) -> JobAttemp
     """The end of an attempt whose ranks, which are in their order, have all ended."""
     first = ranks[0]
     if all(each.outcome == "succeeded" for each in (ranks if ends_with == "all" else [first])):
+        crashed = [e for e in ranks if e.outcome == "succeeded" and crash_warning(e.reason)]
+        if crashed and len(ranks) > 1:
+            cause = min(crashed, key=lambda each: _remoteness(each, ends_with))
+            return replace(first, reason=f"{cause.reason} (rank {cause.rank})")
         return first
     ordered = [each for each in ranks if each.stop not in (None, "stopped")]
     order = min(ordered, key=lambda each: each.stop != "cancelled", default=None)

@@ -19,6 +19,7 @@ from sys import intern
 from msgspec.structs import replace
 
 from hostd.jobs.causes import summary_of
+from hostd.jobs.hidden_crashes import crashes_of_tasks
 from hostd.jobs.options import Array, parse_array
 from hostd.model.jobs import JobProgram, JobState, JobTerms
 from hostd.model.objects import VolumeMount
@@ -343,6 +344,11 @@ class Job:
             verb = "failed" if state == "failed" else "was cancelled"
             how = summary_of(self.tasks) if state == "failed" else f"task {index} {reason}"
             reason = f"{verb} in {self.count(state):,} of {total:,} tasks; {how}"
+        successes = {
+            at: each.reason for at, each in self.tasks.items() if each.state == "succeeded"
+        }
+        if self.terms.array and (crashes := crashes_of_tasks(successes)):
+            reason += f"; {crashes}"
         statuses = [
             each.exit_status for each in self.tasks.values() if each.exit_status is not None
         ]

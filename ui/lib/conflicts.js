@@ -7,13 +7,15 @@ import { Table } from "./table.js";
 
 /** @type {Record<string, string>} */
 const CAUSES = { replaced: "replaced by", deleted: "deleted by", late: "committed after a newer file of", over_quota: "over the quota" };
+const CRASH = /counts? as succeeded, but/;
 const COMMAND = /(hostctl volume conflicts [\w.-]+)/;
 
 /** Shows what a job or a workspace has lost, and what a workspace's options lack. @param {{of: {warnings?: string[], notices?: string[]}}} props */
 export function Warnings({ of }) {
   const isNotice = (/** @type {string} */ text) => of.notices?.includes(text);
+  const title = (/** @type {string} */ text) => (CRASH.test(text) ? "The program may have crashed" : "Some changes were not saved");
   return (of.warnings ?? []).map((text) => html`<div class=${isNotice(text) ? "explain" : "explain failed"} role="note">
-    <strong>${isNotice(text) ? "Not all of its options are in effect" : "Some changes were not saved"}</strong>
+    <strong>${isNotice(text) ? "Not all of its options are in effect" : title(text)}</strong>
     <p class="whole">${`${text[0].toUpperCase()}${text.slice(1)}.`.split(COMMAND).map((part, at) => (at % 2 ? html`<code>${part}</code>` : part))}</p></div>`);
 }
 

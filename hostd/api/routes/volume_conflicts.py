@@ -14,6 +14,7 @@ from hostd.api.auth import owner_rules
 from hostd.api.auth.border import own_object
 from hostd.api.auth.ownership import acts_for, check_owner, may_use
 from hostd.api.route import INTEGER_MAX, reply_list, route, whole_number
+from hostd.control.jobs.crash_warnings import crash_warnings
 from hostd.control.objects.objects import required
 from hostd.control.objects.volume_reads import VolumeReads, no_such_conflict
 from hostd.control.objects.volumes import Volumes
@@ -88,7 +89,7 @@ async def _conflict(store: Store, volume: ObjectRow, number: str) -> VolumeConfl
 
 
 async def with_conflicts(store: Store, request: web.Request, jobs: Sequence[J]) -> list[J]:
-    """Return jobs with a warning for each volume with conflicts, and for unsaved files."""
+    """Return jobs with a warning for conflicts in a volume, unsaved files and a hidden crash."""
     warnings: dict[str, list[str]] = {job.id.partition("_")[0]: [] for job in jobs}
     for work_id, latest, files in await store.conflicts.of_work(warnings):
         volume = await store.objects.find(latest[0].volume_id)
@@ -97,4 +98,9 @@ async def with_conflicts(store: Store, request: web.Request, jobs: Sequence[J]) 
     unsaved = await store.saves.all()
     for job_id in warnings.keys() & {each.job_id for each in unsaved}:
         warnings[job_id].append(unsaved_text([each for each in unsaved if each.job_id == job_id]))
-    return [replace(job, warnings=warnings[job.id.partition("_")[0]]) for job in jobs]
+    crashes = await crash_warnings(store, jobs)
+    shown = []
+    for job in jobs:
+        texts = (crashes.get(job.id), *job.warnings, *warnings[job.id.partition("_")[0]])
+        shown.append(replace(job, warnings=list(filter(None, texts))))
+    return shown

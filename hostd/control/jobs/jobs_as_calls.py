@@ -14,6 +14,7 @@ import msgspec
 from msgspec.structs import asdict
 
 from hostd.clock import Clock
+from hostd.control.jobs.crash_warnings import crash_warnings
 from hostd.control.jobs.job_views import Found, JobViews, resolve_job
 from hostd.errors import (
     CancelledError,
@@ -195,6 +196,7 @@ class JobsAsCalls:
         """Why a job is where it is."""
         job, now_us = await self.job_views.details_of(found), self.clock.wall_us()
         lines = [f"{state}: tasks {indexes}" for state, indexes in job.task_states]
+        lines += [f"warning: {e}" for e in (await crash_warnings(self.store, [job])).values()]
         for cause in job.causes:
             if cause.tasks:
                 which = f"{cause.count:,} tasks" if cause.count > 1 else "1 task"
@@ -217,7 +219,8 @@ class JobsAsCalls:
         notable = [each for each in job.attempts if not job.array or each.outcome != "succeeded"]
         lines += [attempt_line(_attempt(e), is_map=False, part=_part(e)) for e in notable[:20]]
         if job.state not in ENDED:
-            lines += self.job_views.allocator.preemption_notes(found.row.id)
+            request_id = job.id if found.position in found.row.terms.of_tasks else found.row.id
+            lines += self.job_views.allocator.preemption_notes(request_id)
         phases_us = await self._phases_us(job)
         return Explanation(
             id=job.id,

@@ -12,6 +12,7 @@ from hostd.config import Config
 from hostd.control.notify.mail import send_mail
 from hostd.control.notify.notify_targets import Target
 from hostd.control.notify.webhook import Webhooks
+from hostd.jobs import hidden_crashes
 from hostd.store.notifications import Event
 
 VERBS = {
@@ -50,6 +51,8 @@ def _verb(event: Event) -> str:
         "token": "expires soon",
         "user": "needs to make room",
     }
+    if event.event == "succeeded" and hidden_crashes.MARK in event.reason:
+        return "succeeded, but may have crashed"
     return special.get(_subject(event), VERBS[event.event])
 
 

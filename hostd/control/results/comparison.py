@@ -19,6 +19,7 @@ from hostd.control.usage.accounting import as_text_cell
 from hostd.errors import Error
 from hostd.fs import FileSystem, ImageStore
 from hostd.ids import ImageId, is_guest
+from hostd.jobs.hidden_crashes import crash_warning
 from hostd.jobs.job import Job
 from hostd.jobs.results import stored
 from hostd.jobs.results.collector import SERVICE, HostResults, ResultsOf
@@ -127,6 +128,8 @@ class Comparisons:
             form = form_at(row, revisions, own[-1]) if own else row.of_task(position)
             state = task_state(job, position) if row.terms.array else row.status.state
             runs.append(_Run(form, position, state, own))
+            if state == "succeeded" and (crash := crash_warning(job.task(position).reason)):
+                runs[-1].warnings.append(crash)
         return runs, len(positions)
 
     async def _fill(self, request: _Request, run: _Run) -> None:

@@ -342,6 +342,14 @@ class JobRecords:
         """One task; None: it has not started."""
         return next(iter(await self._tasks("job_id = ? AND position = ?", job_id, position)), None)
 
+    async def succeeded_with(self, ids: Collection[str], text: str) -> dict[str, dict[int, str]]:
+        """Return by job and position the reasons of successful tasks that contain a text."""
+        found: dict[str, dict[int, str]] = {}
+        where = f"job_id {_AMONG} AND state = 'succeeded' AND instr(reason, ?)"
+        for task in await self._tasks(where, _json(ids), text) if ids else ():
+            found.setdefault(task.job_id, {})[task.position] = task.status.reason
+        return found
+
     async def has_layer(self, layer: ImageId) -> bool:
         """Return whether a job names a layer. The newest jobs are searched first."""
         sql = "SELECT 1 FROM jobs WHERE instr(layers, ?) ORDER BY number DESC LIMIT 1"

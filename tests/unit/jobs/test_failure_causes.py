@@ -5,7 +5,7 @@ from msgspec.structs import replace
 
 from hostd.jobs.causes import cause_of, causes_of, summary_of
 from hostd.jobs.ends import name_end
-from hostd.jobs.error_line import QUOTE_CHARS_MAX, error_line, last_message
+from hostd.jobs.error_line import QUOTE_CHARS_MAX, error_line, final_crash, last_message
 from hostd.jobs.gang_ends import end_of_gang
 from hostd.jobs.saved_state import KeptAttempt, Stop
 from hostd.model import LogLine
@@ -267,3 +267,51 @@ def test_a_job_from_a_workspace_is_sent_there_for_its_packages(reason):
     hint = cause_of(reason, job()._replace(program=JobProgram(workspace="dev"))).hint
     assert "in workspace dev" in hint
     assert "--" not in hint.replace("--code", "")
+
+
+@pytest.mark.parametrize(
+    ("output", "quoted"),
+    [
+        (raised("RuntimeError: shapes"), "train.py:7: RuntimeError: shapes"),
+        (raised("ValueError: NaN at step 5", ">") + ">done", "NaN at step 5"),
+        (raised("Diverged") + "wandb: loss 0.1\n" * 40 + "Epoch 1:  5%| 1/20", "Diverged"),
+        (raised("KeyError: 1", "[rank1]: ") + raised("x.ChildFailedError: "), "KeyError"),
+        (raised("KeyError: 1") + "Exception ignored in: <f>\n" + raised("OSError"), "KeyError"),
+        (raised("KeyError") + "\nDuring handling of it:\n\n" + raised("OSError"), "OSError"),
+        ("╭─ Traceback (most recent call last) ─╮\n" + "│ x │\n" * 30 + "╰─╯\nOSError", "OSError"),
+        ('  File "t.py", line 1\n    (\nSyntaxError: never closed', "t.py:1: SyntaxError"),
+        (">step 1\nSegmentation fault (core dumped)", "Segmentation fault"),
+        ("job.sh: line 3:    12 Killed      python t.py\n>done", "Killed"),
+        ("sh: 1: pyton: not found", "pyton"),
+        ("usage: t.py\nt.py: error: unrecognized arguments: --x", "unrecognized"),
+    ],
+)
+def test_a_crash_at_the_end_of_the_output_is_found(output, quoted):
+    assert quoted in final_crash(log(output))
+
+
+@pytest.mark.parametrize(
+    "output",
+    [
+        raised("OSError: retrying") + ">epoch 2 loss 0.1\n>done",
+        raised("OSError: retrying") + "INFO copied a file\n" * 12,
+        "Exception ignored in: <function __del__>\n" + raised("OSError"),
+        "ERROR: pip's dependency resolver\n>test error: low\n>Killed 3 workers",
+        "",
+    ],
+)
+def test_an_error_that_a_program_has_survived_is_no_crash(output):
+    assert final_crash(log(output)) == ""
+
+
+@pytest.mark.parametrize(
+    "output",
+    [
+        "stty: 'standard input': Inappropriate ioctl for device\n"
+        + raised("ValueError: not enough values to unpack (expected 2, got 0)"),
+        raised("OSError: [Errno 25] Inappropriate ioctl for device"),
+        raised("subprocess.CalledProcessError: Command '['stty', 'size']' returned 1."),
+    ],
+)
+def test_a_program_that_asks_for_the_terminals_size_gets_a_hint(output):
+    assert cause_of(error_line(log(output)), job()).code == "needs_terminal"
