@@ -43,6 +43,7 @@ from hostd.control.images.build_history import BuildHistory
 from hostd.control.images.image_expiry import ImageExpiry
 from hostd.control.images.images import ImageCatalog
 from hostd.control.jobs.build_logs import BuildLogs
+from hostd.control.jobs.file_purges import FilePurges
 from hostd.control.jobs.job_curves import JobCurves
 from hostd.control.jobs.job_diff import JobDiffs
 from hostd.control.jobs.job_files import JobFiles
@@ -417,6 +418,9 @@ class Control:
         self.rereader = Rereader(work.job_results.saving, clock)
         self.comparisons = Comparisons(
             store, clock, state.cluster, images, fs, work.job_results, self.rereader
+        )
+        self.file_purges = FilePurges(
+            store, clock, images, fs, self.jobs.job_controller, self.rereader
         )
         self.job_diffs = JobDiffs(store, images, fs)
         index = OriginIndex(state.config.data_dir / "origins.db")

@@ -270,6 +270,8 @@ class Job:
         from hostd.sdk.submission.job_files import download, listing
 
         found = listing(self.client, self.object_id, path or "", lease=True, attempt=attempt)
+        if found.purged:
+            _warn(found.purged)
         if found.unsaved:
             _warn(found.unsaved)
         elif found.is_stopping and not attempt:
@@ -315,6 +317,11 @@ class Job:
     def keep(self, is_kept: bool = True) -> None:
         """Protect it, its files and what it ran on from expiry; ``False`` ends that."""
         self._call(routes.keep_job(self.object_id, body={"is_kept": is_kept}))
+
+    @both
+    def purge_files(self) -> None:
+        """Delete the files of an ended job or task for good. Its numbers and its log stay."""
+        self._call(routes.purge_job_files(self.object_id))
 
     @both_static
     def origins(path: PathLike[str] | str, *, client: Client | None = None) -> builtins.list[Job]:

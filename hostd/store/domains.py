@@ -86,6 +86,7 @@ from hostd.store.work import (
     job_volumes,
     job_workspaces,
     jobs,
+    purged_tasks,
 )
 
 DOMAINS: tuple[Domain, ...] = (
@@ -163,6 +164,7 @@ DOMAINS: tuple[Domain, ...] = (
     saves.DOMAIN,
     attempt_files.DOMAIN,
     earlier_attempts.DOMAIN,
+    purged_tasks.DOMAIN,
     attempt_results.DOMAIN,
     call_retries.DOMAIN,
     once.domain(lambda db, index, data: apply(db, index, decode(data))),

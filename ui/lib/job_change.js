@@ -88,3 +88,10 @@ export function ChangeJob({ job }) {
     ${runs ? null : html`<label>Variables to set <textarea class="mono" rows="1" placeholder="NAME=VALUE" spellcheck=${false} ...${bound("env")}></textarea></label>`}
   <//>`;
 }
+
+/** Deletes the files of an ended job or task. @param {{job: any}} props job: its details */
+export function PurgeFiles({ job }) {
+  const thing = job.id.includes("_") ? `task ${job.id.split("_")[1]} of ${job.name}` : `job ${job.name}`;
+  return html`<div class="toolbar"><${Action} text="Delete files" danger what=${`Delete the files of ${whose(job.owner, thing)}?`} disabled=${notYours(job.owner)}
+    consequence="Its numbers and its log stay. The files cannot be brought back." path=${`/jobs/${job.id}/purge-files`} after=${tellNotes} command=${`hostctl job purge --files ${job.id}`} /></div>`;
+}

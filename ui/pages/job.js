@@ -4,7 +4,7 @@ import { Chart } from "../lib/chart.js";
 import { Warnings } from "../lib/conflicts.js";
 import { Preview } from "../lib/files.js";
 import { bytes, count, digits, moment } from "../lib/fmt.js";
-import { ChangeJob } from "../lib/job_change.js";
+import { ChangeJob, PurgeFiles } from "../lib/job_change.js";
 import { commandLine, coresOf, gpusOf, JobActions, span, startOf, stateOfJob, tasksOf } from "../lib/jobs.js";
 import { useResource } from "../lib/live.js";
 import { LogView } from "../lib/logview.js";
@@ -163,9 +163,11 @@ function Files({ job }) {
     { name: "Download", silent: true, right: true, of: (/** @type {any} */ file) => (file.type === "file" && !refused ? html`<a download=${file.path.split("/").at(-1)} href=${`/api/v1${content(file.path)}`} aria-label=${`Download ${file.path}`}>Download</a>` : "") },
   ];
   const [open, data] = [query("file"), shown.data];
-  const empty = html`<${Empty} title=${job.ended_at_us ? "It has left no files" : "No files are saved yet"}>What a job writes to its working directory, its home and <code>$HOSTD_OUTPUT</code> is kept, now and then while it runs, and when it ends.<//>`;
+  const empty = data?.purged ? html`<${Empty} title="No files are left" />` : html`<${Empty} title=${job.ended_at_us ? "It has left no files" : "No files are saved yet"}>What a job writes to its working directory, its home and <code>$HOSTD_OUTPUT</code> is kept, now and then while it runs, and when it ends.<//>`;
   return html`${refused ? html`<p class="muted">Reading files: ${refused}.</p>` : open ? html`<${Preview} name=${open} path=${content(open)} close=${() => setQuery({ file: null })} />` : null}
     ${data?.total > data?.items.length ? html`<p class="muted">The first ${digits(data.items.length)} of ${digits(data.total)} are listed; the command below brings all.</p>` : null}
+    ${job.ended_at_us && data?.total ? html`<${PurgeFiles} job=${job} />` : null}
+    ${data?.purged ? html`<p class="muted whole">Note: ${data.purged}.</p>` : null}
     ${data?.unsaved ? html`<p class="muted">This list is incomplete: ${data.unsaved}.</p>` : null}
     ${data?.saved_at_us && !job.ended_at_us ? html`<p class="muted">As they were saved <${Ago} at=${data.saved_at_us} />.</p>` : null}
     <${List} resource=${shown} columns=${columns} name="files" empty=${empty} rows=${(/** @type {any} */ { items }) => items.filter((/** @type {any} */ file) => file.type !== "directory").map((/** @type {any} */ file) => ({ ...file, id: file.path }))} />`;

@@ -19,6 +19,7 @@ from hostd.control.jobs.job_files import JobFiles, lease_of, no_such_file
 from hostd.control.storage.leases import Leases
 from hostd.control.storage.saves import lacks_last_files, unsaved_of_job, unsaved_text
 from hostd.fs import Node
+from hostd.jobs.purged_files import purge_notice
 from hostd.model.job_files import JobFileList, JobFileSelection
 from hostd.store import Store
 
@@ -61,9 +62,10 @@ async def list_job_files(
     found = await job_files.entries(
         job, index, path, saved=saved, with_home=acts_for(request, job.owner)
     )
+    purged = await purge_notice(store, job, index)
     if not found and path.strip("./"):
         error = no_such_file(job, path)
-        error.hint = lag or error.hint
+        error.hint = lag or purged or error.hint
         raise error
     items = await asyncio.to_thread(lambda: [each.shown() for each in found[:limit]])
     attempts = await store.jobs.attempts(job.id, index)
@@ -77,6 +79,7 @@ async def list_job_files(
         is_stopping=is_stopping or is_lacking,
         attempt=attempt or None,
         unsaved=lag,
+        purged=purged,
         lacks_last_files=is_lacking,
         leased_save=lease.name if is_leased else None,
     )

@@ -28,6 +28,7 @@ from hostd.api.routes.volume_conflicts import with_conflicts
 from hostd.api.shared_views import shared_view
 from hostd.config import Config
 from hostd.control.jobs.build_logs import BuildLog, BuildLogs
+from hostd.control.jobs.file_purges import FilePurges
 from hostd.control.jobs.job_updates import JobUpdates, changes_program
 from hostd.control.jobs.job_views import Found, JobFilter, JobViews
 from hostd.control.jobs.job_workspaces import JobWorkspaces
@@ -40,6 +41,7 @@ from hostd.control.work.slurm_jobs import SlurmJobs
 from hostd.errors import InvalidError
 from hostd.functions.schedules import Schedules
 from hostd.jobs.controller import JobController
+from hostd.jobs.purged_files import purge_notice
 from hostd.model.job_builds import JobBuildEvent
 from hostd.model.jobs import (
     JobDetails,
@@ -168,6 +170,8 @@ async def show_job(
         details = replace(details, is_shared_with_you=True, is_shared_by_name=is_by_name)
     if deleted := await store.earlier_attempts.notices(found.row.id, found.position):
         details = replace(details, notes=[*details.notes, *deleted])
+    if purged := await purge_notice(store, *found):
+        details = replace(details, notes=[*details.notes, purged])
     return details
 
 
@@ -224,12 +228,24 @@ async def cancel_job(
 
 @route("POST /jobs/{id}/purge", grows=True, event="purged job {}")
 async def purge_job(
-    store: Store, job_views: JobViews, jobs: Jobs, request: web.Request
+    store: Store, job_views: JobViews, jobs: Jobs, purges: FilePurges, request: web.Request
 ) -> JobDetails:
-    """Delete a job that has ended, with its files and its log."""
+    """Delete a job that has ended, with its files and its log. Of a task, only the files go."""
     details = await job_views.details_of(found := await _own(store, request), forecasts=False)
-    await jobs.purge(found)
+    if found.position is not None:
+        return replace(details, notes=await purges.purge(found, owner_of(request)))
+    await jobs.purge(found.row.id)
     return details
+
+
+@route("POST /jobs/{id}/purge-files", grows=True, event="purged the files of job {}")
+async def purge_job_files(
+    store: Store, job_views: JobViews, purges: FilePurges, request: web.Request
+) -> JobDetails:
+    """Delete the files of a job or task that has ended. Its numbers and its log stay."""
+    found = await _own(store, request)
+    notes = await purges.purge(found, owner_of(request))
+    return replace(await job_views.details_of(found, forecasts=False), notes=notes)
 
 
 @route("POST /jobs/{id}/purge-attempts", grows=True, event="purged the earlier attempts of job {}")

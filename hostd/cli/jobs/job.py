@@ -340,20 +340,41 @@ def set_priority(settings: Settings, jobs: tuple[str, ...], priority: int) -> in
     is_flag=True,
     help="Delete only the files of earlier attempts, also of a job that still runs.",
 )
+@click.option("--files", is_flag=True, help="Delete only the files; numbers and logs stay.")
 @click.pass_obj
-def purge(settings: Settings, jobs: tuple[str, ...], earlier_attempts: bool) -> int:
-    """Delete jobs that have ended, with their files and logs. That cannot be undone."""
+def purge(
+    settings: Settings, jobs: tuple[str, ...], earlier_attempts: bool, files: bool = False
+) -> int:
+    """Delete jobs that have ended, with their files and logs. That cannot be undone.
+
+    Of a task, such as sweep_3, only the files are deleted, also while the other tasks run. Its
+    numbers and its log stay.
+    """
+    if earlier_attempts and files:
+        raise click.UsageError("give --files or --earlier-attempts, not both")
     if is_terminal(sys.stdin) and not settings.yes:
-        what = (
-            "the earlier attempts' files of {}"
-            if earlier_attempts
-            else "{} with all files and logs"
-        )
+        what = "{} with all files and logs"
+        if earlier_attempts:
+            what = "the earlier attempts' files of {}"
+        elif files or all(_is_task(settings, job) for job in jobs):
+            what = "the files of {}"
         click.confirm(f"Delete {what.format(', '.join(jobs))}?", abort=True, err=True)
+    if files:
+        return _change(settings, jobs, routes.purge_job_files, lambda _: "files purged")
     if earlier_attempts:
         route = routes.purge_earlier_attempts
         return _change(settings, jobs, route, lambda _: "earlier attempts purged")
-    return _change(settings, jobs, routes.purge_job, lambda _: "purged")
+    return _change(
+        settings,
+        jobs,
+        routes.purge_job,
+        lambda job: "files purged" if "_" in job["id"] else "purged",
+    )
+
+
+def _is_task(settings: Settings, job: str) -> bool:
+    """A whole job may have a name such as run_1 too."""
+    return "_" in job and "_" in call_queue(settings.api, routes.show_job(job))["id"]
 
 
 @command.command("keep")

@@ -73,6 +73,8 @@ def get(
     found = listing(settings.client(), job, path, lease=not only_list, attempt=attempt)
     if warning := found.unsaved or ("" if attempt else _staleness(job, found)):
         print(f"warning: {units.plain(warning)}", file=sys.stderr)
+    if found.purged:
+        print(f"warning: {units.plain(found.purged)}", file=sys.stderr)
     if only_list:
         items = [cast("JobFile", each._asdict()) for each in found.files]
         print_list(settings, {"items": items, "next_cursor": None}, COLUMNS)
@@ -82,7 +84,7 @@ def get(
             settings.client(), job, to, found.files, force=force, observer=shown, warn=print_warning
         )
     text = "the job has no saved files; while it runs, they are saved about once a minute"
-    print_downloaded(settings, done, to, if_empty=text)
+    print_downloaded(settings, done, to, if_empty="nothing was written" if found.purged else text)
     found.check_complete()
 
 

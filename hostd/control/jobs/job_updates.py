@@ -33,6 +33,7 @@ from hostd.jobs.job import ENDED, Job
 from hostd.jobs.mending import with_new_code
 from hostd.jobs.open_jobs import OpenJobs
 from hostd.jobs.options import index_text
+from hostd.jobs.purged_files import purge_notice
 from hostd.jobs.sweeps import placeholders_of, variable_of
 from hostd.jobs.task_options import changed_fields, for_all_tasks, with_task
 from hostd.jobs.waiting import request_of
@@ -87,8 +88,9 @@ class JobUpdates:
         if wanted.as_code and not opened:
             raise InvalidError("--as-code is for a rerun after hostctl job open")
         if wanted.rerun and not (opened or _given(wanted)):
+            notes = await self._rerun_notes(found)
             await self.jobs.rerun(found, who)
-            return await outdated_inputs(self.store, found.row) + _own_options(found, found.row)
+            return notes + _own_options(found, found.row)
         refuse_call(found, "update")
         new_code = wanted.source is not None or wanted.takes_workspace
         if new_code or wanted.image_id is not None:
@@ -107,6 +109,18 @@ class JobUpdates:
                 refuse_unbuilt(found, "changing the command of a single task")
         # The client may run in one of those workspaces, and end with it.
         return await asyncio.shield(self._alone(found, wanted, who))
+
+    async def _rerun_notes(self, found: Found) -> list[str]:
+        notes = await outdated_inputs(self.store, found.row)
+        if purged := await purge_notice(self.store, *found):
+            notes.append(f"{purged}, so a new attempt finds no checkpoint")
+        if (
+            found.row.terms.array
+            and found.position is None
+            and found.row.status.state == "succeeded"
+        ):
+            notes.append("all its tasks had succeeded, so all of them run again")
+        return notes
 
     def lock(self, job_id: str) -> asyncio.Lock:
         """Return the lock that is held from reading a job until its revision is stored."""
@@ -134,7 +148,7 @@ class JobUpdates:
                 )
             if "time_s" in changed_fields(wanted) and not wanted.rerun:
                 await self._check_time_left(found, revision.terms)
-            notes = await outdated_inputs(self.store, row) if wanted.rerun else []
+            notes = await self._rerun_notes(found) if wanted.rerun else []
             notes += _own_options(found, changed)
             old_s, new_s = (each.terms.of_task(found.position).time_s for each in (row, changed))
             if new_s != old_s:

@@ -394,12 +394,9 @@ class Jobs:
             dependency._replace(conditions=tuple([await whole(c) for c in dependency.conditions]))
         )
 
-    async def purge(self, found: Found) -> None:
+    async def purge(self, job_id: str) -> None:
         """Let a job expire now. Raises ConflictError while it is open, kept or waited for."""
         require_0_4(self.store, "purging a job")
-        job_id = found.row.id
-        if found.position is not None:
-            raise InvalidError("an array is only purged whole", hint=f"hostctl job purge {job_id}")
         if job_id in (await self.job_controller.ready()).dependencies.target_ids:
             raise ConflictError(
                 f"a queued job depends on job {job_id}", hint="cancel that one first"

@@ -14,6 +14,7 @@ from hostd.functions import calendar
 from hostd.ids import new_id
 from hostd.jobs.job import Job
 from hostd.jobs.options import Condition, Dependency, parse_array, parse_dependency
+from hostd.jobs.purged_files import purge_notice
 from hostd.model import Schedule, VolumeMount
 from hostd.model.jobs import JobInput, NewJob
 from hostd.store import Store
@@ -219,7 +220,10 @@ async def input_notes(store: Store, job: AddJob) -> list[str]:
     notes = []
     own = {each.volume_id for each in job.program.mounts if isinstance(each, VolumeMount)}
     for each in job.program.inputs:
-        source = (await resolve_job(store, each.job)).row.program
+        found = await resolve_job(store, each.job)
+        if purged := await purge_notice(store, *found):
+            notes.append(f"warning: --input: {purged}")
+        source = found.row.program
         for mount in source.mounts:
             if not isinstance(mount, VolumeMount) or mount.read_only or mount.volume_id in own:
                 continue

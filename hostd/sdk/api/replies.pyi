@@ -961,6 +961,7 @@ class JobFileList(TypedDict):
     leased_save: str | None
     attempt: int | None
     unsaved: str
+    purged: str
     lacks_last_files: bool
     next_cursor: str | None
 

@@ -43,6 +43,7 @@ class _SavedFiles(list[JobFile]):
 
     save = ""
     unsaved = ""
+    purged = ""
     lacks_last_files = False
 
 
@@ -59,6 +60,11 @@ class Listing(NamedTuple):
     def unsaved(self) -> str:
         """Which of the job's files are only on its host, and why. It is empty if none are."""
         return self.files.unsaved if isinstance(self.files, _SavedFiles) else ""
+
+    @property
+    def purged(self) -> str:
+        """Which tasks have lost their files to ``job purge``. It is empty if none have."""
+        return self.files.purged if isinstance(self.files, _SavedFiles) else ""
 
     def check_complete(self) -> None:
         """Raise ConflictError if the job's command has ended, and its last files are missing."""
@@ -100,6 +106,7 @@ def listing(
     files = _SavedFiles(map(job_file, found["items"]))
     files.save = found["leased_save"] or ""
     files.unsaved = found["unsaved"]
+    files.purged = found["purged"]
     files.lacks_last_files = found["lacks_last_files"]
     return Listing(files, found["saved_at_us"], found["state"], found["is_stopping"])
 

@@ -50,8 +50,8 @@ END;
 """
 
 ActionCode = Literal["cancelled", "rerun", "left_failed_gpu", "revised", "purged"]
-"""revised: the revision of the same time was for this task alone. purged: its files were deleted.
-These two need schema 7."""
+"""revised: the revision of the same time was for this task alone. purged: the user has deleted
+the task's files after that attempt. These two need schema 7."""
 
 
 class JobAction(msgspec.Struct, frozen=True, array_like=True):
@@ -161,6 +161,16 @@ class JobActions:
             (msgspec.json.encode(list(job_ids)).decode(),),
         )
         return [JobAction(*row) for row in rows]
+
+    async def purged(self, job_id: str, position: int | None) -> dict[int, str]:
+        """Return who has purged the files of each task that has had no attempt since."""
+        rows = await self._reader.rows(
+            "SELECT position, user FROM job_actions CROSS JOIN job_tasks USING (job_id, position)"
+            " WHERE job_id = ? AND position = coalesce(?, position)"
+            " AND code = 'purged' AND attempt = attempts",
+            (job_id, position),
+        )
+        return {row[0]: row[1] for row in rows}
 
     async def revisions(self, job_id: str) -> list[Revision]:
         """Return what a job was before each change, with that change's time and user."""

@@ -1,5 +1,6 @@
 """A job's options change after its submission, on a real daemon."""
 
+import json
 import time
 
 import pytest
@@ -116,3 +117,78 @@ def test_only_an_explicit_requeue_makes_a_slurm_job_resumable(jobs, tmp_path, li
     (tmp_path / "job.sh").write_text(f"#!/bin/sh\n#SBATCH {line}\ntrue\n")
     done = jobs.daemon.hostctl("-q", "submit", "--slurm", "--hold", "job.sh", cwd=tmp_path)
     assert handle(jobs, done.stdout.strip()).info()["is_resumable"] is is_resumable
+
+
+def sweep(jobs, script, *values):
+    """Submit a sweep over {x}, and return it with its tasks."""
+    job_id = jobs.submit(script, cpu=0.1, each={"names": ["x"], "rows": [[e] for e in values]})
+    return handle(jobs, job_id), *(handle(jobs, f"{job_id}_{n}") for n in range(len(values)))
+
+
+def table_of(jobs, job):
+    done = jobs.daemon.hostctl("-o", "json", "job", "compare", job.object_id)
+    return {each["id"]: each for each in json.loads(done.stdout)["items"]}
+
+
+def test_a_task_changes_while_its_sibling_runs(jobs):
+    whole, slow, failed = sweep(jobs, "sleep {x} ; exit ${STATUS:-1}", "600", "0")
+    failed.wait(55)
+    with pytest.raises(ConflictError, match="runs, so only") as refusal:
+        whole.rerun(memory="200M")
+    assert failed.object_id in refusal.value.hint
+
+    command = ["sh", "-c", "sleep 0.01 ; exit $STATUS"]
+    failed.rerun(memory="200M", env={"STATUS": "0"}, command=command)
+    slow.update(time="2h")
+
+    keys = ("state", "memory_mib", "time_s", "env")
+    assert [failed.wait(55)[key] for key in keys] == ["succeeded", 200, 86_400, ["STATUS"]]
+    assert [slow.info()[key] for key in keys] == ["running", None, 7_200, []]
+    assert table_of(jobs, whole)[failed.object_id]["arguments"]["x"] == "0.01"
+    assert whole.provenance()["changes"][1]["what"] == ["task 0: --time from 1d to 2h"]
+    assert failed.replay().wait(55)["state"] == "succeeded"
+
+
+def test_a_purged_task_keeps_its_numbers_and_its_log(jobs):
+    script = "printf 'step,loss\\n1,0.5\\n2,0.25\\n' >metrics.csv; echo trained; sleep {x}"
+    whole, slow, worse, best = sweep(jobs, script, "600", "0", "0")
+    worse.wait(55), best.wait(55)
+
+    jobs.daemon.hostctl("job", "purge", worse.object_id)
+
+    assert (len(worse.files()), len(best.files())) == (0, 1)
+    assert table_of(jobs, whole)[worse.object_id]["metrics"]["loss"]["last"] == 0.25
+    assert "trained" in log_of(jobs, worse.object_id)
+    assert "were purged by" in jobs.daemon.hostctl("job", "get", "--list", worse.object_id).stderr
+    for each in (slow, whole):
+        with pytest.raises(ConflictError, match="has not ended"):
+            each.purge_files()
+    whole.keep()
+    with pytest.raises(ConflictError, match="is kept"):
+        best.purge_files()
+    jobs.submit("true", inputs=[{"job": whole.object_id}])
+    with pytest.raises(ConflictError, match="waits for the files"):
+        best.purge_files()
+
+
+def test_a_crash_behind_a_pipe_is_shown_with_the_state(jobs):
+    script = "sleep {x}; python3 -c '1 / 0' 2>&1 | tee log"
+    whole, _, crashed = sweep(jobs, script, "600", "0")
+    assert crashed.wait(55)["state"] == "succeeded"
+    for command in (
+        ["job", "list"],
+        ["job", "show", whole.object_id],
+        ["job", "compare", whole.object_id],
+        ["explain", whole.object_id],
+        ["explain", crashed.object_id],
+    ):
+        done = jobs.daemon.hostctl(*command)
+        assert "ZeroDivisionError" in done.stdout + done.stderr, command
+
+
+def test_the_artifacts_that_wandb_has_staged_are_saved(jobs):
+    staging = ".local/share/wandb/artifacts/staging"
+    script = f"mkdir -p ~/{staging}; echo weights >~/{staging}/tmp1"
+    job = handle(jobs, jobs.submit(script, directory="/root/job"))
+    job.wait(55)
+    assert f"hostd-home/{staging}/tmp1" in [each.path for each in job.files()]

@@ -173,6 +173,7 @@ OPERATIONS = {
     "prune_volume": "POST /api/v1/volumes/{}/prune Done",
     "purge_earlier_attempts": "POST /api/v1/jobs/{}/purge-attempts JobDetails",
     "purge_job": "POST /api/v1/jobs/{}/purge JobDetails",
+    "purge_job_files": "POST /api/v1/jobs/{}/purge-files JobDetails",
     "purge_volume": "DELETE /api/v1/deleted-volumes/{} DeletedVolume",
     "purge_workspace": "POST /api/v1/workspaces/{}/purge WorkspaceInfo",
     "push_image": "POST /api/v1/images/{}/push BuildEvent",

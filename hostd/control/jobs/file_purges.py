@@ -1,0 +1,92 @@
+"""Deletes the files of a job or of single tasks, once their numbers are safe without them."""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import dataclass
+from typing import Final
+
+from hostd.clock import Clock, scaled
+from hostd.control.jobs.job_views import Found
+from hostd.control.jobs.jobs import refuse_call, require_0_6
+from hostd.control.results.rereading import Rereader
+from hostd.control.storage.saves import unsaved_of_job, unsaved_text
+from hostd.errors import ConflictError
+from hostd.fs import FileSystem, ImageStore
+from hostd.jobs.controller import JobController
+from hostd.jobs.options import parse_dependency
+from hostd.jobs.results import stored
+from hostd.store import Store
+from hostd.store.work.purged_tasks import PurgeTaskFiles
+
+READ_WAIT_S: Final = scaled(20.0)
+
+
+@dataclass(frozen=True)
+class FilePurges:
+    """Carries out ``hostctl job purge --files``. It is used on the leader."""
+
+    store: Store
+    clock: Clock
+    images: ImageStore
+    fs: FileSystem
+    job_controller: JobController
+    rereader: Rereader
+
+    async def purge(self, found: Found, who: str) -> list[str]:
+        """Delete the files of all attempts, and return notes for the user.
+
+        Raises:
+            ConflictError: it is open or kept, or its files are still needed or being saved.
+        """
+        row, position = found
+        require_0_6(self.store, "deleting the files of a job or task")
+        refuse_call(found, "purge --files")
+        if row.terms.is_as_user:
+            raise ConflictError(
+                f"{found.title} came from sbatch, so its files are in {row.program.directory}",
+                hint="delete them there",
+            )
+        if unsaved := await unsaved_of_job(self.store, row.id, position):
+            raise ConflictError(unsaved_text(unsaved), hint="purge it when they are saved")
+        await self._finish_results(found)
+        await self._refuse_awaited(found)
+        now_us = self.clock.wall_us()
+        await self.store.propose(
+            PurgeTaskFiles(at_us=now_us, job_id=row.id, position=position, user=who or "an admin")
+        )
+        notes = ["its files are deleted; its numbers and its log stay"]
+        if await self.store.live_volumes.of_job(row.id):
+            notes.append("its shared directory stays until the whole job is purged")
+        return notes
+
+    async def _refuse_awaited(self, found: Found) -> None:
+        for job in (await self.job_controller.catch_up()).without_inputs:
+            for each in parse_dependency(job.dependency).conditions:
+                overlaps = found.position is None or each.position in (None, found.position)
+                if each.job_id == found.row.id and overlaps:
+                    raise ConflictError(
+                        f"job {job.id} waits for the files of {found.title}",
+                        hint="wait until that job has started, or cancel it",
+                    )
+
+    async def _finish_results(self, found: Found) -> None:
+        """Read the metrics that a host has left unread, while their files still exist."""
+        row, readings = found.row, []
+        try:
+            async with asyncio.timeout(READ_WAIT_S):
+                for attempt in await self.store.jobs.attempts(row.id, found.position, limit=-1):
+                    image = await self.store.attempt_results.of(attempt.container_id)
+                    results = await stored.load(self.fs, self.images, image)
+                    if (reading := await self.rereader.request(row, attempt, results)) is not None:
+                        readings.append(reading)
+                for reading in readings:
+                    await reading.ended.wait()
+            problem = next((each.problem for each in readings if each.problem), "")
+        except TimeoutError:
+            problem = "hostd is still reading them"
+        if problem:
+            raise ConflictError(
+                f"the numbers of {found.title} would be lost with its files: {problem}",
+                hint=f"try again in a minute; hostctl job purge {row.id} deletes the whole job",
+            )
