@@ -55,11 +55,7 @@ class JobDraft:
         """As they were typed."""
         self.places = places
         self.values = {each.key: _value(each, options[each.key], places) for each in OPTIONS}
-        if self.values["gpu_memory"] and options["gpus"] is not None and not self.values["gpus"]:
-            raise InvalidError("--gpu-memory cannot be given with --gpus 0")
-        if options["resume_args"] is not None:
-            _check_resume_args(self.values["resume_args"], script)
-        _warn_of_totals(options["each"], warn)
+        self._check_values(script)
         self.name: str = self.values["name"] or _default_name(words)
         self.image = job_image(options["image"], (), ())
         environment = _environment(options, script, warn)
@@ -83,6 +79,18 @@ class JobDraft:
             self.notes += environment.notes
             environment.check_job(f"{' '.join(words)}\n{script.text if script else ''}")
         self.command = in_subdirectory(self.files.start, self.command)
+
+    def _check_values(self, script: Script | None) -> None:
+        options = self.options
+        if self.values["gpu_memory"] and options["gpus"] is not None and not self.values["gpus"]:
+            raise InvalidError("--gpu-memory cannot be given with --gpus 0")
+        if options["resume_args"] is not None:
+            _check_resume_args(self.values["resume_args"], script)
+        if options["each"]:
+            from hostd.sdk.submission.job_sweep import row_of_totals
+
+            for text in filter(None, map(row_of_totals, options["each"])):
+                self.warn(text)
 
     def _enter_workspace(self) -> bool:
         if not workspace.is_inside(self.options["workspace"]):
@@ -144,14 +152,6 @@ class JobDraft:
             ]
             hint = f"did you mean {near[-1]}?" if near else None
             raise InvalidError(f"{path} is not a file in {os.getcwd()}", hint=hint)
-
-
-def _warn_of_totals(texts: Sequence[str], warn: Warn) -> None:
-    if texts:
-        from hostd.sdk.submission.job_sweep import row_of_totals
-
-        for text in filter(None, map(row_of_totals, texts)):
-            warn(text)
 
 
 def _check_words(words: Sequence[str]) -> None:
