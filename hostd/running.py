@@ -45,6 +45,7 @@ from hostd.control.hosts.shortages import tell_shortages
 from hostd.control.hosts.stuck_starts import requeue_stuck_starts
 from hostd.control.notify.copy_alerts import CopyAlerts
 from hostd.control.notify.file_alerts import FileAlerts
+from hostd.control.notify.pace_alerts import PaceAlerts
 from hostd.control.storage.away_data import AwayData
 from hostd.control.usage.usage import keep_usage, restore_usage
 from hostd.errors import Error
@@ -333,6 +334,9 @@ def _leader_loops(daemon: Assembly) -> list[Loop]:
         control.app_problems.alert_owners,
         FileAlerts(store, clock, state.history).run,
         gpu_watch.run,
+        PaceAlerts(
+            state.config, store, clock, scheduling.monitor, work.jobs, gpu_watch.note_in_log
+        ).run,
         control.cuda_reader.run,
         work.single_attempts.run,
         control.workspaces.run,

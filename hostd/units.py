@@ -196,6 +196,20 @@ def spell_start(earliest_s: float, latest_s: float | None) -> str:
     return f"within {last}" if first == "0s" else f"in {first} to {last}"
 
 
+def spell_progress(
+    text: str, fraction: float | None, ends_in_s: float | None, at_least_s: float | None
+) -> str:
+    """Spell how far a run is: ``step 57 of 100, 57 % done, ends in about 3m``."""
+    parts = [text] if text else []
+    if fraction is not None:
+        parts.append(f"{int(round(fraction * 100, 6))} % done")
+    if ends_in_s is not None:
+        parts.append(f"ends in about {spell_duration(ends_in_s)}")
+    elif at_least_s is not None:
+        parts.append(f"needs at least {spell_duration(at_least_s)} more")
+    return ", ".join(parts)
+
+
 def spell_limit(seconds: float) -> str:
     """Spell a time limit as flags take it, without rounding: ``1h30m5s``, ``0.5s``."""
     text = ""

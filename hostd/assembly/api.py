@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 from hostd.agent.agent import Agent
 from hostd.agent.entry.ssh import SshServers
 from hostd.agent.entry.ssh_kit import SshKit
+from hostd.agent.entry.stacks import StackReader
 from hostd.agent.functions.credentials import ContainerCredentials
 from hostd.agent.functions.launcher import Launcher
 from hostd.api.answering import Answering
@@ -110,6 +111,7 @@ def api_parts(daemon: Assembly) -> Parts:
             forwarder,
         ),
         SshServers(SshKit(state.config.run_dir / KITS / "ssh")),
+        StackReader(state.config.run_dir / KITS / "stacks"),
         StartAnswers(
             state.store,
             addresses,

@@ -45,6 +45,7 @@ from hostd.control.images.images import ImageCatalog
 from hostd.control.jobs.build_logs import BuildLogs
 from hostd.control.jobs.file_purges import FilePurges
 from hostd.control.jobs.job_curves import JobCurves
+from hostd.control.jobs.job_diagnosis import JobDiagnosis
 from hostd.control.jobs.job_diff import JobDiffs
 from hostd.control.jobs.job_files import JobFiles
 from hostd.control.jobs.job_images import JobImages
@@ -248,6 +249,7 @@ class Control:
         self.shares = Shares(store, clock, scheduling.allocator, self.gpu_names)
 
         self.usage_curves = UsageCurves(store, clock, state.host_id, cluster, host.meter)
+        self.job_diagnosis = JobDiagnosis(state.host_id, cluster, host.loads)
 
     def _wire_images(self, state: State, content: Content, work: Work) -> None:
         """Wire builds and images."""

@@ -39,6 +39,7 @@ from hostd.runtime.gpu.gpus import HostGPUs
 from hostd.runtime.gpu.nvml import FIRST_ANSWER_S, GPUMeter
 from hostd.runtime.host_access import offered
 from hostd.runtime.host_share import outside_bytes
+from hostd.runtime.load import Loads
 from hostd.runtime.meter import Meter
 from hostd.runtime.network.site_network import proxy_environment
 from hostd.runtime.saving.pending import PendingSaves
@@ -160,6 +161,7 @@ class Host:
         state.stack.callback(self.gpu_meter.close)
         await asyncio.to_thread(self.gpu_meter.has_tried.wait, FIRST_ANSWER_S)
         self.meter = Meter(state.store, clock, lambda: self.gpu_meter.latest)
+        self.loads = Loads(self.runtime.container, self.meter)
         self.allocations = Allocations(
             fs=content.fs,
             runtime=runtime,
@@ -222,6 +224,7 @@ class Host:
         self.reporter.outside_memory_bytes = lambda: outside_bytes(self._containers_bytes())
         self.reporter.gpu_holds = self.gpu_guard.holds
         self.reporter.idle_jobs = self.meter.idle_jobs
+        self.reporter.job_oom_kills = self.meter.oom_kills
         self.reporter.disk_reserve_bytes = content.cas.reserve_bytes
         self.reporter.homes = self.disk_guard.homes.sizes
         self.reporter.saving = lambda: len(self.allocations.saving) + self.pending.count()
@@ -236,6 +239,7 @@ class Host:
         for register in (
             self.reporter.offer,
             self.meter.offer,
+            self.loads.offer,
             self.live_keeper.offer,
             self.caches.offer,
             self.gpu_guard.offer,

@@ -301,7 +301,8 @@ class Work:
             secure=content.secure,
             reports=parts.reports,
         )
-        self.job_results = HostResults(saving, state.logs, host.attachments)
+        self.job_results = HostResults(saving, state.logs, host.attachments, state.clock)
+        host.reporter.job_progress = self.job_results.progress.copy
         scheduling = self._scheduling
         exits = Exits(parts.reports, scheduling.allocator.release, scheduling.monitor.notify_leader)
         host.reporter.exited = exits.listed

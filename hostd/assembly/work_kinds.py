@@ -32,7 +32,15 @@ def make_kind(
     match name:
         case "job":
             views, as_calls = control.job_views, control.jobs_as_calls
-            kind = JobKind(store, work.jobs, control.jobs, views, as_calls, control.calls)
+            kind = JobKind(
+                store,
+                work.jobs,
+                control.jobs,
+                views,
+                as_calls,
+                control.calls,
+                control.job_diagnosis,
+            )
         case "call":
             kind = CallKind(work.dispatcher, control.calls)
         case "app" | "model":

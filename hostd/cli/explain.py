@@ -9,20 +9,25 @@ import click
 
 from hostd.cli.group import Command
 from hostd.cli.settings import Settings
+from hostd.cli.stacks import read_stacks, stack_lines
 from hostd.cli.units import plain
 from hostd.cli.waterfall import waterfall
 
 
 @click.command(cls=Command)
 @click.argument("id")
+@click.option("--stacks", is_flag=True, help="Also show where its Python processes are.")
 @click.pass_obj
-def command(settings: Settings, id: str) -> None:
+def command(settings: Settings, id: str, stacks: bool = False) -> None:
     """Say why something is waiting, slow or failed.
 
     It prints one sentence with figures, followed by the facts behind it. For a call, it also shows
-    how long each phase took, and the total wall time.
+    how long each phase took, and the total wall time. For a running job, it shows the progress,
+    and whether the GPU, the cores or the data hold it back.
     """
     explanation = settings.request("GET", f"/api/v1/explain/{quote(id, safe='')}")
+    if stacks:
+        explanation["stacks"] = read_stacks(settings, id)
     if settings.output in ("json", "jsonl"):
         print(json.dumps(explanation, indent=2 if settings.output == "json" else None))
         return
@@ -39,6 +44,8 @@ def command(settings: Settings, id: str) -> None:
         print(f"  the first of {count} inputs:")
     for line in lines:
         print(f"  {line}")
+    for each in explanation.get("stacks", ()):
+        print("", *map(plain, stack_lines(each)), sep="\n")
 
 
 def _inputs(settings: Settings, ref: str) -> int:

@@ -20,6 +20,7 @@ from hostd.model.gangs import NODES_MAX, GangEnd, GangNetwork, needs_of
 from hostd.model.hosts import LabelMap
 from hostd.model.job_builds import JobRecipe
 from hostd.model.job_causes import FailureCause
+from hostd.model.job_progress import JobProgress
 from hostd.model.objects import Mount, VolumeMount
 from hostd.model.schedules import Schedule
 from hostd.model.slurm import SlurmJob, SlurmWishes
@@ -384,6 +385,7 @@ class JobAttemptInfo(Reply, frozen=True, kw_only=True):
     cpu_s: float
     waits_until_us: int | None = None
     """When it is given up, unless its host is back."""
+    progress: JobProgress | None = None
 
 
 class JobInfo(Reply, frozen=True, kw_only=True):
@@ -435,6 +437,8 @@ class JobInfo(Reply, frozen=True, kw_only=True):
     stalled_s: float | None = None
     """For how long a running job has used neither processor nor GPU; None: it is not stalled.
     An array is stalled if all of its running tasks are."""
+    progress: JobProgress | None = None
+    """How far a running job is; None: it prints no steps."""
     warnings: list[str] = []
     """A sentence for each volume in which it has conflicts."""
     schedule: Schedule | None = None

@@ -17,6 +17,7 @@ from hostd.model import GPU, GPUUse
 from hostd.model.allocations import ExitedAttempt, HeldAllocation
 from hostd.model.health import Condition
 from hostd.model.hosts import GPUHandUse, GPUHold, GPUOutage
+from hostd.model.job_progress import JobProgress
 
 if TYPE_CHECKING:
     from hostd.ids import HostId
@@ -93,6 +94,9 @@ class HostReport(msgspec.Struct, frozen=True, array_like=True):
     """Releases before 0.6.0 name none, so their jobs keep their resources until they are saved."""
     unsent_bytes: int = 0
     """The disk space of the ended jobs whose last files are on their way to other hosts."""
+    job_progress: Mapping[str, JobProgress] = {}
+    job_oom_kills: Mapping[str, int] = {}
+    """How many processes these containers have lost for lack of memory, while they ran on."""
 
 
 class Reporter:
@@ -120,6 +124,8 @@ class Reporter:
         self.desktop_memory_mib = 0
         self.outside_memory_bytes: Callable[[], int] = int
         self.idle_jobs: Callable[[], Mapping[str, float]] = dict
+        self.job_progress: Callable[[], Mapping[str, JobProgress]] = dict
+        self.job_oom_kills: Callable[[], Mapping[str, int]] = dict
         self.conditions: Callable[[], tuple[Condition, ...]] = tuple
         self.loop_paused_s: Callable[[], float] = float
         self.longest_loop_pause_s: Callable[[], float] = float
@@ -186,6 +192,8 @@ class Reporter:
             idle_jobs=self.idle_jobs() if with_allocations else {},
             exited=self.exited() if with_allocations else (),
             unsent_bytes=unsent_bytes,
+            job_progress=self.job_progress() if with_allocations else {},
+            job_oom_kills=self.job_oom_kills() if with_allocations else {},
         )
 
     def offer(self, peers: Peers) -> None:

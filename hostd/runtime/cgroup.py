@@ -9,6 +9,7 @@ has our parent directory in it; a group of anybody else raises.
 from __future__ import annotations
 
 import contextlib
+import math
 import os
 import signal
 import time
@@ -237,6 +238,13 @@ class Cgroup:
         return (
             sum(_read_field(path / "memory.stat", key) for key in ("anon", "shmem")) if path else 0
         )
+
+    def spare_bytes(self) -> float:
+        """Return how much more it can hold below its own limit, which may be infinite."""
+        path = self._paths.get("memory") or self._paths.get(UNIFIED)
+        name = "memory.limit_in_bytes" if "memory" in self._paths else "memory.max"
+        limit = _read_int(path / name) if path else 0
+        return limit - self.held_bytes() if limit else math.inf
 
     def raise_memory_limit(self, limit_bytes: int) -> None:
         """Let it use more; OSError."""

@@ -76,6 +76,7 @@ class _Entry:
     curve: Curve | None = None
     points_recorded: int = 0
     activity: Activity | None = None
+    oom_kills: int = 0
 
 
 class Meter:
@@ -111,6 +112,10 @@ class Meter:
         """Return for how many seconds the container of each idle job has been so."""
         known = ((key, each.activity) for key, each in self._open.items())
         return {key: activity.idle_s for key, activity in known if activity and activity.idle_s}
+
+    def oom_kills(self) -> dict[str, int]:
+        """Return how many processes of each running job were killed for lack of memory."""
+        return {key: each.oom_kills for key, each in self._open.items() if each.oom_kills}
 
     def begin(self, allocation: Allocation) -> None:
         """Count an allocation; one that is adopted may come twice."""
@@ -152,6 +157,7 @@ class Meter:
             if held.kind == "job":
                 curve = entry.curve = entry.curve or await self._first_curve(entry)
                 usage = container.usage()
+                entry.oom_kills = container.cgroup.oom_kills()
                 curve.add(
                     self._clock.wall_us(),
                     cpu_s=usage.cpu_s,

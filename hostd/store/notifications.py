@@ -54,7 +54,7 @@ LOST_KEPT = 20
 class Event(msgspec.Struct, frozen=True):
     """What has happened to a job; or to something else: ``job_id`` is its id, or its app's."""
 
-    event: JobEvent | Literal["idle", "unsaved", "trimmed"]
+    event: JobEvent | Literal["idle", "unsaved", "trimmed", "late", "stuck"]
     job_id: str
     name: str
     owner: str
@@ -62,7 +62,7 @@ class Event(msgspec.Struct, frozen=True):
     exit_status: int | None
     at_us: int
     subject: Literal["job", "function", "backup", "container", "volume", "workspace"] = "job"
-    """The last two, and the event ``unsaved``, need schema 5. The event ``trimmed`` needs 7."""
+    """The last two, and the event ``unsaved``, need schema 5. The events after it need 7."""
 
 
 class SetNotifyDefault(Change, frozen=True, kw_only=True):

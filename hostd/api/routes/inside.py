@@ -8,11 +8,13 @@ from pathlib import Path
 from aiohttp import web
 
 from hostd.agent.entry.files import Files
+from hostd.agent.entry.stacks import StackReader
 from hostd.api.auth import owner_rules
 from hostd.api.entrance import Entrance, its_host
 from hostd.api.route import route
 from hostd.api.routes.sandbox_files import absolute_path, send_file
 from hostd.model import ContainerProcess, FileInfo
+from hostd.model.job_progress import ContainerStacks
 from hostd.runtime import Container
 
 _PATH = ("path", "absolute, in the container")
@@ -31,6 +33,20 @@ async def list_container_processes(
     """List the processes of a container."""
     container = await entrance.container(request, ref)
     return await asyncio.to_thread(container.processes)
+
+
+@route(
+    "GET /containers/{id}/stacks",
+    on_host=its_host,
+    role="user",
+    rule=owner_rules.container_owner,
+    grows=True,
+)
+async def show_container_stacks(
+    entrance: Entrance, stacks: StackReader, request: web.Request, ref: str
+) -> ContainerStacks:
+    """Show where the Python processes of a container are, without pausing them."""
+    return await stacks.read(await entrance.container(request, ref))
 
 
 @route(

@@ -14,7 +14,7 @@ from hostd.cli.progress import clipped
 from hostd.cli.settings import is_terminal
 from hostd.cli.units import moment, plain, size
 from hostd.sdk.api.replies import JobDetails, JobInfo
-from hostd.units import spell_duration, spell_start
+from hostd.units import spell_duration, spell_progress, spell_start
 
 ID_LENGTH_MIN = 13
 """Of a shortened id: its prefix and the millisecond in which it was made."""
@@ -72,11 +72,19 @@ def tasks(job: JobInfo) -> str:
     return ", ".join(f"{count:,} {name}" for name, count in counts if count)
 
 
+def progress(job: JobInfo) -> str:
+    """Say how far a running job is and when it will end, as far as that is known."""
+    if (each := job["progress"]) is None:
+        return ""
+    return spell_progress(each["text"], each["fraction"], each["ends_in_s"], each["at_least_s"])
+
+
 def why(job: JobInfo) -> str:
-    """Why it waits and until when, or how it ended."""
+    """Why it waits and until when, how far it is, or how it ended."""
     is_plain = job["state"] == "succeeded" or (job["state"], job["remark"]) == ("running", "")
     reason = "" if is_plain else job["reason"]
-    return "; ".join(filter(None, (tasks(job), reason, expected_start(job), *job["warnings"])))
+    parts = (tasks(job), progress(job), reason, expected_start(job), *job["warnings"])
+    return "; ".join(filter(None, parts))
 
 
 def _where(job: JobInfo) -> str:
@@ -145,7 +153,7 @@ def print_queue(jobs: Sequence[JobInfo]) -> None:
 def facts(job: JobDetails) -> list[tuple[str, object]]:
     """The lines of ``hostctl job show``."""
     cause = job["start"]["cause"] if job["start"] else ""
-    left = "" if job["left_s"] is None else f", {span(job['left_s'])} left"
+    left = "" if job["left_s"] is None else f", {span(job['left_s'])} until the limit"
     ran = "" if job["run_s"] is None else f"; ran {span(job['run_s'])}{left}"
     times = {
         "submitted": job["submitted_at_us"],
@@ -159,6 +167,7 @@ def facts(job: JobDetails) -> list[tuple[str, object]]:
         ("command", shlex.join(job["command"])),
         ("values", shlex.join(map("=".join, job["values"].items()))),
         ("state", state(job)),
+        ("progress", progress(job)),
         ("reason", job["reason"]),
         *(("warning", text) for text in job["warnings"]),
         *_causes(job),

@@ -116,6 +116,11 @@ class GPUWatch:
             await asyncio.sleep(EVERY_S)
             await self.look()
 
+    async def note_in_log(self, host_id: HostId, container_id: str, text: str) -> None:
+        """Write a line of hostd into the log of a running container."""
+        order = Order("tell", container_id, text)
+        await _order(self._host_id, self._cluster, self._gpu_guard, host_id, order)
+
     def _reclaimed(self, allocation_id: str, taker: AllocationRequest) -> None:
         self._takers[allocation_id] = taker.title
 
@@ -293,13 +298,7 @@ class GPUWatch:
         if what == "failed" and _is_job(allocation):
             await self._move(key, text)
         else:
-            await _order(
-                self._host_id,
-                self._cluster,
-                self._gpu_guard,
-                allocation.host_id,
-                Order("tell", key, text),
-            )
+            await self.note_in_log(allocation.host_id, key, text)
         self._told.add((key, what))
         if what == "idle" and self._store.all_hosts_know(SCHEMA):
             await self._notify(allocation, text)

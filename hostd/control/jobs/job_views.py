@@ -14,7 +14,9 @@ from msgspec.structs import asdict, replace
 from hostd.clock import Clock
 from hostd.config import Config
 from hostd.control.gpus.gpus import UNUSED_S_MAX, holds_by_container
+from hostd.control.jobs import job_pace
 from hostd.errors import ConflictError, NotFoundError
+from hostd.ids import HostId
 from hostd.jobs.causes import cause_of, causes_of
 from hostd.jobs.controller import JobController
 from hostd.jobs.job import ENDED, Job
@@ -27,6 +29,7 @@ from hostd.model.hosts import GPUHold
 from hostd.model.job_causes import FailureCause
 from hostd.model.jobs import JobAttemptInfo, JobDetails, JobInfo, JobList, JobState
 from hostd.names import meanings
+from hostd.peer.reports import HostReport
 from hostd.scheduler.loop import Allocator
 from hostd.scheduler.monitor import HostMonitor
 from hostd.store import Store
@@ -222,6 +225,11 @@ class _Present:
                 if is_whole_array
                 else f"it is stalled: it has used {idle}"
             )
+        paces = job_pace.task_paces(running, self._reports, self.now_us)
+        remarks += self._of_paces(paces, found, is_stalled=stalled_s is not None)
+        progress = paces[0].progress if paces else None
+        if is_whole_array:
+            progress = job_pace.sweep_progress(paces, info.tasks)
         holds = (self._holds.get(each.row.container_id, ()) for each in running if each.row.gpus)
         unused_s = max((each.unused_s for own in holds for each in own), default=0)
         if unused_s and stalled_s is None and unused_s >= self._config.limits.gpu_idle_s:
@@ -232,14 +240,30 @@ class _Present:
         left_s = max(job.terms.of_task(oldest.row.position if oldest else None).time_s - run_s, 0)
         where = [] if trouble else [f"it runs on {_some(hosts)}" if hosts else "it runs"]
         text, remark = "; ".join([*where, *remarks]), "; ".join(remarks)
-        info = replace(info, reason=text, remark=remark, stalled_s=stalled_s)
+        info = replace(info, reason=text, remark=remark, stalled_s=stalled_s, progress=progress)
         return replace(info, run_s=run_s, left_s=left_s, hosts=hosts)
+
+    def _of_paces(
+        self, paces: Sequence[job_pace.TaskPace], found: Found, *, is_stalled: bool
+    ) -> Iterator[str]:
+        limits = self._config.limits
+        is_array = bool(found.row.terms.array) and found.position is None
+        texts = (
+            "" if is_stalled else job_pace.quiet_text(paces, limits, is_array=is_array),
+            job_pace.killed_text(paces, is_array=is_array),
+            job_pace.late_text(paces, found.id, limits, is_array=is_array),
+        )
+        return filter(None, texts)
+
+    @cached_property
+    def _reports(self) -> dict[HostId, HostReport]:
+        return self._monitor.reports
 
     def _stalls(self, running: Sequence[Running]) -> dict[int, float]:
         """Return for how long each stalled task has been idle. In a gang, all ranks must be."""
         idle: dict[int, float] = {}
         for row in (each.row for each in running):
-            report = self._monitor.reports.get(row.host_id)
+            report = self._reports.get(row.host_id)
             idle_s = report.idle_jobs.get(row.container_id, 0) if report is not None else 0
             idle[row.position] = min(idle_s, idle.get(row.position, idle_s))
         least_s = self._config.limits.job_stall_s
@@ -308,6 +332,7 @@ class _Present:
         """An attempt as the API shows it."""
         running = self._jobs.running.get(row.container_id) if self._jobs is not None else None
         is_open = running is not None and not row.ended_at_us
+        report = self._reports.get(row.host_id) if is_open else None
         return JobAttemptInfo(
             index=row.position if is_of_array else None,
             number=row.number,
@@ -324,6 +349,7 @@ class _Present:
             peak_bytes=row.peak_bytes,
             cpu_s=row.cpu_s,
             waits_until_us=running.waits_until_us if running and is_open else None,
+            progress=report.job_progress.get(row.container_id) if report else None,
         )
 
 

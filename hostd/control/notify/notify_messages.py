@@ -23,6 +23,8 @@ VERBS = {
     "idle": "leaves a GPU unused",
     "unsaved": "has changes that were not saved",
     "trimmed": "has lost the files of earlier attempts",
+    "late": "needs more time",
+    "stuck": "may hang",
 }
 
 

@@ -14,8 +14,8 @@ from hostd.control.notify.webhook import is_allowed
 from hostd.errors import InvalidError
 
 EVENTS: Mapping[str, frozenset[str]] = {
-    "end": frozenset(("succeeded", "failed", "cancelled", "unsaved", "trimmed")),
-    "failure": frozenset(("failed", "idle", "unsaved", "trimmed")),
+    "end": frozenset(("succeeded", "failed", "cancelled", "unsaved", "trimmed", "late", "stuck")),
+    "failure": frozenset(("failed", "idle", "unsaved", "trimmed", "late", "stuck")),
     "preemption": frozenset(("preempted", "idle")),
 }
 NONE = "none"

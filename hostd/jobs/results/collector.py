@@ -20,10 +20,11 @@ from typing import Any, Final, Generic, TypeVar
 
 import msgspec
 
-from hostd.clock import scaled
+from hostd.clock import Clock, SystemClock, scaled
 from hostd.errors import Error
 from hostd.fs import Node, RootFS
 from hostd.ids import HostId, ImageId, is_guest
+from hostd.jobs.progress.reader import ProgressReader
 from hostd.jobs.results import stored
 from hostd.jobs.results.batch_output import batch_outputs
 from hostd.jobs.results.places import Place, earlier_file, own_directories
@@ -33,6 +34,7 @@ from hostd.jobs.saved_state import SavedPaths
 from hostd.jobs.saving import SavingParts
 from hostd.log import get_logger
 from hostd.model import LogLine, VolumeMount
+from hostd.model.job_progress import JobProgress
 from hostd.peer import Peers
 from hostd.runtime.attachments import Attachments
 from hostd.runtime.logs.logread import Cursor, Lines
@@ -72,6 +74,8 @@ class HostResults:
     saving: SavingParts
     logs: LogStore
     attachments: Attachments
+    clock: Clock = field(default_factory=SystemClock)
+    progress: dict[str, JobProgress] = field(default_factory=dict)
     running: dict[str, Reading] = field(default_factory=dict)
 
     def offer(self, peers: Peers) -> None:
@@ -99,6 +103,8 @@ class Collector:
         places = [*self._own_places(root, paths), *self._volume_places()]
         self._reading = Reading([*places, *batch_outputs(job, root.upper)], job.owner)
         self._checkpoint = root.upper.with_name("results")
+        self._progress = ProgressReader(job.program.command, job.owner)
+        self._reading.on_text = self._progress.read_file
         self._saved = Results()
         self._step: _ThreadStep[Any] | None = None
         self._read_from: list[str] = []
@@ -108,13 +114,14 @@ class Collector:
     def close(self) -> None:
         """Stop answering for the attempt."""
         del self._host.running[self._id]
+        self._host.progress.pop(self._id, None)
 
     async def run_until(self, has_ended: asyncio.Event, *, is_adopted: bool) -> None:
         """Read every few seconds until the attempt's processes have ended."""
         started_s = time.monotonic()
         save_at_s = started_s + SAVE_EVERY_S
         if is_adopted:
-            await asyncio.to_thread(self._reading.restore, self._checkpoint)
+            await asyncio.to_thread(self._restore)
         while True:
             with contextlib.suppress(TimeoutError):
                 await asyncio.wait_for(has_ended.wait(), READ_EVERY_S)
@@ -122,13 +129,34 @@ class Collector:
             has_read = await self._read(is_last=False)
             if time.monotonic() >= save_at_s and self._reading.results != self._saved:
                 if has_read:
-                    await asyncio.to_thread(self._reading.write_checkpoint, self._checkpoint)
+                    await asyncio.to_thread(self._write_checkpoints)
                 await self.save()
                 pause_s = max(SAVE_EVERY_S, (time.monotonic() - started_s) / 10)
                 save_at_s = time.monotonic() + min(pause_s, SAVE_EVERY_S_MAX)
 
+    def _restore(self) -> None:
+        self._reading.restore(self._checkpoint)
+        self._progress.restore(self._checkpoint.with_name("progress"))
+
+    def _write_checkpoints(self) -> None:
+        # The reading has the log's cursor, so its checkpoint must not be the newer one.
+        self._progress.write_checkpoint(self._checkpoint.with_name("progress"))
+        self._reading.write_checkpoint(self._checkpoint)
+
+    def _publish_progress(self, *, has_read_log: bool) -> None:
+        """A reader that lags behind the log cannot tell that the run has stopped stepping."""
+        found = self._progress.progress(
+            self._host.clock.wall_us() / 1e6, is_behind=not has_read_log
+        )
+        if found is None:
+            self._host.progress.pop(self._id, None)
+        else:
+            self._host.progress[self._id] = found
+
     async def read_rest(self, *, has_succeeded: bool) -> None:
         """Read for the last time. The attempt's volumes must still be mounted."""
+        self._progress.close()
+        self._host.progress.pop(self._id, None)
         if self._step is not None:
             await self._step.wait_while_busy(READ_EVERY_S)
         await self._read(is_last=True, is_complete=has_succeeded)
@@ -164,7 +192,10 @@ class Collector:
         if self._step is not None and not self._step.ended.done():
             return False
         try:
-            if await self._read_log(is_last=is_last) and is_last:
+            has_read_log = await self._read_log(is_last=is_last)
+            if not is_last:
+                self._publish_progress(has_read_log=has_read_log)
+            elif has_read_log:
                 self._read_from.append(LOG)
             await self._look_at_live_volumes()
             read = partial(self._reading.read_files, is_last=is_last, is_complete=is_complete)
@@ -184,11 +215,16 @@ class Collector:
         return False
 
     def _start(self, read: Callable[[], T]) -> _ThreadStep[T]:
-        self._step = step = _ThreadStep(read, lambda: self._reading.steps.is_waiting)
+        runners = (self._reading.steps, self._progress.steps)
+        self._step = step = _ThreadStep(read, lambda: any(each.is_waiting for each in runners))
         return step
 
     async def _read_lines(self, lines: Sequence[LogLine], cursor: Cursor) -> float:
-        step = self._start(partial(self._reading.read_lines, lines, cursor))
+        def read() -> float:
+            self._progress.read_log(lines)
+            return self._reading.read_lines(lines, cursor)
+
+        step = self._start(read)
         return await asyncio.wait_for(asyncio.shield(step.ended), BUSY_WAIT_S)
 
     async def _read_log(self, *, is_last: bool) -> bool:

@@ -11,7 +11,7 @@ import math
 import os
 import re
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -75,6 +75,8 @@ class Reading:
         self.results = Results()
         """Other threads may read this, because it is replaced and never changed."""
         self.state = _State()
+        self.on_text: Callable[[bytes, float], None] | None = None
+        """It gets the new lines of each log file, and the time at which they were written."""
         self._curves: dict[tuple[str, str], tuple[Point, StoredCurve]] = {}
 
     def write_checkpoint(self, path: Path) -> None:
@@ -187,8 +189,11 @@ class Reading:
         # While the file is open the thread may have a user's rights, which no process may inherit.
         if piece is not None:
             source.file.series.room = self._room()
+            offset = source.file.offset
             step = partial(parse_piece, source.file, piece)
             source.file, has_more = self.steps.run(step, is_small=len(piece.data) <= SMALL_BYTES)
+            if self.on_text is not None and source.file.kind == "text":
+                self.on_text(piece.data[: source.file.offset - offset], status.st_mtime)
             if has_more:
                 return True
         source.file.stamp = stamp

@@ -347,6 +347,11 @@ class ContainerProcess(TypedDict):
     threads: int
     memory_bytes: int
 
+class ContainerStacks(TypedDict):
+    container_id: str
+    processes: list[ProcessStacks]
+    notes: list[str]
+
 class CopyReport(TypedDict):
     counted_at_us: int
     copies: int
@@ -860,6 +865,7 @@ class JobAttemptInfo(TypedDict):
     peak_bytes: int
     cpu_s: float
     waits_until_us: int | None
+    progress: JobProgress | None
 
 class JobBuildEvent(TypedDict):
     build: BuildEvent | None
@@ -905,6 +911,7 @@ class JobDetails(TypedDict):
     dependency: str
     begin_at_us: int | None
     stalled_s: float | None
+    progress: JobProgress | None
     warnings: list[str]
     schedule: Schedule | None
     image_id: str
@@ -996,6 +1003,7 @@ class JobInfo(TypedDict):
     dependency: str
     begin_at_us: int | None
     stalled_s: float | None
+    progress: JobProgress | None
     warnings: list[str]
     schedule: Schedule | None
 
@@ -1008,6 +1016,13 @@ class JobList(TypedDict):
     items: list[JobInfo]
     total: int
     next_cursor: str | None
+
+class JobProgress(TypedDict):
+    text: str
+    fraction: float | None
+    ends_in_s: float | None
+    at_least_s: float | None
+    quiet_s: float | None
 
 class JobProvenance(TypedDict):
     id: str
@@ -1337,6 +1352,12 @@ class ProcessInfo(TypedDict):
     args: list[str]
     returncode: int | None
 
+class ProcessStacks(TypedDict):
+    pid: int
+    command: str
+    threads: list[ThreadStack]
+    problem: str
+
 class ProjectReport(TypedDict):
     inputs: dict[str, str]
     variables: dict[str, str]
@@ -1661,6 +1682,10 @@ class StoreInfo(TypedDict):
     quarantined: int
     images: int
     budget_bytes: int
+
+class ThreadStack(TypedDict):
+    name: str
+    frames: list[str]
 
 class TokenInfo(TypedDict):
     id: str

@@ -209,6 +209,8 @@ def test_a_running_job_is_entered_and_read_only_with_its_owners_rights(lab):
         assert "has the rights of ada" in lab.olga.run("exec", job_id, "true").stderr
         with pytest.raises(PermissionDeniedError, match="has the rights of ada"):
             lab.olga.ask("GET", f"/containers/{container}/directory?path=/h/ada")
+        with pytest.raises(PermissionDeniedError, match="has the rights of ada"):
+            lab.olga.ask("GET", f"/containers/{container}/stacks")
     finally:
         lab.olga.ask("POST", f"/jobs/{job_id}/cancel")
 

@@ -58,6 +58,7 @@ class Lab:
         made = SimpleNamespace(
             is_running=True,
             pid=0,
+            cgroup=SimpleNamespace(oom_kills=int),
             usage=lambda: Usage(cpu_s=busy * (self.now_us - began_us) / 1e6, memory_bytes=1 << 20),
         )
         held = HeldAllocation(id=key, kind=kind, owner=owner, cpu=cpu, gpus=gpus)

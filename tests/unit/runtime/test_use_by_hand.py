@@ -73,7 +73,7 @@ class Site(UnlikeHosts):
             self.table.hold(self.ledger.allocations[key].held).container = SimpleNamespace(
                 is_running=True,
                 pid=0,
-                cgroup=SimpleNamespace(members=list),
+                cgroup=SimpleNamespace(members=list, oom_kills=int),
                 usage=lambda: Usage(cpu_s=0, memory_bytes=0),
             )
 

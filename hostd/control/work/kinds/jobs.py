@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from hostd.control.apps.calls import Calls
 from hostd.control.jobs import jobs_as_calls
+from hostd.control.jobs.job_diagnosis import JobDiagnosis
 from hostd.control.jobs.job_views import Found, JobViews, jobs_named, resolve_job
 from hostd.control.jobs.jobs import Jobs
 from hostd.control.jobs.jobs_as_calls import JobsAsCalls
@@ -45,6 +46,7 @@ class JobKind(KeepsNoFiles):
     views: JobViews
     as_calls: JobsAsCalls
     calls: Calls
+    diagnosis: JobDiagnosis
 
     privacy: Privacy = "open"
     at_drain = "is stopped at the deadline, and runs again on another host"
@@ -96,7 +98,11 @@ class JobKind(KeepsNoFiles):
         found = await resolve_job(self.store, work.id)
         if found.row.terms.function_id:
             return await self.calls.explain_call(work.id)
-        return await self.as_calls.explanation(found)
+        explanation = await self.as_calls.explanation(found)
+        if not work.containers:
+            return explanation
+        findings = await self.diagnosis.lines(await self.views.details_of(found, forecasts=False))
+        return replace(explanation, lines=[*explanation.lines, *findings])
 
     async def log_id(self, work: WorkInfo) -> str:
         return work.named_id

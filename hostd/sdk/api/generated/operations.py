@@ -249,6 +249,7 @@ OPERATIONS = {
     "show_client_command": "GET /api/v1/client ClientCommand",
     "show_cloud_policy": "GET /api/v1/cloud/policy/{}",
     "show_container": "GET /api/v1/containers/{} ContainerInfo",
+    "show_container_stacks": "GET /api/v1/containers/{}/stacks ContainerStacks",
     "show_copies": "GET /api/v1/cluster/copies CopyReport",
     "show_costs": "GET /api/v1/cloud/costs Costs",
     "show_deployment": "GET /api/v1/deployments/{}/{} Deployment",
