@@ -2,6 +2,7 @@
 import { html, useRef } from "../vendor/preact.js";
 import { Chart } from "../lib/chart.js";
 import { Warnings } from "../lib/conflicts.js";
+import { Diagnosis } from "../lib/diagnosis.js";
 import { Preview } from "../lib/files.js";
 import { bytes, count, digits, moment } from "../lib/fmt.js";
 import { ChangeJob, PurgeFiles } from "../lib/job_change.js";
@@ -10,6 +11,7 @@ import { useResource } from "../lib/live.js";
 import { LogView } from "../lib/logview.js";
 import { notOpen, notShared } from "../lib/owners.js";
 import { Ago, Empty, Facts, Loaded, Page, State, Tabs } from "../lib/page.js";
+import { Progress, progressOf } from "../lib/progress.js";
 import { query, setQuery } from "../lib/router.js";
 import { List, Table } from "../lib/table.js";
 import { TensorBoard } from "../lib/tensorboard.js";
@@ -25,13 +27,13 @@ export default function Job({ id }) {
   const record = useResource(job && !notOpen(job) ? `/jobs/${job.id}/provenance` : null, "state").data;
   const [whole, index] = (job?.id ?? "").split("_");
   const isArray = job?.array && !index;
-  const tabs = [["log", "Log"], ["curves", "Resources"], ["attempts", "Attempts"], ...(isArray ? [["tasks", "Tasks"]] : []), ["files", "Files"], ["about", "About"]];
+  const tabs = [["log", "Log"], ["curves", "Resources"], ...(job?.state === "running" ? [["diagnosis", "Diagnosis"]] : []), ["attempts", "Attempts"], ...(isArray ? [["tasks", "Tasks"]] : []), ["files", "Files"], ["about", "About"]];
   const tab = tabs.find(([name]) => name === query("tab"))?.[0] ?? "log";
   // A log is followed until its job ends: after a rerun it is asked for anew.
   const run = useRef({ number: 0, hasEnded: false });
   if (job) run.current = { number: run.current.number + Number(run.current.hasEnded && !job.ended_at_us), hasEnded: !!job.ended_at_us };
-  const commands = /** @type {Record<string, string>} */ ({ log: `hostctl logs -f ${id}`, files: `hostctl job get ${id} --to .` });
-  const parts = /** @type {Record<string, any>} */ ({ curves: Curves, attempts: Attempts, tasks: Tasks, files: Files, about: About });
+  const commands = /** @type {Record<string, string>} */ ({ log: `hostctl logs -f ${id}`, diagnosis: `hostctl explain --stacks ${id}`, files: `hostctl job get ${id} --to .` });
+  const parts = /** @type {Record<string, any>} */ ({ curves: Curves, diagnosis: Diagnosis, attempts: Attempts, tasks: Tasks, files: Files, about: About });
   return html`<${Page} title=${job ? (index ? `${job.name}, task ${index}` : job.name) : id} badge=${job && html`<${State} state=${stateOfJob(job)} />`} crumbs=${[["Queue", "/queue"], ...(index ? [[job.name, `/jobs/${whole}?tab=tasks`]] : [])]}
     actions=${job && html`<${ResultActions} job=${job} record=${record} /><${TensorBoard} job=${job} /><${ChangeJob} key=${job.id} job=${job} /><${JobActions} job=${job} />`} command=${commands[tab] ?? `hostctl job show ${id}`}>
     <${Loaded} of=${shown}>${() => html`
@@ -41,9 +43,10 @@ export default function Job({ id }) {
       <${Facts} rows=${[
         ["Owner", job.owner || "everybody"], ["Needs", [gpusOf(job), coresOf(job)].filter(Boolean).join(job.nodes > 1 ? ": " : ", ")], ["Place in the queue", job.place],
         ["Starts", [startOf(job.start), job.start?.cause].filter(Boolean).join(", ")], ["Runs on", job.hosts.join(", ")], ["Tasks", isArray ? tasksOf(job) : ""],
-        ["Time", job.run_s == null ? `at most ${span(job.time_s)}` : `${span(job.run_s)}${job.left_s == null ? "" : `, ${span(job.left_s)} left`}`], ["Ended", job.ended_at_us && html`<${Ago} at=${job.ended_at_us} />`],
+        ["Time", job.run_s == null ? `at most ${span(job.time_s)}` : `${span(job.run_s)}${job.left_s == null ? "" : `, limit in ${span(job.left_s)}`}`], ["Ended", job.ended_at_us && html`<${Ago} at=${job.ended_at_us} />`],
         ["Expires", expiryOf(record)], ["Values", Object.entries(job.values).map((pair) => pair.join("=")).join(", ")],
       ]} />
+      <${Progress} of=${job.progress} />
       <${JobResults} job=${job} />
       <${Tabs} tabs=${tabs} chosen=${tab} choose=${(/** @type {string} */ to) => setQuery({ tab: to })} />
       ${tab === "log" ? html`<${LogView} key=${run.current.number} of=${job.id} ofTasks=${isArray} ranks=${job.nodes} />` : html`<${parts[tab]} job=${job} />`}`}<//>
@@ -120,7 +123,7 @@ function Attempts({ job }) {
     ...(job.nodes ? [{ name: "Rank", right: true, by: (/** @type {any} */ each) => each.rank, of: (/** @type {any} */ each) => each.rank }] : []),
     ...(job.gpu.length ? [{ name: "GPUs", right: true, of: (/** @type {any} */ each) => html`<span title=${each.gpus.join("\n")}>${each.gpus.length}</span>` }] : []),
     { name: "Outcome", by: (/** @type {any} */ each) => each.outcome, of: (/** @type {any} */ each) => html`<${State} state=${each.waits_until_us ? "unreachable" : each.outcome.replaceAll("_", "-")} />` },
-    { name: "Why", grow: true, of: (/** @type {any} */ each) => html`<span title=${each.reason}>${each.reason}</span>` },
+    { name: "Why", grow: true, of: (/** @type {any} */ each) => html`<span title=${each.reason || progressOf(each.progress)}>${each.reason || progressOf(each.progress)}</span>` },
     { name: "Host", wide: true, by: (/** @type {any} */ each) => each.host, of: (/** @type {any} */ each) => html`<a href=${`/hosts/${each.host_id}`}>${each.host}</a>` },
     { name: "Started", wide: true, by: (/** @type {any} */ each) => each.started_at_us, of: (/** @type {any} */ each) => moment(each.started_at_us).slice(5, 19) },
     { name: "Ran", right: true, by: ran, of: (/** @type {any} */ each) => span(ran(each)) },

@@ -6,6 +6,7 @@ import { useResource } from "../lib/live.js";
 import { NewJob } from "../lib/new_job.js";
 import { isMine, Mine, ofOwner } from "../lib/owners.js";
 import { Ago, Empty, Loaded, Page, State } from "../lib/page.js";
+import { progressOf } from "../lib/progress.js";
 import { query, setQuery } from "../lib/router.js";
 import { OWNER, Table } from "../lib/table.js";
 
@@ -19,14 +20,14 @@ function why(job) {
   // What it needs has a column of its own.
   const first = job.remark || job.reason;
   const start = startOf(job.start);
-  const second = [...(job.warnings ?? []), start && `starts ${start}`, job.array && tasksOf(job)].filter(Boolean).join("; ");
+  const second = [progressOf(job.progress), ...(job.warnings ?? []), start && `starts ${start}`, job.array && tasksOf(job)].filter(Boolean).join("; ");
   return lines(first, second, [job.reason, second, job.start?.cause].filter(Boolean).join("\n"));
 }
 
 /** @param {any} job */
 function time(job) {
   if (job.ended_at_us) return lines(job.run_s == null ? "–" : span(job.run_s), html`<${Ago} at=${job.ended_at_us} />`);
-  if (job.run_s != null) return lines(span(job.run_s), job.left_s != null && `${span(job.left_s)} left`);
+  if (job.run_s != null) return lines(span(job.run_s), job.left_s != null && `limit in ${span(job.left_s)}`);
   return lines("–", `at most ${span(job.time_s)}`);
 }
 

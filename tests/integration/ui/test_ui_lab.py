@@ -60,7 +60,7 @@ def test_a_user_sees_the_whole_queue_and_changes_only_their_own(tab, users, jobs
     expect(rows).to_have_count(5)
     adas = rows.filter(has=page.get_by_role("link", name="resnet"))
     expect(adas).to_contain_text("2 GPUs")
-    expect(adas).to_contain_text("2 d 23 h left")
+    expect(adas).to_contain_text("limit in 2 d 23 h")
     expect(adas.get_by_role("button", name="Cancel")).to_be_disabled()
     expect(rows.filter(has=page.get_by_role("link", name="diffusion"))).to_contain_text("place")
     page.get_by_label("User, name or id").fill("cleo")
