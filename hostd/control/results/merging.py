@@ -11,6 +11,7 @@ from operator import itemgetter
 
 from msgspec.structs import replace
 
+from hostd.jobs.results.series import recent_count
 from hostd.jobs.results.stored import StoredCurve, pack_points
 
 
@@ -40,9 +41,12 @@ def _merged(old: StoredCurve, new: StoredCurve, *, is_lost: bool) -> StoredCurve
     extremes = [each for each in (lowest, highest) if each]
     points = new.points() if new.count >= old.count else old.points() + later
     nan_steps = [each.nan_step for each in (old, new) if each.nan_step is not None]
+    recent = [value for _, value in points[-recent_count(len(points)) :]]
+    has_gap = new.count < old.count and recent
     return replace(
         new,
         count=max(new.count, old.count + len(later)),
+        recent_mean=sum(recent) / len(recent) if has_gap else new.recent_mean,
         lowest=lowest,
         highest=highest,
         nan_step=min(nan_steps, default=None),

@@ -13,15 +13,19 @@ from typing import Final
 import msgspec
 
 from hostd.jobs.results import names, records
+from hostd.jobs.results.phrases import simplified
 from hostd.jobs.results.records import NUMBER
-from hostd.jobs.results.series import Rows, SeriesSet
+from hostd.jobs.results.rows import Layout, Rows
+from hostd.jobs.results.series import SeriesSet
 
 LINE_CHARS_MAX: Final = 4_000
 PROSE_WORDS_MAX: Final = 8
 """A line with a step may have so many words that name no number."""
 STEPLESS_WORDS_MAX: Final = 3
+HEADING_WORDS_MAX: Final = 6
 _WORTH_READING = re.compile(
     r"loss|step|epo|iter|epis|acc|rew|ppl|perpl|mse|auc|nll|psnr|bleu|f1|iou|wer\b|%\|"
+    r"|val(?!ue)|test|train|dev\b|dice|prec|top.?1|mae|map\b"
 )
 _COLOURS = re.compile(r"\x1b\[[0-9;?]*[A-Za-z]|\x08+")
 _NO_REPORT = re.compile(
@@ -52,7 +56,7 @@ _BARE_COUNTERS = re.compile(r"\[ ?(\d+), ?(\d+)\]|^\[(\d+)\]|^(\d+) \||(?<![\w.]
 _NUMBERED = re.compile(r"(?<=[a-z] )\d+:? (?=[-+]?\d+\.\d|nan)")
 """In "loss 200 0.43", the first number is not the loss."""
 _FACTORS: Final = {"k": 1e3, "K": 1e3, "M": 1e6}
-_BOX = re.compile(r"^\| ([\w/]+) \| (\S+) \|$")
+_BOX = re.compile(r"^[|│] ([\w/@]+) [|│] (\S+) [|│]$")
 _QUALIFIERS = re.compile(r"(?<![\w./@-])(?:[A-Za-z]+\.? ){1,2}$")
 _FILLERS = re.compile(
     r"(?i)info|debug|with|and|the|an?|at|of|is|in|on|for|to|after|done|finished|completed?|end"
@@ -61,6 +65,16 @@ _FILLERS = re.compile(
 _PROSE = re.compile(r"(?<![\w.])[A-Za-z]{2,}(?![\w.])")
 _NUMBER = re.compile(NUMBER)
 _TIMING = re.compile(r"(?i)time|took|elapsed|duration|latency|sec|eta|progress|version|done")
+_MEAN = re.compile(rf" ?\( ?(?:(?:avg|mean)[.:=]? ?)?({NUMBER})%? ?\)| ?\(\d+/\d+\)")
+"""Follows a batch's value with the mean so far, or such a mean with its counts."""
+_SETTINGS = re.compile(
+    r"(?i)\b(?:config(?:uration)?|cfg|args|arguments|h(?:yper)?-?param\w*|settings|options|using)\b"
+)
+_NO_HEADING = re.compile(r"(?i)load|sav|done|finish|complete|skip|prepar|build|creat|best|improv")
+_TRAILING_SPLIT = re.compile(r"\W*(?:(?:split|phase|mode|stage|on)\W+)?[A-Za-z]+(?: set)?\W*")
+_HYDRA_RUN = re.compile(r"HYDRA\S{0,8}\]\s+#(\d{1,6}) : ")
+MIXED_RUNS: Final = "#all/"
+"""The prefix of the series to which several runs have printed at once."""
 
 
 @dataclass
@@ -74,6 +88,9 @@ class _Line:
     rest: str = ""
     """The text between the named numbers."""
     split: str = ""
+    means: dict[str, float] = field(default_factory=dict)
+    has_figure: bool = False
+    """A metric is written with decimals or in per cent."""
 
 
 class PrintedLines(msgspec.Struct):
@@ -84,9 +101,21 @@ class PrintedLines(msgspec.Struct):
     """The epoch that a heading such as ``Epoch 2/10`` has announced."""
     columns: list[str] = []
     """The titles of a printed table."""
+    section: str = ""
+    """The split that a heading or a pass of evaluation has announced."""
+    after_train: list[str] = []
+    """The plain names of the last line that began with a name such as ``train_loss``."""
+    has_counted: bool = False
+    """A metric has come with a step or an epoch."""
+    is_run_announced: bool = False
+    """The previous line has announced a run of Hydra."""
 
     def read(self, into: SeriesSet, text: str) -> None:
         """Add the points of a line, or of each state of a line that was redrawn."""
+        if "HYDRA" in text and (run := _HYDRA_RUN.search(text)):
+            self._begin_run(run[1])
+            return
+        self.is_run_announced = False
         for state in text.split("\r"):
             if len(state) > LINE_CHARS_MAX:
                 continue
@@ -94,6 +123,14 @@ class PrintedLines(msgspec.Struct):
                 continue
             if _WORTH_READING.search(state.lower()):
                 self._read_state(into, _COLOURS.sub("", state), is_redrawn="\r" in text.strip())
+
+    def _begin_run(self, number: str) -> None:
+        # A parallel launcher announces all its runs before the first begins.
+        self.rows = Rows(prefix=MIXED_RUNS if self.is_run_announced else f"#{number}/")
+        self.epoch = None
+        self.section = ""
+        self.has_counted = False
+        self.is_run_announced = True
 
     def _read_state(self, into: SeriesSet, text: str, *, is_redrawn: bool) -> None:
         before, brace, after = text.partition('{"')
@@ -105,18 +142,75 @@ class PrintedLines(msgspec.Struct):
         if _NO_REPORT.search(text) or (is_bar and "]" not in text):
             return
         plain = _BOX.sub(r"\1: \2", " ".join(text.split()))
-        line = _parse(_NOISE.sub(";", plain) if _MAY_HAVE_NOISE.search(plain) else plain)
+        clean = simplified(_NOISE.sub(";", plain) if _MAY_HAVE_NOISE.search(plain) else plain)
+        line = _parse(clean)
         if not line.values:
             self._read_heading(line, plain)
             return
         counters, total = _position(line)
-        if _is_report(line, has_counter=bool(counters)):
-            if self.epoch is not None:
-                counters.setdefault("epoch", self.epoch)
-            row = {name: value for name, value in line.values.items() if name not in line.doubtful}
-            self.rows.add(into, row | counters, total=total, corrects=is_bar or is_redrawn)
+        if not _is_report(line, has_counter=bool(counters)):
+            return
+        if split := self._implied_split(into, line, counters, total):
+            line.values = {names.with_split(split, k): v for k, v in line.values.items()}
+            line.means = {names.with_split(split, k): v for k, v in line.means.items()}
+            line.doubtful = {names.with_split(split, name) for name in line.doubtful}
+        if counters and any(map(names.goal_of, line.values)):
+            self._note_count(into)
+        if self.epoch is not None:
+            counters.setdefault("epoch", self.epoch)
+        row = {name: value for name, value in line.values.items() if name not in line.doubtful}
+        is_headed = bool(total) and (bool(split) or _is_headed(line, clean))
+        trained = self.rows.training.rows
+        layout = Layout(total, is_bar or is_redrawn, is_headed, line.means)
+        self.rows.add(into, row | counters, layout=layout)
+        if self.rows.training.rows > trained:
+            self.section = ""
+        elif line.split:
+            self.section = line.split if is_headed else ""
+
+    def _note_count(self, into: SeriesSet) -> None:
+        """Drop the round numbers from before the first step, which are settings."""
+        for name in () if self.has_counted else list(self.rows.counters):
+            series = into.by_name[name]
+            number, _, value = series.last
+            is_round = float(f"{value:.2g}") == value
+            if series.axis == "entry" and not number and is_round and name not in self.rows.passes:
+                del into.by_name[name], self.rows.counters[name]
+        self.has_counted = True
+
+    def _implied_split(
+        self, into: SeriesSet, line: _Line, counters: dict[str, float], total: float
+    ) -> str:
+        """Return the split of the plain names of a line, if what surrounds them tells it."""
+        metrics = [name for name in line.values if names.goal_of(name)]
+        plain = [name for name in metrics if not names.split_of(name)]
+        if line.split or not plain:
+            return ""
+        if len(plain) < len(metrics):  # "val_loss 0.5 acc 0.8" follows "train_loss 0.4 acc 0.9".
+            split = names.split_of(metrics[0])
+            if split == "train":
+                self.after_train = plain
+            return split if split != "train" and plain == self.after_train else ""
+        tail = line.rest.rpartition(";")[2]
+        if names.is_evaluation(tail) and _TRAILING_SPLIT.fullmatch(tail):
+            return names.split_of(tail)
+        training = self.rows.training
+        if not names.is_evaluation(self.section) or any(map(names.is_record, plain)):
+            return ""
+        if counters:
+            return self.section if 0 < total < training.total else ""
+        if self.rows.open_passes() and not training.rows:
+            return self.section
+        # Without a count, the next line of the training may look just like a result.
+        known = (into.by_name.get(self.rows.prefix + name) for name in plain)
+        is_usual = all(each is not None and each.axis != "step" for each in known)
+        return self.section if training.rows and (self.has_counted or not is_usual) else ""
 
     def _read_heading(self, line: _Line, text: str) -> None:
+        is_short = len(_PROSE.findall(line.rest)) <= HEADING_WORDS_MAX
+        split = names.split_of(line.rest) or line.split
+        if split or line.counters:
+            self.section = split if is_short and not _NO_HEADING.search(text) else ""
         if list(map(str.lower, line.counters)) == ["epoch"]:
             ((self.epoch, _),) = line.counters.values()
         titles = text.replace("|", " ").split()
@@ -163,7 +257,12 @@ def _parse(text: str) -> _Line:
             line.split = names.split_of(f"{gap} {name}") or line.split
         else:
             is_doubtful = "," in pair["number"] or bool(_NUMBERED.match(text, pair.start("number")))
-            _add_value(line, gap, name, value, is_doubtful=is_doubtful)
+            name = _add_value(line, gap, name, value, is_doubtful=is_doubtful)
+            if "." in pair["number"] or "%" in text[end - 1 : end + 2]:
+                line.has_figure = line.has_figure or bool(names.goal_of(name))
+            if mean := _MEAN.match(text, end):
+                line.means[name] = float(mean[1] or value)
+                end = mean.end()
     line.rest += text[end:]
     return line
 
@@ -175,7 +274,7 @@ def _is_no_value(pair: re.Match[str]) -> bool:
     return bool(pair["total"] or is_list or is_heading or _FILLERS.fullmatch(name))
 
 
-def _add_value(line: _Line, gap: str, name: str, value: float, *, is_doubtful: bool) -> None:
+def _add_value(line: _Line, gap: str, name: str, value: float, *, is_doubtful: bool) -> str:
     """Name a number together with the words before it, as in ``val loss`` or ``learning rate``."""
     found = _QUALIFIERS.search(gap[-40:])
     words = [name]
@@ -192,6 +291,17 @@ def _add_value(line: _Line, gap: str, name: str, value: float, *, is_doubtful: b
     if is_doubtful or name in line.values:
         line.doubtful.add(name)
     line.values[name] = value
+    return name
+
+
+def _is_headed(line: _Line, text: str) -> bool:
+    """Return whether a word of evaluation stands before a count that has no name of steps."""
+    if not names.is_evaluation(line.split) or not (count := _FRACTION.search(line.rest)):
+        return False
+    before = text[: text.rfind(count[0])]
+    return names.is_evaluation(line.rest[: count.start()]) or (
+        not names.goal_of(before) and names.is_evaluation(before)
+    )
 
 
 def _position(line: _Line) -> tuple[dict[str, float], float]:
@@ -202,7 +312,7 @@ def _position(line: _Line) -> tuple[dict[str, float], float]:
     bare = _BARE_COUNTERS.search(line.rest)
     finest = names.finest_counter(line.counters)
     if finest is not None and names.counter_rank(finest) != names.EPOCH:
-        found["step"], total = line.counters[finest]
+        found["batch" if names.counts_batches(finest) else "step"], total = line.counters[finest]
     elif fractions:
         found["step"], total = map(float, fractions[-1])
     elif bare:
@@ -224,6 +334,7 @@ def _is_report(line: _Line, *, has_counter: bool) -> bool:
         return prose <= PROSE_WORDS_MAX
     if metrics:  # A whole number alone is more often a setting, such as "precision: 16".
         is_measured = not all(value.is_integer() and value > 1 for value in metrics)
-        return is_measured and prose <= STEPLESS_WORDS_MAX
+        is_result = (is_measured or line.has_figure) and not _SETTINGS.search(line.rest)
+        return is_result and prose <= STEPLESS_WORDS_MAX
     measured = (value for name, value in line.values.items() if not _TIMING.search(name))
     return bool(line.counters) and not prose and not all(map(float.is_integer, measured))

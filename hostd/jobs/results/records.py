@@ -9,7 +9,8 @@ from itertools import islice
 from typing import Final
 
 from hostd.jobs.results import names
-from hostd.jobs.results.series import Rows, SeriesSet
+from hostd.jobs.results.rows import Rows
+from hostd.jobs.results.series import SeriesSet
 
 FIELDS_MAX: Final = 500
 DEPTH_MAX: Final = 4

@@ -7,7 +7,6 @@ point. So a spike stays visible, and the first, last, lowest and highest values 
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping
 from operator import itemgetter
 from typing import Final
 
@@ -19,9 +18,15 @@ BUCKETS_MAX: Final = 200
 SERIES_MAX: Final = 200
 RESERVED: Final = 50
 """The last so many series are for well-known metrics, which a flood of others must not displace."""
+RECENT_MIN: Final = 10
 Point = tuple[int, float, float]
 """Its number in the series, its step and its value."""
 _value = itemgetter(2)
+
+
+def recent_count(count: int) -> int:
+    """Return how many points stand for a series' end: a tenth, or up to half of a short one."""
+    return max(count // 10, min(RECENT_MIN, count // 2), 1)
 
 
 class Series(msgspec.Struct):
@@ -38,6 +43,16 @@ class Series(msgspec.Struct):
     """How many points the buckets stand for."""
     nan_step: float | None = None
     """The first step whose value was NaN or infinite."""
+    sums: list[float] = []
+    """The sum of the values of each bucket."""
+    first_epoch: float | None = None
+    period: float = 0
+    is_partial: bool = False
+    is_estimate: bool = False
+    repeats: int = 0
+    """``StoredCurve`` explains these five."""
+    trained: int = 0
+    """``SeriesSet.trained`` at the last point."""
 
     def add(self, step: float, value: float, *, corrects: bool = False) -> None:
         """Add a point. With ``corrects``, it replaces the last one if that has the same step."""
@@ -52,7 +67,10 @@ class Series(msgspec.Struct):
     def _put_in_bucket(self, point: Point) -> None:
         if not math.isfinite(point[2]):
             return
+        if self.buckets and not self.sums:  # The checkpoint of an earlier release has no sums.
+            self.sums = [math.nan] * len(self.buckets)
         if self.filled % self.bucket_size:
+            self.sums[-1] += point[2]
             low, high = self.buckets[-1]
             if point[2] < low[2]:
                 self.buckets[-1] = (point, high)
@@ -62,9 +80,25 @@ class Series(msgspec.Struct):
             if len(self.buckets) == BUCKETS_MAX:
                 pairs = zip(self.buckets[::2], self.buckets[1::2], strict=True)
                 self.buckets = [(min(a + b, key=_value), max(a + b, key=_value)) for a, b in pairs]
+                self.sums = [a + b for a, b in zip(self.sums[::2], self.sums[1::2], strict=True)]
                 self.bucket_size *= 2
+            self.sums.append(point[2])
             self.buckets.append((point, point))
         self.filled += 1
+
+    def recent_mean(self) -> float:
+        """Return the mean of the last points, which are whole buckets."""
+        wanted = recent_count(self.filled + 1)
+        total = self.last[2]
+        count = 1
+        size = self.filled % self.bucket_size or self.bucket_size
+        for each in reversed(self.sums):
+            if count >= wanted:
+                break
+            total += each
+            count += size
+            size = self.bucket_size
+        return total / count
 
     def points(self) -> list[Point]:
         """Return the finite points that are kept, in their order."""
@@ -79,6 +113,8 @@ class SeriesSet(msgspec.Struct):
     room: int = SERIES_MAX
     """How many more it may begin. The sources of an attempt share one limit."""
     is_cut: bool = False
+    trained: int = 0
+    """How many points were of training metrics."""
 
     def add(
         self, name: str, axis: str, step: float, value: float, *, corrects: bool = False
@@ -90,6 +126,8 @@ class SeriesSet(msgspec.Struct):
         if series is not None:
             if series.axis != axis:
                 return
+            if step == series.last[1] and series.trained == self.trained and not corrects:
+                series.repeats += 1
             series.add(step, value, corrects=corrects)
         elif self.room > (0 if names.goal_of(name) else RESERVED):
             self.room -= 1
@@ -97,71 +135,13 @@ class SeriesSet(msgspec.Struct):
         else:
             self.is_cut = True
             return
+        if names.goal_of(name) and not names.is_evaluation(name):
+            self.trained += 1
+        series.trained = self.trained
         if series.nan_step is None and not math.isfinite(value):
             series.nan_step = step
 
-
-class Counter(msgspec.Struct):
-    """Turns a step that starts over in each epoch into one that keeps rising."""
-
-    total: float = 0
-    """The number of steps in an epoch, or 0 if the source does not say."""
-    step: float = -1
-    epoch: float | None = None
-    offset: float = 0
-
-    def advance(self, step: float, epoch: float | None) -> float:
-        """Return the position of the next point."""
-        is_new_epoch = epoch is not None and self.epoch is not None and epoch > self.epoch
-        if is_new_epoch:
-            has_started_over = step < self.step or step == self.step == self.total
-        else:  # Several processes print their lines slightly out of order.
-            has_started_over = step * 2 < self.step - 1
-        if has_started_over:
-            self.offset += max(self.total, self.step)
-        self.step = step
-        self.epoch = epoch
-        return self.offset + step
-
-
-class Rows(msgspec.Struct):
-    """Places rows of named numbers, as a table, a JSON line or a printed line has them."""
-
-    counters: dict[str, Counter] = {}
-
-    def add(
-        self,
-        into: SeriesSet,
-        row: Mapping[str, float],
-        *,
-        split: str = "",
-        total: float = 0,
-        corrects: bool = False,
-    ) -> None:
-        """Add a point for each number that is no counter."""
-        key = names.finest_counter(row)
-        epoch = next((row[e] for e in row if names.counter_rank(e) == names.EPOCH), None)
-        axis = "entry"
-        if key is not None:
-            axis = "epoch" if names.counter_rank(key) == names.EPOCH else "step"
-        for given, value in row.items():
-            if names.counter_rank(given) is not None:
-                continue
-            name = self._free_name(into, names.with_split(split, given), axis, total)
-            counter = self.counters.get(name) or Counter(total)
-            step = counter.advance(max(counter.step, 0) + 1 if key is None else row[key], epoch)
-            into.add(name, axis, step, value, corrects=corrects)
-            if name in into.by_name:
-                self.counters[name] = counter
-
-    def _free_name(self, into: SeriesSet, name: str, axis: str, total: float) -> str:
-        """Keep apart what two loops report under one name, such as an unmarked validation."""
-        series = into.by_name.get(name)
-        if series is None:
-            return name
-        if series.axis != axis:
-            return f"{name} (by {axis})"
-        usual = self.counters[name].total
-        if total and usual and not math.isclose(total, usual, rel_tol=0.1):
-            return f"{name} (of {total:.0f})"
-        return name
+    def correct(self, name: str, value: float) -> None:
+        """Replace the last value of a series."""
+        series = self.by_name[name]
+        self.add(name, series.axis, series.last[1], value, corrects=True)

@@ -48,6 +48,17 @@ class StoredCurve(msgspec.Struct, frozen=True, kw_only=True):
     nan_step: float | None
     packed: bytes
     """The points stay packed, so that a table does not pay for them."""
+    recent_mean: float | None = None
+    """The mean of its last points. None: a release before 0.6.0 has read it."""
+    first_epoch: float | None = None
+    period: float = 0
+    """After so many steps its count has started over, or 0 if it never has."""
+    is_partial: bool = False
+    """Its last point is a pass of evaluation that has not ended."""
+    is_estimate: bool = False
+    """Its points are means of the batches that were reported, and not the trainer's results."""
+    repeats: int = 0
+    """So many points have the step of the one before them, with no training in between."""
 
     def points(self) -> list[tuple[float, float]]:
         """Return the step and the value of each point."""
@@ -92,6 +103,12 @@ def curve_of(name: str, series: Series, source: str, kind: SourceKind, access: s
         highest=max(points, key=lambda each: each[1], default=None),
         nan_step=series.nan_step,
         packed=pack_points(points),
+        recent_mean=series.recent_mean(),
+        first_epoch=series.first_epoch,
+        period=series.period,
+        is_partial=series.is_partial,
+        is_estimate=series.is_estimate,
+        repeats=series.repeats,
     )
 
 

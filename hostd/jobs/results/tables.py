@@ -15,7 +15,8 @@ import msgspec
 from hostd.jobs.results import names
 from hostd.jobs.results.events import UnreadableError
 from hostd.jobs.results.records import FIELDS_MAX, NUMBER, SPLIT_KEYS
-from hostd.jobs.results.series import Rows, SeriesSet
+from hostd.jobs.results.rows import Rows
+from hostd.jobs.results.series import SeriesSet
 
 TITLE_LINES_MAX: Final = 20
 _CELL = re.compile(rf"(?:tensor\()?({NUMBER})(?: ?%|\)|, [a-z].*\))?")
