@@ -77,7 +77,9 @@ from hostd.control.pipelines.inputs import JobInputs
 from hostd.control.pipelines.scheduled_jobs import ScheduledJobs
 from hostd.control.pipelines.sharing import SharedJobs
 from hostd.control.results.comparison import Comparisons
+from hostd.control.results.job_scores import ListedScores
 from hostd.control.results.rereading import Rereader
+from hostd.control.results.settings_files import SettingsFiles
 from hostd.control.settings.lab_settings import LabSettings
 from hostd.control.settings.retention import Retention
 from hostd.control.storage.accounts.accounts import StorageAccounts
@@ -418,9 +420,11 @@ class Control:
         runs = ScheduledJobs(store, self.jobs, self.job_rights)
         self.schedules = Schedules(store=store, durable=work.durable, jobs=runs, clock=clock)
         self.rereader = Rereader(work.job_results.saving, clock)
+        settings = SettingsFiles(images, fs)
         self.comparisons = Comparisons(
-            store, clock, state.cluster, images, fs, work.job_results, self.rereader
+            store, clock, state.cluster, images, fs, work.job_results, self.rereader, settings
         )
+        self.listed_scores = ListedScores(self.comparisons)
         self.file_purges = FilePurges(
             store, clock, images, fs, self.jobs.job_controller, self.rereader
         )

@@ -9,6 +9,8 @@ from hostd.model.jobs import JobState
 
 SourceKind = Literal["events", "csv", "jsonl", "log", "text", "json"]
 """If several sources have a metric, the earliest of these kinds is shown."""
+ScoreMethod = Literal["best", "mean", "last"]
+"""``mean`` is that of the last tenth of a series."""
 
 
 class MetricCurve(Reply, frozen=True, kw_only=True):
@@ -40,6 +42,63 @@ class RunMetric(Reply, frozen=True, kw_only=True):
     """It has them only if they were asked for."""
 
 
+class RunScore(Reply, frozen=True, kw_only=True):
+    """The one figure by which a run is ranked."""
+
+    metric: str
+    value: float
+    method: ScoreMethod
+    source: str
+    step: float | None
+    """Where the best value was reached. None for other methods."""
+
+
+class Ranking(Reply, frozen=True, kw_only=True):
+    """What ranks the runs of a table."""
+
+    metric: str
+    goal: Literal["min", "max"]
+    text: str
+    """A phrase such as ``the highest val_accuracy of each run, from the log``."""
+    warnings: list[str]
+    """Why the first run may not be the best."""
+
+
+class RunGroup(Reply, frozen=True, kw_only=True):
+    """Runs that differ only in the values over which the table averages."""
+
+    id: str
+    """That of its first run."""
+    arguments: dict[str, str]
+    runs: list[str]
+    count: int
+    """So many of them have succeeded with a score. The figures are of these."""
+    mean: float | None
+    deviation: float | None
+    """The sample standard deviation; None for fewer than two runs."""
+    lowest: float | None
+    highest: float | None
+
+
+class JobScore(Reply, frozen=True, kw_only=True):
+    """The score of an ended job, or of the best task of an array."""
+
+    id: str
+    run: str
+    metric: str
+    value: float
+    is_doubtful: bool
+    """Comparing its runs gives a warning, such as that this is a training figure."""
+
+
+class JobScores(Reply, frozen=True, kw_only=True):
+    """The scores of those among some jobs that have one."""
+
+    items: list[JobScore]
+    pending: list[str]
+    """The time did not suffice for these jobs. Ask again."""
+
+
 class ComparedRun(Reply, frozen=True, kw_only=True):
     """A job, or one task of an array."""
 
@@ -61,6 +120,9 @@ class ComparedRun(Reply, frozen=True, kw_only=True):
     warnings: list[str]
     is_being_read: bool = False
     """Its saved log and files are still being read, so its metrics may change. Ask again."""
+    score: RunScore | None = None
+    rank: int | None = None
+    """The best run has 1, and a run without a score has none."""
 
 
 class MetricInfo(Reply, frozen=True, kw_only=True):
@@ -81,3 +143,10 @@ class RunComparison(Reply, frozen=True, kw_only=True):
     metrics: list[MetricInfo]
     """Losses and well-known scores come first."""
     notes: list[str]
+    ranking: Ranking | None = None
+    groups: list[RunGroup] = []
+    """The best comes first. It has them only if a mean was asked for."""
+    unmatched: list[str] = []
+    """The texts that were asked for, and match no metric."""
+    namesakes: list[str] = []
+    """The ids of the owners' other jobs with the same names, which the table leaves out."""

@@ -4,30 +4,33 @@ from __future__ import annotations
 
 from aiohttp import web
 
-from hostd.api.auth.admission import is_viewer
+from hostd.api.auth.admission import is_viewer, owner_of
 from hostd.api.auth.job_access import opened_job
 from hostd.api.auth.names import requested_job
 from hostd.api.auth.ownership import acts_for, may_use
-from hostd.api.route import route
+from hostd.api.auth.unix_identity import check_home_owner
+from hostd.api.route import IS_LEADERLESS, route
 from hostd.api.routes.calls import number_of
 from hostd.api.routes.usage import csv_file
-from hostd.control.results.comparison import Comparisons, as_csv
-from hostd.errors import PermissionDeniedError
+from hostd.control.results.comparison import CODE, VARIABLES, Comparisons, MayRead
+from hostd.control.results.job_scores import JOBS_MAX, ListedScores
+from hostd.control.results.table import Query, as_csv
+from hostd.errors import InvalidError, PermissionDeniedError
 from hostd.jobs.results.series import SERIES_MAX
 from hostd.jobs.results.stored import FILES, HOME, LOG
-from hostd.model.job_results import RunComparison
+from hostd.model.job_results import JobScores, RunComparison
 from hostd.store import Store
 from hostd.store.work.job_records import JobRow
 
 _QUERY = (
     ("others", "further jobs or tasks, separated by commas"),
-    ("metrics", "only the metrics whose names contain one of these texts, separated by commas"),
+    ("metrics", "only the metrics that match these texts, separated by commas; the first ranks"),
+    ("all", "1: also the owners' other jobs with the same names"),
+    ("mean_over", "average the scores over these values, separated by commas"),
 )
 
 
-async def _table(
-    store: Store, comparisons: Comparisons, request: web.Request, ref: str, curves: int
-) -> RunComparison:
+def _rights(store: Store, request: web.Request) -> MayRead:
     verdicts: dict[tuple[str, str], bool] = {}
 
     async def may_see(row: JobRow, access: str) -> bool:
@@ -39,8 +42,13 @@ async def _table(
         """A curve has the readers of its source. Everybody may read a job's log."""
         if access == LOG:
             return True
+        if access == VARIABLES:  # As in job diff, not even an operator sees their values.
+            return row.owner == owner_of(request) and not is_viewer(request)
         try:
             await opened_job(store, request, row.id)
+            if access == CODE:
+                check_home_owner(request, row)
+                return True
         except PermissionDeniedError:
             return False
         if access == FILES or is_viewer(request):
@@ -48,10 +56,22 @@ async def _table(
         volume = None if access == HOME else await store.objects.find(access)
         return acts_for(request, row.owner) if volume is None else may_use(request, volume)
 
+    return may_see
+
+
+async def _table(
+    store: Store, comparisons: Comparisons, request: web.Request, ref: str, curves: int
+) -> RunComparison:
     jobs = [
         await requested_job(store, request, each) for each in [ref, *_listed(request, "others")]
     ]
-    return await comparisons.of(jobs, may_see, texts=_listed(request, "metrics"), curves=curves)
+    query = Query(
+        texts=_listed(request, "metrics"),
+        curves=curves,
+        mean_over=_listed(request, "mean_over"),
+        with_namesakes=request.query.get("all") == "1",
+    )
+    return await comparisons.of(jobs, _rights(store, request), query)
 
 
 def _listed(request: web.Request, name: str) -> list[str]:
@@ -79,3 +99,20 @@ async def export_runs(
     """Download the table of runs for a spreadsheet."""
     table = await _table(store, comparisons, request, ref, 0)
     return csv_file("runs", as_csv(table))
+
+
+@route(
+    "GET /scores",
+    grows=True,
+    without_leader=True,
+    query=(("jobs", "up to 200 whole ids, separated by commas"),),
+)
+async def list_scores(store: Store, scores: ListedScores, request: web.Request) -> JobScores:
+    """List the scores of ended jobs."""
+    ids = _listed(request, "jobs")
+    if len(ids) > JOBS_MAX:
+        raise InvalidError(f"jobs has {len(ids)} ids", hint=f"ask for {JOBS_MAX} at a time")
+    if IS_LEADERLESS in request:  # A list of jobs must not wait for a leader.
+        return JobScores(items=[], pending=ids)
+    rows = sorted(await store.jobs.by_ids(ids), key=lambda row: -row.number)
+    return await scores.of(rows, owner_of(request), _rights(store, request))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import sys
 from collections.abc import Callable, Sequence
 from functools import partial
@@ -9,12 +10,13 @@ from functools import partial
 import click
 
 from hostd.cli.group import Command
-from hostd.cli.output import print_list, print_notes, print_table, print_warning
+from hostd.cli.output import ColumnsOf, print_list, print_notes, print_table, print_warning
 from hostd.cli.settings import Settings
 from hostd.cli.units import plain
 from hostd.errors import NotFoundError
-from hostd.sdk.api import routes
-from hostd.sdk.api.replies import ComparedRun, MetricInfo, RunComparison
+from hostd.sdk.api import older, routes
+from hostd.sdk.api.replies import ComparedRun, MetricInfo, RunComparison, RunGroup
+from hostd.sdk.waiting import finish
 from hostd.units import spell_duration
 
 METRICS_SHOWN = 3
@@ -29,65 +31,123 @@ Column = tuple[str, Callable[["ComparedRun"], str]]
     "texts",
     multiple=True,
     metavar="TEXT",
-    help="Show the metrics whose names contain this, and put the best run first; repeatable.",
+    help="Show the metrics that match this; repeatable. The first one ranks the runs, and a plain"
+    " word such as accuracy means its validation figure. TEXT:min or TEXT:max says what is good.",
+)
+@click.option("-a", "--all", "is_all", is_flag=True, help="Add the other jobs of the same name.")
+@click.option(
+    "--mean-over",
+    multiple=True,
+    metavar="NAME",
+    help="Average the scores of runs that differ only in this value, such as seed; repeatable.",
 )
 @click.option("--csv", "is_csv", is_flag=True, help="Print CSV, for a spreadsheet.")
 @click.option("--curves", is_flag=True, help="With -o json, add the points of the curves.")
 @click.pass_obj
 def command(
-    settings: Settings, jobs: tuple[str, ...], texts: tuple[str, ...], is_csv: bool, curves: bool
+    settings: Settings,
+    jobs: tuple[str, ...],
+    *,
+    texts: tuple[str, ...],
+    is_all: bool,
+    mean_over: tuple[str, ...],
+    is_csv: bool,
+    curves: bool,
 ) -> None:
     """Compare the runs of a sweep, or of several jobs.
 
     The table has the arguments that differ, and the last and best values of what the runs have
-    printed or written, with their states and costs.
+    printed or written, with their states and costs. The run with the best score comes first.
     """
     if is_csv and settings.output != "table":
         raise click.UsageError(f"--csv and -o {settings.output} each name a form: give one of them")
     if curves and settings.output not in ("json", "jsonl"):
         raise click.UsageError("--curves needs -o json; the web UI draws them")
     query = {"others": ",".join(jobs[1:]), "metrics": ",".join(texts)}
+    query.update(all="1" if is_all else "", mean_over=",".join(mean_over))
     wanted = routes.compare_runs(jobs[0], curves=CURVES_MAX if curves else 0, **query)
-    table = settings.api.call(wanted, retry=True)
-    named = [_first_match(table, text, jobs[0]) for text in texts]
-    if named:
-        table["items"].sort(key=partial(_rank, named[0]))
+    table, release = finish(settings.api.with_release(wanted, retry=True))
+    older.rank_runs(table, release, texts, needs_scores=is_all or bool(mean_over))
+    if table["unmatched"]:
+        raise _no_metric(table, jobs[0])
+    if texts or settings.output == "table":
+        table["items"].sort(key=lambda run: run["rank"] or math.inf)
     if is_csv:
         path = routes.export_runs(jobs[0], **query).path
         content = settings.client().request_bytes("GET", path, timeout=settings.timeout_s)
         sys.stdout.buffer.write(content)
+    elif mean_over and settings.output == "table":
+        _print_groups(table)
+    elif mean_over and settings.output == "jsonl":
+        print_list(settings, {"items": table["groups"]}, ())
     elif settings.output == "table":
         _print(settings, table, table["metrics"] if texts else table["metrics"][:METRICS_SHOWN])
     else:
         print_list(settings, table, ())
+    sys.stdout.flush()
+    _print_remarks(settings, table)
+
+
+def _no_metric(table: RunComparison, job: str) -> NotFoundError:
+    hint = f"hostctl job compare {job} names those that they have"
+    if any(run["is_being_read"] for run in table["items"]):
+        hint = "hostd is still reading the numbers of some runs, so try again"
+    text = table["unmatched"][0]
+    return NotFoundError(f"no run has a metric with {text!r:.80} in its name", hint=hint)
+
+
+def _print_remarks(settings: Settings, table: RunComparison) -> None:
+    if ranking := table["ranking"]:
+        print_notes(settings, [f"ranked by {ranking['text']}"])
+        for text in ranking["warnings"]:
+            print_warning(plain(text))
+    if count := len(table["namesakes"]):
+        others = "1 other job has" if count == 1 else f"{count} other jobs have"
+        print_notes(settings, [f"{others} the same name; --all joins earlier and later sweeps"])
     print_notes(settings, table["notes"])
 
 
-def _first_match(table: RunComparison, text: str, job: str) -> MetricInfo:
-    part = text.partition(",")[0].strip().lower()
-    found = [each for each in table["metrics"] if part in each["name"].lower()]
-    if not found:
-        hint = f"hostctl job compare {job} names those that they have"
-        if any(run["is_being_read"] for run in table["items"]):
-            hint = "hostd is still reading the numbers of some runs, so try again"
-        raise NotFoundError(f"no run has a metric with {text!r:.80} in its name", hint=hint)
-    return min(found, key=lambda each: each["name"].lower() != part)
+def _print_groups(table: RunComparison) -> None:
+    groups = table["groups"]
+    titles = dict.fromkeys(title for each in groups for title in each["arguments"])
+    metric = plain(table["ranking"]["metric"]) if table["ranking"] else "no score"
+    columns: ColumnsOf[RunGroup] = [
+        *((plain(title), partial(_argument, title)) for title in titles),
+        (f">MEAN ({metric})", lambda group: _figure(group["mean"])),
+        (">STD", lambda group: _figure(group["deviation"], digits=3)),
+        (">MIN", lambda group: _figure(group["lowest"])),
+        (">MAX", lambda group: _figure(group["highest"])),
+        (">RUNS", _count),
+    ]
+    print_table(columns, groups)
+    _print_warnings(table["items"])
 
 
-def _rank(metric: MetricInfo, run: ComparedRun) -> float:
-    own = run["metrics"].get(metric["name"])
-    if own is None:
-        return float("inf")
-    value = own["best"] if metric["goal"] else own["last"]
-    if value is None:
-        return float("inf")
-    return -value if metric["goal"] == "max" else value
+def _count(group: RunGroup) -> str:
+    count, total = group["count"], len(group["runs"])
+    return str(count) if count == total else f"{count} of {total}"
+
+
+def _figure(value: float | None, digits: int = 5) -> str:
+    return "-" if value is None else f"{value:.{digits}g}"
+
+
+def _print_warnings(runs: Sequence[ComparedRun]) -> None:
+    sys.stdout.flush()
+    label = _labeller(runs)
+    for run in runs:
+        for text in run["warnings"]:
+            print_warning(plain(f"{label(run)}: {text}"))
+
+
+def _labeller(runs: Sequence[ComparedRun]) -> Callable[[ComparedRun], str]:
+    has_namesakes = len({run["name"] for run in runs}) < len(runs)
+    return lambda run: run["id"] if has_namesakes else run["name"]
 
 
 def _print(settings: Settings, table: RunComparison, metrics: Sequence[MetricInfo]) -> None:
     runs = table["items"]
-    has_namesakes = len({run["name"] for run in runs}) < len(runs)
-    columns: list[Column] = [("RUN", lambda run: run["id"] if has_namesakes else run["name"])]
+    columns: list[Column] = [("RUN", _labeller(runs))]
     columns += [(plain(name), partial(_argument, name)) for name in table["arguments"]]
     for metric in metrics:
         name = metric["name"]
@@ -102,11 +162,10 @@ def _print(settings: Settings, table: RunComparison, metrics: Sequence[MetricInf
         columns.append((">CORE-H", lambda run: f"{run['core_hours']:.2f}"))
     if any(run["dollars"] for run in runs):
         columns.append((">CLOUD", lambda run: f"${run['dollars'] or 0:.2f}"))
+    if ranking := table["ranking"]:
+        columns.append((f">SCORE ({plain(ranking['metric'])})", _score))
     print_table(columns, runs)
-    sys.stdout.flush()
-    for run in runs:
-        for text in run["warnings"]:
-            print_warning(plain(f"{run['name']}: {text}"))
+    _print_warnings(runs)
     print_notes(settings, _notes(table, len(metrics)))
 
 
@@ -126,7 +185,11 @@ def _state(run: ComparedRun) -> str:
     return f"{text} (reading)" if run["is_being_read"] else text
 
 
-def _argument(name: str, run: ComparedRun) -> str:
+def _score(run: ComparedRun) -> str:
+    return _figure(run["score"]["value"] if run["score"] else None)
+
+
+def _argument(name: str, run: ComparedRun | RunGroup) -> str:
     return run["arguments"].get(name, "-")
 
 

@@ -15,6 +15,7 @@ from hostd.cli.failures import report
 from hostd.cli.group import CommandGroup
 from hostd.cli.jobs import compare, job_open, job_provenance, job_view, share
 from hostd.cli.jobs.job_get import get
+from hostd.cli.jobs.scores import score_columns, scores_of, with_scores
 from hostd.cli.output import print_list, print_record
 from hostd.cli.settings import Settings, is_terminal
 from hostd.cli.units import plain
@@ -70,10 +71,11 @@ def list_jobs(
     found = call_queue(
         settings.api, routes.show_queue(mine=mine, owner=user, all=has_ended, **more)
     )
+    scores = scores_of(settings, [job["id"] for job in found["items"] if job["ended_at_us"]])
     if settings.output == "table":
-        job_view.print_queue(found["items"])
+        job_view.print_queue(found["items"], score_columns(scores))
     else:
-        print_list(settings, found, ())
+        print_list(settings, with_scores(found, scores), ())
     if found["total"] > len(found["items"]):
         sys.stdout.flush()
         print(

@@ -118,24 +118,32 @@ def _squeezed(name: str, width: int) -> str:
     return name if len(name) <= width else f"{name[: width - 5]}…{name[-4:]}"
 
 
-def print_queue(jobs: Sequence[JobInfo]) -> None:
+def print_queue(jobs: Sequence[JobInfo], scores: ColumnsOf[JobInfo] = ()) -> None:
     """A line for each job; on a terminal, what does not fit stands below it."""
     if not is_terminal(sys.stdout):
         more: ColumnsOf[JobInfo] = (
             ("COMMAND", lambda job: _command(job, COMMAND_WIDTH_MAX)),
             ("REASON", why),
         )
-        print_table((*_columns(), *more), jobs)
+        print_table((*_columns(), *scores, *more), jobs)
         return
     width = shutil.get_terminal_size().columns
     id_length = ID_LENGTH_MIN
     while len({job["id"][:id_length] for job in jobs}) < len({job["id"] for job in jobs}):
         id_length += 1
     tried = [
-        (has_resources, table_lines(_columns(id_length, names, has_resources=has_resources), jobs))
-        for names, has_resources in LAYOUTS
+        (
+            is_wide,
+            extra,
+            table_lines((*_columns(id_length, names, has_resources=is_wide), *extra), jobs),
+        )
+        for extra in ([scores, ()] if scores else [()])
+        for names, is_wide in LAYOUTS
     ]
-    has_resources, lines = next((e for e in tried if max(map(len, e[1])) <= width), tried[-1])
+    has_resources, shown, lines = next(
+        (e for e in tried if max(map(len, e[2])) <= width), tried[-1]
+    )
+    below = () if shown else scores
     used = max(map(len, lines))
     room = width - used - 2
     has_room = has_resources and room >= COMMAND_WIDTH_MIN
@@ -146,6 +154,9 @@ def print_queue(jobs: Sequence[JobInfo]) -> None:
         if not has_room:
             begin = "  $ " if has_resources else f"  {resources(job)}  $ "
             print(begin + _command(job, width - len(begin)))
+        for _, cell in below:
+            if cell(job) != "-":
+                print(f"    score {plain(cell(job))}")
         for part in textwrap.wrap(plain(why(job)), max(width - 4, 20)):
             print(f"    {part}")
 

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import sys
 from collections import Counter
+from typing import Any
 
 import click
 
 from hostd.cli.group import Command
+from hostd.cli.jobs.scores import score_columns, scores_of, with_scores
 from hostd.cli.output import ColumnsOf, print_list, print_notes, print_table
 from hostd.cli.settings import Settings
 from hostd.cli.units import age
@@ -63,7 +65,10 @@ def command(
         filters["text"] = ""
     request = routes.list_work(all=with_ended, kind=",".join(kind), limit=limit, **filters)
     found = settings.api.call(request)
-    print_list(settings, found, COLUMNS)
+    jobs = [each["id"] for each in found["items"] if with_ended and each["kind"] == "job"]
+    scores = scores_of(settings, jobs)
+    columns: ColumnsOf[Any] = [*COLUMNS, *score_columns(scores)]
+    print_list(settings, with_scores(found, scores), columns)
     counts = Counter(each["kind"] for each in found["items"])
     if full := ", ".join(name for name, count in counts.items() if count == limit):
         sys.stdout.flush()

@@ -4,18 +4,19 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import csv
-import io
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
+from msgspec.structs import replace
+
 from hostd.clock import Clock
 from hostd.control.jobs.job_views import Found, task_state
-from hostd.control.results.arguments import arguments_of, differing
-from hostd.control.results.metrics import AttemptCurve, by_name, metric_of, nan_warnings
-from hostd.control.results.rereading import Rereader
-from hostd.control.usage.accounting import as_text_cell
+from hostd.control.results.metrics import AttemptCurve, by_name, continued
+from hostd.control.results.rereading import SAVED_DATA, Rereader
+from hostd.control.results.run import Run, hours_of
+from hostd.control.results.settings_files import SettingsFiles
+from hostd.control.results.table import Query, table_of
 from hostd.errors import Error
 from hostd.fs import FileSystem, ImageStore
 from hostd.ids import ImageId, is_guest
@@ -23,19 +24,16 @@ from hostd.jobs.hidden_crashes import crash_warning
 from hostd.jobs.job import Job
 from hostd.jobs.results import stored
 from hostd.jobs.results.collector import SERVICE, HostResults, ResultsOf
-from hostd.jobs.results.names import goal_of, importance
 from hostd.jobs.results.stored import Results
 from hostd.jobs.revisions import form_at
-from hostd.jobs.sweeps import program_of_task, values_of
 from hostd.model import VolumeMount
-from hostd.model.job_results import ComparedRun, MetricInfo, RunComparison
-from hostd.model.jobs import JobState
+from hostd.model.job_results import RunComparison
 from hostd.peer import Cluster
 from hostd.store import Store
 from hostd.store.work.job_records import JobAttemptRow, JobRow
 
 RUNS_MAX: Final = 1_000
-DRAWN_RUNS_MAX: Final = 100
+NAMESAKES_MAX: Final = 100
 ATTEMPTS_MAX: Final = 100_000
 READ_ATTEMPTS_MAX: Final = 20
 """The results of so many of a run's last attempts are read."""
@@ -47,28 +45,18 @@ REREAD_WAIT_S: Final = 2.0
 """A request waits so long for attempts that are read again, and then marks their runs."""
 BEING_READ: Final = "its numbers are not complete yet: hostd is reading its saved log and files"
 CACHED_CURVES_MAX: Final = 5_000
+CODE: Final = "code"
+VARIABLES: Final = "variables"
 MayRead = Callable[[JobRow, str], Awaitable[bool]]
-"""Says whether the caller may see the curves of a job that have this ``StoredCurve.access``."""
-
-
-@dataclass
-class _Run:
-    row: JobRow
-    """The job as this run's last attempt had it."""
-    position: int
-    state: JobState
-    attempts: list[JobAttemptRow]
-    curves: dict[str, list[AttemptCurve]] = field(default_factory=dict)
-    warnings: list[str] = field(default_factory=list)
-    dollars: float | None = None
-    is_being_read: bool = False
+"""Says whether the caller may see a job's ``CODE``, ``VARIABLES``, or curves of this access."""
 
 
 @dataclass
 class _Request:
     may_read: MayRead
     until_s: float
-    reread_until_s: float
+    reread_until_s: float | None
+    """None: unfinished results are marked, and not read again."""
     turns: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(AT_ONCE))
     silent_hosts: set[str] = field(default_factory=set)
     notes: set[str] = field(default_factory=set)
@@ -85,35 +73,66 @@ class Comparisons:
     fs: FileSystem
     here: HostResults
     rereader: Rereader
+    settings_files: SettingsFiles
     _cache: dict[ImageId, Results] = field(default_factory=dict)
 
-    async def of(
-        self, jobs: Sequence[Found], may_read: MayRead, *, texts: Sequence[str], curves: int
-    ) -> RunComparison:
-        """Return the table of some jobs or tasks.
-
-        Args:
-            texts: only the metrics whose names contain one of these, if any are given.
-            curves: so many of the first metrics come with their points.
-        """
+    async def of(self, jobs: Sequence[Found], may_read: MayRead, query: Query) -> RunComparison:
+        """Return the table of some jobs or tasks."""
         now_s = asyncio.get_running_loop().time()
         request = _Request(may_read, now_s + LOAD_TIMEOUT_S, now_s + REREAD_WAIT_S)
-        runs: dict[str, _Run] = {}
+        namesakes = await self._namesakes(jobs, request.notes if query.with_namesakes else set())
+        if query.with_namesakes:
+            jobs = [*jobs, *map(Found, namesakes)]
+            namesakes = []
+        runs: dict[str, Run] = {}
         left_out = 0
         for found in jobs:
             own, count = await self._runs(found, RUNS_MAX - len(runs))
-            runs |= {each.row.task_id(each.position): each for each in own}
+            runs |= {each.id: each for each in own}
             left_out += count - len(own)
         await asyncio.gather(*(self._fill(request, run) for run in runs.values()))
         if left_out:
             request.notes.add(f"{left_out:,} runs after the first {RUNS_MAX:,} are left out")
-        if curves and len(runs) > DRAWN_RUNS_MAX:
-            request.notes.add(f"only the first {DRAWN_RUNS_MAX} runs come with their curves")
-        return await asyncio.to_thread(
-            self._table, list(runs.values()), left_out, sorted(request.notes), texts, curves
-        )
+        gathered = list(runs.values())
+        await self._add_inputs(request, gathered)
+        now_us = self.clock.wall_us()
+        table = await asyncio.to_thread(table_of, gathered, query, request.notes, now_us)
+        return replace(table, total=len(runs) + left_out, namesakes=[e.id for e in namesakes])
 
-    async def _runs(self, found: Found, most: int) -> tuple[list[_Run], int]:
+    async def as_saved(self, row: JobRow, may_read: MayRead) -> tuple[list[Run], int]:
+        """Return a job's first runs with their stored curves, and how many runs it has."""
+        request = _Request(may_read, asyncio.get_running_loop().time() + ASK_TIMEOUT_S, None)
+        runs, count = await self._runs(Found(row), RUNS_MAX)
+        await asyncio.gather(*(self._fill(request, run) for run in runs))
+        return runs, count
+
+    async def _namesakes(self, jobs: Sequence[Found], notes: set[str]) -> list[JobRow]:
+        """Return the other jobs that have the name and the owner of a whole job, latest first."""
+        found: dict[str, JobRow] = {}
+        for name, owner in {(e.row.name, e.row.owner) for e in jobs if e.position is None}:
+            ended, count = await self.store.jobs.ended(
+                owner=owner, name=name, text="", state="", limit=NAMESAKES_MAX
+            )
+            latest = await self.store.jobs.named(name, owner, limit=NAMESAKES_MAX)
+            found |= {e.id: e for e in (*ended, *latest) if not e.terms.schedule}
+            if count > NAMESAKES_MAX:
+                notes.add(f"only the last {NAMESAKES_MAX} ended jobs named {name} are joined")
+        for each in jobs:
+            found.pop(each.row.id, None)
+        return sorted(found.values(), key=lambda row: -row.number)
+
+    async def _add_inputs(self, request: _Request, runs: Sequence[Run]) -> None:
+        for run in runs:
+            run.shows_variables = await request.may_read(run.row, VARIABLES)
+        readable = [run for run in runs if await request.may_read(run.row, CODE)]
+        try:
+            async with asyncio.timeout_at(request.until_s):
+                await self.settings_files.fill(readable, request.notes)
+        except (Error, OSError) as error:
+            why = str(error) or "their hosts do not answer"
+            request.notes.add(f"the configuration files are not compared: {why}")
+
+    async def _runs(self, found: Found, most: int) -> tuple[list[Run], int]:
         """Return the first runs of a job or task, and how many it has."""
         row = found.row
         job = Job(row, await self.store.jobs.tasks([row.id]))
@@ -127,12 +146,13 @@ class Comparisons:
             own = attempts.get(position, [])
             form = form_at(row, revisions, own[-1]) if own else row.of_task(position)
             state = task_state(job, position) if row.terms.array else row.status.state
-            runs.append(_Run(form, position, state, own))
+            runs.append(Run(form, position, state, own))
             if state == "succeeded" and (crash := crash_warning(job.task(position).reason)):
                 runs[-1].warnings.append(crash)
+                runs[-1].has_crashed = True
         return runs, len(positions)
 
-    async def _fill(self, request: _Request, run: _Run) -> None:
+    async def _fill(self, request: _Request, run: Run) -> None:
         async with request.turns:
             for attempt in run.attempts:
                 if is_guest(attempt.host_id):
@@ -141,22 +161,26 @@ class Comparisons:
                     await self._add_results(request, run, attempt)
                 else:
                     request.notes.add(f"only a run's last {READ_ATTEMPTS_MAX} attempts are read")
+        for name, curves in run.curves.items():
+            run.curves[name] = continued(curves, is_resumable=run.row.terms.is_resumable)
         if run.attempts and not run.curves and (note := _unread_places(run.row)):
             request.notes.add(note)
 
-    async def _add_price(self, run: _Run, attempt: JobAttemptRow) -> None:
+    async def _add_price(self, run: Run, attempt: JobAttemptRow) -> None:
         if (launch := await self.store.cloud.launch_of_host(attempt.host_id)) is not None:
             offer = launch.request.offer
             part = max(run.row.terms.cores / offer.cpu, len(attempt.gpus) / (offer.gpus or 1))
-            run.dollars = (run.dollars or 0) + min(part, 1) * offer.price * self._hours(attempt)
+            hours = hours_of(attempt, self.clock.wall_us())
+            run.dollars = (run.dollars or 0) + min(part, 1) * offer.price * hours
 
-    async def _add_results(self, request: _Request, run: _Run, attempt: JobAttemptRow) -> None:
+    async def _add_results(self, request: _Request, run: Run, attempt: JobAttemptRow) -> None:
         try:
             results = await self._present(request, attempt) or await self._saved(request, attempt)
             results = await self._finished(request, run, attempt, results)
         except (Error, OSError) as error:
             why = str(error) or "their hosts do not answer"
             run.warnings.append(f"the results of attempt {attempt.number} cannot be read: {why}")
+            run.is_incomplete = True
             return
         needed = {each.access for each in results.curves} | {each for each, _ in results.notes}
         allowed = {each for each in needed if await request.may_read(run.row, each)}
@@ -170,9 +194,13 @@ class Comparisons:
                 known += [AttemptCurve(attempt.number, each) for each in curves]
 
     async def _finished(
-        self, request: _Request, run: _Run, attempt: JobAttemptRow, results: Results
+        self, request: _Request, run: Run, attempt: JobAttemptRow, results: Results
     ) -> Results:
         """Have unfinished results read to their end, and mark the run if that takes a while."""
+        if request.reread_until_s is None:
+            if attempt.began_at_us and not (results.is_whole or SAVED_DATA in results.read_from):
+                run.is_incomplete = True
+            return results
         work = await self.rereader.request(run.row, attempt, results)
         if work is None:
             return results
@@ -219,63 +247,6 @@ class Comparisons:
                 del cache[next(iter(cache))]
         return results
 
-    def _hours(self, attempt: JobAttemptRow) -> float:
-        until_us = attempt.ended_at_us or self.clock.wall_us()
-        return max(until_us - attempt.started_at_us, 0) / 3.6e9
-
-    def _table(
-        self, runs: list[_Run], left_out: int, notes: list[str], texts: Sequence[str], curves: int
-    ) -> RunComparison:
-        metrics = _metrics(runs, texts)
-        drawn = [each.name for each in metrics if each.has_curve][:curves]
-        arguments = _arguments(runs)
-        names = differing(arguments)
-        shown = {each.name for each in metrics}
-        items = [
-            self._item(
-                run,
-                {name: own[name] for name in names if name in own},
-                shown,
-                drawn if number < DRAWN_RUNS_MAX else [],
-            )
-            for number, (run, own) in enumerate(zip(runs, arguments, strict=True))
-        ]
-        return RunComparison(
-            items=items, total=len(items) + left_out, arguments=names, metrics=metrics, notes=notes
-        )
-
-    def _item(
-        self, run: _Run, arguments: dict[str, str], shown: set[str], drawn: Sequence[str]
-    ) -> ComparedRun:
-        row = run.row
-        count = run.attempts[-1].number if run.attempts else 0
-        names = sorted(run.curves, key=importance)
-        diverged = [text for name in names for text in nan_warnings(name, run.curves[name], count)]
-        return ComparedRun(
-            id=row.task_id(run.position),
-            name=f"{row.name}_{run.position}" if row.terms.array else row.name,
-            state=run.state,
-            is_finished=run.state == "succeeded",
-            attempts=count,
-            arguments=arguments,
-            metrics={
-                name: metric_of(
-                    name,
-                    run.curves[name],
-                    is_resumable=row.terms.is_resumable,
-                    with_points=name in drawn,
-                )
-                for name in names
-                if name in shown
-            },
-            run_s=sum(self._hours(each) for each in run.attempts if not each.rank) * 3_600,
-            gpu_hours=sum(self._hours(each) * len(each.gpus) for each in run.attempts),
-            core_hours=sum(map(self._hours, run.attempts)) * row.terms.cores,
-            dollars=run.dollars,
-            warnings=list(dict.fromkeys(diverged[:1] + run.warnings)),
-            is_being_read=run.is_being_read,
-        )
-
 
 def _unread_places(row: JobRow) -> str:
     """Return a sentence on where a job may have written metrics that hostd does not read."""
@@ -294,55 +265,3 @@ def _unread_places(row: JobRow) -> str:
         "files in host directories and buckets give no curves, because they may be another job's;"
         " print the metrics, or write them to $HOSTD_OUTPUT"
     )
-
-
-def _metrics(runs: Sequence[_Run], texts: Sequence[str]) -> list[MetricInfo]:
-    has_curve: dict[str, bool] = {}
-    for run in runs:
-        for name, curves in run.curves.items():
-            points = sum(each.curve.count for each in curves if each.curve.axis)
-            has_curve[name] = has_curve.get(name, False) or points > 1
-    return [
-        MetricInfo(name=name, goal=goal_of(name), has_curve=has_curve[name])
-        for name in sorted(has_curve, key=importance)
-        if not texts or any(text.lower() in name.lower() for text in texts)
-    ]
-
-
-def _arguments(runs: Sequence[_Run]) -> list[dict[str, str]]:
-    """Runs with one command differ only in their values, wherever the command uses those."""
-    has_one_command = len({run.row.program.command for run in runs}) == 1
-    found = []
-    for run in runs:
-        program = run.row.program
-        own = values_of(program, run.position)
-        if not has_one_command:
-            own |= arguments_of(program_of_task(program, run.position).command)
-        found.append(own)
-    return found
-
-
-def as_csv(table: RunComparison) -> str:
-    """Return the table as RFC 4180 has it. No name or argument can be taken for a formula."""
-    text = io.StringIO()
-    writer = csv.writer(text, quoting=csv.QUOTE_NONNUMERIC)
-    titles = ["id", "run", "state", "finished", *table.arguments]
-    for metric in table.metrics:
-        titles.append(f"last {metric.name}")
-        if metric.goal:
-            titles.append(f"best {metric.name}")
-    titles += ["run_s", "gpu_hours", "core_hours", "dollars", "warnings"]
-    writer.writerow(map(as_text_cell, titles))
-    for run in table.items:
-        cells: list[object] = [run.id, run.name, run.state, "yes" if run.is_finished else "no"]
-        cells += [run.arguments.get(name) for name in table.arguments]
-        for metric in table.metrics:
-            own = run.metrics.get(metric.name)
-            cells.append(own and ("NaN" if own.last is None else own.last))
-            if metric.goal:
-                cells.append(own and own.best)
-        costs = (run.run_s, run.gpu_hours, run.core_hours, run.dollars)
-        cells += [each and round(each, 6) for each in costs]
-        cells.append("; ".join(run.warnings))
-        writer.writerow(as_text_cell(each) if isinstance(each, str) else each for each in cells)
-    return text.getvalue()

@@ -4,14 +4,18 @@ from __future__ import annotations
 
 import math
 import posixpath
+import re
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple, get_args
 
+from msgspec.structs import replace
+
 from hostd.jobs.results.names import goal_of, split_of, with_split
-from hostd.jobs.results.stored import StoredCurve
+from hostd.jobs.results.stored import StoredCurve, pack_points
 from hostd.model.job_results import MetricCurve, RunMetric, SourceKind
 
 _KINDS = get_args(SourceKind)
+_HYDRA_RUN = re.compile(r"(?:^|/)multiruns?/(?:[^/]+/){0,2}?(\d{1,6})/")
 
 
 class AttemptCurve(NamedTuple):
@@ -23,20 +27,24 @@ class AttemptCurve(NamedTuple):
 
 def by_name(curves: Sequence[StoredCurve]) -> dict[str, list[StoredCurve]]:
     """Choose the source of each metric of one container, and tell namesakes apart."""
+    curves = [_with_hydra_run(each) for each in curves]
     groups: dict[str, list[StoredCurve]] = {}
     with_steps = {each.name for each in curves if each.axis}
     for each in curves:
-        name = each.name
+        part, name = split_part(each.name)
         if each.axis:  # Keras writes the same names to the directories train and validation.
             stem = posixpath.splitext(posixpath.basename(_writer(each)))[0]
             name = with_split(
                 split_of(stem) if stem.isalpha() and _has_twin(each, curves) else "", name
             )
-        elif name in with_steps:
+        elif each.name in with_steps:
             name = f"final/{name}"
-        groups.setdefault(name, []).append(each)
+        groups.setdefault(part + name, []).append(each)
     named: dict[str, list[StoredCurve]] = {}
     for name, group in groups.items():
+        if len(group) == 2:  # A file goes before the log, unless it has only a part of the points.
+            most = max((each.count for each in group if each.kind != "log"), default=0)
+            group[:] = [each for each in group if each.kind != "log" or each.count > most]
         kind = min((each.kind for each in group), key=_KINDS.index)
         chosen = [each for each in group if each.kind == kind]
         if len({(each.last, each.packed) for each in chosen}) == 1:
@@ -45,8 +53,19 @@ def by_name(curves: Sequence[StoredCurve]) -> dict[str, list[StoredCurve]]:
         common = posixpath.commonprefix(list(writers)).rfind("/") + 1
         for each in sorted(chosen, key=lambda each: each.last[0]):
             prefix = f"{_writer(each)[common:]}/" if len(writers) > 1 else ""
-            named.setdefault(prefix + name, []).append(each)
+            named.setdefault(prefix.join(split_part(name)), []).append(each)
     return named
+
+
+def split_part(name: str) -> tuple[str, str]:
+    """Return the prefix of one of Hydra's runs within a job, such as ``#2/``, and the rest."""
+    found = re.match(r"#\w+/", name)
+    return (found[0], name[found.end() :]) if found else ("", name)
+
+
+def _with_hydra_run(curve: StoredCurve) -> StoredCurve:
+    found = _HYDRA_RUN.search(curve.source)
+    return replace(curve, name=f"#{found[1]}/{curve.name}") if found else curve
 
 
 def _writer(curve: StoredCurve) -> str:
@@ -59,16 +78,59 @@ def _has_twin(curve: StoredCurve, curves: Sequence[StoredCurve]) -> bool:
     return any(_writer(each) != _writer(curve) for each in namesakes)
 
 
-def metric_of(
-    name: str, curves: Sequence[AttemptCurve], *, is_resumable: bool, with_points: bool
-) -> RunMetric:
-    """Return the last and the best value. An attempt that starts over outdates earlier ones."""
+def continued(curves: Sequence[AttemptCurve], *, is_resumable: bool) -> list[AttemptCurve]:
+    """Move the curves of resumed attempts to their place, if they count from their own start."""
+    placed = list(curves[:1])
+    period = max(each.curve.period for each in curves)
+    first = curves[0].curve
+    for attempt, curve in curves[1:]:
+        before = placed[-1].curve
+        shift = 0.0
+        if attempt == placed[-1].attempt or curve.axis != first.axis:
+            pass
+        elif curve.axis == "entry" and is_resumable and curve.kind != "json":
+            shift = before.last[0]
+        elif curve.axis == "step" and curve.first_epoch and first.first_epoch is not None:
+            epochs = curve.first_epoch - first.first_epoch
+            if period:
+                shift = epochs * period
+            elif epochs > 0 and curve.first_step <= first.first_step:
+                shift = before.last[0]  # No attempt has seen how long an epoch is.
+        placed.append(AttemptCurve(attempt, _shifted(curve, shift) if 0 < shift < 1e18 else curve))
+    return placed
+
+
+def _shifted(curve: StoredCurve, shift: float) -> StoredCurve:
+    def moved(point: tuple[float, float]) -> tuple[float, float]:
+        return point[0] + shift, point[1]
+
+    return replace(
+        curve,
+        first_step=curve.first_step + shift,
+        last=moved(curve.last),
+        lowest=curve.lowest and moved(curve.lowest),
+        highest=curve.highest and moved(curve.highest),
+        nan_step=None if curve.nan_step is None else curve.nan_step + shift,
+        packed=pack_points(map(moved, curve.points())),
+    )
+
+
+def current(curves: Sequence[AttemptCurve], *, is_resumable: bool) -> list[AttemptCurve]:
+    """Return the curves that count. An attempt that starts over outdates earlier ones."""
     counted: list[AttemptCurve] = []
     for each in curves:
         if not (is_resumable and each.curve.axis):
             step = each.curve.first_step
             counted = [e for e in counted if e.attempt == each.attempt or e.curve.first_step < step]
         counted.append(each)
+    return counted
+
+
+def metric_of(
+    name: str, curves: Sequence[AttemptCurve], *, is_resumable: bool, with_points: bool
+) -> RunMetric:
+    """Return the last and the best value."""
+    counted = current(curves, is_resumable=is_resumable)
     best = None
     if goal_of(name) == "min":
         best = min(filter(None, (e.curve.lowest for e in counted)), key=_value, default=None)

@@ -41,6 +41,7 @@ AT_ONCE_FOR_OWNER: Final = 2
 WAITING_MAX: Final = 20_000
 """Further attempts stay marked, and a later request starts them."""
 RETRY_S: Final = scaled(30.0)
+SAVED_DATA: Final = "saved data"
 MAY_LACK: Final = "its last numbers may be missing, because"
 
 
@@ -59,7 +60,7 @@ class Rereading:
 
     def sources(self) -> list[str]:
         """Return names for the saved data. A host that comes back may yet replace that."""
-        names = ["saved data", self.layers.get(self.attempt.number, "")]
+        names = [SAVED_DATA, self.layers.get(self.attempt.number, "")]
         if self.log is not None:
             names.append(f"log of {self.log.size_bytes} bytes")
         return list(filter(None, names))

@@ -23,6 +23,7 @@ from hostd.errors import (
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
 
+    from hostd.sdk.api.replies import RunComparison
     from hostd.sdk.api.request import Request
 
 Release = tuple[int, ...]
@@ -65,6 +66,30 @@ def schema_change(plan: Mapping[str, Any]) -> str:
     if plan["new_schema"] > plan["schema"]:
         return f"rises from {plan['schema']} to {plan['new_schema']}"
     return ""
+
+
+def rank_runs(
+    table: RunComparison, release: Release, texts: Sequence[str], *, needs_scores: bool
+) -> None:
+    """Rank the runs of a daemon before 0.6.0, which has no scores, by one series in place."""
+    if release >= (0, 6):
+        return
+    if needs_scores:
+        raise VersionMismatchError("--all and --mean-over need hostd 0.6.0", hint=UPGRADE_HINT)
+    parts = [text.partition(",")[0].strip().lower() for text in texts]
+    found = {part: [e for e in table["metrics"] if part in e["name"].lower()] for part in parts}
+    table["unmatched"] = [part for part in parts if not found[part]]
+    if not parts or table["unmatched"]:
+        return
+    metric = min(found[parts[0]], key=lambda each: each["name"].lower() != parts[0])
+    values = []
+    for at, run in enumerate(table["items"]):
+        own = run["metrics"].get(metric["name"])
+        if own and (value := own["best"] if metric["goal"] else own["last"]) is not None:
+            values.append((-value if metric["goal"] == "max" else value, at))
+    for rank, (_, at) in enumerate(sorted(values), 1):
+        table["items"][at]["rank"] = rank
+    table["notes"].append(f"ranked by one value of {metric['name']}, which may be a lucky batch")
 
 
 def complete(value: Any, records: Sequence[str]) -> None:

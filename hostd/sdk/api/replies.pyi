@@ -302,6 +302,8 @@ class ComparedRun(TypedDict):
     dollars: float | None
     warnings: list[str]
     is_being_read: bool
+    score: RunScore | None
+    rank: int | None
 
 class ConditionInfo(TypedDict):
     host_id: str
@@ -1054,6 +1056,17 @@ class JobRun(TypedDict):
     image_id: str
     command: list[str]
 
+class JobScore(TypedDict):
+    id: str
+    run: str
+    metric: str
+    value: float
+    is_doubtful: bool
+
+class JobScores(TypedDict):
+    items: list[JobScore]
+    pending: list[str]
+
 class JobsCancelled(TypedDict):
     ids: list[str]
     stopping: list[str]
@@ -1401,6 +1414,12 @@ class QueueItems(TypedDict):
     last: int
     more: bool
 
+class Ranking(TypedDict):
+    metric: str
+    goal: Literal["max", "min"]
+    text: str
+    warnings: list[str]
+
 class ReconnectOutcome(TypedDict):
     id: str
     name: str
@@ -1430,6 +1449,20 @@ class RunComparison(TypedDict):
     arguments: list[str]
     metrics: list[MetricInfo]
     notes: list[str]
+    ranking: Ranking | None
+    groups: list[RunGroup]
+    unmatched: list[str]
+    namesakes: list[str]
+
+class RunGroup(TypedDict):
+    id: str
+    arguments: dict[str, str]
+    runs: list[str]
+    count: int
+    mean: float | None
+    deviation: float | None
+    lowest: float | None
+    highest: float | None
 
 class RunMetric(TypedDict):
     source: str
@@ -1438,6 +1471,13 @@ class RunMetric(TypedDict):
     best: float | None
     best_step: float | None
     curves: list[MetricCurve]
+
+class RunScore(TypedDict):
+    metric: str
+    value: float
+    method: Literal["best", "last", "mean"]
+    source: str
+    step: float | None
 
 class SandboxInfo(TypedDict):
     id: str

@@ -78,6 +78,55 @@ def test_a_curve_is_as_private_as_its_source(lab, ada, sweep):
     assert set(runs_of(lab.bob, sweep.object_id)[0]["metrics"]) == {"loss", "=acc", "bleu"}
 
 
+@pytest.fixture(scope="module")
+def grown(ada):
+    """Two sweeps of one name. The run with the lower validation accuracy has learnt by heart."""
+    line = "echo epoch 1 acc 0.$((15 - $1)) val_acc 0.$1$2"
+    for seed in (1, 3):
+        each = ("--each", "level=6,8", "--each", f"seed={seed}", "--env", "OUT=runs/{seed}")
+        ada.finish("--name", "grown", *each, "sh", "-c", line, "sh", "{level}", "{seed}")
+
+
+def test_the_table_says_what_ranks_and_that_there_are_earlier_sweeps(ada, grown):
+    done = ada.run("job", "compare", "grown")
+    assert [line.split()[-1] for line in done.stdout.splitlines()] == ["(val_acc)", "0.83", "0.63"]
+    assert "ranked by the highest val_acc" in done.stderr
+    assert "1 other job has the same name" in done.stderr
+
+
+def test_joined_sweeps_are_averaged_over_their_seeds(ada, grown):
+    done = ada.run("job", "compare", "grown", "--all", "--mean-over", "seed")
+    assert [line.split() for line in done.stdout.splitlines()[1:]] == [
+        ["8", "0.82", "0.0141", "0.81", "0.83", "2"],
+        ["6", "0.62", "0.0141", "0.61", "0.63", "2"],
+    ]
+
+
+def test_variables_settings_and_scores_are_shown_to_those_who_may_see_them(lab, ada):
+    ids = []
+    for n in (1, 2):
+        (ada.directory / "run.yaml").write_text(f"model:\n  depth: {n}\n  width: 8\n")
+        (ada.directory / "run.sh").write_text("""echo '{"val_f1": 0.5}' >results.json""")
+        ids.append(ada.finish("--env", f"WD={n}", "--env", f"HF_TOKEN=t{n}", "run.sh").object_id)
+
+    def seen_by(who):
+        table = who.client.request("GET", f"/api/v1/jobs/{ids[0]}/results?others={ids[1]}")
+        scores = who.client.request("GET", f"/api/v1/scores?jobs={ids[0]}")
+        return table["items"][1]["arguments"], [each["value"] for each in scores["items"]]
+
+    depth = {"run.yaml:model.depth": "2"}
+    assert seen_by(ada) == ({"$WD": "2", "$HF_TOKEN": "(value 2)", **depth}, [0.5])
+    assert seen_by(lab.bob) == ({}, [])
+    for job in ids:
+        ada.run("job", "share", job)
+    assert seen_by(lab.bob) == (depth, [0.5])
+
+
+@pytest.mark.parametrize("words", [("job", "list"), ("work",)])
+def test_a_list_of_past_work_has_the_best_score(ada, grown, words):
+    assert "val_acc=0.83 " in ada.run(*words, "--all").stdout.replace("\n", " ")
+
+
 def test_curves_appear_while_a_job_runs_and_attempts_are_told_apart(lab, ada):
     line = """echo "{\\"step\\": $HOSTD_ATTEMPT, \\"loss\\": 0.5}" | tee -a m.jsonl | sed s/loss/nll/ \
         >>/v/m.jsonl; [ $HOSTD_ATTEMPT = 2 ] && sleep 600"""

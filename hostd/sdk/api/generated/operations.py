@@ -135,6 +135,7 @@ OPERATIONS = {
     "list_proxy_tokens": "GET /api/v1/proxy-tokens Page ProxyTokenInfo",
     "list_sandboxes": "GET /api/v1/sandboxes Page SandboxInfo",
     "list_schedules": "GET /api/v1/schedules Page ScheduleInfo",
+    "list_scores": "GET /api/v1/scores JobScores",
     "list_secrets": "GET /api/v1/secrets Page SecretInfo",
     "list_settings": "GET /api/v1/cluster/settings Page LabSetting",
     "list_shares": "GET /api/v1/shares Page ShareInfo",
