@@ -1,6 +1,7 @@
 // The top of the start page: the person's own workspaces, jobs and other work.
 import { html } from "../vendor/preact.js";
 import { JOBS } from "../pages/queue.js";
+import { ScoredJobs } from "../pages/results/scores.js";
 import { WORKSPACES } from "../pages/workspaces.js";
 import { count } from "./fmt.js";
 import { useResource } from "./live.js";
@@ -39,7 +40,7 @@ export function MyWork() {
       ${workspaces.length > 0 && html`<h2>Workspaces</h2>
         <${Table} rows=${workspaces} columns=${WORKSPACES} name="workspaces" />`}
       ${items.length > 0 && html`<h2>Jobs</h2>
-        <div class="queue"><${Table} rows=${items} columns=${OWN_JOBS} name="mine" /></div>`}
+        <div class="queue"><${ScoredJobs} rows=${items} columns=${OWN_JOBS} name="mine" /></div>`}
       ${total > items.length &&
       html`<p><a href="/queue?mine=1&all=1">All my ${count(total, "job")}</a></p>`}
       ${others.length > 0 && html`<h2>Other work</h2>

@@ -9,6 +9,7 @@ import { Ago, Empty, Loaded, Page, State } from "../lib/page.js";
 import { progressOf } from "../lib/progress.js";
 import { query, setQuery } from "../lib/router.js";
 import { OWNER, Table } from "../lib/table.js";
+import { ScoredJobs } from "./results/scores.js";
 
 const [SHOWN, SHOWN_MORE] = [200, 1_000];
 
@@ -58,7 +59,7 @@ export default function Queue() {
     <${Loaded} of=${jobs}>${(/** @type {any} */ { items, total }) => (!items.length ? empty : html`
       ${total > items.length ? html`<p class="muted" role="status">The first ${digits(items.length)} of ${digits(total)} jobs are shown; search to find others.
         ${limit === SHOWN ? html` <button class="quiet" onClick=${() => setQuery({ more: "1" })}>Show more</button>` : null}</p>` : null}
-      <div class="queue"><${Table} rows=${items} columns=${JOBS} name="jobs" rowPx=${62} id=${(/** @type {any} */ job) => job.id} /></div>`)}<//>
+      <div class="queue"><${ScoredJobs} rows=${items} columns=${JOBS} name="jobs" rowPx=${62} id=${(/** @type {any} */ job) => job.id} /></div>`)}<//>
     <${OtherWork} text=${text.trim().toLowerCase()} />
   <//>`;
 }

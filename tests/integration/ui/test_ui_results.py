@@ -41,6 +41,37 @@ def test_a_sweeps_page_leads_with_curves_and_a_table_that_sorts(tab):
     expect(results.locator("td a")).to_have_text(["rates_0", "rates_2", "rates_1", "rates_3"])
 
 
+def test_a_chart_shows_the_value_under_the_pointer_in_each_view(tab, host):
+    run = host.client().request("GET", "/api/v1/jobs/rates_1/results?curves=2")["items"][0]
+    first = f"{run['metrics']['loss']['curves'][0]['values'][0]:.4g}"
+    page = tab().open("/jobs/rates")
+    chart = page.locator(".results figure").first
+    page.get_by_role("button", name="Hide all curves").click()
+    page.get_by_label("Draw rates_1").check()
+    chart.get_by_role("button", name="Log scale").click()
+    chart.get_by_label("Smoothing").fill("0.8")
+    chart.get_by_role("button", name="Larger").click()
+    expect(chart.locator(".u-wrap")).not_to_have_css("height", "170px")
+    chart.locator(".u-over").hover(position={"x": 2, "y": 20})
+    expect(chart.get_by_role("tooltip")).to_have_text(
+        f"lr=0.1 width=16 {first} (smoothed {first}) at epoch 1"
+    )
+
+
+def test_the_page_says_what_ranks_and_averages(tab):
+    results = tab().open("/jobs/rates").get_by_role("region", name="Results")
+    expect(results).to_contain_text("Ranked by the highest accuracy")
+    expect(results).to_contain_text("may be a training figure")
+    results.get_by_label("Average the scores").select_option("width")
+    means = results.get_by_role("region", name="means")
+    expect(means.locator("td:first-child")).to_have_text(["0.1", "0.01"])
+
+
+def test_the_queue_has_the_scores_of_ended_jobs(tab):
+    row = tab().open("/queue?all=1").locator("tr", has_text="rates")
+    expect(row.locator(".score")).to_have_text(re.compile(r"[\d.]+\?\s*accuracy"))
+
+
 def test_a_run_is_marked_until_its_numbers_are_read(tab):
     page = tab().open("/queue")
     is_being_read = True

@@ -18,7 +18,7 @@ export default function Compare() {
   ];
   const known = new Map(recent.map((job) => [job.id, job]));
   const shown = useResults(jobs, CHARTS, jobs.some((id) => !known.get(id)?.ended_at_us));
-  const choose = (/** @type {string[]} */ ids) => setQuery({ jobs: ids.join(",") });
+  const choose = (/** @type {string[]} */ ids) => setQuery({ jobs: ids.join(","), mean_over: null });
   /** @param {{target: HTMLSelectElement}} event */
   const add = ({ target }) => choose([...jobs, target.value]);
   /** @param {string} id */
@@ -31,6 +31,8 @@ export default function Compare() {
   const download = jobs.length > 0 &&
     html`<a class="button" download href=${`/api/v1${resultsPath(jobs, ".csv")}`}>Download CSV</a>`;
   const words = [...jobs, ...(query("metric") ? ["--metric", query("metric")] : [])];
+  if (query("all") === "1") words.push("--all");
+  if (query("mean_over")) words.push("--mean-over", query("mean_over"));
   /** @param {api.RunComparison} table */
   const draw = (table) => html`<${Runs} table=${table} />
     <p class="muted whole">${table.metrics.length

@@ -1,10 +1,8 @@
 // One chart for each metric, with a line for each run and attempt.
 import { html, useMemo } from "../../vendor/preact.js";
-import { Chart } from "../../lib/chart.js";
+import { MetricChart } from "./metric_chart.js";
 
 const COLORS = 8;
-/** Lines with more different steps than this are drawn on a grid of so many columns. */
-const COLUMNS_MAX = 1_000;
 const SOURCES_NAMED = 2;
 
 /** Return the token of a run's colour. @param {number} at */
@@ -18,20 +16,21 @@ export function number(value) {
   return isPlain ? String(rounded) : rounded.toExponential();
 }
 
-/** @param {{table: api.RunComparison}} props */
-export function Curves({ table }) {
-  const charts = useMemo(() => table.metrics.flatMap(({ name }) => chartsOf(table, name)), [table]);
+/** @param {{table: api.RunComparison, hidden: Set<string>}} props hidden: ids of runs */
+export function Curves({ table, hidden }) {
+  const charts = useMemo(
+    () => table.metrics.flatMap(({ name }) => chartsOf(table, name, hidden)), [table, hidden]);
   if (!charts.length) return null;
   return html`<div class="charts">
-    ${charts.map((chart) => html`<${Chart} key=${chart.title + chart.steps} ...${chart} />`)}
+    ${charts.map((chart) => html`<${MetricChart} key=${chart.title + chart.steps} ...${chart} />`)}
   </div>`;
 }
 
 /**
  * Return the charts of a metric. Runs that count epochs get another one than those with steps.
- * @param {api.RunComparison} table @param {string} name
+ * @param {api.RunComparison} table @param {string} name @param {Set<string>} hidden
  */
-function chartsOf(table, name) {
+function chartsOf(table, name, hidden) {
   const isOne = table.items.length === 1;
   const all = table.items.flatMap((run, at) =>
     (run.metrics[name]?.curves ?? []).map((curve, order, curves) => {
@@ -43,6 +42,8 @@ function chartsOf(table, name) {
       const isLast = order === curves.length - 1;
       return {
         curve,
+        isHidden: hidden.has(run.id),
+        label: words.filter(Boolean).join(", "),
         name: `${words.filter(Boolean).join(", ") || "last"}:`,
         color: colorAt(isOne ? curve.attempt - 1 : at),
         isDashed: curve.attempt < curves[curves.length - 1].attempt,
@@ -51,34 +52,14 @@ function chartsOf(table, name) {
     }));
   return [...new Set(all.map((line) => line.curve.axis))].map((axis) => {
     const lines = all.filter((line) => line.curve.axis === axis);
-    const { at, columns } = aligned(lines.map((line) => line.curve));
     const sources = [...new Set(lines.map((line) => line.curve.source))];
     const more = sources.length > SOURCES_NAMED ? " and others" : "";
     return {
       title: name,
       steps: axis,
       note: `by ${axis}, from ${sources.slice(0, SOURCES_NAMED).join(", ")}${more}`,
-      at,
       format: number,
-      lines: lines.map((line, order) => ({ ...line, values: columns[order] })),
+      lines: lines.filter((line) => !line.isHidden),
     };
   });
-}
-
-/** Put curves on one rising list of steps, for uPlot. @param {api.MetricCurve[]} curves */
-export function aligned(curves) {
-  const steps = [...new Set(curves.flatMap((curve) => curve.steps))].sort((a, b) => a - b);
-  const width = steps.length > COLUMNS_MAX ? (steps[steps.length - 1] - steps[0]) / COLUMNS_MAX : 0;
-  const snap = (/** @type {number} */ step) => (width ? Math.round(step / width) * width : step);
-  const at = [...new Set(steps.map(snap))];
-  const columns = curves.map((curve) => {
-    /** @type {Map<number, number>} */
-    const values = new Map();
-    curve.steps.map(snap).forEach((step, order) => {
-      // Of the points in one column the highest stays, so that no spike is hidden.
-      values.set(step, Math.max(curve.values[order], values.get(step) ?? -Infinity));
-    });
-    return at.map((step) => values.get(step) ?? null);
-  });
-  return { at, columns };
 }

@@ -1,6 +1,6 @@
 // The results of one job or several: overlaid curves, and the table of runs or a run's values.
-import { html, useMemo } from "../../vendor/preact.js";
-import { dollars } from "../../lib/fmt.js";
+import { html, useMemo, useState } from "../../vendor/preact.js";
+import { count, dollars } from "../../lib/fmt.js";
 import { span } from "../../lib/jobs.js";
 import { useResource } from "../../lib/live.js";
 import { Facts, State } from "../../lib/page.js";
@@ -11,12 +11,32 @@ import { colorAt, Curves, number } from "./curves.js";
 const METRICS_IN_TABLE = 3;
 const METRICS_MAX = 12;
 const WARNINGS_SHOWN = 5;
+const METHODS = { best: "best", mean: "recent mean of", last: "last" };
 
 /** @typedef {import("../../lib/table.js").Column<api.ComparedRun>} Column */
+/** @typedef {{arguments: Record<string, string>}} Given */
+/**
+ * @typedef {{
+ *   table: api.RunComparison, hidden: Set<string>, setHidden: (ids: Set<string>) => void,
+ * }} Shown hidden: the runs whose curves are not drawn
+ */
+
+/** @type {Column} */
+const SCORE = {
+  name: "Score",
+  right: true,
+  by: (run) => run.score?.value ?? NaN,
+  of({ score, rank }) {
+    if (!score) return "–";
+    const title = `the ${METHODS[score.method]} ${score.metric}, from ${score.source}`;
+    return html`<${rank === 1 ? "strong" : "span"} title=${title}>${number(score.value)}<//>`;
+  },
+};
 
 /** Return the address of the jobs' table. @param {string[]} jobs @param {string} [ending] */
 export function resultsPath([first, ...others], ending = "") {
   const asked = new URLSearchParams({ others: others.join(","), metrics: query("metric") });
+  for (const name of ["all", "mean_over"]) if (query(name)) asked.set(name, query(name));
   return `/jobs/${encodeURIComponent(first)}/results${ending}?${asked}`;
 }
 
@@ -25,10 +45,11 @@ export function useResults(jobs, curves, isOpen) {
   const path = `${resultsPath(jobs)}&curves=${curves}`;
   // A resource keeps its first topics, so final results need an address of their own.
   const final = useResource(jobs.length && !isOpen ? `${path}#final` : null);
-  const isBeingRead =
-    final.data?.items.some((/** @type {api.ComparedRun} */ run) => run.is_being_read);
-  const growing = useResource(jobs.length && (isOpen || isBeingRead) ? path : null, "metrics");
-  return isOpen || (isBeingRead && growing.at > final.at) ? growing : final;
+  // A joined job of the same name may still run.
+  const isChanging = final.data?.items.some((/** @type {api.ComparedRun} */ run) =>
+    run.is_being_read || ["held", "queued", "running"].includes(run.state));
+  const growing = useResource(jobs.length && (isOpen || isChanging) ? path : null, "metrics");
+  return isOpen || (isChanging && growing.at > final.at) ? growing : final;
 }
 
 /** Return an input that narrows the metrics by their names. */
@@ -44,16 +65,83 @@ export function Runs({ table }) {
   const isOne = table.items.length === 1;
   const warnings = table.items.flatMap((run) =>
     run.warnings.map((text) => (isOne ? text : `${run.name}: ${text}`)));
+  const [hidden, setHidden] = useState(new Set());
   const more = warnings.length - WARNINGS_SHOWN;
   return html`<section class="results" aria-label="Results">
     ${warnings.length > 0 && html`<div class="explain failed" role="note">
       ${warnings.slice(0, WARNINGS_SHOWN).map((text) => html`<p class="whole">${text}</p>`)}
       ${more > 0 && html`<p class="muted">hostctl job compare lists ${more} more.</p>`}
     </div>`}
-    <${Curves} table=${table} />
-    <${isOne ? Values : RunTable} table=${table} />
+    <${Curves} table=${table} hidden=${hidden} />
+    <${Ranking} table=${table} />
+    <${Choices} table=${table} hidden=${hidden} setHidden=${setHidden} />
+    ${!!table.groups?.length && html`<${Groups} table=${table} />`}
+    <${isOne ? Values : RunTable} table=${table} hidden=${hidden} setHidden=${setHidden} />
     ${table.notes.map((text) => html`<p class="muted">Note: ${text}.</p>`)}
   </section>`;
+}
+
+/** Say what the score is, and why it may mislead. @param {{table: api.RunComparison}} props */
+function Ranking({ table: { ranking, items } }) {
+  if (!ranking) return null;
+  const { score } = items[0];
+  if (items.length === 1 && !score) return null;
+  return html`<div class="ranking">
+    <p class="whole">${items.length === 1 && score
+      ? html`Score: <strong>${number(score.value)}</strong>, the ${METHODS[score.method]}
+          ${" "}${score.metric}, from ${score.source}.`
+      : `Ranked by ${ranking.text}.`}</p>
+    ${ranking.warnings.map((text) => html`<p class="whole doubt">Warning: ${text}.</p>`)}
+  </div>`;
+}
+
+/** @param {Shown} props */
+function Choices({ table, hidden, setHidden }) {
+  const others = table.namesakes?.length ?? 0;
+  const isJoined = query("all") === "1";
+  const isMany = table.items.length > 1;
+  const over = query("mean_over");
+  const names = table.arguments.filter((name) => !name.startsWith("--"));
+  const offered = new Set([...names, "task", over].filter(Boolean));
+  /** @param {{target: HTMLSelectElement}} event */
+  const average = ({ target }) => setQuery({ mean_over: target.value });
+  const join = () => setQuery({ all: isJoined ? null : "1", mean_over: null });
+  const toggle = () => setHidden(new Set(hidden.size ? [] : table.items.map((run) => run.id)));
+  return (isMany || isJoined || others > 0) && html`<div class="toolbar chosen">
+    ${isMany && table.ranking && html`<select aria-label="Average the scores" onChange=${average}>
+      <option value="">No mean</option>
+      ${[...offered].map((name) =>
+        html`<option value=${name} selected=${name === over}>Mean over ${name}</option>`)}
+    </select>`}
+    ${isMany && table.metrics.some((metric) => metric.has_curve) &&
+    html`<button onClick=${toggle}>${hidden.size ? "Show" : "Hide"} all curves</button>`}
+    ${(isJoined || others > 0) && html`<label class="check">
+      <input type="checkbox" checked=${isJoined} onChange=${join} />
+      Join ${isJoined ? "the other jobs" : count(others, "other job")} of this name</label>`}
+  </div>`;
+}
+
+/** @param {{table: api.RunComparison}} props */
+function Groups({ table: { groups = [] } }) {
+  /** @param {string} name @param {"mean" | "deviation" | "lowest" | "highest"} key */
+  const figure = (name, key) => ({
+    name,
+    right: true,
+    by: (/** @type {api.RunGroup} */ group) => group[key] ?? NaN,
+    of: (/** @type {api.RunGroup} */ group) => (group[key] == null ? "–" : number(group[key])),
+  });
+  /** @param {api.RunGroup} group */
+  const counted = ({ count, runs }) => (count < runs.length ? `${count} of ${runs.length}` : count);
+  const names = new Set(groups.flatMap((group) => Object.keys(group.arguments)));
+  const columns = [
+    ...[...names].map((name) => argumentColumn(name, groups)),
+    figure("Mean score", "mean"),
+    figure("Std", "deviation"),
+    figure("Min", "lowest"),
+    figure("Max", "highest"),
+    { name: "Runs", right: true, of: counted },
+  ];
+  return html`<${Table} rows=${groups} columns=${columns} name="means" />`;
 }
 
 /** Show the metrics that have no chart. @param {{table: api.RunComparison}} props */
@@ -68,30 +156,42 @@ function Values({ table }) {
   return rows.length ? html`<${Facts} rows=${rows} />` : null;
 }
 
-/** @param {{table: api.RunComparison}} props */
-function RunTable({ table }) {
-  const columns = useMemo(() => columnsOf(table), [table]);
-  return html`<${Table} rows=${table.items} columns=${columns} name="runs" />
+/** @param {Shown} props */
+function RunTable({ table, hidden, setHidden }) {
+  const columns = useMemo(() => columnsOf({ table, hidden, setHidden }), [table, hidden]);
+  const rank = (/** @type {api.ComparedRun} */ run) => run.rank ?? table.items.length;
+  const ranked = useMemo(() => [...table.items].sort((a, b) => rank(a) - rank(b)), [table]);
+  return html`<${Table} rows=${query("runs.sort") ? table.items : ranked}
+      columns=${columns} name="runs" />
     ${table.items.some((run) => !run.is_finished) &&
     html`<p class="muted">* This run is unfinished, so its values are not final.</p>`}`;
 }
 
-/** @param {api.RunComparison} table @returns {Column[]} */
-function columnsOf(table) {
+/** @param {Shown} shown @returns {Column[]} */
+function columnsOf({ table, hidden, setHidden }) {
   const runs = table.items;
   const metrics = table.metrics.slice(0, query("metric") ? METRICS_MAX : METRICS_IN_TABLE);
   const hours = runs.some((run) => run.gpu_hours) ? "gpu_hours" : "core_hours";
   /** @param {api.ComparedRun} run */
-  const link = (run) => html`<i style=${{ background: `var(${colorAt(runs.indexOf(run))})` }}></i>
+  const toggle = (run) => {
+    const next = new Set(hidden);
+    if (!next.delete(run.id)) next.add(run.id);
+    setHidden(next);
+  };
+  /** @param {api.ComparedRun} run */
+  const link = (run) => html`<input type="checkbox" aria-label=${`Draw ${run.name}`}
+      style=${{ accentColor: `var(${colorAt(runs.indexOf(run))})` }}
+      checked=${!hidden.has(run.id)} onChange=${() => toggle(run)} />
     <a href=${`/jobs/${run.id}`} title=${run.id}>${run.name}</a>${run.is_finished ? "" : " *"}
     ${run.is_being_read && html`<small class="muted"> (reading)</small>`}`;
   /** @type {Column[]} */
   const columns = [
     { name: "Run", by: (run) => runs.indexOf(run), of: link },
+    ...(table.ranking ? [SCORE] : []),
     ...table.arguments.map((name) => argumentColumn(name, runs)),
     ...metrics.flatMap((metric) => [
-      metricColumn(metric, "last", runs),
-      ...(metric.goal && metric.has_curve ? [metricColumn(metric, "best", runs)] : []),
+      metricColumn(metric, "last"),
+      ...(metric.goal && metric.has_curve ? [metricColumn(metric, "best")] : []),
     ]),
     { name: "State", by: (run) => run.state, of: (run) => html`<${State} state=${run.state} />` },
     { name: "Time", right: true, by: (run) => run.run_s, of: (run) => span(run.run_s) },
@@ -109,9 +209,12 @@ function columnsOf(table) {
   return columns;
 }
 
-/** @param {string} name @param {api.ComparedRun[]} runs @returns {Column} */
+/**
+ * @param {string} name @param {Given[]} runs
+ * @returns {import("../../lib/table.js").Column<Given>}
+ */
 function argumentColumn(name, runs) {
-  /** @param {api.ComparedRun} run */
+  /** @param {Given} run */
   const text = (run) => (Object.hasOwn(run.arguments, name) ? run.arguments[name] : "");
   const isNumeric = runs.every((run) => Number.isFinite(Number(text(run))));
   return {
@@ -122,18 +225,16 @@ function argumentColumn(name, runs) {
 }
 
 /**
- * @param {api.MetricInfo} metric @param {"last" | "best"} which @param {api.ComparedRun[]} runs
+ * @param {api.MetricInfo} metric @param {"last" | "best"} which
  * @returns {Column}
  */
-function metricColumn({ name, goal }, which, runs) {
+function metricColumn({ name }, which) {
   const by = (/** @type {api.ComparedRun} */ run) => run.metrics[name]?.[which] ?? NaN;
-  const winner = goal && Math[goal](...runs.map(by).filter(Number.isFinite));
   /** @param {api.ComparedRun} run */
   const cell = (run) => {
     if (!Object.hasOwn(run.metrics, name)) return "–";
     const own = run.metrics[name];
-    const Tag = by(run) === winner ? "strong" : "span";
-    return html`<${Tag} title=${`from ${own.source}`}>${number(own[which])}<//>`;
+    return html`<span title=${`from ${own.source}`}>${number(own[which])}</span>`;
   };
   return { name: `${which} ${name}`, right: true, by, of: cell };
 }
