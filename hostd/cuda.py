@@ -92,6 +92,8 @@ class Build(NamedTuple):
     """The driver series of the libcuda that its image carries for forward compatibility."""
     architectures: tuple[str, ...] = ()
     """What its own files say that it has: machine code as ``sm_90``, and PTX as ``compute_90``."""
+    compat_branches: tuple[int, ...] | None = None
+    """The driver series on which its image's libcuda runs, if that library lists them."""
 
     @property
     def title(self) -> str:
@@ -105,18 +107,21 @@ def is_driver_too_old(build: Build, card: Card) -> bool:
     if not (build.cuda and 0 < card.cuda_major < build.cuda[0]):
         return False
     return not (
-        _takes_compat(card) and build.compat_driver >= DRIVER_FOR_CUDA.get(build.cuda[0], 1)
+        _takes_compat(build, card) and build.compat_driver >= DRIVER_FOR_CUDA.get(build.cuda[0], 1)
     )
 
 
 def compiles_ptx(build: Build, card: Card) -> bool:
     """Return False if a GPU's driver is older than the compiler of a build's PTX."""
-    if build.compat_driver and _takes_compat(card):
+    if build.compat_driver and _takes_compat(build, card):
         return True
     return not () < numbers(card.cuda_version) < build.cuda
 
 
-def _takes_compat(card: Card) -> bool:
+def _takes_compat(build: Build, card: Card) -> bool:
+    driver = numbers(card.driver_version)
+    if driver and build.compat_branches is not None and driver[0] not in build.compat_branches:
+        return False
     return not re.search("geforce|titan", card.model, re.IGNORECASE)
 
 

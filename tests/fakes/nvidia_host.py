@@ -16,12 +16,15 @@ IRQ:   \t\t 31
 GPU UUID: \t {uuid}
 Video BIOS: \t 96.00.5e.00.01
 Bus Type: \t PCIe
+DMA Size: \t 47 bits
+DMA Mask: \t 0x7fffffffffff
 Bus Location: \t {address}
 Device Minor: \t {minor}
 GPU Excluded:\t No
 """
 VERSION = (
-    "NVRM version: NVIDIA UNIX Open Kernel Module for x86_64  {}  Release Build\nGCC 12.2.0 \n"
+    "NVRM version: NVIDIA UNIX Open Kernel Module for x86_64  {}  Release Build\n"
+    "GCC version:  gcc version 12.2.0 (Debian 12.2.0-14) \n"
 )
 LIBRARIES = f"usr/lib/{platform.machine()}-linux-gnu"
 
@@ -75,8 +78,9 @@ def build_libcuda(directory: Path, version: str, branches: Sequence[int] | None 
     """A libcuda that tells its major version; ``branches`` are those of its compatibility note."""
     code = f"int major(void) {{ return {version.partition('.')[0]}; }}\n"
     if branches is not None:
-        text = json.dumps({"Format": 1, "Driver": branches}).encode() + b"\0"
-        note = struct.pack("<III20s", 19, len(text), 1, b"NVIDIA Corporation") + text
+        fields = {"format": 1, "CUDA version": "13.0", "driver": branches, "device": [1, 2]}
+        text = json.dumps(fields, separators=(",", ":")).encode() + b"\0"
+        note = struct.pack("<III20s", 19, len(text), 0, b"NVIDIA Corporation") + text
         data = ",".join(map(str, note + bytes(-len(note) % 4)))
         section = '.pushsection .note.cuda.fwd_compatibility,\\"a\\",%note'
         code += f'__asm__("{section}; .balign 4; .byte {data}; .popsection");\n'

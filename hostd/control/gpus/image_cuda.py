@@ -2,16 +2,13 @@
 
 from __future__ import annotations
 
-import os
 import re
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Mapping, Sequence
 
+from hostd.build.python.image_files import ImageFiles, ReadBlob
 from hostd.cuda import TORCH, Build, Version, dotted, numbers
-from hostd.errors import InvalidError
-from hostd.fs.tree import Node, Tree
-from hostd.ids import Digest
-from hostd.runtime.oci.bundle import DEFAULT_PATH
+from hostd.fs.tree import Tree
+from hostd.runtime.gpu import cuda_compat
 
 TOOLKIT = "/usr/local/cuda"
 _RUNTIME_PACKAGE = r"nvidia_cuda_runtime(?:_cu\d+)?-(\d+\.\d+).*\.dist-info"
@@ -19,39 +16,7 @@ _CONDA_PACKAGE = r"(?:cuda-version|cudatoolkit)-(\d+\.\d+).*\.json"
 _COMPANION = r"(torch(?:vision|audio)-[0-9.]+)(?:\+\w+)?\.dist-info"
 _TORCH_HEADER = "torch/include/ATen/cuda/CUDAConfig.h"
 """It has the flags with which nvcc has compiled PyTorch."""
-TEXT_BYTES_MAX = 16 << 10
-ReadBlob = Callable[[Digest], bytes]
-
-
-class _Files:
-    """The files of a stack of layers, of which the first is on top."""
-
-    def __init__(self, layers: Sequence[Tree], read_blob: ReadBlob) -> None:
-        self._read_blob = read_blob
-        self._layers = layers
-
-    def _nodes(self, path: str) -> Iterator[Node]:
-        for tree in self._layers:
-            with suppress(InvalidError):  # Its links form a circle.
-                if (node := tree.lookup(tree.resolve(os.fsencode(path)))) is not None:
-                    yield node
-
-    def text(self, path: str) -> str:
-        """Return the content of a small file, or an empty text."""
-        node = next(self._nodes(path), None)
-        if node is None or node.size > TEXT_BYTES_MAX:
-            return ""
-        data = self._read_blob(node.digest) if node.digest else node.inline or b""
-        return data.decode(errors="replace")
-
-    def matches(self, directory: str, pattern: str) -> list[str]:
-        """Return the first group of each name in a directory that matches and is not deleted."""
-        found: dict[bytes, str] = {}
-        for node in self._nodes(directory):
-            for name in node.children:
-                if match := re.fullmatch(pattern, os.fsdecode(name)):
-                    found.setdefault(name, "" if node.children[name].is_whiteout else match[1])
-        return sorted(filter(None, found.values()))
+LIBCUDA_BYTES_MAX = 128 << 20
 
 
 def find_build(
@@ -62,37 +27,27 @@ def find_build(
     PyTorch comes first, and other packages come before the toolkit, because packages bring their
     own CUDA libraries.
     """
-    files = _Files(layers, read_blob)
-    prefixes = list(_prefixes(files, env.get("PATH") or DEFAULT_PATH))
-    sites = [
-        f"{prefix}/lib/{python}/{kind}-packages"
-        for prefix in prefixes
-        for python in files.matches(f"{prefix}/lib", r"(python3[\d.t]*)")
-        for kind in ("site", "dist")
-    ]
+    files = ImageFiles(layers, read_blob)
+    prefixes = files.prefixes(env)
+    sites = files.sites(prefixes)
     build = next(filter(None, (_torch(files, each) for each in sites)), None)
     if (build is None or not build.cuda) and (version := _runtime(files, prefixes, sites, env)):
         build = Build("libraries", version)
     if build is None:
         return None
-    drivers = [
-        int(series)
-        for directory in ("compat", "compat/lib.real")
-        for series in files.matches(f"{TOOLKIT}/{directory}", r"libcuda\.so\.(\d+)\.[\d.]+")
+    libraries = [
+        (numbers(release)[0], f"{directory}/libcuda.so.{release}")
+        for directory in cuda_compat.DIRECTORIES
+        for release in files.matches(directory, r"libcuda\.so\.([0-9]+\.[0-9.]+)")
     ]
-    return build._replace(compat_driver=max(drivers, default=0))
+    if not libraries:
+        return build
+    series, path = max(libraries)
+    head = files.data(path, LIBCUDA_BYTES_MAX)[: cuda_compat.NOTES_BYTES_MAX]
+    return build._replace(compat_driver=series, compat_branches=cuda_compat.branches_in(head))
 
 
-def _prefixes(files: _Files, path: str) -> Iterator[str]:
-    """Yield the prefixes on a PATH, up to the last one whose packages its first Python imports."""
-    for directory in dict.fromkeys(path.split(":")):
-        yield (prefix := os.path.dirname(os.path.normpath(f"/{directory}")))
-        is_open = "include-system-site-packages = true" in files.text(f"{prefix}/pyvenv.cfg")
-        if files.matches(directory, "(python3?)") and not is_open:
-            return
-
-
-def _torch(files: _Files, site: str) -> Build | None:
+def _torch(files: ImageFiles, site: str) -> Build | None:
     text = files.text(f"{site}/torch/version.py") if files.matches(site, "(torch)") else ""
     values = dict(re.findall(r"(?m)^(\w+)[^=\n]*= *['\"]?([\w.+]+)", text))
     if not (version := numbers(values.get("__version__", ""))) or "cuda" not in values:
@@ -114,7 +69,7 @@ def _architectures(header: str) -> tuple[str, ...]:
 
 
 def _runtime(
-    files: _Files, prefixes: Sequence[str], sites: Sequence[str], env: Mapping[str, str]
+    files: ImageFiles, prefixes: Sequence[str], sites: Sequence[str], env: Mapping[str, str]
 ) -> Version:
     """Return the version of the CUDA runtime. Of several, the oldest is the only certain need."""
     found = (

@@ -14,7 +14,10 @@ import struct
 from collections.abc import Sequence
 from typing import Final
 
+from hostd.log import get_logger
 from hostd.runtime.oci import rootfs
+
+log = get_logger(__name__)
 
 DIRECTORY: Final = "/usr/local/cuda/compat"
 DIRECTORIES: Final = (DIRECTORY, f"{DIRECTORY}/lib.real", f"{DIRECTORY}/lib")
@@ -52,7 +55,23 @@ def _numbers(version: str) -> list[int]:
     return [int(each) for each in re.findall(r"\d+", version)]
 
 
-def _supported_branches(root_fd: int, path: str) -> list[int] | None:
+def branches_in(data: bytes) -> tuple[int, ...] | None:
+    """Return the driver series that NVIDIA's note among these bytes lists, or None without a note.
+
+    A note that cannot be understood lists none, so the host's own library is used.
+    """
+    found = re.search(rb"NVIDIA Corporation\0+(\{[^\0]*\})", data)
+    if found is None:
+        return None
+    try:
+        fields = {key.lower(): value for key, value in json.loads(found[1]).items()}
+        return tuple(map(int, fields["driver"]))
+    except (OverflowError, RecursionError, ValueError, KeyError, TypeError) as error:
+        log.warning("the note of an image's libcuda names no drivers", why=repr(error))
+        return ()
+
+
+def _supported_branches(root_fd: int, path: str) -> tuple[int, ...] | None:
     """Major versions of drivers that the note ``.note.cuda.fwd_compatibility`` lists, if any."""
     try:
         with rootfs.opened_file(root_fd, path) as fd:
@@ -61,8 +80,8 @@ def _supported_branches(root_fd: int, path: str) -> list[int] | None:
                 note = (
                     os.pread(fd, min(size, NOTES_BYTES_MAX), at) if kind == _NOTE_SECTION else b""
                 )
-                if found := re.match(rb".{12}NVIDIA Corporation\0+(\{[^\0]*\})", note, re.DOTALL):
-                    return [int(each) for each in json.loads(found[1])["Driver"]]
-    except (OSError, OverflowError, RecursionError, struct.error, ValueError, KeyError, TypeError):
+                if (branches := branches_in(note)) is not None:
+                    return branches
+    except (OSError, OverflowError, struct.error, ValueError):
         return None  # The image's file, which may be anything.
     return None

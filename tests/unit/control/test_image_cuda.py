@@ -6,6 +6,7 @@ import pytest
 
 from hostd.control.gpus.cuda_reader import CUDAReader
 from hostd.control.gpus.image_cuda import find_build
+from hostd.cuda import Card, is_driver_too_old
 from hostd.errors import BlobMissingError
 from hostd.fs import CAS, ImageStore
 from hostd.fs.tree import Tree, directory, small_file, split, symlink, whiteout
@@ -92,3 +93,11 @@ async def test_the_architectures_come_from_pytorchs_header(tmp_path, padding, fa
     reader = CUDAReader(allocator, images, mock.AsyncMock(**{"have_blob.side_effect": failure}))
     await reader._read(Software((images.save(tree, ImageConfig()),), ""))
     assert allocator.set_cuda_build.call_args.args[1].architectures == found
+
+
+@pytest.mark.parametrize(("driver", "is_refused"), [("570.10", False), ("555.42", True)])
+def test_that_library_helps_only_on_the_drivers_that_its_note_lists(driver, is_refused):
+    note = 'NVIDIA Corporation\0\0{"format":1,"driver":[535,570]}\0'
+    files = {VERSION: TORCH, "/usr/local/cuda/compat/libcuda.so.580.65.06": note}
+    build = find_build([tree_of(files)], ENV)
+    assert is_driver_too_old(build, Card("NVIDIA H100", driver, "", "9.0")) is is_refused
