@@ -18,6 +18,7 @@ from hostd.model.allocations import ExitedAttempt, HeldAllocation
 from hostd.model.health import Condition
 from hostd.model.hosts import GPUHandUse, GPUHold, GPUOutage
 from hostd.model.job_progress import JobProgress
+from hostd.peer.host_memory import host_memory
 
 if TYPE_CHECKING:
     from hostd.ids import HostId
@@ -150,7 +151,7 @@ class Reporter:
 
     def report(self, wanted_disk_bytes: int = 0, *, with_allocations: bool = True) -> HostReport:
         """The machine as it is now; takes about a millisecond."""
-        memory = psutil.virtual_memory()
+        memory = host_memory()
         disk = shutil.disk_usage(self._data_dir)
         cores = os.cpu_count() or 1
         # Several hosts ask: over the moment between two of them the figure would be noise.

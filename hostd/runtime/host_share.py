@@ -5,11 +5,10 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
-import psutil
-
 from hostd.config import RuntimeConfig
 from hostd.errors import ConfigError
 from hostd.model.hosts import MEMORY_SHARE
+from hostd.peer.host_memory import host_memory
 
 MIB = 2**20
 CONTAINERS_MIB_MIN = 256
@@ -18,7 +17,7 @@ ARC_STATISTICS = Path("/proc/spl/kstat/zfs/arcstats")
 
 def containers_limit_bytes(config: RuntimeConfig) -> int:
     """Return the most memory that all containers may hold together."""
-    return int(psutil.virtual_memory().total * MEMORY_SHARE) - config.desktop_memory_mib * MIB
+    return int(host_memory().total * MEMORY_SHARE) - config.desktop_memory_mib * MIB
 
 
 def check_desktop(config: RuntimeConfig) -> None:
@@ -35,7 +34,7 @@ def check_desktop(config: RuntimeConfig) -> None:
 
 def outside_bytes(containers_bytes: int) -> int:
     """Return the memory that the system and other programs hold, without caches that give way."""
-    memory = psutil.virtual_memory()
+    memory = host_memory()
     return max(int(memory.total - memory.available) - _zfs_cache_bytes() - containers_bytes, 0)
 
 

@@ -296,6 +296,11 @@ def check_gpus(root: Path = Path("/")) -> DoctorCheck:
     gpus = find_gpus(root).values()
     found = ", ".join(gpu.model for gpu in gpus)
     if not gpus:
+        if (root / "dev/dxg").exists():
+            found = "WSL2, which offers GPUs only through /dev/dxg"
+            why = "hostd needs NVIDIA's driver for Linux, so work on this host gets no GPU"
+            fix = "install Linux on this machine, or use WSL2 only as a client of a lab"
+            return DoctorCheck(id="gpus", status="warn", found=found, why=why, fix=fix)
         if not _has_hardware(root):
             return DoctorCheck(id="gpus", status="info", found="no NVIDIA GPU")
         found = "an NVIDIA GPU, but its driver is not loaded"

@@ -153,3 +153,9 @@ def test_a_start_that_is_first_to_meet_an_upgrade_takes_the_gpus_out_of_use(whol
     with pytest.raises(ResourceExhaustedError, match="out of use: the NVIDIA module") as refusal:
         whole.equip(None, [gpu_uuid(1)])
     assert (refusal.value.fields, len(whole.outages)) == ({"gpu_id": gpu_uuid(1)}, 2)
+
+
+def test_the_doctor_says_why_wsl2_has_no_gpu(tmp_path):
+    (tmp_path / "dev").mkdir()
+    (tmp_path / "dev/dxg").touch()
+    assert "WSL2" in check_gpus(tmp_path).found

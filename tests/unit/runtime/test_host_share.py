@@ -50,3 +50,19 @@ def test_work_waits_for_the_memory_that_other_programs_hold():
 def test_a_desktop_cannot_take_the_whole_machine(setting):
     with pytest.raises(ConfigError, match=setting):
         host_share.check_desktop(RuntimeConfig(**{setting: 2**29}))
+
+
+def test_the_memory_of_a_gh200s_gpu_is_not_the_hosts(tmp_path, monkeypatch):
+    memory = SimpleNamespace(total=576 * GIB, available=500 * GIB)
+    monkeypatch.setattr(psutil, "virtual_memory", lambda: memory)
+    for number, cores, total, free in ((0, "0-71", 480, 410), (1, "", 96, 90)):
+        node = tmp_path / f"sys/devices/system/node/node{number}"
+        node.mkdir(parents=True)
+        (node / "cpulist").write_text(f"{cores}\n")
+        lines = f"Node {number} MemTotal: {total << 20} kB\nNode {number} MemFree: {free << 20} kB"
+        (node / "meminfo").write_text(lines)
+    assert host_share.host_memory(tmp_path).total == 576 * GIB  # Such a node may be plain memory.
+    gpu = tmp_path / "proc/driver/nvidia/gpus/0009:01:00.0"
+    gpu.mkdir(parents=True)
+    (gpu / "numa_status").touch()
+    assert host_share.host_memory(tmp_path) == (480 * GIB, 410 * GIB)
