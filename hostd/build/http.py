@@ -13,6 +13,7 @@ import contextlib
 import ipaddress
 import re
 import ssl
+import time
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping
 from http import HTTPStatus
 from typing import Any
@@ -31,6 +32,7 @@ from hostd.errors import RegistryError
 from hostd.log import get_logger
 from hostd.memory import PIECE_BYTES
 from hostd.runtime.firewall.firewall import CLOSED_IPV4
+from hostd.units import spell_duration
 
 log = get_logger(__name__)
 
@@ -42,6 +44,8 @@ BODY_BYTES_MAX = 8 << 20
 """Of an answer that is kept in memory; registries allow manifests of 4 MiB."""
 ATTEMPTS_MAX = 5
 """In a row without a new byte."""
+OUTAGE_S = 600.0
+"""A patient download is given up only after so long without a new byte."""
 REFUSALS_MAX = 20
 """In a row without a new byte."""
 FIRST_PAUSE_S = 0.2
@@ -56,6 +60,7 @@ _CONTENT_RANGE = re.compile(r"bytes (?:(\d+)-\d+|\*)/(?:(\d+)|\*)")
 _BUSY = frozenset({408, 429, 500, 502, 503, 504})
 _CLOSED = [ipaddress.IPv4Network(text) for text in CLOSED_IPV4]
 _BROKEN = (aiohttp.ClientError, asyncio.TimeoutError, OSError)
+_BROKEN_OR_REFUSED = (*_BROKEN, RegistryError)
 
 
 def is_reachable_for_steps(address: str, site: Site) -> bool:
@@ -85,6 +90,37 @@ class _Guarded(AbstractResolver):
     async def close(self) -> None:
         """Free the resolver."""
         await self._resolver.close()
+
+
+class _Failures:
+    """Counts the failures of a download since its last new byte, and decides when it ends."""
+
+    def __init__(self, url: str, on_outage: Callable[[str], None] | None) -> None:
+        self.count = 0
+        self._url = url
+        self._on_outage = on_outage
+        self._first_at_s = 0.0
+
+    def add(self, error: Exception, offset: int, status: int, *, has_advanced: bool) -> None:
+        """Take one more failure, and raise RegistryError if no attempt shall follow."""
+        on_outage, failure, url = self._on_outage, _describe(error), _shown(self._url)
+        if isinstance(error, RegistryError):  # Only a silent server of tokens is waited for.
+            if on_outage is None or not error.fields.get("is_unavailable"):
+                raise error
+            failure = error.text
+        self.count = 1 if has_advanced else self.count + 1
+        if self.count == 1:
+            self._first_at_s = time.monotonic()
+        if self.count >= ATTEMPTS_MAX:
+            left_s = self._first_at_s + OUTAGE_S - time.monotonic()
+            is_lasting = isinstance(error, aiohttp.ClientConnectorCertificateError)
+            if on_outage is None or left_s <= 0 or is_lasting:
+                raise _given_up(f"{url} breaks off after {offset} bytes: {failure}", status)
+            on_outage(
+                f"waits for the registry at {offset / 1e6:,.1f} MB, for up to"
+                f" {spell_duration(left_s)} more: {failure}"
+            )
+        log.info("download goes on", url=url, offset=offset, failure=failure)
 
 
 class HTTPClient:
@@ -218,6 +254,7 @@ class HTTPClient:
         *,
         opened: Callable[[aiohttp.ClientResponse], None] | None = None,
         authorize: Callable[[aiohttp.ClientResponse], Awaitable[bool]] | None = None,
+        on_outage: Callable[[str], None] | None = None,
     ) -> AsyncGenerator[bytes, None]:
         """A body in pieces; a connection that breaks is made again and goes on where it was.
 
@@ -226,13 +263,15 @@ class HTTPClient:
             opened: is handed the first proper answer before its body, which comes as it is
                 sent: see ``content_coding``.
             authorize: is handed a refusal (401); whether ``headers`` are better ones now.
+            on_outage: makes the download patient, and is told why it waits.
 
         Raises:
             RegistryError: the server refuses, does not go on ATTEMPTS_MAX times, or goes on with
                 another file.
         """
-        offset, failures, refusals = 0, 0, 0
+        offset, refusals = 0, 0
         first: aiohttp.ClientResponse | None = None
+        failures = _Failures(url, on_outage)
         while True:
             before, retry_after, status = offset, None, 0
             try:
@@ -257,13 +296,11 @@ class HTTPClient:
                     if offset < _span(answer)[1]:
                         raise aiohttp.ClientError("it sends a part only")
                     return
-            except _BROKEN as error:
-                failure = _describe(error)
-            failures, refusals = (1, 0) if offset > before else (failures + 1, refusals)
-            if failures >= ATTEMPTS_MAX:
-                raise _given_up(f"{_shown(url)} breaks off after {offset} bytes: {failure}", status)
-            log.info("download goes on", url=_shown(url), offset=offset, failure=failure)
-            await asyncio.sleep(_pause(failures, retry_after))
+            except _BROKEN_OR_REFUSED as error:
+                failures.add(error, offset, status, has_advanced=offset > before)
+            # Many tokens expire during an outage.
+            refusals = 0 if offset > before or failures.count >= ATTEMPTS_MAX else refusals
+            await asyncio.sleep(_pause(failures.count, retry_after))
 
     def _ask_from(
         self, url: str, headers: Mapping[str, str], offset: int
@@ -298,9 +335,11 @@ async def repeated(
 def _given_up(text: str, status: int) -> RegistryError:
     """Return the error for a request whose last attempt got this status, or 0 for no answer."""
     if status != HTTPStatus.TOO_MANY_REQUESTS:
-        return RegistryError(text)
+        return RegistryError(text, is_unavailable=True)
     hint = "the server limits the rate of requests: try again later"
-    return RegistryError(f"{text} (too many requests)", hint=hint, is_rate_limit=True)
+    return RegistryError(
+        f"{text} (too many requests)", hint=hint, is_rate_limit=True, is_unavailable=True
+    )
 
 
 async def small_body(answer: aiohttp.ClientResponse) -> bytes:

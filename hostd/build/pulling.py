@@ -23,6 +23,7 @@ from hostd.build.http import HTTPClient
 from hostd.build.layers import Layers
 from hostd.build.oci import Descriptor
 from hostd.build.pipe import consume
+from hostd.build.pull_progress import PullProgress
 from hostd.build.reference import Reference
 from hostd.build.registry import Registry
 from hostd.build.registry_auth import Credentials
@@ -123,11 +124,12 @@ class Puller:
         finished = FinishedLayers(image.reference, self._layers, self._cas)
         async with HTTPClient(site) as client:
             registry = Registry(client, image.reference, image.credentials)
+            progress = PullProgress(sum(each.size for each in image.layers[done:]), line)
             turns = asyncio.Semaphore(LAYERS_AT_ONCE)
             try:
                 async with asyncio.TaskGroup() as group:
                     tasks = [
-                        group.create_task(self._layer(registry, layer, finished, turns, line))
+                        group.create_task(self._layer(registry, layer, finished, turns, progress))
                         for layer in image.layers[done:]
                     ]
             except BaseExceptionGroup as failures:
@@ -162,24 +164,27 @@ class Puller:
         layer: Descriptor,
         finished: FinishedLayers,
         turns: asyncio.Semaphore,
-        line: Callable[[str], None],
+        progress: PullProgress,
     ) -> Tree:
+        def line(text: str) -> None:
+            progress.line(f"{layer.digest[7:19]} {text}")
+
         if "foreign" in layer.media_type or "nondistributable" in layer.media_type:
             raise InvalidError(f"{registry.reference} has a layer that lies elsewhere")
         async with turns:
             if (kept := await finished.find(layer)) is not None:
-                line(f"{layer.digest[7:19]} is here from an earlier attempt")
+                line("is here from an earlier attempt")
+                progress.skip(layer.size)
                 return kept
             started = time.perf_counter()
-            async with contextlib.aclosing(registry.blob(layer)) as pieces:
+            async with contextlib.aclosing(registry.blob(layer, line)) as pieces:
                 found = await consume(
-                    pieces, lambda data: unpack(data, self._cas, is_layer=True), self.threads
+                    progress.counted(pieces),
+                    lambda data: unpack(data, self._cas, is_layer=True),
+                    self.threads,
                 )
             took_s = time.perf_counter() - started
-        line(
-            f"{layer.digest[7:19]} {found.members:,} files, {layer.size / 1e6:.1f} MB"
-            f" in {took_s:.1f} s"
-        )
+        line(f"{found.members:,} files, {layer.size / 1e6:.1f} MB in {took_s:.1f} s")
         await finished.add(layer, found.tree)
         return found.tree
 

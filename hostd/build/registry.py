@@ -74,7 +74,9 @@ class Registry:
             raise InvalidError(f"{self.reference} has a configuration of {wanted.size} bytes")
         return b"".join([piece async for piece in self.blob(wanted)])
 
-    async def blob(self, wanted: Descriptor) -> AsyncGenerator[bytes, None]:
+    async def blob(
+        self, wanted: Descriptor, on_outage: Callable[[str], None] | None = None
+    ) -> AsyncGenerator[bytes, None]:
         """A blob in pieces. Only after the last one it is known to be what its digest says.
 
         Raises:
@@ -88,7 +90,11 @@ class Registry:
         url = f"{self.reference.base_url}/blobs/{wanted.digest}"
         answers: list[aiohttp.ClientResponse] = []
         stream = self._client.stream(
-            url, self._auth.headers, opened=answers.append, authorize=self._auth.answer_challenge
+            url,
+            self._auth.headers,
+            opened=answers.append,
+            authorize=self._auth.answer_challenge,
+            on_outage=on_outage,
         )
         # Some stores call a layer's own gzip an encoding: then it has the size that is wanted.
         with self._explaining_rate_limit():

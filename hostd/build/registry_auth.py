@@ -78,8 +78,8 @@ class RegistryAuth:
             scope = {"scope": asked["scope"]} if "scope" in asked else {}
             try:
                 await self._fetch_token(self._challenge | scope)
-            except (AuthError, RegistryError):
-                if "realm" not in asked:
+            except (AuthError, RegistryError) as error:
+                if "realm" not in asked or error.fields.get("is_unavailable"):
                     raise
             else:
                 return

@@ -188,7 +188,9 @@ class Bases:
             # It may be a slip in a local name; Docker Hub answers "denied" for what it lacks.
             raise NotFoundError(
                 f"image {name} is not here, and {error.text}",
-                hint="hostctl image list shows the names here; a private image needs docker login",
+                hint="hostctl image list shows the names here; a private image needs docker login;"
+                f" one that only your own Docker has comes with docker save {name} |"
+                f" hostctl image import - --name {name}",
             ) from error
         history = remote.history or (f"FROM {name}",)
         return FoundBase(config=remote.config, history=history, remote=remote, name=name)

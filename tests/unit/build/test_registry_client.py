@@ -255,12 +255,41 @@ async def test_rate_limit_of_an_account_does_not_tell_it_to_log_in(registry, pul
     assert "login" not in limited.value.hint
 
 
-async def test_registry_that_never_answers_is_given_up(registry, puller):
+async def test_registry_that_never_answers_is_given_up(registry, puller, monkeypatch):
+    monkeypatch.setattr(http, "OUTAGE_S", 0)
     registry.add(layer(a=b"1"))
     found = await puller.describe(registry.reference, Site(), None)
     registry.faults = [status(500)] * 10
     with pytest.raises(RegistryError, match="it answers 500"):
         await puller.pull(found, Site(), [].append)
+
+
+@pytest.mark.parametrize("part", ["/blobs/", "/token"])
+async def test_a_pull_outlasts_an_outage_and_goes_on_within_its_layer(registry, puller, part):
+    registry.add(layer(big=hashlib.shake_256(b"x").digest(500_000)))
+    found = await puller.describe(registry.reference, Site(), None)
+    lines = []
+
+    async def goes_down(registry, request, data):
+        registry.limited, registry.tokens = part, dict.fromkeys(registry.tokens, 0)
+        return await dropped(registry, request, data)
+
+    def comes_back_at_last(line):
+        lines.append(line)
+        if sum("waits for the registry" in each for each in lines) > http.REFUSALS_MAX:
+            registry.limited = ""
+
+    registry.faults, registry.ranges = [goes_down], []
+    await puller.pull(found, Site(), comes_back_at_last)
+    assert len(lines) > http.REFUSALS_MAX
+    assert registry.ranges[0].startswith("bytes=")
+
+
+async def test_a_pull_shows_its_progress_within_a_layer(registry, puller, monkeypatch):
+    monkeypatch.setattr("hostd.build.pull_progress.EVERY_S", 0)
+    registry.add(layer(big=hashlib.shake_256(b"x").digest(4_000_000)))
+    await pull(puller, registry, lines=(lines := []))
+    assert any(each.startswith("pulled 2 of 4 MB") for each in lines)
 
 
 async def test_wrong_bytes_are_refused_and_leave_no_image(registry, puller):
