@@ -15,6 +15,7 @@ from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, 
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
+from typing import cast
 
 import msgspec
 
@@ -30,6 +31,8 @@ from hostd.build.mounts import Mount
 from hostd.build.order import StepOrder
 from hostd.build.placing import account_blobs, place_copies, place_directory
 from hostd.build.progress import wait_for_step
+from hostd.build.python import other_images
+from hostd.build.python.replaced_torch import torch_warning
 from hostd.build.python.wheels import Installation, Wheels, installer_args
 from hostd.build.resolution import Bases
 from hostd.build.site import Site
@@ -197,21 +200,46 @@ class Executor:
             StorageFullError: no space for what the command writes, or for keeping it.
         """
         self.containers += 1
+        order = other_images.adapted(order)
         timer = _Timer()
         try:
             async with self._allocations.hold(order.held) as allocation:
                 await self._fs.have_index(order.parent)
                 site = await self._bases.site_for_step(order.parent)
                 attempt = partial(self._attempt, allocation, site, output, agents, timer)
-                if (args := installer_args(order)) is not None:
-                    changed = msgspec.structs.replace(order, args=args)
-                    tree = await self._install(changed, site, output, attempt)
-                    if tree is not None:
-                        return tree
+                while True:  # Each way of mending is tried only once.
+                    try:
+                        return await self._run_once(order, allocation, site, output, attempt)
+                    except ImageBuildError as error:
+                        lines = cast("list[str]", error.fields.get("output", []))
+                        if (other := other_images.mended(order, lines)) is None:
+                            raise
+                    order, why = other
+                    output.line("stderr", f"hostd: {why}".encode(), self._clock.wall_us())
                     await allocation.reset()
-                return await attempt(order, None)
         finally:
             log.info("build step", step=order.text[:80], **timer.phases_us)
+
+    async def warning(self, parent: ImageId, image: ImageId) -> str:
+        """Return what a user should know about the result of a step that installs packages."""
+        await self._fs.have_index(parent)
+        return await asyncio.to_thread(torch_warning, self._images, parent, image)
+
+    async def _run_once(
+        self,
+        order: StepOrder,
+        allocation: Allocation,
+        site: Site,
+        output: OutputSink,
+        attempt: Callable[[StepOrder, Installation | None], Awaitable[Tree]],
+    ) -> Tree:
+        if (args := installer_args(order)) is not None:
+            changed = msgspec.structs.replace(order, args=args)
+            tree = await self._install(changed, site, output, attempt)
+            if tree is not None:
+                return tree
+            await allocation.reset()
+        return await attempt(order, None)
 
     async def _install(
         self,

@@ -26,6 +26,7 @@ from hostd.build.eventlog import EventLog
 from hostd.build.executor import Executor
 from hostd.build.layers import Layers
 from hostd.build.projects import Reports
+from hostd.build.python.other_images import installs_packages
 from hostd.build.recipe import base_key, image_key, layer_keys
 from hostd.build.repositories import Repositories
 from hostd.build.resolution import Bases, FoundBase
@@ -333,7 +334,11 @@ class Stage:
                     return found
             with self._step(number, step.text) as output:
                 tree = await self._execute(number, step, parent, output)
-                return await self._save(tree, number, parent)
+                image = await self._save(tree, number, parent)
+                is_installer = isinstance(step.work, RunWork) and installs_packages(step.work.args)
+                if is_installer and (text := await self._shop.executor.warning(parent, image)):
+                    output.text(f"hostd: warning: {text}", is_error=True)
+                return image
 
     def _is_forced(self, number: int) -> bool:
         return self._shop.request.force or any(step.force for step in self._steps[:number])

@@ -97,6 +97,9 @@ class Progress:
     def _step_output(self, place: tuple[str, int], text: str) -> None:
         # The first line proves that the step runs; a cached one never says anything.
         self._say_step()
+        if text.startswith("hostd: warning: "):  # Other output goes from a terminal with its step.
+            self.say(text.removeprefix("hostd: "))
+            return
         if place in self.running_steps:
             self.running_steps[place].output.append(text)
         self._say_output(f"   {place[0]}: {text}" if place[0] else f"   {text}")

@@ -51,10 +51,12 @@ class PlainOutput:
         self.is_verbose = is_verbose
 
     def building(self, event: dict[str, Any], image: int, images: int) -> None:
-        """Show steps and their output, when verbose."""
+        """Show steps and their output when verbose, and hostd's own warnings always."""
         if self.is_verbose and event["kind"] in ("step", "cached", "line"):
             note = {"step": "=> ", "cached": "=> (cached) "}.get(event["kind"], "   ")
             _write(sys.stderr, f"{note}{event.get('text', '')}\n")
+        elif event["kind"] == "line" and event.get("text", "").startswith("hostd: warning: "):
+            _write(sys.stderr, f"{event['text']}\n")
 
     def transferring(self, transfer: Transfer) -> None:
         """Show its end, when verbose."""

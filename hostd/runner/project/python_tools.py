@@ -11,8 +11,9 @@ from functools import partial
 from pathlib import Path
 from typing import Sequence
 
-from hostd.runner.project import guarded_poetry, tool_versions
+from hostd.runner.project import guarded_poetry, pytorch, tool_versions
 from hostd.runner.project.editable import OwnPackage, own_packages, remove_build_copies
+from hostd.runner.project.image_constraints import constraint_files
 from hostd.runner.project.locks import normalized
 from hostd.runner.project.step import Step, StepError, say
 from hostd.runner.project.uv_builds import own_build_tools
@@ -26,6 +27,7 @@ _SITE_SOURCES = (*_SITE_INDEXES, "UV_FIND_LINKS", "UV_INDEX_STRATEGY")
 def configure(step: Step) -> None:
     """Tell uv and pip where the user's own packages are, so that they ask no index for them."""
     plan = step.plan
+    _follow_image_constraints(step)
     own = step.scratch / "own-packages.txt"
     own.write_text("".join(f"{each}\n" for each in step.requirements_on(plan["own"])))
     for name in ("UV_CONSTRAINT", "PIP_CONSTRAINT") if plan["own"] else ():
@@ -43,6 +45,15 @@ def configure(step: Step) -> None:
         os.environ.pop("UV_EXTRA_INDEX_URL", None)
     os.environ.setdefault("PIP_SRC", "/opt/src")
     os.environ["PIP_BREAK_SYSTEM_PACKAGES"] = os.environ["UV_BREAK_SYSTEM_PACKAGES"] = "1"
+
+
+def _follow_image_constraints(step: Step) -> None:
+    """Give uv the pins of the image, unless the project has an environment of its own."""
+    is_in_image = step.plan["tool"] in ("pip", "setup") and os.environ.get("VIRTUAL_ENV") != VENV
+    if is_in_image and (files := constraint_files()):
+        os.environ["PIP_CONSTRAINT"] = " ".join(files)
+        of_uv = os.environ.get("UV_CONSTRAINT", "").split()
+        os.environ["UV_CONSTRAINT"] = " ".join(dict.fromkeys([*of_uv, *files]))
 
 
 def pip_functions(step: Step, command: str) -> list[str]:
@@ -67,7 +78,9 @@ def install(step: Step, *arguments: str) -> None:
     def has_pip() -> bool:
         return step.ask(python, "-I", "-c", "import pip") is not None
 
-    if installer != "pip" or not has_pip():
+    # uv sees only the directory into which it installs, so it would add a second PyTorch.
+    needs_pip = installer == "pip" or (installer != "uv" and pytorch.is_inherited(step))
+    if not (needs_pip and has_pip()):
         try:
             step.wheels.run_uv(step.uv(), "pip", "install", "-p", python, *arguments)
         except StepError:

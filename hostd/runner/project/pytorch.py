@@ -35,3 +35,11 @@ def at_origin(origin: str) -> PyTorch | None:
 def installed(step: Step) -> PyTorch | None:
     """Return the PyTorch of the first Python on the PATH."""
     return at_origin(step.ask("python3", "-I", "-c", PRINT_ORIGIN) or "")
+
+
+def is_inherited(step: Step) -> bool:
+    """Return whether that Python has a PyTorch from elsewhere than its own ``site-packages``."""
+    if (torch := installed(step)) is None:
+        return False
+    own = step.ask("python3", "-I", "-c", "import sysconfig; print(sysconfig.get_path('platlib'))")
+    return own is not None and Path(own.strip()).resolve() != torch.site_packages.resolve()

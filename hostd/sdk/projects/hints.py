@@ -31,6 +31,19 @@ _HINTS = {
         "if the lab's mirror lacks this version, an admin names another in the setting build.env,"
         " as HOSTD_UV_VERSION, HOSTD_POETRY_VERSION or HOSTD_PIXI_VERSION"
     ),
+    r"The user requested \(constraint\) \S+==": (
+        "a constraint pins this package, as NVIDIA's images do through PIP_CONSTRAINT; choose"
+        " versions that fit it or another image, or override it with"
+        " --setup 'PIP_CONSTRAINT=/dev/null pip install PACKAGE'"
+    ),
+    r"installed by (debian|rpm)|distutils installed project": (
+        "the image's distribution owns this package, so pip cannot replace it; use"
+        " --setup 'pip install --ignore-installed --no-deps PACKAGE' for it, and then another"
+        " --setup for the rest"
+    ),
+    r"python3: (command )?not found|python3\W.*not found in .PATH": (
+        "the image has no python3 on its PATH; --python 3.12 adds one"
+    ),
     r"No module named 'torch'": (
         "if a package needs PyTorch for its build, list torch in place of it, and add"
         " --setup 'pip install PACKAGE --no-build-isolation'"
