@@ -24,10 +24,14 @@ from hostd.units import spell_memory
 
 CAUSES_SHOWN, CAUSES_IN_SUMMARY = 10, 3
 INDEX_CHARS_MAX = 40
-_PROGRAMS = ("ffmpeg", "ffprobe", "git", "gcc", "g++", "nvcc", "ninja", "java", "curl", "wget")
+_PROGRAMS = ("ffmpeg", "ffprobe", "git", "gcc", "g++", "java", "curl", "wget")
 """Libraries often start these, and Python reports a missing program as a missing file."""
 _MISSING_PROGRAM = (
     "the image does not have this program: add it with --project, --apt, --pip or --image"
+)
+NVCC_HINT = (
+    "to compile CUDA while it runs, a job needs nvcc and ninja: submit it with"
+    ' --setup "nvcc --version", which adds both for its PyTorch'
 )
 _IMAGE_OPTION = re.compile(r"--(?:project|pip|apt|requirements|image|setup|python|extra)\b")
 """A job from a workspace takes none of these."""
@@ -135,6 +139,14 @@ class _Rule(NamedTuple):
 
 
 _RULES = (
+    _Rule(
+        "missing_nvcc",
+        r"CUDA_HOME (?:environment variable is not set|does not exist)|Ninja is required to load"
+        r"|\b(?:nvcc|ninja)'?:? (?:command |was )?(?:not found|No such file)"
+        r"|No such file or directory: '(?:[^']*/)?(?:nvcc|ninja)'|(?i:(?:not find|no) nvcc\b)"
+        r"|\bcuda(?:_runtime(?:_api)?)?\.h: No such file",
+        NVCC_HINT,
+    ),
     _Rule("missing_module", r"No module named '?([\w.]+)", _missing_module),
     _Rule(
         "gpu_taken",

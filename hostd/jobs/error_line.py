@@ -69,8 +69,15 @@ _CRASH = re.compile(
 )
 _GOES_ON = re.compile(r"\b(?:epoch|step|iter|iteration|loss|acc|accuracy)\W{1,3}\d", re.IGNORECASE)
 _LOGGED = re.compile(r"\b(?:INFO|DEBUG)\b")
-_NO_TERMINAL = re.compile(r"stty: .*(?:Inappropriate ioctl|[Nn]ot a tty)|tput: No value for")
-_EMPTY_ANSWER = re.compile(r"not enough values to unpack|list index out of|with base 10: b?''")
+_HIDDEN_CAUSES = {
+    r"not enough values to unpack|list index out of|with base 10: b?''": (
+        r"stty: .*(?:Inappropriate ioctl|[Nn]ot a tty)|tput: No value for.*"
+    ),
+    r"Error building extension|Ninja build failed|Error compiling objects": (
+        r"nvcc: (?:command )?(?:not found|No such file)|cuda\w*\.h: No such file"
+    ),
+}
+"""Exceptions that name no cause, each with the line of a child process that does."""
 
 
 class _Error(NamedTuple):
@@ -103,18 +110,18 @@ def error_line(lines: Sequence[LogLine]) -> str:
     recent = [each for each in errors if each.output_after == errors[-1].output_after]
     errors = [each for each in recent if each.is_exception] or recent
     if not errors[-1].worker:
-        return _shortened(_with_terminal_error(errors[-1].text, lines))
+        return _shortened(_with_cause(errors[-1].text, lines))
     # Take the worker that failed first, and the last of its chained exceptions.
     worker = next(each.worker for each in errors if each.worker)
     text = next(each.text for each in reversed(errors) if each.worker == worker)
-    return _shortened(f"worker {worker}: {_with_terminal_error(text, lines)}")
+    return _shortened(f"worker {worker}: {_with_cause(text, lines)}")
 
 
-def _with_terminal_error(error: str, lines: Sequence[LogLine]) -> str:
-    """A program that parses the output of ``stty size`` fails with an error that names no cause."""
-    if _EMPTY_ANSWER.search(error):
-        for text in filter(_NO_TERMINAL.match, map(_text, lines[-OUTPUT_AFTER_MAX:])):
-            return f"{error}, after {text}"
+def _with_cause(error: str, lines: Sequence[LogLine]) -> str:
+    for symptom, cause in _HIDDEN_CAUSES.items():
+        for text in map(_text, lines) if re.search(symptom, error) else ():
+            if found := re.search(cause, text):
+                return f"{error[: QUOTE_CHARS_MAX // 2]}, after {text[found.start() :]}"
     return error
 
 

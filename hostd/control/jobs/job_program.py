@@ -10,6 +10,7 @@ from collections.abc import Mapping, Sequence
 
 from hostd.errors import Error, NotFoundError
 from hostd.fs import Node, Tree
+from hostd.jobs.causes import NVCC_HINT
 from hostd.model.jobs import NewJob
 from hostd.runtime.gpu.nvidia_driver import PROGRAMS as DRIVER_PROGRAMS
 from hostd.runtime.oci.bundle import DEFAULT_PATH
@@ -89,6 +90,8 @@ def _hint(tree: Tree, job: NewJob, folders: list[str]) -> str:
     for meant in (f"{program}.py", f"{program}.sh", f"./{program}"):
         if _is_sent(job, posixpath.normpath(posixpath.join(job.directory, meant)), ("file",)):
             return f"did you mean {meant}?"
+    if name == "nvcc":
+        return NVCC_HINT
     if name in ("R", "Rscript"):
         return "--apt r-base installs it"
     if name in PACKAGES:

@@ -7,8 +7,10 @@ import re
 import shutil
 from pathlib import Path
 
-from hostd.runner.project import cuda_targets, cuda_toolkit
-from hostd.runner.project.cuda_toolkit import HOME
+from hostd.runner.project import cuda_targets, cuda_toolkit, pytorch
+from hostd.runner.project.cuda_needs import missing_libraries
+from hostd.runner.project.cuda_toolkit import HOME, STUBS
+from hostd.runner.project.host_compiler import fitting_compiler
 from hostd.runner.project.on_demand import Placeholders, write_script
 from hostd.runner.project.pytorch import PyTorch
 from hostd.runner.project.step import Step, StepError, say
@@ -22,6 +24,11 @@ _LEAVE_OUT = """for word; do
     shift
     case $word in {patterns}) ;; *) set -- "$@" "$word";; esac
 done
+"""
+_WITH_COMPILER = """case " $* ${{NVCC_PREPEND_FLAGS-}} ${{NVCC_CCBIN:+-ccbin}}" in
+    *" -ccbin"*|*" --compiler-bindir"*) ;;
+    *) set -- -ccbin {compiler} "$@";;
+esac
 """
 _THROUGH_CCACHE = """if [ -x {ccache} ]; then
     # pip and uv build in directories with random names, which must not be a part of the key.
@@ -43,10 +50,14 @@ class CudaBuilds:
         self._placeholders = Placeholders(step.scratch)
         self._defaults: dict[str, str] = {}
         self.has_compiled = False
+        self._began_s = step.scratch.stat().st_ctime
+        self._is_offered = False
         if self._capabilities:
             # They come last, so that the project's own nvcc and ninja win.
             paths = [*os.environ["PATH"].split(":"), str(NVCC.parent), str(NINJA.parent)]
             os.environ["PATH"] = ":".join(dict.fromkeys(paths))
+            linked = [*filter(None, os.environ.get("LIBRARY_PATH", "").split(":")), str(STUBS)]
+            os.environ["LIBRARY_PATH"] = ":".join(dict.fromkeys(linked))
             if shutil.which("ninja") is None:
                 self._placeholders.add(NINJA, self._install_ninja)
 
@@ -59,6 +70,7 @@ class CudaBuilds:
         own = self._version_of_own_nvcc()
         version = own or (self._version_for(torch) if torch else "")
         is_offered = not own and cuda_toolkit.is_available(self._version_for(torch))
+        self._is_offered = is_offered
         wanted = cuda_targets.variables(cuda_targets.targets(self._capabilities, version))
         wanted["MAX_JOBS"] = str(_compilers_max())
         if (own or is_offered) and (torch is None or torch.cuda):
@@ -74,6 +86,22 @@ class CudaBuilds:
         self._defaults = {name: value for name, value in wanted.items() if name not in os.environ}
         os.environ.update(self._defaults)
 
+    def add_runtime(self) -> None:
+        """Install the toolkit for extensions that were compiled before, and need its libraries."""
+        step = self._step
+        if self.has_compiled or not self._is_offered:
+            return
+        torch = pytorch.installed(step)
+        if not (missing := missing_libraries(step, torch, self._began_s)):
+            return
+        say(f"hostd: {', '.join(missing)} needs the libraries of CUDA")
+        try:
+            self._placeholders.install(NVCC, torch)
+        except StepError as error:
+            say(f"hostd cannot install them: {error}")
+        for name, library in missing_libraries(step, torch, self._began_s).items():
+            step.warnings.append(f"{name} needs {library}, which the image's linker does not find")
+
     def close(self) -> None:
         """Remove the placeholders, and give the image the variables of what has been installed."""
         step = self._step
@@ -87,6 +115,7 @@ class CudaBuilds:
             step.export(PATH=":".join(e for e in os.environ["PATH"].split(":") if e not in absent))
         if self.has_compiled:
             step.export(CUDA_HOME=os.environ.get("CUDA_HOME", str(HOME)))
+            step.export(LIBRARY_PATH=os.environ["LIBRARY_PATH"])
 
     def _withdraw_nvcc(self) -> None:
         self._placeholders.remove(NVCC)
@@ -116,8 +145,10 @@ class CudaBuilds:
         step = self._step
         version = self._version_for(torch)
         suited = f"PyTorch {torch.version}" if torch and torch.cuda else "the lab's GPUs"
-        say(f"hostd: the build calls nvcc, and gets that of CUDA {version} for {suited}")
+        say(f"hostd: the build gets the nvcc of CUDA {version} for {suited}")
         compiler = cuda_toolkit.install(step, version, torch)
+        host_compiler = fitting_compiler(step, compiler, HOME / "include")
+        cuda_toolkit.add_driver_stub(step)
         self._placeholders.install(NINJA, torch)
         known = (step.ask(str(compiler), "--list-gpu-arch") or "").split()
         patterns = []
@@ -134,7 +165,8 @@ class CudaBuilds:
         if ccache and shutil.which("c++") in ("/usr/bin/c++", "/bin/c++"):
             write_script(Path("/usr/local/bin/c++"), self._launcher(ccache, Path("/usr/bin/c++")))
         leave_out = _LEAVE_OUT.format(patterns="|".join(patterns)) if patterns else ""
-        write_script(NVCC, leave_out + self._launcher(ccache, compiler))
+        choose = _WITH_COMPILER.format(compiler=host_compiler) if host_compiler else ""
+        write_script(NVCC, leave_out + choose + self._launcher(ccache, compiler))
         self.has_compiled = True
 
     def _ccache(self) -> str:

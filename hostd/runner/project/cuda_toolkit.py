@@ -6,6 +6,7 @@ as cuBLAS, are those that PyTorch has brought.
 
 from __future__ import annotations
 
+import re
 import shutil
 from pathlib import Path
 
@@ -14,6 +15,9 @@ from hostd.runner.project.pytorch import PyTorch
 from hostd.runner.project.step import Step, StepError
 
 HOME = Path("/opt/hostd-cuda")
+STUBS = HOME / "lib/stubs"
+"""Only the linker may look here. A job loads the libcuda of its host's driver."""
+_ERROR_STUB_LIBRARY = 34
 _LIBRARIES = ("cublas", "cusparse", "cusolver", "curand")
 """The headers of PyTorch include theirs."""
 
@@ -60,9 +64,28 @@ def install(step: Step, version: str, torch: PyTorch | None) -> Path:
         if program.name != "nvcc":
             _link(HOME / "bin" / program.name, program)
     Path("/etc/ld.so.conf.d").mkdir(exist_ok=True)
-    Path("/etc/ld.so.conf.d/zz-hostd-cuda.conf").write_text(f"{HOME}/lib\n")
+    # What an earlier step has compiled with another version keeps that version's runtime.
+    Path(f"/etc/ld.so.conf.d/zz-hostd-cuda-{version}.conf").write_text(f"{files}/lib\n")
     step.ask("/sbin/ldconfig")
     return programs / "bin/nvcc"
+
+
+def add_driver_stub(step: Step) -> None:
+    """Let ``-lcuda`` link without a driver. NVIDIA's wheels lack the stub of its toolkit."""
+    if (STUBS / "libcuda.so").exists():
+        return
+    headers = "".join(each.read_text(errors="replace") for each in HOME.glob("include/cuda*.h"))
+    names = sorted(set(re.findall(r"\bcu[A-Z]\w+", headers)))
+    source = step.scratch / "stub.c"
+    with source.open("w") as file:
+        file.write(f"static int stub(void) {{ return {_ERROR_STUB_LIBRARY}; }}\n")
+        # Macros add these suffixes for programs with a default stream in each thread.
+        for name in sorted({each + end for each in names for end in ("", "_ptds", "_ptsz")}):
+            file.write(f'int {name}(void) __attribute__((alias("stub")));\n')
+    STUBS.mkdir(exist_ok=True)
+    words = ["-shared", "-fPIC", "-Wl,-soname,libcuda.so.1", "-o", str(STUBS / "libcuda.so")]
+    if step.ask("cc", *words, str(source)) is None:
+        step.warnings.append("the image's cc cannot build the driver's stub, so -lcuda cannot link")
 
 
 def _add_wheel(wheel: Path, files: Path) -> None:

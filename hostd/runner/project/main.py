@@ -122,6 +122,7 @@ def _compilers(step: Step) -> Iterator[None]:
     prepare()
     try:
         yield
+        cuda.add_runtime()
     finally:
         # One command may have installed another PyTorch, and then compiled against that.
         wheels.save(pytorch.installed(step) if cuda.has_compiled else None)

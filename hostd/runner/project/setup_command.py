@@ -102,11 +102,16 @@ def _wanted_from_other_source(command: str) -> set[str]:
     return names
 
 
+def installed_records(step: Step) -> list[Path]:
+    """Return the ``RECORD`` of each package that the first Python on the PATH finds."""
+    listed = step.ask("python3", "-I", "-c", _LIST_INSTALLED) or ""
+    return [Path(line) for line in listed.splitlines() if line]
+
+
 def _installations(step: Step, names: set[str]) -> set[tuple[str, int]]:
     """Return those of the packages that Python finds, each with the time of its installation."""
-    listed = step.ask("python3", "-I", "-c", _LIST_INSTALLED) if names else ""
     found: dict[str, int] = {}
-    for record in map(Path, filter(None, (listed or "").splitlines())):
+    for record in installed_records(step) if names else ():
         name = normalized(record.parent.name.partition("-")[0])
         if name in names:
             found.setdefault(name, record.stat().st_ctime_ns)

@@ -16,7 +16,7 @@ from hostd.runner.project.tool_versions import TESTED
 from tests.cluster.lab import wait_for
 from tests.daemon_process import DaemonProcess, free_port, shared_data_dir
 from tests.etcd import make_certificates
-from tests.fakes.nvidia_host import set_gpu
+from tests.fakes.nvidia_host import build_library, set_gpu
 from tests.fakes.simulated_driver import SimulatedDriver
 from tests.support.addresses import addresses_on_a_device
 from tests.support.git_servers import add_repository, https_server, ssh_server
@@ -140,6 +140,29 @@ def test_an_extension_is_compiled_once_by_the_nvcc_of_its_pytorch(submit, tmp_pa
     first = submit("--project", stamp).stdout
     more = {"requirements.txt": f"{listed}six\n"}
     assert submit("--project", f"python -m six && {stamp}", files=more).stdout == first
+
+
+@pytest.mark.long
+@pytest.mark.timeout(1_800)
+def test_an_older_nvcc_compiles_an_older_pybind11_and_links_the_driver(submit, tmp_path):
+    add_torch(tmp_path, "12.1")
+    code = '#include <pybind11/pybind11.h>\n#include <cuda.h>\nextern "C" int go() { return cuInit(0); }'
+    setup = "pip install ./torch*.whl pybind11==2.11.1; nvcc -std=c++17 -shared -Xcompiler -fPIC"
+    setup += " $(python -m pybind11 --includes) go.cu -lcuda -o /opt/go.so"
+    job = ("python", "-c", "import ctypes; print(ctypes.CDLL('/opt/go.so').go())")
+    assert submit("--gpus", "1", "--setup", setup, *job, files={"go.cu": code}).stdout == "0\n"
+
+
+@pytest.mark.long
+@pytest.mark.timeout(1_800)
+def test_a_wheel_that_was_compiled_earlier_gets_the_runtime(submit, tmp_path):
+    build_library(tmp_path / "libcudart.so", "libcudart.so.12")
+    link = ["cc", "-shared", "-Wl,--no-as-needed", "-L.", "-lcudart", "-o", "splat.so"]
+    subprocess.run(link, cwd=tmp_path, check=True)
+    module = "import ctypes; ctypes.CDLL(__file__.replace('splat.py', 'lib.so')); print('loaded')"
+    files = {"lib.so": (tmp_path / "splat.so").read_bytes(), "splat.py": module}
+    add_wheel(tmp_path, "splat", files=files)
+    assert submit("--setup", "pip install ./splat*.whl", "python -Im splat").stdout == "loaded\n"
 
 
 @pytest.mark.long

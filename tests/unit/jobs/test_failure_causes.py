@@ -315,3 +315,18 @@ def test_an_error_that_a_program_has_survived_is_no_crash(output):
 )
 def test_a_program_that_asks_for_the_terminals_size_gets_a_hint(output):
     assert cause_of(error_line(log(output)), job()).code == "needs_terminal"
+
+
+@pytest.mark.parametrize(
+    "error",
+    [
+        "OSError: CUDA_HOME environment variable is not set. Please set it",
+        "builder.MissingCUDAException: CUDA_HOME does not exist, unable to compile CUDA op(s)",
+        "FileNotFoundError: [Errno 2] No such file or directory: '/usr/local/cuda/bin/nvcc'",
+        "RuntimeError: Ninja is required to load C++ extensions",
+        "RuntimeError: Could not find nvcc and default cuda_home doesn't exist",
+        "RuntimeError: Error building extension 'adam': [1/2] cc\n/bin/sh: 1: /x/nvcc: not found",
+    ],
+)
+def test_a_job_that_lacks_nvcc_is_told_the_step_that_brings_it(error):
+    assert '--setup "nvcc --version"' in cause_of(error_line(log(raised(error))), job()).hint
