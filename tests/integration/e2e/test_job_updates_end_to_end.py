@@ -146,7 +146,9 @@ def test_a_task_changes_while_its_sibling_runs(jobs):
     assert [slow.info()[key] for key in keys] == ["running", None, 7_200, []]
     assert table_of(jobs, whole)[failed.object_id]["arguments"]["x"] == "0.01"
     assert whole.provenance()["changes"][1]["what"] == ["task 0: --time from 1d to 2h"]
-    assert failed.replay().wait(55)["state"] == "succeeded"
+    with pytest.warns(UserWarning, match="the replay has those of the last one"):
+        replay = failed.replay()
+    assert replay.wait(55)["state"] == "succeeded"
 
 
 def test_a_purged_task_keeps_its_numbers_and_its_log(jobs):
