@@ -115,12 +115,14 @@ def choose(runs: Sequence[RunCurves], wanted: Wanted) -> str | None:
             {"acc", "5"} <= quantity,
             # The mean over all thresholds is the main mAP, although its name is the longest.
             0 if "95" in quantity and text in ("", "mAP", "map") else len(quantity),
+            name.startswith("validation_0-"),  # In XGBoost, the first set is often the training's.
             -coverage[name],
             curve.is_estimate,
             curve.kind in ("log", "text"),
             data >= Data.UNMARKED and curve.axis == "step" and "epoch" not in name,
             -curve.count,
             curve.kind == "log",
+            len(names.words_of(name)),
             name,
         )
 

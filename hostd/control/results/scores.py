@@ -113,7 +113,7 @@ def _score_run(
         )
     scores = []
     for each in own:
-        method = _method(each, run[each], goal)
+        method = _method(each, run, goal)
         step, value = _figure(run[each], method, goal)
         if math.isfinite(value):
             source = run[each][-1].source
@@ -130,8 +130,8 @@ def _other_spelling(run: RunCurves, name: str) -> list[str]:
     return [each for each in run if (data_of(each), names.quantity_of(each)) == key][:1]
 
 
-def _method(name: str, curves: Sequence[StoredCurve], goal: Goal | None) -> ScoreMethod:
-    curve = curves[-1]
+def _method(name: str, run: RunCurves, goal: Goal | None) -> ScoreMethod:
+    curve = run[name][-1]
     if goal is None or not curve.axis or names.is_record(name):
         return "last"
     if is_of_batches(name):
@@ -140,7 +140,8 @@ def _method(name: str, curves: Sequence[StoredCurve], goal: Goal | None) -> Scor
         return "best"
     # One point for each epoch is taken for the figure of that whole epoch.
     is_by_epoch = curve.axis == "epoch" and curve.count <= curve.last[0] - curve.first_step + 1
-    if is_by_epoch or name.endswith("epoch"):
+    is_summary = curve.axis == "entry" and any(e[-1].count >= 5 * curve.count for e in run.values())
+    if is_by_epoch or is_summary or name.endswith("epoch"):
         return "best"
     return "mean" if curve.count > 3 else "last"
 
@@ -184,6 +185,8 @@ def _doubts(curve: StoredCurve, best: float) -> Iterator[str]:
     if curve.is_partial:
         if curve.count == 1:
             yield "is from an evaluation that has not ended"
+    elif curve.axis == "entry" and _has_batches(curve):
+        yield "is reported many times in a row without a count, so its points may be single batches"
     elif curve.is_estimate or _has_batches(curve):
         yield "is the mean of the reported batches, because no result of a whole pass was found"
     elif curve.count >= SPIKE_POINTS_MIN and _is_spike(curve, best):

@@ -28,7 +28,7 @@ _NO_METRIC = re.compile(
 )
 _STEPS: Final = (
     r"(?:trainer )?global steps?|num updates|total (?:time)?steps|num timesteps",
-    r"(?:(?:train|training|trainer|current|env) )?(?:steps?|iters?|iterations?|itr)(?: num)?",
+    r"(?:(?:train|training|trainer|current|env) )?(?:steps?|iters?|iterations?|itrs?)(?: num)?",
     r"timesteps?|updates?|batch(?:es| idx)?|it",
     r"(?:(?:train|training|current) )?(?:epochs?|ep|episode|round)",
 )
@@ -37,6 +37,7 @@ EPOCH: Final = len(_STEPS) - 1
 _SPLITS: Final = {
     **dict.fromkeys(("train", "training"), "train"),
     **dict.fromkeys(("val", "vali", "valid", "validation", "validating", "validate", "dev"), "val"),
+    **dict.fromkeys(("heldout", "holdout"), "val"),
     **dict.fromkeys(("eval", "evaluation", "evaluating", "evaluate"), "eval"),
     **dict.fromkeys(("test", "testing"), "test"),
 }

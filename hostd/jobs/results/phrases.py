@@ -7,7 +7,18 @@ from typing import Final
 
 _SPLIT: Final = r"train(?:ing)?|val(?:id(?:ation)?)?|dev|eval(?:uation)?|test(?:ing)?"
 _METRIC: Final = r"acc(?:uracy)?|loss|error|perplexity|f1|auc|dice"
-_MAY_HAVE_PHRASE = re.compile(r" (?:on|is|was) |cc(?:uracy)?[:= ]+\d+ ?/|rain(?:ing)?: ")
+_MAY_HAVE_PHRASE = re.compile(
+    r" (?:on|is|was|after|at|for) |cc(?:uracy)?[:= ]+\d+ ?/|rain(?:ing)?(?:[:/]| \d)"
+    r"|op[- ]?[15][- ]"
+)
+_DECIMAL: Final = r"\d+\.\d+%?"
+_TOP = re.compile(r"(?i)\b(top)[- ]?([15])[- ](?=acc|err)")
+_AT_COUNT = re.compile(rf"(?i)({_METRIC}) (?:after|at|for) ((?:epoch|step) \d+): ({_DECIMAL})")
+_BOTH = re.compile(
+    rf"(?i)\b({_METRIC}):? train[:=]? ({_DECIMAL})[ ,|/]+({_SPLIT})[:=]? ({_DECIMAL})"
+)
+_SLASHED = re.compile(rf"(?i)\b({_METRIC}) \(?train/({_SPLIT})\)?:? ({_DECIMAL}) ?/ ?({_DECIMAL})")
+_COCO = re.compile(r"Average Precision \(AP\) @\[ IoU=0.50:0.95 \| area= all \| maxDets= ?\d+ \] =")
 _ON_DATA = re.compile(
     rf"(?i)\b({_METRIC})(?: of(?: \w+){{1,3}})? on(?: the)?(?: \d+)? ({_SPLIT})"
     r"(?: [a-z]+){0,2} ?[:=]?(?= ?\d)"
@@ -19,8 +30,14 @@ _UNNAMED_EPOCH = re.compile(r"\b(Train(?:ing)?): (?=(?:\[ ?\d+(?:/\d+)?\]|\d+) ?
 
 def simplified(text: str) -> str:
     """Return ``test accuracy: 81`` for ``accuracy on the 100 test images: 81``, and the like."""
+    if "(AP)" in text:
+        return _COCO.sub("mAP:", text)
     if not _MAY_HAVE_PHRASE.search(text):
         return text
+    text = _TOP.sub(r"\1\2_", text)
+    text = _AT_COUNT.sub(r"\1: \3; \2", text)
+    text = _BOTH.sub(r"train_\1 \2 \3_\1 \4", text)
+    text = _SLASHED.sub(r"train_\1 \3 \2_\1 \4", text)
     text = _ON_DATA.sub(r"; \2 \1:", text)
     text = _IS.sub(r"\1: ", text)
     text = _CORRECT.sub(lambda found: f"{found[1]}: {100 * int(found[2]) / int(found[3])}%", text)

@@ -25,11 +25,12 @@ STEPLESS_WORDS_MAX: Final = 3
 HEADING_WORDS_MAX: Final = 6
 _WORTH_READING = re.compile(
     r"loss|step|epo|iter|epis|acc|rew|ppl|perpl|mse|auc|nll|psnr|bleu|f1|iou|wer\b|%\|"
-    r"|val(?!ue)|test|train|dev\b|dice|prec|top.?1|mae|map\b"
+    r"|val(?!ue|/\w)|test(?!s|/\w)|train(?!/\w)|dev\b|dice|prec|top.?1|mae|map\b"
 )
 _COLOURS = re.compile(r"\x1b\[[0-9;?]*[A-Za-z]|\x08+")
 _NO_REPORT = re.compile(
-    r"Namespace\(|Arguments\(|Config\(|\b(?:error|warning|note): |(?:Error|Warning|Exception):"
+    r"Namespace\(|Arguments\(|Config\(|\b(?:error|warning|note): "
+    r"|(?<!Test )(?<!Validation )(?:Error|Warning|Exception):"
     r"|HTTP/\d|^\s*\d+ \|\s.*[;{]|\s--[a-z]|^\s*(?:assert|if|return|def|#|//|\+|>>>) "
     r"|^\s+[\w.]+ = \S+$|^[\w.-]+ {2,}[\d.]+\s*$"
 )
@@ -139,6 +140,8 @@ class PrintedLines(msgspec.Struct):
             records.add_record(self.rows, into, record, names.split_of(before))
             return
         is_bar = "%|" in text
+        if names.is_evaluation(self.section):  # Results are often indented like source code.
+            text = text.lstrip()
         if _NO_REPORT.search(text) or (is_bar and "]" not in text):
             return
         plain = _BOX.sub(r"\1: \2", " ".join(text.split()))
@@ -319,6 +322,8 @@ def _position(line: _Line) -> tuple[dict[str, float], float]:
         found["step"] = float(bare[bare.lastindex or 0])
         if bare[1]:
             found["epoch"] = float(bare[1])
+    elif line.means and (batch := re.search(r"\[ ?(\d+)\]", line.rest)):
+        found["step"] = float(batch[1])
     for name, (count, _) in line.counters.items():
         if names.counter_rank(name) == names.EPOCH:
             found["epoch"] = count

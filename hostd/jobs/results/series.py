@@ -126,7 +126,8 @@ class SeriesSet(msgspec.Struct):
         if series is not None:
             if series.axis != axis:
                 return
-            if step == series.last[1] and series.trained == self.trained and not corrects:
+            is_same_step = step == series.last[1] or (axis == "entry" and self.trained > 0)
+            if is_same_step and series.trained == self.trained and not corrects:
                 series.repeats += 1
             series.add(step, value, corrects=corrects)
         elif self.room > (0 if names.goal_of(name) else RESERVED):

@@ -58,7 +58,7 @@ class StoredCurve(msgspec.Struct, frozen=True, kw_only=True):
     is_estimate: bool = False
     """Its points are means of the batches that were reported, and not the trainer's results."""
     repeats: int = 0
-    """So many points have the step of the one before them, with no training in between."""
+    """So many points follow the one before them with neither a new step nor training in between."""
 
     def points(self) -> list[tuple[float, float]]:
         """Return the step and the value of each point."""

@@ -62,6 +62,12 @@ def training(heading="", batch="", result=""):
         {"result": "epoch {e} acc {level} (validation)"},
         {"result": "epoch={e} acc={level} split=dev"},
         {"result": "Accuracy of the model on the 500 test pictures: {level}"},
+        {"batch": "Test: [{n}] acc {value} ({mean})"},
+        {"heading": "Test Error:", "result": "  accuracy = {level}"},
+        {"result": "val top-5 acc 0.9, top-1 acc {level}"},
+        {"result": "epoch {e} accuracy (train/val): 0.9/{level}"},
+        {"result": "epoch {e} accuracy: train 0.9, val {level}"},
+        {"result": "Validation accuracy after epoch {e}: {level}"},
         {"result": "The validation accuracy is {level}"},
         {"result": "epoch {e} test_acc 0.9 val_acc5 0.95 val_acc {level}"},
     ],
@@ -74,6 +80,10 @@ def test_the_score_is_the_best_whole_evaluation(form, text):
     assert score.value == pytest.approx(0.7)
     assert {each.name: each.count for each in curves}[score.metric] == 3
     assert {each.name: each.count for each in curves}["acc"] == 6
+
+
+def test_batches_without_a_count_are_warned_of():
+    assert "single batches" in scored(curves_of(*training(batch="val_acc {value}")))[1]
 
 
 def test_a_pass_that_was_cut_off_does_not_count():
