@@ -18,7 +18,8 @@ export default function Compare() {
   ];
   const known = new Map(recent.map((job) => [job.id, job]));
   const shown = useResults(jobs, CHARTS, jobs.some((id) => !known.get(id)?.ended_at_us));
-  const choose = (/** @type {string[]} */ ids) => setQuery({ jobs: ids.join(","), mean_over: null });
+  const choose = (/** @type {string[]} */ ids) =>
+    setQuery({ jobs: ids.join(","), mean_over: null });
   /** @param {{target: HTMLSelectElement}} event */
   const add = ({ target }) => choose([...jobs, target.value]);
   /** @param {string} id */
