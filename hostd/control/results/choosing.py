@@ -93,6 +93,8 @@ def choose(runs: Sequence[RunCurves], wanted: Wanted) -> str | None:
         found = {split_part(name)[1]: run[name][-1] for name in run if wanted.matches(name)}
         samples |= found
         coverage.update(found.keys())
+    spread = Counter(each for run in runs for each in set(map(names.quantity_of, run)))
+    reporting = sum(map(bool, runs))
     text = wanted.text
     if text in samples and (names.split_of(text) or re.search(r"[/(]|_(?:step|epoch)$", text)):
         return text
@@ -104,7 +106,7 @@ def choose(runs: Sequence[RunCurves], wanted: Wanted) -> str | None:
         is_known = bool(names.goal_of(name)) or is_bare_split(name)
         main = next((at for at, each in enumerate(_MAIN) if each in quantity), len(_MAIN))
         return (
-            bool(text) and not wanted.means(name),
+            not wanted.means(name) if text else spread[quantity] * 2 < reporting,
             not is_known and quantity != names.quantity_of(text),
             names.split_of(text) == "train" and data != Data.TRAINING,
             min(data, Data.UNMARKED),

@@ -41,6 +41,10 @@ def table_of(runs: Sequence[Run], query: Query, notes: set[str], now_us: int) ->
     shown = {each.name for each in metrics}
     scores = score_runs([run.current_curves() for run in runs], wanted[0] if wanted else Wanted())
     ranks = scores.ranks()
+    lacking = [e.name for at, e in enumerate(runs) if e.state == "succeeded" and at not in ranks]
+    if lacking and scores.ranking:
+        metric = scores.ranking.metric
+        notes.add(f"runs without a finite {metric} come last: {', '.join(lacking):.200}")
     scored = {each.metric for each in scores.of_runs if each}
     with_curve = [each.name for each in metrics if each.has_curve]
     drawn = sorted(with_curve, key=lambda name: name not in scored)[: query.curves]

@@ -141,6 +141,12 @@ def test_every_series_can_rank(text, metric, warning):
     assert warning in warnings if warning else not warnings
 
 
+def test_a_quantity_that_few_runs_have_ranks_only_on_request():
+    lines = ("epoch 1 loss 0.5", "epoch 1 loss 0.4", "epoch 1 loss 0.3 bleu 20.5")
+    runs = [by_name(curves_of(line)) for line in lines]
+    assert score_runs(runs, Wanted()).ranking.metric == "loss"
+
+
 def test_a_run_without_the_validation_figure_has_no_rank():
     runs = [curves_of("epoch 1 acc 0.99"), curves_of("epoch 1 acc 0.8 val_acc 0.7")]
     assert score_runs(list(map(by_name, runs)), Wanted("acc")).ranks() == {1: 1}
