@@ -14,7 +14,6 @@ from hostd.clock import Clock
 from hostd.control.jobs.job_views import Found, task_state
 from hostd.control.results.metrics import AttemptCurve, by_name, continued
 from hostd.control.results.rereading import SAVED_DATA, Rereader
-from hostd.control.results.resource_notes import resource_notes
 from hostd.control.results.run import Run, hours_of
 from hostd.control.results.settings_files import SettingsFiles
 from hostd.control.results.table import Query, table_of
@@ -95,7 +94,6 @@ class Comparisons:
         if left_out:
             request.notes.add(f"{left_out:,} runs after the first {RUNS_MAX:,} are left out")
         gathered = list(runs.values())
-        request.notes.update(resource_notes(gathered))
         await self._add_inputs(request, gathered)
         now_us = self.clock.wall_us()
         table = await asyncio.to_thread(table_of, gathered, query, request.notes, now_us)

@@ -5,8 +5,6 @@ import shlex
 import pytest
 from msgspec.structs import replace
 
-from hostd.control.results.resource_notes import resource_notes
-from hostd.control.results.run import Run
 from hostd.jobs.revisions import form_at
 from hostd.jobs.sweeps import placeholders_of, program_of_task, values_of
 from hostd.jobs.task_options import for_all_tasks
@@ -94,13 +92,6 @@ def test_an_ended_attempt_keeps_the_options_that_it_ran_with():
     revisions = at_once(lab.actions.revisions(lab.ids["grid"]))
     forms = [form_at(row_of(lab), revisions, each).terms for each in lab.attempts("grid")]
     assert [(each.time_s, each.cores) for each in forms] == [(70, 1), (60, 1)]
-
-
-def test_the_comparison_names_a_task_with_other_resources():
-    lab = lab_with("0-3")
-    lab.update("grid", 3, memory_mib=500)
-    runs = [Run(row_of(lab).of_task(index), index, "queued", []) for index in range(4)]
-    assert resource_notes(runs) == ["task 3 of grid has --memory 500M"]
 
 
 def test_a_change_of_a_sibling_does_not_set_late_files_aside():
