@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import errno
 import os
+import stat
 import time
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
@@ -26,6 +27,7 @@ import msgspec
 from blake3 import blake3
 
 from hostd import libc
+from hostd.errors import BlobError
 from hostd.fs.cas import CAS, hash_fd
 from hostd.fs.durable import changed, storage_errors, sync_directory
 from hostd.fs.saving.link_ahead import LinkAhead, blob_time_ns
@@ -301,11 +303,29 @@ class Batch:
         pending = self._pending[name]
         status = (self._link if pending.is_link else self._cas.adopt)(name, pending.path)
         del self._pending[name]
-        if (status.st_ino, status.st_size, status.st_mtime_ns) != pending.facts:
+        if status.st_ino != pending.facts[0] and status.st_mode == stat.S_IFREG | BLOB_MODE:
+            status = self._of_other_writer(name, pending.path)
+        elif _facts(status) != pending.facts:
             self._cas.quarantine(name)
             raise changed(pending.path)
         self._folders.add(self._cas.disks.around(pending.path).folder(name))
         return _key(name), stamp_of(status)
+
+    def _of_other_writer(self, name: Digest, source: bytes) -> os.stat_result:
+        """Check the file that has just taken the place of ours, and return its status.
+
+        The tasks of a sweep store equal files at the same moment, and each counts on its blob.
+        """
+        try:
+            fd = self._cas.open(name)
+        except BlobError:
+            raise changed(source) from None
+        try:
+            if self._sync:
+                os.fdatasync(fd)
+            return os.fstat(fd)
+        finally:
+            os.close(fd)
 
     def _sync_disks_of(self, paths: Iterable[str | bytes]) -> None:
         self._cas.sync_for(set(map(self._cas.disks.around, paths)))

@@ -192,3 +192,21 @@ with open(Path(sys.argv[1], "checkpoint"), "w+b", buffering=0) as file:
 def test_a_file_that_is_cut_while_it_is_hashed_does_not_kill_the_process(tmp_path):
     """A job that begins its next checkpoint does this, and a mapped file would give SIGBUS."""
     subprocess.run([sys.executable, "-c", REWRITTEN_MEANWHILE, tmp_path], check=True, timeout=120)
+
+
+def test_two_batches_may_place_the_same_content_at_once(tmp_path, monkeypatch):
+    cas, rename = CAS(tmp_path / "shared"), os.rename
+    with Batch(cas, move=False) as first, Batch(cas, move=False) as second:
+        name = first.add_bytes(b"the tokenizer of every task")
+        second.add_bytes(b"the tokenizer of every task")
+
+        def overtaken(source, target):
+            rename(source, target)
+            monkeypatch.undo()
+            second.commit()
+
+        monkeypatch.setattr(os, "rename", overtaken)
+        first.commit()
+    assert cas.is_verified(name)
+    assert cas.quarantined() == []
+    cas.close()
