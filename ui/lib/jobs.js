@@ -61,7 +61,7 @@ export function JobActions({ job }) {
       <${Action} text="Cancel" danger ...${action("cancel")} what=${`End the schedule of ${thing}?`} done=${`The schedule of ${job.name} has ended`} consequence="No further run is queued." />`;
   }
   if (job.ended_at_us) {
-    return job.array && job.state === "succeeded" ? null : html`<${Action} text="Rerun" ...${action("rerun")} what=${`Run ${thing} again?`} done=${`${job.name} is queued`} after=${tellNotes}
+    return job.array && !isTask && job.state === "succeeded" ? null : html`<${Action} text="Rerun" ...${action("rerun")} what=${`Run ${thing} again?`} done=${`${job.name} is queued`} after=${tellNotes}
       consequence=${job.array && !isTask ? "The tasks that did not succeed run again, with the files that they have written." : "It keeps its id, and begins with the files that it has written."} />`;
   }
   return html`${has("held") ? html`<${Action} text="Release" ...${action("release")} what=${`Release ${thing}?`} done=${`${job.name} is queued`} consequence="It starts when its turn comes." />`

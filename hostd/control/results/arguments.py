@@ -11,6 +11,8 @@ from hostd.jobs.resuming import line_position
 
 _FLAG = re.compile(r"--?([A-Za-z][\w.-]*)(?:=(.*))?", re.DOTALL)
 _ASSIGNMENT = re.compile(r"\+{0,2}([A-Za-z_][\w./-]*)=(.*)", re.DOTALL)
+_OPERATOR = re.compile(r"[|&;]|\d?[<>]")
+"""In a shell's line, such a word ends the value of the flag before it."""
 
 
 def arguments_of(command: Sequence[str]) -> dict[str, str]:
@@ -25,6 +27,8 @@ def arguments_of(command: Sequence[str]) -> dict[str, str]:
     name = "command"
     for word in words:
         named = _FLAG.fullmatch(word) or _ASSIGNMENT.fullmatch(word)
+        if position is not None and _OPERATOR.match(word):
+            name = "command"
         if named is None:
             found.setdefault(name, []).append(word)
         elif named[2] is None:

@@ -5,6 +5,7 @@ import shlex
 import pytest
 from msgspec.structs import replace
 
+from hostd.control.results.arguments import arguments_of
 from hostd.jobs.revisions import form_at
 from hostd.jobs.sweeps import placeholders_of, program_of_task, values_of
 from hostd.jobs.task_options import for_all_tasks
@@ -140,3 +141,7 @@ def test_a_colleagues_replay_must_replace_the_variables_of_single_tasks():
     program = changed_sweep("t", TaskProgram(env={"KEY": "private"}))
     assert program.variable_names() == ["KEY"]
     assert program_of_task(program.with_variables({"KEY": "own"}), 1).env["KEY"] == "own"
+
+
+def test_a_pipe_is_no_part_of_the_argument_before_it():
+    assert arguments_of(["sh", "-c", "train --lr 0.1 2>&1 | tee log"])["lr"] == "0.1"

@@ -15,11 +15,21 @@ const PICTURE = /\.(png|jpe?g|gif|webp)$/i;
 /** Listing a job's files is costly, and they are saved only now and then. */
 const LIST_EVERY_S = 30;
 
+/**
+ * The page begins with the job's warnings, so its results do not repeat them.
+ * @param {api.JobDetails} job @param {api.RunComparison} table
+ */
+function withoutWarningsOf(job, table) {
+  const isNew = (/** @type {string} */ text) => !job.warnings?.some((each) => each.includes(text));
+  const items = table.items.map((run) => ({ ...run, warnings: run.warnings.filter(isNew) }));
+  return { ...table, items };
+}
+
 /** Draws no table for a job without results. @param {{job: api.JobDetails}} props */
 export function JobResults({ job }) {
   const shown = useResults(job.started_at_us ? [job.id] : [], CHARTS, !job.ended_at_us);
   /** @type {api.RunComparison | undefined} */
-  const table = shown.data;
+  const table = shown.data && withoutWarningsOf(job, shown.data);
   const hasTable = table && (table.metrics.length > 0 || table.arguments.length > 0 ||
     table.items.some((run) => run.warnings.length));
   return html`${hasTable && html`<${Runs} table=${table} />`}
