@@ -1,5 +1,5 @@
 // What a job's page leads with: curves and pictures, and the actions that keep and share them.
-import { html, useEffect, useState } from "../../vendor/preact.js";
+import { html, useEffect, useMemo, useState } from "../../vendor/preact.js";
 import { Action } from "../../lib/action.js";
 import { request } from "../../lib/api.js";
 import { look } from "../../lib/files.js";
@@ -29,7 +29,8 @@ function withoutWarningsOf(job, table) {
 export function JobResults({ job }) {
   const shown = useResults(job.started_at_us ? [job.id] : [], CHARTS, !job.ended_at_us);
   /** @type {api.RunComparison | undefined} */
-  const table = shown.data && withoutWarningsOf(job, shown.data);
+  const table = useMemo(
+    () => shown.data && withoutWarningsOf(job, shown.data), [shown.data, job.warnings?.join()]);
   const hasTable = table && (table.metrics.length > 0 || table.arguments.length > 0 ||
     table.items.some((run) => run.warnings.length));
   return html`${hasTable && html`<${Runs} table=${table} />`}
