@@ -147,7 +147,7 @@ def print_queue(jobs: Sequence[JobInfo], scores: ColumnsOf[JobInfo] = ()) -> Non
     used = max(map(len, lines))
     room = width - used - 2
     has_room = has_resources and room >= COMMAND_WIDTH_MIN
-    print(f"{lines[0]}  COMMAND" if has_room else lines[0])
+    print(f"{lines[0]:{used}}  COMMAND" if has_room else lines[0])
     for number, job in enumerate(jobs, 1):
         line = lines[number]
         print(f"{line:{used}}  {_command(job, room)}" if has_room else line)

@@ -171,6 +171,7 @@ function RunTable({ table, hidden, setHidden }) {
 function columnsOf({ table, hidden, setHidden }) {
   const runs = table.items;
   const metrics = table.metrics.slice(0, query("metric") ? METRICS_MAX : METRICS_IN_TABLE);
+  const hasNamesakes = new Set(runs.map((run) => run.name)).size < runs.length;
   const hours = runs.some((run) => run.gpu_hours) ? "gpu_hours" : "core_hours";
   /** @param {api.ComparedRun} run */
   const toggle = (run) => {
@@ -183,6 +184,7 @@ function columnsOf({ table, hidden, setHidden }) {
       style=${{ accentColor: `var(${colorAt(runs.indexOf(run))})` }}
       checked=${!hidden.has(run.id)} onChange=${() => toggle(run)} />
     <a href=${`/jobs/${run.id}`} title=${run.id}>${run.name}</a>${run.is_finished ? "" : " *"}
+    ${hasNamesakes && html`<small class="muted"> ${run.id.split("_")[0].slice(-6)}</small>`}
     ${run.is_being_read && html`<small class="muted"> (reading)</small>`}`;
   /** @type {Column[]} */
   const columns = [

@@ -34,7 +34,7 @@ function scoreColumn(scores) {
   /** @param {api.JobInfo} job */
   const cell = (job) => {
     const score = job.ended_at_us && byId.get(job.id);
-    if (!score) return "–";
+    if (!score) return null;
     const doubt = score.is_doubtful ? "; the job's page says why it may mislead" : "";
     return html`<div class="two score" title=${`${score.metric} of ${score.run}${doubt}`}>
       <div>${number(score.value)}${score.is_doubtful ? "?" : ""}</div>
@@ -42,5 +42,5 @@ function scoreColumn(scores) {
     </div>`;
   };
   const by = (/** @type {api.JobInfo} */ job) => byId.get(job.id)?.value ?? NaN;
-  return { name: "Score", right: true, by, of: cell };
+  return { name: "Score", right: true, below: true, by, of: cell };
 }
