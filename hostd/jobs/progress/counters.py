@@ -66,8 +66,9 @@ class Counters(msgspec.Struct):
                 is_within = any(e.kind != "epoch" and e.value < e.total for e in counts)
                 has_result = has_metric(text) or _ENDS_EPOCH.search(text) is not None
                 counter.is_summary = has_result and not is_within
-            elif at_s - counter.last.at_s > RANKS_APART_S and not re.search("val|test|sav", text):
-                counter.is_repeated = True
+            elif at_s - counter.last.at_s > RANKS_APART_S:
+                has_step = any(each.kind == "step" for each in counts)
+                counter.is_repeated |= has_step or not re.search("val|test|sav", text)
 
     def _add(self, count: Count, at_s: float) -> tuple[Counter, bool]:
         key = f"{count.kind} {count.unit} {count.total} {count.is_exact}"

@@ -41,14 +41,15 @@ _UNNAMED_EPOCH = re.compile(
     r"|\btrain: (\d{1,6}) (?=\[ ?\d+/)"
     r"|^(\d{1,6})/(\d{1,6}) (?=[\d.]+g )"
     r"|^\[(\d{1,6}), \d+\] "
+    r"|(?:\be|(?<![a-z/-])epoch_)(\d{1,6})(?:/(\d{1,6}))?\W{1,3}(?=;;;)"
 )
-"""These are ``[3/25][50/782]``, ``Train: 3 [50/782]``, ``3/25 4.1G …`` and ``[3, 2000] …``."""
+"""These are ``[3/25][5/78]``, ``Train: 3 [5/78]``, ``3/25 4.1G``, ``[3, 200]``, ``E3 step 5``."""
 _ASIDE = re.compile(
     r"(?<![a-z])(?:val|valid\w*|eval\w*|test\w*|sanity|predict\w*|\w*loading|download\w*|fetching"
     r"|map|filter|tokeniz\w+|saving|writing|scanning|caching|sampling|generating|extracting"
     r"|warm\w*|finding|\w*processing|building|compiling)(?![a-z_/])"
 )
-_REFERS_BACK = re.compile(r"\b(?:best|from|every|per|since|until|last|start|warm\w*)\b[^,|;]*$")
+_REFERS_BACK = re.compile(r"\b(?:best|from|every|per|since|until|last|warm\w*)\b[^,|;]*$")
 _NO_COUNT = re.compile(
     r"(?:acc\w*|correct|rank|gpus?|member|mem\w*|patience|counter|attempt|retry|worker|node|score"
     r"|process)\W*$|% ?\($"

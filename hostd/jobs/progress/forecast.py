@@ -122,6 +122,8 @@ class _Run:
         if self._counters.has_trainer_log and counter.is_exact:
             return True
         if (epoch := self._epoch) is not None:
+            if epoch.restarts:
+                return counter.unit == "round" and counter.total >= 2 * FEW_EPOCHS
             spanned = [e for e in epoch.marks[1:] if e.at_s > counter.first.at_s]
             has_gone_on = bool(spanned) and counter.last.at_s > spanned[0].at_s
             is_single = self._total(epoch) == 1 and (epoch.is_exact or epoch.first.value == 1)
@@ -131,7 +133,10 @@ class _Run:
         if totals.get("epoch", {1}) != {1}:
             return False
         if counter.kind == "step":
-            return True
+            # People choose a round number of steps, and an epoch has any number of batches.
+            total = int(self._total(counter))
+            is_round = total % 10 == 0 or total % 100 == 99 or total.bit_count() == 1
+            return is_round or not counter.total or counter.unit not in ("step", "iteration")
         # A bar that takes one step for each pass of another one counts epochs.
         return any(
             each.kind != "aside"
@@ -146,6 +151,7 @@ class _Run:
             outer is not inner
             and outer.kind != "aside"
             and outer.total > 1
+            and (outer.changes > 0 or outer.last.value <= 1)
             and outer.total != self._total(inner)
             and not (outer.is_finished or outer.restarts)
             and outer.first.at_s <= inner.first.at_s
@@ -160,7 +166,8 @@ class _Run:
         if totals.keys() & {"fold", "trial", "run", "seed"}:
             return False
         for each in self._all:
-            if each.kind == "repeat" and not each.is_finished:
+            is_repeat = each.kind == "repeat" or (each.unit == "round" and each is not counter)
+            if is_repeat and not each.is_finished:
                 return False
             # A heading such as "model 1/3" has no known word, and stands right before the loop.
             is_heading = each.kind == "aside" and not each.is_exact and each.last.value <= 1
@@ -248,7 +255,8 @@ def _epochs_done(epoch: Counter, total: float, inner: Counter | None) -> tuple[f
     if not (is_from_zero and epoch.total):
         return done, total, True
     # "Epoch 0/24" names the last of 25 epochs, and "Epoch 0/25" their number.
-    return done, total + 1 if total % 5 == 4 else total, total >= FEW_EPOCHS
+    is_clear = total >= FEW_EPOCHS
+    return done, total + 1 if is_clear and total % 5 == 4 else total, is_clear
 
 
 def _pace_of_one_epoch(epoch: Counter, pass_s: float | None) -> Pace | None:

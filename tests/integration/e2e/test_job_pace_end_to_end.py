@@ -1,0 +1,75 @@
+"""Real jobs that are too slow for their limit or hang, and what their owner learns of that."""
+
+import json
+import re
+
+import pytest
+
+from tests.cluster.lab import wait_for
+from tests.fakes.webhook import webhook
+
+SETTINGS = {"limits.job_stall_s": "3", "api.callback_networks": "127.0.0.0/8"}
+
+# The first line lets py-spy read the program on hosts with Yama, as the guide shows.
+TRAINER = """\
+import ctypes; ctypes.CDLL(None).prctl(0x59616D61, ctypes.c_long(-1), 0, 0, 0)
+import os, time
+def wait_for_rank():
+    while True: sum(range(100_000)); time.sleep(0.01)
+for step in range(1, 100_001):
+    print(f"step {step}/100000 loss 0.5")
+    time.sleep(0.2)
+    if os.path.exists("/tmp/hang"): wait_for_rank()
+"""
+LOSES_WORKER = """\
+import os, time
+if os.fork() == 0: b"x" * 2**30
+time.sleep(600)
+"""
+
+
+@pytest.fixture
+def hostctl(daemon, tmp_path):
+    jobs = []
+
+    def run(*words, status=0):
+        done = daemon.hostctl(*words, cwd=tmp_path)
+        assert done.returncode == status, done.stderr
+        if words[0] == "submit":
+            jobs.append(done.stdout.strip())
+        return (done.stderr if status else done.stdout).strip()
+
+    (tmp_path / "train.py").write_text(TRAINER)
+    yield run
+    daemon.hostctl("job", "cancel", *jobs)
+
+
+def test_a_slow_run_shows_its_steps_its_stack_and_a_limit_that_fits(hostctl):
+    job = hostctl("submit", "--cpu", "0.2", "--time", "10m", "train.py")
+    advice = r"step \d+ of 100,000.* will miss the time limit of 10m.* --time (\w+) raises"
+    found = wait_for("advice", lambda: re.search(advice, hostctl("job", "list")))
+    explained = hostctl("explain", "--stacks", job)
+    assert "cores with --cpu 0.2" in explained
+    assert "<module> (train.py:" in explained
+    hostctl("job", "update", job, "--time", found[1])
+    assert "limit of 10m" not in hostctl("job", "show", job)
+
+
+def test_a_child_that_the_kernel_has_killed_is_named(hostctl):
+    job = hostctl("submit", "--cpu", "0.2", "--memory", "128M", "python", "-c", LOSES_WORKER)
+    wait_for("the cause", lambda: "killed for lack of memory" in hostctl("job", "show", job))
+    assert "SIGKILL has killed 1 of its child processes" in hostctl("explain", job)
+
+
+@pytest.mark.long
+def test_the_owner_is_notified_once_of_each_and_the_job_goes_on(daemon, hostctl):
+    with webhook() as (url, posts):
+        job = hostctl("submit", "--cpu", "0.2", "--time", "10m", "--notify", url, "train.py")
+        wait_for("the first message", lambda: posts)
+        assert f"hostctl job update {job} --time" in posts[0]["text"]
+        hostctl("exec", job, "--", "touch", "/tmp/hang")
+        wait_for("the second message", lambda: posts[1:])
+        assert "wait_for_rank (train.py:4)" in hostctl("explain", "--stacks", job)
+        wait_for("a line in the log", lambda: "stopped stepping" in hostctl("logs", job))
+        assert json.loads(hostctl("job", "show", "--json", job))["state"] == "running"
+        assert [each["event"] for each in posts] == ["late", "stuck"]
