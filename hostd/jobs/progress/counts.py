@@ -140,6 +140,7 @@ def _of_bar(bar: re.Match[str]) -> Count:
     if named := _TITLE_UNIT.search(title):
         word = named[1]
     # Every bar counts "it" unless it is told otherwise, and "Iteration" often titles an epoch.
+    kind: Kind
     unit, kind = ("", "unnamed") if word in ("", "it", "iteration") else _UNITS[word]
     value = _number(bar["count"] or bar["alone"])
     is_aside = _ASIDE.search(title) and not has_metric(title)
