@@ -24,6 +24,8 @@ class JobProgress(Reply, frozen=True, kw_only=True):
     """The time until its expected end; None: there is no forecast."""
     at_least_s: _Seconds | None = None
     """Without a forecast, the time that its present loop still needs. More may follow that."""
+    last_step_s: _Seconds | None = None
+    """The time since any of its counters has moved. A whole array has none."""
     quiet_s: _Seconds | None = None
     """For how long no counter has moved, if that is much longer than its earlier pauses."""
 

@@ -9,7 +9,7 @@ from collections import Counter
 from dataclasses import dataclass
 from typing import Final
 
-from hostd.errors import Error
+from hostd.errors import Error, NotFoundError
 from hostd.ids import HostId
 from hostd.model.jobs import JobAttemptInfo, JobDetails
 from hostd.peer import Cluster
@@ -58,6 +58,8 @@ class JobDiagnosis:
         try:
             async with asyncio.timeout(ASK_TIMEOUT_S):
                 load = await self._load(attempt)
+        except NotFoundError:
+            return [f"{prefix}its container is being prepared, or has just ended"]
         except (Error, TimeoutError) as error:
             why = error.text if isinstance(error, Error) else "it did not answer"
             return [f"{prefix}host {attempt.host} has not measured it: {why}"]

@@ -265,6 +265,9 @@ class _Present:
         for row in (each.row for each in running):
             report = self._reports.get(row.host_id)
             idle_s = report.idle_jobs.get(row.container_id, 0) if report is not None else 0
+            progress = report.job_progress.get(row.container_id) if report is not None else None
+            if progress is not None and progress.last_step_s is not None:
+                idle_s = min(idle_s, progress.last_step_s)  # Steps need not cost processor time.
             idle[row.position] = min(idle_s, idle.get(row.position, idle_s))
         least_s = self._config.limits.job_stall_s
         return {index: each for index, each in idle.items() if least_s <= each < UNUSED_S_MAX}

@@ -36,7 +36,7 @@ def progress_of(counters: Counters, now_s: float, read_until_s: float) -> JobPro
     """Return how far a run is, or None if it counts nothing."""
     if (found := _Run(counters).estimate()) is None:
         return None
-    quiet_s = read_until_s - counters.moved_at_s
+    quiet_s = round(min(max(read_until_s - counters.moved_at_s, 0), SECONDS_MAX), 1)
     changes = max(each.changes for each in counters.by_key.values())
     is_overdue = (
         not found.is_finished
@@ -51,7 +51,8 @@ def progress_of(counters: Counters, now_s: float, read_until_s: float) -> JobPro
         fraction=None if found.fraction is None else round(min(max(found.fraction, 0), 1), 5),
         ends_in_s=left_s if found.is_sure else None,
         at_least_s=None if found.is_sure else left_s,
-        quiet_s=min(round(quiet_s, 1), SECONDS_MAX) if is_overdue else None,
+        last_step_s=quiet_s,
+        quiet_s=quiet_s if is_overdue else None,
     )
 
 

@@ -1024,6 +1024,7 @@ class JobProgress(TypedDict):
     fraction: float | None
     ends_in_s: float | None
     at_least_s: float | None
+    last_step_s: float | None
     quiet_s: float | None
 
 class JobProvenance(TypedDict):

@@ -48,6 +48,7 @@ def test_a_slow_run_shows_its_steps_its_stack_and_a_limit_that_fits(hostctl):
     job = hostctl("submit", "--cpu", "0.2", "--time", "10m", "train.py")
     advice = r"step \d+ of 100,000.* will miss the time limit of 10m.* --time (\w+) raises"
     found = wait_for("advice", lambda: re.search(advice, hostctl("job", "list")))
+    wait_for("no stall", lambda: "stalled" not in hostctl("job", "show", job))
     explained = hostctl("explain", "--stacks", job)
     assert "cores with --cpu 0.2" in explained
     assert "<module> (train.py:" in explained

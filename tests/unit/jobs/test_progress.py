@@ -101,7 +101,7 @@ def test_one_of_several_loops_gives_only_a_lower_bound(heading):
 
 def test_a_bar_without_a_title_needs_evidence():
     lines = [(step, bar(step, 1_000)) for step in range(101)]
-    assert at(100, lines) == JobProgress(text="step 100 of 1,000", at_least_s=900)
+    assert at(100, lines) == JobProgress(text="step 100 of 1,000", at_least_s=900, last_step_s=0)
     logged = (100, "{'loss': 0.5, 'learning_rate': 0.001, 'epoch': 0.3}")
     assert at(100, [*lines, logged]).ends_in_s == 900
 
@@ -191,7 +191,7 @@ def test_the_next_daemon_goes_on_and_may_read_lines_again(tmp_path):
 def test_a_command_with_several_runs_gives_only_a_lower_bound(script):
     reader = ProgressReader(["sh", "-c", f"{script} --steps 100"], "ada")
     reader.read_log(log(10))
-    assert reader.progress(10) == JobProgress(text="step 10 of 100", at_least_s=90)
+    assert reader.progress(10) == JobProgress(text="step 10 of 100", at_least_s=90, last_step_s=0)
 
 
 def test_a_reader_that_lags_reports_no_hang():
@@ -204,4 +204,4 @@ def test_counts_from_files_are_not_quoted():
     reader = ProgressReader([], "ada")
     for at_s, text in steps("step {}/100\n", 10):
         reader.read_file(text.encode(), at_s)
-    assert reader.progress(10) == JobProgress(fraction=0.1, ends_in_s=90)
+    assert reader.progress(10) == JobProgress(fraction=0.1, ends_in_s=90, last_step_s=0)

@@ -67,7 +67,7 @@ DEFAULTS: dict[str, dict[str, object]] = {
     'JobInfo': {'remark': None, 'nodes': None, 'run_s': None, 'left_s': None, 'hosts': [], 'place': None, 'start': None, 'outcome': None, 'exit_status': None, 'array': '', 'tasks': {}, 'dependency': '', 'begin_at_us': None, 'stalled_s': None, 'progress': None, 'warnings': [], 'schedule': None},
     'JobInput': {'path': '', 'name': ''},
     'JobList': {'next_cursor': None},
-    'JobProgress': {'text': '', 'fraction': None, 'ends_in_s': None, 'at_least_s': None, 'quiet_s': None},
+    'JobProgress': {'text': '', 'fraction': None, 'ends_in_s': None, 'at_least_s': None, 'last_step_s': None, 'quiet_s': None},
     'JobProvenance': {'command': [], 'runs': [], 'inputs': [], 'submitted_by': '', 'shared_with': []},
     'JobsCancelled': {'stopping': []},
     'JoinOutcome': {'name': ''},
