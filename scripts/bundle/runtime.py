@@ -127,6 +127,7 @@ def _install_libraries(tree: Path, tools: Path, wheels: Path) -> None:
         tree / SITE_PACKAGES,
     )
     _run(*install, "--require-hashes", "-r", others)
+    (tree / SITE_PACKAGES / "bin/py-spy").rename(tree / "bin/py-spy")
     _run(*install, next(wheels.glob("pyfuse3-*.whl")))
     for origin in (tree / SITE_PACKAGES).glob("*.dist-info/direct_url.json"):
         origin.unlink()
@@ -148,7 +149,8 @@ def _keep_programs(tree: Path, *, patchelf: Path) -> None:
     """Leave Python alone in ``bin``, and put what the daemon starts into ``PROGRAMS``."""
     programs = tree / PROGRAMS
     programs.mkdir(parents=True)
-    (tree / "bin/runc").rename(programs / "runc")
+    for name in ("runc", "py-spy"):
+        (tree / "bin" / name).rename(programs / name)
     # OCI runtimes run a copy of themselves from memory (CVE-2019-5736), where $ORIGIN is no help.
     _run(patchelf, "--force-rpath", "--set-rpath", f"{PLACEHOLDER}/lib", programs / "runc")
     for path in (tree / SITE_PACKAGES / "pyfuse3").glob("*.so"):

@@ -110,6 +110,10 @@ def test_the_bundle_brings_its_ssh_server_into_a_job(host):
     host.run(f"hostctl -q job cancel {job}")
 
 
+def test_the_bundle_has_py_spy(host):
+    assert host.run("/opt/hostd/current/libexec/hostd/py-spy --version").stdout.startswith("py-spy")
+
+
 @pytest.mark.parametrize("runtime", ["crun", "runc"])
 def test_doctor_finds_the_bundles_own_parts(host, runtime):
     done = host.run(f"hostd doctor --json --runtime-oci {runtime}")
