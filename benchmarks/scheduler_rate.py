@@ -51,6 +51,9 @@ class EchoContainer:
 
     def cancel_input(self, token: int) -> None: ...
 
+    def withdraw_input(self, token: int) -> bool:
+        return False
+
     def print_stacks(self) -> None: ...
 
     def pause_input(self, token: int, *, is_paused: bool) -> None: ...

@@ -140,7 +140,7 @@ class Pool:
         self.start_us: float | None = None
         self.samples = 0
         self.has_large_results = False
-        """Sending one takes long. An input behind it would be taken back, and might run twice."""
+        """Sending one takes long. An input behind it would only wait."""
         self.failures = 0
         """Containers in a row that ended without having answered anything."""
         self.failing_since_us = 0

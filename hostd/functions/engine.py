@@ -773,11 +773,14 @@ class Engine:
             self._take_back(container, token)
 
     def _take_back(self, container: Container, token: int) -> None:
+        # The answers to earlier inputs may be on their way, so only the container's host can tell
+        # whether this one has begun. If it has, it must not run a second time.
+        is_sent = all(each.token != token for each in container.unsent)
+        if is_sent and not _handle(container).withdraw_input(token):
+            return
         if token in self.attempts.open:
             self._end_attempt(container, token, "interrupted", "it waited behind another input")
         entry = container.pool.take_back(container, token, self._clock.monotonic_us())
-        # The runner must not begin it; should it have, its answer finds nobody.
-        _handle(container).cancel_input(token)
         if entry is not None:
             entry.call.pool.line.append_first(entry)
 

@@ -203,6 +203,10 @@ class Ranks:
             for each in found.running & self.handles.keys():
                 self.handles[each].cancel_input(token)
 
+    def withdraw_input(self, _token: int) -> bool:
+        """Return False, because a gang begins each input at once."""
+        return False
+
     def print_stacks(self) -> None:
         """Ask rank 0, whose answer counts."""
         if (first := self.handles.get(self.ids[0])) is not None:

@@ -89,6 +89,12 @@ class ContainerHandle(Protocol):
     def cancel_input(self, token: int) -> None:
         """Interrupt it, or keep it from starting; an output follows in both cases."""
 
+    def withdraw_input(self, token: int) -> bool:
+        """Keep an input that was sent ahead from beginning; return whether that is certain.
+
+        Otherwise its output follows: ``DECLINED``, or its result if it has begun.
+        """
+
     def print_stacks(self) -> None:
         """Let its runner print the stacks of its threads to standard error, and go on."""
 

@@ -197,6 +197,8 @@ class Runner:
         begun = monotonic_ns()
         loaded = ran = begun
         try:
+            if self._cancel.wanted(token | wire.WITHDRAWN):
+                raise values.PayloadError(wire.DECLINED, "")
             if self._cancel.wanted(token):
                 raise cancellation()
             admit()

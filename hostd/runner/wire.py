@@ -70,7 +70,7 @@ TIMINGS = Struct(">QQQ")
 RETIRING = 1 << 63
 """This bit of the last timing says that the runner begins no further inputs."""
 DECLINED, GPU_BROKEN = "declined", "gpu_broken"
-"""Codes of FAILED from a retiring runner: the input was not begun; a neighbour broke its GPU."""
+"""These codes of FAILED say that the input was not begun, and that a neighbour broke its GPU."""
 
 CANCEL_SLOTS = 1024
 CANCEL_CELL_BYTES = CANCEL_SLOTS * 8
@@ -81,6 +81,8 @@ user code runs, and a signal alone could hit the input after the one that was me
 
 Behind the ring, the file lists the tokens of the generators that are paused.
 """
+WITHDRAWN = 1 << 63
+"""A token in the ring with this bit is declined unless it has begun, and is never interrupted."""
 CANCEL_CELL = Struct(">%dQ" % CANCEL_SLOTS)
 
 LEASE = Struct(">Q")

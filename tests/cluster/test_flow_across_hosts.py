@@ -3,10 +3,13 @@
 import signal
 import subprocess
 import sys
+import time
 
 import psutil
 import pytest
 
+import hostd
+from tests.cluster.jobs import host_id_of
 from tests.cluster.lab import wait_for
 
 pytestmark = [pytest.mark.cluster, pytest.mark.root, pytest.mark.long]
@@ -77,3 +80,34 @@ def test_a_paused_call_gives_each_value_once(lab, tmp_path, entrypoint):
     assert run.returncode == 0, said.read_text()[-2_000:]
     found = [line.split()[1:] for line in said.read_text().splitlines() if line.startswith("value")]
     assert found == [[found[0][0], str(number)] for number in range(200)]
+
+
+def test_quick_inputs_run_once_although_their_hosts_daemon_stalls(lab):
+    leader = lab.leader()
+    followers = [each.process for each in lab.hosts if each is not leader]
+    app, runs = hostd.App("stalled"), []
+
+    @app.function(serialized=True, max_containers=1)
+    def count(number):
+        runs.append(number)
+        if number % 500 == 250:
+            time.sleep(0.2)  # The inputs behind this one are really withdrawn.
+        return len(runs)
+
+    def numbers():
+        for number in range(6_000):
+            if number % 500 == 499:
+                for each in followers:
+                    each.send_signal(signal.SIGSTOP)
+                time.sleep(0.15)
+                for each in followers:
+                    each.send_signal(signal.SIGCONT)
+            yield number
+
+    leader.hostctl("host", "cordon", host_id_of(leader))
+    try:
+        with app.run(client=leader.client()):
+            counts = list(count.map(numbers()))
+    finally:
+        leader.hostctl("host", "uncordon", host_id_of(leader))
+    assert max(counts) == 6_000

@@ -60,6 +60,8 @@ class FakeContainer:
         self.on_input: Callable[[FakeContainer, int], None] | None = None
         self.refuses: Error | None = None
         self.is_retiring = False
+        self.is_distant = False
+        """It cannot say at once whether an input has begun."""
 
     # --- what the scheduler calls ---
 
@@ -90,6 +92,11 @@ class FakeContainer:
 
     def cancel_input(self, token: int) -> None:
         self.cancelled.append(token)
+
+    def withdraw_input(self, token: int) -> bool:
+        if not self.is_distant:
+            self.cancel_input(token)
+        return not self.is_distant
 
     def pause_input(self, token: int, *, is_paused: bool) -> None:
         (self.paused.add if is_paused else self.paused.discard)(token)

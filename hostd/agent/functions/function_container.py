@@ -67,6 +67,7 @@ from hostd.ids import ContainerId
 from hostd.log import get_logger
 from hostd.model import FunctionDefinition, HeldInput, InputTimings, OutputStatus, RunnerInput
 from hostd.runner import wire
+from hostd.runner.wire import WITHDRAWN
 from hostd.runtime import disk_use
 from hostd.runtime.allocation import Workload
 from hostd.runtime.attachments import Attached
@@ -208,6 +209,22 @@ class FunctionContainer(Workload):
         # Earlier the signal would kill: the runner has no handler yet. It reads the cell first.
         if self._stage is Stage.READY and self._container is not None:
             self._container.signal(signal.SIGUSR1)
+
+    def withdraw_input(self, token: int) -> bool:
+        """Keep an input that was sent ahead from beginning; return whether that is certain."""
+        if self._stage is not Stage.READY or not self._link.has_input(token):
+            return False
+        if self._socket is None or self._container is None:
+            return False
+        # The order matters. A runner that answers the input before this one after the look at the
+        # socket has got the signal by then, so it cannot begin this one.
+        self._link.withdrawn.add(token)
+        self._socket.mark_cancelled(token | WITHDRAWN)
+        self._container.signal(signal.SIGUSR1)
+        if not self._link.waits_behind_another(token):
+            return False
+        self.cancel_input(token)
+        return True
 
     def print_stacks(self) -> None:
         """Ask the runner for its stacks. One of an earlier release ignores this signal."""

@@ -37,6 +37,7 @@ from hostd.agent.functions.remote_wire import (
     State,
     Stop,
     Used,
+    WithdrawInput,
 )
 from hostd.agent.functions.survivors import streaming_methods
 from hostd.errors import (
@@ -153,6 +154,15 @@ class RemoteContainer:
         """Interrupt it, or keep it from starting."""
         self._send(CancelInput(token))
 
+    def withdraw_input(self, token: int) -> bool:
+        """Ask its host to decline an input. A host before 0.6.0 can only cancel it."""
+        if not self._can_pause:
+            self.cancel_input(token)
+            return True
+        if WithdrawInput(token) not in self._unsent:
+            self._send(WithdrawInput(token))
+        return False
+
     def print_stacks(self) -> None:
         """Ask its runner for its stacks."""
         self._send(CancelInput(0, prints_stacks=True))
@@ -185,7 +195,9 @@ class RemoteContainer:
             return None
         return usage.pressure._replace(age_s=time.monotonic() - usage.told_at_s)
 
-    def _send(self, order: RunnerInput | CancelInput | PauseInput | Stop | Kill) -> None:
+    def _send(
+        self, order: RunnerInput | CancelInput | PauseInput | WithdrawInput | Stop | Kill
+    ) -> None:
         if self._listens and self._channel is not None and not self._channel.is_broken:
             if self._can_pause or not isinstance(order, PauseInput):
                 self._channel.send_nowait(_encode(order))

@@ -12,6 +12,7 @@ from typing import Any
 import msgspec
 
 from hostd.agent.functions.custody import UNSURE_S, Custody
+from hostd.agent.functions.events import DECLINED
 from hostd.agent.functions.function_container import FunctionContainer
 from hostd.agent.functions.remote_wire import (
     CLAIM,
@@ -35,6 +36,7 @@ from hostd.agent.functions.remote_wire import (
     State,
     Stop,
     Used,
+    WithdrawInput,
 )
 from hostd.errors import (
     ConnectionError,
@@ -191,17 +193,14 @@ async def _obey(channel: Channel, handle: FunctionContainer, reporter: _Reporter
 def _do(order: Order, handle: FunctionContainer, reporter: _Reporter) -> None:
     match order:
         case RunnerInput() as entry:
-            try:
-                handle.send_input(entry)
-            except Error as error:
-                failed = msgspec.json.encode(to_problem(error))
-                reporter.tell(Output(entry.token, "failed", [failed], InputTimings()))
-            else:
-                reporter.note(handle, entry.token)
+            _hand_over(entry, handle, reporter)
         case CancelInput(prints_stacks=True):
             handle.print_stacks()
         case CancelInput(token):
             handle.cancel_input(token)
+        case WithdrawInput(token):
+            if handle.withdraw_input(token):
+                reporter.input_output(handle.id, token, "failed", [DECLINED], InputTimings())
         case PauseInput(token, is_paused):
             handle.pause_input(token, is_paused=is_paused)
         case Stop(grace_s):
@@ -212,6 +211,16 @@ def _do(order: Order, handle: FunctionContainer, reporter: _Reporter) -> None:
             reporter.acknowledge(until_us)
         case other:
             raise InvalidError(f"container {handle.id} is launched already, got {other!r:.100}")
+
+
+def _hand_over(entry: RunnerInput, handle: FunctionContainer, reporter: _Reporter) -> None:
+    try:
+        handle.send_input(entry)
+    except Error as error:
+        failed = msgspec.json.encode(to_problem(error))
+        reporter.tell(Output(entry.token, "failed", [failed], InputTimings()))
+    else:
+        reporter.note(handle, entry.token)
 
 
 async def _tell_usage(channel: Channel, handle: FunctionContainer, reporter: _Reporter) -> None:

@@ -65,10 +65,16 @@ class CancelInput(msgspec.Struct, frozen=True, array_like=True, tag="cancel"):
 
 
 class PauseInput(msgspec.Struct, frozen=True, array_like=True, tag="pause"):
-    """As ``ContainerHandle.pause_input``. Only for a host that has said ``can_pause``."""
+    """Asks for ``ContainerHandle.pause_input``. A host that says ``can_pause`` knows it."""
 
     token: int
     is_paused: bool
+
+
+class WithdrawInput(msgspec.Struct, frozen=True, array_like=True, tag="withdraw"):
+    """Asks for ``ContainerHandle.withdraw_input``. A host that says ``can_pause`` knows it."""
+
+    token: int
 
 
 class Stop(msgspec.Struct, frozen=True, array_like=True, tag="stop"):
@@ -130,7 +136,7 @@ class Used(msgspec.Struct, frozen=True, array_like=True, tag="used"):
     cpu_s: float
     runnable: int = 0
     held_bytes: int = 0
-    """Both as in ``Pressure``. A host before 0.6.0 tells neither."""
+    """``Pressure`` explains these two fields. A host before 0.6.0 sends neither."""
 
 
 class Exited(msgspec.Struct, frozen=True, array_like=True, tag="exited"):
@@ -141,7 +147,16 @@ class Exited(msgspec.Struct, frozen=True, array_like=True, tag="exited"):
 
 
 Order = (
-    Launch | Resume | RunStep | RunnerInput | CancelInput | PauseInput | Stop | Kill | Acknowledge
+    Launch
+    | Resume
+    | RunStep
+    | RunnerInput
+    | CancelInput
+    | PauseInput
+    | WithdrawInput
+    | Stop
+    | Kill
+    | Acknowledge
 )
 Report = Resumed | State | Ready | Output | Line | Used | Exited
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import select
 import socket
 import stat
 from collections.abc import Iterable, Sequence
@@ -172,6 +173,8 @@ class RunnerLink(asyncio.BufferedProtocol):
         """Those without a last answer."""
         self.last_answered: HeldInput | None = None
         self._held = tuple(self.inputs)
+        self.withdrawn = set(self.inputs)
+        """The runner may decline these inputs. An earlier daemon may have withdrawn any of its."""
         self._lasts = held is not None
         self._unnoted: set[int] = set()
         """The runner has them, but the last daemon did not note it; a leader sends them again."""
@@ -242,6 +245,16 @@ class RunnerLink(asyncio.BufferedProtocol):
     def has_input(self, token: int) -> bool:
         """Whether this input was sent and is not answered to its end."""
         return token in self.inputs
+
+    def waits_behind_another(self, token: int) -> bool:
+        """Return whether the runner has certainly not answered the input before this one."""
+        if self._transport is None or self._expects or next(iter(self.inputs), token) == token:
+            return False
+        if self._transport.is_closing():
+            return False
+        unread = select.poll()
+        unread.register(self._transport.get_extra_info("socket").fileno(), select.POLLIN)
+        return not unread.poll(0)
 
     def end(self) -> None:
         """Send no more: an idle runner ends by itself when it sees that."""
@@ -338,6 +351,7 @@ class RunnerLink(asyncio.BufferedProtocol):
         known = {token for (token,) in wire.TOKEN.iter_unpack(tokens)}
         now_us = self._clock.monotonic_us()
         self._unnoted = known.difference(self._held)
+        self.withdrawn |= known
         for token in known - self.inputs.keys():
             self.inputs[token] = HeldInput(token, "", now_us)
         lost = [token for token in self._held if token not in known]
@@ -351,10 +365,12 @@ class RunnerLink(asyncio.BufferedProtocol):
         status = _STATUS.get(frame.kind)
         if held is None or status is None:
             raise ProtocolViolation(f"frame of kind {frame.kind} for input {frame.token}")
+        is_withdrawn = frame.token in self.withdrawn
         if status != "yield":
             self.last_answered = self.inputs.pop(frame.token)
+            self.withdrawn.discard(frame.token)
         timings = _timings(frame.fields[0], self._clock.monotonic_us() - held.sent_us)
-        fields = _output_fields(frame, is_retiring=timings.is_retiring)
+        fields = _output_fields(frame, may_decline=timings.is_retiring or is_withdrawn)
         if fields and is_reference(fields[0]) and (mailbox := self._mailbox()):
             try:
                 fields[0] = mailbox.opened(fields[0])
@@ -424,7 +440,7 @@ def _timings(field: bytes, elapsed_us: int) -> InputTimings:
     )
 
 
-def _output_fields(frame: Frame, *, is_retiring: bool) -> list[bytes]:
+def _output_fields(frame: Frame, *, may_decline: bool) -> list[bytes]:
     """The fields as model.OutputStatus describes them."""
     fields = frame.fields[1:]
     if frame.kind == wire.RAISED:
@@ -432,7 +448,7 @@ def _output_fields(frame: Frame, *, is_retiring: bool) -> list[bytes]:
             _text(field)
     elif frame.kind == wire.FAILED:
         code, text, hint = map(_text, fields)
-        if is_retiring and code in _OF_RETIRING:
+        if may_decline and code in _OF_RETIRING:
             return [_OF_RETIRING[code]]
         cls = _FAILED_CODES.get(code)
         if cls is None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import os
 import pickle
 import sys
 import time
@@ -12,7 +13,9 @@ from typing import Any
 import cloudpickle
 import pytest
 
+from hostd.agent.functions.events import DECLINED
 from hostd.model import PHASES, RunnerInput
+from tests.cluster.lab import wait_for
 
 
 def arguments(*args: Any) -> bytes:
@@ -126,6 +129,32 @@ async def test_cancel_interrupts_the_running_input_only(host: Any) -> None:
     assert (token, status, json.loads(fields[0])["code"]) == (1, "failed", "cancelled")
     handle.send_input(RunnerInput(2, arguments(0)))
     assert await events.value() == "done"
+
+
+async def test_a_withdrawn_input_never_begins_and_one_that_has_begun_goes_on(host: Any) -> None:
+    handle, events = await host.start("""
+        import os, time
+        def f(name):
+            open(f"/{name}", "w").close()
+            while name == "slow" and not os.path.exists("/go"):
+                time.sleep(0.01)
+            return name
+    """)
+    root = f"/proc/{handle.pid}/root"
+
+    def stall_until_slow_has_begun() -> None:
+        wait_for("it has begun", lambda: os.path.exists(f"{root}/slow"))
+
+    for token, name in enumerate(("quick", "slow", "behind"), 1):
+        handle.send_input(RunnerInput(token, arguments(name)))
+    stall_until_slow_has_begun()  # The first answer stays in the socket.
+    assert not handle.withdraw_input(2)
+    assert await events.value() == "quick"
+    assert handle.withdraw_input(3)
+    os.mknod(f"{root}/go")
+    assert await events.value() == "slow"
+    assert (await events.outputs.get())[:3] == (3, "failed", [DECLINED])
+    assert "behind" not in os.listdir(root)
 
 
 async def test_serialized_closure_runs_with_a_cloudpickle_of_ours(host: Any) -> None:

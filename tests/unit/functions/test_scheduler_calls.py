@@ -6,6 +6,7 @@ from collections.abc import Sequence
 
 import pytest
 
+from hostd.agent.functions.events import DECLINED
 from hostd.errors import (
     AlreadyExistsError,
     ConflictError,
@@ -221,6 +222,22 @@ async def test_input_behind_a_slow_one_is_taken_back(one: ClusterOfOne) -> None:
             each.answer()
     assert sorted(one.sink.results(call)) == [(n, "ok") for n in range(20)]
     assert slow in container.sent
+
+
+async def test_input_whose_answer_is_only_late_runs_once(one: ClusterOfOne) -> None:
+    function = one.function()
+    container = one.container(function)
+    container.is_distant = True
+    call = one.call(function, *[b"%d" % n for n in range(20)])
+    for _ in range(17):
+        container.answer(run_us=FAST_US)
+    *_, last = container.inputs
+    one.advance(0.4)
+    container.answer("failed", DECLINED, token=last)
+    while container.inputs:
+        container.answer()
+    assert container.sent[-4:] == [b"17", b"18", b"19", b"19"]
+    assert one.sink.results(call) == [(n, "ok") for n in range(20)]
 
 
 # --- what is refused ---
