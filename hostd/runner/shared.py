@@ -15,6 +15,7 @@ import os
 import sys
 from _struct import Struct
 from _thread import allocate_lock
+from _weakrefset import WeakSet
 from mmap import ACCESS_COPY, mmap
 
 from hostd.runner.wire import MEMORY_MAGIC, REFERENCE
@@ -28,6 +29,9 @@ MESSAGE = Struct("<QQ")
 WRITE_BYTES = 8 << 20
 TIMEOUT_S = 10.0
 """For the daemon to answer; it only makes an empty file."""
+MAPPED_MAX = 32
+"""Further payloads are copied. An array keeps its mapping, and with it a descriptor of this process
+and memory that counts toward the limit of whoever wrote it."""
 _DESCRIPTOR_BYTES = 4
 
 
@@ -43,6 +47,7 @@ class Mailbox:
         """Connect; OSError when the daemon has none. The key names it in the stream's request."""
         self._lock = allocate_lock()
         self._arrived: "dict[int, int]" = {}
+        self._mapped: "WeakSet[mmap]" = WeakSet()
         self._last = 0
         if not hasattr(_socket, "AF_UNIX"):
             raise OSError("this system has no Unix sockets")
@@ -86,9 +91,14 @@ class Mailbox:
         if memory < 0:
             raise OSError("the daemon did not share a payload")
         try:
-            return memoryview(mmap(memory, size, access=ACCESS_COPY))
+            mapped = mmap(memory, size, access=ACCESS_COPY)
         finally:
             os.close(memory)
+        if len(self._mapped) >= MAPPED_MAX:
+            with mapped:
+                return memoryview(bytearray(mapped))
+        self._mapped.add(mapped)
+        return memoryview(mapped)
 
     def close(self) -> None:
         """Hang up; payloads that were taken stay."""

@@ -115,8 +115,8 @@ MEMORY_MAGIC = b"\xffhsm"
 """Neither a pickle nor an envelope begins so."""
 REFERENCE = Struct("<4sQQ")
 """Magic, number, size: stands in the place of a payload that lies in shared memory (``shared.py``)."""
-SHARED_BYTES_MIN = 4 << 20
-"""Below it, sockets are as quick."""
+SHARED_BYTES_MIN = 2 << 20
+"""A payload in shared memory takes at least one huge page, so smaller ones go over sockets."""
 
 _BUFFER_BYTES = 64 * 1024
 

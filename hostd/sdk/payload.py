@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import io
 import pickle
-from types import FunctionType
+from types import FunctionType, SimpleNamespace
 from typing import TYPE_CHECKING
 
 from hostd.errors import (
@@ -25,7 +25,7 @@ from hostd.errors import (
     SerializationError,
     VersionMismatchError,
 )
-from hostd.runner.envelope import LARGE_BYTES_MIN, pack
+from hostd.runner.envelope import LARGE_BYTES_MIN, holds_long_bytes, pack
 from hostd.runner.envelope import unpack as unpack_envelope
 from hostd.runner.missing import UNKNOWN, other_version_of, package_of
 from hostd.sdk.entry_module import script_name
@@ -70,13 +70,17 @@ def pack_parts(
     function: Function[Any, Any, Any], args: Sequence[Any], kwargs: dict[str, Any]
 ) -> Sequence[Buffer]:
     """``pack_input`` in parts to be sent one after the other: large arguments are not copied."""
+    value = (tuple(args), kwargs)
     try:
-        payload = pack((tuple(args), kwargs))
+        payload = pack(value)
     except Exception:  # noqa: BLE001 - cloudpickle succeeds, or says what is wrong
         return [pack_input(function, args, kwargs)]
     parts: list[Buffer] = [payload] if isinstance(payload, bytes) else list(payload)
-    if any(len(part) < LARGE_BYTES_MIN and b"__main__" in bytes(part) for part in parts):
-        return [pack_input(function, args, kwargs)]
+    for part in parts:
+        # A long part is the user's own data only if the pickle was written in frames.
+        is_data = len(part) >= LARGE_BYTES_MIN and holds_long_bytes(value)
+        if isinstance(part, bytes) and not is_data and b"__main__" in part:
+            return [pack_input(function, args, kwargs)]
     if len(payload) > PAYLOAD_BYTES_MAX:
         raise _too_large(f"arguments of {function.name}", len(payload))
     return parts
@@ -187,12 +191,19 @@ def _record(field: Buffer) -> dict[str, Any]:
 
 def _plain(value: Any) -> bytes | None:
     """The pickle of the C pickler; None when it refuses, or something is of ``__main__``."""
+    # A file gets the pickle in frames of about 64 KiB, and each long text or buffer by itself.
+    # Those need no search, and joining them is quicker than the growing buffer of ``dumps``.
+    parts: list[Any] = []
     try:
-        data = pickle.dumps(value, PROTOCOL)
+        pickle.Pickler(SimpleNamespace(write=parts.append), PROTOCOL).dump(value)
     except Exception:  # noqa: BLE001 - cloudpickle succeeds, or says what is wrong
         return None
-    # The name may also be part of a text; then the detour is only taken in vain.
-    return None if b"__main__" in data else data
+    for index, part in enumerate(parts):
+        if isinstance(part, pickle.PickleBuffer):
+            parts[index] = part.raw()
+        elif len(part) < LARGE_BYTES_MIN and b"__main__" in part:
+            return None  # The name may also be part of a text; then the detour is taken in vain.
+    return b"".join(parts)
 
 
 def _dump_by_value(what: str, value: Any, pickler: Any) -> bytes:

@@ -9,6 +9,7 @@ import basics
 import pytest
 
 from hostd.errors import InvalidError
+from hostd.runner.shared import MAPPED_MAX
 
 pytestmark = pytest.mark.main_path
 
@@ -146,6 +147,14 @@ def test_large_buffers_go_through_shared_memory_from_the_second_on():
         found, was_shared = basics.changed.remote(block)
         assert (found.data[0], was_shared) == (8, is_second)
         assert found.data[1:] == block.data[1:]
+
+
+def test_large_results_that_are_kept_do_not_use_up_the_descriptors():
+    block = basics.Block(bytearray(3_000_000))
+    before = len(os.listdir("/proc/self/fd"))
+    kept = [basics.changed.remote(block)[0] for _ in range(2 * MAPPED_MAX)]
+    assert len(os.listdir("/proc/self/fd")) - before < MAPPED_MAX + 8
+    assert {each.data[0] for each in kept} == {1}
 
 
 def test_container_stays_warm_between_calls():

@@ -43,6 +43,21 @@ def test_inputs_are_pickles_of_args_and_kwargs() -> None:
     assert data[:2] == b"\x80\x05"
 
 
+@pytest.mark.parametrize("kind", [bytes, bytearray, str, list, pickle.PickleBuffer])
+def test_a_class_of_the_main_program_goes_by_value_beside_large_data(
+    kind: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    own = type("Own", (), {"__module__": "__main__", "size": 7})
+    monkeypatch.setattr(sys.modules["__main__"], "Own", own, raising=False)
+    data = kind(b"x" * 2**20)
+    alone = payload.pack_input(describe, (data,), {})
+    whole = payload.pack_input(describe, (data, own()), {})
+    parts = payload.pack_parts(describe, (data, own()), {})
+    monkeypatch.undo()
+    assert pickle.loads(alone) == pickle.loads(pickle.dumps(((data,), {}), 5))
+    assert [payload.unpack(each)[0][1].size for each in (whole, b"".join(parts))] == [7, 7]
+
+
 def test_what_pickle_refuses_goes_by_value() -> None:
     data = payload.pack_input(describe, (lambda value: value + 1,), {})
     ((function,), _) = pickle.loads(data)
