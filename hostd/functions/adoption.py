@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING
 from msgspec.structs import replace
 
 from hostd.agent.functions.events import is_lost
+from hostd.agent.functions.survivors import web_methods
 from hostd.clock import Clock
 from hostd.functions.attempts import Attempts
 from hostd.functions.calls import Call, Input, InputPhase
@@ -31,6 +32,7 @@ from hostd.functions.fleet import Fleet
 from hostd.functions.gangs import whole
 from hostd.functions.generators import WaitingValues
 from hostd.functions.ports import ContainerLauncher, Survivor
+from hostd.functions.rollouts import REPLACED, Rollouts
 from hostd.ids import CallId, is_guest
 from hostd.log import get_logger
 from hostd.model import FunctionDefinition, HeldInput, OutputStatus
@@ -83,6 +85,7 @@ class Adoption:
         find: Callable[[str], Input | None],
         claimed: Callable[[Container], None],
         retired_pool: Callable[[Pool, FunctionDefinition], Pool],
+        rollouts: Rollouts,
     ) -> None:
         """Args:
         launcher: has the containers.
@@ -94,7 +97,9 @@ class Adoption:
         find: an unanswered input of an open call, by its id.
         claimed: called when a container runs an input that somebody waits for again.
         retired_pool: makes the pool of an earlier version of a pool's function.
+        rollouts: lets such a version serve its endpoints until the new one has started.
         """
+        self._rollouts = rollouts
         self._launcher = launcher
         self._fleet = fleet
         self._attempts = attempts
@@ -109,29 +114,54 @@ class Adoption:
 
     def settle(self, pool: Pool) -> None:
         """Take the containers of this function that are there already."""
+        of_other_versions = []
         for survivor in whole(self._launcher.survivors_of(pool.function.id)):
-            if not is_same(survivor.function, pool.function):
-                # Of another version: it finishes long inputs, or ends when nobody has claimed it.
-                has_request = any(each.is_request for each in survivor.inputs)
-                if has_request or self._attempts.expects(survivor):
-                    self._settle_retired(self._retired_pool(pool, survivor.function), survivor)
-                continue
-            container = self._fleet.adopt(pool, survivor)
-            for held in survivor.inputs:
-                self._occupy(container, held)
-            if pool.limits.single_use and not survivor.inputs:
-                self._fleet.stop(container, "single use: it may have run its input")
-            elif pool.function.spec.mounts and self._attempts.is_fenced(container.id):
-                # Its commits yield to all others from now on, so it must get no new inputs.
-                end = self._fleet.drain if survivor.inputs else self._fleet.stop
-                end(container, "an input in it was given up")
-            log.info("container goes on", container=container.id, inputs=len(survivor.inputs))
+            if is_same(survivor.function, pool.function):
+                self._take(pool, survivor)
+            else:
+                of_other_versions.append(survivor)
+        # Ids begin with the time, so the latest version that has started becomes the stand-in.
+        for survivor in sorted(of_other_versions, key=lambda each: each.id, reverse=True):
+            has_request = any(each.is_request for each in survivor.inputs)
+            if (stand_in := self._stand_in_with(survivor, pool)) is not None:
+                container = self._take(stand_in, survivor)
+                if is_guest(container.host_id):  # Nothing proves that it runs a deployed version.
+                    end = self._fleet.drain if survivor.inputs else self._fleet.stop
+                    end(container, REPLACED)
+            elif has_request or self._attempts.expects(survivor):
+                # It finishes its long inputs. Others end when nobody has claimed them.
+                self._settle_retired(self._retired_pool(pool, survivor.function), survivor)
+
+    def _stand_in_with(self, survivor: Survivor, pool: Pool) -> Pool | None:
+        """Return the pool in which an old container may go on serving web requests."""
+        spec = survivor.function.spec
+        is_single_use = spec.single_use or pool.limits.single_use
+        has_endpoint = not web_methods(spec).isdisjoint(pool.web_methods)
+        if is_single_use or not has_endpoint or not pool.accepts_stand_in:
+            return None
+        if (stand_in := pool.stand_in) is None:
+            stand_in = self._retired_pool(pool, survivor.function)
+            self._rollouts.appoint(stand_in, pool)
+        return stand_in if is_same(survivor.function, stand_in.function) else None
+
+    def _take(self, pool: Pool, survivor: Survivor) -> Container:
+        container = self._fleet.adopt(pool, survivor)
+        for held in survivor.inputs:
+            self._occupy(container, held)
+        if pool.limits.single_use and not survivor.inputs:
+            self._fleet.stop(container, "single use: it may have run its input")
+        elif pool.function.spec.mounts and self._attempts.is_fenced(container.id):
+            # Its commits yield to all others from now on, so it must get no new inputs.
+            end = self._fleet.drain if survivor.inputs else self._fleet.stop
+            end(container, "an input in it was given up")
+        log.info("container goes on", container=container.id, inputs=len(survivor.inputs))
+        return container
 
     def _settle_retired(self, pool: Pool, survivor: Survivor) -> None:
         container = self._fleet.adopt(pool, survivor)
         for held in survivor.inputs:
             self._occupy(container, held)
-        self._fleet.drain(container, "a newer version takes its place")
+        self._fleet.drain(container, REPLACED)
 
     def end(self, pool: Pool) -> None:
         """End those of a function that has stopped: they would keep their places from others."""

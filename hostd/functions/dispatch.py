@@ -158,8 +158,10 @@ class Pool:
         self.stand_in: Pool | None = None
         """An earlier version, which answers until this one's containers are ready."""
         self.trial = Trial.NONE
-        self.replaced_us = 0
-        """When a rolling deployment has replaced it."""
+        self.accepts_stand_in = True
+        """This is false once the version has started, or if its deployment does not roll."""
+        self.replaced_us = -math.inf
+        """When a rolling deployment has replaced it, if this leader has seen that."""
         self.earlier_calls: frozenset[str] = frozenset()
         """The origins of the calls that were open then."""
         self.web_methods = web_methods(spec)
@@ -394,6 +396,7 @@ class Pool:
         """A starting container takes inputs now."""
         self.starting -= 1
         self.trial = Trial.NONE
+        self.accepts_stand_in = False
         container.ready_us = container.idle_us = now_us
         took_us = now_us - container.allocation.begun_us
         known = self.start_us
@@ -403,6 +406,7 @@ class Pool:
     def adopted(self, container: Container, now_us: int) -> None:
         """A container that is ready already belongs to this function now."""
         self.containers[container.id] = self.idle[container.id] = container
+        self.accepts_stand_in = False
         container.ready_us = container.idle_us = now_us
         if self.limits.max_containers is not None:
             self.excess = max(self.excess, len(self.containers) - self.limits.max_containers)

@@ -139,6 +139,7 @@ class Engine:
             find=self.answers.find_input,
             claimed=self._watch_claimed,
             retired_pool=self._retired_pool,
+            rollouts=self.rollouts,
         )
         self.ended: OrderedDict[ContainerId, ContainerInfo] = OrderedDict()
 

@@ -57,6 +57,8 @@ class Rollouts:
         if new is None or recreate or old.limits.single_use or new.limits.single_use:
             for pool in pools:
                 self._close(pool, reason, recreate=recreate)
+            if new is not None:
+                new.accepts_stand_in = False
             return
         old.replaced_us = self._clock.monotonic_us()
         old.earlier_calls = frozenset(call.origin for call in self._calls_of(new))
@@ -65,13 +67,17 @@ class Rollouts:
             self._timers.call_later(TRIAL_PLACE_WAIT_S, partial(self._give_up_trial, new))
         for pool in pools:
             if new.stand_in is None and self._is_of_use(pool, new):
-                new.stand_in = pool
+                self.appoint(pool, new)
                 ready = [each for each in pool.containers.values() if each.is_ready]
                 self._fleet.close_pool(pool, reason, spare=ready + _busy(pool))
                 pool.stuck_timer = None  # That has cancelled it, and it may be needed again.
-                self._timers.call_later(CHECK_EVERY_S, partial(self._check, new, was_waiting=False))
             else:
                 self._close(pool, reason, recreate=False)
+
+    def appoint(self, old: Pool, new: Pool) -> None:
+        """Make an old version the stand-in of the new one, for as long as it is of use."""
+        new.stand_in = old
+        self._timers.call_later(CHECK_EVERY_S, partial(self._check, new, was_waiting=False))
 
     def advance(self, pool: Pool) -> None:
         """End a pool's stand-in when that is of no more use, or the pool's own are ready."""

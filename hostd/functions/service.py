@@ -180,8 +180,9 @@ class Scheduler:
             self._engine.adoption.settle(pool)
             if pool.idle:
                 self._engine.fleet.watch_idle(pool)
+            if pool.idle or pool.stand_in is not None:
                 self._engine.pump(pool)
-            if pool.containers:
+            if pool.containers or pool.stand_in is not None:
                 self._engine.fleet.scale_soon(pool)
 
     def settle(self) -> None:

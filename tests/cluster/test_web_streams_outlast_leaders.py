@@ -179,6 +179,27 @@ def test_under_the_next_leader_a_stream_keeps_its_place_and_ends_with_its_token(
     wait_for("its input has ended", lambda: running(lab) == 0)
 
 
+def test_the_old_version_outlasts_a_broken_deploy_and_its_leader(
+    lab: GuestLab, token: dict[str, str], tmp_path: Path
+) -> None:
+    home, entry, leader = lab.members
+    let_lead(lab, leader)
+
+    def answer() -> bytes:
+        with asked(entry, "/web/count/?2", token) as response:
+            return response.read()
+
+    assert answer() == b"0\n1\n"
+    (tmp_path / "streams.py").write_text(APP + "assert hostd.is_local()\n")
+    assert home.hostctl("deploy", str(tmp_path / "streams.py")).returncode == 10
+    try:
+        for next_leader in (entry, home):
+            let_lead(lab, next_leader)
+            assert [answer() for _ in range(20)] == [b"0\n1\n"] * 20
+    finally:
+        deploy(lab, tmp_path, "mended")
+
+
 def test_the_leader_admits_what_other_hosts_carry(lab: GuestLab, token: dict[str, str]) -> None:
     home, entry, leader = lab.members
     let_lead(lab, leader)

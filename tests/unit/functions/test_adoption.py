@@ -8,9 +8,10 @@ import pytest
 
 from hostd.agent.functions.events import LOST
 from hostd.agent.functions.survivors import Survivor
+from hostd.errors import EnterError
 from hostd.functions.adoption import CLAIM_S
 from hostd.ids import AppId, ContainerId, FunctionId, new_id
-from hostd.model import GPU, FunctionDefinition, FunctionSpec, HeldInput, InputTimings
+from hostd.model import GPU, FunctionDefinition, FunctionSpec, HeldInput, InputTimings, WebSpec
 from hostd.runtime.adoption import KeptContainer
 from hostd.runtime.oci.rootfs import User
 from hostd.scheduler.resources import Resources
@@ -295,3 +296,32 @@ async def test_a_web_request_goes_on_until_its_timeout(
     assert (container.cancelled, container.is_told_to_end) == ([6], False)
     one.advance(11)
     assert container.cancelled == [6, 5]
+
+
+async def test_the_old_version_serves_its_endpoint_until_the_new_one_starts(one: Restarted) -> None:
+    web = WebSpec(kind="asgi")
+    one.leave(one.definition(web=web, memory_mib=1))
+    one.launcher.survivors[ContainerId("ct-1")].inputs.clear()
+    one.take_app(one.definition(web=web, memory_mib=2))
+    old, new = one.launcher.containers
+    new.exit(EnterError("a typo"))
+    request = one.call(one.function_id, b"request", kind="unary")
+    old.answer()
+    assert one.sink.results(request) == [(0, "ok")]
+    one.advance(2)
+    one.launcher.last.ready()
+    assert old.is_told_to_end
+
+
+@pytest.mark.parametrize("case", ["recreate", "started"])
+async def test_an_old_container_that_returns_too_late_gets_no_request(
+    one: Restarted, case: str
+) -> None:
+    old, new = (one.definition(web=WebSpec(kind="asgi"), memory_mib=size) for size in (1, 2))
+    one.take_app(old)
+    one.scheduler.replace_app(one.old_app, [new], recreate=case == "recreate", reason="deployed")
+    if case == "started":
+        one.container(one.function_id).exit()
+    one.leave(old)
+    one.scheduler.settle()
+    assert "ct-1" not in [each.id for each in one.launcher.containers]
