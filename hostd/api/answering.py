@@ -22,6 +22,7 @@ from aiohttp import web
 
 from hostd.api.auth.admission import caller_of, identity_of, is_from_host, warn
 from hostd.api.auth.open_access import OpenAccess
+from hostd.api.bodies.upload_admission import is_upload
 from hostd.api.downloads import Downloads
 from hostd.api.forwarding import RELAYED, Forwarder, container_of, leading
 from hostd.api.problems import Handler
@@ -60,8 +61,11 @@ async def pass_on(
 
 def _is_admitted_here(request: web.Request) -> bool:
     """Return whether a person has reached this host, and not another one that asks for them."""
-    is_passed_on = RELAYED in request.headers or HERE in request.headers
-    return caller_of(request) is None and not (is_passed_on and is_from_host(request))
+    return caller_of(request) is None and not _is_passed_on(request)
+
+
+def _is_passed_on(request: web.Request) -> bool:
+    return (RELAYED in request.headers or HERE in request.headers) and is_from_host(request)
 
 
 @dataclass(frozen=True)
@@ -127,7 +131,7 @@ class Answering:
     ) -> web.StreamResponse | None:
         """Return a leader's answer, or None if the next leader has to be asked."""
         if leader != self.cluster.host_id:
-            if route.asks_leader and _is_admitted_here(request) and self.store.all_hosts_know(6):
+            if route.asks_leader and self._carries(request) and self.store.all_hosts_know(6):
                 request[LEADER_TO_ASK] = leader
                 return await handler(request)
             if route.sends_files and not self.cluster.is_guest:
@@ -138,6 +142,12 @@ class Answering:
         attempt = _Attempt(request, is_repeatable=route.without_leader and not request.body_exists)
         with leading(self.lifecycle, request, attempt.interrupt):
             return await attempt.run(lambda _: self._when_restored(route, request, handler))
+
+    def _carries(self, request: web.Request) -> bool:
+        """Return whether this host carries a request's data. For code, it carries only uploads."""
+        if self.cluster.is_guest or _is_passed_on(request):
+            return False
+        return caller_of(request) is None or is_upload(request)
 
     async def _when_restored(
         self, route: Route, request: web.Request, handler: Handler

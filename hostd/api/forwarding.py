@@ -24,7 +24,7 @@ from aiohttp import WSCloseCode, web
 from multidict import CIMultiDict, MultiMapping
 
 from hostd.api.auth.admission import FORWARDED, caller_of, identity_header, is_from_host, warn
-from hostd.api.auth.unix_identity import CODE_OF, author_of
+from hostd.api.auth.unix_identity import ADMITTED_AUTHOR, CODE_OF, author_of
 from hostd.api.links.grace import grace_of
 from hostd.api.problems import PROBLEM
 from hostd.api.reader_address import READER, ReaderAddresses
@@ -215,7 +215,8 @@ class Forwarder:
             headers["Authorization"] = f"Bearer {credential}"
         if path:
             headers[HERE] = "1"
-            if isinstance(request, web.Request) and caller_of(request) and self.cluster.leads:
+            knows_author = self.cluster.leads or ADMITTED_AUTHOR in request
+            if isinstance(request, web.Request) and caller_of(request) and knows_author:
                 headers[CODE_OF] = author_of(request)
         if target == "api":
             headers[RELAYED] = "1"

@@ -556,7 +556,9 @@ class Control:
             store, clock, state.history, content.fs, storage.local, storage.keeper, storage.holders
         )
         self.upload_quotas = UploadQuotas(store, self.storage_accounts, host.volumes)
-        self.upload_admission = UploadAdmission(state.cluster, state.identities, self.upload_quotas)
+        self.upload_admission = UploadAdmission(
+            state.cluster, state.identities, self.upload_quotas, self.jobs_as_calls
+        )
         self.disk_report = DiskReport(
             state.config, store, state.cluster, content.cas, work.agent, attribution
         )

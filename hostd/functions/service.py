@@ -296,6 +296,11 @@ class Scheduler:
                 return entry.call.owner
         return container.pool.owner if container.head is None else container.head.call.owner
 
+    def author_of(self, container_id: ContainerId) -> str:
+        """Return whose code a live container runs, or raise NotFoundError."""
+        owner = self.owner_of_app(self.function_of(container_id).app_id)
+        return self.owner_of(container_id) if owner is None else owner
+
     def owners_of(self, container_id: ContainerId) -> set[str]:
         """The owners of a function container's app and of its inputs; of other containers none."""
         container = self._engine.fleet.find(container_id)

@@ -13,6 +13,7 @@ import pytest
 from blake3 import blake3
 
 from hostd.errors import NotFoundError
+from tests.cluster.jobs import host_id_of
 from tests.support.small_lab import MIB, SmallLab
 
 pytestmark = [pytest.mark.cluster, pytest.mark.root]
@@ -51,6 +52,11 @@ def sent_bytes(lab, number):
     return int(table.partition("eth0:")[2].split()[8])
 
 
+def received_bytes(lab, number):
+    table = Path(f"/proc/{lab.host(number).process.pid}/net/dev").read_text()
+    return int(table.partition("eth0:")[2].split()[0])
+
+
 def download(lab, data):
     """Fetch the directory through host 4, and return what has arrived."""
     target = data.with_suffix(".got")
@@ -84,6 +90,21 @@ def test_a_damaged_copy_is_not_served(lab, data):
             file.seek(offset)
             file.write(b"rot")
     assert download(lab, data) == contents(data)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("number", [2, 4], ids=["its host has room", "its host has none"])
+def test_the_upload_of_a_job_does_not_pass_the_leader(lab, number):
+    program = f"""if True:
+        import io, os, hostd
+        with hostd.Volume.from_name("set").batch_upload() as batch:
+            batch.put_file(io.BytesIO(os.urandom({SIZES[0]})), "made-{number}")
+    """
+    place = ("--no-files", "--host", host_id_of(lab.host(number)))
+    before = received_bytes(lab, 1)
+    lab.ctl("submit", "--wait", *place, "python", "-c", program)
+    assert f"made-{number}" in lab.ctl("volume", "ls", "set")
+    assert received_bytes(lab, 1) - before < SIZES[0] / 2
 
 
 @pytest.mark.long

@@ -21,7 +21,7 @@ from hostd.api.auth.admission import caller_of, is_from_host
 from hostd.api.auth.names import requested_job
 from hostd.api.auth.parts import auth_parts
 from hostd.api.problems import Handler
-from hostd.api.route import endpoint_of
+from hostd.api.route import LEADER_TO_ASK, endpoint_of
 from hostd.control.apps.calls import Calls
 from hostd.control.hosts.host_client import HERE
 from hostd.control.jobs.jobs_as_calls import JobsAsCalls, find
@@ -51,6 +51,8 @@ async def keep_border(
     handler: Handler,
 ) -> web.StreamResponse:
     """Ask the route's guard about requests of code in containers."""
+    if LEADER_TO_ASK in request:  # The leader checks the container when it admits the upload.
+        return await handler(request)
     caller = caller_of(request)
     # What the leader asks another host on a container's behalf has passed the guard there.
     if caller is not None and not (HERE in request.headers and is_from_host(request)):

@@ -22,6 +22,8 @@ from hostd.store.work.job_records import JobRow
 
 CODE_OF: Final = "Hostd-Code-Of"
 """In this header the leader tells a container's host whose code sent a request."""
+ADMITTED_AUTHOR: Final = web.RequestKey("admitted_author", str)
+"""The leader has named this person when it admitted an upload that this host takes."""
 
 
 def has_host_directories(mounts: Iterable[Mount]) -> bool:
@@ -43,9 +45,9 @@ def author_of(request: web.Request) -> str:
         return identity_of(request).name
     if HERE in request.headers and is_from_host(request):
         return request.headers.get(CODE_OF, "")
-    dispatcher = auth_parts(request).dispatcher
-    owner = dispatcher.owner_of_app(dispatcher.function_of(caller).app_id)
-    return dispatcher.owner_of(caller) if owner is None else owner
+    if ADMITTED_AUTHOR in request:
+        return request[ADMITTED_AUTHOR]
+    return auth_parts(request).dispatcher.author_of(caller)
 
 
 def check_account_owner(request: web.Request, owner: str, what: str) -> None:

@@ -1,8 +1,8 @@
 """Lets the leader admit an upload that another host takes.
 
-The host opens a channel and names the person and the size. The leader checks that person's rights
-and quota, and holds a part of the quota until the channel ends. It sees no byte of the upload,
-which therefore goes on if the leader is lost.
+The host opens a channel and names the sender and the size. The leader checks the sender's rights,
+answers with the upload's owner, and holds a part of that quota until the channel ends. It sees no
+byte of the upload, which therefore goes on if the leader is lost.
 """
 
 from __future__ import annotations
@@ -17,9 +17,10 @@ import msgspec
 
 from hostd.control.access.identities import Identities
 from hostd.control.access.standing import Standing
+from hostd.control.jobs.jobs_as_calls import JobsAsCalls
 from hostd.control.storage.accounts.upload_quotas import UploadQuotas
 from hostd.errors import AuthError, ConnectionError
-from hostd.ids import HostId
+from hostd.ids import ContainerId, HostId
 from hostd.model import Identity
 from hostd.peer import Cluster, Peers
 from hostd.store.stalls import STALL_WAIT_S
@@ -33,10 +34,11 @@ ANSWER_S: Final = STALL_WAIT_S + 30.0
 
 
 class Request(msgspec.Struct, frozen=True):
-    """Asks whether a person may upload so many bytes; None if the client has not stated them."""
+    """Asks whether a person, or the code in a container, may upload so many bytes."""
 
-    who: Identity
+    who: Identity | ContainerId
     size_bytes: int | None
+    """This is None if the client has not stated it."""
 
 
 @dataclass(frozen=True)
@@ -46,17 +48,19 @@ class UploadAdmission:
     cluster: Cluster
     identities: Identities
     quotas: UploadQuotas
+    jobs: JobsAsCalls
 
     def offer(self, peers: Peers) -> None:
         """Register the leader's service."""
         peers.serve(SERVICE, self._admit)
 
     @contextlib.asynccontextmanager
-    async def admitted_by(self, leader: HostId, request: Request) -> AsyncIterator[None]:
-        """Have the leader admit the upload that the block receives.
+    async def admitted_by(self, leader: HostId, request: Request) -> AsyncIterator[str]:
+        """Have the leader admit the upload that the block receives, and yield its owner.
 
         Raises:
             AuthError, QuotaExceededError, InvalidError: the leader has refused it.
+            NotFoundError: the leader does not know the container, or not yet.
             ConnectionError: that host does not answer as the leader.
         """
         assert self.cluster.peers is not None, "a host that is alone leads"
@@ -65,12 +69,12 @@ class UploadAdmission:
             channel.send_nowait(msgspec.msgpack.encode(request))
             try:
                 async with asyncio.timeout(ANSWER_S):
-                    is_admitted = await channel.receive() is not None
+                    owner = await channel.receive()
             except TimeoutError:
-                is_admitted = False
-            if not is_admitted:
+                owner = None
+            if owner is None:
                 raise ConnectionError("the leader has not answered whether the upload may begin")
-            yield
+            yield bytes(owner).decode()
         except BaseException:
             channel.reset()
             raise
@@ -78,13 +82,19 @@ class UploadAdmission:
 
     async def _admit(self, channel: Channel) -> None:
         request = msgspec.msgpack.decode(await channel.receive() or b"", type=Request)
-        who = request.who
         if self.cluster.leads:
             await self.identities.store.barrier()
         if not self.cluster.leads:
             raise ConnectionError("the leader has changed")
+        owner = await self._owner(request.who)
+        async with self.quotas.admitting(owner, request.size_bytes):
+            channel.send_nowait(owner.encode())
+            await channel.receive()  # The other host ends the upload of a client that falls silent.
+
+    async def _owner(self, who: Identity | ContainerId) -> str:
+        if not isinstance(who, Identity):
+            await self.jobs.admit(who)
+            return self.jobs.dispatcher.author_of(who)
         if not await Standing.of(who, who.role).holds(self.identities):
             raise AuthError(f"the access of {who.name} has ended")
-        async with self.quotas.admitting(who.name, request.size_bytes):
-            channel.send_nowait(b"")
-            await channel.receive()  # The other host ends the upload of a client that falls silent.
+        return who.name
