@@ -11,6 +11,8 @@ from collections.abc import Generator, Iterator, Mapping
 from dataclasses import dataclass
 from typing import cast
 
+import msgspec
+
 from hostd.memory import large_buffer
 from hostd.runner import wire
 
@@ -62,8 +64,7 @@ def _length_max(fields: tuple[Field, ...]) -> int:
 _LENGTH_MAX = {kind: _length_max(fields) for kind, fields in KINDS.items()}
 
 
-@dataclass(frozen=True, slots=True)
-class Frame:
+class Frame(msgspec.Struct, frozen=True):
     """One frame whose fields have the number and the sizes of its kind."""
 
     kind: int

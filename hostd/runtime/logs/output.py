@@ -16,6 +16,7 @@ import asyncio
 import contextlib
 import fcntl
 import os
+import select
 import sys
 import termios
 from collections import deque
@@ -176,6 +177,9 @@ class ContainerOutput:
             OutputPipe(recorder.streams[name], fds)
             for name, fds in _open_pipes(directory, is_adopted=is_adopted).items()
         ]
+        self._readable = select.poll()
+        for pipe in self._pipes:
+            self._readable.register(pipe.read_fd, select.POLLIN)
         self._in_turn = list(self._pipes)
         """The stream that had data first comes first, so an error follows the flood before it."""
         self._is_sink_full = recorder.is_sink_full
@@ -228,6 +232,14 @@ class ContainerOutput:
 
         Callbacks keep their order.
         """
+        stdout, stderr = self._pipes[0].lines, self._pipes[1].lines
+        if not (self._waiters or stdout.unread or stderr.unread or self._readable.poll(0)):
+            # Most inputs of a function print nothing, and this costs them one system call.
+            stdout.flush()
+            stderr.flush()
+            self._budget.release()
+            callback()
+            return
         self._waiters.append(({pipe: pipe.written_bytes() for pipe in self._pipes}, callback))
         self._notify()
         while self._waiters and self._is_reading and self._rest is None and self._step():
