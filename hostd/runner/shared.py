@@ -106,21 +106,25 @@ class Mailbox:
 
     def _hear_ready(self) -> bool:
         """Whether the stream's daemon has said that it is the one behind this socket."""
+        # A follower never says so. Python would wait for the timeout in spite of MSG_DONTWAIT.
+        self._socket.settimeout(0)
         try:
             while not self._is_ready:
-                self._receive(_socket.MSG_DONTWAIT)
+                self._receive()
         except BlockingIOError:
             return False
+        finally:
+            self._socket.settimeout(TIMEOUT_S)
         return True
 
     def _take(self, number: int) -> int:
         """The descriptor with this number; others that come before it are kept."""
         while number not in self._arrived:
-            self._receive(0)
+            self._receive()
         return self._arrived.pop(number)
 
-    def _receive(self, flags: int) -> None:
-        data, more, _, _ = self._socket.recvmsg(MESSAGE.size, _socket.CMSG_LEN(_DESCRIPTOR_BYTES), flags)
+    def _receive(self) -> None:
+        data, more, _, _ = self._socket.recvmsg(MESSAGE.size, _socket.CMSG_LEN(_DESCRIPTOR_BYTES))
         if len(data) != MESSAGE.size:
             raise OSError("the daemon has hung up")
         number, _ = MESSAGE.unpack(data)
