@@ -29,9 +29,11 @@ from hostd.api.gateway.web_leader import LeaderLostError, WebCall, WebLeader
 from hostd.errors import ConnectionError, Error, from_problem, to_problem
 from hostd.ids import CallId, FunctionId, HostId, new_id
 from hostd.model import OutputStatus
-from hostd.proxy import Headers, Upstream, drop_cookies, end_to_end, new_session
+from hostd.proxy import Headers, Upstream, drop_cookies, end_to_end, new_session, seen_from
 
 AFFINITY_COOKIE = "hostd_affinity"
+GRADIO_ROUTES = "/gradio_api/"
+"""Gradio keeps uploads and its queue in one process, and its clients cannot name our session."""
 """For browsers, which send no headers of their own; the app sets it."""
 SERVER_DEATHS_MAX = 2
 """So often a request goes to the next container when it has found a server dead."""
@@ -265,6 +267,8 @@ def session_of(request: web.BaseRequest) -> str:
     name = headers.get("Hostd-Session-Id") or headers.get("Modal-Session-Id")
     if not name and AFFINITY_COOKIE in headers.get("Cookie", ""):
         name = request.cookies.get(AFFINITY_COOKIE)
+    if not name and GRADIO_ROUTES in request.raw_path:
+        name = seen_from(request)
     # Not hash(): every host must give a session the same name.
     return hashlib.blake2b(name.encode(errors="replace"), digest_size=8).hexdigest() if name else ""
 
