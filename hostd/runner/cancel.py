@@ -21,7 +21,7 @@ from _signal import (
 from posix import O_CLOEXEC, O_RDONLY, pread, register_at_fork
 from posix import open as open_file
 
-from hostd.runner.wire import CANCEL_CELL, CANCEL_CELL_BYTES, TOKEN
+from hostd.runner.wire import CANCEL_CELL, CANCEL_CELL_BYTES, TOKEN, WITHDRAWN
 
 PAUSE_S = 0.005
 """How often a paused generator looks whether it may go on."""
@@ -32,6 +32,7 @@ class Cancellation:
 
     def __init__(self, path):
         self._cell = open_file(path, O_RDONLY | O_CLOEXEC)
+        self._last_read = b""
         self._mask = ()
         self.tokens = set()
         self.running = 0
@@ -74,8 +75,14 @@ class Cancellation:
     def refresh(self):
         """Read the cell."""
         data = pread(self._cell, CANCEL_CELL_BYTES, 0)
-        if len(data) == CANCEL_CELL_BYTES:
+        if len(data) == CANCEL_CELL_BYTES and data != self._last_read:
             self.tokens.update(CANCEL_CELL.unpack(data))
+            self._last_read = data
+
+    def is_withdrawn(self, token):
+        """Whether this input must not begin. It reads the cell, since a signal may come late."""
+        self.refresh()
+        return token | WITHDRAWN in self.tokens
 
     def wanted(self, token):
         """Whether this input is to be cancelled."""

@@ -197,7 +197,7 @@ class Runner:
         begun = monotonic_ns()
         loaded = ran = begun
         try:
-            if self._cancel.wanted(token | wire.WITHDRAWN):
+            if self._cancel.is_withdrawn(token):
                 raise values.PayloadError(wire.DECLINED, "")
             if self._cancel.wanted(token):
                 raise cancellation()

@@ -212,15 +212,12 @@ class FunctionContainer(Workload):
 
     def withdraw_input(self, token: int) -> bool:
         """Keep an input that was sent ahead from beginning; return whether that is certain."""
-        if self._stage is not Stage.READY or not self._link.has_input(token):
-            return False
-        if self._socket is None or self._container is None:
+        if self._is_reported or self._socket is None or not self._link.has_input(token):
             return False
         # The order matters. A runner that answers the input before this one after the look at the
-        # socket has got the signal by then, so it cannot begin this one.
+        # socket finds the mark in the cell, so it cannot begin this one.
         self._link.withdrawn.add(token)
         self._socket.mark_cancelled(token | WITHDRAWN)
-        self._container.signal(signal.SIGUSR1)
         if not self._link.waits_behind_another(token):
             return False
         self.cancel_input(token)
