@@ -297,7 +297,7 @@ class Scheduler:
         return container.pool.owner if container.head is None else container.head.call.owner
 
     def author_of(self, container_id: ContainerId) -> str:
-        """Return whose code a live container runs, or raise NotFoundError."""
+        """Return whose code a live container runs."""
         owner = self.owner_of_app(self.function_of(container_id).app_id)
         return self.owner_of(container_id) if owner is None else owner
 

@@ -4,16 +4,22 @@ The largest file fits neither on the leader nor on host 4, which the client has 
 on hosts 2 and 3, and whatever the leader sends of it shows on the leader's link.
 """
 
+import io
 import json
+import os
+import re
 import shutil
 import subprocess
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 from blake3 import blake3
 
+import hostd
 from hostd.errors import NotFoundError
-from tests.cluster.jobs import host_id_of
+from hostd.sdk.client import Client
+from tests.cluster.lab import wait_for
 from tests.support.small_lab import MIB, SmallLab
 
 pytestmark = [pytest.mark.cluster, pytest.mark.root]
@@ -95,14 +101,16 @@ def test_a_damaged_copy_is_not_served(lab, data):
 @pytest.mark.long
 @pytest.mark.parametrize("number", [2, 4], ids=["its host has room", "its host has none"])
 def test_the_upload_of_a_job_does_not_pass_the_leader(lab, number):
-    program = f"""if True:
-        import io, os, hostd
-        with hostd.Volume.from_name("set").batch_upload() as batch:
-            batch.put_file(io.BytesIO(os.urandom({SIZES[0]})), "made-{number}")
-    """
-    place = ("--no-files", "--host", host_id_of(lab.host(number)))
+    job = lab.job(number, "echo $HOSTD_TOKEN; sleep 600").split()[0]
+    [credential] = wait_for("its credential", lambda: re.findall(r"hc_\S+", lab.ctl("logs", job)))
     before = received_bytes(lab, 1)
-    lab.ctl("submit", "--wait", *place, "python", "-c", program)
+    with closing(Client(socket_path=str(lab.host(number).socket), token=credential)) as client:
+        with hostd.Volume.from_name("set", client=client).batch_upload() as batch:
+            batch.put_file(io.BytesIO(os.urandom(SIZES[0])), f"made-{number}")
+        lab.ctl("job", "cancel", job)
+        lab.try_ctl("job", "wait", job)
+        with pytest.raises(ConnectionError, match="has ended"):
+            client.request("POST", "/api/v1/blobs")
     assert f"made-{number}" in lab.ctl("volume", "ls", "set")
     assert received_bytes(lab, 1) - before < SIZES[0] / 2
 

@@ -19,7 +19,7 @@ from hostd.control.access.identities import Identities
 from hostd.control.access.standing import Standing
 from hostd.control.jobs.jobs_as_calls import JobsAsCalls
 from hostd.control.storage.accounts.upload_quotas import UploadQuotas
-from hostd.errors import AuthError, ConnectionError
+from hostd.errors import AuthError, ConnectionError, NotFoundError
 from hostd.ids import ContainerId, HostId
 from hostd.model import Identity
 from hostd.peer import Cluster, Peers
@@ -94,6 +94,8 @@ class UploadAdmission:
     async def _owner(self, who: Identity | ContainerId) -> str:
         if not isinstance(who, Identity):
             await self.jobs.admit(who)
+            if not self.jobs.dispatcher.has_container(who):
+                raise NotFoundError(f"the leader does not know container {who}")
             return self.jobs.dispatcher.author_of(who)
         if not await Standing.of(who, who.role).holds(self.identities):
             raise AuthError(f"the access of {who.name} has ended")
