@@ -210,7 +210,7 @@ class RemoteContainer:
         Raises:
             ConnectionError: the host cannot be reached.
         """
-        self._open(Launch(self.id, self._function, gpus, acknowledges=True))
+        self._open(Launch(self.id, self._function, gpus, acknowledges=True, pauses=True))
 
     def inherit(self, inputs: Sequence[HeldInput], logged_until_us: int = 0) -> None:
         """It has these inputs from an earlier leader; their times are on this host's clock.

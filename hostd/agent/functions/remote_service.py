@@ -133,6 +133,8 @@ class ContainerService:
         container_id = order.container_id
         reporter = _Reporter(channel, partial(self._custody.acknowledge, container_id))
         handle = self._begin(channel.host_id, order, reporter)
+        if not order.pauses:
+            reporter.retire = handle.stop
         if order.acknowledges if isinstance(order, Launch) else order.logged_until_us is not None:
             self._custody.expect_acknowledgements(container_id)
         self._followed[container_id] = channel.host_id, reporter
@@ -258,6 +260,8 @@ class _Reporter:
 
     def __init__(self, channel: Channel, acknowledge: Callable[[int], None]) -> None:
         self.acknowledge = acknowledge
+        self.retire: Callable[[], None] | None = None
+        """Ends a retiring container, if its leader is older than 0.6.0 and would keep using it."""
         self.over = asyncio.Event()
         """It has exited, or nobody listens."""
         self.ready = asyncio.Event()
@@ -312,7 +316,8 @@ class _Reporter:
         timings: InputTimings,
     ) -> None:
         output = Output(token, status, list(fields), timings)
-        self.tell(output)
+        if self.retire is None or status != "failed" or fields[0] != DECLINED:
+            self.tell(output)  # An older leader runs declined inputs again when the container ends.
         if status == "yield" and self._channel.pending_bytes > UNSENT_BYTES_MAX:
             self.congested.set()
         if status != "yield" and (held := self.inputs.pop(token, None)) is not None:
@@ -320,6 +325,8 @@ class _Reporter:
             self._answers.append((self._loop.time(), held, output, size))
             self._bytes += size
             self.forget_arrived()
+        if self.retire is not None and timings.is_retiring and not self.inputs:
+            self.retire()
 
     def line(self, stream: str, text: bytes, at_us: int) -> None:
         """Send a line of a build step, which is not kept here."""

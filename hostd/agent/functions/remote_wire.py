@@ -28,6 +28,8 @@ class Launch(msgspec.Struct, frozen=True, array_like=True, tag="launch"):
     """Their ids; for it alone."""
     acknowledges: bool = False
     """The leader sends ``Acknowledge``, which one of hostd 0.1.0 does not."""
+    pauses: bool = False
+    """The leader has hostd 0.6.0 or later, as in ``Resume``."""
 
 
 class Resume(msgspec.Struct, frozen=True, array_like=True, tag="resume"):
