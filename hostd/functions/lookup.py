@@ -234,7 +234,9 @@ class Lookup:
         if self._history is not None and len(ref) >= PREFIX_CHARS_MIN:
             past = await self._history.call(ref)
         if past is None:
-            raise NotFoundError(f"call {ref} does not exist")
+            raise NotFoundError(
+                f"call {ref} does not exist", hint="hostctl calls list shows the ids"
+            )
         return past
 
     # --- explanations --------------------------------------------------------------------------
