@@ -135,7 +135,7 @@ class Input:
         self.failed_in = ""
         """The container in which it has failed last, which its retry avoids."""
         self.batch_size = 0
-        """Of the batch in which it has run last."""
+        """The input has last run in a batch of this size."""
         self.losses = 0
         self.yielded = call.yielded_before
         """How many of its values were delivered. After the first, it must not run again."""

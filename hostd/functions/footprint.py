@@ -40,7 +40,7 @@ SAMPLED_MAX: Final = 8
 COMPUTING_CORES: Final = 0.5
 """A container that wants fewer cores than this mostly waits."""
 KEPT_SHARE: Final = 0.75
-"""Of the last measurement in the next: a pause in the computing must not start many containers."""
+"""The last measurement keeps this weight, so that a pause does not start many containers."""
 BUSY_SHARE: Final = 0.95
 MEMORY_RESERVE_SHARE: Final = 0.05
 MIB: Final = 2**20
@@ -59,7 +59,7 @@ class Footprint:
         """What a busy container would use on an empty host. None: none was measured yet."""
         self.used_cores = 0.0
         self.memory_mib = 0.0
-        """Of the largest container, without the cache of files."""
+        """The largest container uses this much, without the cache of files."""
         self.is_awaited = False
         """A first measurement is under way."""
         self._readings: dict[ContainerId, _Reading] = {}

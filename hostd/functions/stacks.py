@@ -28,7 +28,7 @@ class StackDump:
     def __init__(self, asked_us: int) -> None:
         self.asked_us = asked_us
         self._stacks: list[list[_Frame]] = []
-        """For each thread and task, the innermost frame first."""
+        """Each thread and task has a stack, whose innermost frame comes first."""
         self._is_inside = False
 
     def take(self, line: bytes) -> bool:

@@ -98,7 +98,7 @@ class Constraints(NamedTuple):
     data_away: str = ""
     """Why no host can read its data at present. The allocator works it out."""
     exhausted: tuple[HostId, ...] = ()
-    """Hosts whose cores or memory are too busy for one more container of this function."""
+    """These hosts lack the cores or the memory for one more container of this function."""
 
 
 class Software(NamedTuple):

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 WINDOW_BYTES_MIN = 2**20
 RESULT_OVERHEAD_BYTES = 512
-"""The same figures as in hostd/model, which needs msgspec; a test compares them."""
+"""These figures repeat those of hostd/model, which needs msgspec. A test compares them."""
 REPORT_BYTES = WINDOW_BYTES_MIN // 4
 """It must stay below half of the smallest window, where the host resumes a producer."""
 
