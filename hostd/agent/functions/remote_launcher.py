@@ -138,7 +138,7 @@ class RemoteContainer:
         """Streams that ran when a connection was lost."""
         self._listens = True
         """Not from the loss of the connection until its host has said which inputs it has."""
-        self._unsent: list[CancelInput | PauseInput | Stop | Kill] = []
+        self._unsent: list[CancelInput | PauseInput | WithdrawInput | Stop | Kill] = []
         """Other orders of that time."""
         self._logged_until_us = 0
         """The time of its last line that has arrived."""
