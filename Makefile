@@ -29,7 +29,7 @@ MYPY_CLIENT := $(VENV)/bin/mypy hostd/cli hostd/sdk --follow-imports silent --ex
 # What CI leaves to `make test-slow` and `make test-vm`.
 QUICK := not long and not vm
 
-.PHONY: help setup demo demo-cloud bundle lock client-types lint-ui test test-extended test-slice test-ci test-all durations test-fast fuzz test-root test-cluster test-slow test-vm test-release soak soak-files soak-slow sim sim-storage sim-cloud mutants bench screenshots fmt lint type type-clients house check clean
+.PHONY: help setup demo demo-cloud bundle lock client-types lint-ui test test-extended test-slice test-ci test-all durations test-fast fuzz test-root test-cluster test-slow test-vm test-release soak soak-files soak-slow sim sim-storage sim-cloud mutants bench chart screenshots fmt lint type type-clients house check clean
 
 help: ## This list
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/\1\t\2/p' Makefile | expand -t 16
@@ -131,9 +131,12 @@ sim-cloud: $(READY) ## The laws of cloud pools under virtual time: SEEDS=10000 n
 mutants: $(READY) ## Deliberate bugs in the core of the store, each of which the tests must catch
 	$(RESUMABLE) tests/sim/test_mutants.py
 
-bench: $(TEST_READY) ## Benchmarks, as JSON. It goes on where it stopped; docs/benchmarks.md names the peers to install
+bench: $(TEST_READY) ## Benchmarks, as JSON. It goes on where it stopped; docs/internals/measurements.md names the peers to install
 	$(PYTHON) -m pip install -q numpy uvicorn jsonschema pyroute2 dnspython
 	$(PYTHON) -m benchmarks $(ARGS)
+
+chart: $(TEST_READY) ## Draw the chart of docs/benchmarks.md from that page's table
+	$(PYTHON) -m scripts.benchmark_chart
 
 screenshots: $(READY) ## Pictures of the web UI in docs/ui, from a real host
 	$(PYTHON) -m scripts.screenshots

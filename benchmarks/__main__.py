@@ -1,4 +1,4 @@
-"""Run the benchmarks one after the other, with the options that docs/benchmarks.md names.
+"""Run the benchmarks one after the other, with the options that the manual names.
 
 They take hours, so each result is kept under its commit, and the next run goes on with those that
 have none. A benchmark that fails does not stop the others.
@@ -42,7 +42,7 @@ OPTIONS = {
     "logs": ["--lines 70000"],
     "many_hosts": [
         "idle kills --hosts 3 --seconds 5 --against 0.5.0",
-        "idle --against 0.5.0 --seconds 30",
+        "idle --seconds 30",
         "busy --seconds 30",
         "faults --hosts 32",
     ],

@@ -66,6 +66,7 @@ def test_an_unknown_name_is_refused(root, capsys):
 def test_the_page_names_the_options_that_make_bench_uses():
     runs = bench.all_runs(bench.ROOT)
     names = "|".join(run.split()[0] for run in runs)
-    page = (bench.ROOT / "docs/benchmarks.md").read_text()
+    pages = ("docs/benchmarks.md", "docs/internals/measurements.md")
+    page = "".join((bench.ROOT / each).read_text() for each in pages)
     named = re.findall(rf"`((?:{names}) [-a-z][^`]*)`", page)
     assert set(named) == {run for run in runs if " " in run}

@@ -3,7 +3,8 @@
 Hosts that already have a blob come first in its order, so that only the lacking copies travel.
 An unwell host comes last in each blob's order, also if it becomes unwell while it works on its
 copies. Its order stays open while stand-ins are asked, and whoever answers first counts. If no well
-host can stand in, the writer waits for the unwell one, so no acknowledgement has fewer copies.
+host can stand in, the writer waits for the unwell one, until that has been silent for
+``SILENCE_S``. The batch then ends with fewer copies, and its caller is given the reason.
 """
 
 from __future__ import annotations
