@@ -129,5 +129,5 @@ export const Facts = ({ rows }) => html`<dl class="facts">
  * @param {{tabs: [string, string][], chosen: string, choose: (id: string) => void}} props
  */
 export const Tabs = ({ tabs, chosen, choose }) => html`<div class="tabs" role="tablist">
-  ${tabs.map(([id, text]) => html`<button role="tab" aria-selected=${id === chosen} onClick=${() => choose(id)}>${text}</button>`)}
+  ${tabs.map(([id, text]) => html`<button key=${id} role="tab" aria-selected=${id === chosen} onClick=${() => choose(id)}>${text}</button>`)}
 </div>`;

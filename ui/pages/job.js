@@ -27,7 +27,7 @@ export default function Job({ id }) {
   const record = useResource(job && !notOpen(job) ? `/jobs/${job.id}/provenance` : null, "state").data;
   const [whole, index] = (job?.id ?? "").split("_");
   const isArray = job?.array && !index;
-  const tabs = [["log", "Log"], ["curves", "Resources"], ...(job?.state === "running" ? [["diagnosis", "Diagnosis"]] : []), ["attempts", "Attempts"], ...(isArray ? [["tasks", "Tasks"]] : []), ["files", "Files"], ["about", "About"]];
+  const tabs = [["log", "Log"], ["curves", "Resources"], ["attempts", "Attempts"], ...(isArray ? [["tasks", "Tasks"]] : []), ["files", "Files"], ["about", "About"], ...(job?.state === "running" ? [["diagnosis", "Diagnosis"]] : [])];
   const tab = tabs.find(([name]) => name === query("tab"))?.[0] ?? "log";
   // A log is followed until its job ends: after a rerun it is asked for anew.
   const run = useRef({ number: 0, hasEnded: false });
