@@ -91,7 +91,7 @@ class StackReader:
         if container.cgroup.spare_bytes() < NEEDED_BYTES:
             raise ConflictError(
                 f"{container.id} is so close to its memory limit that py-spy might get it killed",
-                hint=f"py-spy needs up to {NEEDED_BYTES >> 20} MiB of the container's memory",
+                hint=f"stacks are read only while {NEEDED_BYTES >> 20} MiB of its memory are free",
             )
         await asyncio.to_thread(self._kit.mount_in, container.pid)
         until_s = time.monotonic() + ALL_DUMPS_S
@@ -135,6 +135,8 @@ def _pythons(container: Container) -> list[ContainerProcess]:
     """Go by the executable, because trainers change their command lines. Blocks."""
     found = []
     for each in container.processes():
+        if container.has_init and each.host_pid == container.pid:
+            continue  # The init of a warm job is a Python of ours.
         with contextlib.suppress(OSError):  # It has ended.
             if _PYTHON.fullmatch(Path(f"/proc/{each.host_pid}/exe").readlink().name):
                 found.append(each)
