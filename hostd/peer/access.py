@@ -70,6 +70,7 @@ SERVICES: Mapping[str, Caller] = {
     "jobs.wake": _LAB,
     "logs.read": _LAB,
     "meter.curves": _LAB,
+    "meter.load": _LAB,
     "models.answer": _LAB,
     "models.find": _LAB,
     "relay.connect": _LAB,

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from hostd.ids import HostId
     from hostd.peer import Peers
 
-SERVICE: Final = "runtime.load"
+SERVICE: Final = "meter.load"
 SAMPLES: Final = 20
 SAMPLE_EVERY_S: Final = 0.025
 THREADS_MAX: Final = 256
