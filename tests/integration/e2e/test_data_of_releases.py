@@ -283,6 +283,7 @@ def test_its_curves_earlier_attempts_and_users_own_names_open(release, tmp_path)
     with DaemonProcess(data, **{"api.listen": address}) as daemon:
         table = output(daemon, "job", "compare", "sweep")
         assert {"0.13", "0.23"} <= set(table.split())
+        assert [line.split()[-1] for line in table.splitlines()[1:]] == ["0.11", "0.21"]
         output(daemon, "job", "get", "retried", "--attempt", "1", "--to", str(tmp_path))
         assert [each.read_text() for each in tmp_path.rglob("model")] == ["first\n"]
         job = ("submit", "--no-files", "--wait", "--image", "mine", "--secret", "wandb")
