@@ -13,8 +13,8 @@ from contextlib import suppress
 PIECE_BYTES = 256 * 1024
 """Of a stream that is worked on piece by piece. malloc gives memory of this size again and again;
 pieces of 1 MiB are new pages each time, and took five times as long to send (2026-12)."""
-HUGE_BYTES_MIN = 4 * 2**20
-"""Below it the faults are few."""
+HUGE_BYTES_MIN = 2 * 2**20
+"""A buffer of one huge page or more is mapped, so the system gets it back as soon as it is free."""
 _HUGE_PAGE = getattr(mmap, "MADV_HUGEPAGE", None)
 
 

@@ -240,6 +240,8 @@ class ClientStream:
         """Of the calls of a client that is no container."""
         self._socket = socket
         self._outbox = _Outbox(self._flush_soon)
+        self._unsent: deque[Message] = deque()
+        """These have left the outbox, and wait for room in the socket."""
         self._will_flush = False
         self._calls: set[CallId] = set()
         self._flows: dict[CallId, Flow] = {}
@@ -306,15 +308,19 @@ class ClientStream:
 
     def _flush(self) -> None:
         self._will_flush = False
-        if self._socket.may_write:
-            for message in self._outbox.take():
-                self._socket.send(message)
-            for flow in () if self._reports_taken else tuple(self._flows.values()):
-                flow.note_taken(flow.untaken_bytes)
+        # The transport frees a write only when all of it is sent, so it gets one message at a time.
+        while self._socket.may_write:
+            self._unsent = self._unsent or self._outbox.take()
+            if not self._unsent:
+                for flow in () if self._reports_taken else tuple(self._flows.values()):
+                    flow.note_taken(flow.untaken_bytes)
+                return
+            self._socket.send(self._unsent.popleft())
 
     def end(self) -> None:
         """Close it; what the dispatcher told it last is sent before."""
-        for message in self._outbox.take():
+        unsent, self._unsent = self._unsent, deque()
+        for message in (*unsent, *self._outbox.take()):
             self._socket.send(message)
         self._socket.close(1001, b"the daemon stops")
 
