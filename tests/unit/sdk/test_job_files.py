@@ -32,7 +32,7 @@ class Host:
         yield from ()
         items = [self.record(path) for path in (*self.links, *self.files)]
         reply = {"items": items, "state": "succeeded", "saved_at_us": 1, "is_stopping": False}
-        reply |= {"unsaved": "", "lacks_last_files": False}
+        reply |= {"unsaved": "", "lacks_last_files": False, "purged": ""}
         return json.dumps(reply | {"leased_save": None}).encode(), __version__
 
     def chunks(self, method, route, body, timeout):
