@@ -57,6 +57,8 @@ class Story:
             f"{type(self).__name__}-{seed}".lower(),
         )
         self.host, self.image, self.log = lab.hosts[0], image, []
+        self.removed = set()
+        """Somebody has deleted or renamed these paths of the volume."""
         self.host_ids = [host_id_of(each) for each in lab.hosts]
         self.lines = (f"line-{number}" for number in itertools.count())
         self.began_s = time.time()
@@ -119,6 +121,7 @@ class Story:
         with suppress(FileNotFoundError, QuotaExceededError):
             if removes:
                 self.volume.remove_file(path, recursive=True)
+                self.removed.add(path)
             else:
                 with self.volume.batch_upload(force=True) as batch:
                     batch.put_file(io.BytesIO(f"{line}\n".encode()), path)
@@ -288,10 +291,17 @@ class Story:
         lines = set()
         for each in conflicts:
             self.log.append(f"conflict {each}")
-            parties = [each["written_by"], *[each["lost_to"]] * (each["kind"] != "over_quota")]
+            parties = [each["written_by"]]
+            if each["kind"] != "over_quota" and not self.has_yielded_to_a_deletion(each):
+                parties.append(each["lost_to"])
             if all(map(self.is_warned, parties)):
                 lines |= self.lines_of(each["path"], f"conflict={each['id']}")
         return lines
+
+    def has_yielded_to_a_deletion(self, conflict):
+        """Such a conflict has no second writer, and whoever deleted the file has lost nothing."""
+        was_removed = any(f"{conflict['path']}/".startswith(f"{each}/") for each in self.removed)
+        return conflict["kind"] == "late" and was_removed and not conflict["lost_to"]["owner"]
 
     def is_warned(self, author):
         if author["title"] == RECOVERY.title:
@@ -355,6 +365,8 @@ class Story:
         written, destroyed = json.loads(said)
         self.written.update(written)
         self.destroyed.update(destroyed)
+        if top == "/data":
+            self.removed.update(path for verb, path, *_ in steps if verb in ("rename", "delete"))
 
     def lines_at(self, container, *places):
         script = 'find "$@" -type f -exec cat {} + 2>/dev/null; true'
