@@ -4,11 +4,10 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple
 
-from hostd.sdk import clusters
+from hostd.sdk import clusters, context
 from hostd.sdk.app import App
 from hostd.sdk.arguments import with_modal_keywords
 from hostd.sdk.context import environment_of
-from hostd.sdk.context import stop_fetching_inputs as stop_fetching_inputs
 from hostd.sdk.twin import Both, also_in_loops
 
 if TYPE_CHECKING:
@@ -58,6 +57,12 @@ def get_cluster_info() -> ClusterInfo:
 def get_fabric_peers() -> list[int]:
     """The ranks whose GPUs share memory with this one's across hosts: itself."""
     return [clusters.Cluster.from_context().container_rank()]
+
+
+@Both
+def stop_fetching_inputs() -> None:
+    """Have this container replaced after the inputs that it runs."""
+    context.stop_fetching_inputs()
 
 
 @Both
