@@ -5,8 +5,6 @@ from __future__ import annotations
 import asyncio
 import re
 from collections.abc import Sequence
-from functools import cache
-from pathlib import Path
 
 import msgspec
 from blake3 import blake3
@@ -25,6 +23,12 @@ SOURCE, REPORT = "/run/hostd/source", b"/.hostd/project.json"
 """As in ``hostd/runner/project``."""
 REPORT_BYTES_MAX = 32 << 20
 """This is enough for the digests of 200,000 files."""
+_PROGRAM_REVISION = "7e2a48e9f56206bf64374ecd9ad0ad9d018c6ae03dde72a7095640f0b126c473"
+"""This text stands for ``hostd/runner/project`` in the step's key, and is the one that 0.5.0 uses.
+
+A change of it makes every lab build all its projects again, which can take hours and may resolve
+other versions. So change it only if the new program cannot work on the images of the earlier one.
+"""
 _AGENT_SOCKET = "/run/hostd/ssh-agent"
 _START = f"""\
 for needs in "and __import__('importlib.util').util.find_spec('pip')" ""; do
@@ -64,20 +68,13 @@ def may_have_exports(images: ImageStore, image: ImageId) -> bool:
         return True
 
 
-@cache
-def _program_digest() -> str:
-    """Return the digest of the step's program, so that a mended one runs again."""
-    paths = sorted((Path(__file__).parent.parent / "runner/project").glob("*.py"))
-    return blake3(b"".join(map(Path.read_bytes, paths))).hexdigest()
-
-
 def work_of(step: SetUpProject, files: AnySource, secrets: Sequence[Mount]) -> RunWork:
     """Return the command of the step, whose key does not depend on the files."""
     lent = list(secrets)
     if step.known_hosts is not None:
         lent.append(Mount(kind="ssh", target=_AGENT_SOCKET, id="default", is_required=True))
     names = [each.variable or each.target for each in lent]
-    keyed = [_program_digest(), step.owner, step.identity, step.plan, names]
+    keyed = [_PROGRAM_REVISION, step.owner, step.identity, step.plan, names]
     return RunWork(
         args=("/bin/sh", "-c", _START),
         stdin=msgspec.json.encode(

@@ -4,7 +4,6 @@ import json
 import shutil
 import sqlite3
 import subprocess
-import sys
 import tempfile
 from contextlib import closing
 from pathlib import Path
@@ -14,12 +13,12 @@ import pytest
 
 import hostd
 from hostd.store import SCHEMA_VERSION
-from tests.base_image import copy_base_image, key_of_releases
 from tests.cluster.jobs import host_id_of
 from tests.cluster.lab import wait_for
 from tests.daemon_process import CACHE, DaemonProcess, free_port
-from tests.releases import SCHEMAS, unpack_release
+from tests.releases import SCHEMAS
 from tests.support.backups import back_up, restored
+from tests.support.released_daemon import released_daemon
 
 FILL = """
 import io, hostd
@@ -63,19 +62,9 @@ def release(request):
     version = request.param
     with tempfile.TemporaryDirectory(dir=CACHE) as name:
         top = Path(name)
-        source = unpack_release(version, top / "source")
         (top / "passphrase").write_text(PASSPHRASE)
-        python = ["env", "-C", str(source), f"PYTHONPATH={source}", sys.executable]
-        record = (
-            "import asyncio, sys; from pathlib import Path; import tests.daemon_process as d;"
-            " asyncio.run(d.record_layers(Path(sys.argv[1]), dict.fromkeys(sys.argv[3:], sys.argv[2])))"
-        )
-        key, image = copy_base_image(top / "data")
-        subprocess.run(
-            [*python, "-c", record, top / "data", image, key, key_of_releases()], check=True
-        )
-        daemon = DaemonProcess(top / "data", **{"api.listen": f"127.0.0.1:{free_port()}"})
-        daemon.program = [*python, "-m", "hostd.daemon"]
+        listen = {"api.listen": f"127.0.0.1:{free_port()}"}
+        daemon, python = released_daemon(version, top, **listen)
         with daemon:
             said = subprocess.check_output([*python, "-c", FILL], env=daemon.environ, text=True)
             assert daemon.client().request("GET", "/api/v1/status")["version"] == version
