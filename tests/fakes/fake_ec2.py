@@ -2,10 +2,11 @@
 
 That is: signatures and rights, client tokens per zone, the limit of user data, unknown images and
 types, late listings, refusals, quotas, prices, Ubuntu's parameters, and addresses that lead nowhere
-(moto invents real ones).
+(moto invents real ones). The front's own answers are checked against AWS's models in botocore.
 """
 
 import base64
+import functools
 import itertools
 import json
 import os
@@ -13,6 +14,7 @@ import re
 from urllib.parse import parse_qsl, urlencode
 from xml.sax.saxutils import escape
 
+import botocore.session
 from botocore.auth import SigV4Auth
 from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
@@ -55,6 +57,26 @@ def _xml(value):
     if isinstance(value, list):
         return "".join(f"<item>{_xml(each)}</item>" for each in value)
     return escape(str(value))
+
+
+@functools.cache
+def _model(service):
+    name = "service-quotas" if service == "servicequotas" else service
+    return botocore.session.Session().get_service_model(name)
+
+
+def _check(value, shape, where):
+    """Fail on a name or an enumerated value that AWS does not have. boto3 would drop it."""
+    if shape.type_name == "structure":
+        members = {each.serialization.get("name", key): each for key, each in shape.members.items()}
+        for key, each in value.items():
+            assert key in members, f"{where} has no field {key}"
+            _check(each, members[key], f"{where}.{key}")
+    elif shape.type_name == "list":
+        for each in value if isinstance(value, list) else [value["member"]]:
+            _check(each, shape.member, where)
+    elif getattr(shape, "enum", None):
+        assert value in shape.enum, f"{where} cannot be {value}"
 
 
 def _tags(form):
@@ -169,6 +191,7 @@ class FakeEC2(FakeCloud):
             return status, _xml(document).encode()
         if isinstance(found, tuple):
             return found
+        _check(found, _model(service).operation_model(action).output_shape, action)
         if is_json:
             return 200, json.dumps(found).encode()
         found = found if service == "ec2" else {f"{action}Result": found}

@@ -1,16 +1,14 @@
 """Compute Engine, as far as hostd asks it: tokens, rights, and operations that fail late.
 
-With ``HOSTD_TEST_GCE_DISCOVERY`` naming Google's ``compute.v1.json`` (it is in the wheel of
-google-api-python-client), every request and answer is also held against that document.
+If ``discovery`` is set to Google's ``compute.v1.json``, every request and answer is also checked
+against that document.
 """
 
 import functools
 import json
-import os
 import re
 import uuid
 from datetime import UTC, datetime
-from pathlib import Path
 from urllib.parse import parse_qsl, urlsplit
 
 import jwt
@@ -96,14 +94,8 @@ def private_key(_which=0):
     return pem.decode(), key.public_key()
 
 
-@functools.cache
-def _discovery():
-    path = os.environ.get("HOSTD_TEST_GCE_DISCOVERY")
-    return json.loads(Path(path).read_text()) if path else None
-
-
-def _walk(value, schema, where):
-    schema = _discovery()["schemas"][schema["$ref"]] if "$ref" in schema else schema
+def _walk(document, value, schema, where):
+    schema = document["schemas"][schema["$ref"]] if "$ref" in schema else schema
     kinds = {
         "object": dict,
         "array": list,
@@ -116,19 +108,17 @@ def _walk(value, schema, where):
     assert value in schema.get("enum", [value]), f"{where} cannot be {value}"
     if isinstance(value, list):
         for each in value:
-            _walk(each, schema["items"], where)
+            _walk(document, each, schema["items"], where)
     elif isinstance(value, dict):
         for key, each in value.items():
             inner = schema.get("properties", {}).get(key, schema.get("additionalProperties"))
             assert inner, f"{where} has no field {key}"
-            _walk(each, inner, f"{where}.{key}")
+            _walk(document, each, inner, f"{where}.{key}")
 
 
-def hold_to_discovery(verb, path, query, body, answer):
+def hold_to_discovery(document, verb, path, query, body, answer):
     methods = (
-        each
-        for resource in _discovery()["resources"].values()
-        for each in resource["methods"].values()
+        each for resource in document["resources"].values() for each in resource["methods"].values()
     )
     method = next(
         each
@@ -138,8 +128,8 @@ def hold_to_discovery(verb, path, query, body, answer):
     )
     assert query.keys() <= method["parameters"].keys(), f"{method['id']} takes no {query}"
     if body is not None:
-        _walk(body, method["request"], method["id"])
-    _walk(answer, method["response"], f"the answer of {method['id']}")
+        _walk(document, body, method["request"], method["id"])
+    _walk(document, answer, method["response"], f"the answer of {method['id']}")
 
 
 class FakeGCE(FakeCloud):
@@ -161,6 +151,7 @@ class FakeGCE(FakeCloud):
         self.looks = 1
         """An operation is done when it is looked at so often."""
         self.deletion_fails = False
+        self.discovery = None
 
     @property
     def credentials(self):
@@ -230,8 +221,8 @@ class FakeGCE(FakeCloud):
                 "errors": [{"reason": reason, "message": words}],
             }
             return status, json.dumps({"error": error}).encode()
-        if _discovery() and path.startswith("projects/"):
-            hold_to_discovery(method, path, query, body, found)
+        if self.discovery and path.startswith("projects/"):
+            hold_to_discovery(self.discovery, method, path, query, body, found)
         return 200, json.dumps(found).encode()
 
     def _token(self, form):

@@ -1,5 +1,9 @@
 """The contract of a provider, for EC2 and GCE alike, against their stand-ins."""
 
+import json
+import shutil
+import subprocess
+import sys
 from contextlib import AsyncExitStack
 
 import pytest
@@ -16,17 +20,35 @@ from hostd.scheduler.gpus import is_kind
 from tests.fakes.clouds import fake_cloud
 
 CLUSTER = new_id("cl")
+GOOGLES_CLIENT = "google-api-python-client==2.190.0"
+"""It describes the channel v1, which hostd uses. The newest releases describe a dated version."""
+CHECKED_GCP = pytest.param("gcp-checked", marks=pytest.mark.long)
+"""This stand-in fails on each request or answer that Google's description of the API rules out."""
 only_aws = pytest.mark.parametrize("cloud", ["aws"], indirect=True)
 long_on_aws = pytest.mark.parametrize(
-    "cloud", [pytest.param("aws", marks=pytest.mark.long), "gcp"], indirect=True
+    "cloud", [pytest.param("aws", marks=pytest.mark.long), "gcp", CHECKED_GCP], indirect=True
 )
-only_gcp = pytest.mark.parametrize("cloud", ["gcp"], indirect=True)
+only_gcp = pytest.mark.parametrize("cloud", ["gcp", CHECKED_GCP], indirect=True)
 
 
-@pytest.fixture(params=["aws", "gcp"])
+@pytest.fixture(scope="module")
+def gce_discovery(tmp_path_factory):
+    """Google's description of the API, which is a part of its client library."""
+    target = tmp_path_factory.mktemp("google")
+    install = [sys.executable, "-m", "pip", "install", "-q", "--no-deps", "--no-compile"]
+    subprocess.run([*install, "--target", target, GOOGLES_CLIENT], check=True)
+    (document,) = target.rglob("compute.v1.json")
+    yield json.loads(document.read_text())
+    shutil.rmtree(target)
+
+
+@pytest.fixture(params=["aws", "gcp", CHECKED_GCP])
 def cloud(request, monkeypatch):
     monkeypatch.setenv("HOSTD_TEST_TIME_SCALE", "0.02")
-    with fake_cloud(request.param) as cloud:
+    provider, _, is_checked = request.param.partition("-")
+    with fake_cloud(provider) as cloud:
+        if is_checked:
+            cloud.discovery = request.getfixturevalue("gce_discovery")
         yield cloud
 
 
