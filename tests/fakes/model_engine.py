@@ -23,6 +23,15 @@ slots = threading.Semaphore(int(os.environ.get("SLOTS", "32")))
 released = threading.Event()
 
 
+def problem(message):
+    return {"error": {"message": message, "type": "invalid_request_error"}}
+
+
+def completion(asked, kind, choices):
+    names = {"id": "chatcmpl-1", "object": kind, "model": asked.get("model", "")}
+    return {**names, "created": int(time.time()), "choices": choices}
+
+
 class Engine(BaseHTTPRequestHandler):
     protocol_version = "HTTP/1.1"
     timeout = 5  # As in uvicorn, which vLLM uses.
@@ -59,7 +68,7 @@ class Engine(BaseHTTPRequestHandler):
     def do_POST(self):
         body = self.rfile.read(int(self.headers["Content-Length"]))
         if not slots.acquire(blocking=False):
-            return self._whole(429, {"error": {"message": "all slots are taken"}})
+            return self._whole(429, problem("all slots are taken"))
         try:
             time.sleep(TOKEN_S)
             if self.path == "/v1/audio/speech":
@@ -77,13 +86,15 @@ class Engine(BaseHTTPRequestHandler):
 
     def _infer(self, asked):
         if self.path == "/v1/embeddings":
-            data = [{"index": 0, "embedding": [float(len(asked["input"]))]}]
-            return self._whole(200, {"data": data, "usage": {"prompt_tokens": 3}})
+            data = [{"object": "embedding", "index": 0, "embedding": [float(len(asked["input"]))]}]
+            names = {"object": "list", "model": asked.get("model", "")}
+            usage = {"prompt_tokens": 3, "total_tokens": 3}
+            return self._whole(200, {**names, "data": data, "usage": usage})
         if self.path != "/v1/chat/completions":
             return self._whole(200, {"route": self.path, "key": self.headers["X-Api-Key"]})
         order = asked["messages"][-1]["content"]
         if order == "refuse":
-            return self._whole(400, {"error": {"message": "the prompt is too long"}})
+            return self._whole(400, problem("the prompt is too long"))
         if order == f"die on {os.uname().nodename}":
             os._exit(1)
         if order == "release":
@@ -91,18 +102,27 @@ class Engine(BaseHTTPRequestHandler):
         if not asked.get("stream"):
             facts = {"word": WORD, "key": self.headers["Authorization"], "on": os.uname().nodename}
             message = {"role": "assistant", "content": json.dumps(facts)}
-            return self._whole(200, {"choices": [{"index": 0, "message": message}], "usage": USAGE})
+            choices = [{"index": 0, "message": message, "finish_reason": "stop"}]
+            answer = completion(asked, "chat.completion", choices)
+            return self._whole(200, {**answer, "usage": USAGE})
         self.send_response(200)
         self.send_header("Content-Type", "text/event-stream")
         self.send_header("Transfer-Encoding", "chunked")
         self.end_headers()
-        self._stream(order, asked.get("stream_options", {}).get("include_usage"))
+        self._stream(order, asked)
         return None
 
-    def _stream(self, order, tells_usage):
+    def _stream(self, order, asked):
+        tells_usage = asked.get("stream_options", {}).get("include_usage")
+
+        def send(choices, usage=None):
+            chunk = completion(asked, "chat.completion.chunk", choices)
+            # If the usage is asked for, each chunk has that key, and only the last has a value.
+            self._event({**chunk, "usage": usage} if tells_usage else chunk)
+
         if order == "hold":
             released.clear()
-        self._event({"choices": [{"index": 0, "delta": {"content": WORD}}]})
+        send([{"index": 0, "delta": {"role": "assistant", "content": WORD}, "finish_reason": None}])
         if order == "die":
             os._exit(1)
         while order == "hold" and not released.is_set():
@@ -110,9 +130,9 @@ class Engine(BaseHTTPRequestHandler):
                 print("the client has left", flush=True)
                 self.close_connection = True
                 return
-        self._event({"choices": [{"index": 0, "delta": {"content": "!"}}]})
+        send([{"index": 0, "delta": {"content": "!"}, "finish_reason": "stop"}])
         if tells_usage:
-            self._event({"choices": [], "usage": USAGE})
+            send([], USAGE)
         self._event("[DONE]")
         self.wfile.write(b"0\r\n\r\n")
 

@@ -20,11 +20,13 @@ import time
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
-from urllib.parse import parse_qs, quote, unquote, urlsplit
+from urllib.parse import parse_qs, quote, unquote, urlencode, urlsplit
 
 LARGE_BYTES = 100_000
 REQUESTS_IN_WINDOW, WINDOW_S = 100, 2
 SIGNATURE_S = 30
+_CACHED = re.compile(r"/api/resolve-cache/(?:models|datasets)/([^/]+/[^/]+)/(\w{40})/([^/]+)")
+"""The hub redirects to this address for a small file."""
 
 
 @dataclass
@@ -59,7 +61,7 @@ def _entry(name: str, content: bytes) -> dict[str, object]:
 
 
 def _bucket_of(path: str) -> str:
-    return "resolvers" if "/resolve/" in path else "api"
+    return "resolvers" if "/resolve/" in path or _CACHED.match(path) else "api"
 
 
 def rate_limit(remaining: int = 0, reset_s: int = 0, bucket: str = "resolvers") -> dict[str, str]:
@@ -227,9 +229,9 @@ class _Handler(http.server.BaseHTTPRequestHandler):
             return None
         hub.asked.append((self.command, path, token))
         found = re.fullmatch(
-            r"/(?:(api/models/|api/datasets/|api/resolve-cache/)|datasets/)?([^/]+/[^/]+)"
+            r"/(api/models/|api/datasets/|datasets/)?([^/]+/[^/]+)"
             r"(?:/refs|/(resolve|revision|tree)/([^/]+)/?(.*))?",
-            path,
+            _CACHED.sub(r"/\1/resolve/\2/\3", path),
         )
         if found is None:
             return self._answer(404)
@@ -248,7 +250,7 @@ class _Handler(http.server.BaseHTTPRequestHandler):
         if (files := repository.commits.get(commit)) is None:
             return self._answer(404, {"X-Error-Code": "RevisionNotFound"})
         if found[3] == "resolve":
-            return self._file(found[2], commit, files, unquote(found[5]), is_final=bool(found[1]))
+            return self._file(found[2], commit, files, unquote(found[5]))
         if found[3] == "tree":
             return self._tree(path, files)
         if path.endswith("/refs"):
@@ -267,16 +269,19 @@ class _Handler(http.server.BaseHTTPRequestHandler):
         link = f'<{self.server.hub.url}{path}?cursor={at + 1}>; rel="next"'
         self._answer(200, {"Link": link} if at + 1 < len(files) else {}, [entry])
 
-    def _file(self, repository, commit, files, name, *, is_final):
+    def _file(self, repository, commit, files, name):
+        path = urlsplit(self.path).path
         hub, headers = self.server.hub, {"X-Repo-Commit": commit}
         if (content := files.get(name)) is None:
             return self._answer(404, {**headers, "X-Error-Code": "EntryNotFound"})
         etag = etag_of(content)
-        if is_final:
+        if _CACHED.match(path):
             return self._content(content, {**headers, "ETag": f'"{etag}"'})
         headers["X-Linked-ETag"] = f'"{etag}"'
         if len(content) < LARGE_BYTES:
-            target = f"/api/resolve-cache/{repository}/resolve/{commit}/{quote(name)}"
+            kind = "datasets" if path.startswith("/datasets/") else "models"
+            target = f"/api/resolve-cache/{kind}/{repository}/{commit}/{quote(name, safe='')}?"
+            target += urlencode({path: "", "etag": f'"{etag}"'})
             return self._answer(307, {**headers, "Location": target}, b"Temporary Redirect")
         ends_s = int(time.monotonic() + SIGNATURE_S)
         headers |= {
