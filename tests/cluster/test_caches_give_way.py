@@ -9,6 +9,8 @@ from tests.support.small_lab import MIB, SmallLab
 
 pytestmark = [pytest.mark.cluster, pytest.mark.root, pytest.mark.takes_turns]
 DISK_MIB = 64
+OWNERS_DISK_MIB = 160
+"""Copies that cannot go leave readers a twentieth of the disk, which must hold a chunk of 4 MiB."""
 
 
 @pytest.mark.parametrize(
@@ -17,12 +19,13 @@ DISK_MIB = 64
         (3, "auto", [17 * MIB] * 4 + [MIB] * 100),
         pytest.param(3, "auto", [20 * MIB] * 16 + [MIB] * 320, marks=pytest.mark.long),
         pytest.param(3, "fuse", [17 * MIB] * 4 + [MIB] * 100, marks=pytest.mark.long),
-        pytest.param(2, "auto", [17 * MIB] * 2 + [MIB] * 30, marks=pytest.mark.long),
+        pytest.param(2, "auto", [17 * MIB] * 9 + [MIB] * 10, marks=pytest.mark.long),
     ],
     ids=["larger", "ten times as large", "through FUSE", "with one other holder"],
 )
 def test_a_job_reads_two_epochs_of_a_data_set_larger_than_its_disk(hosts, mode, sizes):
-    with SmallLab(hosts, disks={hosts: DISK_MIB}, settings={"fs.mode": mode}) as lab:
+    disk_mib = DISK_MIB if hosts > 2 else OWNERS_DISK_MIB
+    with SmallLab(hosts, disks={hosts: disk_mib}, settings={"fs.mode": mode}) as lab:
         lab.ctl("volume", "create", "set")
         lab.ctl("volume", "put", "set", shards := lab.data_set("set", sizes), "/set")
         script = "for epoch in 1 2; do cat /data/set/* | md5sum; done"
