@@ -22,6 +22,9 @@ def page():
     import fastapi, gradio
     def answer(question, file):
         yield "thinking"
+        while question == "hold":
+            time.sleep(0.2)
+            yield "thinking"
         time.sleep(2)
         yield f"{question} {pathlib.Path(file).read_text()} {socket.gethostname()}"
     demo = gradio.Interface(answer, ["text", "file"], "text", concurrency_limit=None)
@@ -61,11 +64,13 @@ def visit(browser, origin, number):
 def test_each_visitor_gets_the_answers_for_their_own_upload(daemon):
     origin, containers = f"http://{daemon.settings['web.listen']}", set()
     with open_browser() as browser:
-        pages = []
-        for turn in range(VISITORS):  # Each visitor arrives while the earlier ones wait.
-            for page in pages:
-                page.get_by_role("button", name="Submit").click()
-            pages.append(visit(browser, origin, turn))
+        # The first visitor keeps one container busy, so that later ones are sent to the other.
+        earliest = visit(browser, origin, 0)
+        earliest.get_by_label("question").fill("hold")
+        earliest.get_by_role("button", name="Submit").click()
+        expect(earliest.get_by_label("output")).to_have_value("thinking")
+        pages = [earliest, *(visit(browser, origin, number) for number in range(1, VISITORS))]
+        earliest.get_by_role("button", name="Stop").click()
         for turn in ("first", "second"):
             for page in pages:
                 expect(page.get_by_role("button", name="Submit")).to_be_visible()
