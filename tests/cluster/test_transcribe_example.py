@@ -70,6 +70,7 @@ def lose_a_busy_host(lab):
     return host
 
 
+@pytest.mark.timeout(3 * DEADLINE_S)  # The build, the first load and the rest each have a deadline.
 def test_each_recording_gets_one_transcript_through_all_three_faults(lab, folder):
     home = lab.members[0]
     env = {**home.environ, "TRANSCRIBE_TORCH": TORCH}
