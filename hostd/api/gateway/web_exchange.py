@@ -32,9 +32,9 @@ from hostd.model import OutputStatus
 from hostd.proxy import Headers, Upstream, drop_cookies, end_to_end, new_session, seen_from
 
 AFFINITY_COOKIE = "hostd_affinity"
+"""For browsers, which send no headers of their own; the app sets it."""
 GRADIO_ROUTES = "/gradio_api/"
 """Gradio keeps uploads and its queue in one process, and its clients cannot name our session."""
-"""For browsers, which send no headers of their own; the app sets it."""
 SERVER_DEATHS_MAX = 2
 """So often a request goes to the next container when it has found a server dead."""
 END_WAIT_S = 2.0
