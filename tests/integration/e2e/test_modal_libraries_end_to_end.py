@@ -10,7 +10,8 @@ import pytest
 from tests.daemon_process import ROOT
 from tests.modal_libraries import libraries, libraries_of_python_3_12
 
-pytestmark = pytest.mark.long
+# The first test installs the libraries for all later runs. That installation has its own limit.
+pytestmark = [pytest.mark.long, pytest.mark.timeout(func_only=True)]
 TIMEOUT_S = 800
 WITHOUT_ROUTE = ["unshare", "--net", "sh", "-c", 'ip link set lo up && exec "$@"', "sh"]
 """Some libraries report their use to their makers. The daemon's Unix socket needs no network."""
