@@ -17,7 +17,7 @@ from tests.support.small_lab import SmallLab
 
 pytestmark = [pytest.mark.cluster, pytest.mark.root, pytest.mark.takes_turns]
 FIRST = first_seed("HOSTD_STORY_FIRST")
-EVER_FAILED = (0, 97459173)
+EVER_FAILED = (0, 97459173, 212892617)
 """Add the seed of each story that finds a fault. Every run tells these stories again."""
 SEEDS = sorted({*EVER_FAILED, *range(FIRST, FIRST + int(os.environ.get("HOSTD_STORY_SEEDS", "2")))})
 LENGTH = 24

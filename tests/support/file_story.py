@@ -413,5 +413,7 @@ class LiveStory(Story):
         return lambda: seen
 
     def reported(self):
-        assert self.ask("GET", f"{self.route}/conflicts")["items"] == []
+        """Only a power cut makes conflicts, with the saved copies of files that have shrunk."""
+        conflicts = self.ask("GET", f"{self.route}/conflicts")["items"]
+        assert [each for each in conflicts if each["lost_to"]["title"] != RECOVERY.title] == []
         return set()
