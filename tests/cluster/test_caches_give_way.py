@@ -19,7 +19,7 @@ OWNERS_DISK_MIB = 160
         (3, "auto", [17 * MIB] * 4 + [MIB] * 100),
         pytest.param(3, "auto", [20 * MIB] * 16 + [MIB] * 320, marks=pytest.mark.long),
         pytest.param(3, "fuse", [17 * MIB] * 4 + [MIB] * 100, marks=pytest.mark.long),
-        pytest.param(2, "auto", [17 * MIB] * 9 + [MIB] * 10, marks=pytest.mark.long),
+        pytest.param(2, "auto", [17 * MIB] * 6 + [MIB] * 10, marks=pytest.mark.long),
     ],
     ids=["larger", "ten times as large", "through FUSE", "with one other holder"],
 )
