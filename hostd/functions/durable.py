@@ -102,6 +102,8 @@ class _Running:
     next: int = 0
     """Inputs from this position on were not read from the store."""
     has_more: bool = False
+    has_last: bool = False
+    """The scheduler has got the last input, and would refuse to be told so again."""
     flow: Flow | None = None
     """From when the scheduler knows it."""
     is_awaited: bool = False
@@ -481,6 +483,7 @@ class DurableCalls:
                 last=last,
                 numbers=[position for position, _ in inputs],
             )
+            running.has_last = last
         except DaemonStoppedError:
             pass  # The next daemon goes on.
         except (ResourceExhaustedError, NotFoundError) as error:
@@ -553,8 +556,11 @@ class DurableCalls:
             return
         has_ended = running.flow is not None and not running.is_open
         is_forgotten = self._running.get(running.id) is not running
-        if has_ended or is_forgotten or running.failed_at is not None:
+        if has_ended or is_forgotten or running.has_last or running.failed_at is not None:
             return  # That may have happened while the inputs were read.
+        if inputs and inputs[0][0] < running.next:  # The feeder and ``hurry`` have both read them.
+            self._want_more(running)
+            return
         if not is_all and len(inputs) < room:
             self._lane(running.function_id).waiting_for_room[running] = None
             self._wake.set()

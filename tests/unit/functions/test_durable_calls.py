@@ -2,6 +2,7 @@
 
 import asyncio
 import hashlib
+import itertools
 from contextlib import asynccontextmanager, suppress
 
 import pytest
@@ -299,6 +300,51 @@ async def test_a_map_whose_client_has_gone_ends_after_the_inputs_that_it_has(bus
     assert "went away after it had sent 2" in (await store.calls.find(call_id)).problem["detail"]
     with pytest.raises(ConflictError, match="takes no inputs after 2"):
         await host.durable.add_inputs(call_id, 2, [b"2"], last=True)
+
+
+async def test_a_map_goes_on_when_its_last_inputs_are_announced_again(busy, store):
+    """A client repeats a message, or the feeder has read the inputs before it hears of them."""
+    host, function_id, _ = busy
+    call_id = await host.durable.spawn(function_id, [b"0"], is_map=True, last=False)
+    async with asyncio.timeout(60):
+        for _ in range(2):
+            await host.durable.add_inputs(call_id, 1, [b"1"], last=True)
+            # The feeder takes one call after another, and has passed the map when it ends this one.
+            later = await host.durable.spawn(function_id, [], is_map=True, last=False)
+            await host.durable.add_inputs(later, 0, [], last=True)
+            await host.results(later)
+        assert (await host.durable.settled(call_id)).problem is None
+        host.cluster.launcher.containers[0].answer()
+        assert await host.results(call_id) == [(0, b"0"), (1, b"1")]
+
+
+async def test_inputs_that_a_container_and_the_feeder_read_at_once_run_once(store, monkeypatch):
+    app_id, functions = await publish(store)
+    host = Host(store, Blobs())
+    host.run_app(app_id, functions)
+    listed, both_have_read = store.calls.unanswered, asyncio.Barrier(2)
+    reads = itertools.count()
+
+    async def unanswered(*args, **options):
+        found = await listed(*args, **options)
+        if (number := next(reads)) == 0:
+            await host.durable.add_inputs(call_id, 1, [], last=False)  # This wakes the feeder.
+        if number < 2:
+            await both_have_read.wait()
+        return found
+
+    async def none_open(*_, **__):
+        return []
+
+    monkeypatch.setattr(store.calls, "open", none_open)  # The call waits behind a backlog.
+    monkeypatch.setattr(store.calls, "unanswered", unanswered)
+    async with host.running(), asyncio.timeout(60):
+        call_id = await host.durable.spawn(functions["report"], [b"0"], is_map=True, last=False)
+        await host.durable.hurry([call_id])
+        await host.durable.add_inputs(call_id, 1, [b"1"], last=True)
+        assert await host.results(call_id) == [(0, b"0"), (1, b"1")]
+    sent = [payload for each in host.cluster.launcher.containers for payload in each.sent]
+    assert sent == [b"0", b"1"]
 
 
 async def test_a_retry_runs_the_failed_and_cancelled_inputs_and_no_others(busy, store):
