@@ -30,12 +30,14 @@ def test_a_lack_of_copies_and_a_lost_file_are_shown_everywhere():
         lab.wait_for_copies()
         assert "have 2 copies, so any 1 of the hosts may fail" in lab.try_ctl("status").stdout
         lab.host(3).stop()
-        alone = sum(len(each) for each in shards.values() if len(lab.holders(each)) == 1)
         checked = lab.try_ctl("cluster", "check")
         assert checked.returncode == 1
         assert "have fewer than 2 copies" in checked.stdout
         assert "have fewer than 2 copies" in lab.try_ctl("status").stdout
-        assert metric(lab, "lacking_bytes") >= alone > 0
+        lacking = metric(lab, "lacking_bytes")
+        # The disks are read after the count, because the repair may still be adding copies.
+        alone = sum(len(each) for each in shards.values() if len(lab.holders(each)) == 1)
+        assert lacking >= alone > 0
         assert metric(lab, "hosts_may_fail") == 0
         lab.host(3).start()
         lab.wait_for_copies()
