@@ -11,6 +11,7 @@ import pytest
 from hostd import libc
 from tests.daemon_process import ROOT
 from tests.support.resume.journal import PATH, current_revision
+from tests.support.resume.leftovers import environments
 
 pytestmark = pytest.mark.takes_turns
 
@@ -50,6 +51,8 @@ class Suite:
         environ = {
             "PATH": os.environ["PATH"],
             "PYTHONPATH": str(ROOT),
+            # At its end, pytest deletes the directories of earlier runs, which can take minutes.
+            "TMPDIR": str(self.root.parent),
             "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1",
             "PYTEST_PLUGINS": "tests.support.resume.plugin",
             "IN_B": in_b,
@@ -125,6 +128,16 @@ def test_only_a_clean_pass_counts(suite, code, outcome):
     assert f"{outcome}: test_it.py::test[b] (no pass recorded)" in suite.run(in_b=code).stdout
     suite.run()
     assert suite.ran == "b"
+
+
+def test_the_search_for_leftovers_passes_over_a_process_that_cannot_be_read(tmp_path):
+    hung, other = tmp_path / "1", tmp_path / "2"
+    hung.mkdir()
+    other.mkdir()
+    os.mkfifo(hung / "environ")
+    (other / "environ").write_bytes(b"A=1\0B=2")
+    with (hung / "environ").open("r+b", buffering=0):  # A reader waits until this writer has gone.
+        assert environments([hung, other], timeout_s=3) == {other: [b"A=1", b"B=2"]}
 
 
 def test_failure_cancels_an_earlier_pass(suite):

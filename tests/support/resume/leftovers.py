@@ -3,6 +3,7 @@
 import os
 import select
 import signal
+import threading
 import time
 from contextlib import suppress
 from pathlib import Path
@@ -12,6 +13,7 @@ from hostd import libc
 VARIABLE = "RESUMABLE_TEST_RUN"
 """Holds the checkout and the pid of the run. Tests hide names with ``HOSTD_`` from daemons."""
 GRACE_PERIOD_S = 60
+READ_TIMEOUT_S = 10
 
 
 def mark_children(root):
@@ -47,11 +49,30 @@ def _leftovers(root):
     """Return the pid of each such process, with that of its parent."""
     prefix = os.fsencode(f"{VARIABLE}={root}:")
     found = {}
-    for process in Path("/proc").glob("[0-9]*"):
-        with suppress(OSError):  # The process has ended, or is another user's.
-            variables = (process / "environ").read_bytes().split(b"\0")
+    for process, variables in environments(Path("/proc").glob("[0-9]*")).items():
+        with suppress(OSError):  # The process has ended.
             runs = [int(each.removeprefix(prefix)) for each in variables if each.startswith(prefix)]
             if runs and not Path(f"/proc/{runs[0]}").exists():
                 _state, parent, *_ = (process / "stat").read_bytes().rpartition(b")")[2].split()
                 found[int(process.name)] = int(parent)
     return found
+
+
+def environments(processes, timeout_s=READ_TIMEOUT_S):
+    """Return the variables of those processes whose environment can be read in time.
+
+    The read needs the lock of a process's memory, which a page fault on a hung mount can hold.
+    """
+    found = {}
+
+    def read(process):
+        with suppress(OSError):  # The process has ended, or is another user's.
+            found[process] = (process / "environ").read_bytes().split(b"\0")
+
+    readers = [threading.Thread(target=read, args=[each], daemon=True) for each in processes]
+    for reader in readers:
+        reader.start()
+    deadline = time.monotonic() + timeout_s
+    for reader in readers:
+        reader.join(max(0, deadline - time.monotonic()))
+    return found.copy()
