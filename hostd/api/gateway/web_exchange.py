@@ -32,7 +32,7 @@ from hostd.model import OutputStatus
 from hostd.proxy import Headers, Upstream, drop_cookies, end_to_end, new_session, seen_from
 
 AFFINITY_COOKIE = "hostd_affinity"
-"""For browsers, which send no headers of their own; the app sets it."""
+"""An app sets this cookie to name the session of a browser, which sends no header for that."""
 GRADIO_ROUTES = "/gradio_api/"
 """Gradio keeps uploads and its queue in one process, and its clients cannot name our session."""
 SERVER_DEATHS_MAX = 2
