@@ -105,6 +105,8 @@ async def test_any_one_host_goes_on_and_a_removed_one_reads_no_more(etcd, tmp_pa
         async with asyncio.timeout(DEADLINE_S):
             while len(first.store.cluster.membership.voters) < 3:
                 await tend_members(first.store, members, workers=members[3:])
+        # A host that is behind never reads its removal, since etcd keeps no entries for it.
+        await worker.store.barrier(timeout_s=DEADLINE_S)
         await stores.remove(worker)
         await until(lambda: not worker.store.cluster.leader)
         await first.close()
@@ -116,6 +118,21 @@ async def test_any_one_host_goes_on_and_a_removed_one_reads_no_more(etcd, tmp_pa
         while await tend_members(third.store, members[2:3]):
             pass
         assert third.store.cluster.membership.everyone == (members[2],)
+
+
+@pytest.mark.long
+async def test_a_host_that_missed_its_removal_reads_no_more(etcd, tmp_path):
+    async with Stores(tmp_path, etcd.config()) as stores:
+        [first] = await stores.grow(1)
+        [worker] = await stores.grow(1, votes=False)
+        await worker.close()
+        await first.write("missed")
+        await stores.remove(worker)
+        await in_thread(lambda: len(etcd.keys(f"{first.store.etcd_log}/log/")) == 1)
+        await worker.open()
+        with pytest.raises(TimeoutError):
+            await worker.store.barrier(timeout_s=5)
+        assert await worker.store.images.layer("missed") is None
 
 
 @pytest.mark.long
