@@ -58,7 +58,7 @@ class HostParts:
     read_order: Callable[[str], Awaitable[Order | None]]
     """Returns the opened order of a single attempt; None if the attempt has ended."""
     log_saver: LogSaver | None = None
-    """None on a guest, whose logs are saved by the host that holds their copies."""
+    """A guest has no saver, because the host that holds the copies of its logs saves them."""
 
 
 class Record(Protocol):

@@ -78,7 +78,7 @@ Work = Callable[["Build"], Awaitable[ImageId]]
 
 
 class Mode(Enum):
-    """When a build counts as done."""
+    """The mode decides when a build counts as done."""
 
     REPLICATED = "replicated"
     """The image has its copies."""

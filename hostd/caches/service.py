@@ -104,7 +104,7 @@ class Caches:
         """Deletes those of the blobs that nothing else needs."""
         self.free_store: Callable[[int], Awaitable[None]] | None = None
         self.release_attempts: Callable[[int], Awaitable[None]] | None = None
-        """Is called before ``release_versions``, with the bytes that should be free."""
+        """This is called before ``release_versions``, with the bytes that should be free."""
         self.release_versions: Callable[[int, bool], Awaitable[None]] | None = None
         """Is called after the caches have given way, with the bytes that should be free, and
         whether that is urgent."""

@@ -39,7 +39,7 @@ class Sources:
         self.directories: list[Path] = []
         """All local directories that are read."""
         self.stopping = threading.Event()
-        """Ends the copies that are under way."""
+        """This event ends the copies that are under way."""
         self._names = [each if "://" in each else os.path.abspath(each) for each in names]
         self._places: list[Place] = []
         self._stores: list[tuple[Place, str]] = []

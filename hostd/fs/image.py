@@ -145,7 +145,7 @@ class ImageStore:
         self.checked: set[str] = set()
         """Patches, and images below them, that were found to be in our form."""
         self.is_recorded: Callable[[ImageId], Awaitable[bool]] | None = None
-        """Says whether the lab's state has an image, whose index then needs no validation."""
+        """This says whether the lab's state has an image, whose index then needs no validation."""
         self.root = root
         root.mkdir(mode=0o700, parents=True, exist_ok=True)
         self._lock = threading.Lock()

@@ -150,7 +150,7 @@ class Input:
         self.absence = ""
         """While its host is silent: a sentence that says so."""
         self.paused_at_us: int | None = None
-        """Since when its generator waits for the caller to take values."""
+        """Its generator has waited since this time for the caller to take values."""
         self.paused_us = 0
         """How long its earlier pauses took."""
 

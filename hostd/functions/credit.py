@@ -60,9 +60,9 @@ class Flow:
         self._credit = credit
         self.call = call
         self.on_window: Callable[[int], None] = lambda _: None
-        """Is told the window for arguments when that changes."""
+        """This is called with the window for arguments when that changes."""
         self.on_blocking: Callable[[], None] = lambda: None
-        """Is called when this paused generator keeps another call from running."""
+        """This is called when this paused generator keeps another call from running."""
         self.arguments_window = WINDOW_BYTES_MIN
         self.results_window = WINDOW_BYTES_MIN
         self.untaken_bytes = 0
@@ -71,7 +71,7 @@ class Flow:
         """It has come near a window's minimum, and has a part of its user's budget since."""
         self.last_answered = -1
         self.result_bytes = 0
-        """Of the latest result."""
+        """The latest result had this size."""
         self.told_token = 0
         """The attempt of a generator whose container knows whether it is paused."""
 
@@ -109,7 +109,7 @@ class Credit:
         self._engine = engine
         self._timers = timers
         self._large: dict[str, list[Flow]] = {}
-        """By owner. A call with small values is never here, and costs no message and no timer."""
+        """The key is the owner. Calls with small values stay out, and cost no message or timer."""
         self._due: set[Flow] = set()
         self._timer: Timer | None = None
 

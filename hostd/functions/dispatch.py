@@ -144,7 +144,7 @@ class Pool:
         self.failures = 0
         """Containers in a row that ended without having answered anything."""
         self.failing_since_us = 0
-        """When the first of them ended."""
+        """The first of those containers ended at this time."""
         self.retry_start_us = 0
         """No start before this time."""
         self.last_failure: Error | None = None
@@ -161,7 +161,7 @@ class Pool:
         self.accepts_stand_in = True
         """This is false once the version has started, or if its deployment does not roll."""
         self.replaced_us = -math.inf
-        """When a rolling deployment has replaced it, if this leader has seen that."""
+        """A rolling deployment replaced the pool at this time, if this leader has seen that."""
         self.earlier_calls: frozenset[str] = frozenset()
         """The origins of the calls that were open then."""
         self.web_methods = web_methods(spec)

@@ -80,7 +80,7 @@ class _Lane:
     waiting_for_room: dict[_Running, None] = field(default_factory=dict)
     """The calls whose next inputs do not fit into the window, in the order of their turns."""
     argument_bytes: int = 0
-    """Of the input that was read last."""
+    """The input that was read last had this size."""
 
 
 @dataclass(slots=True, eq=False)
@@ -105,7 +105,7 @@ class _Running:
     has_last: bool = False
     """The scheduler has got the last input, and would refuse to be told so again."""
     flow: Flow | None = None
-    """From when the scheduler knows it."""
+    """The call has a flow once the scheduler knows it."""
     is_awaited: bool = False
     """A container waits for it, so it gets on although other calls have filled the window."""
     failed_at: int | None = None

@@ -169,15 +169,15 @@ class Ranks:
 
     @property
     def pid(self) -> int | None:
-        """Of rank 0."""
+        """Return the pid of rank 0."""
         return first.pid if (first := self.handles.get(self.ids[0])) is not None else None
 
     def usage(self) -> ContainerUsage | None:
-        """Of rank 0."""
+        """Return the usage of rank 0."""
         return first.usage() if (first := self.handles.get(self.ids[0])) is not None else None
 
     def pressure(self) -> Pressure | None:
-        """Of rank 0."""
+        """Return the pressure of rank 0."""
         return first.pressure() if (first := self.handles.get(self.ids[0])) is not None else None
 
     def send_input(self, entry: RunnerInput) -> None:

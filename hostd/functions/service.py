@@ -69,7 +69,7 @@ log = get_logger(__name__)
 DRAIN_TIMEOUT_S = 20.0
 """For containers to end when the daemon stops: the stop grace (10 s) and the clean-up after it."""
 PAYLOAD_BYTES_HELD_MAX = 2 * 2**30
-"""Of one user's unanswered inputs. Calls under flow control (``credit.py``) stay far below it."""
+"""A user's unanswered inputs may take so much. Flow control (``credit.py``) stays far below it."""
 APPS_MAX = 1_000
 """Running at a time: each holds its functions' pools."""
 

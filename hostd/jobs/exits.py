@@ -27,7 +27,7 @@ NOTABLE_BYTES: Final = 1 << 20
 
 
 class Exits:
-    """Used on the event loop."""
+    """Use it from the event loop."""
 
     def __init__(
         self, reports: Reports, release_here: Callable[[str], None], notify: Callable[[], None]

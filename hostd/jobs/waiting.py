@@ -136,7 +136,7 @@ class WaitingJobs:
         self._on_start = on_start
         self._lines: dict[tuple[object, ...], list[_Entry]] = {}
         self._entries: dict[str, _Entry] = {}
-        """By the ids of their requests."""
+        """The key is the id of the entry's request."""
         self._apart: dict[Job, list[int]] = {}
         """The tasks of each job that have entries of their own."""
         self._others: dict[Job, None] = {}
@@ -225,7 +225,7 @@ class WaitingJobs:
         return Part(job, job.part_of(position))
 
     def beyond(self, job: Job, position: int | None = None) -> tuple[int, Part, float] | None:
-        """Of a job or task that waits behind the window, else None.
+        """Locate a job or task that waits behind the window, or return None.
 
         Returns:
             Its place, as if the lines took turns; the last of its line that the scheduler knows;

@@ -44,7 +44,7 @@ class JobFileList(Reply, frozen=True, kw_only=True):
     unsaved: str = ""
     """Says which of the job's files are only on its host, and why."""
     purged: str = ""
-    """Says whose files were deleted with ``job purge``."""
+    """This says whose files were deleted with ``job purge``."""
     lacks_last_files: bool = False
     """An attempt has ended, and not all of its files are among these."""
     next_cursor: str | None = None

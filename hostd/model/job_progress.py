@@ -27,7 +27,7 @@ class JobProgress(Reply, frozen=True, kw_only=True):
     last_step_s: _Seconds | None = None
     """The time since any of its counters has moved. A whole array has none."""
     quiet_s: _Seconds | None = None
-    """For how long no counter has moved, if that is much longer than its earlier pauses."""
+    """No counter has moved for so long. It is set if that far exceeds the earlier pauses."""
 
 
 class ThreadStack(Reply, frozen=True, kw_only=True):
@@ -42,7 +42,7 @@ class ProcessStacks(Reply, frozen=True, kw_only=True):
     """The stacks of one Python process."""
 
     pid: int
-    """As the container sees it."""
+    """The process has this pid in its container."""
     command: str
     threads: list[ThreadStack] = []
     problem: str = ""

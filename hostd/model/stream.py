@@ -100,7 +100,7 @@ class CancelAfter(Record, frozen=True, kw_only=True, tag_field="t", tag="cancel_
 
     call: str
     number: Annotated[int, Meta(ge=0)]
-    """Of the failed input."""
+    """The failed input has this number."""
 
 
 class Taken(Record, frozen=True, kw_only=True, tag_field="t", tag="taken"):

@@ -41,7 +41,7 @@ class ChunkTurns:
         self.users = 0
         """The number of transfers that run or wait."""
         self.asking = asyncio.Lock()
-        """Is held while the hosts are asked who has the blob, so that all use one answer."""
+        """This is held while the hosts are asked who has the blob, so that all use one answer."""
         self._running: list[Turn] = []
         self._line = asyncio.Lock()
         self._has_ended = asyncio.Event()

@@ -25,7 +25,7 @@ _DESCRIPTIONS = (
     "uncorrectable ecc error",
     "uncorrectable nvlink error",
 )
-"""As ``cudaGetErrorString`` has them. They count only in a text that mentions CUDA."""
+"""``cudaGetErrorString`` gives these texts. They count only in a text that mentions CUDA."""
 _NAMES = (
     *(
         "cudaerror" + name
@@ -48,7 +48,7 @@ _NAMES = (
     "cublasstatusexecutionfailed",
     "cudnnstatusexecutionfailed",
 )
-"""In lower case and without underscores, so that they match the runtime's and the driver's."""
+"""The names have no capitals or underscores, so that they match the runtime's and the driver's."""
 
 
 def is_sticky(error: BaseException) -> bool:

@@ -89,7 +89,7 @@ def other_version_of(error: BaseException) -> str:
 
 
 def same_version_hint(error: BaseException) -> str:
-    """For a pickle that a container cannot open; empty unless a package's version is the cause."""
+    """Return a hint if a package's version keeps a container from opening a pickle, or else ''."""
     if not (found := other_version_of(error)):
         return ""
     package = found.partition(" ")[0]

@@ -272,7 +272,7 @@ class Allocation:
         self.unified_bytes = 0
         """The host's memory that it holds through a GPU, which its cgroup does not count."""
         self.ended_at_us: int | None = None
-        """Is set if its processes ended under an earlier daemon. It costs nothing after that."""
+        """Its processes ended then, under an earlier daemon. It costs nothing after that."""
         self.disk_mib = 0
         """What it has asked for."""
         self.saved_directories: Sequence[str] = ()

@@ -107,11 +107,11 @@ class Allocator:
         self.reading_rules = asyncio.Lock()
         """Held by whoever reads the rules in order to set them."""
         self.on_preempt: Callable[[str, AllocationRequest], None] = lambda _id, _taker: None
-        """Ends a job's container for the request that follows. The reclaimer ends a function's."""
+        """This ends a job's container for the given request. The reclaimer ends a function's."""
         self.on_unused: Callable[[str, AllocationRequest], None] = lambda _id, _taker: None
         """The same for a container of ``set_unused``."""
         self.on_volumes: Callable[[Sequence[VolumeUse]], None] = lambda _volumes: None
-        """Is told the volumes of a request before the next pass."""
+        """This is told the volumes of a request before the next pass."""
         self.is_upgraded: Callable[[], bool] = lambda: True
         """No host has version 0.1.0, which cannot read a wish for a part of a GPU."""
         self.gpu_memory_gib: dict[str, float] = {}

@@ -87,7 +87,7 @@ class HostMonitor:
         self.check_guest: Callable[[HostId, HostReport], Awaitable[HostReport]] | None = None
         """Cuts a guest's report down to what was placed there."""
         self.on_exited: Callable[[HostId, Sequence[ExitedAttempt]], None] = lambda *_: None
-        """Is given that part of each report that the leader takes."""
+        """This is given the exits in each report that the leader takes."""
         self.refresh_here()
 
     @property

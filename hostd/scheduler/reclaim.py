@@ -67,7 +67,7 @@ class Reclaimable(NamedTuple):
     loss: float = 0
     """The work that its end would waste."""
     inputs: RunningInputs | None = None
-    """Of a function's container that is busy."""
+    """A function's container that is busy runs these inputs."""
 
     def turn(self) -> tuple[Stage, int, float, str]:
         """The order in which they are taken."""

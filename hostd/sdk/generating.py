@@ -222,7 +222,7 @@ class _GeneratorCall:
         return stored
 
     def _note_taken(self, items: list[Item]) -> None:
-        """Not under ``_lock``: the stream calls ``done`` and ``lost`` under a lock of its own."""
+        """Do not hold ``_lock``: the stream calls ``done`` and ``lost`` under its own lock."""
         with self._receipts_lock:
             for _, _, fields in items:
                 self._receipts.note(fields)

@@ -63,7 +63,7 @@ class MapCall:
         self.receipts = Receipts(target, self.call_id)
         self.outstanding_max = OUTSTANDING_MAX
         self._window_bytes = 0
-        """As the host has said; 0 until then."""
+        """The host has granted this window. It is 0 until the host has named one."""
         self._unanswered: dict[int, bytes | int] = {}
         """The payload of each input if it is small enough to be shown, else its size."""
         self._unanswered_bytes = 0

@@ -153,7 +153,7 @@ class SteadyStream:
         self.revive: Callable[[Stream], dict[str, str]] | None = None
         """Makes the app again on a new connection; old ids to new ones. None: it cannot be."""
         self.on_detached_map: Callable[[str, str], None] | None = None
-        """Of a detached app: is told the function and the call of each map that begins."""
+        """In a detached app, this is told the function and the call of each map that begins."""
         self.spawned: deque[str] = deque(maxlen=SPAWNED_REMEMBERED)
         """The latest calls that were spawned through this stream."""
         self._on_logs = on_logs

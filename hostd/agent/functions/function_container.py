@@ -132,7 +132,7 @@ class FunctionContainer(Workload):
         """The generators that run, with the ids that a next leader gets, but no next daemon."""
         self._wait_s = workshop.config.runtime.outlive_s
         self._paused_us: dict[int, int] = {}
-        """Since when each of them is paused, by token."""
+        """This maps the token of each paused generator to the time at which its pause began."""
         self._is_congested = False
         self._socket: RunnerSocket | None = None
         self._web: socket.socket | None = None

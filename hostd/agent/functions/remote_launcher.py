@@ -186,11 +186,11 @@ class RemoteContainer:
         self._send(Kill())
 
     def usage(self) -> RemoteUsage | None:
-        """None until its host has told."""
+        """Return the container's usage, or None until its host has reported it."""
         return self._usage
 
     def pressure(self) -> Pressure | None:
-        """None until its host has told."""
+        """Return the container's pressure, or None until its host has reported it."""
         if (usage := self._usage) is None:
             return None
         return usage.pressure._replace(age_s=time.monotonic() - usage.told_at_s)

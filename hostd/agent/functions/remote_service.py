@@ -261,7 +261,7 @@ class _Reporter:
     def __init__(self, channel: Channel, acknowledge: Callable[[int], None]) -> None:
         self.acknowledge = acknowledge
         self.retire: Callable[[], None] | None = None
-        """Ends a retiring container, if its leader is older than 0.6.0 and would keep using it."""
+        """This ends a retiring container, which a leader older than 0.6.0 would keep using."""
         self.over = asyncio.Event()
         """It has exited, or nobody listens."""
         self.ready = asyncio.Event()

@@ -51,7 +51,7 @@ class Answer(msgspec.Struct):
 
     lines: list[LogLine] = []
     sizes: dict[str, int] = {}
-    """Has the size of each log that was found."""
+    """This holds the size of each log that was found."""
     ends_us: dict[str, int] = {}
     is_partial: bool = False
     """The page was full before all containers had been read."""

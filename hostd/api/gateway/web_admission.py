@@ -44,7 +44,7 @@ class Head(msgspec.Struct, frozen=True):
     offer: Offer
     authorization: list[str]
     environment: str | None
-    """Of the container that it comes from; None if it comes from none."""
+    """The request comes from a container of this environment, or from no container if None."""
     is_repeat: bool
     """It asks for the response of a request that was admitted before."""
 

@@ -245,7 +245,7 @@ class ClientStream:
         self._will_flush = False
         self._calls: set[CallId] = set()
         self._flows: dict[CallId, Flow] = {}
-        """Of the open maps and generators."""
+        """Each open map and generator has its flow control here."""
         self._reports_taken = reports_taken
         self._feeding: set[CallId] = set()
         """The durable maps that have not got their last input from this client."""

@@ -43,7 +43,7 @@ class TaskPace(Struct, frozen=True):
 
     @property
     def quiet_s(self) -> float:
-        """For how long it has not stepped, or 0 if that is usual for it."""
+        """Return for how long the task has not stepped, or 0 if that is usual for it."""
         return (self.progress.quiet_s or 0) if self.progress else 0
 
     @property

@@ -38,7 +38,7 @@ class RecipeBuild:
     has_own_names: bool
     log: BuildLog
     on_step: Callable[[Build], None]
-    """Is called whenever one of the builds begins a step."""
+    """This is called whenever one of the builds begins a step."""
     last: Build | None = None
     _has_ended: bool = False
 

@@ -48,7 +48,7 @@ CACHED_CURVES_MAX: Final = 5_000
 CODE: Final = "code"
 VARIABLES: Final = "variables"
 MayRead = Callable[[JobRow, str], Awaitable[bool]]
-"""Says whether the caller may see a job's ``CODE``, ``VARIABLES``, or curves of this access."""
+"""It says whether the caller may see a job's ``CODE``, ``VARIABLES``, or curves of this access."""
 
 
 @dataclass

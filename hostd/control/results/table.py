@@ -27,7 +27,7 @@ class Query(NamedTuple):
     """What a table shall show."""
 
     texts: Sequence[str] = ()
-    """Only the metrics that match one of these, if any are given. The first one ranks."""
+    """If any texts are given, the table shows only the metrics that match one. The first ranks."""
     curves: int = 0
     """So many metrics come with their points: the one that ranks, and the first of the others."""
     mean_over: Sequence[str] = ()

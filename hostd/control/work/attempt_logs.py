@@ -89,7 +89,7 @@ class _Followed:
     """How far a follower has come."""
 
     after_us: dict[str, int]
-    """Has the time of the last line read for each attempt whose log is not finished."""
+    """This holds the time of the last line read for each attempt whose log is not finished."""
     seen: set[str]
     serial: int
 

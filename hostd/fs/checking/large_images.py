@@ -63,9 +63,9 @@ class LargeImages:
         self._watch = watch
         self._is_server_new = is_server_new
         self._findings = OrderedDict[tuple[str, int], Finding]()
-        """By the part's digest, and by the watch's count of gaps when its check began."""
+        """The key is the part's digest, with the watch's count of gaps when its check began."""
         self._last_indexes: dict[str, Digest] = {}
-        """By volume."""
+        """The key is the volume."""
         self._locks = WeakValueDictionary[str, asyncio.Lock]()
         self._touched_lock = asyncio.Lock()
         self._deferred: set[asyncio.Task[None]] = set()

@@ -21,7 +21,7 @@ WARM_UP_SHARES: Final = (0.15, 0.5)
 
 
 class Mark(NamedTuple):
-    """When a counter has reached a value."""
+    """A mark says when a counter has reached a value."""
 
     at_s: float
     value: float

@@ -17,7 +17,7 @@ from hostd.store.versions import version_of
 
 SCHEMA: Final = 6
 NO_RESULTS: Final = ImageId("")
-"""In place of an image: the attempt was read to its end, and has no metrics."""
+"""This takes an image's place if the attempt was read to its end, and has no metrics."""
 NO_RESULTS_SCHEMA: Final = 7
 TABLES = """
 CREATE TABLE attempt_results (
