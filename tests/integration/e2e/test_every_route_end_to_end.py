@@ -9,7 +9,7 @@ import random
 import sqlite3
 import ssl
 from contextlib import ExitStack, closing, suppress
-from itertools import product
+from itertools import chain, islice, product
 from typing import Literal, get_args, get_origin
 from unittest import SkipTest
 
@@ -288,6 +288,8 @@ HEADERS += ({"Upgrade": "websocket"}, {"Range": "bytes=9-1"}, {"Content-Type": "
 HEADERS += ({"Cookie": "__Host-hostd=\xff.\xff"}, {"Host": "[:"}, {"Hostd-Identity": "{"})
 ADDRESSES = ("callback_url", "notify", "targets", "mounts", "recipe")
 """Fields in which a generated value could name another machine."""
+PARTS = 8
+"""The spoiled requests are sent in so many tests, so that a run can stop between them."""
 
 
 def spoiled(good: Request):
@@ -336,14 +338,24 @@ def lasting(lab, share: int) -> list[Request]:
     return [each for each in requests if not ends_something(each) and not each.key.endswith(slow)]
 
 
-@pytest.mark.parametrize("share", [40, pytest.param(1, marks=pytest.mark.long)])
-def test_no_spoiled_request_is_an_error_of_the_server(lab, share):
-    faults, chance = Faults(lab), random.Random(None if IS_FUZZING else 18)
+def test_no_spoiled_request_of_a_sample_is_an_error_of_the_server(lab):
+    faults, chance, share = Faults(lab), random.Random(None if IS_FUZZING else 18), 40
     for good in lasting(lab, share):
         for request, options in spoiled(good):
             if not chance.randrange(share):
                 faults.send(request, **options)
     assert faults.sent > 4_000 / share
+    faults.check()
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("part", range(PARTS))
+def test_no_spoiled_request_is_an_error_of_the_server(lab, part):
+    faults = Faults(lab)
+    requests = chain.from_iterable(map(spoiled, lasting(lab, 1)))
+    for request, options in islice(requests, part, None, PARTS):
+        faults.send(request, **options)
+    assert faults.sent > 4_000 / PARTS
     faults.check()
 
 
