@@ -300,6 +300,7 @@ class Control:
             content.images,
             content.copies,
             scheduling.allocator,
+            scheduling.monitor,
             work.durable,
             work.jobs,
             self.registration,

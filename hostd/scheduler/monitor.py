@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 from hostd.clock import Clock
 from hostd.config import LimitsConfig
-from hostd.errors import Error
+from hostd.errors import Error, NoCapacityError
 from hostd.ids import HostId, is_guest
 from hostd.log import get_logger
 from hostd.model.allocations import ExitedAttempt, HeldAllocation
@@ -158,6 +158,14 @@ class HostMonitor:
             for host_id in peers.connected:
                 if host_id not in self._counted and not is_guest(host_id):
                     asking.create_task(self._ask(peers, host_id, NEW_HOST_TIMEOUT_S))
+
+    async def check_with_new_hosts(self, check: Callable[[], None]) -> None:
+        """Make a check of capacity. If it fails, repeat it once all new hosts have reported."""
+        try:
+            check()
+        except NoCapacityError:
+            await self.hear_from_new_hosts()
+            check()
 
     def refused(self, host_id: HostId) -> None:
         """A host refused a container, as it stops; it gets the next one after its next report."""

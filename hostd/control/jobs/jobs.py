@@ -50,6 +50,7 @@ from hostd.model.slurm import SlurmJob
 from hostd.peer.storage.copies import Copies
 from hostd.scheduler.bound_to_lab import cloud_mode
 from hostd.scheduler.loop import Allocator
+from hostd.scheduler.monitor import HostMonitor
 from hostd.scheduler.request import AllocationRequest, volume_ids_of
 from hostd.store import Store
 from hostd.store.files.live_volumes import Place
@@ -79,6 +80,7 @@ class Jobs:
     images: ImageStore
     copies: Copies
     allocator: Allocator
+    monitor: HostMonitor
     durable: DurableCalls
     job_controller: JobController
     registration: Registration
@@ -127,7 +129,7 @@ class Jobs:
         shared = self.shared_directories
         if wanted.has_shared_directory:
             shared.check(command)
-        self.check_possible(request)
+        await self.monitor.check_with_new_hosts(lambda: self.check_possible(request))
         place = await shared.place_for(request) if wanted.has_shared_directory else None
         notes += await self._queue_notes(request, wanted) + pipeline_notes(command, wanted)
         notes += await input_notes(store, command)

@@ -1,4 +1,4 @@
-"""A follower asks as many hosts for their reports in a large lab as in a small one."""
+"""Which hosts are asked for reports. A follower asks no more in a large lab than in a small one."""
 
 from types import SimpleNamespace
 
@@ -6,9 +6,11 @@ import pytest
 
 from hostd.clock import SystemClock
 from hostd.config import LimitsConfig
+from hostd.errors import NoCapacityError
 from hostd.peer.reports import HostReport
 from hostd.scheduler.loop import Allocator
 from hostd.scheduler.monitor import LEADERS_WORD_ROUNDS, TURN_ROUNDS, HostMonitor
+from hostd.scheduler.request import AllocationRequest, Demand
 
 SIZES = 4, 0.0, 2**33, 2**33, 2**40, 2**40
 HUNG_MOUNT = SimpleNamespace(affects_host=False)
@@ -23,8 +25,9 @@ class Follower:
         self.cluster = SimpleNamespace(
             host_id="here", hosts={}, peers=self, leads=False, conditions={}
         )
+        self.allocator = Allocator(SystemClock())
         self.monitor = HostMonitor(
-            Allocator(SystemClock()),
+            self.allocator,
             self.cluster,
             SystemClock(),
             report_here=lambda _: HostReport(*SIZES),
@@ -77,3 +80,21 @@ async def test_once_it_leads_it_asks_all_hosts_and_names_those_with_conditions(f
     follower.reports["ho-40"] = HostReport(*SIZES, conditions=(HUNG_MOUNT,))
     assert await follower.round() == set(follower.connected)
     assert follower.last_ask.hosts_with_conditions == ["ho-40"]
+
+
+async def test_work_is_refused_only_after_hosts_that_have_just_connected_have_reported():
+    lab = Follower()
+    lab.cluster.leads = True
+    lab.reports["ho-40"] = HostReport(64, *SIZES[1:])
+
+    async def check(cores):
+        request = AllocationRequest(
+            id="r", kind="job", owner="", name="n", submitted_at_us=0, demand=Demand(cpu=cores)
+        )
+        await lab.monitor.check_with_new_hosts(lambda: lab.allocator.check_possible(request))
+
+    await check(4)
+    assert not lab.asked
+    await check(64)
+    with pytest.raises(NoCapacityError, match="the largest has 64"):
+        await check(65)
