@@ -159,6 +159,8 @@ class ContainerService:
         try:
             image = await self.run_step(order.order, reporter)
         except Error as error:
+            if self._is_closed:  # The stop has killed the step, so the leader must repeat it.
+                raise DaemonStoppedError("this host stops") from error
             reporter.tell(Exited(to_problem(error), error.text))
         else:
             reporter.tell(Output(0, "ok", [image.encode()], InputTimings()))

@@ -15,12 +15,12 @@ import pytest
 
 from hostd.agent.functions.custody import Custody
 from hostd.agent.functions.events import LOST
-from hostd.agent.functions.remote_launcher import ACKNOWLEDGE_AFTER_S, RemoteContainer
+from hostd.agent.functions.remote_launcher import ACKNOWLEDGE_AFTER_S, RemoteContainer, run_step
 from hostd.agent.functions.remote_service import ContainerService
 from hostd.agent.functions.remote_wire import CLAIM, Claim, Claimed
 from hostd.agent.functions.survivors import RESUME_S, read_lease
 from hostd.config import RuntimeConfig
-from hostd.errors import CancelledError, ConnectionError, InvalidError, to_problem
+from hostd.errors import CancelledError, ConnectionError, ImageBuildError, InvalidError, to_problem
 from hostd.ids import AppId, ContainerId, FunctionId, HostId, new_id
 from hostd.model import FunctionDefinition, FunctionSpec, HeldInput, MethodSpec, RunnerInput
 from hostd.peer import Peers
@@ -82,6 +82,7 @@ class Cluster:
     tasks: asyncio.TaskGroup
     leaders_logs: LogStore
     workers_logs: LogStore
+    service: ContainerService
 
     def handle(self, leader: int, what: FunctionDefinition) -> RemoteContainer:
         return RemoteContainer(
@@ -115,12 +116,13 @@ async def cluster(tmp_path: Path) -> AsyncIterator[Cluster]:
     async with hosts(tmp_path, 3) as (first, second, worker):
         here: Any = SimpleNamespace(term=2, leads=False, follow=lambda *_: None)
         logs = [LogStore(tmp_path / name, bytes_max=2**20) for name in ("leader", "worker")]
-        ContainerService(Custody(launcher, RuntimeConfig(), tmp_path, logs[1]), here).offer(worker)
+        service = ContainerService(Custody(launcher, RuntimeConfig(), tmp_path, logs[1]), here)
+        service.offer(worker)
         meet(first, second, worker)
         for leader in (first, second):
             await leader.wait_connected(worker.host_id)
         async with asyncio.TaskGroup() as tasks:
-            yield Cluster([first, second], worker, launcher, tasks, *logs)
+            yield Cluster([first, second], worker, launcher, tasks, *logs, service)
             for each in launcher.live:
                 each.exit(None)
             for leader in (first, second):
@@ -306,3 +308,17 @@ async def test_a_long_input_s_answer_is_kept_for_the_next_leader(tmp_path: Path)
     custody.resume(ID, next_heard := Heard())
     await until(lambda: next_heard.outputs)
     assert heard.outputs == next_heard.outputs == [(5, [b"x"])]
+
+
+@pytest.mark.parametrize(("stops", "error"), [(True, ConnectionError), (False, ImageBuildError)])
+async def test_a_build_step_that_its_stopping_host_kills_has_lost_its_host(cluster, stops, error):
+    """The leader repeats a step only after a ConnectionError."""
+
+    async def killed(_order, _output):
+        if stops:
+            cluster.service.close()
+        raise ImageBuildError("RUN make killed by SIGKILL")
+
+    cluster.service.run_step = killed
+    with pytest.raises(error):
+        await run_step(cluster.leaders[0], cluster.worker.host_id, b"", None)
