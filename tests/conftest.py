@@ -30,6 +30,7 @@ from hostd.runtime import syscalls
 from hostd.runtime.orphans import OrphanReaper
 from tests import base_image
 from tests.daemon_process import DaemonProcess, shared_data_dir
+from tests.etcd import EtcdMember
 from tests.support import forked_daemons, suites, system_directories
 from tests.support.seeds import product_digest
 
@@ -222,7 +223,8 @@ def _mounts(request: pytest.FixtureRequest) -> set[str]:
 def _children() -> dict[str, str]:
     """Return the command of each child by its pid, which stays the same when the child ends."""
     found = {}
-    daemons = {str(each.process.pid) for each in DaemonProcess.unclosed if each.process}
+    servers = (*DaemonProcess.unclosed, *EtcdMember.killed)
+    daemons = {str(each.process.pid) for each in servers if each.process}
     for task in Path("/proc/self/task").iterdir():
         for pid in _read(task / "children").split():
             command = _read(Path("/proc", pid, "cmdline")).replace("\0", " ").strip()

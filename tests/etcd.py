@@ -13,6 +13,7 @@ import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
+from typing import ClassVar
 
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
@@ -31,6 +32,9 @@ ENVIRON = {
 
 class EtcdMember:
     """One process."""
+
+    killed: ClassVar[set[EtcdMember]] = set()
+    """These members were killed. A test may start them again for a fixture that outlasts it."""
 
     def __init__(self, data: Path, address: str, inside: Sequence[str], scheme: str) -> None:
         self.data = data
@@ -57,6 +61,7 @@ class EtcdMember:
             self.process.kill()
             self.process.wait(READY_TIMEOUT_S)
             self.process = None
+            self.killed.add(self)
 
     @contextmanager
     def stopped(self) -> Iterator[None]:
