@@ -36,9 +36,19 @@ async def keep_members(
         if store.cluster.is_leader:
             try:
                 async with store.changing_members:
-                    await tend_members(store, await hosts(), workers())
+                    await tend_for_one_round(store, await hosts(), workers())
             except Error as error:  # Another leader, or no majority: the next round sees.
                 log.info("members were not changed", reason=str(error))
+
+
+async def tend_for_one_round(
+    store: Store, hosts: Sequence[str], workers: Collection[str] = ()
+) -> None:
+    """Do the next step, and one more if it leaves two voters, of which neither may fail."""
+    if await tend_members(store, hosts, workers):
+        view = store.cluster
+        if view.is_leader and len(view.membership.voters) == 2:
+            await tend_members(store, hosts, workers)
 
 
 async def tend_members(store: Store, hosts: Sequence[str], workers: Collection[str] = ()) -> bool:

@@ -59,8 +59,11 @@ def next_membership(
     able = [host for host in staying if host in learners]
     spare = [host for host in able if host in caught_up and not is_lost(host)]
     if len(good) < wanted and spare:
-        learners.remove(spare[0])
-        return Membership((*now.voters, spare[0]), tuple(learners))
+        # Of the hosts that are to vote, the one that has answered last goes first. A host that
+        # has just stopped still counts as caught up, and as the second voter it would stop the lab.
+        new = min(spare[: wanted - len(good)], key=silent_s.__getitem__)
+        learners.remove(new)
+        return Membership((*now.voters, new), tuple(learners))
     # A voter goes when enough good ones remain; the lost first, then the youngest.
     excess = [voter for voter in voters if voter not in good and voter != leader]
     excess += [host for host in reversed(hosts) if host in good and host != leader]

@@ -11,7 +11,7 @@ from hostd.errors import ConflictError, NotFoundError, PayloadTooLargeError, Tim
 from hostd.ids import ImageId
 from hostd.store import NameImage, recovery, snapshot
 from hostd.store.disk import LOG_ROWS_KEPT, TRUNCATE_EVERY
-from hostd.store.keeping import HUNG_LEADER_S, tend_members
+from hostd.store.keeping import HUNG_LEADER_S, tend_for_one_round, tend_members
 from hostd.store.raft import Membership
 from hostd.store.store import COMMAND_BYTES_MAX
 from tests.integration.store.stores import DEADLINE_S, Stores, until
@@ -94,6 +94,17 @@ async def test_members_change_one_by_one_and_only_by_the_leader(stores):
     assert [each.member for each in states] == [view.member, learner.store.identity]
     assert await tend_members(leader.store, [view.member])
     assert leader.store.cluster.membership == alone
+
+
+async def test_a_lab_does_not_wait_between_its_second_and_third_voter(stores):
+    [leader] = await stores.grow(1)
+    learners = await stores.grow(2, votes=False)
+    members = [host.store.identity for host in (leader, *learners)]
+    async with asyncio.timeout(DEADLINE_S):
+        while not all(each.is_well for each in await leader.store.member_states()):
+            await leader.write("until both learners have answered")
+    await tend_for_one_round(leader.store, members)
+    assert set(leader.store.cluster.membership.voters) == set(members)
 
 
 async def test_a_host_that_has_never_answered_gets_no_vote(stores):

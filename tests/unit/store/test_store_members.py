@@ -63,6 +63,13 @@ def test_learner_that_is_behind_does_not_vote_yet() -> None:
     assert settle(now, "abc", behind="bc")[0] == now
 
 
+def test_host_that_has_just_stopped_is_not_the_second_voter() -> None:
+    silent_s = {"b": 0.9, "c": 0.1, "d": 0.0}
+    now = Membership(("a",), ("b", "c", "d"))
+    new = next_membership(now, hosts="abcd", silent_s=silent_s, caught_up="bcd", leader="a")
+    assert new == Membership(("a", "c"), ("b", "d"))
+
+
 def test_removed_host_leaves_the_members() -> None:
     final, _ = settle(Membership(("a", "b", "c"), ("d",)), "abd")
     assert (set(final.voters), final.learners) == (set("abd"), ())
