@@ -65,7 +65,8 @@ class Instance(Machine):
         on_power_off: Callable[[], None],
     ) -> None:
         """``image`` is what ``save`` kept of another one. ``plug`` gives it a network."""
-        super().__init__(Path("/"), on_disk=on_disk)
+        super().__init__(Path("/"))
+        self._has_own_disk = on_disk
         self.root = self.top / "root"
         self.user_data = user_data
         self.sshd_at = 0.0
@@ -118,7 +119,7 @@ class Instance(Machine):
         for name in ("files", "root", "data"):
             (self.top / name).mkdir()
         # A file system of its own: an upper directory cannot lie in a lower one.
-        if self._on_disk:
+        if self._has_own_disk:
             _run("truncate", "-s", str(DISK_BYTES), self.top / "disk")
             _run("mkfs.ext4", "-q", self.top / "disk")
             _run("mount", "-o", "loop", self.top / "disk", files)

@@ -24,7 +24,7 @@ PORT = 7422
 @contextmanager
 def booted(script):
     instance = Instance(
-        script, image=None, on_disk=False, plug=lambda _: None, on_power_off=lambda: None
+        script, image=None, on_disk=True, plug=lambda _: None, on_power_off=lambda: None
     )
     try:
         wait_for("its user data has run", lambda: instance.sshd_at or instance.is_gone)
