@@ -81,6 +81,8 @@ class Reclaimer(Protocol):
 class _Waiter:
     """Who asked through ``allocate``."""
 
+    request: AllocationRequest
+    """As it was asked for. The queue's copy also says where it cannot run at present."""
     done: asyncio.Event
     allocation: Allocation | None = None
     error: Error | None = None
@@ -452,13 +454,13 @@ class Allocator:
             on_wait: gets a sentence with place and reason, whenever these have changed.
 
         Raises:
-            NoCapacityError: no host could ever run it.
+            NoCapacityError: no host could ever run it, or the last one that could has left.
             ResourceExhaustedError: its turn did not come within the timeout.
             ConnectionError: this host leads no more.
         """
         assert request.count == request.copies == 1, request
         self.check_possible(request)
-        waiter = self._waiters[request.id] = _Waiter(asyncio.Event())
+        waiter = self._waiters[request.id] = _Waiter(request, asyncio.Event())
 
         def start(granted: Start) -> None:
             waiter.allocation = self.take(request.id, request, granted.placements[0])
@@ -687,6 +689,16 @@ class Allocator:
         self.ledger.remove_host(host_id)
         self._note_hosts()
         self._changed()
+        if not is_guest(host_id):  # Pools replace their instances.
+            self._refuse_stranded_waiters()
+
+    def _refuse_stranded_waiters(self) -> None:
+        """End the waits in ``allocate`` for what no remaining host could ever run."""
+        for request_id, waiter in tuple(self._waiters.items()):
+            try:
+                self.check_possible(waiter.request)
+            except Error as error:
+                self.cancel(request_id, error)
 
     def reconcile(self, host_id: HostId, held: Sequence[HeldAllocation], *, asked_us: int) -> None:
         """Make the ledger agree with what a host says that it runs.

@@ -92,6 +92,32 @@ def test_a_host_leaves_only_after_all_its_work_and_no_line_of_a_home_is_lost(lab
         assert sh(lab.staying, "pinned", "cat ~/note") == "kept\n"
 
 
+def test_work_that_waits_for_a_host_goes_elsewhere_or_is_refused_when_that_host_leaves(lab):
+    going = host_id_of(lab.going)
+    for name in ("used", "unused"):
+        pinned = {"name": name, "image_id": lab.order.image, "hosts": [going]}
+        lab.root.ask("POST", "/workspaces", pinned)
+    sh(lab.staying, "used", "echo kept > ~/note")
+    lab.root.ask("POST", "/work/used/stop")
+    set_state(lab, lab.staying, "active")
+    set_state(lab, lab.going, "cordoned")
+
+    with ThreadPoolExecutor(3) as pool:
+        used = pool.submit(sh, lab.staying, "used", "cat ~/note")
+        unused = pool.submit(sh, lab.staying, "unused", "echo started")
+        shell = pool.submit(
+            lab.staying.hostctl, "shell", "--host", going, "-c", "true", stdin=subprocess.DEVNULL
+        )
+        wait_for("three waits", lambda: len(lab.root.ask("GET", "/waiting")["items"]) == 3)
+        assert "has left" in lab.hostd(lab.going, "leave")
+
+        assert (used.result(), unused.result()) == ("kept\n", "started\n")
+        assert shell.result().returncode != 0
+        assert f"no host has name {going}" in shell.result().stderr
+    for name in ("used", "unused"):
+        lab.root.ask("DELETE", f"/workspaces/{name}")
+
+
 def test_a_workspace_outlives_a_restore_and_the_removal_of_its_host(lab, tmp_path):
     order = replace(lab.order, script="echo 42 is ready | tee ~/note")
     with started("workspace", order) as workspace:

@@ -10,7 +10,7 @@ import pytest
 
 from hostd.clock import SystemClock
 from hostd.control.work.placer import Placer
-from hostd.errors import ResourceExhaustedError
+from hostd.errors import NoCapacityError, ResourceExhaustedError
 from hostd.model import HostMount, SandboxRequest, ShellRequest
 from hostd.model.workspaces import WorkspaceRequest
 from hostd.runtime.placed import Requester
@@ -81,6 +81,27 @@ async def test_a_workspace_gives_up_its_choice_of_hosts_only_if_they_have_left(
     with suppress(ResourceExhaustedError):
         found = await host_of(placer.workspace("alice", wanted, "", print))
     assert found == expected
+
+
+async def test_a_wait_ends_when_the_last_host_that_could_serve_it_leaves():
+    placer = placer_of(leader="", first="leaving the cluster", second="not connected")
+    alone, either = (
+        asyncio.create_task(
+            host_of(placer.shell(ALICE, ShellRequest(image_id="im", hosts=hosts), "im", print))
+        )
+        for hosts in (["first"], ["first", "second"])
+    )
+    await asyncio.sleep(0)
+    assert len(placer.allocator.awaited_requests()) == 2
+
+    placer.allocator.remove_host("first")
+    assert [e.constraints.hosts for e in placer.allocator.awaited_requests()] == [
+        ("first", "second")
+    ]
+    with pytest.raises(NoCapacityError, match="no host has name first"):
+        await alone
+    placer.allocator.set_host(Host(id="second", name="second", capacity=ONE_EACH))
+    assert await either == "second"
 
 
 async def test_a_full_host_takes_steps_and_shells_up_to_their_bounds(monkeypatch):

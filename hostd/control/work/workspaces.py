@@ -226,7 +226,7 @@ class WorkspaceControl:
             if attempt is not None and attempt.stop is not None:
                 attempt = await self._wait(row, attempt.container_id, until_end=True)
             if attempt is None or attempt.ended_at_us:
-                attempt = await self._place(await self._row(workspace_id), started_from)
+                attempt = await self._place_on_remaining_hosts(workspace_id, started_from)
             else:
                 attempt = await self._wait(row, attempt.container_id)
         if attempt is None or attempt.ended_at_us:
@@ -373,6 +373,16 @@ class WorkspaceControl:
         if last is not None and (last.host_id != row.host_id or not last.began_at_us):
             images.append(row.saved.home)
         return tuple(each for each in images if each is not None)
+
+    async def _place_on_remaining_hosts(
+        self, workspace_id: str, started_from: str
+    ) -> JobAttemptRow | None:
+        """Place a workspace, and choose again if its host leaves the cluster while it waits."""
+        try:
+            return await self._place(await self._row(workspace_id), started_from)
+        except NoCapacityError:
+            self._check_host(row := await self._row(workspace_id))
+            return await self._place(row, started_from)
 
     async def _place(self, row: WorkspaceRow, started_from: str) -> JobAttemptRow | None:
         """Wait in the queue, write the attempt, and return it when it runs or has ended."""
