@@ -33,6 +33,7 @@ from tests.daemon_process import DaemonProcess, shared_data_dir
 from tests.etcd import EtcdMember
 from tests.support import forked_daemons, suites, system_directories
 from tests.support.seeds import product_digest
+from tests.vm import guest
 
 pytest_plugins = ["tests.support.resume.plugin"]
 
@@ -225,6 +226,7 @@ def _children() -> dict[str, str]:
     found = {}
     servers = (*DaemonProcess.unclosed, *EtcdMember.killed)
     daemons = {str(each.process.pid) for each in servers if each.process}
+    daemons |= {str(each.pid) for each in guest.restarted}
     for task in Path("/proc/self/task").iterdir():
         for pid in _read(task / "children").split():
             command = _read(Path("/proc", pid, "cmdline")).replace("\0", " ").strip()

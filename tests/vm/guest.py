@@ -20,6 +20,8 @@ from tests.kept import kept
 
 REBOOT = 75
 TIMEOUT_S = 7_200
+restarted: set[subprocess.Popen[bytes]] = set()
+"""These guests run again after a power cut, for a fixture that outlasts the test that cut it."""
 KERNEL_OPTIONS = "root=/dev/vda rw console=ttyS0 net.ifnames=0 mitigations=off norandmaps quiet"
 """With random addresses, qemu would translate the code of each program anew at every start."""
 PACKAGES = (

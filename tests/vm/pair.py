@@ -51,6 +51,7 @@ class Machine:
             itertools.count(),
             ExitStack(),
         )
+        self.qemu = None
         self.share.mkdir(parents=True)
         (self.share / "scenario.sh").write_text(SCENARIO.format(**vars(self)))
         shutil.copy(Path(__file__).with_name("steps.sh"), self.share)
@@ -67,7 +68,11 @@ class Machine:
     def boot(self):
         forward = f",hostfwd=tcp:127.0.0.1:{self.port}-:7000"
         booting = guest.booted(12, self.directory, *self._options, network=forward)
+        is_restart = self.qemu is not None
         self.qemu = self._stack.enter_context(booting)
+        if is_restart:
+            guest.restarted.add(self.qemu)
+            self._stack.callback(guest.restarted.remove, self.qemu)
 
     def cut_power(self):
         self._stack.close()
