@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 TESTED = {"uv": "0.14.0", "poetry": "2.5.4", "pixi": "0.69.0", "micromamba": "2.9.0"}
 """Run the long tests of projects after you change one of these."""
-NEWEST_TESTED = {"py-rattler": "0.30.0", "tomlkit": "0.15.3", "ninja": "1.13.2"}
+NEWEST_TESTED = {"py-rattler": "0.30.2", "tomlkit": "0.15.3", "ninja": "1.13.2"}
 """An image with an old Python gets the newest release up to these that supports it."""
 _PROJECT_KEYS = {
     "uv": (("uv.toml", "required-version"),),
