@@ -69,9 +69,9 @@ def _copy_site_settings(root):
 
 def _clone(commit, target):
     revision = subprocess.check_output(["git", "rev-parse", commit], cwd=ROOT, text=True).strip()
-    subprocess.run(
-        ["git", "clone", "-q", "--no-checkout", "--no-hardlinks", ROOT, target], check=True
-    )
+    # This checkout may borrow its objects from a repository that the machine cannot see.
+    options = ("-q", "--no-checkout", "--no-hardlinks", "--dissociate")
+    subprocess.run(["git", "clone", *options, ROOT, target], check=True)
     subprocess.run(["git", "checkout", "-q", revision], cwd=target, check=True)
 
 
