@@ -82,7 +82,7 @@ class _Waiter:
     """Who asked through ``allocate``."""
 
     request: AllocationRequest
-    """As it was asked for. The queue's copy also says where it cannot run at present."""
+    """This is the original request. The queue's copy also excludes hosts temporarily."""
     done: asyncio.Event
     allocation: Allocation | None = None
     error: Error | None = None
