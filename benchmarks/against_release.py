@@ -28,7 +28,7 @@ from tests.base_image import copy_base_image
 from tests.daemon_process import CACHE
 
 ROOT = Path(__file__).resolve().parent.parent
-RELEASE = "f1d1db2"
+RELEASE = "c0bfe41"
 TIMEOUT_S = 1_800
 STARTS = ("sandbox_start", "sandbox_exec", "submit_to_running", "submit_and_wait")
 SETTLE_S = 0.1

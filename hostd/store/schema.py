@@ -13,6 +13,7 @@ table is STRICT. Times are microseconds since the Unix epoch and come from insid
     5  the domains with ``since=5``, in the same way
     6  the domains with ``since=6``, in the same way
     7  the domains with ``since=7``, in the same way
+    8  the domains with ``since=8``, in the same way
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ from hostd.store import domains
 from hostd.store.raft import Membership
 from hostd.store.versions import version_of
 
-SCHEMA_VERSION = 7
+SCHEMA_VERSION = 8
 
 TABLES = """
 CREATE TABLE log (
