@@ -29,7 +29,7 @@ MYPY_CLIENT := $(VENV)/bin/mypy hostd/cli hostd/sdk --follow-imports silent --ex
 # What CI leaves to `make test-slow` and `make test-vm`.
 QUICK := not long and not vm
 
-.PHONY: help setup demo demo-cloud bundle lock client-types lint-ui test test-extended test-slice test-ci test-all durations test-fast fuzz test-root test-cluster test-slow test-vm test-release soak soak-files soak-slow sim sim-storage sim-cloud mutants bench chart screenshots fmt lint type type-clients house check clean
+.PHONY: help setup demo demo-cloud bundle lock client-types lint-ui test test-extended test-slice test-ci test-all coverage durations test-fast fuzz test-root test-cluster test-slow test-vm test-release soak soak-files soak-slow sim sim-storage sim-cloud mutants bench chart screenshots fmt lint type type-clients house check clean
 
 help: ## This list
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/\1\t\2/p' Makefile | expand -t 16
@@ -79,6 +79,9 @@ test-ci: $(SLOW_READY) ## What CI runs after make test: the extended tests and t
 
 test-all: $(SLOW_READY) ## All tests but VMs and soaks, in one run that goes on where it stopped
 	$(STRICT) $(RESUMABLE_SIDE_BY_SIDE) -m "not vm" $(ARGS)
+
+coverage: $(TEST_READY) ## The lines that no test of every CI run reaches, in daemons and pools too. Ctrl-C still gives the report
+	-$(PYTHON) -m tests.support.measuring -q --tb=line $(SIDE_BY_SIDE) -m "not takes_turns and $(QUICK)" $(ARGS)
 
 durations: $(READY) ## Write tests/durations.json from the results of make test-all
 	$(PYTHON) -m tests.support.suites
@@ -176,5 +179,5 @@ check: fmt lint lint-ui type test-fast ## What a commit must pass
 
 clean: ## Remove what setup, demo and tests made here
 	-sh scripts/demo.sh --sweep
-	rm -rf $(VENV) $(VENV)-runtime dist .demo .mypy_cache .ruff_cache .pytest_cache .import_linter_cache .hypothesis
+	rm -rf $(VENV) $(VENV)-runtime dist .demo .mypy_cache .ruff_cache .pytest_cache .import_linter_cache .hypothesis .coverage-results
 	find . -name __pycache__ -type d -prune -exec rm -rf {} +

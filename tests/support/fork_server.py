@@ -74,6 +74,7 @@ def main():
         sys.prefix = sys.exec_prefix = request["environment"]
         sys.executable = f"{sys.prefix}/bin/python"
     sys.argv = ["hostd", *request["arguments"]]
+    sys.audit("tests.support.fork_server.daemon")  # For tests/support/measuring/recording.py.
     return daemon.main()
 
 

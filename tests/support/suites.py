@@ -62,12 +62,17 @@ def is_resting(module, kind, digest):
     return module not in slice_of(digest, seconds, SLICE_BUDGETS_S[kind])
 
 
-def longest_first(items):
-    """Order whole modules by the duration of their selected kinds of tests."""
+def seconds_of_modules(items):
+    """Return the duration of each module's selected kinds of tests."""
     seconds = Counter()
     for module, kind in {(module_of(item), kind_of(item)) for item in items}:
         unknown_s = 1 if kind == ORDINARY else 600
         seconds[module] += durations().get(kind, {}).get(module, unknown_s)
+    return seconds
+
+
+def longest_first(items):
+    seconds = seconds_of_modules(items)
     items.sort(key=lambda item: (-seconds[module_of(item)], module_of(item)))
 
 

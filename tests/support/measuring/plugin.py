@@ -1,0 +1,30 @@
+"""Runs the shortest modules first, so that a run which is interrupted has measured most of them."""
+
+import os
+from pathlib import Path
+
+import pytest
+
+from tests.support.measuring.recording import VARIABLE
+
+
+@pytest.hookimpl(wrapper=True, tryfirst=True)  # This sorts after tests/conftest.py has.
+def pytest_collection_modifyitems(items):
+    from tests.support import suites
+
+    yield
+    seconds = suites.seconds_of_modules(items)
+    items.sort(key=lambda item: seconds[suites.module_of(item)])
+    _note("selected", "w", [item.nodeid for item in items])
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_protocol(item):
+    result = yield
+    _note("ended", "a", [item.nodeid])
+    return result
+
+
+def _note(name, mode, tests):
+    with Path(os.environ[VARIABLE], f"{name}.{os.getpid()}").open(mode) as file:
+        file.writelines(f"{each}\n" for each in tests)
