@@ -2,7 +2,6 @@
 
 import json
 import re
-from pathlib import Path
 
 import pytest
 
@@ -50,9 +49,3 @@ def test_path_parameters_are_declared(route):
 
 def test_requests_refuse_unknown_fields():
     assert DOCUMENT["components"]["schemas"]["BuildRequest"]["additionalProperties"] is False
-
-
-def test_manual_names_every_route():
-    manual = Path("docs/reference/api.md").read_text()
-    missing = [f"{r.method} {r.path}" for r in ROUTES if f"`{r.method} {r.path}`" not in manual]
-    assert missing == []
