@@ -81,8 +81,8 @@ run_sweep_of_jobs() {
     say "a sweep of jobs: hostctl submit $*"
     job=$(cd examples && "$bin/hostctl" submit -o id "$@")
     "$bin/hostctl" -q attach "$job" >/dev/null
-    say "its runs, with the best one first: hostctl job compare fit --metric loss"
-    "$bin/hostctl" job compare "$job" --metric loss
+    say "its runs, with the best one first: hostctl job compare fit"
+    "$bin/hostctl" job compare "$job"
 }
 
 stay_up() {

@@ -24,11 +24,13 @@ from tests.browser import Tab, open_browser
 from tests.cluster.lab import give_base_image
 from tests.daemon_process import CACHE, DaemonProcess, free_port
 from tests.gpu_lab import Users, give_gpus
-from tests.support.sweep import run_sweep
+from tests.support.sweep import REPORT_VALIDATION, run_sweep
+from tests.unix_accounts import person
 
 ROOT = Path(__file__).resolve().parent.parent
 BYTES_MAX = 60_000
 IN_DARK = 6
+README_WIDTH = 1360
 WORK_S = 20
 """The charts of the overview show the last minutes: something must have happened in them."""
 
@@ -125,7 +127,8 @@ def work(host: DaemonProcess, seconds: float) -> Iterator[None]:
         first = host.hostctl("run", f"{program}::fit", "1", timeout_s=600)
         assert first.returncode == 0, first.stderr
         host.hostctl("run", f"{program}::report", "results.csv")
-        run_sweep(host, Path(directory) / "sweep")
+        with person(host, "dana") as dana:
+            run_sweep(host, Path(directory) / "sweep", report=REPORT_VALIDATION, env=dana.env)
         Users(host, Path(directory) / "lab").fill_queue()
         site = Path(directory) / "pages.py"
         site.write_text(PAGES)
@@ -209,6 +212,21 @@ def shrink(page: Page, picture: bytes) -> bytes:
     )
 
 
+def picture_for_readme(page: Page) -> bytes:
+    """Return the sweep's page down to the last row of its table, which must have no warning."""
+    size = page.viewport_size
+    results = page.get_by_role("region", name="Results")
+    assert "Ranked by the highest val_acc" in results.inner_text()
+    assert "Warning" not in page.inner_text("main")
+    page.set_viewport_size({"width": README_WIDTH, "height": 1200})
+    page.wait_for_timeout(500)  # The charts are drawn again for the new width.
+    table = results.locator("table").last.bounding_box()
+    height = table["y"] + table["height"] + 16
+    picture = page.screenshot(clip={"x": 0, "y": 0, "width": README_WIDTH, "height": height})
+    page.set_viewport_size(size)
+    return picture
+
+
 def take(browser: Browser, host: DaemonProcess, folder: Path, width: int) -> None:
     """Each page in light, the most important ones in dark too."""
     plain = browser.new_page()
@@ -222,7 +240,8 @@ def take(browser: Browser, host: DaemonProcess, folder: Path, width: int) -> Non
             page = (member if name in ("overview", "welcome") else tab).open(address)
             page.wait_for_timeout(1_500)  # Charts are drawn after their data came.
             path = folder / f"{name}-{scheme}.png"
-            path.write_bytes(shrink(plain, page.screenshot()))
+            picture = picture_for_readme(page) if name == "sweep" else page.screenshot()
+            path.write_bytes(shrink(plain, picture))
             assert path.stat().st_size <= BYTES_MAX, f"{path}: {path.stat().st_size} bytes"
         tab.context.close()
         member.context.close()

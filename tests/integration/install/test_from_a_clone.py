@@ -34,6 +34,7 @@ def check_demo(machine, *, user):
     assert "best: alpha=" in said
     assert re.findall(r"(?m)^fit_\d +([\d.]+)", said) == ["0.5", "0.1", "0.01"]
     assert "make demo KEEP=1" in said
+    assert "ranked by the lowest val_loss" in said
     assert not {"pytest", "ruff", "playwright"} & set(in_clone(machine, "ls .venv/bin").split())
 
 
