@@ -897,7 +897,7 @@ install_program() {
 
 use_program() {
     if [ -L "$prefix/current" ] && [ "$(readlink "$prefix/current")" != "$environment" ]; then
-        say "the state's schema may rise once all hosts run $version; hostctl upgrade status then names the copy that leads back (docs/guides/upgrades.md)"
+        say "the state's schema may rise once all hosts run $version; hostctl upgrade status then names the copy that leads back (docs/admin/upgrades.md)"
     fi
     run ln -sfn "$environment" "$prefix/current"
     for name in hostd hostctl; do

@@ -44,10 +44,10 @@
     InputCancellation           (BaseException) raised inside a running input that is cancelled
 
 Each class has a stable ``code`` (clients match on it), an ``exit_status`` for scripts (table in
-``docs/reference/cli.md``) and an ``http_status``. Instances carry a ``hint`` and fields. Texts are
-lower case, start with the thing, name value and limit, and have no final period. Texts are for
-people: what a program must know is in the code or a field. For example, the field ``option`` names
-the option of a job that was refused.
+``docs/reference/command-line.md``) and an ``http_status``. Instances carry a ``hint`` and fields.
+Texts are lower case, start with the thing, name value and limit, and have no final period. Texts
+are for people: what a program must know is in the code or a field. For example, the field
+``option`` names the option of a job that was refused.
 
 Standard library only and Python 3.9: the SDK imports this module on laptops and in containers.
 """

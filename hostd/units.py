@@ -3,7 +3,7 @@
 Durations are also printed here and nowhere else, in a form that every flag takes.
 
 All flags take the same spellings. They differ only in the unit of a number that has none, which
-each caller passes in. docs/reference/cli.md lists the spellings.
+each caller passes in. docs/reference/command-line.md lists the spellings.
 
 Standard library only and Python 3.9: the SDK and the Slurm commands import this module.
 """

@@ -1,4 +1,4 @@
-"""Walks the public surface of Modal's client against hostd's, and writes the table of docs/guides/coming-from-modal.md.
+"""Walks the public surface of Modal's client against hostd's, and writes the table of docs/reference/modal.md.
 
     python -m tests.modal_surface           rewrites the table; prints what is not accounted for
 
@@ -22,7 +22,7 @@ from pathlib import Path
 from typing import ParamSpec, TypeVar
 
 ROOT = Path(__file__).resolve().parents[1]
-PAGE = ROOT / "docs/guides/coming-from-modal.md"
+PAGE = ROOT / "docs/reference/modal.md"
 BEGIN, END = "<!-- made by python -m tests.modal_surface -->\n", "<!-- end of what is made -->\n"
 PACKAGES = ("modal==1.7.1", "python-dotenv==1.2.4")
 FOUND_ON_OBJECTS = ("_logs_manager._FunctionLogsManager", "sandbox._filesystem._SandboxFilesystem")

@@ -39,7 +39,7 @@ WORK_AGE_S = 30.0
 """Longer than a host takes to restart."""
 WAY_BACK = (
     "hostd keeps a copy of the state, and its content for a week while there is room;"
-    " going back loses all later changes (docs/guides/upgrades.md)"
+    " going back loses all later changes (docs/admin/upgrades.md)"
 )
 COLUMNS: Columns = (
     ("HOST", lambda item: item["id"]),

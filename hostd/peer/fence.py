@@ -34,7 +34,7 @@ FILE_NAME: Final = "fence.json"
 HINT: Final = (
     "its data is kept. To join again, run hostctl host token in the lab, and hostd join ADDRESS"
     " TOKEN on this host. hostd leave makes it a cluster of its own, and hostd unfence undoes a"
-    " mistake (docs/guides/when-hosts-fail.md)"
+    " mistake (docs/admin/when-hosts-fail.md)"
 )
 
 

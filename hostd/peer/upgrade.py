@@ -143,7 +143,7 @@ def check_bundle(bundle: bytes | Path, state_schema: int = SCHEMA_VERSION) -> tu
             f"hostd {version} reads states up to schema {schema}, this cluster's has"
             f" {state_schema}",
             hint="to go back, restore the copy of the state that hostctl upgrade status names"
-            " (docs/guides/upgrades.md)",
+            " (docs/admin/upgrades.md)",
         )
     return version, schema
 

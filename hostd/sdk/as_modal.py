@@ -1,7 +1,7 @@
 """``import modal`` means hostd: for programs that shall run unchanged.
 
 The variable ``HOSTD_AS_MODAL`` says that a process, or the container of a function, runs under that
-name. The SDK then takes Modal's defaults where its own differ (docs/guides/coming-from-modal.md).
+name. The SDK then takes Modal's defaults where its own differ (docs/reference/modal.md).
 """
 
 from __future__ import annotations

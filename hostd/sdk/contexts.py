@@ -135,7 +135,7 @@ def _parsed(path: str, text: str) -> dict[str, Any]:
 
 
 def _table(where: str, table: object, kinds: dict[str, Any]) -> dict[str, Any]:
-    hint = f"it may have {', '.join(kinds)}: see docs/reference/client-configuration.md"
+    hint = f"it may have {', '.join(kinds)}: see docs/reference/client.md"
     if not isinstance(table, dict):
         raise ConfigError(f"{where} is not a table", hint=hint)
     for key, value in table.items():

@@ -124,7 +124,7 @@ class Table:
             option = f"{'   ' if letter == '-' else f'-{letter},'} --{name}{value}"
             lines.append(f"  {option:<36} {text}")
         return "\n".join(
-            [*lines, "", "This is hostd's command: see docs/guides/coming-from-slurm.md."]
+            [*lines, "", "This is hostd's command: see docs/use/coming-from-slurm.md."]
         )
 
 

@@ -40,7 +40,7 @@ def place_state(data_dir: Path, setting: str) -> None:
     if not present.is_dir():
         raise ConfigError(
             f"this host's state is in {present}, which is missing",
-            hint="mount its disk; if that is lost, see docs/guides/when-hosts-fail.md",
+            hint="mount its disk; if that is lost, see docs/reference/host-failures.md",
         )
     if wanted.resolve() == present.resolve():
         return

@@ -93,7 +93,7 @@ def migrate(db: sqlite3.Connection, *, identity: str, joins: bool = False) -> No
         raise VersionMismatchError(
             f"state.db has schema {version}, this hostd knows up to {SCHEMA_VERSION}",
             hint="install the hostd version that wrote it, or a newer one; to go back instead,"
-            " restore the rollback copy (docs/guides/upgrades.md)",
+            " restore the rollback copy (docs/admin/upgrades.md)",
         )
     while version in MIGRATIONS:
         statements = (

@@ -137,7 +137,7 @@ HAND_OVER_S = 1.0
 TRANSFER_S = 20.0
 """A transfer of the leadership gives up after this time, before hostctl's own timeout."""
 TRANSFER_STEP_S = 0.05
-MOVE_HINT = "a cluster moves to the other engine by backup and restore (docs/guides/etcd.md)"
+MOVE_HINT = "a cluster moves to the other engine by backup and restore (docs/reference/etcd.md)"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

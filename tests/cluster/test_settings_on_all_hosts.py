@@ -17,7 +17,7 @@ from tests.support.small_lab import SmallLab
 
 pytestmark = [pytest.mark.cluster, pytest.mark.root, pytest.mark.takes_turns]
 
-GUIDE = (ROOT / "docs/guides/set-up-a-lab.md").read_text()
+GUIDE = (ROOT / "docs/admin/set-up-a-lab.md").read_text()
 DAY_US = 86_400 * 10**6
 
 

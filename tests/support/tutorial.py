@@ -7,12 +7,12 @@ from tests.daemon_process import ROOT
 
 
 def script_of_tutorial(beginning=""):
-    return script_of_guide("tutorial", beginning)
+    return script_of_guide("admin/tutorial", beginning)
 
 
 def script_of_guide(page, beginning=""):
     """Its shell blocks in their order; a Python block is saved under the name that it is given."""
-    text = (ROOT / f"docs/guides/{page}.md").read_text()
+    text = (ROOT / f"docs/{page}.md").read_text()
     text = text[text.index(beginning) :]
     parts = []
     for before, language, code in re.findall(r"(.*?)```(\w+)\n(.*?)```", text, re.DOTALL):

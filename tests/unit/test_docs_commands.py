@@ -96,9 +96,10 @@ def test_the_check_finds_a_wrong_command(text, mistake):
 
 
 def test_the_index_lists_every_page_and_no_link_leaves_the_manual():
-    index = manual.text_of("index")
-    listed = (each for each in manual.pages() if each != "index")
-    assert [each for each in listed if f"]({each}.md)" not in index] == []
+    for page in manual.pages():
+        folder = "internals/" if page.startswith("internals/") else ""
+        link = f"]({page.removeprefix(folder)}.md)"
+        assert page == f"{folder}index" or link in manual.text_of(f"{folder}index"), page
     for name, path in manual.files().items():
         for target in re.findall(r"\]\(([^)#:\s]+)[)#]", path.read_text() if ".md" in name else ""):
             assert (path.parent / target).resolve() in manual.files().values(), (name, target)

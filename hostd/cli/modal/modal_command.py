@@ -53,10 +53,7 @@ def main() -> int:
         print(f"modal client version: {VERSION} (hostd)")
         return 0
     if not words or words[0] in ("-h", "--help"):
-        print(
-            f"Usage: modal {'|'.join(SAME)} ...\n\nRuns hostctl;"
-            " see docs/guides/coming-from-modal.md."
-        )
+        print(f"Usage: modal {'|'.join(SAME)} ...\n\nRuns hostctl; see docs/reference/modal.md.")
         return 0
     os.environ[VARIABLE] = "1"
     try:

@@ -40,7 +40,7 @@ def check_unused_disk(config: Config, mounts: Iterable[MountEntry] | None = None
         f" while {largest} has {_free_bytes(largest) / 2**30:.0f} GiB free",
         why="images and checkpoints will fill the system's disk",
         fix=f"move data_dir to {largest / 'hostd'}, or add {largest} to fs.directories"
-        " (docs/guides/plan-storage.md)",
+        " (docs/admin/plan-storage.md)",
     )
 
 
@@ -54,7 +54,7 @@ def check_disk_weight(config: Config) -> DoctorCheck:
         status="info",
         found=f"neither the bfq scheduler nor iocost is on for {', '.join(disks)}",
         why="the service's IOWeight has no effect there, so heavy writers can delay the daemon",
-        fix="give the state a disk of its own, or choose bfq (docs/guides/when-hosts-fail.md)",
+        fix="give the state a disk of its own, or choose bfq (docs/reference/host-failures.md)",
     )
 
 

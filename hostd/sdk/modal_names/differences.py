@@ -1,7 +1,7 @@
 """What Modal's client has and hostd ignores or refuses, each with the sentence that a user gets.
 
 ``tests/modal_surface.py`` holds these tables against the real client, and makes the table of
-docs/guides/coming-from-modal.md from them. A name is ``Class.member``, ``submodule.name`` or
+docs/reference/modal.md from them. A name is ``Class.member``, ``submodule.name`` or
 ``submodule.*``; keywords follow in parentheses. This module is loaded when a program meets one.
 """
 
@@ -210,7 +210,7 @@ def refusal(name: str, keyword: str = "") -> InvalidError:
     sentence = _sentence(REFUSED, name, keyword) or _sentence(REFUSED, f"{name.split('.')[0]}.*")
     what = f"{name}: {keyword}=" if keyword else name
     return InvalidError(
-        f"{what} is not supported: {sentence}", hint="docs/guides/coming-from-modal.md lists all"
+        f"{what} is not supported: {sentence}", hint="docs/reference/modal.md lists all"
     )
 
 

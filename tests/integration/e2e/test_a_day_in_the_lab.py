@@ -30,7 +30,7 @@ for epoch in range(1, options.epochs + 1):
     for distance, is_inside in points:
         radius += options.lr * (is_inside - (distance < radius))
     right = sum((distance < radius) == is_inside for distance, is_inside in points)
-    print(f"epoch {epoch} accuracy {right / len(points):.2f}")
+    print(f"epoch {epoch} val_accuracy {right / len(points):.2f}")
 with open("model.json", "w") as file:
     json.dump({"lr": options.lr, "radius": radius}, file)
 """
@@ -59,7 +59,7 @@ def daemon(tmp_path_factory):
 
 def test_a_member_gets_from_a_clone_to_the_best_run_of_a_sweep(daemon, tmp_path):
     write_files(tmp_path, FILES)
-    script = script_of_guide("a-day-in-the-lab")
+    script = script_of_guide("use/a-day-in-the-lab")
     script = script.replace("https://git.lab.example/circle.git", "origin/circle")
     path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
     with person(daemon, "ada") as member:

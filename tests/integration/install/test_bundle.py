@@ -42,7 +42,7 @@ def host(bundle):
 
 
 def test_first_command_of_the_manuals_works_without_a_checkout_under_rockys_sudo(host):
-    texts = ((ROOT / name).read_text() for name in ("README.md", "docs/guides/install.md"))
+    texts = ((ROOT / name).read_text() for name in ("README.md", "docs/admin/install.md"))
     (first,) = {re.search(r"sudo sh install\.sh.*\n(.*)", text)[1] for text in texts}
     done = host.run(f'sudo() {{ env PATH={SECURE_PATH} "$@"; }}; cd /root\n{first}')
     assert done.stdout == "hello from a container\n"

@@ -71,4 +71,4 @@ def test_redirect_is_followed_unless_it_leaves_https(certificate, tmp_path, firs
 @pytest.mark.parametrize("page", ["install", "tutorial"])
 def test_the_manual_shows_that_line(page):
     line = installer.curl_for("https://files.lab.example/hostd/install.sh")
-    assert f"{line} | sudo sh" in (ROOT / f"docs/guides/{page}.md").read_text()
+    assert f"{line} | sudo sh" in (ROOT / f"docs/admin/{page}.md").read_text()

@@ -49,7 +49,7 @@ def wait_for_both_hosts(first):
 
 def follow_the_guide(first, second, issuer):
     """Do what each block of "Set up a lab" says, and yield each shell block with its output."""
-    text = (ROOT / "docs/guides/set-up-a-lab.md").read_text()
+    text = (ROOT / "docs/admin/set-up-a-lab.md").read_text()
     for language, code in re.findall(r"```(\w+)\n(.*?)```", text, re.DOTALL):
         script = "cd /root\n" + code.replace("https://login.uni.example", issuer)
         if language == "toml":

@@ -317,7 +317,7 @@ async def test_wrong_certificates_are_told_and_renewed_ones_are_taken(tmp_path, 
 
 
 def enable_authentication(etcd, tmp_path):
-    """Make the user of docs/guides/etcd.md; return its settings."""
+    """Make the user of docs/reference/etcd.md; return its settings."""
     (password := tmp_path / "password").write_text("secret\n")
     for words in (
         "user add root:other",

@@ -29,7 +29,7 @@ def test_the_manual_is_reached_from_the_web_ui_and_searched(tab):
     expect(page.locator("h2:target, h1:target")).to_be_in_viewport()
     page.goto(f"{browser.base}/manual/?q=<img src=x onerror=document.title='owned'>")
     expect(page.get_by_role("heading", level=1)).to_contain_text("<img src=x")
-    page.goto(f"{browser.base}/manual/guides/web-ui")
+    page.goto(f"{browser.base}/manual/use/web-ui")
     assert page.evaluate(
         "document.images.length && [...document.images].every(i => i.naturalWidth)"
     )

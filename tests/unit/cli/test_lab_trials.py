@@ -35,7 +35,7 @@ def test_a_wrong_choice_of_steps_is_refused(only, skip):
 
 
 def test_the_guide_has_each_step_with_its_time_limit():
-    guide = (ROOT / "docs/guides/test-a-lab.md").read_text()
+    guide = (ROOT / "docs/reference/lab-test.md").read_text()
     assert [e.name for e in STEPS if f"| `{e.name}` | {e.minutes} min |" not in guide] == []
 
 

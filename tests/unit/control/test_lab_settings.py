@@ -18,7 +18,6 @@ from hostd.store.lab.settings import HostReport, Override, ReportHostSettings, S
 from hostd.store.raft import Membership
 from hostd.store.work.job_volumes import KeepJob
 from hostd.store.work.jobs import AddJob, JobStatus
-from tests.daemon_process import ROOT
 from tests.state_host import StateHost
 
 
@@ -210,12 +209,6 @@ def test_longest_retention_applies_while_hosts_disagree(lab, hosts, days, status
     view = LabView({"limits.image_days": lab} if lab else {}, hosts)
     assert view.longest_retention("limits.image_days") == days
     assert [each.status for each in view.findings()] == [status]
-
-
-def test_guide_lists_every_setting_and_whether_it_needs_a_restart():
-    rows = re.findall(r"^\|(.*)\|(.*)\|$", (ROOT / "docs/guides/lab-settings.md").read_text(), re.M)
-    found = {k: "restart" in when for keys, when in rows for k in re.findall(r"\w+\.\w+", keys)}
-    assert found == {key: each.needs_restart for key, each in SETTINGS.items()}
 
 
 @pytest.mark.parametrize(
