@@ -29,7 +29,7 @@ MYPY_CLIENT := $(VENV)/bin/mypy hostd/cli hostd/sdk --follow-imports silent --ex
 # What CI leaves to `make test-slow` and `make test-vm`.
 QUICK := not long and not vm
 
-.PHONY: help setup demo demo-cloud bundle lock client-types lint-ui test test-extended test-slice test-ci test-all coverage durations test-fast fuzz test-root test-cluster test-slow test-vm test-release soak soak-files soak-slow sim sim-storage sim-cloud mutants bench chart screenshots fmt lint type type-clients house check clean
+.PHONY: help setup demo demo-cloud bundle lock client-types reference lint-ui test test-extended test-slice test-ci test-all coverage durations test-fast fuzz test-root test-cluster test-slow test-vm test-release soak soak-files soak-slow sim sim-storage sim-cloud mutants bench chart screenshots fmt lint type type-clients house check clean
 
 help: ## This list
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/\1\t\2/p' Makefile | expand -t 16
@@ -146,6 +146,9 @@ screenshots: $(READY) ## Pictures of the web UI in docs/ui, from a real host
 
 client-types: $(READY) ## Generate the client's types in hostd/sdk/api from the routes
 	$(PYTHON) -m scripts.client_types
+
+reference: $(READY) ## Generate the lists of commands, routes, settings, errors and signatures in docs/reference
+	$(PYTHON) -m scripts.reference
 
 fmt: $(READY) ## Format the code
 	$(VENV)/bin/ruff check --fix $(FORMATTED)

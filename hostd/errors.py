@@ -1,48 +1,5 @@
 """Every failure hostd expects, as one tree that daemon, SDK and CLI share.
 
-    Error
-    ├── InvalidError            the caller's arguments or files are wrong
-    │   ├── DockerfileError     with line and column
-    │   ├── ConfigError         a setting is unknown or out of range
-    │   └── VersionMismatchError  Python or protocol versions of two sides do not fit
-    ├── NotFoundError
-    ├── AlreadyExistsError
-    ├── ConflictError           a precondition does not hold any more
-    ├── AuthError
-    ├── PermissionDeniedError
-    ├── ConnectionError         the daemon cannot be reached, or the connection broke
-    │   └── LinkLostError       the network stayed away for longer than the grace period
-    ├── ResourceExhaustedError  a limit was reached
-    │   ├── NoCapacityError     no host is large enough, even when idle
-    │   ├── StorageFullError    the data directory has no space left
-    │   ├── QuotaExceededError  a volume or its owner may not have more
-    │   ├── PayloadTooLargeError
-    │   └── QueueFullError      a partition of a Queue has no room
-    ├── FileError               a sandbox's file system refused, with its errno
-    ├── ImageBuildError         a build step failed
-    ├── RegistryError           a registry or web server refused, stalled or sent wrong bytes
-    ├── BlobError               content is absent or damaged
-    │   ├── BlobMissingError
-    │   └── BlobCorruptError
-    ├── ExecutionError          the function could not be run, or its container died
-    │   ├── ContainerExitedError
-    │   ├── OutOfMemoryError
-    │   ├── ContainerStartError   mounts, runc or the runner failed before user code
-    │   ├── FunctionImportError   the user's module raised when it was imported
-    │   └── EnterError            an enter method of the user's class raised
-    ├── RemoteError             the function raised what this side cannot rebuild
-    ├── SerializationError
-    ├── DeserializationError
-    ├── TimeoutError
-    │   ├── FunctionTimeoutError
-    │   ├── SandboxTimeoutError
-    │   └── OutputExpiredError
-    ├── SandboxTerminatedError  somebody ended the sandbox, or hostd did
-    ├── CancelledError          somebody cancelled the call
-    ├── DaemonStoppedError      the daemon restarted while the call ran
-    └── InternalError           a bug of ours
-    InputCancellation           (BaseException) raised inside a running input that is cancelled
-
 Each class has a stable ``code`` (clients match on it), an ``exit_status`` for scripts (table in
 ``docs/reference/command-line.md``) and an ``http_status``. Instances carry a ``hint`` and fields.
 Texts are lower case, start with the thing, name value and limit, and have no final period. Texts

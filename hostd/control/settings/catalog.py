@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from hostd.config import Config, known_keys, with_values
 from hostd.control.work.slurm_site import site_of
 from hostd.errors import ConfigError, InvalidError
+from hostd.setting_descriptions import plain_description
 from hostd.units import DAY, parse_duration
 
 HIDDEN = "(hidden)"
@@ -26,7 +27,6 @@ _URL = (rf"https?://{_HOST}(:[0-9]{{1,5}})?(/\S*)?", "a URL without a password")
 class Setting:
     """How one setting of the lab behaves."""
 
-    meaning: str
     needs_restart: bool = False
     is_for_workers: bool = False
     """Every host uses it. Otherwise only the leader does, so a worker's default does not count."""
@@ -40,10 +40,9 @@ class Setting:
     """A pattern with its description, which is stricter than what a host's file may have."""
 
 
-def _at_start(meaning: str, form: tuple[str, str] | None = None, *, part_of: str = "") -> Setting:
+def _at_start(form: tuple[str, str] | None = None, *, part_of: str = "") -> Setting:
     """Describe a setting that every host reads once, when its daemon starts."""
     return Setting(
-        meaning,
         needs_restart=True,
         is_for_workers=True,
         requires=part_of,
@@ -60,66 +59,40 @@ SWITCHES = {
 }
 _MAIL = ("mail.server",)
 SETTINGS = {
-    "limits.job_hours_max": Setting("The longest time limit of a job or shell. 0 means any."),
-    "limits.jobs_per_user_max": Setting("How many queued or running jobs a user may have."),
-    "limits.preempt_after_s": Setting("How long a job runs before it may be preempted."),
-    "limits.spare_after_s": Setting(
-        "When a job that is not resumable is spared from preemption. 0 means never."
-    ),
-    "limits.data_wait_s": Setting("How long a job with GPUs waits for its volumes."),
-    "limits.read_wait_s": Setting("How long running work waits for data whose holder is away."),
-    "limits.gpu_idle_s": Setting("When an unused GPU is reported to its holder."),
-    "limits.gpu_reclaim_s": Setting("When an unused GPU goes to waiting work. 0 means never."),
-    "limits.job_stall_s": Setting("When a job that does nothing is shown as stalled."),
-    "limits.job_days": Setting("How long finished jobs and their files stay.", is_retention=True),
-    "limits.results_days": Setting("How long results of spawned calls stay.", is_retention=True),
-    "limits.image_days": Setting(
-        "How long unused build steps and unnamed images stay. 0 means for ever.", is_retention=True
-    ),
-    "mail.server": Setting(
-        "The SMTP server for notifications, as host:port.",
-        requires="mail.sender",
-        form=(rf"{_HOST}:[1-9][0-9]*", "host:port"),
-    ),
-    "mail.sender": Setting("The address that notifications come from.", part_of=_MAIL),
-    "mail.security": Setting("How the connection to the server is encrypted.", part_of=_MAIL),
-    "mail.user": Setting("The login at the server.", requires="mail.password", part_of=_MAIL),
-    "mail.password": Setting(
-        "The password of that login.",
-        is_secret=True,
-        requires="mail.user",
-        part_of=(*_MAIL, "mail.user"),
-    ),
-    "slurm.partitions": Setting('Partitions, such as { short = "Nodes=ALL MaxTime=4:00:00" }.'),
-    "slurm.qos": Setting('QOS names, such as { low = "Class=scavenger MaxWall=2-0" }.'),
-    "api.callback_networks": Setting("The private networks that webhooks may go to."),
-    "api.leaderless_s": Setting(
-        "How long a host without a leader lets people in. 0 means not at all.", is_for_workers=True
-    ),
-    "api.oidc_issuer": Setting(
-        "The address at which clouds verify identity tokens.", is_for_workers=True, form=_URL
-    ),
-    "peer.replicas": Setting("How many copies of all content the lab keeps."),
-    "peer.bucket": _at_start("An S3 bucket that gets a copy of all content."),
-    "peer.bucket_endpoint": _at_start(
-        "The bucket's service, if it is not Amazon's.", _URL, part_of="peer.bucket"
-    ),
-    "peer.bucket_counts": _at_start(
-        "Whether the bucket counts as one of the copies.", part_of="peer.bucket"
-    ),
-    "peer.bucket_owns": _at_start(
-        "Whether the bucket's copy is the only one needed.", part_of="peer.bucket"
-    ),
-    "web.redirect_after_s": Setting("When a silent web endpoint's client is redirected."),
-    "web.domain": _at_start(
-        "The domain under which endpoints and workspaces have names.",
-        (_NAME, "a domain in small letters, such as apps.lab.example"),
-    ),
-    "web.custom_domains": _at_start("The domains that apps may claim."),
-    "web.acme_directory": _at_start("The ACME CA for custom domains.", _URL),
-    "cache.hub_url": _at_start("The site's mirror of the Hugging Face hub.", _URL),
-    "build.registry": Setting("The registry to use instead of Docker Hub.", needs_restart=True),
-    "build.registries": Setting("The real addresses of named registries.", needs_restart=True),
+    "limits.job_hours_max": Setting(),
+    "limits.jobs_per_user_max": Setting(),
+    "limits.preempt_after_s": Setting(),
+    "limits.spare_after_s": Setting(),
+    "limits.data_wait_s": Setting(),
+    "limits.read_wait_s": Setting(),
+    "limits.gpu_idle_s": Setting(),
+    "limits.gpu_reclaim_s": Setting(),
+    "limits.job_stall_s": Setting(),
+    "limits.job_days": Setting(is_retention=True),
+    "limits.results_days": Setting(is_retention=True),
+    "limits.image_days": Setting(is_retention=True),
+    "mail.server": Setting(requires="mail.sender", form=(rf"{_HOST}:[1-9][0-9]*", "host:port")),
+    "mail.sender": Setting(part_of=_MAIL),
+    "mail.security": Setting(part_of=_MAIL),
+    "mail.user": Setting(requires="mail.password", part_of=_MAIL),
+    "mail.password": Setting(is_secret=True, requires="mail.user", part_of=(*_MAIL, "mail.user")),
+    "slurm.partitions": Setting(),
+    "slurm.qos": Setting(),
+    "api.callback_networks": Setting(),
+    "api.leaderless_s": Setting(is_for_workers=True),
+    "api.oidc_issuer": Setting(is_for_workers=True, form=_URL),
+    "peer.replicas": Setting(),
+    "peer.bucket": _at_start(),
+    "peer.bucket_endpoint": _at_start(_URL, part_of="peer.bucket"),
+    "peer.bucket_counts": _at_start(part_of="peer.bucket"),
+    "peer.bucket_owns": _at_start(part_of="peer.bucket"),
+    "web.redirect_after_s": Setting(),
+    "web.domain": _at_start((_NAME, "a domain in small letters, such as apps.lab.example")),
+    "web.custom_domains": _at_start(),
+    "web.acme_directory": _at_start(_URL),
+    "cache.hub_url": _at_start(_URL),
+    "build.registry": Setting(needs_restart=True),
+    "build.registries": Setting(needs_restart=True),
 }
 _HOST_FILES = re.compile(
     r".*(_dir|directories|_file|ca_bundle|\.certificate|\.key|_devices|\.oci|\.mirror)"
@@ -203,7 +176,7 @@ def checked(key: str, text: str, lab: Mapping[str, str]) -> str:
         config = with_values(Config(), values, source="the new value")
         site_of(config.slurm)
     except ConfigError as error:
-        hint = error.hint or f"{key}: {SETTINGS[key].meaning}"
+        hint = error.hint or f"{key}: {plain_description(key)}"
         raise InvalidError(str(error).removeprefix("the new value: "), hint=hint) from None
     if SETTINGS[key].is_retention:
         _refuse_ambiguous_retention(key, text)

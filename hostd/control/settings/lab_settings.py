@@ -18,6 +18,7 @@ from hostd.control.usage.shares import Shares
 from hostd.errors import ConflictError, InvalidError, VersionMismatchError
 from hostd.model.lab_settings import LabSetting, SettingEffect
 from hostd.model.policy import PolicyChange
+from hostd.setting_descriptions import plain_description
 from hostd.store import Sealer, Store
 from hostd.store.access.policy import FUNCTION_PREEMPTION, SetPolicy
 from hostd.store.lab.settings import SCHEMA, SetLabSetting
@@ -69,7 +70,7 @@ class LabSettings:
         setting, default = SETTINGS[key], DEFAULTS[key]
         return LabSetting(
             id=key,
-            meaning=setting.meaning,
+            meaning=plain_description(key),
             value=shown(key, view.lab.get(key, default)),
             default=default,
             source="lab" if key in view.lab else "default",
