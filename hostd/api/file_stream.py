@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Mapping, Sequence
-from contextlib import aclosing
+from collections.abc import AsyncGenerator, Iterator, Mapping, Sequence
+from contextlib import aclosing, contextmanager
 from typing import NamedTuple
 
 import msgspec
@@ -11,7 +11,7 @@ from aiohttp import web
 
 from hostd.api.route import whole_number
 from hostd.control.hosts.host_client import HEARTBEAT
-from hostd.errors import InvalidError
+from hostd.errors import BlobError, InvalidError
 from hostd.fs import Node
 from hostd.fs.fetching.window import buffered, in_order
 from hostd.fs.streaming.reader import SMALL_BYTES, ContentReader, blob_sizes, groups
@@ -24,6 +24,9 @@ GROUPS_AT_ONCE = 3
 BUFFERED_BYTES = 8 << 20
 """So much is read from other hosts ahead of the client, so that both links are busy at once."""
 OFFSET_QUERY = (("offset", "of a single file: leave out so many bytes, which its line repeats"),)
+LOST_HINT = (
+    "put or write the file again, or restore a backup; hostctl cluster check names all lost files"
+)
 _BYTES = "application/octet-stream"
 
 
@@ -59,7 +62,22 @@ async def send_content(
     if HEARTBEAT in request.headers or request.headers.get("Content-Type") != _BYTES:
         response.content_length = len(part)
     parts = reader.file(node, part.start, part.stop)
-    return await send_stream(request, response, _read_ahead(reader, parts))
+    with _naming_lost([StoredFile({"path": request.query.get("path", "")}, node)]):
+        return await send_stream(request, response, _read_ahead(reader, parts))
+
+
+@contextmanager
+def _naming_lost(files: Sequence[StoredFile]) -> Iterator[None]:
+    """Let the error for a blob that no holder has whole name the file that consists of it."""
+    try:
+        yield
+    except BlobError as error:
+        blob = error.fields.get("blob") or error.fields.get("digest")
+        lost = (record for record, node in files if blob in blob_sizes([node]))
+        if path := msgspec.to_builtins(next(lost, {})).get("path"):
+            error.text = f"file {path} is lost or damaged on every holder: {error.text}"
+            error.hint = LOST_HINT
+        raise
 
 
 def _range_of(request: web.Request, tag: str) -> slice | None:
@@ -81,7 +99,8 @@ async def send_files(
         raise InvalidError("an offset needs a request for a single file")
     response = web.StreamResponse(headers={"Content-Type": _BYTES})
     parts = _records(reader, files, offset)
-    return await send_stream(request, response, _read_ahead(reader, parts))
+    with _naming_lost(files):
+        return await send_stream(request, response, _read_ahead(reader, parts))
 
 
 def _read_ahead(reader: ContentReader, parts: AsyncGenerator[bytes]) -> AsyncGenerator[bytes]:

@@ -19,7 +19,7 @@ from hostd.build.copying import Source
 from hostd.build.expiry import kept_key, parent_key, use_key
 from hostd.build.steps import PlannedStep
 from hostd.clock import Clock
-from hostd.errors import BlobError, BlobMissingError, Error, NotFoundError, PermissionDeniedError
+from hostd.errors import BlobError, Error, NotFoundError, PermissionDeniedError
 from hostd.fs import CAS, ImageManifest, ImageStore, Tree
 from hostd.fs.fetching.away import HolderAwayError
 from hostd.ids import Digest, ImageId
@@ -206,9 +206,10 @@ class Layers:
                         sizes[entry.digest] = entry.size_bytes
         found = await self._store.images.uploads(d for d in wanted if d.startswith("sha256:"))
         found |= {d: Digest(d) for d in wanted if d.startswith("blake3:")}
-        absent = {blob: sizes[name] for name, blob in found.items() if not self._cas.has(blob)}
+        lacking = set(await asyncio.to_thread(self._cas.unproved, found.values()))
+        absent = {blob: sizes[name] for name, blob in found.items() if blob in lacking}
         if absent and self._fetch is not None:
-            with contextlib.suppress(BlobMissingError):  # The error below names the file.
+            with contextlib.suppress(BlobError):  # The error below names the file.
                 await self._fetch(absent | await self._store.images.upload_sizes(absent))
         for digest, path in wanted.items():
             if digest not in found or not self._cas.has(found[digest]):

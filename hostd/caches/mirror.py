@@ -10,27 +10,25 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
-import os
 import re
 import time
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator
 from dataclasses import dataclass, field
-from functools import partial
 from typing import Final
 
 from aiohttp import web
 
 from hostd.caches.answers import Answers
-from hostd.caches.download import PIECE_BYTES, TRIES_MAX, Download
+from hostd.caches.download import TRIES_MAX, Download
 from hostd.caches.hub import Answer, Hub, HubFile, file_of, is_file_path
 from hostd.caches.link_rules import LinkRules
 from hostd.caches.relay import for_client, relay
 from hostd.caches.supply import Supply
-from hostd.errors import BlobCorruptError, ConnectionError, Error, StorageFullError
+from hostd.errors import BlobCorruptError, BlobError, ConnectionError, Error, StorageFullError
+from hostd.fs.fetching.away import HolderAwayError
 from hostd.ids import Digest
 from hostd.proxy import cut_off
 from hostd.runner.hub_addresses import DOWNLOAD_MARK
-from hostd.runtime.finishing import finish_in_thread
 
 HTTP_BYTES_MAX: Final = 50 * 1000**3
 """huggingface_hub gets a larger file only by Xet, the hub's own protocol, so that is not cached."""
@@ -202,7 +200,12 @@ class Mirror:
                 digest = await self.supply.obtain(file, client, wait_s=WAIT_S, may_follow=True)
             offer.check_sound()
             if digest is not None:
-                return await self._stream(request, offer, part, self._read(digest, offset))
+                end = file.size_bytes if part is None else part.stop
+                pieces = self.supply.fetcher.stream(digest, file.size_bytes, offset, end)
+                try:
+                    return await self._stream(request, offer, part, pieces)
+                except (BlobError, HolderAwayError):
+                    continue  # The copy was damaged, and is in quarantine. The hub has the file.
             with self.supply.download(file, credentials) as (download, descriptor):
                 offer.download = download
                 pieces = download.follow(descriptor, offset)
@@ -215,18 +218,6 @@ class Mirror:
                         self._offer(request, offer)
                         return self._repeat(request, download.refusal)
         return None
-
-    async def _read(self, digest: Digest, offset: int) -> AsyncGenerator[bytes, None]:
-        with contextlib.ExitStack() as opened:
-
-            def open_blob() -> int:
-                opened.callback(os.close, descriptor := self.supply.cas.open(digest))
-                return descriptor
-
-            blob = await finish_in_thread(open_blob)
-            while piece := await finish_in_thread(partial(os.pread, blob, PIECE_BYTES, offset)):
-                offset += len(piece)
-                yield piece
 
     async def _stream(
         self,

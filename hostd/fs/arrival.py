@@ -46,7 +46,8 @@ async def _have_index(
         await _have_patches(images, fetcher, image, manifest.patches, is_suspect=is_suspect)
         return
     index = Digest(manifest.index)
-    if await asyncio.to_thread(images.cas.is_whole, index) and not is_suspect:
+    # An index holds the small files themselves, and downloads do not hash those one by one.
+    if not await asyncio.to_thread(images.cas.unproved, [index]) and not is_suspect:
         return
     await fetcher.fetch(index)
     # The lab records only images that it has written or validated, and the id fixes every byte.
@@ -60,7 +61,7 @@ async def _have_patches(
     images: ImageStore, fetcher: Fetcher, image: ImageId, patches: Patches, *, is_suspect: bool
 ) -> None:
     for name in await asyncio.to_thread(
-        lambda: images.cas.invalid(images.manifest(image).own_blobs()[1:])
+        lambda: images.cas.unproved(images.manifest(image).own_blobs()[1:], is_wanted=True)
     ):
         await fetcher.fetch(name)
     base = await asyncio.to_thread(images.base_of, image)

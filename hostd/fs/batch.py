@@ -69,6 +69,7 @@ class Batch:
         self._move = move
         self._sync = sync
         self._pending: dict[Digest, _Pending] = {}
+        self._reused: set[Digest] = set()
         self._folders: set[str] = set()
         """Those that have got names."""
         self._linked_bytes = 0
@@ -120,7 +121,7 @@ class Batch:
             name = digest(blake3(data).hexdigest())
         else:
             name = digest(hash_fd(fd, status, may_shrink=not self._move))
-        if name in self._pending or self._cas.is_verified(name):
+        if self._has(name):
             return name
         if self._move:
             make_plain(fd, status, has_xattrs=has_xattrs)
@@ -136,7 +137,7 @@ class Batch:
     def add_bytes(self, data: bytes | memoryview) -> Digest:
         """Return the digest of content that nobody changes, and store it at ``commit``."""
         name = digest(blake3(data).hexdigest())
-        if name not in self._pending and not self._cas.is_verified(name):
+        if not self._has(name):
             with storage_errors():
                 self._pending[name] = self._written(data)
         return name
@@ -144,13 +145,13 @@ class Batch:
     def add_copy(self, fd: int) -> tuple[Digest, int]:
         """Store what an open file holds now, while others may write to it; its digest and size."""
         name = digest(hash_fd(fd, os.fstat(fd), may_shrink=True))
-        if self._cas.is_verified(name):
+        if name not in self._pending and self._has(name):
             return name, self._cas.size(name)
         with storage_errors(), self._unfinished(os.fstat(fd).st_blocks * 512) as (path, copy):
             copy_sparse(fd, copy, os.fstat(fd).st_size)
             status = os.fstat(copy)
             name = digest(hash_fd(copy, status))
-            if name in self._pending or self._cas.is_verified(name):
+            if self._has(name):
                 os.unlink(path)
             else:
                 self._pending[name] = _Pending(path, _facts(status), is_copy=True)
@@ -158,11 +159,20 @@ class Batch:
 
     def adopt_copy(self, name: Digest, path: bytes, status: os.stat_result) -> None:
         """Take over a copy that the pool has written to a scratch directory of the store."""
-        if name in self._pending or self._cas.is_verified(name):
+        if self._has(name):
             os.unlink(path)
             return
         self._pending[name] = _Pending(path, _facts(status), is_copy=True)
         self.copied_bytes += status.st_blocks * 512
+
+    def _has(self, name: Digest) -> bool:
+        """Return whether this batch or the store has the content. A stored blob is hashed once."""
+        if name in self._pending:
+            return True
+        if not self._cas.can_reuse(name, sync=self._sync and name not in self._reused):
+            return False
+        self._reused.add(name)
+        return True
 
     def sizes(self) -> dict[Digest, int]:
         """Return the blobs that the next ``commit`` adds to the store, with their sizes."""
@@ -196,7 +206,7 @@ class Batch:
             status: from before it was hashed.
             path: on the store's mount.
         """
-        if name in self._pending or self._cas.is_verified(name):
+        if self._has(name):
             return
         self._linked_bytes += status.st_size
         needs_cleaning = (

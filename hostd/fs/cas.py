@@ -13,12 +13,12 @@ Promises:
 
 - A name appears in ``objects`` in one step, with all of its bytes, and these are on disk by then: a
   process or a machine that dies in the middle of anything leaves unfinished files only.
-- A damaged blob is never handed out: ``read`` hashes what it returns, ``open`` hashes at the first
-  use since the file system was mounted and whenever the file's stamp has changed, ``invalid`` only
-  when no process has ever hashed this very file. What does not fit its name is moved to
-  ``quarantine``, so that whoever needs it fetches or builds it again. An existing blob whose stamp
-  is unknown counts as absent when the same content is stored again, which heals damage without
-  anybody's noticing it.
+- ``read`` and ``verify`` always hash. ``unproved`` hashes unless it has done so in the last ten
+  minutes. ``open`` hashes at the first use since the file system was mounted and whenever the
+  file's stamp has changed, and ``invalid`` only when no process has ever hashed this very file. So
+  those two miss a medium that rots, and must not decide what leaves the lab or is acknowledged.
+- What does not fit its name is moved to ``quarantine``, so that whoever needs it fetches or builds
+  it again. Content that is stored again replaces a damaged blob (``can_reuse``).
 
 Methods are synchronous and thread-safe, and several processes may use one root.
 """
@@ -59,6 +59,8 @@ SMALL_BYTES: Final = 64 << 10
 """Content up to this size may use half of the reserve: removing files stores a patch."""
 WANTED_S: Final = 3600.0
 """A build step, or an upload, names its blobs well within this time after it stored them."""
+PROVED_S: Final = 600.0
+"""Somebody who submits the same files again and again has them hashed once in this time."""
 _removal: ContextVar[threading.Event | None] = ContextVar("removal", default=None)
 
 
@@ -146,6 +148,7 @@ class CAS:
             is_gradual=reads_stamps_gradually,
         )
         self._wanted = Recent(WANTED_S)
+        self._proved = Recent(PROVED_S)
         self._counters = {name: itertools.count() for name in ("written", "hashed", "quarantined")}
         self._bytes_written = 0
         self._lost_at_ns: dict[tuple[Path, int], int] = {}
@@ -277,7 +280,7 @@ class CAS:
         """
         data = bytes(data)  # A view may be of memory that its owner changes meanwhile.
         name = digest(blake3(data).hexdigest())
-        if not self.is_verified(name):
+        if not self.can_reuse(name, sync=sync):
             with storage_errors():
                 self.check_room(len(data))
                 stamp = self._put(name, data, sync=sync)
@@ -353,11 +356,11 @@ class CAS:
         next(self._counters["hashed"])
         if digest(blake3(data).hexdigest()) != name:
             raise self._damaged(name)
-        self._stamps.record([(_key(name), stamp_of(status))])
+        self._note_whole(name, stamp_of(status))
         return data
 
     def open(self, name: Digest) -> int:
-        """A descriptor of the verified blob; the caller closes it.
+        """A descriptor of a blob that was hashed since the disk was mounted; the caller closes it.
 
         Raises:
             BlobMissingError: it is not here.
@@ -419,8 +422,11 @@ class CAS:
         fd = self._open(name)
         try:
             is_whole = self._hash_matches(name, fd)
+            is_replaced = not is_whole and not self._is_in_place(name, fd)
         finally:
             os.close(fd)
+        if is_replaced:  # Another reader has found the damage first, and a good copy may have come.
+            return self.has(name) and self.verify(name)
         if not is_whole:
             self.quarantine(name)
             return bool(self.disks.added) and self.is_verified(name, is_wanted=False)
@@ -468,6 +474,24 @@ class CAS:
         A caller whose blobs are kept by other means sets ``is_wanted`` false (``was_wanted``).
         """
         return [name for name in dict.fromkeys(digests) if not self._is_valid(name, is_wanted)]
+
+    def unproved(self, digests: Iterable[Digest], *, is_wanted: bool = False) -> list[Digest]:
+        """Return those that are missing, or damaged and therefore in quarantine now.
+
+        Unlike ``invalid``, it finds rot: it hashes each file unless it has done so in ``PROVED_S``.
+        """
+        return [name for name in dict.fromkeys(digests) if not self._prove(name, is_wanted)]
+
+    def can_reuse(self, name: Digest, *, sync: bool) -> bool:
+        """Return whether the stored blob can stand for equal content that is about to be dropped.
+
+        Args:
+            sync: the content cannot be had again, so the stored blob is hashed first.
+        """
+        try:
+            return self.is_verified(name) and (not sync or self.verify(name))
+        except BlobMissingError:
+            return False
 
     def quarantine(self, name: Digest) -> None:
         """Take a blob out of the store and keep its bytes aside."""
@@ -636,7 +660,31 @@ class CAS:
                 raise
             return False
         if is_whole and stamp_of(os.fstat(fd)) == before:
-            self._stamps.record([(_key(name), before)])
+            self._note_whole(name, before)
+        return is_whole
+
+    def _is_in_place(self, name: Digest, fd: int) -> bool:
+        try:
+            return os.path.samestat(os.fstat(fd), os.stat(self._file(name)))
+        except FileNotFoundError:
+            return False
+
+    def _note_whole(self, name: Digest, stamp: bytes) -> None:
+        if not self._stamps.is_verified_lately(_key(name), stamp):
+            self._stamps.record([(_key(name), stamp)])
+
+    def _prove(self, name: Digest, is_wanted: bool) -> bool:
+        if is_wanted:
+            self._wanted.add(_key(name))
+        try:
+            file = blake3(_key(name) + stamp_of(os.stat(self._file(name)))).digest()
+            if time.monotonic() - self._proved.seen_at_s(file) < PROVED_S:
+                return True
+            is_whole = self.verify(name)
+        except (FileNotFoundError, BlobMissingError):
+            return False
+        if is_whole:
+            self._proved.add(file)
         return is_whole
 
     def _is_valid(self, name: Digest, is_wanted: bool) -> bool:

@@ -96,12 +96,15 @@ class ChunkStore:
         if found is None and self.ask_holder is not None and not self._cas.has(name):
             return self.ask_holder(name)
         if found is None:
-            fd = self._cas.open(name)
+            fd, whole = self._cas.open(name), blake3(max_threads=blake3.AUTO)
             try:
                 size = os.fstat(fd).st_size
-                found = ChunkList(size, b"".join(_hashes(fd, size)))
+                found = ChunkList(size, b"".join(_hashes(fd, size, whole)))
             finally:
                 os.close(fd)
+            if whole.hexdigest() != hex_of(name):  # Readers would trust a list of rotten bytes.
+                self._cas.quarantine(name)
+                raise BlobCorruptError(f"blob {name} is damaged, and is in quarantine", digest=name)
             self.keep(name, found)
         return found
 
@@ -133,14 +136,17 @@ class ChunkStore:
         return (entry.name for entry in os.scandir(self._lists))
 
 
-def _hashes(fd: int, size: int) -> Iterator[bytes]:
-    """Hash every chunk; holes are known to be zeros and are not read."""
+def _hashes(fd: int, size: int, whole: blake3) -> Iterator[bytes]:
+    """Hash every chunk, and add it to ``whole``. Holes are known to be zeros and are not read."""
     for start in range(0, size, CHUNK_BYTES):
         length = min(CHUNK_BYTES, size - start)
         if not _has_data(fd, start, length):
+            whole.update(bytes(length))
             yield hash_of_zeros(length)
         else:
-            yield blake3(os.pread(fd, length, start), max_threads=blake3.AUTO).digest()
+            data = os.pread(fd, length, start)
+            whole.update(data)
+            yield blake3(data, max_threads=blake3.AUTO).digest()
 
 
 def _has_data(fd: int, start: int, length: int) -> bool:

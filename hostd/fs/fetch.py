@@ -182,6 +182,12 @@ class Fetcher:
         """
         await self._once(d, lambda: self._bring_blob(d, size))
 
+    async def fetch_verified(self, d: Digest) -> None:
+        """Like ``fetch``, but hash this host's copy first, and replace it if it is damaged."""
+        with contextlib.suppress(BlobMissingError):
+            await self._in_thread(lambda: self._cas.verify(d))
+        await self.fetch(d)
+
     async def chunk_list(self, d: Digest, size: int | None = None) -> ChunkList:
         """Return a blob's size and chunk hashes, and keep them here if the blob is big.
 
@@ -420,6 +426,7 @@ class Fetcher:
             self._storing, self._store_all, source, delivered, set(digests)
         )
         self._count["fetched"] += len(stored)
+        await self._sources.reject_all(source, {d for d, _ in delivered}.difference(stored))
         return stored
 
     def _store_all(

@@ -111,6 +111,8 @@ class HasCopies(Protocol):
     async def reject(self, d: Digest, offset: int) -> bool:
         """What the last ``fetch`` from this offset gave was wrong: its sender is asked last now.
 
+        The sender is also told to hash its copy, so that a damaged one no longer counts.
+
         Returns:
             Whether a holder is left whose copy was not rejected. After False all count as good.
         """

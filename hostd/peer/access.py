@@ -34,6 +34,7 @@ SERVICES: Mapping[str, Caller] = {
     "blob.read": _ALL,
     "image.manifest": _ALL,
     "blob.keep": _GUEST,
+    "blob.verify": _GUEST,
     "bulk.spare": _GUEST,
     "traces.find": _GUEST,
     "traces.record": _GUEST,

@@ -10,7 +10,7 @@ their likely holders without that question (``likely_holders.py``).
 Answers are remembered for a few seconds: readers of one image ask for its blobs in a row. Large
 parts and batches travel on connections of their own (``bulk.py``), single small blobs on the
 connection that is there, with the lowest priority. Who fetches, hashes, and says when
-a host's copy was damaged: then the next one is asked.
+a host's copy was damaged: then that host checks its copy, and the next one is asked.
 
 A guest asks the guests of its site first, then the lab. The lab asks a guest only for what that one
 hands in (``from_guest``): whoever knows a digest can read the blob, so it tells guests no others.
@@ -35,6 +35,7 @@ from collections.abc import (
     Mapping,
     Sequence,
 )
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager
 from contextvars import ContextVar
 from dataclasses import dataclass
@@ -48,6 +49,7 @@ from hostd.errors import BlobMissingError, ConnectionError, Error, NotFoundError
 from hostd.fs.chunks import BIG_BLOB_MIN, CHUNK_BYTES, ChunkList
 from hostd.fs.fetching.away import HolderAwayError
 from hostd.fs.fetching.progress import Watchdog, current_watch
+from hostd.fs.scrub import verify_quietly
 from hostd.fs.sources import BATCH_BLOBS_MAX, Bytes, Sink, announce_size
 from hostd.ids import Digest, HostId, ImageId, is_guest
 from hostd.log import get_logger
@@ -102,6 +104,9 @@ BULK_MIN = 1 * 2**20
 """From this size on a part of a blob is worth a thread; below, a channel has it sooner."""
 
 HAVE, READ, KEEP, MANIFEST = "blob.have", "blob.read", "blob.keep", "image.manifest"
+VERIFY = "blob.verify"
+"""Takes blobs of which a host has sent wrong bytes. It answers with those that it found damaged."""
+VERIFY_WAIT_S = 2.0
 CHUNKS = "blob.chunks"
 """Takes a digest. Empty messages show progress while the holder hashes; the list comes last."""
 
@@ -144,11 +149,14 @@ class BlobServer:
         self._sending_bytes = 0
         self._queued_bytes: Callable[[], int] = int
         self._lock = threading.Lock()
+        self._verifier = ThreadPoolExecutor(1, "hostd-verify")
+        """One thread, so that many reports of one damaged blob have it hashed only once."""
 
     def offer(self, peers: Peers) -> None:
         """Register the services."""
         peers.answer(HAVE, Names, self._have)
         peers.answer(KEEP, Names, self._keep)
+        peers.answer(VERIFY, Names, self._verify)
         peers.serve(READ, self._read)
         peers.serve(CHUNKS, self._chunk_list)
         peers.serve(MANIFEST, self._manifest)
@@ -181,6 +189,16 @@ class BlobServer:
 
     async def _keep(self, _host: HostId, names: Names) -> Holdings:
         return self._holdings(sorted(await self._keeper.promise(names.digests)))
+
+    async def _verify(self, _host: HostId, names: Names) -> Names:
+        def damaged() -> list[Digest]:
+            found = [d for d in names.digests[:BATCH_BLOBS_MAX] if verify_quietly(cas, d) is None]
+            for d in found:
+                log.error("blob was damaged on the disk and is in quarantine", blob=d)
+            return found
+
+        cas, loop = self._cas, asyncio.get_running_loop()
+        return Names(await asyncio.shield(loop.run_in_executor(self._verifier, damaged)))
 
     def open(self, part: Part) -> tuple[int, int]:
         """For ``bulk.py``: a descriptor and the length of a part of a blob."""
@@ -480,13 +498,20 @@ class PeerSource:
         """See ``HasCopies``."""
         senders = self._senders.pop((d, offset), set())
         log.warning("blob is damaged on another host", blob=d, hosts=sorted(senders))
-        damaged = _remember(self._damaged, d, self._damaged.get(d, set()) | senders, SENDERS_MAX)
+        earlier = self._damaged.get(d, set())
+        damaged = _remember(self._damaged, d, earlier | senders, SENDERS_MAX)
+        await asyncio.gather(*(self._report_damage(each, d) for each in senders - earlier))
         self._known.pop(d, None)
         await self._learn([d])
         if senders and set(self._holders(d, chunk=offset // CHUNK_BYTES)) - damaged:
             return True
         self._damaged.pop(d, None)  # They may repair it.
         return False
+
+    async def _report_damage(self, host_id: HostId, d: Digest) -> None:
+        """Have a host hash its copy. It goes on with a large one after this wait has ended."""
+        with contextlib.suppress(Error):  # A release before 0.7.0 lacks the service.
+            await self._peers.request(host_id, VERIFY, Names([d]), Names, timeout_s=VERIFY_WAIT_S)
 
     async def _read(self, host_id: HostId, part: Part, sink: Sink, *, is_large: bool) -> None:
         """Large parts come on a connection of their own, unless that host cannot be dialled."""
@@ -593,6 +618,7 @@ class PeerSource:
             log.info("batch of blobs is incomplete", host=host_id, why=str(error))
             whole = set(list(came)[:-1])
         for number in whole:
+            _remember(self._senders, (digests[number], 0), {host_id}, SENDERS_MAX)
             deliver(digests[number], b"".join(came[number].pieces))
         return [digests[number] for number in whole]
 

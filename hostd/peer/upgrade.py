@@ -209,8 +209,7 @@ class Upgrades:
         if bundle.chunk_hashes and not self._cas.has(bundle.digest):
             chunks = ChunkList(bundle.size_bytes, bundle.chunk_hashes)
             await asyncio.to_thread(ChunkStore(self._cas).keep, bundle.digest, chunks)
-        await self._fs.have_blob(bundle.digest)
-        os.close(await asyncio.to_thread(self._cas.open, bundle.digest))  # Opening verifies it.
+        await self._fs.reader.fetcher.fetch_verified(bundle.digest)
         return self._cas.path(bundle.digest)
 
     async def with_chunks(self, bundle: Bundle) -> Bundle:

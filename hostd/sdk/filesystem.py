@@ -6,6 +6,8 @@ itself does not need fsspec.
 
 from __future__ import annotations
 
+import os
+import shutil
 import tempfile
 from contextlib import contextmanager, suppress
 from functools import wraps
@@ -45,6 +47,11 @@ def _python_errors() -> Iterator[None]:
         yield
     except NotFoundError as error:
         raise FileNotFoundError(str(error)) from None
+
+
+def _is_special(path: str | os.PathLike[str]) -> bool:
+    """Return whether a local path names a device, a pipe or anything else that is no file."""
+    return os.path.exists(path) and not os.path.isfile(path)
 
 
 class VolumeFileSystem(AbstractFileSystem):  # type: ignore[misc]  # fsspec is not typed
@@ -154,6 +161,19 @@ class VolumeFileSystem(AbstractFileSystem):  # type: ignore[misc]  # fsspec is n
             first, last, _ = slice(start, end).indices(file.size)
             data: bytes = file._fetch_range(first, max(first, last))
         return data
+
+    def get_file(self, rpath: str, lpath: Any = None, *args: Any, **kwargs: Any) -> None:
+        """Copy a file to this machine. It gets its name only when all of it has arrived."""
+        if not isinstance(lpath, (str, os.PathLike)) or _is_special(lpath) or self.isdir(rpath):
+            super().get_file(rpath, lpath, *args, **kwargs)
+            return
+        target = os.path.realpath(lpath)
+        os.makedirs(os.path.dirname(target), exist_ok=True)
+        with tempfile.TemporaryDirectory(prefix=".hostd-", dir=os.path.dirname(target)) as scratch:
+            super().get_file(rpath, part := os.path.join(scratch, "part"), *args, **kwargs)
+            with suppress(FileNotFoundError):
+                shutil.copymode(target, part)
+            os.replace(part, target)
 
     def mkdir(self, path: str, create_parents: bool = True, **kwargs: Any) -> None:
         """Make a directory; at the top, a volume."""

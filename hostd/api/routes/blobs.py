@@ -62,14 +62,17 @@ async def list_missing(
     request: web.Request,
     wanted: MissingRequest,
 ) -> MissingReply:
-    """Which content must be uploaded."""
+    """Which content must be uploaded.
+
+    Content counts as present only if a host has hashed its copy within the last ten minutes.
+    """
     enclosed = {f"sha256:{hashlib.sha256(each).hexdigest()}": each for each in wanted.enclosed}
     if enclosed and not enclosed.keys() <= set(wanted.digests):
         raise InvalidError(
             "an enclosed file is not among the digests", hint="list the SHA-256 of each one"
         )
     usable = await content.usable(request, wanted.digests)
-    have = await uploads.digests_of(usable.values())
+    have = await uploads.digests_of(usable.values(), "hash")
     missing = [name for name in wanted.digests if usable.get(name) not in have]
     sender = Sender(author_of(request), partial(warn, request), is_restore=False)
     stored: set[str] = set()

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import stat
-from collections.abc import Container, Mapping
+from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 
@@ -52,12 +52,12 @@ class JobLayers:
         unchanged: list[tuple[str, Node]] = []
         if job.unchanged is not None:
             earlier = await self._earlier_layer(image, job.directory, job.unchanged, owner)
-            unchanged, absent = await asyncio.to_thread(
-                self._directories_with, job.unchanged, earlier, image, self.fs.whole_blobs()
+            unchanged, paths = await asyncio.to_thread(
+                self._directories_with, job.unchanged, earlier, image
             )
-            if lost := await self.uploads.nowhere(absent):
+            if lost := await self.uploads.nowhere(paths, "hash"):
                 raise _not_at_hand(
-                    job.unchanged, f"the lab lacks the content of {absent[min(lost)]}"
+                    job.unchanged, f"the lab lacks the content of {paths[min(lost)]}"
                 )
 
         def make(entries: list[SourceEntry], described: Described) -> ImageId:
@@ -84,18 +84,18 @@ class JobLayers:
         return layer
 
     def _directories_with(
-        self, files: UnchangedFiles, layer: ImageId, image: ImageId, whole: Container[Digest]
+        self, files: UnchangedFiles, layer: ImageId, image: ImageId
     ) -> tuple[list[tuple[str, Node]], dict[Digest, str]]:
         """Return implicit directories that hold the unchanged files, each before those inside it.
 
-        The second result has the blobs that this host lacks, each with the path of a file.
+        The second result has their blobs, each with the path of a file.
         """
         try:
             tree, below = self.images.tree(layer), self.images.tree(image)
         except (NotFoundError, BlobError) as error:
             raise _not_at_hand(files, error.text) from error
         found: dict[bytes, Node] = {}
-        absent: dict[Digest, str] = {}
+        paths: dict[Digest, str] = {}
         for path, names in files.names.items():
             real = below.resolve(os.fsencode(path))
             parent = None if real == b"/" else tree.lookup(real)
@@ -105,11 +105,11 @@ class JobLayers:
                 node = there.get(key := name.encode())
                 if node is None or not stat.S_ISREG(node.mode):
                     raise _not_at_hand(files, f"it has no file {path}/{name:.255}")
-                if not (node.digest is None or node.digest in whole or self.cas.has(node.digest)):
-                    absent[node.digest] = f"{path}/{name}"
+                if node.digest is not None:
+                    paths[node.digest] = f"{path}/{name}"
                 taken[key] = node
         filled = sorted(real for real in found if found[real].children)
-        return [(os.fsdecode(real), found[real]) for real in filled], absent
+        return [(os.fsdecode(real), found[real]) for real in filled], paths
 
     def _own_entries(self, image: ImageId, job: NewJob) -> list[SourceEntry]:
         """Return what hostd adds to the files of every job."""

@@ -10,7 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from typing import NamedTuple
 
-from hostd.errors import BlobCorruptError, ConflictError, ConnectionError, Error
+from hostd.errors import BlobCorruptError, ConflictError, ConnectionError, Error, InvalidError
 from hostd.fs import CAS, BlobWriter
 from hostd.fs.fetching.threads import run_to_end
 from hostd.ids import Digest, HostId
@@ -23,6 +23,18 @@ KEPT_FROM_BYTES = 8 << 20
 """Less than this is quickly sent again."""
 STREAMED_FROM_BYTES = 1 << 20
 """A smaller file is whole before another host could begin to follow it."""
+
+
+def wrong_hash(name: str, size_bytes: int) -> BlobCorruptError:
+    """Return the error for an upload whose bytes are not those that its client has announced."""
+    error = BlobCorruptError(
+        f"upload {name!r} is {size_bytes} bytes that hash to something else",
+        hint="hash the file again, and do not change it while it is sent",
+        digest=name,
+    )
+    # The request is at fault, not the host. The code stays, since clients of all releases catch it.
+    error.http_status = InvalidError.http_status
+    return error
 
 
 class Received(NamedTuple):
@@ -61,7 +73,10 @@ class _Upload:
 
     def commit(self) -> Digest:
         with self._lock:
-            blob = self._opened().commit()
+            try:
+                blob = self._opened().commit()
+            except BlobCorruptError:
+                raise wrong_hash(str(self._expected), self.size) from None
             self.is_over = True
             return blob
 
@@ -193,7 +208,7 @@ class UnfinishedUploads:
         async with upload.writing:
             check_turn()
             if name.startswith("sha256:") and f"sha256:{upload.sha256.hexdigest()}" != name:
-                raise BlobCorruptError(f"upload {name} is {at} bytes that hash to something else")
+                raise wrong_hash(name, at)
             self._forget(upload)
             if upload.stream is not None:  # The next holder syncs while this host does.
                 upload.stream.note_written(upload.size, is_whole=True)

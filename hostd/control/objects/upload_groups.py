@@ -13,13 +13,14 @@ from functools import partial
 import msgspec
 
 from hostd import libc
-from hostd.errors import BlobCorruptError, InvalidError
+from hostd.control.objects.unfinished_uploads import wrong_hash
+from hostd.errors import InvalidError
 from hostd.fs import CAS
 from hostd.fs.behind import BLOB_BYTES_MAX
 from hostd.fs.durable import storage_errors
 from hostd.fs.stamps import STAMP
 from hostd.fs.uploaded_files import Checked, Claim, check_and_store
-from hostd.ids import digest
+from hostd.ids import Digest, digest
 from hostd.pool.processes import POOL
 from hostd.pool.tasks import Lane
 from hostd.runtime.finishing import finish_in_thread
@@ -93,13 +94,14 @@ class UploadGroup:
             checked = self._check_and_store(claims, memory_fd)
         if len(checked.hashes) < len(claims):
             name, begin, end = claims[len(checked.hashes)]
-            text = f"upload {name[:80]!r} is {end - begin} bytes that hash to something else"
-            raise BlobCorruptError(text, digest=name[:80])
+            raise wrong_hash(name[:80], end - begin)
         uploads, new = [], {text for text, _, _ in checked.new}
+        reused: set[Digest] = set()
         for text, (name, begin, end) in zip(checked.hashes, claims, strict=True):
             blob = digest(text)
-            if text not in new and not self._cas.is_verified(blob):  # Its file may be torn.
-                self._cas.put_bytes(data[begin:end])
+            if text not in new and blob not in reused:
+                reused.add(blob)
+                self._cas.put_bytes(data[begin:end])  # This replaces a file that is torn or rotten.
             uploads.append(Upload(name, blob, end - begin))
         return uploads
 

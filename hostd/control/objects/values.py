@@ -14,10 +14,11 @@ from hostd.clock import Clock
 from hostd.control.objects.unfinished_uploads import UnfinishedUploads
 from hostd.control.objects.upload_groups import UploadGroup
 from hostd.control.objects.used_uploads import UsedUploads
-from hostd.errors import BlobMissingError, Error, InvalidError, NotFoundError
+from hostd.errors import BlobError, BlobMissingError, Error, InvalidError, NotFoundError
 from hostd.fs import CAS, FileSystem
 from hostd.fs.erofs_format import INLINE_MAX
 from hostd.fs.image import UNDESCRIBED, Described, SourceEntry
+from hostd.fs.reclaim.local_store import Check
 from hostd.ids import Digest, is_digest
 from hostd.model import BlobReply, SourceFile, Value
 from hostd.peer import Cluster
@@ -141,8 +142,8 @@ class Uploads:
     ) -> T:
         """Return what ``make``, in a thread, makes of a client's files with their blobs.
 
-        ``make`` looks at every blob, and raises BlobMissingError for one that is not on this host.
-        It then runs once more with a description of all blobs, for which none is fetched.
+        Unless all blobs are whole on this host, ``make`` gets a description of them, for which none
+        is fetched.
 
         Raises:
             NotFoundError: a file was not uploaded.
@@ -152,8 +153,14 @@ class Uploads:
         def make_with(blobs: Mapping[str, Digest], described: Described) -> T:
             return make([_entry_of(file, blobs) for file in files], described)
 
-        with suppress(BlobMissingError):
-            return await asyncio.to_thread(make_with, await self._recorded(names), UNDESCRIBED)
+        def make_here(blobs: Mapping[str, Digest]) -> T:
+            # A copy that was cut short would give its file a wrong size.
+            if lacking := self.cas.invalid(blobs.values(), is_wanted=False):
+                raise BlobMissingError(f"blob {lacking[0]} is not in the store")
+            return make_with(blobs, UNDESCRIBED)
+
+        with suppress(BlobError):
+            return await asyncio.to_thread(make_here, await self._recorded(names))
         blobs = await self.digests_of(names)
         sizes = await self.sizes_of(blobs.values())
         tiny = {blob: size for blob, size in sizes.items() if size <= INLINE_MAX}
@@ -173,28 +180,33 @@ class Uploads:
         found = {name: Digest(name) for name in wanted if name.startswith("blake3:")}
         return found | await self.store.images.uploads(wanted - found.keys())
 
-    async def digests_of(self, names: Iterable[str]) -> dict[str, Digest]:
+    async def digests_of(self, names: Iterable[str], check: Check = "stamp") -> dict[str, Digest]:
         """What the store has under names like ``sha256:…`` and ``blake3:…``; the rest is left out.
 
-        The blobs may lie on any host.
+        The blobs may lie on any host. ``check`` is that of ``nowhere``.
         """
         found = await self._recorded(names)
         self.used.note(found.values())
-        absent = await self.nowhere(set(found.values()))
+        absent = await self.nowhere(set(found.values()), check)
         return {name: blob for name, blob in found.items() if blob not in absent}
 
-    async def nowhere(self, blobs: Collection[Digest]) -> set[Digest]:
-        """Return those of the blobs that neither this host nor another holder has."""
-        absent = await self._absent(blobs)
+    async def nowhere(self, blobs: Collection[Digest], check: Check) -> set[Digest]:
+        """Return those of the blobs of which no holder has a copy that passes a check.
+
+        Whoever tells a client that it need not send content asks for ``hash``. The commit that
+        follows asks for ``stamp``, since its content has just arrived or has just been hashed.
+        """
+        absent = await self._absent(blobs, check)
         if absent and self.fs.reader.fetcher.sources:
-            absent -= await self.copies.locate(absent)
+            absent -= await self.copies.locate(absent, check)
         return absent
 
-    async def _absent(self, blobs: Collection[Digest]) -> set[Digest]:
-        def look() -> set[Digest]:
-            return {blob for blob in blobs if not self.cas.has(blob)}
-
-        return look() if len(blobs) <= LOOKS_ON_LOOP else await asyncio.to_thread(look)
+    async def _absent(self, blobs: Collection[Digest], check: Check) -> set[Digest]:
+        cas = self.cas
+        if check == "stamp" and len(blobs) <= LOOKS_ON_LOOP:
+            blobs = [blob for blob in blobs if not cas.is_verified(blob, is_wanted=False)]
+        look = cas.unproved if check == "hash" else cas.invalid
+        return set(await asyncio.to_thread(look, blobs, is_wanted=False)) if blobs else set()
 
     async def stored_values(self, values: Sequence[Value]) -> list[Value]:
         """The values with the names that blobs have here.
@@ -219,6 +231,6 @@ def _entry_of(file: SourceFile, blobs: Mapping[str, Digest]) -> SourceEntry:
     if blob is None and file.kind == "file":
         raise NotFoundError(
             f"file {file.path} ({file.digest}) was not uploaded",
-            hint="PUT /api/v1/blobs/{digest} what POST /api/v1/blobs/missing names",
+            hint="send it again: PUT /api/v1/blobs/{digest} what POST /api/v1/blobs/missing names",
         )
     return file.path, blob, file.mode, file.kind, file.target

@@ -162,7 +162,7 @@ class Rereader:
 
     async def _read_log(self, reading: Reading, saved: SavedLog) -> None:
         if saved.blob is not None:
-            await self._parts.fs.have_blob(saved.blob)
+            await self._parts.fs.reader.fetcher.fetch_verified(saved.blob)
         with contextlib.closing(saved_pages(saved, self._parts.images.cas)) as pages:
             while (lines := await finish_in_thread(lambda: next(pages, None))) is not None:
                 await asyncio.to_thread(reading.read_lines, lines, Cursor())

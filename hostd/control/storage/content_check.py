@@ -14,6 +14,7 @@ from hostd.control.storage.copy_reports import CopyReports
 from hostd.errors import Error, InvalidError
 from hostd.model import DoctorCheck
 from hostd.peer import Peers
+from hostd.peer.storage.holders import ask_all
 from hostd.store import Sealer, Store
 
 NAMED_MAX = 50
@@ -40,9 +41,31 @@ class ContentCheck:
         report = await self.reports.report(is_fresh=is_fresh, with_paths=with_paths)
         return [
             *self.reports.findings(report),
+            *(await self._damaged_copies() if is_fresh else []),
             *self._new_images(),
             *await saves.findings(self.store),
             *await self._keys(),
+        ]
+
+    async def _damaged_copies(self) -> list[DoctorCheck]:
+        """Name the hosts that have found rot, also if the repair has replaced those copies."""
+        holders = self.reports.holders
+        summaries = await ask_all(holders.placements.present(), holders.summary)
+        counts = sorted(
+            f"{summary.quarantined:,} on host {holders.placements.name_of(host)}"
+            for host, summary in summaries.items()
+            if summary is not None and summary.quarantined
+        )
+        if not counts:
+            return []
+        return [
+            DoctorCheck(
+                id="damaged_copies",
+                status="warn",
+                found=f"damaged copies were found and set aside: {', '.join(counts)}",
+                why="a disk that has damaged one file may have damaged others",
+                fix="run hostctl cas verify on each such host, and check its disks",
+            )
         ]
 
     def _new_images(self) -> list[DoctorCheck]:

@@ -343,7 +343,7 @@ class AttemptLogs:
             return [], gap
         try:
             if ended.saved.blob is not None:
-                await self.fetcher.fetch(ended.saved.blob)
+                await self.fetcher.fetch_verified(ended.saved.blob)
             scratch = self.config.data_dir / "logs"
             lines = await asyncio.to_thread(read_saved, ended.saved, wanted, self.cas, scratch)
         except (Error, OSError) as error:

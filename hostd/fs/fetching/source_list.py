@@ -8,7 +8,7 @@ import contextlib
 import errno
 import time
 from collections import defaultdict
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from typing import Final, TypeVar
 
 from hostd.errors import BlobCorruptError, BlobError, BlobMissingError, Error
@@ -114,6 +114,12 @@ class SourceList:
                         raise
 
         return await self.ask(f"blob {d}", ask_every_copy, nowhere(d))
+
+    async def reject_all(self, source: BlobSource, damaged: Iterable[Digest]) -> None:
+        """Tell a source which blobs of its last batch had wrong bytes."""
+        if isinstance(source, HasCopies):
+            for d in damaged:
+                await source.reject(d, 0)
 
 
 def nowhere(d: Digest) -> BlobMissingError:

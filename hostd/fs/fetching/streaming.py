@@ -19,9 +19,6 @@ from hostd.fs.fetching.window import in_order
 from hostd.fs.sources import BlobSource, HasCopies
 from hostd.ids import Digest, hex_of
 
-PIECE_BYTES = 1 << 20
-"""A local blob is read in pieces of this size."""
-
 
 class BlobReader:
     """Implements ``Fetcher.chunk_list`` and ``Fetcher.stream``."""
@@ -75,18 +72,9 @@ class BlobReader:
             await run_to_end(self._threads, partial(self._store.keep, d, chunks))
 
     async def stream(self, d: Digest, size: int, offset: int, end: int) -> AsyncGenerator[bytes]:
-        """Yield the blob's bytes from an offset on. Each piece was checked before."""
+        """Yield the blob's bytes from an offset on. Each piece has just been hashed."""
         if not 0 <= offset <= size:
             raise InvalidError(f"offset {offset} is outside blob {d}, which has {size} bytes")
-        if size >= BIG_BLOB_MIN and self._cas.has(d) and not self._cas.unhashed([d]):
-            with contextlib.suppress(BlobError, OSError):  # The sources have the rest.
-                opening = run_to_end(self._threads, lambda: os.fdopen(self._cas.open(d), "rb", 0))
-                with await opening as file:
-                    _check_size(d, size, os.fstat(file.fileno()).st_size)
-                    read = partial(os.pread, file.fileno(), PIECE_BYTES)
-                    while piece := await run_to_end(self._threads, partial(read, offset)):
-                        offset += len(piece)
-                        yield piece
         if offset == size:
             return
         if size < BIG_BLOB_MIN:

@@ -8,7 +8,8 @@ import os
 import time
 from collections.abc import Callable, Collection, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from typing import Final, TypeVar
+from functools import partial
+from typing import Final, Literal, TypeVar
 
 from hostd.errors import Error
 from hostd.fs.cas import WANTED_S
@@ -25,6 +26,9 @@ WORKING_SHARE, WORKING_BYTES_MAX = 20, 20 << 30
 """Beyond the reserve, an owner leaves one part in so many of its disks to readers and jobs."""
 CLOCK_TICK_NS: Final = 50_000_000
 """A file's times may lag behind the clock by one tick of the kernel."""
+Check = Literal["name", "stamp", "hash"]
+"""A blob is found if a file has its name, if that file is unchanged since it was last hashed
+(``CAS.invalid``), or if its bytes still have the right hash (``CAS.unproved``)."""
 T = TypeVar("T")
 
 
@@ -51,6 +55,7 @@ class LocalStore:
         # Writers that wait for room may fill the loop's own pool.
         self._threads = ThreadPoolExecutor(6, "hostd-reclaim")
         self._sync_threads = ThreadPoolExecutor(6, "hostd-durable")
+        self._hash_threads = ThreadPoolExecutor(6, "hostd-prove")
 
     async def in_thread(self, call: Callable[..., T], *arguments: object) -> T:
         """Run a blocking call that stores no blob."""
@@ -102,6 +107,19 @@ class LocalStore:
         if is_image(name):
             return self.images.saved_at_ns(ImageId(name)) > 0
         return self.cas.has(Digest(name))
+
+    async def find(self, names: Collection[str], check: Check) -> list[str]:
+        """Return those that are here and pass a check. A damaged blob goes to quarantine."""
+        here: list[str] = await self.in_thread(list, filter(self.has, names))
+        if check == "name" or not here:
+            return here
+        blobs = (Digest(name) for name in here if not is_image(name))
+        if check == "stamp":
+            damaged = await self.in_thread(partial(self.cas.invalid, blobs, is_wanted=False))
+        else:  # Hashing can take minutes, in which the host must still say what it has.
+            loop = asyncio.get_running_loop()
+            damaged = await loop.run_in_executor(self._hash_threads, self.cas.unproved, blobs)
+        return list(set(here).difference(damaged)) if damaged else here
 
     def unsynced(self, names: Collection[str]) -> set[str]:
         """Return the blobs among these that were stored without a sync, as fetched ones are."""

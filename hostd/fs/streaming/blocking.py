@@ -62,8 +62,8 @@ class BlockingReader:
             if node.digest in held:
                 return [held[node.digest]]
             if node.size <= SMALL_BYTES:
-                with suppress(BlobError), open(cas.open(node.digest), "rb", buffering=0) as file:
-                    return [file.read(node.size)]
+                with suppress(BlobError):
+                    return [cas.read(node.digest)]
             return self.file(node)
 
         return content

@@ -1,9 +1,8 @@
-"""Reads files and ranges of them on the event loop. Every byte is checked before it is given."""
+"""Reads files and ranges of them on the event loop. Every byte is hashed before it is given."""
 
 from __future__ import annotations
 
 import asyncio
-import os
 import time
 from collections.abc import AsyncGenerator, Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -171,8 +170,7 @@ class ContentReader:
             await asyncio.sleep(ASK_AGAIN_S)
 
     def _read_range_here(self, blob: Digest, start: int, end: int) -> bytes:
-        with open(self.cas.open(blob), "rb", buffering=0) as file:
-            return os.pread(file.fileno(), end - start, start)
+        return self.cas.read(blob)[start:end]
 
     def _read_here(self, blobs: Iterable[Digest]) -> dict[Digest, bytes]:
         found = {}
@@ -196,6 +194,7 @@ class ContentReader:
                 sources.blame(source, error)
                 away.add(source.name)
             found |= await self._in_thread(partial(_whole, delivered))
+            await sources.reject_all(source, delivered.keys() - found.keys())
         return found
 
     async def _in_thread(self, call: Callable[[], T]) -> T:

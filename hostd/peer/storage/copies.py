@@ -23,6 +23,7 @@ from hostd.fs.arrival import have_index
 from hostd.fs.garbage import Needed
 from hostd.fs.reclaim.collector import NAMING_S
 from hostd.fs.reclaim.image_parts import Difference, difference
+from hostd.fs.reclaim.local_store import Check
 from hostd.fs.reclaim.partitions import is_image, paced
 from hostd.fs.reclaim.rules import REPLACED_BYTES_MIN
 from hostd.ids import Digest, HostId, ImageId, is_guest
@@ -288,7 +289,7 @@ class Copies:
         with from_guest(guest):
             await have_index(self._images, self._fetcher, image, is_suspect=True)
         added = (await self._difference(image, None)).added
-        known = await self.locate(added)
+        known = await self.locate(added, "stamp")
         new: dict[str, int] = {name: size for name, size in added.items() if name not in known}
         for batch in batches(new, self._local.working_bytes()):
             with from_guest(guest):
@@ -327,9 +328,9 @@ class Copies:
                     hint="see to that, then try again; what was copied stays there",
                 )
 
-    async def locate(self, blobs: Iterable[Digest]) -> set[Digest]:
+    async def locate(self, blobs: Iterable[Digest], check: Check = "name") -> set[Digest]:
         """Return those of the blobs that a holder which answers has. Nothing is fetched."""
-        return set(map(Digest, (await self._holders.find(blobs)).names))
+        return set(map(Digest, (await self._holders.find(blobs, check)).names))
 
     async def put(self, data: bytes) -> Digest:
         """Store bytes, here and on their owners."""
@@ -343,5 +344,7 @@ class Copies:
         Raises:
             BlobMissingError: no host has it.
         """
+        with contextlib.suppress(BlobError):  # This host has no copy, or a damaged one.
+            return await asyncio.to_thread(self._cas.read, digest)
         await self._fetcher.fetch(digest)
         return await asyncio.to_thread(self._cas.read, digest)

@@ -239,6 +239,8 @@ class Holder:
             for name in there:
                 del rest[name]
             for batch in messages.batches(dict(rest), self.local.working_bytes()):
+                # The store takes bytes unchecked, so a rotten copy is replaced before it is sent.
+                await self.find(Names(list(batch), check="hash"))
                 with contextlib.suppress(BlobError, HolderAwayError):
                     await self.fetch(batch)
                 here = (await self.find(Names(list(batch)))).names
@@ -274,8 +276,8 @@ class Holder:
         return Names(list(await self.local.in_sync_thread(self.local.confirm, asked.names)))
 
     async def find(self, asked: Names) -> Names:
-        """Return those that are here."""
-        names: list[str] = await self.local.in_thread(list, filter(self.local.has, asked.names))
+        """Return those that are here, and pass the check that is asked for."""
+        names = await self.local.find(asked.names, asked.check)
         return Names(names, is_partial=bool(self._cas.disks.silent()))
 
     async def in_use(self, asked: Names) -> Names:
@@ -297,7 +299,11 @@ class Holder:
             manifests = self._manifests_by_partition()
             versions = [hash((self.local.version(n), *manifests[n])) for n in range(PARTITIONS)]
             return Summary(
-                self._capacity_bytes(), self._set_bytes >= 0, versions, self._cas.disks.silent()
+                self._capacity_bytes(),
+                self._set_bytes >= 0,
+                versions,
+                self._cas.disks.silent(),
+                len(self._cas.quarantined()),
             )
 
         return await self.local.in_thread(read)

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
 import msgspec
 
 from hostd.errors import ConnectionError, Error
+from hostd.fs.reclaim.local_store import Check
 from hostd.fs.reclaim.partitions import is_image
 from hostd.fs.sources import BATCH_BLOBS_MAX
 from hostd.ids import Digest, HostId
@@ -166,9 +167,10 @@ class Holders:
             return Listing((await self._find_on(host, list(needed))).names)
         return await self._ask(host, messages.LIST, asked, Listing, self.here.listing)
 
-    async def _find_on(self, host: HostId, names: list[str]) -> Names:
+    async def _find_on(self, host: HostId, names: list[str], check: Check = "name") -> Names:
         if not self.is_older(host):
-            return await self._ask(host, messages.FIND, Names(names), Names, self.here.find)
+            wanted = Names(names, check=check)
+            return await self._ask(host, messages.FIND, wanted, Names, self.here.find)
         blobs, found = [Digest(name) for name in names if not is_image(name)], list[str]()
         for start in range(0, len(blobs), BATCH_BLOBS_MAX):
             asked = exchange.Names(blobs[start : start + BATCH_BLOBS_MAX])
@@ -177,7 +179,7 @@ class Holders:
             ).digests
         return Names(found)
 
-    async def find(self, names: Iterable[str]) -> Found:
+    async def find(self, names: Iterable[str], check: Check = "name") -> Found:
         """Search this host, the others and the external store, without fetching. Raises nothing."""
         placements, found = self.placements, set[str]()
         unwell = set(placements.unwell())
@@ -188,7 +190,7 @@ class Holders:
                 found |= placements.external.confirmed_lately(batch, FOR_NAMING_S)
             for hosts in ({self.host_id}, others, unwell):
                 if rest := [name for name in batch if name not in found]:
-                    answers = await ask_all(hosts, partial(self._find_on, names=rest))
+                    answers = await ask_all(hosts, partial(self._find_on, names=rest, check=check))
                     found.update(*(each.names for each in answers.values()))
                     is_certain &= not any(each.is_partial for each in answers.values())
                     is_certain &= len(answers) == len(hosts)

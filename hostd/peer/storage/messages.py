@@ -7,6 +7,7 @@ from typing import Final
 
 import msgspec
 
+from hostd.fs.reclaim.local_store import Check
 from hostd.ids import Digest, ImageId
 
 ORDER_NAMES_MAX, ORDER_BYTES_MAX = 2_000, 256 << 20
@@ -39,6 +40,8 @@ class Names(msgspec.Struct, frozen=True):
     writer: str = ""
     is_partial: bool = False
     """In an answer: a disk of the host is silent, and may have more of them."""
+    check: Check = "name"
+    """In a search: how closely a host looks at its copies. Releases before 0.7.0 ignore it."""
 
 
 class Order(msgspec.Struct, frozen=True):
@@ -72,6 +75,8 @@ class Summary(msgspec.Struct, frozen=True):
     versions: list[int]
     """For each partition, a number that changes with its content."""
     silent_disks: list[str] = []
+    quarantined: int = 0
+    """So many damaged copies were set aside lately."""
 
 
 class ListRequest(msgspec.Struct, frozen=True):

@@ -28,7 +28,7 @@ def images(tmp_path, monkeypatch):
 def layers_of(images, earlier=None, workdir="/job"):
     """Files are named by their blobs. Ada's job "fc-1" has the ``earlier`` layers."""
     reader = ContentReader(images.cas, Fetcher(images.cas, [], 20))
-    fs = SimpleNamespace(prepare_image=AsyncMock(), whole_blobs=frozenset, reader=reader)
+    fs = SimpleNamespace(prepare_image=AsyncMock(), reader=reader)
     row = SimpleNamespace(owner="ada", layers=earlier, program=SimpleNamespace(directory=workdir))
     store = SimpleNamespace(
         images=SimpleNamespace(uploads=AsyncMock(return_value={})),
