@@ -47,7 +47,7 @@ from hostd.fs import RootFS, mounting
 from hostd.fs.garbage import GarbageRoots
 from hostd.fs.rootfs import scratch_directories
 from hostd.functions import Scheduler
-from hostd.functions.attempt_log import AttemptLog
+from hostd.functions.attempt_log import AttemptRecords
 from hostd.functions.claims import Claims
 from hostd.functions.cluster_launcher import ClusterLauncher
 from hostd.functions.durable import DurableCalls
@@ -235,7 +235,7 @@ class Work:
         self.everywhere.on_guest = self.guests.give_function
         scheduling.monitor.check_guest = self.guests.checked_report
         self.claims.check_guest = self.guests.checked_claim
-        self.attempts = AttemptLog(
+        self.attempts = AttemptRecords(
             scheduler=self.dispatcher,
             launcher=self.everywhere,
             claims=self.claims,

@@ -51,7 +51,7 @@ LAST_WORDS_S = 2.0
 """For a host that stops or restarts to get its records into the store."""
 
 
-class AttemptLog:
+class AttemptRecords:
     """``attempts.Recorder`` of the scheduler; used on the leader."""
 
     def __init__(

@@ -13,7 +13,7 @@ from hostd.control.jobs.jobs import Jobs
 from hostd.control.jobs.jobs_as_calls import JobsAsCalls
 from hostd.errors import NotFoundError
 from hostd.functions import CallFilter, Scheduler
-from hostd.functions.attempt_log import AttemptLog
+from hostd.functions.attempt_log import AttemptRecords
 from hostd.functions.durable import DurableCalls
 from hostd.functions.explain import attempt_line, past_call
 from hostd.functions.variants import Reference
@@ -40,7 +40,7 @@ class Calls:
     cluster: Cluster
     dispatcher: Scheduler
     durable: DurableCalls
-    attempts: AttemptLog
+    attempts: AttemptRecords
     jobs: Jobs
     jobs_as_calls: JobsAsCalls
 

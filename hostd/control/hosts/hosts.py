@@ -14,7 +14,7 @@ from hostd.control.storage.copy_reports import CopyReports
 from hostd.control.usage.metrics import Metrics
 from hostd.control.work.guards import WorkGuards
 from hostd.errors import ConflictError
-from hostd.functions.attempt_log import AttemptLog
+from hostd.functions.attempt_log import AttemptRecords
 from hostd.ids import HostId, is_guest
 from hostd.jobs.controller import JobController
 from hostd.model import HostChange, HostInfo
@@ -31,7 +31,7 @@ class Hosts:
     clock: Clock
     host_id: HostId
     cluster: Cluster
-    attempts: AttemptLog
+    attempts: AttemptRecords
     job_controller: JobController
     single_attempts: SingleAttempts
     metrics: Metrics
