@@ -1,13 +1,16 @@
-"""Serves the manual of this version at ``/manual/``, with a search. Its pages need no script."""
+"""Serves the manual of this version at ``/manual/``, with a sidebar and a search, and no script."""
 
 from __future__ import annotations
 
 import asyncio
 import re
+from collections import Counter
+from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import cache
 from html import escape
 from itertools import pairwise
+from typing import TYPE_CHECKING
 from urllib.parse import quote
 
 from aiohttp import web
@@ -15,6 +18,10 @@ from aiohttp import web
 import hostd
 from hostd import manual
 from hostd.api import webui
+from hostd.api.manual_sidebar import INTERNALS, sidebar
+
+if TYPE_CHECKING:
+    from markdown_it.token import Token
 
 BASE = "/manual/"
 HITS_MAX, WORDS_MAX, EXCERPT_LENGTH = 40, 10, 240
@@ -34,9 +41,13 @@ _PAGE = """<!doctype html>
 <form action="{base}" role="search">
 <input type="search" name="q" value="{query}" aria-label="Search the manual" placeholder="Search">
 </form>
+<a class="to-contents" href="#manual-contents">Contents</a>
 <a href="/">Web UI</a>
 </header>
+<div class="columns">
 <main>{content}</main>
+<nav id="manual-contents" aria-label="Contents">{sidebar}</nav>
+</div>
 </body>
 </html>
 """
@@ -58,11 +69,27 @@ class Page:
     title: str
     html: str
     sections: tuple[Section, ...]
+    headings: tuple[tuple[str, str], ...]
+    """The anchor and the text of each heading of the second level."""
 
 
 def anchor_of(heading: str) -> str:
     """Return the id that GitHub gives a heading, so that the same links work in both places."""
     return re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-")
+
+
+def _label_cells(tokens: Sequence[Token]) -> None:
+    """Give each cell the head of its column, which a narrow screen shows in front of it."""
+    heads: list[str] = []
+    cells = 0
+    for token, following in pairwise(tokens):
+        if token.type == "table_open":
+            heads, cells = [], 0
+        elif token.type == "th_open":
+            heads.append(following.content.replace("`", ""))
+        elif token.type == "td_open":
+            token.attrSet("data-head", heads[cells % len(heads)])
+            cells += 1
 
 
 @cache
@@ -71,14 +98,21 @@ def rendered(name: str) -> Page:
     from markdown_it import MarkdownIt  # noqa: PLC0415 - the daemon starts without it
 
     markdown = MarkdownIt("commonmark", {"html": False}).enable("table")
-    tokens = markdown.parse(re.sub(r"(?ms)^<!--.*?-->$", "", manual.text_of(name)))
-    parts: list[tuple[str, list[str]]] = []
+    tokens = markdown.parse(manual.text_of(name))
+    parts: list[tuple[str, str, list[str]]] = []
+    headings = []
+    uses: Counter[str] = Counter()
     for token, following in pairwise(tokens):
         if token.type == "heading_open":
-            parts.append((following.content.replace("`", ""), []))
-            token.attrSet("id", anchor_of(following.content))
+            plain = anchor_of(following.content)
+            anchor = f"{plain}-{uses[plain]}" if uses[plain] else plain  # As GitHub numbers them.
+            uses[plain] += 1
+            token.attrSet("id", anchor)
+            parts.append((anchor, following.content.replace("`", ""), []))
+            if token.tag == "h2":
+                headings.append((anchor, following.content))
         elif parts and following.type in ("inline", "fence"):
-            parts[-1][1].append(
+            parts[-1][2].append(
                 "".join(each.content or " " for each in following.children or [following])
             )
         is_in_error_table = token.type == "td_open" and name == "reference/errors"
@@ -87,30 +121,32 @@ def rendered(name: str) -> Page:
         for child in token.children or ():
             if child.type == "link_open" and "://" not in (target := str(child.attrs["href"])):
                 child.attrSet("href", re.sub(r"\.md(?=#|$)", "", target))
+    _label_cells(tokens)
     html = markdown.renderer.render(tokens, markdown.options, {})
     # What scrolls sideways on a narrow screen must be reachable with the keyboard.
     html = re.sub(r"<(table|pre)>", r'<\1 tabindex="0">', html)
-    title = parts[0][0]
+    title = parts[0][1]
     sections = (
         Section(
-            f"{BASE}{name}#{quote(anchor_of(heading))}",
+            f"{BASE}{name}#{quote(anchor)}",
             heading if heading == title else f"{title}: {heading}",
             " ".join(" ".join(texts).split()),
         )
-        for heading, texts in parts
+        for anchor, heading, texts in parts
     )
-    return Page(title, html, tuple(sections))
+    return Page(title, html, tuple(sections), tuple(headings))
 
 
 def search(query: str) -> list[Section]:
     """Return the sections that have all words, the best first. Blocks."""
     words, scored = query.casefold().split()[:WORDS_MAX], []
-    for name in manual.pages():
+    for name in (each for each in manual.pages() if not each.startswith(INTERNALS)):
         for section in rendered(name).sections:
             title, text = section.title.casefold(), section.text.casefold()
             if all(word in title or word in text for word in words):
                 score = sum(10 * (word in title) + min(text.count(word), 5) for word in words)
-                score += 10 * (" ".join(words) in text) - 20 * name.startswith("internals/")
+                # A guide comes before the reference's many short sections on the same subject.
+                score += 10 * (" ".join(words) in text) - 8 * name.startswith("reference/")
                 scored.append((score, section))
     return [section for _, section in sorted(scored, key=lambda each: -each[0])[:HITS_MAX]]
 
@@ -130,15 +166,48 @@ def _results(query: str) -> str:
     return f"<h1>Search for “{escape(query)}”</h1>{found}"
 
 
-def _respond(name: str, query: str) -> web.Response:
+def _notices_of_moves(name: str) -> str:
+    """Return a link for each section that has left the page of this name.
+
+    A browser does not send the anchor of its address. So each link has its section's earlier
+    anchor, and the style sheet shows only the one that the address names.
+    """
+    notices = []
+    for earlier, place in manual.moved().items():
+        page, _, anchor = earlier.partition("#")
+        if page == name and anchor:
+            title = rendered(place.partition("#")[0]).title
+            link = f'<a href="{BASE}{escape(place)}">{escape(title)}</a>'
+            notices.append(
+                f'<p class="moved" id="{escape(anchor)}">This section has moved to {link}.</p>'
+            )
+    return "".join(notices)
+
+
+def _redirect(earlier: str, place: str) -> web.Response:
+    page, mark, anchor = place.partition("#")
+    if _notices_of_moves(earlier):
+        # With an anchor of our own, the browser would forget the one that it was given.
+        address = f"{BASE}{page}?from={quote(earlier)}"
+    else:
+        address = f"{BASE}{page}{mark}{quote(anchor)}"
+    return web.Response(status=302, headers={"Location": address})
+
+
+def _respond(name: str, query: str, earlier: str) -> web.Response:
     if name.endswith(".png") and name in manual.files():
         picture = manual.files()[name].read_bytes()
         return web.Response(body=picture, content_type="image/png", headers=webui.HEADERS)
     status = 200
+    headings: tuple[tuple[str, str], ...] = ()
     if query:
         title, content = "Search", _results(query)
     elif name in manual.pages():
-        title, content = rendered(name).title, rendered(name).html
+        page = rendered(name)
+        title, headings = page.title, page.headings
+        content = _notices_of_moves(earlier or name) + page.html
+    elif place := manual.place_of(name):
+        return _redirect(name, place)
     else:
         status, title = 404, "No such page"
         content = f'<h1>{title}</h1><p><a href="{BASE}">The index</a> lists all pages.</p>'
@@ -149,13 +218,18 @@ def _respond(name: str, query: str) -> web.Response:
         version=hostd.__version__,
         query=escape(query),
         content=content,
+        sidebar=sidebar(BASE, name, headings),
     )
     return web.Response(text=text, status=status, content_type="text/html", headers=webui.HEADERS)
 
 
 async def show_manual(request: web.Request) -> web.Response:
-    """GET /manual/{page}: a page or a picture; with ``?q=``, the results of a search."""
+    """GET /manual/{page}: a page or a picture; with ``?q=``, the results of a search.
+
+    The name that a page had in an earlier release is redirected, with that name in ``?from=``.
+    """
     if not request.path.startswith(BASE):
         return web.Response(status=302, headers={"Location": BASE})
     name = request.path.removeprefix(BASE).removesuffix(".md") or "index"
-    return await asyncio.to_thread(_respond, name, request.query.get("q", "")[:200].strip())
+    query = request.query.get("q", "")[:200].strip()
+    return await asyncio.to_thread(_respond, name, query, request.query.get("from", ""))

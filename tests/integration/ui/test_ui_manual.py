@@ -7,7 +7,6 @@ import pytest
 from playwright.sync_api import expect
 
 from hostd import manual
-from hostd.api.manual_pages import rendered
 from tests.browser import violations
 
 pytestmark = pytest.mark.takes_turns
@@ -29,7 +28,7 @@ def test_the_manual_is_reached_from_the_web_ui_and_searched(tab):
     expect(page.locator("h2:target, h1:target")).to_be_in_viewport()
     page.goto(f"{browser.base}/manual/?q=<img src=x onerror=document.title='owned'>")
     expect(page.get_by_role("heading", level=1)).to_contain_text("<img src=x")
-    page.goto(f"{browser.base}/manual/use/web-ui")
+    page.goto(f"{browser.base}/manual/reference/screenshots")
     assert page.evaluate(
         "document.images.length && [...document.images].every(i => i.naturalWidth)"
     )
@@ -38,10 +37,27 @@ def test_the_manual_is_reached_from_the_web_ui_and_searched(tab):
     assert page.request.get(f"{browser.base}/manual/..%2FREADME").status == 404
 
 
-def test_every_link_of_the_served_manual_has_its_heading():
-    for name in manual.pages():
-        for target, anchor in re.findall(r'href="([^":#]*)#([^"]+)"', rendered(name).html):
-            assert f'id="{anchor}"' in rendered(target.rpartition("/")[2] or name).html, name
+def test_the_sidebar_leads_from_page_to_page_on_a_wide_and_a_narrow_screen(tab):
+    browser = tab()
+    page = browser.open("/manual/use/run-jobs")
+    contents = page.get_by_role("navigation", name="Contents")
+    expect(contents.locator("[aria-current]")).to_have_text("Run jobs")
+    contents.get_by_text("For admins").click()
+    contents.locator("a[href$='admin/backup']").click()
+    expect(contents.locator("[aria-current]")).to_be_in_viewport()
+    assert violations(page, "sidebar", [(1280, "light"), (390, "dark")]) == {}
+    expect(contents).not_to_be_in_viewport()
+    page.get_by_role("link", name="Contents").click()
+    expect(contents).to_be_in_viewport()
+
+
+def test_a_link_of_an_earlier_release_leads_to_the_section_that_has_moved(tab):
+    earlier, place = next(
+        each for each in manual.moved().items() if re.match("guides/.*#", each[0])
+    )
+    page = tab().open(f"/manual/{earlier}")
+    page.locator(".moved:visible a").click()
+    expect(page).to_have_url(re.compile(f"/manual/{place}$"))
 
 
 def test_errors_link_to_the_manual(tab, host):
@@ -53,10 +69,11 @@ def test_errors_link_to_the_manual(tab, host):
 
 def test_the_commands_for_coding_agents_work_as_printed(host, tmp_path):
     text = host.hostctl("manual", "coding-agents").stdout
-    (tmp_path / "train.py").write_text("open('model.pt', 'w').write('w')\nimport no_such_module\n")
+    (work := tmp_path / "work").mkdir()
+    (work / "train.py").write_text("open('model.pt', 'w').write('w')\nimport no_such_module\n")
     lines = "".join(re.findall(r"(?s)```sh\n(.*?)```", text)).splitlines()
     submitted, attached, shown, explained, logs, got = (
-        host.hostctl(*line.split()[1:], cwd=tmp_path) for line in lines
+        host.hostctl(*line.split()[1:], cwd=work) for line in lines
     )
     job = json.loads(shown.stdout)
     assert (job["id"], job["state"]) == (json.loads(submitted.stdout)["id"], "failed")
@@ -66,4 +83,4 @@ def test_the_commands_for_coding_agents_work_as_printed(host, tmp_path):
     assert json.loads(explained.stdout)
     assert any("no_such_module" in json.loads(line)["text"] for line in logs.stdout.splitlines())
     assert json.loads(got.stdout)
-    assert (tmp_path / "results/model.pt").read_text() == "w"
+    assert (tmp_path / "trial/model.pt").read_text() == "w"

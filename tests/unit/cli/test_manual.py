@@ -3,6 +3,7 @@
 import pytest
 
 from hostd import manual
+from hostd.agent.functions import staging
 from hostd.cli import failures
 from hostd.cli.settings import Settings
 from hostd.errors import InvalidError, NotFoundError
@@ -10,7 +11,16 @@ from hostd.errors import InvalidError, NotFoundError
 
 @pytest.mark.parametrize("name", ["gangs", "use/gangs", "docs/use/gangs.md#checkpoints"])
 def test_a_page_is_found_by_any_of_its_names(name):
-    assert manual.text_of(name) == manual.files()["use/gangs.md"].read_text()
+    assert manual.text_of(name).startswith("# Work on several hosts\n")
+
+
+@pytest.mark.parametrize("name", ["ssh", "guides/ssh", "docs/guides/ssh.md#no-such-heading"])
+def test_a_page_is_found_by_its_earlier_name(name):
+    assert manual.text_of(name) == manual.text_of("use/workspaces")
+
+
+def test_the_earlier_name_of_a_section_leads_to_the_page_that_has_it():
+    assert manual.text_of("cli#exit-codes") == manual.text_of("reference/command-line")
 
 
 def test_no_two_pages_have_the_same_short_name():
@@ -41,3 +51,8 @@ def test_a_hint_gives_the_address_of_the_page_that_it_names(
         InvalidError("wrong", hint="see docs/reference/sdk.md#volume first"), Settings()
     )
     assert capsys.readouterr().err == f"error: wrong\nhint: see {shown} first\n"
+
+
+def test_the_copy_for_workspaces_knows_the_earlier_names_too(tmp_path):
+    staging._copy_manual(tmp_path)
+    assert (tmp_path / manual.MOVED).read_bytes() == (manual.folder() / manual.MOVED).read_bytes()
