@@ -1,26 +1,13 @@
-"""A guide as a shell script, and what the tutorial promises."""
+"""The tutorial as a shell script, and what it promises."""
 
 import json
 import re
 
-from tests.daemon_process import ROOT
+from tests.support.manual_examples import script_of
 
 
 def script_of_tutorial(beginning=""):
-    return script_of_guide("admin/tutorial", beginning)
-
-
-def script_of_guide(page, beginning=""):
-    """Its shell blocks in their order; a Python block is saved under the name that it is given."""
-    text = (ROOT / f"docs/{page}.md").read_text()
-    text = text[text.index(beginning) :]
-    parts = []
-    for before, language, code in re.findall(r"(.*?)```(\w+)\n(.*?)```", text, re.DOTALL):
-        if language == "python":
-            name = re.search(r"Save this as `(.+?)`", before)[1]
-            code = f"cat > {name} <<'END'\n{code}END\n"
-        parts.append(code)
-    return "".join(parts)
+    return script_of("admin/tutorial", beginning)
 
 
 def check_training(said, models):

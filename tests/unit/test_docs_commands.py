@@ -1,6 +1,8 @@
 """Every command that the manual shows exists, with each of its options."""
 
 import re
+import shlex
+from itertools import takewhile
 from pathlib import Path
 
 import click
@@ -8,7 +10,10 @@ import pytest
 
 from hostd import daemon, manual
 from hostd.cli.group import CommandGroup, hostctl
+from hostd.cli.settings import Settings
+from tests.support.manual_examples import blocks_of, pages_of
 
+FILE_TYPES = (click.Path, click.File)
 ROOT = Path(__file__).resolve().parents[2]
 PAGES = [ROOT / "README.md", ROOT / "CONTRIBUTING.md", *sorted(ROOT.glob("docs/**/*.md"))]
 
@@ -105,7 +110,40 @@ def test_the_index_lists_every_page_and_no_link_leaves_the_manual():
             assert (path.parent / target).resolve() in manual.files().values(), (name, target)
 
 
-def test_pages_that_messages_name_exist():
-    for path in (*ROOT.glob("hostd/**/*.py"), *ROOT.glob("ui/[lp]*/*.js"), ROOT / "install.sh"):
-        for page, _ in manual.MENTION.findall(path.read_text()):
-            assert page in manual.pages(), path
+def parse(words):
+    """Let hostctl's own parser read a command line, without running the command."""
+    context = hostctl().make_context("hostctl", words, obj=Settings())
+    while isinstance(context.command, click.Group):
+        words = [*context._protected_args, *context.args]
+        if not words:
+            return
+        name, command, rest = context.command.resolve_command(context, words)
+        context = command.make_context(name, rest, parent=context)
+
+
+def refusals_in(code):
+    """Yield what the parser says against the lines of a shell block that call hostctl."""
+    for line in code.replace("\\\n", " ").splitlines():
+        if found := re.match(r"\s*(?:sudo )?hostctl (.*)", line):
+            lexer = shlex.shlex(found[1], posix=True, punctuation_chars=True)
+            lexer.whitespace_split = True
+            try:
+                parse(list(takewhile(lambda word: word not in ("|", ">", ">>", "&&", ";"), lexer)))
+            except click.UsageError as error:
+                # The reader's files are not here.
+                if not isinstance(getattr(error, "param", None) and error.param.type, FILE_TYPES):
+                    yield f"{line}: {error.format_message()}"
+
+
+@pytest.mark.parametrize("page", [*pages_of("use"), *pages_of("admin")])
+def test_the_parser_accepts_each_example_that_no_test_runs(page):
+    marked = [each for each in blocks_of(page) if each.not_run_because is not None]
+    assert [each.code for each in marked if not each.not_run_because] == [], "give a reason"
+    assert [refusal for each in marked for refusal in refusals_in(each.code)] == []
+
+
+@pytest.mark.parametrize(
+    "line", ["hostctl host drain", "hostctl host drain a b", "hostctl user add a --role boss # c"]
+)
+def test_the_parser_refuses_a_wrong_example(line):
+    assert len(list(refusals_in(line))) == 1

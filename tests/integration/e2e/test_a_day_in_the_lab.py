@@ -11,8 +11,8 @@ import pytest
 
 from tests.daemon_process import DaemonProcess, free_port, shared_data_dir
 from tests.fakes.simulated_driver import SimulatedDriver
+from tests.support.manual_examples import script_of
 from tests.support.projects import add_wheel, write_files
-from tests.support.tutorial import script_of_guide
 from tests.unix_accounts import person
 
 TRAIN = """
@@ -59,7 +59,7 @@ def daemon(tmp_path_factory):
 
 def test_a_member_gets_from_a_clone_to_the_best_run_of_a_sweep(daemon, tmp_path):
     write_files(tmp_path, FILES)
-    script = script_of_guide("use/a-day-in-the-lab")
+    script = script_of("use/a-day-in-the-lab")
     script = script.replace("https://git.lab.example/circle.git", "origin/circle")
     path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
     with person(daemon, "ada") as member:
