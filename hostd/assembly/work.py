@@ -45,6 +45,7 @@ from hostd.control.work.placer import Placer
 from hostd.control.work.step_places import StepPlaces
 from hostd.fs import RootFS, mounting
 from hostd.fs.garbage import GarbageRoots
+from hostd.fs.mounts.copy_ups import CopyUps
 from hostd.fs.rootfs import scratch_directories
 from hostd.functions import Scheduler
 from hostd.functions.attempt_log import AttemptRecords
@@ -307,6 +308,8 @@ class Work:
         exits = Exits(parts.reports, scheduling.allocator.release, scheduling.monitor.notify_leader)
         host.reporter.exited = exits.listed
         host.reporter.unsent_bytes = exits.unsent_bytes
+        copy_ups = CopyUps()
+        state.stack.push_async_callback(copy_ups.close)
         jobs = Jobs(
             parts=parts,
             store=state.store,
@@ -316,6 +319,7 @@ class Work:
             saving=saving,
             results=self.job_results,
             exits=exits,
+            copy_ups=copy_ups,
         )
         self.sandboxes = rowless_work.AllSandboxes(
             parts,

@@ -343,10 +343,9 @@ def mount_overlay(target: Path, layers: OverlayLayers, *, metacopy: bool = False
     Unless it is durable, it is `volatile`: nothing is synced for the overlay's sake. That suits an
     upper directory that nobody reads after a reboot.
 
-    Without ``metacopy`` what programs do leaves plain files in the upper, and a rename of an
-    image's directory gets EXDEV. With it the kernel follows redirects into data layers from each
-    lower layer, not only from the lowest (and before Linux 6.16 from none without it), but chown
-    and rename may leave files without data in the upper.
+    A renamed directory of an image becomes a redirect in the upper. With ``metacopy`` the kernel
+    follows redirects into data layers from each lower layer, not only from the lowest (and before
+    Linux 6.16 from none without it), but chown and rename may leave files without data there.
     """
     if layers.data:
         kernel.DATA_ONLY_LAYERS.refuse_if_hidden(errno.EINVAL)
@@ -355,7 +354,7 @@ def mount_overlay(target: Path, layers: OverlayLayers, *, metacopy: bool = False
     lower = ":".join(_escape(path) for path in layers.lower)
     lower += "".join(f"::{_escape(path)}" for path in layers.data)
     options = ["index=off,xino=off", f"lowerdir={lower}"]
-    options.append("metacopy=on,redirect_dir=on" if metacopy else "metacopy=off,redirect_dir=off")
+    options.append(f"metacopy={'on' if metacopy else 'off'},redirect_dir=on")
     flags = MS_RDONLY
     if layers.upper is not None and layers.work is not None:
         flags = 0

@@ -57,6 +57,7 @@ from hostd.fs.index import Attributes
 from hostd.fs.layers import SERVER_TIMEOUT_S, ImageLayers, Layer
 from hostd.fs.mount_faults import MountFaults
 from hostd.fs.mounting import OverlayLayers
+from hostd.fs.mounts.hard_links import HardLinkFinder, HardLinks
 from hostd.fs.ownership import Owner
 from hostd.fs.probe import WRITABLE_LAYERS_FIX, Findings, FSMode, probe, problem_with_shift
 from hostd.fs.retired_overlays import RetiredOverlays
@@ -118,6 +119,10 @@ class RootFS:
     """It honours fsync, so its writable layer is worth reading after a power cut."""
     is_mounted: bool = True
     """False: only the writable layer is left, as after a reboot."""
+    joined_links: Sequence[bytes] = ()
+    """One path of each hard link that was put into its upper. Not known of an adopted root."""
+    has_split_links: bool = False
+    """It was to keep hard links together, and has too many. Not known of an adopted root."""
 
     @property
     def owner_id(self) -> int:
@@ -171,6 +176,7 @@ class _Way(NamedTuple):
     is_hidden: bool = False
     """``data`` are ordinary layers; see ``whiteouts.py``."""
     has_stubs: bool = False
+    links: HardLinks = HardLinks()
 
 
 _FUSE_WAY = _Way("fuse", data=(), metacopy=False)
@@ -228,6 +234,7 @@ class FileSystem:
         self._tracer = Tracer(images, fetcher, self._supervisor, traces or NoTraces())
         self.reader = ContentReader(cas, fetcher)
         self._census = Census(images, cas.has)
+        self._hard_links = HardLinkFinder(images)
         self._flats = Flats(
             images, fetcher, in_use=self._in_use, forget=self.forget_image, deleted=self._unwatch
         )
@@ -472,7 +479,7 @@ class FileSystem:
         """Have all that a new index of a patched image needs; errors as ``have_blob``."""
         await have_pieces(self._images, self._fetcher, image, change)
 
-    async def mount_rootfs(
+    async def mount_rootfs(  # noqa: PLR0913 - independent options, all of them keywords
         self,
         name: str,
         layers: Sequence[ImageId],
@@ -483,6 +490,7 @@ class FileSystem:
         owner: Owner | None = None,
         follows: bool = False,
         is_durable: bool = False,
+        joins_links: bool = False,
     ) -> RootFS:
         """Make a root from images, top first, with a fresh writable layer of its own.
 
@@ -497,6 +505,7 @@ class FileSystem:
             owner: all files appear to belong to this account; it replaces ``is_shifted``.
             follows: newer files will be put into it while it is mounted (``following/``).
             is_durable: see ``RootFS``.
+            joins_links: hard links of the top image stay one file (``mounts/hard_links.py``).
 
         Raises:
             NotFoundError: there is no such image. BlobCorruptError, BlobMissingError: an image's
@@ -522,6 +531,7 @@ class FileSystem:
                 function=function,
                 records=records,
                 follows=follows,
+                joins_links=joins_links,
             )
             try:
                 root = await mount(way)
@@ -548,6 +558,7 @@ class FileSystem:
         function: str | None,
         records: Records,
         follows: bool,
+        joins_links: bool,
     ) -> RootFS:
         """Mount a claimed root in one way, and return it with the times of its phases."""
         layers = root.owned_copies or root.images
@@ -557,6 +568,10 @@ class FileSystem:
             mount_ns = sum([await self._ensure(image, way) for image in layers])
             ensured = time.perf_counter_ns()
             await asyncio.to_thread(self._images.note_use, *layers)
+            if joins_links:
+                original = self._flats.original_of(layers[0])
+                links = await asyncio.to_thread(self._hard_links.find, layers[0], original)
+                way = way._replace(links=links, metacopy=way.metacopy or bool(links.files))
             if way.mode != "fuse" and any(layer.needs_check_layer for layer in pinned):
                 way = way._replace(data=(self._supervisor.mountpoint / "check", *way.data))
             if function is not None:
@@ -567,7 +582,13 @@ class FileSystem:
             "mount": mount_ns // 1000,
             "overlay": (time.perf_counter_ns() - ensured) // 1000,
         }
-        return replace(root, phases_us=phases, is_served_by_kernel=way.mode != "fuse")
+        return replace(
+            root,
+            phases_us=phases,
+            is_served_by_kernel=way.mode != "fuse",
+            joined_links=[each.paths[0] for each in way.links.files],
+            has_split_links=not way.links.is_complete,
+        )
 
     async def _ensure(self, image: ImageId, way: _Way) -> int:
         try:
@@ -848,6 +869,7 @@ class FileSystem:
             if way.has_stubs:
                 stubs_of(root.upper).mkdir(parents=True)
                 os.mknod(root.upper / STUBS, stat.S_IFCHR)
+            way.links.write_to(root.upper)
             # The root directory of an overlay has the attributes of its upper directory.
             os.chown(root.upper, top.uid, top.gid)
             os.chmod(root.upper, stat.S_IMODE(top.mode))

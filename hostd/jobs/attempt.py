@@ -39,6 +39,7 @@ from hostd.errors import (
     PermissionDeniedError,
 )
 from hostd.fs.fetching.away import HolderAwayError, not_answering
+from hostd.fs.mounts.copy_ups import CopyUps
 from hostd.ids import ImageId, is_guest
 from hostd.jobs import causes, ends, slurm_spec
 from hostd.jobs.attempt_saves import AttemptSaves
@@ -53,6 +54,7 @@ from hostd.jobs.error_line import LINES_READ
 from hostd.jobs.exits import Exits
 from hostd.jobs.input_changes import KEPT_AT
 from hostd.jobs.not_results import not_kept_of_home, not_results
+from hostd.jobs.overlay_warnings import OverlayWarnings
 from hostd.jobs.results.collector import Collector, HostResults
 from hostd.jobs.resuming import resumed_command
 from hostd.jobs.saved_state import KeptAttempt, SavedPaths, Stop
@@ -111,6 +113,7 @@ class Jobs:
     saving: SavingParts
     results: HostResults
     exits: Exits
+    copy_ups: CopyUps
 
     async def attempts(self, rows: Sequence[JobAttemptRow]) -> list[Attempt]:
         """Return an attempt for each row whose job is still there."""
@@ -169,6 +172,7 @@ class JobAttempt(Attempt, Workload):
         self._has_written = False
         self._not_executed = ""
         self._stopped_at_us: int | None = None
+        self._overlay_warnings = OverlayWarnings(jobs, self.allocation, job.program, self.say)
 
     # --- orders ----------------------------------------------------------------------------------
 
@@ -237,6 +241,7 @@ class JobAttempt(Attempt, Workload):
         async with asyncio.TaskGroup() as tasks:
             has_ended = asyncio.Event()
             tasks.create_task(saves.run_until(has_ended))
+            tasks.create_task(self._overlay_warnings.run_until(has_ended, paths))
             tasks.create_task(results.run_until(has_ended, is_adopted=self._is_adopted))
             kept.end = end = end or await self._watch(kept)
             has_ended.set()
@@ -402,6 +407,7 @@ class JobAttempt(Attempt, Workload):
             gang=self._row.gang,
             needs=job.terms.needs,
             is_durable=True,
+            joins_links=self._earlier is not None,
         )
         if not (job.program.is_warm and await self._start_warm(setup)):
             await self.allocation.start(setup, self)
@@ -552,6 +558,7 @@ class JobAttempt(Attempt, Workload):
         assert allocation.root is not None, self.id
         await record_layer(allocation.root, self._origin(kept, allocation.root))
         self._keep()
+        await self._overlay_warnings.watch()
         await container.start()
         kept.began_at_us = parts.clock.wall_us()
         self._keep()

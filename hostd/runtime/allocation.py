@@ -95,6 +95,8 @@ class Setup:
     """Containers with GPUs will run on its root, so it needs the driver's files in any case."""
     is_durable: bool = False
     """Its root has files that are saved, so it honours fsync."""
+    joins_links: bool = False
+    """The top layer has the work's own earlier files, whose hard links must stay one file."""
 
 
 class Workload(ABC):
@@ -409,6 +411,7 @@ class Allocation:
             records=setup.records,
             owner=access.owner,
             is_durable=setup.is_durable,
+            joins_links=setup.joins_links,
         )
         self.stack.push_async_callback(self._host.fs.unmount_rootfs, root)
         return root

@@ -91,7 +91,7 @@ class WarmStart(Blueprint):
         """
         self.template: KeptContainer | None = None
         """Of which the attempt has become a copy."""
-        self.setup = replace(setup, layers=setup.layers[-1:])
+        self.setup = replace(setup, layers=setup.layers[-1:], joins_links=False)
         self.has_gpu = bool(job.terms.gpu)
         self.load_timeout_s = min(LOAD_TIMEOUT_S, job.terms.time_s)
         self._job = job

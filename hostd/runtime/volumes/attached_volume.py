@@ -178,6 +178,7 @@ class AttachedVolume:
             is_shifted=self._is_shifted,
             owner=self._owner,
             is_durable=self.follows or not self.mount.read_only,
+            joins_links=not self.follows,
         )
         return await self._overlay(root, image, Committed(root.upper, version))
 

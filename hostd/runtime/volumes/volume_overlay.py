@@ -9,6 +9,7 @@ from dataclasses import dataclass
 
 from hostd.fs import ImageStore, Node, RootFS, Tree
 from hostd.fs.following.steps import Step, update_of
+from hostd.fs.mounts.hard_links import without_joined_links
 from hostd.fs.ownership import restore_owners
 from hostd.fs.saving.layer_record import LayerRecord
 from hostd.fs.saving.merging import own_changes
@@ -74,7 +75,9 @@ class VolumeOverlay:
         seen = self.seen()
         if self.root.owner is not None:
             restore_owners(update, seen.lookup)
-        return Reading(update, seen, own_changes(seen.root, changes_of(told, update)))
+        below = self._images.open_index(self._images.base_of(self.image))
+        layer = without_joined_links(changes_of(told, update), seen.root, below)
+        return Reading(update, seen, own_changes(seen.root, layer))
 
     def confirm(self, reading: Reading | None, version: int) -> None:
         """Note that a reading is committed, and which version the container has, or -1 for none."""

@@ -159,13 +159,8 @@ def test_a_changed_mode_copies_the_file_and_keeps_its_blob(bench: Bench):
     ]
 
 
-def test_a_directory_of_the_image_is_renamed_by_copying(bench: Bench):
-    def rename(root: Path) -> None:
-        with pytest.raises(OSError, match="cross-device"):
-            (root / "opt/pkg").rename(root / "opt/moved")
-        shutil.move(root / "opt/pkg", root / "opt/moved")
-
-    result = bench.step(rename)
+def test_a_directory_of_the_image_is_renamed_without_metacopy_too(bench: Bench):
+    result = bench.step(lambda root: (root / "opt/pkg").rename(root / "opt/moved"))
     assert sorted(at(result, b"/opt").children) == [b"moved"]
     assert sorted(at(result, b"/opt/moved").children) == [b"file", b"sub"]
 

@@ -1,0 +1,1 @@
+"""Where an overlay differs from a plain directory, and what hostd does about that."""
