@@ -59,7 +59,9 @@ def next_due_us(schedule: Schedule, *, anchor_us: int, after_us: int) -> int:
     """
     if schedule.cron is not None:
         after = datetime.fromtimestamp(after_us // 1_000_000, ZoneInfo(schedule.timezone))
-        return round(next(CronSim(schedule.cron, after)).timestamp()) * 1_000_000
+        times_us = (round(each.timestamp()) * 1_000_000 for each in CronSim(schedule.cron, after))
+        # In the second pass of a repeated hour, cronsim still offers the times of the first.
+        return next(each for each in times_us if each > after_us)
     length_us = (schedule.seconds + schedule.months * MONTH_S) * 1e6
     # The longest months make it an underestimate, from which a few steps lead to the answer.
     count = max(int((after_us - anchor_us) / length_us), 1)

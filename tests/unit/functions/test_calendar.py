@@ -41,6 +41,30 @@ def test_job_at_a_time_that_is_left_out_runs_after_the_gap():
     assert due(cron("30 2 * * *"), "2026-03-28 12:00", 2) == ["03-29 03:00", "03-30 02:30"]
 
 
+def test_job_that_is_made_in_the_repeated_hour_waits_for_the_next_day():
+    made_us = us("2026-10-25 02:10", fold=1)
+    due_us = next_due_us(cron("30 2 * * *"), anchor_us=made_us, after_us=made_us)
+    assert due_us == us("2026-10-26 02:30")
+
+
+@pytest.mark.parametrize("text", ["30 2 * * *", "0,45 0-3 * * *", "*/20 2 * * *", "15 * * * *"])
+@pytest.mark.parametrize(
+    ("zone", "day"),
+    [
+        *(("Europe/Berlin", day) for day in ("2026-03-29", "2026-10-25")),
+        *(("America/New_York", day) for day in ("2026-03-08", "2026-11-01")),
+        *(("America/Santiago", day) for day in ("2026-04-05", "2026-09-06")),
+    ],
+)
+def test_every_minute_around_a_change_leads_to_the_next_of_the_same_times(text, zone, day):
+    schedule, minute_us = cron(text, zone), 60_000_000
+    first_us = due_us = us(day, ZoneInfo(zone)) - 180 * minute_us
+    for now_us in range(first_us, first_us + 9 * 60 * minute_us, minute_us):
+        if now_us >= due_us:
+            due_us = next_due_us(schedule, anchor_us=0, after_us=due_us)
+        assert next_due_us(schedule, anchor_us=0, after_us=now_us) == due_us > now_us
+
+
 def test_hourly_job_runs_every_hour_through_both_changes():
     for day in ("2026-03-29 00:30", "2026-10-25 00:30"):
         at_us = first_us = us(day)
