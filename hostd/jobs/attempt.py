@@ -615,7 +615,8 @@ class JobAttempt(Attempt, Workload):
         kept.is_ended_by_shortage = named.is_shortage
         end = self._ended(named.outcome, named.reason, is_plain=named.is_plain)
         status = exited.status if named.status is None else named.status
-        return replace(end, exit_status=status, peak_bytes=exited.peak_bytes, cpu_s=exited.cpu_s)
+        end = replace(end, cpu_s=exited.cpu_s, system_s=exited.system_s)
+        return replace(end, exit_status=status, peak_bytes=exited.peak_bytes)
 
     async def _has_read_lost_image(self) -> bool:
         """Return whether a read has failed, since the start, on a lost file of the job's image."""

@@ -67,7 +67,11 @@ def name_end(
     """
     status = exited.status
     error = error_line(output) if status else ""
+    # Slurm ends a job so whichever of its programs was killed, even if its script has gone on.
+    is_oom = exited.oom or (job.program.slurm is not None and exited.oom_kills > 0)
     if kept.stop is not None and (kept.is_signalled or kept.is_killed):
+        if kept.stop.outcome == "stopped" and job.program.slurm is not None and is_oom:
+            return _out_of_memory(job, kept, exited)  # The script has ended on the first node.
         # A rank that has raised may take longer to exit than the peer that only lost contact.
         is_for_peer = kept.stop.outcome == "stopped" and tells_of_lost_peer(kept.stop.reason)
         if is_for_peer and error and not tells_of_lost_peer(error):
@@ -77,27 +81,34 @@ def name_end(
         text = f"{exited.describe()}; {exited.shortage.hint}"
         is_memory = isinstance(exited.shortage, OutOfMemoryError)
         return End("out_of_memory" if is_memory else "failed", text, is_shortage=True)
-    if exited.oom:
-        text = f"ran out of memory at a peak of {spell_memory(round(exited.peak_bytes / 2**20))}"
-        if exited.is_host_oom and kept.memory_limit_mib:
-            text += ": its host had no more, and it was the most over its --memory there"
-        elif job.terms.memory_mib:
-            text += f", with --memory {memory_text(job.terms.memory_mib)}; submit it with more"
-        elif kept.memory_limit_mib:
-            default = memory_text(kept.memory_limit_mib)
-            text += f", with its host's default of {default}; --memory gives more"
-        else:
-            text += ": its host had no more; --memory reserves some"
-        return End("out_of_memory", text)
+    if is_oom:
+        return _out_of_memory(job, kept, exited)
     if not_executed and status == 1:
         status = 127 if not_executed.startswith("No such file") else 126
         text = f"ended with exit status {status}: {job.program.command[0][:200]}: {not_executed}"
         return End("failed", text, status=status)
-    return _name_exit(job, kept, status, output)
+    return _name_exit(job, kept, exited, output)
 
 
-def _name_exit(job: JobRow, kept: KeptAttempt, status: int, output: Sequence[LogLine]) -> End:
+def _out_of_memory(job: JobRow, kept: KeptAttempt, exited: ContainerExit) -> End:
+    text = f"ran out of memory at a peak of {spell_memory(round(exited.peak_bytes / 2**20))}"
+    if exited.is_host_oom and kept.memory_limit_mib:
+        text += ": its host had no more, and it was the most over its --memory there"
+    elif job.terms.memory_mib:
+        text += f", with --memory {memory_text(job.terms.memory_mib)}; submit it with more"
+    elif kept.memory_limit_mib:
+        default = memory_text(kept.memory_limit_mib)
+        text += f", with its host's default of {default}; --memory gives more"
+    else:
+        text += ": its host had no more; --memory reserves some"
+    return End("out_of_memory", text)
+
+
+def _name_exit(
+    job: JobRow, kept: KeptAttempt, exited: ContainerExit, output: Sequence[LogLine]
+) -> End:
     """Name the end of a command that has run, and has exited without an order to stop."""
+    status = exited.status
     error = error_line(output) if status else ""
     text = f"ended with exit status {status}"
     warning = _warning_signal(job, kept)
@@ -114,6 +125,8 @@ def _name_exit(job: JobRow, kept: KeptAttempt, status: int, output: Sequence[Log
         text += f": {error}"
     elif status and (message := last_message(output)):
         text += f"; its last message was: {message}"
+    elif not status and exited.oom_kills:  # The last line of its log says the same.
+        text = with_crash(text, exited.describe_kills())
     elif not status and (crash := final_crash(output)):
         text = with_crash(text, crash)
     return End("failed" if status else "succeeded", text, is_plain=not warning)

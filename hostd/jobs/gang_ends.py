@@ -23,7 +23,10 @@ def ends_gang(rank: JobAttemptRow, ends_with: GangEnd) -> bool:
 def end_of_gang(ranks: Sequence[JobAttemptRow], ends_with: GangEnd) -> JobAttemptRow:
     """The end of an attempt whose ranks, which are in their order, have all ended."""
     first = ranks[0]
-    if all(each.outcome == "succeeded" for each in (ranks if ends_with == "all" else [first])):
+    deciding = [
+        e for e in ranks if ends_with == "all" or e is first or e.outcome == "out_of_memory"
+    ]
+    if all(each.outcome == "succeeded" for each in deciding):
         crashed = [e for e in ranks if e.outcome == "succeeded" and crash_warning(e.reason)]
         if crashed and len(ranks) > 1:
             cause = min(crashed, key=lambda each: _remoteness(each, ends_with))

@@ -133,6 +133,8 @@ class SlurmTask(Reply, frozen=True, kw_only=True):
     restarts: int = 0
     peak_bytes: int = 0
     cpu_s: float = 0.0
+    system_s: float | None = None
+    """The part of ``cpu_s`` that was spent in the kernel, if that is known."""
     is_batch: bool
     requeues: bool
     command: str

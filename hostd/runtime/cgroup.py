@@ -307,6 +307,17 @@ class Cgroup:
         is_met = path is not None and _read_field(path / "pids.events", "max") > 0
         return _read_int(path / "pids.max") if path and is_met else 0
 
+    def system_share(self) -> float:
+        """Return which part of its processor time was spent in the kernel."""
+        if (accounting := self._paths.get("cpuacct")) is not None:
+            path, suffix = accounting / "cpuacct.stat", ""
+        elif (unified := self._paths.get(UNIFIED)) is not None:
+            path, suffix = unified / "cpu.stat", "_usec"
+        else:
+            return 0.0
+        system = _read_field(path, f"system{suffix}")
+        return system and system / (system + _read_field(path, f"user{suffix}"))
+
     def _cpu_s(self) -> float:
         accounting = self._paths.get("cpuacct")
         if accounting is not None:

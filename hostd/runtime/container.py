@@ -475,7 +475,8 @@ class Container:
         peak = usage.peak_bytes
         if not (peak and self._cgroup.records_peak()):
             peak = max(peak, self._process.peak_rss_bytes)
-        is_oom = code != 0 and self._cgroup.oom_kills() > 0
+        oom_kills = self._cgroup.oom_kills()
+        is_oom = code != 0 and oom_kills > 0
         ended = ContainerExit(
             exit_code=code if code >= 0 else None,
             signal=-code if code < 0 else None,
@@ -484,12 +485,14 @@ class Container:
             shortage=self.shortage if code != 0 else None,
             peak_bytes=peak,
             cpu_s=usage.cpu_s,
+            system_s=usage.cpu_s * self._cgroup.system_share(),
+            oom_kills=oom_kills,
         )
         if self._output is None:
             self._ended.set_result(ended)
             return
         output, pids_max = self._output, self._cgroup.pids_limit_met()
-        killed = self._cgroup.oom_kills() if code == 0 else 0
+        killed = oom_kills if code == 0 else 0
         output.finish()
         timer = self._loop.call_later(OUTPUT_GRACE_S, output.when_drained, output.close)
 
@@ -498,7 +501,7 @@ class Container:
             if ended.shortage is not None or ended.is_host_oom:
                 output.note(f"the container {ended.describe()}")
             if killed:
-                output.note(f"the kernel killed {killed} of its processes for lack of memory")
+                output.note(ended.describe_kills())
             if pids_max:
                 output.note(
                     f"the container met its limit of {pids_max} processes and threads;"

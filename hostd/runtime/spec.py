@@ -245,6 +245,10 @@ class ContainerExit:
     oom: bool = False
     peak_bytes: int = 0
     cpu_s: float = 0.0
+    system_s: float = 0.0
+    """The part of ``cpu_s`` that was spent in the kernel."""
+    oom_kills: int = 0
+    """So many of its processes were killed for lack of memory, whatever its status is."""
     is_host_oom: bool = False
     """With ``oom``: the host ran short, the container was within its limit."""
     shortage: Error | None = None
@@ -256,6 +260,10 @@ class ContainerExit:
         if self.exit_code is not None:
             return self.exit_code
         return 128 + (self.signal or 0)
+
+    def describe_kills(self) -> str:
+        """Return the clause on ``oom_kills``."""
+        return f"the kernel killed {self.oom_kills} of its processes for lack of memory"
 
     def describe(self) -> str:
         """For people: ``exited with status 3``, ``killed by SIGKILL (status 137)``, …"""

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import functools
 import os
 import re
 import time
 
-from hostd.slurm import job_list
+from hostd.slurm import CommandError, job_list
 from hostd.slurm.arguments import Table
 from hostd.slurm.columns import accounting_lines, show
 from hostd.slurm.job_list import run_s
@@ -45,6 +46,9 @@ array - | a line for each task of an array
 format o FIELDS | such as JobID,JobName%30,State
 fields - FIELDS | the same
 brief b | JobID, State and ExitCode
+long l | the fields on what the jobs have used
+units - UNIT | show memory in K, M, G, T or P
+noconvert - | show used memory in bytes, and requested memory in M
 helpformat e | list the fields
 parsable p | with | after each field
 parsable2 P | with | between the fields
@@ -63,7 +67,31 @@ WIDTHS = {
     **{"Reason": 22, "ReqCPUS": 8, "ReqMem": 10, "ReqNodes": 8, "ReqTRES": 10, "Start": 19},
     **{"State": 10, "Submit": 19, "Timelimit": 10, "TimelimitRaw": 10, "TotalCPU": 10, "UID": 6},
     **{"User": 9, "WorkDir": 20},
+    # These come later, because an abbreviation names the first field that begins with it.
+    **{"UserCPU": 10, "SystemCPU": 10, "AveCPU": 10, "MinCPU": 10, "AveRSS": 10},
+    **{"MinCPUNode": 10, "MinCPUTask": 10, "MaxRSSNode": 10, "MaxRSSTask": 10},
+    **{f"TRESUsageIn{each}": 14 for each in ("Ave", "Max", "Min", "Tot")},
+    **{"Constraints": 19, "Eligible": 19, "Group": 9, "Suspended": 10},
+    **{"Planned": 10, "Reserved": 10},
 }
+UNMEASURED = {
+    **{f"Ave{each}": 10 for each in ("VMSize", "Pages", "CPUFreq")},
+    **{f"Ave{each}": 14 for each in ("DiskRead", "DiskWrite")},
+    **{
+        f"Max{each}{of}": max(len(f"Max{each}{of}"), 10 if each == "VMSize" else 8)
+        for each in ("VMSize", "Pages", "DiskRead", "DiskWrite")
+        for of in ("", "Node", "Task")
+    },
+    **{f"TRESUsageOut{each}": 15 for each in ("Ave", "Max", "Min", "Tot")},
+    **{"ConsumedEnergy": 14, "ConsumedEnergyRaw": 17},
+}
+"""hostd does not measure these, so they are empty, as in a Slurm that does not gather them."""
+WIDTHS |= UNMEASURED
+LONG = (
+    "JobID,JobIDRaw,JobName,Partition,MaxRSS,MaxRSSNode,MaxRSSTask,AveRSS,MinCPU,MinCPUNode,"
+    "MinCPUTask,AveCPU,NTasks,AllocCPUS,Elapsed,State,ExitCode,ReqMem,ReqTRES,AllocTRES"
+)
+UNITS = "KMGTP"
 _STOPPED = ("CANCELLED", "TIMEOUT", "PREEMPTED", "NODE_FAIL")
 
 
@@ -74,13 +102,20 @@ def run(words: list[str], client: Client) -> int:
         print("\n".join(WIDTHS))
         return 0
     default = "JobID,State,ExitCode" if "brief" in options else os.environ.get("SACCT_FORMAT")
+    default = LONG if "long" in options else default
+    unit = options.get("units", "").upper()[:1]
+    if unit not in UNITS:
+        raise CommandError(f"Invalid unit type '{unit}'. Possible options are '{UNITS}'")
     wanted = options.listed("format", "fields") or (default or DEFAULT).split(",")
     accounting_lines(WIDTHS, wanted, [], options)  # A wrong field is refused first.
     lines = []
     for row in _chosen(client, options):
         lines.append(_job(row))
+        if row["memory_mib"] and (unit or "noconvert" in options):
+            lines[-1]["ReqMem"] = _size(row["memory_mib"] * row["node_count"] << 20, unit or "M")
         if row["is_batch"] and row["nodes"] and "allocations" not in options:
             lines.append(_batch(row, lines[-1]))
+            lines[-1] |= _usage(row, unit or ("" if "noconvert" in options else None))
     show(accounting_lines(WIDTHS, wanted, lines, options))
     return 0
 
@@ -128,6 +163,10 @@ def _job(row: Record) -> Record:
         **{"Elapsed": duration_text(seconds), "ElapsedRaw": seconds},
         **{"CPUTime": duration_text(seconds * held), "CPUTimeRAW": seconds * held},
         "TotalCPU": _cpu_text(row["cpu_s"]),
+        **_cpu_parts(row),
+        **{"Constraints": row["constraint"], "Group": _group(row["gid"])},
+        **{"Eligible": moment_text(row["submitted_s"]), "Suspended": duration_text(0)},
+        **dict.fromkeys(("Planned", "Reserved"), duration_text(_waited_s(row))),
         "Timelimit": duration_text(limit_s) if limit_s else "UNLIMITED",
         "TimelimitRaw": -(-limit_s // 60) or "UNLIMITED",
         "Submit": moment_text(row["submitted_s"]),
@@ -139,7 +178,7 @@ def _job(row: Record) -> Record:
 def _batch(row: Record, job: Record) -> Record:
     """All that the job has used counts as its script's."""
     same = "Account Cluster Elapsed ElapsedRaw CPUTime CPUTimeRAW TotalCPU Start End State ExitCode"
-    line = {name: job[name] for name in same.split()}
+    line = {name: job[name] for name in (*same.split(), "Suspended")} | _cpu_parts(row)
     if row["state"] in _STOPPED:
         status = row["exit_status"]
         line |= {"State": "CANCELLED"}
@@ -150,8 +189,51 @@ def _batch(row: Record, job: Record) -> Record:
         **dict.fromkeys(("AllocCPUS", "NCPUS", "ReqCPUS"), row["cpus"] // row["node_count"]),
         **dict.fromkeys(("NNodes", "AllocNodes", "ReqNodes", "NTasks"), 1),
         **{"JobName": "batch", "NodeList": row["nodes"][0], "Submit": job["Start"]},
-        "MaxRSS": f"{row['peak_bytes'] // 1_024}K" if row["peak_bytes"] else "",
     }
+
+
+def _usage(row: Record, unit: str | None) -> Record:
+    """The script is its step's only task, so each average is also the least and the most."""
+    if not row["peak_bytes"]:
+        return {}
+    peak_bytes, cpu = row["peak_bytes"], duration_text(int(row["cpu_s"]))
+    memory = f"{peak_bytes // 1_024}K" if unit is None else _size(peak_bytes, unit)
+    both = f"cpu={cpu},mem={memory}"
+    return {
+        **{"MaxRSS": memory, "AveRSS": memory, "AveCPU": cpu, "MinCPU": cpu},
+        **dict.fromkeys(("MaxRSSNode", "MinCPUNode"), row["nodes"][0]),
+        **dict.fromkeys(("MaxRSSTask", "MinCPUTask"), 0),
+        **{f"TRESUsageIn{each}": both for each in ("Ave", "Max", "Min", "Tot")},
+    }
+
+
+def _size(size_bytes: int, unit: str) -> str:
+    """Without a unit, the size is in bytes."""
+    number = size_bytes / 1_024 ** (UNITS.index(unit) + 1 if unit else 0)
+    return f"{number:.{0 if number.is_integer() else 2}f}{unit}"
+
+
+def _cpu_parts(row: Record) -> Record:
+    """Both are empty for a job that an earlier release has measured, which kept only their sum."""
+    system_s = row.get("system_s") if row["cpu_s"] else 0.0
+    if system_s is None:
+        return {}
+    return {"UserCPU": _cpu_text(row["cpu_s"] - system_s), "SystemCPU": _cpu_text(system_s)}
+
+
+def _waited_s(row: Record) -> int:
+    until_s = row["started_s"] or row["ended_s"] or time.time()
+    return max(int(until_s - row["submitted_s"]), 0)
+
+
+@functools.cache
+def _group(gid: int | None) -> object:
+    import grp
+
+    try:
+        return "" if gid is None else grp.getgrgid(gid).gr_name
+    except KeyError:
+        return gid
 
 
 def _cpu_text(seconds: float) -> str:

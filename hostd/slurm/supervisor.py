@@ -25,6 +25,7 @@ from hostd.slurm import (
     CommandError,
     container,
     layout,
+    memory_kills,
     stubs,
 )
 from hostd.slurm.client import Client
@@ -74,6 +75,8 @@ class Supervisor:
         self._tasks: set[Tasks] = set()
         self._script: subprocess.Popen[bytes] | None = None
         self._errors = 2
+        self._copied_errors: int | None = None
+        """The file that has a copy of the script's standard error, if the log has that too."""
         self._is_stopping = self._is_terminated = self._is_held = False
         self._has_cause = threading.Event()
         self._status: int | None = None
@@ -106,6 +109,9 @@ class Supervisor:
             time.sleep(LOOK_S)  # The host kills all after the grace.
         for thread in self._copies:
             thread.join(1)
+        if self._script is not None and (kills := memory_kills.count()):
+            text = memory_kills.sentence(self._variables["SLURM_JOB_ID"], kills)
+            self.say(text, self._copied_errors)
         return self._status or 0
 
     def _on_terminate(self, *_: object) -> None:
@@ -184,6 +190,7 @@ class Supervisor:
                 note.write(os.fsencode(f"{os.fstat(fd).st_size}\0{os.path.realpath(path)}\0"))
             return fd
         source, sink = os.pipe()
+        self._copied_errors = fd  # The file of the errors is opened last.
 
         def copy() -> None:
             while data := os.read(source, READ_BYTES):
@@ -193,10 +200,10 @@ class Supervisor:
         self._copies.append(in_thread(copy))
         return sink
 
-    def say(self, text: str) -> None:
-        """In the job's standard error."""
+    def say(self, text: str, fd: int | None = None) -> None:
+        """In the job's standard error, unless another descriptor is given."""
         with contextlib.suppress(OSError):
-            write_all(self._errors, os.fsencode(f"slurmstepd: error: {text}\n"))
+            write_all(fd or self._errors, os.fsencode(f"slurmstepd: error: {text}\n"))
 
     # --- the host's orders -----------------------------------------------------------------------
 

@@ -87,6 +87,7 @@ from hostd.store.work import (
     job_workspaces,
     jobs,
     purged_tasks,
+    system_times,
 )
 
 DOMAINS: tuple[Domain, ...] = (
@@ -167,6 +168,7 @@ DOMAINS: tuple[Domain, ...] = (
     purged_tasks.DOMAIN,
     attempt_results.DOMAIN,
     call_retries.DOMAIN,
+    system_times.DOMAIN,
     once.domain(lambda db, index, data: apply(db, index, decode(data))),
 )
 

@@ -117,6 +117,7 @@ from hostd.store.work.job_outputs import JobOutputs
 from hostd.store.work.job_records import JobRecords
 from hostd.store.work.job_volumes import JobVolumes
 from hostd.store.work.job_workspaces import JobWorkspaces
+from hostd.store.work.system_times import SystemTimes
 
 log = get_logger(__name__)
 
@@ -212,6 +213,7 @@ class Store:
         self.retired_versions = RetiredVersions(reader)
         self.served_weights = ServedWeights(reader)
         self.job_import_times = JobImportTimes(reader)
+        self.system_times = SystemTimes(reader)
         self.conflicts = Conflicts(reader)
         self.live_volumes = LiveVolumes(reader)
         self.storage_layout = StorageLayout(reader)

@@ -1693,6 +1693,7 @@ class SlurmTask(TypedDict):
     restarts: int
     peak_bytes: int
     cpu_s: float
+    system_s: float | None
     is_batch: bool
     requeues: bool
     command: str

@@ -23,6 +23,7 @@ from hostd.store.files.attempt_results import record_results
 from hostd.store.files.fences import fence_lost_attempts
 from hostd.store.work.job_import_times import ImportTime, record_import_times
 from hostd.store.work.job_volumes import MountedVersion, record_versions
+from hostd.store.work.system_times import record_system_times
 
 CAME_BACK = "the host came back with this attempt still there, which was ended then"
 """The reason of an end that is added to that of an attempt which the leader has given up."""
@@ -174,6 +175,8 @@ class AttemptEnd(msgspec.Struct, frozen=True, array_like=True):
     exit_status: int | None = None
     peak_bytes: int = 0
     cpu_s: float = 0.0
+    system_s: float | None = None
+    """The part of ``cpu_s`` in the kernel. Releases before 0.7.0 pass over it."""
 
 
 class AddJob(Change, frozen=True, kw_only=True):
@@ -308,10 +311,11 @@ def _change(db: sqlite3.Connection, _index: int, command: ChangeJobs) -> None:
 def _end(db: sqlite3.Connection, ends: tuple[AttemptEnd, ...]) -> None:
     fence_lost_attempts(db, [each.container_id for each in ends if each.outcome == "lost"])
     record_ends(db, [each.container_id for each in ends if each.outcome != "succeeded"])
+    record_system_times(db, [(e.container_id, e.system_s) for e in ends if e.system_s is not None])
     db.executemany(
         "UPDATE job_attempts SET ended_at_us = ?2, outcome = ?3, reason = ?4, exit_status = ?5,"  # noqa: S608
         f" peak_bytes = ?6, cpu_s = ?7 WHERE {_OPEN}",
-        map(astuple, ends),
+        (astuple(each)[:7] for each in ends),
     )
 
 

@@ -56,6 +56,28 @@ def test_a_slow_run_shows_its_steps_its_stack_and_a_limit_that_fits(hostctl):
     assert "limit of 10m" not in hostctl("job", "show", job)
 
 
+KILLED_IN_PIPE = "python -c 'b\"x\" * 2**30' | cat"
+
+
+def test_a_job_that_succeeds_after_a_kill_for_memory_has_a_warning(daemon, tmp_path):
+    options = ("--wait", "--name", "piped", "--cpu", "0.2", "--memory", "128M")
+    done = daemon.hostctl("submit", *options, "sh", "-c", KILLED_IN_PIPE, cwd=tmp_path)
+    assert done.returncode == 0, done.stderr
+    shown = daemon.hostctl("job", "show", "piped")
+    warning = r"counts as succeeded, but .* killed 1 of its processes for lack of memory"
+    assert re.search(warning, shown.stdout + shown.stderr)
+
+
+def test_a_submitted_batch_script_fails_after_a_kill_for_memory(daemon, tmp_path):
+    (tmp_path / "job.sh").write_text(f"#!/bin/sh\n#SBATCH --mem=128M -o out\n{KILLED_IN_PIPE}\n")
+    options = ("--wait", "--name", "batch", "--slurm")
+    done = daemon.hostctl("submit", *options, "job.sh", cwd=tmp_path)
+    assert done.returncode != 0
+    assert "ran out of memory" in done.stderr
+    daemon.hostctl("job", "get", "batch", cwd=tmp_path)
+    assert "Detected 1 oom-kill event(s)" in (tmp_path / "out").read_text()
+
+
 def test_a_child_that_the_kernel_has_killed_is_named(hostctl):
     job = hostctl("submit", "--cpu", "0.2", "--memory", "128M", "python", "-c", LOSES_WORKER)
     wait_for("the cause", lambda: "killed for lack of memory" in hostctl("job", "show", job))

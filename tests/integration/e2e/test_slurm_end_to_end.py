@@ -283,6 +283,32 @@ def test_the_time_limit_and_the_memory_end_a_job(site):
     assert "DUE TO TIME LIMIT" in site.output(late)
 
 
+def test_a_piped_program_that_is_killed_for_memory_ends_its_job_so(site):
+    killed = site.submit("--mem=64M", "python3 -c 'b\"x\" * 2**30' | gzip >/dev/null; echo done")
+    after = site.submit(f"-d afterok:{killed}", "true")
+    site.reaches(killed, "OUT_OF_MEMORY")
+    assert site.run(f"sacct -XnPj {killed} -o ExitCode") == "0:125"
+    line = f"slurmstepd: error: Detected 1 oom-kill event(s) in StepId={killed}.batch."
+    assert site.output(killed).splitlines()[-1].startswith(line)
+    assert "done" in site.output(killed)
+    site.reaches(after, "CANCELLED")
+
+
+def test_sacct_has_the_memory_and_the_processor_times_of_a_script(site):
+    work = "python3 -c 'b = b\"x\" * 2**26; sum(range(20_000_000))'"
+    job = site.submit("--mem=512M", f"{work}; dd if=/dev/urandom of=/dev/null bs=1M count=50")
+    site.reaches(job, "COMPLETED")
+    fields = "MaxRSS,AveRSS,TotalCPU,UserCPU,SystemCPU,MaxDiskRead"
+    line = site.run(f"sacct -nPj {job} --units=M -o {fields}").splitlines()[-1]
+    most, average, *times, unmeasured = line.split("|")
+    assert most == average
+    assert 64 < float(most.removesuffix("M")) < 512
+    total_s, user_s, system_s = (float(each.partition(":")[2]) for each in times)
+    assert min(user_s, system_s) > 0
+    assert user_s + system_s == pytest.approx(total_s, abs=0.002)
+    assert unmeasured == ""
+
+
 def test_install_keeps_other_programs(site, tmp_path):
     (tmp_path / "srun").write_text("#!/bin/sh\n")
     done = site.daemon.hostctl("slurm", "install", str(tmp_path))

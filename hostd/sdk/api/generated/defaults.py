@@ -109,7 +109,7 @@ DEFAULTS: dict[str, dict[str, object]] = {
     'SlurmImage': {'id': '', 'env': {}, 'workdir': '/', 'entrypoint': []},
     'SlurmPartition': {'nodes': [], 'is_default': False, 'limit_s': 0, 'default_s': 0},
     'SlurmSubmitted': {'notes': []},
-    'SlurmTask': {'indexes': '', 'is_range': False, 'state': 'PENDING', 'reason': 'None', 'why': '', 'cancelled_by': '', 'nodes': [], 'due_s': 0, 'started_s': 0, 'ended_s': 0, 'exit_status': 0, 'restarts': 0, 'peak_bytes': 0, 'cpu_s': 0.0},
+    'SlurmTask': {'indexes': '', 'is_range': False, 'state': 'PENDING', 'reason': 'None', 'why': '', 'cancelled_by': '', 'nodes': [], 'due_s': 0, 'started_s': 0, 'ended_s': 0, 'exit_status': 0, 'restarts': 0, 'peak_bytes': 0, 'cpu_s': 0.0, 'system_s': None},
     'StartRange': {'cause': ''},
     'TokenInfo': {'token': '', 'is_renewed': False, 'workspace': ''},
     'Tunnel': {'kind': 'tcp', 'ca': '', 'plain_port': None, 'hint': ''},
