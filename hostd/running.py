@@ -355,6 +355,7 @@ def _leader_loops(daemon: Assembly) -> list[Loop]:
         control.storage_accounts.run,
         control.image_expiry.expire_images,
         control.upload_expiry.expire_uploads,
+        control.history_limit.limit_histories,
         control.deployments.tend,
         control.custom_domains.keep_certificates,
     ]

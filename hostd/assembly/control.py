@@ -92,6 +92,7 @@ from hostd.control.storage.content_check import ContentCheck
 from hostd.control.storage.copy_reports import CopyReports
 from hostd.control.storage.disk_usage import DiskReport
 from hostd.control.storage.external.garbage import BucketGarbage
+from hostd.control.storage.history_limit import HistoryLimit
 from hostd.control.storage.leases import Leases
 from hostd.control.storage.upload_expiry import UploadExpiry
 from hostd.control.usage.curves import UsageCurves
@@ -199,7 +200,10 @@ class Control:
         self.queues = Queues(store, clock, self.uploads)
         self.secret_store = Secrets(store, clock, state.sealer)
         self.leases = Leases(store, clock)
-        self.volumes = Volumes(store, clock, content.images, host.volumes, self.uploads)
+        self.history_limit = HistoryLimit(store, clock, content.images, host.volumes.tree)
+        self.volumes = Volumes(
+            store, clock, content.images, host.volumes, self.uploads, self.history_limit
+        )
         self.volume_reads = VolumeReads(store, host.volumes, self.volumes)
 
     def _wire_hosts(

@@ -47,7 +47,7 @@ from hostd.fs.disks.disk_set import DiskSet
 from hostd.fs.durable import storage_errors, sync_directory, syncfs
 from hostd.fs.recent import Recent
 from hostd.fs.stamps import Stamps, era_of, stamp_of
-from hostd.fs.writer import BLOB_MODE, BlobWriter
+from hostd.fs.writer import BLOB_MODE, BlobWriter, hole_at
 from hostd.ids import Digest, digest, hex_of
 
 __all__ = ["CAS", "BlobWriter", "CASStatistics", "Space", "hash_fd"]
@@ -125,7 +125,7 @@ def hash_fd(fd: int, status: os.stat_result, *, may_shrink: bool = False) -> str
         return hasher.update_mmap(f"/proc/self/fd/{fd}").hexdigest()
     # A file with holes is read: mapping them would fill a tmpfs with zeros (seen on 6.18).
     length, offset = MMAP_MIN if is_big else PIECE_BYTES, 0
-    while piece := os.pread(fd, length, offset):
+    while piece := hole_at(fd, status, offset, length) or os.pread(fd, length, offset):
         hasher.update(piece)
         offset += len(piece)
     return hasher.hexdigest()

@@ -8,7 +8,6 @@ Methods are synchronous and touch files. ``fetching/partial_blob.py`` fills the 
 
 from __future__ import annotations
 
-import errno
 import functools
 import os
 from collections.abc import Callable, Iterator
@@ -22,6 +21,7 @@ from blake3 import blake3
 from hostd.errors import BlobCorruptError
 from hostd.fs.cas import CAS
 from hostd.fs.durable import storage_errors
+from hostd.fs.writer import hole_at
 from hostd.ids import Digest, digest, hex_of
 
 CHUNK_BYTES: Final = 4 << 20
@@ -138,24 +138,16 @@ class ChunkStore:
 
 def _hashes(fd: int, size: int, whole: blake3) -> Iterator[bytes]:
     """Hash every chunk, and add it to ``whole``. Holes are known to be zeros and are not read."""
+    status = os.fstat(fd)
     for start in range(0, size, CHUNK_BYTES):
         length = min(CHUNK_BYTES, size - start)
-        if not _has_data(fd, start, length):
-            whole.update(bytes(length))
+        if zeros := hole_at(fd, status, start, length):
+            whole.update(zeros)
             yield hash_of_zeros(length)
         else:
             data = os.pread(fd, length, start)
             whole.update(data)
             yield blake3(data, max_threads=blake3.AUTO).digest()
-
-
-def _has_data(fd: int, start: int, length: int) -> bool:
-    try:
-        return os.lseek(fd, start, os.SEEK_DATA) < start + length
-    except OSError as error:
-        if error.errno == errno.ENXIO:
-            return False
-        raise
 
 
 @functools.lru_cache(maxsize=64)

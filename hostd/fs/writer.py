@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import os
 from contextlib import suppress
 from types import TracebackType
@@ -36,6 +37,25 @@ def write_sparse(descriptor: int, data: bytes | bytearray | memoryview) -> None:
         return
     while view:
         view = view[os.write(descriptor, view) :]
+
+
+def hole_at(descriptor: int, status: os.stat_result, offset: int, length: int) -> memoryview | None:
+    """Return so many zeros if a file with this status has a hole there, which need not be read.
+
+    Reading a hole would fill the page cache with zeros, in the place of other programs' files.
+    """
+    is_sparse = status.st_blocks * 512 < status.st_size
+    if not is_sparse or length > len(_ZEROS) or offset + length > status.st_size:
+        return None
+    position = os.lseek(descriptor, 0, os.SEEK_CUR)
+    try:
+        data_at = os.lseek(descriptor, offset, os.SEEK_DATA)
+    except OSError as error:
+        if error.errno != errno.ENXIO:
+            raise
+        data_at = os.fstat(descriptor).st_size  # No data follows, or the file has shrunk.
+    os.lseek(descriptor, position, os.SEEK_SET)
+    return memoryview(_ZEROS)[:length] if data_at >= offset + length else None
 
 
 class BlobWriter:

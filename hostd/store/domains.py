@@ -60,6 +60,7 @@ from hostd.store.files import (
     earlier_attempts,
     external_store,
     fences,
+    history_limit,
     left_homes,
     live_volumes,
     purging,
@@ -169,6 +170,7 @@ DOMAINS: tuple[Domain, ...] = (
     attempt_results.DOMAIN,
     call_retries.DOMAIN,
     system_times.DOMAIN,
+    history_limit.DOMAIN,
     once.domain(lambda db, index, data: apply(db, index, decode(data))),
 )
 

@@ -67,6 +67,7 @@ from hostd.store.files.deleted_volumes import DeletedVolumes
 from hostd.store.files.earlier_attempts import EarlierAttempts
 from hostd.store.files.external_store import ExternalStoreState
 from hostd.store.files.fences import Fences
+from hostd.store.files.history_limit import Histories
 from hostd.store.files.holders import Holders
 from hostd.store.files.left_homes import LeftHomes
 from hostd.store.files.live_volumes import LiveVolumes
@@ -213,6 +214,7 @@ class Store:
         self.retired_versions = RetiredVersions(reader)
         self.served_weights = ServedWeights(reader)
         self.job_import_times = JobImportTimes(reader)
+        self.histories = Histories(reader)
         self.system_times = SystemTimes(reader)
         self.conflicts = Conflicts(reader)
         self.live_volumes = LiveVolumes(reader)

@@ -18,7 +18,18 @@ def version_of(db: sqlite3.Connection) -> int:
     return int(db.execute("PRAGMA user_version").fetchone()[0])
 
 
+_SPARE_PRESENT_VERSIONS = """
+INSERT OR IGNORE INTO unlimited_versions SELECT volume_id, max(version) FROM (
+    SELECT volume_id, version FROM volume_versions UNION ALL
+    SELECT d.id, json_extract(v.value, '$[1]') FROM deleted_volumes d, json_each(d.versions) v
+) GROUP BY volume_id
+"""
+"""No limit in bytes applied when these were stored (``files/history_limit.py``)."""
+
+
 def _raise_schema(db: sqlite3.Connection, _index: int, command: RaiseSchema) -> None:
+    if version_of(db) < 8 <= command.version:
+        db.execute(_SPARE_PRESENT_VERSIONS)
     if command.version > version_of(db):
         db.execute(f"PRAGMA user_version = {command.version:d}")
 

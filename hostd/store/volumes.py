@@ -28,7 +28,8 @@ from hostd.store.reading import Reader
 from hostd.store.versions import version_of
 
 VERSIONS_MAX = 100
-"""Of a volume; older ones stay only for jobs that read them (``files/retired_versions.py``)."""
+"""Of a volume; older ones stay only for jobs that read them (``files/retired_versions.py``).
+They are bounded in bytes too (``files/history_limit.py``)."""
 
 TABLES = """
 CREATE TABLE volume_versions (

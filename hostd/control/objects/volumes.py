@@ -13,6 +13,7 @@ from hostd.clock import Clock, retention_time_us
 from hostd.control.objects.objects import object_info, required
 from hostd.control.objects.repeats import repeatable
 from hostd.control.objects.values import Uploads
+from hostd.control.storage.history_limit import HistoryLimit
 from hostd.errors import AlreadyExistsError, NotFoundError, ResourceExhaustedError
 from hostd.fs import ImageStore, Node, Tree
 from hostd.fs.cas import removing_files
@@ -64,6 +65,7 @@ class Volumes:
     images: ImageStore
     volume_writer: VolumeWriter
     uploads: Uploads
+    history_limit: HistoryLimit
 
     def _nodes(
         self, files: list[SourceEntry], described: Described, times_ns: Iterable[int]
@@ -78,6 +80,7 @@ class Volumes:
         """What these volumes take together, and the quota of ``subject``: a volume or a user."""
         logical_bytes, kept = 0, dict[ImageId, None]()
         for volume in volumes:
+            await self.history_limit.apply(volume.id)  # It may not have seen the last commit yet.
             versions = await self.store.volumes.versions(volume.id)
             logical_bytes += versions[0].size_bytes if versions else 0
             kept |= dict.fromkeys(version.image_id for version in versions)

@@ -33,6 +33,7 @@ from hostd.fs.saving.updates import GONE
 from hostd.fs.tree import Node, Tree, whiteout
 from hostd.fs.versions.compare import content_digest
 from hostd.fs.versions.pieces import pieces_of
+from hostd.fs.writer import hole_at
 from hostd.ids import Digest, hex_of
 
 REWRITE_NS: Final = 2_000_000_000
@@ -364,8 +365,10 @@ def has_content(cas: CAS, node: Node, elsewhere: Container[Digest] = ()) -> bool
 
 def begins_with(fd: int, node: Node) -> bool:
     """Return whether an open file begins with the content of a node."""
-    hasher, offset = blake3(), 0
-    while piece := os.pread(fd, min(PIECE_BYTES, node.size - offset), offset):
+    hasher, offset, status = blake3(), 0, os.fstat(fd)
+    while (length := min(PIECE_BYTES, node.size - offset)) and (
+        piece := hole_at(fd, status, offset, length) or os.pread(fd, length, offset)
+    ):
         hasher.update(piece)
         offset += len(piece)
     return hasher.hexdigest() == hex_of(content_digest(node))

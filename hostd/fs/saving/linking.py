@@ -40,6 +40,8 @@ from hostd.fs.saving.small_files import has_writer
 from hostd.fs.stamps import stamp_of
 from hostd.fs.tree import Node
 from hostd.fs.versions.pieces import grown_file, stored_file
+from hostd.fs.versions.rewritten import rewritten_file
+from hostd.fs.writer import hole_at
 from hostd.ids import Digest, digest, hex_of
 from hostd.log import get_logger
 
@@ -149,7 +151,10 @@ class Linker:
                 self._cas.check_data_disk(0, so_far=self._checked_bytes + status.st_size)
                 self._checked_bytes += status.st_size
             batch.write_back(fd, status)
-            node = node.replace(digest=self._hashed(fd, status), size=status.st_size)
+            # A file in pieces is linked too, so that this host's next mount need not join them.
+            node = self._rewritten(node, fd, batch, before) or node.replace(
+                digest=self._hashed(fd, status), size=status.st_size
+            )
             self.link(node, status, path, batch, has_xattrs=has_xattrs)
         if self._has_ended and status.st_nlink > 1:
             self._hard_links[status.st_ino] = node
@@ -186,6 +191,15 @@ class Linker:
         except StorageFullError:
             return None
 
+    def _rewritten(self, node: Node, fd: int, batch: Batch, before: Node | None) -> Node | None:
+        """Store the changed pieces of a file, if there is room for those copies."""
+        savepoint = batch.savepoint()
+        try:
+            return rewritten_file(node, fd, batch, self._cas, before)
+        except StorageFullError:
+            batch.roll_back(savepoint)
+            return None
+
     def _is_cheaper_to_copy(self, fd: int) -> bool:
         if not self._is_durable or self._root is None or self._can_link is not None:
             return False
@@ -217,7 +231,10 @@ class Linker:
             return digest(hash_fd(fd, status, may_shrink=True))
         whole, chunks, size = blake3(max_threads=blake3.AUTO), [], 0
         buffer = memoryview(bytearray(CHUNK_BYTES))
-        while size % CHUNK_BYTES == 0 and (chunk := buffer[: os.preadv(fd, [buffer], size)]):
+        while size % CHUNK_BYTES == 0 and (
+            chunk := hole_at(fd, status, size, CHUNK_BYTES)
+            or buffer[: os.preadv(fd, [buffer], size)]
+        ):
             size += len(chunk)
             whole.update(chunk)
             chunks.append(blake3(chunk, max_threads=blake3.AUTO).digest())

@@ -17,6 +17,7 @@ from hostd.fs.batch import Batch
 from hostd.fs.cas import CAS
 from hostd.fs.erofs_format import INLINE_MAX
 from hostd.fs.tree import Node, Piece
+from hostd.fs.versions.rewritten import rewritten_file
 from hostd.ids import Digest, digest
 
 MERGED_BYTES_MAX: Final = 8 << 20
@@ -36,10 +37,13 @@ def stored_file(node: Node, fd: int, batch: Batch, cas: CAS, before: Node | None
     """A node with the content of an open file of over 1 KiB, which others may be writing.
 
     Args:
-        before: what was stored at its path; when the file has only grown, that is used again.
+        before: what was stored at its path. It is used again if the file has only grown, and in
+            part if little of it has changed (``rewritten.py``).
     """
     if (grown := grown_file(node, fd, cas, before)) is not None:
         return grown
+    if (rewritten := rewritten_file(node, fd, batch, cas, before)) is not None:
+        return rewritten
     name, size = batch.add_copy(fd)
     return node.replace(digest=name, size=size)
 
