@@ -4,6 +4,9 @@ A host's own log files are only a cache for these: they are not synced, and they
 ones. An attempt's host saves the log before it reports the end. ``LogSaver.run`` saves what that
 misses: this host's copies of the logs of guests and lost hosts, logs that met a full disk, and
 those of release 0.2.0. The log store deletes no file that may still have to be saved.
+
+The state alone says which jobs exist. So a host that was off during a purge finds, like any other,
+that it has logs of a job which the state lacks, and deletes them.
 """
 
 from __future__ import annotations
@@ -11,8 +14,9 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import io
+import math
 import tempfile
-from collections.abc import Awaitable, Callable, Generator, Sequence
+from collections.abc import Awaitable, Callable, Generator, Iterator, Sequence
 from pathlib import Path
 
 import zstandard
@@ -20,11 +24,12 @@ import zstandard
 from hostd.agent.logs.holder import CopyHolder
 from hostd.clock import Clock, scaled
 from hostd.errors import Error
-from hostd.fs import CAS
+from hostd.fs import CAS, Fetcher
 from hostd.ids import ContainerId, Digest
 from hostd.log import get_logger
 from hostd.model import LogLine
-from hostd.runtime.logs.logread import Lines, Part, last_lines
+from hostd.runtime.finishing import finish_in_thread
+from hostd.runtime.logs.logread import Lines, Part, decoded, last_lines
 from hostd.runtime.logs.logstore import LogStore, WrittenLog
 from hostd.store import Store
 from hostd.store.work.job_logs import SCHEMA, ReportJobLogs, SavedLog
@@ -111,7 +116,15 @@ class LogSaver:
             await self._sweep(names[start : start + BATCH])
         for start in range(0, len(copies), BATCH):
             await self._sweep_copies(copies[start : start + BATCH])
+        await self.delete_orphans()
         self._logs.prune()
+
+    async def delete_orphans(self) -> None:
+        """Delete this host's logs of jobs that were purged or have expired, however long ago."""
+        orphans = await self._store.job_logs.unknown_jobs(await self._logs.jobs())
+        if orphans:
+            await self._store.barrier()  # This host's state may not have a new job yet.
+            self._logs.delete_jobs(await self._store.job_logs.unknown_jobs(orphans))
 
     async def _sweep_copies(self, names: Sequence[str]) -> None:
         """Save the copies that are longer than the saved log, and delete those that are not."""
@@ -142,31 +155,76 @@ class LogSaver:
         logs.spared -= {each for each in set(ended) - set(due) if not logs.has_writer(each)}
 
 
-def read_saved(saved: SavedLog, wanted: Lines, cas: CAS, scratch: Path) -> list[LogLine]:
-    """Return the last lines of a saved log whose blob is here. Blocking.
+class SavedLogReader:
+    """Reads saved logs for one request, which may ask for many pages. Close it afterwards."""
 
-    Raises:
-        Error, OSError: the blob is missing or damaged, or the disk has no room to unpack it.
-    """
-    with (
-        open(cas.open(saved.blob), "rb") if saved.blob else io.BytesIO(saved.content) as packed,
-        zstandard.ZstdDecompressor().stream_reader(packed) as lines,
-    ):
+    def __init__(self, cas: CAS, fetcher: Fetcher, scratch: Callable[[], Path]) -> None:
+        self.unpacked_bytes = 0
+        self._cas = cas
+        self._fetcher = fetcher
+        self._scratch = scratch
+        self._first_us: dict[str, int] = {}
+        """This holds the time of the first line of each short log that was read."""
+        self._files: dict[str, Part] = {}
+        """Long logs stay unpacked."""
+        self._opened = contextlib.ExitStack()
+
+    def has_read(self, saved: SavedLog) -> bool:
+        """Return whether a log counts among ``unpacked_bytes`` already."""
+        return saved.container_id in self._files or saved.container_id in self._first_us
+
+    async def read(self, saved: SavedLog, wanted: Lines) -> list[LogLine]:
+        """Return the last lines of a saved log.
+
+        Raises:
+            Error, OSError: the blob is missing or damaged, or the disk has no room to unpack it.
+        """
+        if self._first_us.get(saved.container_id, 0) > (wanted.until_us or math.inf):
+            return []
+        if saved.blob is not None and saved.container_id not in self._files:
+            await self._fetcher.fetch_verified(saved.blob)
+        return await finish_in_thread(lambda: self._read(saved, wanted))
+
+    def close(self) -> None:
+        """Delete the unpacked logs."""
+        self._opened.close()
+
+    def _read(self, saved: SavedLog, wanted: Lines) -> list[LogLine]:
+        name = saved.container_id
         if saved.size_bytes <= IN_MEMORY_BYTES_MAX:
-            return last_lines([], wanted, lines.readall().splitlines())
-        with tempfile.TemporaryFile(dir=scratch) as file:
-            while piece := lines.read(PIECE_BYTES):
+            with _unpacking(saved, self._cas) as unpacked:
+                lines = unpacked.readall().splitlines()
+            self.unpacked_bytes += 0 if self.has_read(saved) else saved.size_bytes
+            first = decoded(lines[0]) if lines else None
+            self._first_us[name] = 0 if first is None else first.at_us
+            return last_lines([], wanted, lines)
+        if name not in self._files:
+            self._files[name] = self._unpack(saved)
+            self.unpacked_bytes += self._files[name].end
+        return last_lines([self._files[name]], wanted)
+
+    def _unpack(self, saved: SavedLog) -> Part:
+        with contextlib.ExitStack() as opened, _unpacking(saved, self._cas) as unpacked:
+            file = opened.enter_context(tempfile.TemporaryFile(dir=self._scratch()))
+            while piece := unpacked.read(PIECE_BYTES):
                 file.write(piece)
             file.flush()
-            return last_lines([Part(Path(f"/proc/self/fd/{file.fileno()}"), file.tell())], wanted)
+            self._opened.enter_context(opened.pop_all())
+            return Part(Path(f"/proc/self/fd/{file.fileno()}"), file.tell())
 
 
-def saved_pages(saved: SavedLog, cas: CAS) -> Generator[list[LogLine], None, None]:
-    """Yield all lines of a saved log whose blob is here, from its beginning. Blocking."""
+@contextlib.contextmanager
+def _unpacking(saved: SavedLog, cas: CAS) -> Iterator[zstandard.ZstdDecompressionReader]:
     with (
         open(cas.open(saved.blob), "rb") if saved.blob else io.BytesIO(saved.content) as packed,
         zstandard.ZstdDecompressor().stream_reader(packed) as unpacked,
     ):
+        yield unpacked
+
+
+def saved_pages(saved: SavedLog, cas: CAS) -> Generator[list[LogLine], None, None]:
+    """Yield all lines of a saved log whose blob is here, from its beginning. Blocking."""
+    with _unpacking(saved, cas) as unpacked:
         rest = b""
         while piece := unpacked.read(PIECE_BYTES):
             *lines, rest = (rest + piece).split(b"\n")

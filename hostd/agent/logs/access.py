@@ -19,7 +19,7 @@ from hostd.ids import HostId, is_guest
 from hostd.log import get_logger
 from hostd.model import LogLine
 from hostd.peer import Channel, Cluster, Peers
-from hostd.runtime.logs.logread import PAGE_BYTES, Cursor, Lines
+from hostd.runtime.logs.logread import PAGE_BYTES, Cursor, Lines, weight_of
 from hostd.runtime.logs.logstore import LogStore, WrittenLog, last_lines_of
 
 log = get_logger(__name__)
@@ -29,7 +29,6 @@ SILENCE_S: Final = 10.0
 """A host that sends nothing for so long counts as not answering."""
 SEARCH_S: Final = 120.0
 """Once its disk has answered, a host may search its logs for so long."""
-LINE_OVERHEAD_BYTES: Final = 200
 MESSAGE_BYTES: Final = 256 * 1024
 GUEST_ANSWER_BYTES_MAX: Final = 2**30
 
@@ -152,7 +151,8 @@ def _add_lines(logs: dict[str, WrittenLog], question: Question, answer: Answer) 
         for name in question.followed.intersection(logs):
             for line in last_lines_of([logs[name]], Lines(count=1)):
                 answer.ends_us[name] = line.at_us
-        answer.lines = last_lines_of(logs.values(), question.last)
+        # The later logs come first, so that the earlier ones are left after their last line.
+        answer.lines = last_lines_of(reversed(logs.values()), question.last)
         return
     size = 0
     for name in sorted(logs, key=question.after_us.__getitem__):
@@ -161,14 +161,14 @@ def _add_lines(logs: dict[str, WrittenLog], question: Question, answer: Answer) 
             return
         lines, _ = logs[name].read_on(Cursor(0, question.after_us[name]))
         answer.lines += lines
-        size += sum(len(each.text) + LINE_OVERHEAD_BYTES for each in lines)
+        size += sum(map(weight_of, lines))
 
 
 def _messages(answer: Answer) -> Iterator[Answer]:
     """Cut an answer into parts that are quick to encode and to decode."""
     start = size = 0
     for end, line in enumerate(answer.lines, 1):
-        size += len(line.text) + LINE_OVERHEAD_BYTES
+        size += weight_of(line)
         if size >= MESSAGE_BYTES:
             yield Answer(answer.lines[start:end])
             start, size = end, 0

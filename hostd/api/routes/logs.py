@@ -118,6 +118,7 @@ async def read_logs(
         follow=request.query.get("follow") == "1" and wanted.until_us is None,
         rank=number_of(request, "rank", 0, 2**31) if "rank" in request.query else None,
         path_for_others=None if HERE in request.headers else for_others,
+        is_from_host=HERE in request.headers and is_from_host(request),
     )
     needs_new_lines = query.follow and IS_LEADERLESS in request
     if needs_new_lines and await log_reader.attempt_logs.find_log(log_id) is None:

@@ -7,9 +7,11 @@ from dataclasses import dataclass
 from typing import Final
 
 from hostd.clock import Clock, scaled
+from hostd.control.jobs.job_files import leased_in
 from hostd.control.jobs.job_views import Found
 from hostd.control.jobs.jobs import refuse_call, require_0_6
 from hostd.control.results.rereading import Rereader
+from hostd.control.storage.leases import Leases
 from hostd.control.storage.saves import unsaved_of_job, unsaved_text
 from hostd.errors import ConflictError
 from hostd.fs import FileSystem, ImageStore
@@ -54,6 +56,9 @@ class FilePurges:
         now_us = self.clock.wall_us()
         await self.store.propose(
             PurgeTaskFiles(at_us=now_us, job_id=row.id, position=position, user=who or "an admin")
+        )
+        await Leases(self.store, self.clock).revoke(
+            row.id, lambda content: position is None or position in leased_in(content)
         )
         notes = ["its files are deleted; its numbers and its log stay"]
         if await self.store.live_volumes.of_job(row.id):

@@ -154,7 +154,7 @@ class JobFiles:
                 f"job {job.id} has no save {name!r:.40}: one is kept for an hour after a read",
                 hint="list or download the files again",
             )
-        return msgspec.json.decode(lease.content, type=SavedLayers)
+        return leased_in(lease.content)
 
     async def entries(
         self,
@@ -308,6 +308,11 @@ def lease_of(job: JobRow, saved: SavedLayers) -> Lease:
     """Return the lease that keeps these layers while the job replaces them."""
     content = msgspec.json.encode(saved)
     return Lease(job.id, hashlib.sha256(content).hexdigest()[:32], content.decode())
+
+
+def leased_in(content: str) -> SavedLayers:
+    """Return the layers that a lease with this content keeps."""
+    return msgspec.json.decode(content, type=SavedLayers)
 
 
 def entries_below(root: Node, path: str) -> Iterator[Entry]:

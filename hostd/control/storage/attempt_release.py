@@ -15,6 +15,7 @@ from typing import Final
 
 from hostd.clock import Clock
 from hostd.control.notify.file_alerts import raise_alert
+from hostd.control.storage.leases import Leases
 from hostd.errors import BlobError, Error, NotFoundError, VersionMismatchError
 from hostd.fs import FileSystem, StoreKeeper
 from hostd.fs.reclaim.eviction import Pressure
@@ -66,7 +67,13 @@ class AttemptRelease:
             )
         selection = Selection(job_id, position)
         _, blobs = await self._content_of(selection)
-        return await self._drop(selection, blobs, f"{who} has purged them", only_expendable=False)
+        dropped, kept = await self.store.earlier_attempts.images(selection)
+        why, purged = f"{who} has purged them", dropped - kept
+        had_files = await self._drop(selection, blobs, why, only_expendable=False)
+        await Leases(self.store, self.clock).revoke(
+            job_id, lambda content: any(image in content for image in purged)
+        )
+        return had_files
 
     async def make_room(self, free_bytes: int) -> None:
         """Delete expendable attempts' files, the oldest first, until so many bytes are free."""

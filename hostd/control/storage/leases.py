@@ -11,7 +11,7 @@ from hostd.clock import Clock
 from hostd.errors import Error
 from hostd.log import get_logger
 from hostd.store import Store
-from hostd.store.files.read_leases import SCHEMA, RenewReadLease
+from hostd.store.files.read_leases import SCHEMA, DropExpiredReadLeases, RenewReadLease
 
 log = get_logger(__name__)
 
@@ -56,6 +56,17 @@ class Leases:
             log.warning("a read lease is not renewed", subject=lease.subject, why=str(error))
             return known is not None
         return True
+
+    async def revoke(self, subject: str, is_purged: Callable[[str], bool]) -> None:
+        """End the leases whose content has been purged, so that nobody reads it through them."""
+        found = await self.store.read_leases.of(subject)
+        ended = [Lease(subject, name, text) for name, text in found.items() if is_purged(text)]
+        for lease in ended:
+            await self.store.propose(
+                RenewReadLease(at_us=self.clock.wall_us(), expires_at_us=0, **lease._asdict())
+            )
+        if ended:
+            await self.store.propose(DropExpiredReadLeases(at_us=1))  # No other lease is that old.
 
     async def during(self, lease: Lease, send: Callable[[], Awaitable[T]]) -> T:
         """Keep a lease for as long as an answer is being sent."""

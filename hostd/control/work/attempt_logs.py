@@ -9,15 +9,17 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import math
 import time
 from collections.abc import AsyncGenerator, Iterable, Sequence
 from dataclasses import dataclass
+from pathlib import Path
 from typing import NamedTuple
 
 import msgspec
 
 from hostd.agent.logs.access import Answer, LogAccess, Question
-from hostd.agent.saved_logs import read_saved
+from hostd.agent.saved_logs import SavedLogReader
 from hostd.allocations.log_copies import LogCopies
 from hostd.clock import Clock
 from hostd.config import Config
@@ -29,6 +31,7 @@ from hostd.ids import HostId
 from hostd.jobs.controller import JobController
 from hostd.model import LogLine
 from hostd.runtime.logs.logread import Lines
+from hostd.runtime.logs.long_tails import first_page, is_full, tail_pages, within_bytes
 from hostd.store import Store
 from hostd.store.work.job_logs import LogPlace
 
@@ -157,28 +160,56 @@ class AttemptLogs:
             await self.job_log_copies.catch_up(log.work_id)
         places = await self._places(log)
         running = frozenset(e.container_id for e in places if follow and not e.ended_at_us)
-        question = Question({each.container_id: 0 for each in places}, wanted, running)
-        if with_saved:
-            answer, silent, _ = await self._gather(places, question)
-        else:
-            answer, silent = await self.access.ask(self.access.host_id, question) or Answer(), set()
-        history = await asyncio.to_thread(_merged, log, wanted.count, [*elsewhere, answer.lines])
-        if with_saved:
-            history = await self._with_saved(log, places, wanted, history, answer.sizes)
-        yield history
+        names = {each.container_id: 0 for each in places}
+
+        async def page_of(question: Question) -> tuple[list[LogLine], _Gathered]:
+            assert question.last is not None, question
+            asked, found = question.last, await self._gather_page(places, question, with_saved)
+            lines = await asyncio.to_thread(_last, log, asked, [*elsewhere, found.answer.lines])
+            if with_saved:
+                lines = await self._with_saved(log, places, asked, lines, found.answer.sizes, saved)
+            return lines, found
+
+        async def earlier(asked: Lines) -> list[LogLine]:
+            lines, found = await page_of(Question(names, asked))
+            silent.update(found.silent)
+            return lines
+
+        with contextlib.closing(self._saved_reader()) as saved:
+            newest, (answer, silent, _) = await page_of(
+                Question(names, first_page(wanted), running)
+            )
+            pages = tail_pages(wanted, newest, earlier, self._scratch)
+            async with contextlib.aclosing(pages):
+                async for page in pages:
+                    yield page
         if not follow:
             if silent and wanted.until_us is None:
                 yield self._notes_on_silent(log, places, silent)
             return
         after_us = {name: answer.ends_us.get(name, 0) for name in running}
-        for line in history:
+        for line in newest:
             if line.container_id in after_us:
                 after_us[line.container_id] = max(after_us[line.container_id], line.at_us)
         serial = max((each.serial for each in places), default=0)
-        followed, text = _Followed(after_us, set(question.after_us), serial), wanted.text.lower()
+        followed, text = _Followed(after_us, set(names), serial), wanted.text.lower()
         async with contextlib.aclosing(self._follow(log, followed)) as pages:
             async for lines in pages:
                 yield [e for e in lines if e.at_us >= wanted.since_us and text in e.text.lower()]
+
+    async def _gather_page(
+        self, places: Sequence[LogPlace], question: Question, of_all_hosts: bool
+    ) -> _Gathered:
+        if of_all_hosts:
+            return await self._gather(places, question)
+        answer = await self.access.ask(self.access.host_id, question)
+        return _Gathered(answer or Answer(), set(), 1)
+
+    def _scratch(self) -> Path:
+        return self.config.data_dir / "logs"
+
+    def _saved_reader(self) -> SavedLogReader:
+        return SavedLogReader(self.cas, self.fetcher, self._scratch)
 
     async def _follow(self, log: WorkLog, at: _Followed) -> AsyncGenerator[list[LogLine], None]:
         heard_s = time.monotonic()
@@ -233,7 +264,8 @@ class AttemptLogs:
         wanted = Lines(count=ALL_LINES, since_us=at.after_us.pop(place.container_id) + 1)
         if not _has_ended_log(place):
             return []
-        lines, gap = await self._rest_of(place, wanted, sizes.get(place.container_id, 0))
+        with contextlib.closing(self._saved_reader()) as saved:
+            lines, gap = await self._rest_of(place, wanted, sizes.get(place.container_id, 0), saved)
         lines = await asyncio.to_thread(_merged, log, ALL_LINES, [lines]) if lines else []
         if gap:
             lines.append(_note(log, place, gap, max(place.ended_at_us + 1, wanted.since_us)))
@@ -305,47 +337,45 @@ class AttemptLogs:
         wanted: Lines,
         lines: list[LogLine],
         sizes: dict[str, int],
+        saved: SavedLogReader,
     ) -> list[LogLine]:
         """Add what only the saved logs have, and say where lines are gone."""
-        unpacked_bytes, gaps, merged_count = 0, list[LogLine](), len(lines)
+        gaps, added = list[LogLine](), list[LogLine]()
         ended = sorted(filter(_has_ended_log, places), key=lambda each: -each.ended_at_us)
         if not ended:
             return lines
         # Hosts of older releases send lines, and no size.
         sizes = dict.fromkeys({line.container_id for line in lines}, 1) | sizes
+        has_enough = is_full(lines, wanted)
         for each in ended:
-            if len(lines) > merged_count + wanted.count:
-                lines = await asyncio.to_thread(_merged, log, wanted.count, [lines])
-                merged_count = len(lines)
-            is_full = merged_count >= wanted.count
             if each.ended_at_us < wanted.since_us or (
-                is_full and (not lines or each.ended_at_us < lines[0].at_us)
+                has_enough and (not lines or each.ended_at_us < lines[0].at_us)
             ):
                 break
             size = sizes.get(each.container_id, 0)
-            if each.saved and each.saved.size_bytes > size:
-                if unpacked_bytes > UNPACKED_BYTES_MAX:
-                    gaps.append(_note(log, each, "earlier attempts were not read: name one task"))
-                    break
-                unpacked_bytes += min(each.saved.size_bytes, self.config.runtime.log_bytes_max)
-            rest, gap = await self._rest_of(each, wanted, size)
-            lines += rest
-            if gap and each.ended_at_us <= (wanted.until_us or each.ended_at_us):
+            is_new = each.saved and each.saved.size_bytes > size and not saved.has_read(each.saved)
+            if is_new and saved.unpacked_bytes > UNPACKED_BYTES_MAX:
+                gaps.append(_note(log, each, "earlier attempts were not read: name one task"))
+                break
+            rest, gap = await self._rest_of(each, wanted, size, saved)
+            added += rest
+            if gap:
                 gaps.append(_note(log, each, gap))
-        return await asyncio.to_thread(_merged, log, wanted.count, [lines, gaps[:GAPS_MAX]])
+            if rest and is_full(added, wanted):
+                lines, added = await asyncio.to_thread(_last, log, wanted, [lines, added]), []
+                has_enough = True
+        gaps = [each for each in gaps if each.at_us <= (wanted.until_us or each.at_us)]
+        return await asyncio.to_thread(_last, log, wanted, [lines, added, gaps[:GAPS_MAX]])
 
     async def _rest_of(
-        self, ended: LogPlace, wanted: Lines, size: int
+        self, ended: LogPlace, wanted: Lines, size: int, saved: SavedLogReader
     ) -> tuple[list[LogLine], str]:
         """Return the saved lines if hosts had only ``size`` bytes, and why lines may be missing."""
         gap, name = self._gap_of(ended, is_found=size > 0), ended.container_id
         if ended.saved is None or ended.saved.size_bytes <= size:
             return [], gap
         try:
-            if ended.saved.blob is not None:
-                await self.fetcher.fetch_verified(ended.saved.blob)
-            scratch = self.config.data_dir / "logs"
-            lines = await asyncio.to_thread(read_saved, ended.saved, wanted, self.cas, scratch)
+            lines = await saved.read(ended.saved, wanted)
         except (Error, OSError) as error:
             copies, hosts = Answer(), {each: [name] for each in self.access.lab()}
             await self._ask(hosts, Question({name: 0}, wanted), copies)
@@ -400,6 +430,13 @@ def _note(log: WorkLog, place: LogPlace, text: str, at_us: int = 0) -> LogLine:
         text=text,
         call_id=log.work_id,
     )
+
+
+def _last(log: WorkLog, wanted: Lines, parts: Iterable[Iterable[LogLine]]) -> list[LogLine]:
+    """Return the wanted lines among the answers of several hosts."""
+    until_us = wanted.until_us or math.inf
+    in_time = ((line for line in part if line.at_us <= until_us) for part in parts)
+    return within_bytes(_merged(log, wanted.count, in_time), wanted)
 
 
 def _merged(log: WorkLog, count: int, parts: Iterable[Iterable[LogLine]]) -> list[LogLine]:

@@ -10,15 +10,17 @@ import asyncio
 from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing
 from dataclasses import dataclass
+from functools import partial
 
 import aiohttp
 import msgspec
+from yarl import URL
 
 from hostd.agent.logs.holder import SCHEMA
 from hostd.build import Builder
 from hostd.control.hosts.host_client import host_session
 from hostd.control.jobs.build_logs import BuildLog, BuildLogs
-from hostd.control.work.attempt_logs import AttemptLogs
+from hostd.control.work.attempt_logs import AttemptLogs, WorkLog
 from hostd.errors import NotFoundError
 from hostd.functions import Scheduler
 from hostd.functions.variants import Reference
@@ -49,6 +51,8 @@ class LogQuery:
     rank: int | None = None
     path_for_others: str | None = None
     """Asks another host for its part. It is None when this host is asked for its own part."""
+    is_from_host: bool = False
+    """It is another host that asks for this one's part."""
 
 
 @dataclass(frozen=True)
@@ -72,7 +76,7 @@ class LogReader:
             NotFoundError: nothing has this id, or its log is gone.
             ConflictError: it begins several ids.
         """
-        if (log := await self.attempt_logs.find_log(query.ref)) is not None:
+        if (log := await self._find_attempts(query)) is not None:
             if (build := await self.build_logs.in_place_of_output(log.work_id)) is not None:
                 async with aclosing(_of_job_build(build, log.work_id, query)) as pages:
                     async for page in pages:
@@ -82,7 +86,7 @@ class LogReader:
                 query.lines,
                 follow=query.follow,
                 elsewhere=await self._parts_of_others(
-                    query, self.attempt_logs.access.older_hosts()
+                    query, query.lines, self.attempt_logs.access.older_hosts()
                 ),
                 with_saved=query.path_for_others is not None,
             )
@@ -93,6 +97,12 @@ class LogReader:
         async with aclosing(pages):
             async for page in pages:
                 yield page
+
+    async def _find_attempts(self, query: LogQuery) -> WorkLog | None:
+        if query.is_from_host and self.store.all_hosts_know(SCHEMA):
+            # Another host asks for lines of functions. It may know of a purge before this one does.
+            return None
+        return await self.attempt_logs.find_log(query.ref)
 
     async def is_readable_anywhere(self, log_id: str) -> bool:
         """Return whether every host of the lab can read a log without the leader."""
@@ -106,7 +116,7 @@ class LogReader:
         try:
             build = self.builder.find(BuildId(query.ref))
         except NotFoundError:
-            if not (parts := await self._parts_of_others(query)):
+            if not (parts := await self._parts_of_others(query, query.lines)):
                 raise
             for line in parts[0]:  # A former leader has run it.
                 yield line
@@ -124,6 +134,8 @@ class LogReader:
 
     async def _of_functions(self, query: LogQuery) -> AsyncGenerator[LogLine, None]:
         ident, wanted = query.ref, query.lines
+        if await self.logs.is_of_job(ident):  # The state lacks it, and its files are about to go.
+            raise NotFoundError(f"there is no log of {ident}: its job was purged or has expired")
         function_id = Reference.parse(ident).function_id if ident.startswith("fu-") else None
         if function_id and query.path_for_others is not None:  # Only the leader knows its app.
             ident = self.dispatcher.definition(function_id).app_id
@@ -137,7 +149,7 @@ class LogReader:
             until_us=wanted.until_us,
             text=wanted.text,
             function_id=function_id or "",
-            elsewhere=await self._parts_of_others(query),
+            ask_elsewhere=partial(self._parts_of_others, query),
         )
 
     async def _wait_live(self, ident: str, *, is_resumed: bool) -> None:
@@ -158,18 +170,22 @@ class LogReader:
             await asyncio.sleep(LOOK_S)
 
     async def _parts_of_others(
-        self, query: LogQuery, among: Sequence[HostId] | None = None
+        self, query: LogQuery, wanted: Lines, among: Sequence[HostId] | None = None
     ) -> list[list[LogLine]]:
         """Return the answers of the other hosts that have a part of the log."""
         peers = self.cluster.peers
         if peers is None or query.path_for_others is None:
             return []
 
+        url = URL(f"http://localhost{query.path_for_others}").update_query(tail=wanted.count)
+        if wanted.until_us is not None:
+            url = url.update_query(until_us=wanted.until_us)
+
         async def ask(host_id: HostId) -> list[LogLine] | None:
             try:
                 async with (
                     host_session(self.cluster, host_id, timeout_s=PEER_TIMEOUT_S) as session,
-                    session.get(f"http://localhost{query.path_for_others}") as answer,
+                    session.get(url) as answer,
                 ):
                     return _decoder.decode_lines(await answer.read())
             except (aiohttp.ClientError, OSError):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import heapq
+import math
 from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
@@ -20,6 +21,7 @@ SEARCHED_BYTES_MAX = 256 * 2**20
 """Of one file, from its end, for a text: two million lines, or some seconds."""
 PAGE_BYTES = 2**20
 """Of a file, that are read forwards at a time; more than the longest line."""
+LINE_OVERHEAD_BYTES = 200
 
 _decoder = msgspec.json.Decoder(LogLine)
 
@@ -48,6 +50,13 @@ class Lines:
     """Written until then; lines of that very moment are among them."""
     text: str = ""
     """They contain this, in any case."""
+    bytes_max: int = 0
+    """No earlier line is wanted once their ``weight_of`` adds up to this. 0 sets no limit."""
+
+
+def weight_of(line: LogLine) -> int:
+    """Return about how much memory a line takes."""
+    return len(line.text) + LINE_OVERHEAD_BYTES
 
 
 class Cursor(NamedTuple):
@@ -83,19 +92,24 @@ def last_lines(
     """
     if wanted.count <= 0:
         return []
-    latest: list[tuple[int, int, bytes]] = []
-    order = 0
+    latest: list[tuple[int, int, LogLine]] = []
+    order = size = 0
+    bytes_max = wanted.bytes_max or math.inf
     newer = (found for raw in reversed(held) for found in _fitting([raw], wanted))
     for lines in chain([newer], (_matching(part, wanted) for part in parts)):
         # Backwards, so that a file stops being read when only older lines can follow.
-        for raw, line in lines:
+        for _, line in lines:
             order -= 1
-            entry = (line.at_us, order, raw)
-            if len(latest) < wanted.count:
-                heapq.heappush(latest, entry)
-            elif entry > latest[0]:
-                heapq.heapreplace(latest, entry)
-    return [_decoder.decode(raw) for _, _, raw in sorted(latest)]
+            entry = (line.at_us, order, line)
+            if (size >= bytes_max or len(latest) >= wanted.count) and entry < latest[0]:
+                if line.stream == "system":  # Its time may be of another host's clock.
+                    continue
+                break
+            heapq.heappush(latest, entry)
+            size += weight_of(line)
+            while len(latest) > wanted.count or size - weight_of(latest[0][2]) >= bytes_max:
+                size -= weight_of(heapq.heappop(latest)[2])
+    return [line for _, _, line in sorted(latest)]
 
 
 def merged(count: int, *logs: Iterable[LogLine]) -> list[LogLine]:
@@ -161,7 +175,7 @@ def _end_at(part: Part, until_us: int) -> int:
     except (FileNotFoundError, NotADirectoryError):
         return 0
     with file:
-        _, high = _bisect(file, part.end, until_us, BLOCK_BYTES)
+        _, high = _bisect(file, part.end, until_us, BISECTED_BYTES)
         file.seek(high)
         return high + len(file.readline())
 

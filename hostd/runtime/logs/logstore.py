@@ -23,9 +23,18 @@ import asyncio
 import contextlib
 import shutil
 from collections import OrderedDict, deque
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Iterator, Sequence
+from collections.abc import (
+    AsyncGenerator,
+    AsyncIterator,
+    Awaitable,
+    Callable,
+    Collection,
+    Iterable,
+    Iterator,
+    Sequence,
+)
 from concurrent.futures import Future, ThreadPoolExecutor
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
 from typing import Literal, NamedTuple
@@ -37,6 +46,7 @@ from hostd.errors import ConflictError, NotFoundError
 from hostd.log import get_logger
 from hostd.model import LogLine
 from hostd.runtime.logs.logread import Cursor, Lines, Part, decoded, last_lines, merged
+from hostd.runtime.logs.long_tails import first_page, tail_pages, within_bytes
 from hostd.runtime.logs.segments import ID, SegmentedLog, find_logs, note_like
 
 log = get_logger(__name__)
@@ -159,6 +169,19 @@ def last_lines_of(logs: Iterable[WrittenLog], wanted: Lines) -> list[LogLine]:
     return last_lines((part for each in logs for part in each.parts()), wanted)
 
 
+def _jobs_of(logs: dict[str, WrittenLog]) -> dict[str, str]:
+    """Return for each app the id of its job, or nothing. A log without lines tells neither.
+
+    A job's id and that of its app differ only in their prefixes, and each line has the job's.
+    """
+    found = {}
+    for app_id, written in logs.items():
+        for line in last_lines_of([written], Lines(count=1)):
+            is_job = app_id.startswith("ap-") and line.call_id == f"fc{app_id[2:]}"
+            found[app_id] = f"fc{app_id[2:]}" if is_job else ""
+    return found
+
+
 @dataclass(slots=True)
 class _Follower:
     """Somebody who waits for new lines of an object."""
@@ -227,6 +250,8 @@ class LogStore:
         self._sources: OrderedDict[str, _Source] = OrderedDict()
         """By container id, those that ended first before later ones."""
         self._calls: OrderedDict[str, set[str]] = OrderedDict()
+        self._job_of_app: dict[str, str] = {}
+        """For the apps that were looked at: the job that each one stands for, or nothing."""
         self._pairs = 0
         self._new_pairs: list[str] = []
         self._live: set[str] = set()
@@ -510,20 +535,55 @@ class LogStore:
         """Give up the oldest ended logs beyond the limits."""
         self._since_prune = 0
         oldest_us = retention_time_us(self._clock.wall_us()) - AGE_MAX_US
-        given_up = []
-        for container_id, source in self._sources.items():
+        for container_id, source in list(self._sources.items()):
             if source.is_live or container_id in self.spared:
                 continue
             if not self._is_over_bound() and source.touched_us >= oldest_us:
                 break
-            self._total -= source.counted_bytes
-            self._waiting_bytes -= sum(map(len, source.waiting))
-            self._unwritten.discard(source)
-            self._refusing.discard(source)
-            self._doomed.append(source.files)
-            given_up.append(container_id)
-        for container_id in given_up:
-            del self._sources[container_id]
+            self._give_up(container_id)
+
+    def _give_up(self, container_id: str) -> None:
+        source = self._sources.pop(container_id)
+        self._total -= source.counted_bytes
+        self._waiting_bytes -= sum(map(len, source.waiting))
+        self._unwritten.discard(source)
+        self._refusing.discard(source)
+        self._doomed.append(source.files)
+
+    # --- the logs of jobs ----------------------------------------------------------------------
+
+    async def jobs(self) -> set[str]:
+        """Return the jobs that have a log here."""
+        apps = {source.app_id: name for name, source in self._sources.items() if source.size}
+        self._job_of_app = {app: job for app, job in self._job_of_app.items() if app in apps}
+        return await self._jobs_among(apps)
+
+    async def is_of_job(self, ref: str) -> bool:
+        """Return whether an id, or its beginning, names lines that a job has left here."""
+        try:
+            names = self._sources_of(self._whole(ref))
+        except (NotFoundError, ConflictError):
+            return False
+        return bool(await self._jobs_among({self._sources[name].app_id: name for name in names}))
+
+    def delete_jobs(self, job_ids: Collection[str]) -> None:
+        """Give up the ended logs of jobs that ``jobs`` has named. ``prune`` deletes their files."""
+        for name, source in list(self._sources.items()):
+            if not source.is_live and self._job_of_app.get(source.app_id) in job_ids:
+                self._give_up(name)
+                self.spared.discard(name)
+        for job_id in job_ids:
+            self._pairs -= len(self._calls.pop(job_id, ()))
+
+    async def _jobs_among(self, apps: dict[str, str]) -> set[str]:
+        """Return the jobs that these apps stand for. Each app comes with one of its containers."""
+        unread = {app: name for app, name in apps.items() if app not in self._job_of_app}
+        if unread:
+            logs = await self.written(unread.values())
+            found = {app: logs[name] for app, name in unread.items() if name in logs}
+            jobs = await asyncio.to_thread(_jobs_of, found)
+            self._job_of_app.update(jobs)
+        return {job for app in apps if (job := self._job_of_app.get(app))}
 
     def close(self) -> None:
         """Write what waits; end the thread and all followers. Idempotent."""
@@ -595,19 +655,21 @@ class LogStore:
         until_us: int | None = None,
         text: str = "",
         function_id: str = "",
-        elsewhere: Sequence[Sequence[LogLine]] = (),
+        ask_elsewhere: Callable[[Lines], Awaitable[Sequence[Sequence[LogLine]]]] | None = None,
     ) -> AsyncGenerator[LogLine, None]:
         """The last lines of an app, container or call; then new ones until it ends.
 
         Every line appears once. A reader that is too slow gets a ``system`` line with the number of
         lines it missed. With ``until_us`` the last lines until then, with ``text`` those that
-        contain it, with ``function_id`` those of its containers. ``elsewhere`` has what other hosts
-        answered to the same question.
+        contain it, with ``function_id`` those of its containers. ``ask_elsewhere`` returns the
+        answers of other hosts for one page.
 
         Raises:
             NotFoundError: nothing is known of this id, or its log is gone.
             ConflictError: it begins several ids.
         """
+        wanted = Lines(count=tail, since_us=since_us, until_us=until_us, text=text)
+        elsewhere = await ask_elsewhere(first_page(wanted)) if ask_elsewhere else ()
         try:
             ident = self._whole(ident)
         except NotFoundError:
@@ -619,15 +681,19 @@ class LogStore:
         try:
             # No await between the subscription and the sizes: no line is missed or read twice.
             logs = await self.written(self._sources_of(function_id or ident))
-            call_id = ident if ident in self._calls and not function_id else None
-            wanted = Lines(
-                count=tail, call_id=call_id, since_us=since_us, until_us=until_us, text=text
-            )
-            found = await asyncio.to_thread(last_lines_of, logs.values(), wanted)
-            if elsewhere:
-                found = await asyncio.to_thread(merged, tail, *elsewhere, found)
-            for line in found:
-                yield line
+            if ident in self._calls and not function_id:
+                wanted = replace(wanted, call_id=ident)
+
+            async def earlier(asked: Lines) -> list[LogLine]:
+                others = await ask_elsewhere(asked) if elsewhere and ask_elsewhere else ()
+                return await asyncio.to_thread(_page, logs, asked, others)
+
+            newest = await asyncio.to_thread(_page, logs, first_page(wanted), elsewhere)
+            pages = tail_pages(wanted, newest, earlier, lambda: self._directory)
+            async with contextlib.aclosing(pages):
+                async for page in pages:
+                    for line in page:
+                        yield line
             if follow:
                 async for line in _followed(follower):
                     is_its = line.container_id in self._calls.get(function_id, ())
@@ -728,6 +794,13 @@ class LogStore:
                 e.lines_before for s in self._sources.values() for e in s.files.segments[1:2]
             ),
         )
+
+
+def _page(
+    logs: dict[str, WrittenLog], wanted: Lines, elsewhere: Sequence[Sequence[LogLine]]
+) -> list[LogLine]:
+    found = last_lines_of(logs.values(), wanted)
+    return within_bytes(merged(wanted.count, *elsewhere, found), wanted) if elsewhere else found
 
 
 async def _followed(follower: _Follower) -> AsyncIterator[LogLine]:

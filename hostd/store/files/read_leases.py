@@ -77,6 +77,11 @@ class ReadLeases:
         sql = "SELECT content, expires_at_us FROM read_leases WHERE (subject, name) = (?, ?)"
         return next(map(LeaseRow._make, await self._reader.rows(sql, (subject, name))), None)
 
+    async def of(self, subject: str) -> dict[str, str]:
+        """Return the content of each lease of a volume or job, by the lease's name."""
+        sql = "SELECT name, content FROM read_leases WHERE subject = ?"
+        return {row[0]: row[1] for row in await self._reader.rows(sql, (subject,))}
+
     async def has_expired(self, now_us: int) -> bool:
         """Return whether ``DropExpiredReadLeases`` would delete something."""
         sql = "SELECT 1 FROM read_leases WHERE expires_at_us < ? LIMIT 1"

@@ -99,6 +99,14 @@ class JobLogs:
         )
         return {row[0]: row[1] for row in rows}
 
+    async def unknown_jobs(self, job_ids: Collection[str]) -> set[str]:
+        """Return those of the jobs that the state does not have."""
+        rows = await self._reader.rows(
+            "SELECT value FROM json_each(?) WHERE value NOT IN (SELECT id FROM jobs)",
+            (msgspec.json.encode(list(job_ids)).decode(),),
+        )
+        return {row[0] for row in rows}
+
     async def places(
         self,
         job_id: str,
