@@ -16,6 +16,7 @@ from hostd.cli.settings import Settings, is_terminal
 from hostd.cli.units import age, moment, plain, size
 from hostd.cli.volumes import conflicts, live
 from hostd.errors import InvalidError
+from hostd.file_names import as_spelled, spell
 from hostd.sdk.api import routes
 from hostd.sdk.api.replies import DeletedVolume, VolumeFile, VolumeUsage, VolumeVersion
 from hostd.units import BYTE
@@ -89,7 +90,8 @@ def _readers_of(version: VolumeVersion) -> str:
 def list_files(settings: Settings, name: str, path: str, recursive: bool, environment: str) -> None:
     """List the files of a volume."""
     object_id = _volume(settings, name, environment).object_id
-    found = settings.api.call(routes.list_volume_files(object_id, path=path, recursive=recursive))
+    request = routes.list_volume_files(object_id, path=as_spelled(path), recursive=recursive)
+    found = settings.api.call(request)
     print_list(settings, found, FILES)
 
 
@@ -115,7 +117,7 @@ def put(
 
     warn_of_windows_paths([remote], print_warning)
     volume, shown = _volume(settings, name, environment), progress(settings)
-    remote += os.path.basename(os.path.abspath(local)) if remote.endswith("/") else ""
+    remote += spell(os.path.basename(os.path.abspath(local))) if remote.endswith("/") else ""
     send = put_directory if os.path.isdir(local) else put_file
     try:
         with shown.shown():
@@ -208,7 +210,8 @@ def get(
 
     volume = _volume(settings, name, environment)
     if local == "-":
-        sys.stdout.buffer.writelines(VolumeReader(volume, version, print_warning).pieces(remote))
+        reader = VolumeReader(volume, version, print_warning)
+        sys.stdout.buffer.writelines(reader.pieces(as_spelled(remote)))
         return
     with (shown := progress(settings)).shown():
         done = download(

@@ -30,6 +30,7 @@ from hostd.export.folders import Folder, Folders
 from hostd.export.snapshot import Snapshot, open_copy
 from hostd.export.sources import Sources
 from hostd.export.writer import Writer, open_destination
+from hostd.file_names import spell, unspell
 from hostd.fs import Tree
 from hostd.fs.durable import syncfs
 from hostd.fs.tree import directory, split
@@ -151,17 +152,17 @@ def _folders(
     loop: asyncio.Runner, folders: Folders, items: list[Item], path: str
 ) -> Iterator[tuple[Item, Folder]]:
     """Yield each item's folder, reduced to what it has at a path."""
-    names = split(os.fsencode(path))
+    names = split(unspell(path))
     is_found = not names
     for item in items:
         folder = loop.run(folders.of(item))
         if names:
-            node = Tree(folder.root).lookup(os.fsencode(path))
+            node = Tree(folder.root).lookup(unspell(path))
             if node is None and not folder.lacks:
                 continue
             folder.root = directory()
             if node is not None:
-                folder.add(os.fsdecode(b"/".join(names)), node)
+                folder.add(spell(b"/".join(names)), node)
         is_found = True
         yield item, folder
     if not is_found:

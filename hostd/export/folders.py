@@ -22,6 +22,7 @@ from hostd.control.jobs.job_files import SHARED, SavedLayers
 from hostd.errors import BlobError, NotFoundError
 from hostd.export.catalog import Item
 from hostd.export.snapshot import Snapshot
+from hostd.file_names import unspell
 from hostd.fs import Node, Tree
 from hostd.fs.tree import blob_file, directory, merge_layer, small_file
 from hostd.fs.versions.patching import tree_with_pieces
@@ -47,8 +48,8 @@ class Folder:
     notes: list[str] = field(default_factory=list)
 
     def add(self, path: str, node: Node) -> None:
-        """Put a node at a path, and make the directories above it."""
-        *above, name = os.fsencode(path).split(b"/")
+        """Put a node at a path as the API spells it, and make the directories above it."""
+        *above, name = unspell(path).split(b"/")
         parent = self.root
         for step in above:
             parent = parent.children.setdefault(step, directory())

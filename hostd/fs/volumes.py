@@ -20,6 +20,7 @@ from typing import Final
 import msgspec
 
 from hostd.errors import AlreadyExistsError, InvalidError, NotFoundError
+from hostd.file_names import has_escapes, spell, unspell
 from hostd.fs.tree import Node, Tree, directory, facts_of, place, split, whiteout
 
 ROOT_MODE: Final = 0o777
@@ -101,7 +102,7 @@ _TYPES: Final = {stat.S_IFREG: "file", stat.S_IFDIR: "directory", stat.S_IFLNK: 
 
 
 def _given(path: str) -> bytes:
-    """A path as clients name it, from the volume's root on.
+    """A path as clients spell it (``file_names.py``), from the volume's root on.
 
     Raises:
         InvalidError: it has ``..``, which could only name something else than its writer meant.
@@ -110,7 +111,19 @@ def _given(path: str) -> bytes:
         raise InvalidError(
             f"{path[:80]!r} is no path in a volume", hint="paths begin at its root and have no '..'"
         )
-    return os.fsencode(path)
+    return unspell(path)
+
+
+def _to_read(tree: Tree, path: str) -> bytes:
+    """Return the path that a reader means. Releases before 0.7.0 spell a backslash as itself."""
+    given = _given(path)
+    if (
+        has_escapes(path)
+        and tree.lookup(tree.resolve(given)) is None
+        and tree.lookup(given) is None
+    ):
+        return path.encode()
+    return given
 
 
 def find(tree: Tree, path: str) -> Node:
@@ -120,7 +133,7 @@ def find(tree: Tree, path: str) -> Node:
         NotFoundError: nothing is there.
         InvalidError: the path goes up.
     """
-    node = tree.lookup(tree.resolve(_given(path)))
+    node = tree.lookup(tree.resolve(_to_read(tree, path)))
     if node is None:
         raise NotFoundError(f"volume has no {path!r}", path=path)
     return node
@@ -133,11 +146,11 @@ def listing(tree: Tree, path: str, *, recursive: bool, after: str = "") -> Itera
         after: the last path of an earlier part of the same listing, which this one continues.
     """
     node = find(tree, path)
-    at = tree.resolve(os.fsencode(path)).strip(b"/")
+    at = tree.resolve(_to_read(tree, path)).strip(b"/")
     if not node.is_dir:
         yield _described(at, node)
         return
-    *resumed_in, last = os.fsencode(after).split(b"/")
+    *resumed_in, last = unspell(after).split(b"/")
     stack = [(split(at), node)]
     while stack:
         above, parent = stack.pop()
@@ -156,7 +169,7 @@ def listing(tree: Tree, path: str, *, recursive: bool, after: str = "") -> Itera
 
 def files_at(tree: Tree, path: str) -> Iterator[FileFacts]:
     """Yield the file or link at a path, or all that lies below a directory."""
-    node = tree.lookup(inside := _given(path))
+    node = tree.lookup(inside := _to_read(tree, path))
     if node is not None and not node.is_dir:
         yield _described(inside, node)
     else:
@@ -179,12 +192,12 @@ def content_tag(node: Node) -> str:
 
 def _described(path: bytes, node: Node) -> FileFacts:
     return FileFacts(
-        path=os.fsdecode(path),
+        path=spell(path),
         type=_TYPES.get(stat.S_IFMT(node.mode), "other"),
         size_bytes=0 if node.is_dir else node.size,
         mtime_ns=node.mtime_ns,
         mode=stat.S_IMODE(node.mode),
-        target=node.target.decode(errors="backslashreplace"),
+        target=spell(node.target),
         tag=content_tag(node) if stat.S_ISREG(node.mode) else "",
     )
 
@@ -286,7 +299,7 @@ def with_tree(
             latest, (old_names, new_names) = names, _contents_at(tree, layer, names, now_ns)
         if (there := old_names.get(name)) is not None:
             if not (skips_equal and facts_of(there)[1:] == facts_of(node)[1:]):
-                _check_replaceable(os.fsdecode(b"/".join([*names, name])), there, node, force=force)
+                _check_replaceable(spell(b"/".join([*names, name])), there, node, force=force)
             if there.is_dir:
                 mode = node.mode if force else there.mode
                 node = node.replace(uid=there.uid, gid=there.gid, xattrs=there.xattrs, mode=mode)
@@ -304,9 +317,7 @@ def _contents_at(
     for name in names:
         old = old_names.get(name)
         if (met := new_names.get(name, old)) is not None and not met.is_dir:
-            raise InvalidError(
-                f"{os.fsdecode(b'/'.join(names))!r} leads through a file of the volume"
-            )
+            raise InvalidError(f"{spell(b'/'.join(names))!r} leads through a file of the volume")
         new = new_names.setdefault(name, directory(implicit=True, mtime_ns=now_ns))
         old_names, new_names = old.children if old else {}, new.children
     return old_names, new_names
@@ -317,7 +328,7 @@ def _check_way(tree: Tree, path: bytes) -> None:
     for name in split(path)[:-1]:
         node = node.children.get(name) if node is not None else None
         if node is not None and not node.is_dir:
-            raise InvalidError(f"{os.fsdecode(path)!r} leads through a file of the volume")
+            raise InvalidError(f"{spell(path)!r} leads through a file of the volume")
 
 
 def _timed(node: Node, now_ns: int) -> Node:

@@ -10,6 +10,7 @@ from itertools import islice
 from urllib.parse import quote
 
 from hostd.errors import ConfigError, InvalidError, ResourceExhaustedError
+from hostd.file_names import spell
 from hostd.sdk.asking import ask
 from hostd.sdk.client import Client
 from hostd.sdk.output import PlainOutput
@@ -85,7 +86,7 @@ def _upload(directory: str, paths: list[str], input_ids: list[str]) -> None:
     if len(paths) > FILES_MAX:
         raise ResourceExhaustedError(f"an input may leave {FILES_MAX}; more belong in a Volume")
     client, contents = Client.shared(), Contents()
-    files = {os.path.relpath(path, directory): contents.add_file(path) for path in paths}
+    files = {spell(os.path.relpath(path, directory)): contents.add_file(path) for path in paths}
     contents.upload(client, PlainOutput())
     ask(client, "POST", "/api/v1/artifacts", {"inputs": input_ids, "files": files})
 

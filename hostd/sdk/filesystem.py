@@ -16,7 +16,8 @@ from typing import TYPE_CHECKING
 from fsspec.spec import AbstractBufferedFile, AbstractFileSystem
 
 from hostd.errors import InvalidError, NotFoundError
-from hostd.sdk.options import check_path
+from hostd.file_names import as_spelled
+from hostd.sdk.options import check_stored_path
 from hostd.sdk.transfer.volume_reader import VolumeReader
 from hostd.sdk.volumes import Volume, _absent
 
@@ -88,7 +89,7 @@ class VolumeFileSystem(AbstractFileSystem):  # type: ignore[misc]  # fsspec is n
             create_if_missing=create,
             client=self._client,
         )
-        return volume, inside
+        return volume, as_spelled(inside)
 
     def _reader(self, path: str) -> tuple[VolumeReader, str]:
         """Return the reader of the volume that a path begins with, and the rest of the path."""
@@ -154,7 +155,7 @@ class VolumeFileSystem(AbstractFileSystem):  # type: ignore[misc]  # fsspec is n
         if start is None and end is None:
             try:
                 reader, inside = self._reader(path)
-                return b"".join(reader.pieces(check_path("path", inside)))
+                return b"".join(reader.pieces(check_stored_path("path", inside)))
             except NotFoundError as error:
                 raise _absent(error, path) from None
         with self._open(path) as file:

@@ -6,6 +6,7 @@ A wrong value fails where it is written, in the user's own file, not minutes lat
 from __future__ import annotations
 
 from hostd.errors import InvalidError
+from hostd.file_names import as_spelled
 from hostd.sdk.arguments import NAME_LENGTH_MAX, PATH_LENGTH_MAX, is_name, is_path, path_text
 from hostd.sdk.attached import attached_fields
 from hostd.sdk.context import is_local, is_modal
@@ -267,6 +268,11 @@ def check_path(what: str, path: object) -> str:
             f"{what} is {path!r:.80}, expected a path: 1 to {PATH_LENGTH_MAX} characters, no NUL"
         )
     return path_text(path)
+
+
+def check_stored_path(what: str, path: object) -> str:
+    """Return a path in a volume as the API spells it. Raises as ``check_path``."""
+    return as_spelled(check_path(what, path))
 
 
 def check_absolute(what: str, path: object) -> str:

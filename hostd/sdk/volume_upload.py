@@ -9,16 +9,17 @@ import warnings
 from typing import TYPE_CHECKING, Union
 
 from hostd.errors import InvalidError, ResourceExhaustedError
+from hostd.file_names import spell
 from hostd.sdk.arguments import Refused, checked_class
 from hostd.sdk.interrupting import in_thread
-from hostd.sdk.options import check_path, whole_number
+from hostd.sdk.options import check_path, check_stored_path, whole_number
 from hostd.sdk.output import default_observer
 from hostd.sdk.platform.files import upload_mode
 from hostd.sdk.source import Entry
 from hostd.sdk.transfer.limits import UploadSize
 from hostd.sdk.transfer.outer_links import announce_path
 from hostd.sdk.transfer.quota_check import check_quotas
-from hostd.sdk.transfer.volume_put import VolumePut, size_of
+from hostd.sdk.transfer.volume_put import VolumePut, check_spellings, size_of
 from hostd.sdk.transfer.volume_tree import VolumeTree
 from hostd.sdk.units import is_utf8, plain
 from hostd.sdk.upload import Contents
@@ -74,13 +75,13 @@ class BatchUpload:
             remote_path: its place in the volume; with ``/`` at its end, a directory for it.
             mode: permissions; default: those of the file.
         """
-        remote = check_path("remote_path", remote_path)
+        remote = check_stored_path("remote_path", remote_path)
         if mode is not None:
             whole_number("mode", mode, 0, 0o7777)
         if isinstance(local_file, (str, os.PathLike)):
             local = os.fspath(local_file)
             if remote.endswith("/"):
-                remote += os.path.basename(local)
+                remote += spell(os.path.basename(local))
             try:
                 status = os.stat(check_path("local_file", local))
             except OSError as error:
@@ -111,12 +112,12 @@ class BatchUpload:
     ) -> None:
         """Add the files of a directory, and of those below it."""
         top = check_path("local_path", local_path)
-        remote = check_path("remote_path", remote_path)
+        remote = check_stored_path("remote_path", remote_path)
         if not os.path.isdir(top):
             raise FileNotFoundError(f"{top} is no directory")
         tree, prefix = VolumeTree(top, warnings.warn, files_only=True), _prefix(remote)
         for entry in tree.entries(recursive=recursive):
-            path = check_path("remote_path", prefix + entry.remote)
+            path = check_stored_path("remote_path", prefix + entry.remote)
             # The file may change in the block, so its status is not passed on.
             self._files[path] = entry._replace(remote=path, status=None)
             self._unread_bytes += size_of(entry)
@@ -135,6 +136,7 @@ class BatchUpload:
         if kind is not None or not self._files:
             return
         self._size.check(may_replace=self._force, warn=warnings.warn)
+        check_spellings(self._volume, self._files)
         client, contents = self._volume._client, self._contents
         read = (int(str(e["size_bytes"])) for e in self._files.values() if isinstance(e, dict))
         check_quotas(self._volume, self._unread_bytes + sum(read), self._files)
@@ -177,7 +179,7 @@ def put_directory(
     """
     put = VolumePut(volume, top, force=force, observer=observer, warn=warn)
     put.send_directory(
-        _prefix(check_path("remote_path", remote)), STEP_FILES, lambda: _all_entries(top)
+        _prefix(check_stored_path("remote_path", remote)), STEP_FILES, lambda: _all_entries(top)
     )
 
 
@@ -192,7 +194,7 @@ def put_file(
 ) -> None:
     """Put one file into a volume, with its time and mode. Raises as ``put_directory``."""
     put = VolumePut(volume, local, force=force, observer=observer, warn=warn)
-    put.send_file(_clean(check_path("remote_path", remote)))
+    put.send_file(_clean(check_stored_path("remote_path", remote)))
 
 
 def _all_entries(top: str) -> Iterator[Entry]:

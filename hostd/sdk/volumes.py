@@ -8,7 +8,15 @@ from hostd.errors import AlreadyExistsError, ConflictError, InvalidError, NotFou
 from hostd.sdk.arguments import checked, checked_class, refusing
 from hostd.sdk.context import is_modal
 from hostd.sdk.objects import StoredObject, objects_of_class
-from hostd.sdk.options import check_name, check_path, flag, ignore, items_of, whole_number
+from hostd.sdk.options import (
+    check_name,
+    check_path,
+    check_stored_path,
+    flag,
+    ignore,
+    items_of,
+    whole_number,
+)
 from hostd.sdk.twin import Both, also_in_loops, both, both_iterate, both_of_class
 
 TYPE_CHECKING = False
@@ -219,7 +227,7 @@ class Volume(StoredObject):
         """
         from urllib.parse import quote
 
-        inside = quote(check_path("path", path), safe="")
+        inside = quote(check_stored_path("path", path), safe="")
         query = f"path={inside}{'&recursive=1' if flag('recursive', recursive) else ''}"
         try:
             found = self._ask("GET", f"{self._path('files')}?{query}")["items"]
@@ -243,7 +251,7 @@ class Volume(StoredObject):
         from hostd.sdk.transfer.volume_reader import VolumeReader
 
         try:
-            yield from VolumeReader(self).pieces(check_path("path", path))
+            yield from VolumeReader(self).pieces(check_stored_path("path", path))
         except NotFoundError as error:
             raise _absent(error, path) from None
 
@@ -257,7 +265,7 @@ class Volume(StoredObject):
 
         start = whole_number("offset", offset, 0, FILE_BYTES_MAX)
         size = whole_number("length", length, 0, FILE_BYTES_MAX)
-        inside = quote(check_path("path", path), safe="")
+        inside = quote(check_stored_path("path", path), safe="")
         query = f"path={inside}&offset={start}&length={size}"
         try:
             return self._client.read(f"{self._path('content')}?{query}")
@@ -278,7 +286,10 @@ class Volume(StoredObject):
         Raises:
             FileNotFoundError: nothing is there.
         """
-        wanted = {"path": check_path("path", path), "recursive": flag("recursive", recursive)}
+        wanted = {
+            "path": check_stored_path("path", path),
+            "recursive": flag("recursive", recursive),
+        }
         try:
             self._ask("POST", self._path("remove"), wanted)
         except NotFoundError as error:
@@ -293,8 +304,10 @@ class Volume(StoredObject):
         """
         sources = [src_paths] if isinstance(src_paths, str) else src_paths
         wanted = {
-            "sources": [check_path("source", each) for each in items_of("src_paths", sources)],
-            "target": check_path("target", dst_path),
+            "sources": [
+                check_stored_path("source", each) for each in items_of("src_paths", sources)
+            ],
+            "target": check_stored_path("target", dst_path),
             "recursive": flag("recursive", recursive),
         }
         try:

@@ -39,6 +39,7 @@ MODULES = (
     "ids.py",
     "memory.py",
     "units.py",
+    "file_names.py",
     "cuda.py",
     "gpu_kinds.py",
     "names.py",

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import os
 import re
 from collections.abc import Sequence
 from contextlib import aclosing
@@ -15,6 +14,7 @@ from hostd.api.route import LINES, line_of, route, start_lines
 from hostd.control.storage.accounts.accounts import StorageAccounts, unless_it_fails
 from hostd.control.storage.disk_usage import DiskReport
 from hostd.errors import InvalidError
+from hostd.file_names import spell
 from hostd.fs import FileSystem, ImageStore, StoreKeeper
 from hostd.fs.garbage import GRACE_S
 from hostd.ids import HostId, ImageId
@@ -51,7 +51,7 @@ def _reads(images: ImageStore, image: ImageId, rows: Sequence[TraceRow]) -> list
     found = []
     for row in rows:
         files = [
-            FileRead(path=os.fsdecode(paths[nid]), size_bytes=reader.stat(nid).size)
+            FileRead(path=spell(paths[nid]), size_bytes=reader.stat(nid).size)
             for nid in row.reads
             if nid in paths
         ]

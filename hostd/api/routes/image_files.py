@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import os
 import stat
 from collections import OrderedDict
 from typing import Literal
@@ -14,6 +13,7 @@ from hostd.api.auth.names import readable_image
 from hostd.api.route import route
 from hostd.api.routes.sandbox_files import absolute_path
 from hostd.errors import InvalidError, NotFoundError
+from hostd.file_names import spell, unspell
 from hostd.fs import FileSystem, ImageStore, Total, sums_of
 from hostd.ids import ImageId
 from hostd.model import ImageFile
@@ -67,7 +67,7 @@ def _list(
     images: ImageStore, known: ImageTotals, image: ImageId, path: str, read: frozenset[int]
 ) -> list[ImageFile]:
     reader = images.open_index(image)
-    directory = reader.resolve(os.fsencode(path))
+    directory = reader.resolve(unspell(path))
     if directory is None:
         raise NotFoundError(f"the image has no {path}")
     if not stat.S_ISDIR(reader.stat(directory).mode):
@@ -79,8 +79,8 @@ def _list(
         digest = reader.digest(nid) if kind == stat.S_IFREG else None
         found.append(
             ImageFile(
-                name=os.fsdecode(name),
-                path=f"{path.rstrip('/')}/{os.fsdecode(name)}",
+                name=spell(name),
+                path=f"{path.rstrip('/')}/{spell(name)}",
                 kind=KINDS.get(kind, "other"),
                 digest=digest or "",
                 **total._asdict(),

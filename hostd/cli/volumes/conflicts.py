@@ -14,6 +14,7 @@ from hostd.cli.output import ColumnsOf, print_list, print_warning
 from hostd.cli.settings import Settings, is_terminal
 from hostd.cli.units import moment, plain, size
 from hostd.errors import AlreadyExistsError, InvalidError, NotFoundError, VersionMismatchError
+from hostd.file_names import as_spelled
 from hostd.sdk.api import routes
 from hostd.sdk.api.replies import VolumeAuthor, VolumeConflict
 
@@ -104,7 +105,7 @@ def _chosen(found: list[VolumeConflict], words: Sequence[str], volume: str) -> l
     """Return the conflicts that the words name by id, or else by a file or directory."""
     chosen: dict[int, VolumeConflict] = {}
     for word in words:
-        inside = f"/{word.strip('/')}/".replace("//", "/")
+        inside = f"/{as_spelled(word).strip('/')}/".replace("//", "/")
         named = [each for each in found if str(each["id"]) == word]
         named = named or [each for each in found if f"/{each['path']}/".startswith(inside)]
         if not named:

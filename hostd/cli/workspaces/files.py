@@ -9,6 +9,7 @@ from hostd.cli.group import Command
 from hostd.cli.output import print_list, print_record, print_warning
 from hostd.cli.settings import Settings
 from hostd.cli.units import plain
+from hostd.file_names import as_spelled
 from hostd.sdk.api import routes
 
 SAVE_S = 3_600.0
@@ -38,7 +39,8 @@ def get(settings: Settings, name: str, path: str, to: str, force: bool, only_lis
     from hostd.sdk.submission.job_files import download_listed, job_file
 
     workspace = settings.api.call(routes.show_workspace(name))["id"]
-    found = settings.api.call(routes.list_workspace_files(workspace, path=path), wait_s=SAVE_S)
+    request = routes.list_workspace_files(workspace, path=as_spelled(path))
+    found = settings.api.call(request, wait_s=SAVE_S)
     for text in found["warnings"]:
         click.echo(plain(f"warning: {text}"), err=True)
     if only_list:

@@ -14,6 +14,7 @@ from itertools import islice
 from hostd.control.jobs.job_provenance import git_text, last_reads, options_of, unrecorded
 from hostd.control.jobs.job_views import Found, refuse_unbuilt
 from hostd.control.jobs.jobs import refuse_call
+from hostd.file_names import spell
 from hostd.fs import FileSystem, ImageStore, Node, Tree
 from hostd.fs.tree import merge_layer
 from hostd.fs.versions.compare import FileChange, changed_between, changed_files
@@ -212,7 +213,7 @@ async def _first(
 
 def _shown(change: FileChange, patch: str = "") -> FileDifference:
     return FileDifference(
-        path=change.path.decode(errors="backslashreplace").removeprefix("./"),
+        path=spell(change.path).removeprefix("./"),
         change="added" if change.old is None else "removed" if change.new is None else "changed",
         patch=patch,
     )

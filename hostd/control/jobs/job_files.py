@@ -24,6 +24,7 @@ import msgspec
 
 from hostd.control.storage.leases import Lease
 from hostd.errors import NotFoundError
+from hostd.file_names import spell, unspell
 from hostd.fs import FileSystem, ImageStore, Node, Tree
 from hostd.fs.saving.walk import Scope
 from hostd.fs.tree import directory
@@ -71,14 +72,9 @@ class Entry(NamedTuple):
             size_bytes=node.size,
             mtime_ns=node.mtime_ns,
             mode=stat.S_IMODE(node.mode),
-            target=_text(node.target),
+            target=spell(node.target),
             is_output=self.is_output,
         )
-
-
-def _text(name: bytes) -> str:
-    """Bytes that are no UTF-8 appear as ``\\xff``."""
-    return name.decode(errors="backslashreplace")
 
 
 @dataclass(frozen=True)
@@ -210,8 +206,8 @@ class JobFiles:
         def merge() -> list[Entry]:
             changes = layer_between(self.images, versions[0], versions[1]) or directory()
             top = sorted(without_paths(changes, hidden).children.items())
-            shared = [each for name, node in top for each in _walk(_text(name), node, (), False)]
-            return _merged({"": shared, _text(CLASHING): outputs})
+            shared = [each for name, node in top for each in _walk(spell(name), node, (), False)]
+            return _merged({"": shared, spell(CLASHING): outputs})
 
         return await asyncio.to_thread(merge)
 
@@ -267,7 +263,7 @@ class JobFiles:
                 return []
             names = names[1:]
         for name, node in _chosen(top, names):
-            found += _walk(os.path.join(folder, _text(name)), node, names[1:], name not in own)
+            found += _walk(os.path.join(folder, spell(name)), node, names[1:], name not in own)
         return found
 
     async def _artifacts(self, job: JobRow, path: str) -> list[Entry]:
@@ -299,7 +295,7 @@ class JobFiles:
             if path
             else []
         )
-        if not found or not found[0].is_file or found[0].path != path:
+        if not found or not found[0].is_file or found[0].path not in (path, spell(path)):
             raise no_such_file(job, path)
         return found[0].node
 
@@ -319,7 +315,7 @@ def entries_below(root: Node, path: str) -> Iterator[Entry]:
     """Yield what a tree has at and below a path, each directory before its content."""
     names = _names(path)
     for name, node in _chosen(root.children, names):
-        yield from _walk(_text(name), node, names[1:], False)
+        yield from _walk(spell(name), node, names[1:], False)
 
 
 def _free_name(name: bytes, taken: Mapping[bytes, Node]) -> bytes:
@@ -383,16 +379,18 @@ def _children(node: Node) -> dict[bytes, Node]:
 def _chosen(children: dict[bytes, Node], names: Sequence[str]) -> list[tuple[bytes, Node]]:
     if not names:
         return sorted(children.items())
-    if (wanted := names[0].encode(errors="replace")) in children:
-        return [(wanted, children[wanted])]
-    return [(name, node) for name, node in children.items() if _text(name) == names[0]]
+    # Releases before 0.7.0 spell a backslash as itself, and their users' programs may do so.
+    for wanted in (unspell(names[0]), names[0].encode(errors="replace")):
+        if wanted in children:
+            return [(wanted, children[wanted])]
+    return []
 
 
 def _walk(path: str, node: Node, names: Sequence[str], is_output: bool) -> Iterator[Entry]:
     if not names and not node.is_whiteout:
         yield Entry(path, node, is_output)
     for name, child in _chosen(node.children, names):
-        yield from _walk(f"{path}/{_text(name)}", child, names[1:], is_output)
+        yield from _walk(f"{path}/{spell(name)}", child, names[1:], is_output)
 
 
 def no_such_file(job: JobRow, path: str) -> NotFoundError:

@@ -20,6 +20,7 @@ from msgspec.structs import replace
 from hostd.agent.functions.function_spec import OUTPUT_TARGET
 from hostd.clock import scaled
 from hostd.errors import Error, StorageFullError
+from hostd.file_names import spell
 from hostd.fs import FileSystem, ImageStore
 from hostd.fs.saving.walk import Scope
 from hostd.fs.versions.compare import changed_between, content_digest
@@ -299,7 +300,7 @@ def _possible_writers(
 
 
 def _text(path: bytes) -> str:
-    return path.decode(errors="backslashreplace")
+    return spell(path)
 
 
 def shown_path(job: JobRow, file: WrittenFile) -> str:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import functools
+import os
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from itertools import repeat
@@ -15,6 +16,7 @@ from hostd.control.objects.repeats import repeatable
 from hostd.control.objects.values import Uploads
 from hostd.control.storage.history_limit import HistoryLimit
 from hostd.errors import AlreadyExistsError, NotFoundError, ResourceExhaustedError
+from hostd.file_names import unspell
 from hostd.fs import ImageStore, Node, Tree
 from hostd.fs.cas import removing_files
 from hostd.fs.image import Described, SourceEntry
@@ -71,10 +73,12 @@ class Volumes:
         self, files: list[SourceEntry], described: Described, times_ns: Iterable[int]
     ) -> list[tuple[str, Node]]:
         """In a thread: small files are read into the index."""
-        return [
-            (each[0], self.images.source_node(each, described, mtime_ns=time_ns))
-            for each, time_ns in zip(files, times_ns, strict=False)
-        ]
+        nodes = []
+        for (path, blob, mode, kind, spelled), time_ns in zip(files, times_ns, strict=False):
+            target = spelled and os.fsdecode(unspell(spelled))
+            entry = path, blob, mode, kind, target
+            nodes.append((path, self.images.source_node(entry, described, mtime_ns=time_ns)))
+        return nodes
 
     async def usage(self, volumes: Sequence[ObjectRow], *, subject: str, name: str) -> VolumeUsage:
         """What these volumes take together, and the quota of ``subject``: a volume or a user."""

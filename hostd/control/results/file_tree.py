@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import os
 import posixpath
 from collections.abc import Sequence
 
 from hostd.agent.functions.function_spec import OUTPUT_TARGET
 from hostd.control.jobs.job_files import CLASHING, Entry
+from hostd.file_names import spell, unspell
 from hostd.fs import Node
 from hostd.fs.tree import directory
 from hostd.store.work.job_records import JobRow
@@ -20,7 +20,7 @@ def tree_of(job: JobRow, index: int | None, entries: Sequence[Entry]) -> Node:
     root = directory(uid=owner.uid, gid=owner.gid)
     by_path = {each.path: each for each in entries}
     for each in entries:
-        *above, name = os.fsencode(each.path).split(b"/")
+        *above, name = unspell(each.path).split(b"/")
         parent = root
         for step in above:
             if step not in parent.children:
@@ -40,12 +40,12 @@ def tree_of(job: JobRow, index: int | None, entries: Sequence[Entry]) -> Node:
 
 def _relative_target(job: JobRow, link: Entry, folder: str, by_path: dict[str, Entry]) -> bytes:
     """A link that leads out of the job's files, as into a volume, keeps its target."""
-    target = posixpath.normpath(os.fsdecode(link.node.target))
+    target = posixpath.normpath(spell(link.node.target))
     places = ((OUTPUT_TARGET, CLASHING.decode()), (OUTPUT_TARGET, ""), (job.program.directory, ""))
     for top, below in places:
         if target.startswith(f"{top}/"):
             path = posixpath.join(folder, below, target.removeprefix(f"{top}/"))
             if path in by_path or not below:
                 start = posixpath.dirname(f"/{link.path}")
-                return os.fsencode(posixpath.relpath(f"/{path}", start))
+                return unspell(posixpath.relpath(f"/{path}", start))
     return link.node.target

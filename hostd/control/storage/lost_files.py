@@ -6,6 +6,7 @@ from collections.abc import Collection, Mapping, Sequence
 from typing import Final
 
 from hostd.errors import Error
+from hostd.file_names import spell
 from hostd.fs import ImageStore
 from hostd.fs.reclaim import image_parts
 from hostd.fs.reclaim.partitions import is_image
@@ -52,7 +53,7 @@ def lost_objects(
         LostObject(
             name=name,
             count=len(paths),
-            paths=[each.decode(errors="backslashreplace") for each in sorted(paths)[:PATHS_MAX]],
+            paths=[spell(each) for each in sorted(paths)[:PATHS_MAX]],
         )
         for name, paths in found.items()
     ]

@@ -6,8 +6,8 @@ from collections import deque
 from collections.abc import Sequence
 from typing import Final
 
+from hostd.file_names import spell
 from hostd.fs import ImageStore, Node, Tree
-from hostd.fs.erofs_format import NAME_MAX
 from hostd.fs.saving.merging import Loss, files_in
 from hostd.fs.tree import directory, merge_layer, place
 from hostd.fs.versions.patching import save_with_pieces
@@ -54,11 +54,10 @@ def save_lost(images: ImageStore, losses: Sequence[Loss]) -> ImageId:
     """Store an image that has each lost file at the path of its row. Blocks."""
     layer = directory()
     for each in losses:
-        place(layer, _stored_path(each.path).encode(), each.node)
+        place(layer, each.path[1:], each.node)
     return save_with_pieces(images, merge_layer(Tree(), Tree(layer)), ImageConfig())
 
 
 def _stored_path(path: bytes) -> str:
     """Return a relative path in UTF-8, by which a client can ask for the file."""
-    names = (name.decode(errors="backslashreplace") for name in path[1:].split(b"/"))
-    return "/".join(name.encode()[-NAME_MAX:].decode(errors="ignore") for name in names)
+    return spell(path[1:])

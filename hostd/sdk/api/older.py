@@ -59,6 +59,11 @@ def streams_volume_files(release: Release) -> bool:
     return release >= (0, 3)
 
 
+def spells_names(release: Release) -> bool:
+    """Return whether the paths of volumes may have the escapes of ``hostd.file_names``."""
+    return release >= (0, 7)
+
+
 def schema_change(plan: Mapping[str, Any]) -> str:
     """Return a phrase if an upgrade raises the schema. A leader before 0.6.0 states no schemas."""
     if not plan.get("schema"):

@@ -17,6 +17,7 @@ import unicodedata
 from contextlib import ExitStack, suppress
 from typing import TYPE_CHECKING, NamedTuple
 
+from hostd.file_names import unspell
 from hostd.sdk.units import plain
 
 if TYPE_CHECKING:
@@ -37,6 +38,8 @@ class Disk(NamedTuple):
     changes_accent_form: bool = False
     """A listing may show another form than the one with which the file was made, as on HFS+."""
     has_windows_rules: bool = False
+    needs_unicode: bool = False
+    """It refuses a name that is not UTF-8, as APFS does."""
 
     def key(self, name: str) -> str:
         """Return a text that is equal for all names that the disk takes for the same one."""
@@ -47,11 +50,18 @@ class Disk(NamedTuple):
         return _folded(name, case=self.changes_case, accents=self.changes_accent_form)
 
     def allowed(self, name: str) -> str:
-        """Return the name without the characters and device names that the disk refuses."""
+        """Return the local name for a spelled one, without what the disk refuses."""
+        if not self.needs_unicode:
+            name = _original(name)
         if not self.has_windows_rules:
             return name
         name = re.sub(_FORBIDDEN, lambda found: f"%{ord(found[0]):02X}", name)
         return re.sub(_DEVICE, r"\1_", name)
+
+
+def _original(path: str) -> str:
+    """Return the name or path that the cluster's spelling stands for."""
+    return unspell(path).decode(errors="surrogateescape") if "\\x" in path else path
 
 
 def _folded(name: str, *, case: bool, accents: bool) -> str:
@@ -60,9 +70,10 @@ def _folded(name: str, *, case: bool, accents: bool) -> str:
 
 
 def probe(directory: str) -> Disk:
-    """Find out how a directory treats names, by making two in it and removing them again."""
+    """Find out how a directory treats names, by making some in it and removing them again."""
     is_windows, is_mac = sys.platform == "win32", sys.platform == "darwin"
     disk = Disk(is_windows or is_mac, is_mac, has_windows_rules=is_windows)
+    disk = disk._replace(needs_unicode=is_windows or is_mac)
     top = os.path.join(directory, f".hostd-{os.urandom(4).hex()}.probe", "")
     # Where nothing can be written, the system's usual disk is assumed.
     with suppress(OSError, UnicodeError), ExitStack() as made:
@@ -80,10 +91,13 @@ def probe(directory: str) -> Disk:
             changes_case="Aa" not in listed,
             changes_accent_form="\u0301" in listed,
             has_windows_rules=True,
+            needs_unicode=True,
         )
         if not is_windows:
             make("a:?")
             disk = disk._replace(has_windows_rules=False)
+            make("b\udce9")
+            disk = disk._replace(needs_unicode="b\udce9" not in os.listdir(top))
     return disk
 
 
@@ -117,21 +131,22 @@ class LocalNames:
     def local(self, path: str) -> str:
         """Return the local path of a file, and warn the first time if its name had to change."""
         if self._holds_any_name:
-            return path
+            return _original(path)
         if path not in self._paths:
             parent, _, name = path.rpartition("/")
             directory = self.local(parent)
             chosen, why = self._choose(directory, name)
             self._paths[path] = posixpath.join(directory, chosen)
-            self._renamed += chosen != name
-            if chosen != name and self._renamed <= WARNINGS_MAX:
+            is_renamed = chosen != _original(name)
+            self._renamed += is_renamed
+            if is_renamed and self._renamed <= WARNINGS_MAX:
                 self._warn(plain(f"{path} is saved as {self._paths[path]}, because {why}"))
         return self._paths[path]
 
     def link_target(self, link: str, target: str) -> str:
         """Return a link's target with the local names of what it passes through."""
         if self._holds_any_name or target.startswith("/"):
-            return target
+            return target if self._disk.needs_unicode else _original(target)
         place, names = posixpath.dirname(link), target.split("/")
         for index, name in enumerate(names):
             place = posixpath.normpath(posixpath.join(place, name))

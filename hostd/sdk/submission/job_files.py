@@ -8,6 +8,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, NamedTuple
 
 from hostd.errors import ConflictError, VersionMismatchError
+from hostd.file_names import as_spelled
 from hostd.sdk.api import API, replies, routes
 from hostd.sdk.output import default_observer
 from hostd.sdk.transfer.download import fetch_files
@@ -97,7 +98,7 @@ def listing(
     With ``lease``, ``download`` gets exactly these files, even after the job has saved others.
     With ``attempt``, they are the files that this attempt has left.
     """
-    request = routes.list_job_files(job_id, path=path, lease=lease, attempt=attempt)
+    request = routes.list_job_files(job_id, path=as_spelled(path), lease=lease, attempt=attempt)
     found = API(client, LIST_TIMEOUT_S).call(request, retry=True)
     if attempt and found["attempt"] is None:
         raise VersionMismatchError("the files of earlier attempts need hostd 0.5.0 in the cluster")

@@ -9,6 +9,7 @@ from itertools import count
 from typing import TYPE_CHECKING
 
 from hostd.errors import AlreadyExistsError, InvalidError
+from hostd.file_names import as_spelled
 from hostd.sdk.api import older
 from hostd.sdk.api.replies import VolumeFile
 from hostd.sdk.platform.names import download_name
@@ -54,7 +55,7 @@ def download(
         NotFoundError: the volume has nothing at that path.
         AlreadyExistsError: a different file is here already, and ``force`` is not set.
     """
-    reader = VolumeReader(volume, version, warn)
+    reader, remote = VolumeReader(volume, version, warn), as_spelled(remote)
     items, cursor = _page(reader, remote, "")
     if os.path.isdir(local):
         local = os.path.join(local, download_name(remote, local, warn))

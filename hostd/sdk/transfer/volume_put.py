@@ -9,13 +9,15 @@ from itertools import count, islice
 from operator import attrgetter
 from typing import TYPE_CHECKING
 
-from hostd.errors import InvalidError
+from hostd.errors import InvalidError, VersionMismatchError
+from hostd.file_names import has_escapes
 from hostd.sdk.api import older
 from hostd.sdk.platform.files import upload_mode
 from hostd.sdk.source import Entry
 from hostd.sdk.transfer.limits import UploadSize
 from hostd.sdk.transfer.outer_links import announce_path
 from hostd.sdk.transfer.quota_check import check_quotas
+from hostd.sdk.transfer.volume_reader import VolumeReader
 from hostd.sdk.transfer.volume_tree import VolumeTree
 from hostd.sdk.units import plain
 from hostd.sdk.upload import Contents
@@ -128,6 +130,8 @@ class VolumePut:
     def _send_step(
         self, step: list[Entry], number: int, upload: Upload, directory: str, *, skips_equal: bool
     ) -> None:
+        paths = (directory, *(each.remote for each in step), *(each.target or "" for each in step))
+        check_spellings(self._volume, paths)
         with self._contents.remembering(self._local, number):
             files = list(self._records(step, upload))
         upload.flush()
@@ -166,6 +170,18 @@ class VolumePut:
                     " or incomplete"
                 )
             yield record
+
+
+def check_spellings(volume: Volume, paths: Iterable[str]) -> None:
+    """Raise VersionMismatchError if the daemon would store one of these under another name."""
+    if (odd := next(filter(has_escapes, paths), None)) is not None:
+        reader = VolumeReader(volume)
+        reader.page("/", limit=1)
+        if not older.spells_names(reader.release):
+            raise VersionMismatchError(
+                f"the name {plain(odd)} needs hostd 0.7.0 in the cluster",
+                hint=f"rename the file, or wait until {older.UPGRADE_HINT}",
+            )
 
 
 def size_of(entry: Entry) -> int:

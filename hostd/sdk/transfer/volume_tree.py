@@ -10,11 +10,12 @@ from itertools import accumulate, dropwhile
 from typing import TYPE_CHECKING
 
 from hostd.errors import InvalidError
+from hostd.file_names import can_spell, spell
 from hostd.sdk.platform.files import upload_mode
 from hostd.sdk.source import Entry
 from hostd.sdk.transfer.outer_links import announce_found, announce_path
 from hostd.sdk.transfer.walk import Found, lies_in, walk
-from hostd.sdk.units import is_utf8, plain
+from hostd.sdk.units import plain
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -23,7 +24,7 @@ _BROKEN_LINKS = {errno.ENOENT: "it is a link to nothing", errno.ELOOP: "it is a 
 
 
 class VolumeTree:
-    """The entries of a local directory, each with its status and its path from the top."""
+    """The entries of a local directory, each with its status and its spelled path from the top."""
 
     def __init__(self, top: str, warn: Callable[[str], object], *, files_only: bool) -> None:
         """With ``files_only``, a link to a file counts as that file, and nothing else is kept."""
@@ -39,8 +40,8 @@ class VolumeTree:
         for found in walk(Found(self._top), self._unreadable):
             if not recursive and found.is_directory():
                 continue
-            if not is_utf8(found.path):
-                self.fail(found.local, "its name is not UTF-8")
+            if not can_spell(found.path):
+                self.fail(found.local, "its name is not valid Unicode")
                 continue
             try:
                 entry = self._entry(found)
@@ -48,7 +49,8 @@ class VolumeTree:
                 self._unreadable(found, error)
                 continue
             if entry is not None and (entry.kind == "file" or not self.files_only):
-                yield entry
+                target = entry.target and spell(entry.target)
+                yield entry._replace(remote=spell(entry.remote), target=target)
 
     def leave_out(self, local: str, why: str) -> None:
         """Warn of a name, once."""
@@ -99,13 +101,13 @@ def _inner_target(link: Found) -> str | None:
 
     The target stays as it is written unless it is absolute or makes a detour.
     """
-    if (inside := link.path_inside()) is None or not is_utf8(inside):
+    if (inside := link.path_inside()) is None or not can_spell(inside):
         return None
     written, above = os.readlink(link.local).replace(os.sep, "/"), link.ancestors()
     names = written.split("/")
     way = accumulate(names, os.path.join, initial=above[-1])
     if (
-        is_utf8(written)
+        can_spell(written)
         and not os.path.isabs(written)
         and ".." not in dropwhile(lambda name: name == "..", names)
         and all(lies_in(os.path.realpath(each), above[0]) for each in way)

@@ -102,7 +102,7 @@ def test_links_and_odd_names_are_listed_as_text_and_fetched(volume, tmp_path):
     found = {
         e.name: str(e.readlink()) if e.is_symlink() else e.read_text() for e in tmp_path.glob("*/*")
     }
-    assert found == {"a&b #%?\x1b[2J": "ada", "caf\\xe9": "ada", "last": "ada"}
+    assert found == {"a&b #%?\x1b[2J": "ada", "caf\udce9": "ada", "last": "ada"}
     assert volume.parties() == []
 
 

@@ -101,7 +101,7 @@ def test_links_by_a_detour_become_direct_and_one_to_an_outside_file_is_copied(vo
 
 def test_what_cannot_be_sent_is_named_and_the_rest_arrives(volume, tmp_path):
     (top := tmp_path / "d").mkdir()
-    for name in ("changes", "good", "gone", "bad\udcff"):
+    for name in ("changes", "good", "gone"):
         (top / name).write_text("text")
     for name, target in {"dangling": "absent", "loop": "loop", "outer": ".."}.items():
         (top / name).symlink_to(target)
@@ -114,10 +114,9 @@ def test_what_cannot_be_sent_is_named_and_the_rest_arrives(volume, tmp_path):
             (top / "gone").unlink()
             (top / "changes").write_text("longer text")
 
-    with pytest.raises(InvalidError, match="nor could 1 more"):
+    with pytest.raises(InvalidError, match="gone could not be sent"):
         put(volume, top, warn=warn)
     assert said == [
-        "bad\\xff is left out: its name is not UTF-8",
         "dangling is left out: it is a link to nothing",
         "loop is left out: it is a loop of links",
         "outer is left out: it is a link to a directory outside this one",
