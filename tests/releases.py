@@ -18,6 +18,7 @@ COMMITS = {
 }
 SCHEMAS = {"0.1.0": 2, "0.2.0": 3, "0.3.0": 4, "0.4.0": 5, "0.5.0": 6, "0.6.0": 7}
 """The schema of each release's state."""
+LAST = list(COMMITS)[-1]
 
 
 def unpack_release(version: str, directory: Path, *paths: str) -> Path:

@@ -9,12 +9,12 @@ import pytest
 
 from hostd import __version__
 from tests.cluster.lab import installed, wait_for
-from tests.releases import unpack_release
+from tests.releases import LAST, unpack_release
 from tests.support.small_lab import MIB, SmallLab
 
 pytestmark = [pytest.mark.cluster, pytest.mark.root, pytest.mark.long]
 
-OLD = "0.5.0"
+OLD = LAST
 
 
 @pytest.fixture

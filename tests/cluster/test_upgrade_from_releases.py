@@ -79,7 +79,7 @@ class Writers:
         assert self.committed() == self.written()
 
 
-@pytest.mark.parametrize("old", ["0.2.0", "0.3.0", "0.4.0", "0.5.0"])
+@pytest.mark.parametrize("old", ["0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0"])
 def test_work_goes_on_and_until_the_last_host_one_can_go_back(tmp_path, monkeypatch, old):
     monkeypatch.delenv("PYTHONPATH", raising=False)
     source = unpack_release(old, tmp_path)

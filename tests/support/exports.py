@@ -12,7 +12,7 @@ from blake3 import blake3
 
 from tests.cluster.lab import wait_for
 from tests.daemon_process import CACHE, ROOT, DaemonProcess, free_port
-from tests.releases import unpack_release
+from tests.releases import SCHEMAS, unpack_release
 from tests.support.backups import back_up
 from tests.support.small_lab import busybox_root
 from tests.unix_accounts import person
@@ -79,7 +79,7 @@ def filled_lab(version=None):
                 subprocess.run(["cp", "-a", top / "data", lab.data], check=True)
                 daemon.program = present
                 daemon.start()
-            _fetch(lab, ada, with_attempts=version in (None, "0.5.0"))
+            _fetch(lab, ada, with_attempts=version is None or SCHEMAS[version] >= 6)
         yield lab
 
 

@@ -8,10 +8,10 @@ import sys
 from hostd import __version__
 from tests.daemon_process import ROOT
 from tests.kept import kept
-from tests.releases import COMMITS, unpack_release
+from tests.releases import COMMITS, LAST, unpack_release
 from tests.support.tutorial import check_training, script_of_tutorial
 
-RELEASE = "0.4.0"
+RELEASE = LAST
 STEPS = [
     "the release runs a job",
     "upgraded",

@@ -1,4 +1,4 @@
-"""Every module of the last release can be imported by its released path."""
+"""Every module of the last releases can be imported by its released path."""
 
 import importlib.util
 import pickle
@@ -9,15 +9,19 @@ import pytest
 
 from hostd.moved_modules import MOVED
 from tests.daemon_process import ROOT
-from tests.releases import COMMITS, unpack_release
+from tests.releases import COMMITS, SCHEMAS, unpack_release
+
+RELEASES = [version for version, schema in SCHEMAS.items() if schema >= 6]
+"""Modules were first moved after 0.5.0."""
 
 
 def python(program, **options):
     return subprocess.check_output([sys.executable, "-c", program], timeout=120, **options).decode()
 
 
-def test_every_released_path_is_found():
-    listing = ["git", "ls-tree", "-r", "--name-only", COMMITS["0.5.0"], "hostd"]
+@pytest.mark.parametrize("version", RELEASES)
+def test_every_released_path_is_found(version):
+    listing = ["git", "ls-tree", "-r", "--name-only", COMMITS[version], "hostd"]
     paths = subprocess.check_output(listing, cwd=ROOT, text=True).split()
     gone = [path for path in paths if path.endswith(".py") and not (ROOT / path).exists()]
     names = [path.removesuffix(".py").replace("/", ".") for path in gone]
@@ -42,7 +46,8 @@ def test_start_loads_neither_the_table_nor_a_module_whose_name_a_package_has():
     assert {"hostd.moved_modules", "hostd.cli.cloud.commands"} & set(loaded.split()) == set()
 
 
-def test_client_of_the_last_release_opens_pickles_of_moved_classes(tmp_path):
+@pytest.mark.parametrize("version", RELEASES)
+def test_client_of_a_release_opens_pickles_of_moved_classes(tmp_path, version):
     from hostd.sdk.modal_names import modal_experimental, timeouts, tunnel_names
     from hostd.sdk.submission.job_files import JobFile
 
@@ -55,5 +60,5 @@ def test_client_of_the_last_release_opens_pickles_of_moved_classes(tmp_path):
     program = (
         "import hostd, pickle, sys; print(hostd.__version__, len(pickle.load(sys.stdin.buffer)))"
     )
-    release = unpack_release("0.5.0", tmp_path, "hostd")
-    assert python(program, cwd=release, input=pickle.dumps(classes)) == "0.5.0 4\n"
+    release = unpack_release(version, tmp_path, "hostd")
+    assert python(program, cwd=release, input=pickle.dumps(classes)) == f"{version} 4\n"

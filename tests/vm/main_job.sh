@@ -20,7 +20,7 @@ runs_version() {
 
 # After the upgrade, the job reads parts of its image and its volume that no cache has.
 # It waits in one process. While the daemon takes over a minute to start, as it does under emulation,
-# the hostd-fs of 0.4.0 takes a container for gone if its newest process has just ended.
+# the hostd-fs of a release may take a container for gone if its newest process has just ended.
 TRAINER='set -e
 echo before | tee checkpoint /tmp/unsaved /versioned/log /live/log >/dev/null
 exec 3>>checkpoint

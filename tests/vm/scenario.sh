@@ -15,7 +15,7 @@ SHARE=/share
 
 has_part() { grep -qw "$1" /share/parts; }
 
-# The hostctl of 0.4.0 gives the leader only this long to hash the archive.
+# The release's hostctl gives the leader only this long to hash the archive.
 upgrade() { hostctl --timeout 10m upgrade apply /share/next/hostd-*.tar; }
 
 trap finish EXIT

@@ -17,6 +17,7 @@ from tests.cluster.jobs import host_id_of
 from tests.cluster.lab import wait_for
 from tests.daemon_process import CACHE, DaemonProcess, free_port
 from tests.releases import SCHEMAS
+from tests.support import data_of_0_6
 from tests.support.backups import back_up, restored
 from tests.support.released_daemon import released_daemon
 
@@ -57,7 +58,7 @@ FAILS_ONCE = "if test -e model; then echo second > model; else echo first > mode
 PASSPHRASE = "a passphrase of the lab"
 
 
-@pytest.fixture(scope="module", params=["0.5.0", "0.4.0", "0.3.0", "0.2.0"])
+@pytest.fixture(scope="module", params=["0.6.0", "0.5.0", "0.4.0", "0.3.0", "0.2.0"])
 def release(request):
     version = request.param
     with tempfile.TemporaryDirectory(dir=CACHE) as name:
@@ -76,7 +77,13 @@ def release(request):
             if has_live_volume:
                 fill_live_volume(daemon, python)
             since_0_5 = fill_since_0_5(daemon, python, image) if SCHEMAS[version] >= 6 else None
+            since_0_6 = data_of_0_6.fill(daemon, python) if SCHEMAS[version] >= 7 else None
             back_up(daemon, top, "old-backup")
+            if since_0_6:
+                daemon.stop()
+                data_of_0_6.hold_a_job_for_a_former_name(daemon, python)
+                daemon.start()
+                data_of_0_6.queue_a_build(daemon, python, top / "project")
         assert read(top / "data", "PRAGMA user_version") == SCHEMAS[version]
         yield SimpleNamespace(
             top=top,
@@ -84,6 +91,7 @@ def release(request):
             image=image,
             since_0_3=since_0_3,
             since_0_5=since_0_5,
+            since_0_6=since_0_6,
             has_live_volume=has_live_volume,
         )
 
@@ -248,7 +256,7 @@ def test_a_backup_after_the_upgrade_has_its_jobs_logs(release):
         assert last_line(daemon, release) == "done"
 
 
-@pytest.mark.parametrize("release", ["0.5.0", "0.4.0", "0.3.0"], indirect=True)
+@pytest.mark.parametrize("release", ["0.6.0", "0.5.0", "0.4.0", "0.3.0"], indirect=True)
 @pytest.mark.parametrize("source", [pytest.param("home", marks=pytest.mark.long), "saved-copy"])
 def test_its_workspace_starts_and_is_saved_again(release, source):
     data = copy_of_data(release, source)
@@ -266,7 +274,7 @@ def test_its_workspace_starts_and_is_saved_again(release, source):
         assert output(daemon, "ssh", "dev", DESCRIBE) == changed
 
 
-@pytest.mark.parametrize("release", ["0.5.0"], indirect=True)
+@pytest.mark.parametrize("release", ["0.6.0", "0.5.0"], indirect=True)
 def test_its_curves_earlier_attempts_and_users_own_names_open(release, tmp_path):
     data, address = copy_of_data(release, "results"), f"127.0.0.1:{free_port()}"
     with DaemonProcess(data, **{"api.listen": address}) as daemon:
@@ -279,3 +287,50 @@ def test_its_curves_earlier_attempts_and_users_own_names_open(release, tmp_path)
         for user, token in release.since_0_5.tokens.items():
             access = {"HOSTD_URL": f"http://{address}", "HOSTD_TOKEN": token}
             assert output(daemon, *job, "cat /built; echo $KEY", **access) == f"built\nof-{user}\n"
+
+
+@pytest.fixture(scope="module")
+def upgraded(release):
+    data = copy_of_data(release, "upgraded")
+    assert read(data, "SELECT count(*) FROM former_host_names") == 1
+    assert read(data, "SELECT count(*) FROM jobs WHERE name = 'unbuilt' AND NOT ended_at_us") == 1
+    with DaemonProcess(data) as daemon:
+        wait_for("the new schema", lambda: read(data, "PRAGMA user_version") == SCHEMA_VERSION)
+        yield daemon
+
+
+@pytest.mark.parametrize("release", ["0.6.0"], indirect=True)
+class TestDataThatIsNewIn06:
+    def test_purged_files_stay_purged_and_a_changed_input_is_kept(self, upgraded, tmp_path):
+        purged = upgraded.hostctl("job", "get", "tasks_0", "--to", str(tmp_path))
+        assert "were purged" in purged.stderr
+        assert list(tmp_path.iterdir()) == []
+        assert "model" in output(upgraded, "job", "get", "tasks_1", "--list")
+        output(upgraded, "job", "get", "tuned", "--to", str(tmp_path))
+        assert (tmp_path / "hostd-inputs/in/model").read_text() == "tuned\n"
+
+    def test_a_failed_input_is_retried(self, release, upgraded):
+        hostd.Dict.from_name("scores", client=upgraded.client())["mended"] = True
+        output(upgraded, "calls", "retry", release.since_0_6.call)
+        call = hostd.FunctionCall.from_id(release.since_0_6.call, upgraded.client())
+        assert list(call.iter()) == ["GOOD", "BAD"]
+
+    def test_a_job_finds_its_host_by_a_former_name(self, upgraded):
+        output(upgraded, "job", "release", "for-host")
+        assert output(upgraded, "attach", "for-host") == "ran\n"
+
+    def test_a_queued_job_gets_its_image_from_its_recipe(self, upgraded):
+        assert output(upgraded, "attach", "unbuilt").endswith("from the recipe\n")
+
+    def test_the_limit_in_bytes_spares_its_versions_of_a_volume(self, upgraded):
+        def versions():
+            items = json.loads(output(upgraded, "--json", "volume", "versions", "models"))["items"]
+            return [each["version"] for each in items]
+
+        before = versions()
+        assert len(before) == data_of_0_6.REWRITES
+        job = ("submit", "--no-files", "--wait", "--volume", "models:/models", "sh", "-c")
+        for number in range(4):
+            output(upgraded, *job, data_of_0_6.REWRITE, f"new{number}")
+        wait_for("the limit", lambda: len(versions()) == len(before) + 3)
+        assert versions()[3:] == before

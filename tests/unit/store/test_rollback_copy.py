@@ -10,12 +10,13 @@ from hostd.clock import SystemClock
 from hostd.control.storage.holdings import StateRoots
 from hostd.errors import VersionMismatchError
 from hostd.store import SCHEMA_VERSION, Housekeeper, RecordHost, Store
+from hostd.store.files.history_limit import LimitHistory
 from hostd.store.files.read_leases import DropExpiredReadLeases, RenewReadLease
-from hostd.store.rollback.records import ReleaseRollbackContent
 from hostd.store.rollback.schema_upgrade import DIRECTORY, SchemaUpgrade
 from hostd.store.versions import RaiseSchema, version_of
+from tests.releases import LAST, SCHEMAS
 
-OLD, IMAGE, CLOCK = 6, "im-" + "a" * 26, SystemClock()
+OLD, IMAGE, CLOCK = SCHEMAS[LAST], "im-" + "a" * 26, SystemClock()
 
 
 class DaysLater(SystemClock):
@@ -101,4 +102,4 @@ async def test_nothing_newer_enters_a_state_that_cannot_be_copied(store, tmp_pat
     assert DIRECTORY in upgrade.problem
     assert store.schema == OLD
     with pytest.raises(VersionMismatchError):
-        await store.propose(ReleaseRollbackContent(at_us=1, path="", why="it is new"))
+        await store.propose(LimitHistory(at_us=1, volume_id="vo-1", version=1))
