@@ -127,6 +127,15 @@ class HasCopies(Protocol):
         ...
 
 
+@runtime_checkable
+class MayRot(Protocol):
+    """A source that is a single holder, whose copies the lab counts."""
+
+    async def suspect(self, d: Digest) -> None:
+        """Check a blob of which it has sent wrong bytes, so that a damaged copy stops counting."""
+        ...
+
+
 class DirectorySource:
     """A directory with blobs as ``ab/<62 hex>``: another host's ``cas/objects``, a network mount.
 

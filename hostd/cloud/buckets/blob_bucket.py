@@ -18,7 +18,10 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
+from blake3 import blake3
+
 from hostd.cloud.buckets.blob_place import (
+    DAMAGED,
     IMAGES,
     TRASH,
     BlobPlace,
@@ -36,9 +39,12 @@ from hostd.fs import ImageStore
 from hostd.fs.place_threads import SILENCE_S, PlaceThreads, for_all
 from hostd.fs.reclaim.partitions import PARTITIONS, is_image, partition_of
 from hostd.fs.sources import Gate, Sink, announce_size
-from hostd.ids import Digest, ImageId
+from hostd.ids import Digest, ImageId, digest, hex_of
+from hostd.log import get_logger
 from hostd.model.disk import BucketCollected
 from hostd.peer.storage.external import Role
+
+log = get_logger(__name__)
 
 ADDRESS: Final = "s3://"
 LISTED_PER_REQUEST: Final = 20
@@ -46,6 +52,7 @@ LISTED_PER_REQUEST: Final = 20
 ASSUMED_ENTRIES: Final = 200
 """The size of a directory that has not been listed yet."""
 QUICK_HASH_BYTES: Final = 1 << 20
+CHECK_WAIT_S: Final = 2.0
 MANIFESTS_FRESH_S: Final = 5.0
 """All manifests lie in one directory, whose listing serves each partition once within this time."""
 
@@ -100,6 +107,7 @@ class BlobBucket:
         self._manifests: dict[int, set[str]] = {}
         self._manifests_until_s = 0.0
         self._listing_manifests = asyncio.Lock()
+        self._checks: dict[Digest, asyncio.Task[bool]] = {}
 
     @contextlib.contextmanager
     def explaining(self) -> Iterator[None]:
@@ -269,6 +277,51 @@ class BlobBucket:
                 deliver(d, await self._reads.run(partial(self._read, d)))
 
         await for_all(digests, bring)
+
+    async def suspect(self, d: Digest) -> None:
+        """See ``MayRot``. The check of a large blob goes on after the wait."""
+        await asyncio.wait([self._check(d)], timeout=CHECK_WAIT_S)
+
+    async def without_damaged(self, names: Collection[str]) -> set[str]:
+        """See ``ExternalStore``. An S3 service checks its own disks, and charges for each read."""
+        damaged = set()
+
+        async def check(d: Digest) -> None:
+            if not await asyncio.shield(self._check(d)):
+                damaged.add(d)
+
+        if isinstance(self.place, NASDirectory):
+            await for_all((Digest(name) for name in names if not is_image(name)), check)
+        return set(names) - damaged
+
+    def _check(self, d: Digest) -> asyncio.Task[bool]:
+        if d not in self._checks:
+            self._checks[d] = asyncio.get_running_loop().create_task(self._verify(d))
+            self._checks[d].add_done_callback(lambda _: self._checks.pop(d))
+        return self._checks[d]
+
+    async def _verify(self, d: Digest) -> bool:
+        """Return whether the place has a blob whole. A damaged one is moved out of the store."""
+
+        def hash_of(progress: Progress) -> Digest:
+            hasher = blake3()
+            for piece in self._pieces(d, 0, None, lambda _: None):
+                progress()
+                hasher.update(piece)
+            return digest(hasher.hexdigest())
+
+        try:
+            if (found := await self._reads.run(hash_of)) == d:
+                return True
+            # It may be the last copy, and a faulty link does not give the same wrong bytes twice.
+            if await self._reads.run(hash_of) == found:
+                self._confirmations.forget(d)
+                move = partial(self.place.move, path_of(d), DAMAGED + hex_of(d), may_keep=False)
+                await self._writes.run(move)
+                log.error("a damaged blob was set aside", blob=d, store=self.name)
+        except (BlobMissingError, OSError) as error:
+            log.warning("a blob cannot be checked", blob=d, store=self.name, why=str(error))
+        return False
 
     async def fetch_manifest(self, image: ImageId) -> bytes:
         """Return an image's manifest."""

@@ -3,6 +3,7 @@
 blobs/ab/<62 hex>       blobs, as in a host's own store
 images/<id>.json        manifests
 trash/…                 the same two, for what the collection of garbage is about to delete
+trash/damaged/<64 hex>  blobs that did not hash to their names; only a person deletes them
 hostd-collector         names the cluster that may collect garbage here
 hostd-store             only in a directory: shows that its file system is mounted
 """
@@ -17,7 +18,7 @@ from typing import BinaryIO, Final, Protocol
 from hostd.fs.reclaim.partitions import is_image
 from hostd.ids import Digest, hex_of
 
-IMAGES, TRASH = "images", "trash/"
+IMAGES, TRASH, DAMAGED = "images", "trash/", "trash/damaged/"
 COLLECTOR_MARK, MOUNT_MARK, PROBE = "hostd-collector", "hostd-store", "hostd-probe"
 TOP_NAMES: Final = ("blobs", IMAGES, "trash", COLLECTOR_MARK, MOUNT_MARK, PROBE)
 _PATH: Final = re.compile(r"blobs/([0-9a-f]{2})/([0-9a-f]{62})|images/(im-[0-9a-z]{26})\.json")

@@ -29,6 +29,10 @@ class Confirmations:
             if len(times) > PER_PARTITION_MAX:
                 del times[next(iter(times))]
 
+    def forget(self, name: str) -> None:
+        """Note that a name is not there any more."""
+        self._times[partition_of(name)].pop(name, None)
+
     def among(self, names: Iterable[str], within_s: float) -> set[str]:
         """Return those that were there within this time."""
         since_s = time.monotonic() - within_s

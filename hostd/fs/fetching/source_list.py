@@ -14,7 +14,7 @@ from typing import Final, TypeVar
 from hostd.errors import BlobCorruptError, BlobError, BlobMissingError, Error
 from hostd.fs.fetching.away import HolderAwayError
 from hostd.fs.fetching.progress import Watch, Watchdog, current_watch
-from hostd.fs.sources import BlobSource, Bytes, HasCopies, Sink, may_return
+from hostd.fs.sources import BlobSource, Bytes, HasCopies, MayRot, Sink, may_return
 from hostd.ids import Digest
 from hostd.log import get_logger
 
@@ -110,16 +110,20 @@ class SourceList:
                 try:
                     return await ask(source)
                 except BlobCorruptError:
+                    if isinstance(source, MayRot):
+                        await source.suspect(d)
                     if not isinstance(source, HasCopies) or not await source.reject(d, offset):
                         raise
 
         return await self.ask(f"blob {d}", ask_every_copy, nowhere(d))
 
     async def reject_all(self, source: BlobSource, damaged: Iterable[Digest]) -> None:
-        """Tell a source which blobs of its last batch had wrong bytes."""
-        if isinstance(source, HasCopies):
-            for d in damaged:
+        """Tell a source of which whole blobs it has just sent wrong bytes."""
+        for d in damaged:
+            if isinstance(source, HasCopies):
                 await source.reject(d, 0)
+            elif isinstance(source, MayRot):
+                await source.suspect(d)
 
 
 def nowhere(d: Digest) -> BlobMissingError:

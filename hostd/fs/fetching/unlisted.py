@@ -26,7 +26,7 @@ from hostd.fs.fetching.buffers import Buffer
 from hostd.fs.fetching.source_list import SourceList
 from hostd.fs.fetching.threads import run_to_end
 from hostd.fs.fetching.window import in_order
-from hostd.fs.sources import BlobSource, HasCopies
+from hostd.fs.sources import BlobSource, HasCopies, MayRot
 from hostd.fs.stamps import stamp_of
 from hostd.fs.writer import BLOB_MODE
 from hostd.ids import Digest, digest, hex_of
@@ -163,6 +163,8 @@ class UnlistedBlob:
                 for copy in source.copies() if isinstance(source, HasCopies) else [source]:
                     with contextlib.suppress(BlobError, HolderAwayError):
                         return await attempt(SourceList([copy], self._sources.timeout_s))
+                if isinstance(source, MayRot):
+                    await source.suspect(self._name)
             raise
 
     async def _read(

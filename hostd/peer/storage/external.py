@@ -39,6 +39,10 @@ class ExternalStore(Protocol):
         """
         ...
 
+    async def without_damaged(self, names: Collection[str]) -> set[str]:
+        """Return those of the confirmed names whose bytes can be relied on. It may read them."""
+        ...
+
     async def save(self, names: Collection[str]) -> None:
         """Store these durably. This host has them, and they were not confirmed."""
         ...

@@ -18,7 +18,7 @@ from hostd.fs.sources import BATCH_BLOBS_MAX
 from hostd.ids import Digest, HostId
 from hostd.peer import exchange
 from hostd.peer.storage import messages
-from hostd.peer.storage.external import FOR_NAMING_S
+from hostd.peer.storage.external import FOR_NAMING_S, ExternalStore
 from hostd.peer.storage.holder import Holder
 from hostd.peer.storage.messages import (
     Content,
@@ -186,7 +186,7 @@ class Holders:
         others = placements.present() - {self.host_id} - unwell
         is_certain = placements.present() == placements.members()
         for batch in messages.batches(dict.fromkeys(names, 0)):
-            if placements.external is not None:
+            if placements.external is not None and check != "hash":
                 found |= placements.external.confirmed_lately(batch, FOR_NAMING_S)
             for hosts in ({self.host_id}, others, unwell):
                 if rest := [name for name in batch if name not in found]:
@@ -196,7 +196,7 @@ class Holders:
                     is_certain &= len(answers) == len(hosts)
             if placements.external is not None and (rest := [e for e in batch if e not in found]):
                 try:
-                    found |= await placements.external.confirm(rest)
+                    found |= await _find_in(placements.external, rest, check)
                 except (Error, OSError):
                     is_certain = False
         return Found(found, is_certain)
@@ -227,6 +227,12 @@ class Holders:
             await self._ask(host, messages.REPLACED, told, Nothing, self.here.note_replaced)
 
         await ask_all(self.placements.present().difference(self.placements.unwell()), tell)
+
+
+async def _find_in(external: ExternalStore, names: list[str], check: Check) -> set[str]:
+    found = external.confirmed_lately(names, FOR_NAMING_S)
+    found |= await external.confirm([name for name in names if name not in found])
+    return await external.without_damaged(found) if check == "hash" else found
 
 
 async def ask_all(
