@@ -1,15 +1,16 @@
 """Walks the instructions of a stage, keeps the scopes of ARG and ENV, and plans the steps.
 
 Scopes (Dockerfile reference, "ARG"): arguments before FROM are for FROM lines; a stage sees those
-that it declares again. Of an ENV and an ARG with one name the later counts, as in BuildKit. ARG
-values are environment of RUN. All words of an instruction see the variables as they were before it;
-only in ARG a default sees the names to its left.
+that it declares again, and inherits those of the stage that it is based on. Of an ENV and an ARG
+with one name the later counts, as in BuildKit. ARG values are environment of RUN. All words of an
+instruction see the variables as they were before it; only in ARG a default sees the names to its
+left.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 
 from hostd.build import mounts
 from hostd.build.context import Context
@@ -19,7 +20,7 @@ from hostd.build.expansion import ExpansionError, Word, expand_body
 from hostd.build.outline import Stages, declared_arguments, expanded, flag_value
 from hostd.build.patterns import EVERYTHING, ContextError, Selection
 from hostd.build.permissions import Permissions, parse_permissions
-from hostd.build.settings import Settings
+from hostd.build.settings import ArgumentScope, Settings
 from hostd.build.steps import Planner, RunWork
 from hostd.errors import DockerfileError, InvalidError
 
@@ -44,25 +45,27 @@ def plan_instructions(
     outer: Mapping[str, str],
     escape: str,
     stages: Stages,
-) -> set[str]:
-    """Append the steps of a stage's instructions to the planner; gives the names of its ARGs.
+    inherited: ArgumentScope | None = None,
+) -> ArgumentScope:
+    """Append the steps of a stage's instructions to the planner, and return its ARGs.
 
     Args:
         outer: values of the arguments before FROM, the platform's included.
         stages: what ``--from`` may name.
+        inherited: the ARGs of the stage that this one is based on.
 
     Raises:
         DockerfileError: with line and column.
     """
-    stage = _Stage(planner, context, build_args, outer, escape, stages)
+    stage = _Stage(planner, context, build_args, outer, escape, stages, inherited)
     for instruction in instructions:
         stage.step(instruction)
-    return stage.declared
+    return stage.scope
 
 
-def warn_unused(planner: Planner, build_args: Mapping[str, str], declared: set[str]) -> None:
+def warn_unused(planner: Planner, build_args: Mapping[str, str], declared: Collection[str]) -> None:
     """Note build arguments that no ARG took."""
-    unused = sorted(set(build_args) - declared - PREDEFINED_ARGS)
+    unused = sorted(set(build_args) - set(declared) - PREDEFINED_ARGS)
     if unused:
         names = ", ".join(unused)
         planner.add("ARG", warning=f"build arguments that no ARG declares: {names}")
@@ -79,13 +82,14 @@ class _Stage(Settings):
         outer: Mapping[str, str],
         escape: str,
         stages: Stages,
+        inherited: ArgumentScope | None,
     ) -> None:
-        super().__init__(planner, escape)
+        super().__init__(planner, escape, inherited or ArgumentScope())
         self._context = context
         self._build_args = build_args
         self._outer = outer
         self._stages = stages
-        self.declared: set[str] = set(outer)
+        self._declared = set(outer)
         self._handlers = {
             **self._setting_handlers,
             "FROM": self._from,
@@ -94,6 +98,11 @@ class _Stage(Settings):
             "ADD": self._copy,
             "ARG": self._arg,
         }
+
+    @property
+    def scope(self) -> ArgumentScope:
+        """The ARGs that are in force."""
+        return ArgumentScope(self._arguments, frozenset(self._declared))
 
     def step(self, instruction: Instruction) -> None:
         """Plan one instruction."""
@@ -115,7 +124,7 @@ class _Stage(Settings):
             build_args=self._build_args,
             outer=self._outer,
         )
-        self.declared.update(found)
+        self._declared.update(found)
         values = {name: value for name, value in found.items() if value is not None}
         self._arguments |= values
         self._overriding |= {k: v for k, v in values.items() if k in self._planner.config.env}

@@ -26,6 +26,7 @@ from hostd.build.copying import AnySource, CopyWork, Entry, Source, entry_of
 from hostd.build.dockerfile import Instruction
 from hostd.build.lines import LogicalLine
 from hostd.build.mounts import Mount
+from hostd.build.settings import ArgumentScope
 from hostd.build.steps import DirectoryWork, PlannedStep, Planner, RunWork, Wishes, Work, clean_path
 from hostd.errors import DockerfileError, InvalidError
 from hostd.ids import ImageId
@@ -81,6 +82,8 @@ class Plan:
         self._stages: Sequence[outline.StageText] = ()
         self._escape = "\\"
         self._contexts: dict[int, Context] = {}
+        self._scopes: dict[outline.Origin, ArgumentScope] = {}
+        """The ARGs of the stages that are planned."""
         self.target = 0
         """The stage that becomes the image."""
         first = recipe.steps[0]
@@ -112,6 +115,8 @@ class Plan:
     def steps(self, config: ImageConfig, stage: int | None = None) -> list[PlannedStep]:
         """All steps of a stage (the target, if none is named) on a base with this configuration.
 
+        A stage that is based on another must be planned after it, because it inherits its ARGs.
+
         Raises:
             DockerfileError: with line and column.
             InvalidError: a step of the SDK cannot be meant.
@@ -142,6 +147,7 @@ class Plan:
             build_args=step.build_args,
             outer=text.arguments,
             stages=outline.Stages(earlier, text.number),
+            inherited=self._scopes.get(text.base),
         )
         triggers = "\n".join(planner.take_triggers())
         at = text.instruction.line.position(0)
@@ -150,7 +156,7 @@ class Plan:
             error = text.instruction.problem("ONBUILD of the base image needs the whole context")
             error.fields["needs_context"] = True
             raise error
-        evaluate([*instructions, *text.body], escape=self._escape)
+        self._scopes[text.number] = evaluate([*instructions, *text.body], escape=self._escape)
 
     def _context(self, step: Dockerfile) -> Context:
         known = self._contexts.get(id(step))
@@ -263,7 +269,7 @@ def _json(args: Sequence[str]) -> str:
 def _plan_commands(step: Dockerfile, planner: Planner) -> None:
     """``dockerfile_commands``: instructions without FROM, on what there is."""
     script = dockerfile.parse(step.text)
-    declared = evaluation.plan_instructions(
+    scope = evaluation.plan_instructions(
         script.instructions,
         planner,
         context=Context(step.context),
@@ -272,7 +278,7 @@ def _plan_commands(step: Dockerfile, planner: Planner) -> None:
         escape=script.escape,
         stages=outline.Stages({}, 0),
     )
-    evaluation.warn_unused(planner, step.build_args, declared)
+    evaluation.warn_unused(planner, step.build_args, scope.declared)
 
 
 def _plan_run(step: Run, planner: Planner) -> None:

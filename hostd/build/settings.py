@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field
 
 from hostd.build.dockerfile import Instruction, parse
 from hostd.build.expansion import Word
@@ -23,13 +24,23 @@ _NEVER_TRIGGERS = ("ONBUILD", "FROM", "MAINTAINER")
 Handler = Callable[[Instruction], None]
 
 
+@dataclass(frozen=True, slots=True)
+class ArgumentScope:
+    """The ARGs at the end of a stage, with which each stage that is based on it begins."""
+
+    values: Mapping[str, str] = field(default_factory=dict)
+    """In the next stage, none of them hides an ENV of the same name."""
+    declared: frozenset[str] = frozenset()
+    """The names that the stage itself knows, also those without a value."""
+
+
 class Settings:
     """The configuration of one stage, as its instructions change it."""
 
-    def __init__(self, planner: Planner, escape: str) -> None:
+    def __init__(self, planner: Planner, escape: str, inherited: ArgumentScope) -> None:
         self._planner = planner
         self._escape = escape
-        self._arguments: dict[str, str] = {}
+        self._arguments = dict(inherited.values)
         """ARG values in force."""
         self._overriding: dict[str, str] = {}
         """Those that were declared after an ENV of the same name, and hide it until the next."""

@@ -311,3 +311,31 @@ def test_errors_name_line_and_column(text, line, column, message):
         plan(text)
     assert message in caught.value.text
     assert (caught.value.fields["line"], caught.value.fields["column"]) == (line, column)
+
+
+def last_run_of_stages(text, build_args):
+    """Plan all stages in their order, and return the variables of the last one's last command."""
+    stages = parse_recipe(Recipe(steps=[Dockerfile(text=text, build_args=build_args)]))
+    configs = []
+    for number in range(stages.target + 1):
+        base = stages.base(number)
+        steps = stages.steps(configs[base] if isinstance(base, int) else BASE, number)
+        configs.append(steps[-1].config if steps else BASE)
+    return {**dict(steps[-1].work.build_args), **steps[-1].config.env, **dict(steps[-1].work.env)}
+
+
+@pytest.mark.parametrize(
+    ("text", "build_args", "expected"),
+    [
+        ("ARG A=1\nFROM a", {}, "1"),
+        ("ARG A=1\nFROM a AS b\nFROM b", {"A": "2"}, "2"),
+        ("ARG A=1\nFROM a\nARG A", {}, "1"),
+        ("ARG A=1\nFROM a\nARG A=${A}2", {}, "12"),
+        ("ARG A=1\nFROM x", {"A": "2"}, None),
+        ("ARG A=1\nFROM a AS sibling\nARG A=2\nFROM a", {}, "1"),
+        ("ARG A=1\nENV A=2\nFROM a", {}, "2"),
+        ("ENV A=1\nARG A=2\nFROM a", {}, "1"),
+    ],
+)
+def test_a_stage_inherits_the_arguments_of_its_base_stage(text, build_args, expected):
+    assert last_run_of_stages(f"FROM x AS a\n{text}\nRUN y", build_args).get("A") == expected
