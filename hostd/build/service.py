@@ -260,6 +260,7 @@ class Builder:
         await asyncio.to_thread(self._sweep)
         async with asyncio.TaskGroup() as group:
             self._group = group
+            group.create_task(self._caches.keep_synced(), name="sync of build caches")
             self.begun.set()
             try:
                 while True:
