@@ -11,6 +11,7 @@ import asyncio
 import base64
 import binascii
 import contextlib
+import json
 import shutil
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
@@ -49,6 +50,8 @@ class Granted:
     """In base64."""
     agents: Agents
     shares_packages: bool = True
+    empties_caches_for: str = ""
+    """The id of the build, if it is forced: its cache mounts then begin empty, as in Docker."""
 
 
 class Attachments:
@@ -124,14 +127,17 @@ class Attachments:
                 continue
             if mount.kind == "cache":
                 first = await self._bind(f"{name}-{number}", files, stack) if files else None
+                # As in BuildKit, another owner, mode or first content makes another cache.
+                facts = (person, mount.id, mount.uid, mount.gid, mount.mode, files)
                 source = await stack.enter_async_context(
                     self._caches.use(
-                        f"mount {mount.id}",
+                        f"mount {json.dumps(facts)}",
                         sharing=mount.sharing,
                         mode=0o755 if mount.mode is None else mount.mode,
                         uid=mount.uid,
                         gid=mount.gid,
                         first=first,
+                        empty_for=order.empties_caches_for,
                     )
                 )
             elif mount.kind == "tmpfs":

@@ -115,7 +115,7 @@ def source_of_tree(name: str, tree: Tree) -> Source:
     entries = tuple(
         _entry(os.fsdecode(path[1:]), node) for path, node in tree.walk() if path != b"/"
     )
-    return Source(name=name, is_directory=True, entries=entries)
+    return Source(name=name, is_directory=True, entries=entries, mtime_ns=tree.root.mtime_ns)
 
 
 def _entry(path: str, node: Node, *, implicit: bool = False) -> Entry:

@@ -12,8 +12,8 @@ The context is a list of files that the client sent by content; nothing here tou
 from __future__ import annotations
 
 import difflib
-from collections.abc import Iterator, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, field, replace
 
 from hostd.build.copying import Entry, Source, entry_of, selected
 from hostd.build.patterns import (
@@ -41,6 +41,7 @@ class _Place:
 
     file: SourceFile | None = None
     children: dict[str, _Place] = field(default_factory=dict)
+    mtime_ns: int | None = None
 
     @property
     def is_directory(self) -> bool:
@@ -50,12 +51,19 @@ class _Place:
 class Context:
     """The files of a build context as a tree.
 
+    Args:
+        times_ns: the modification times by path, or None if the client has sent none.
+
     Raises:
         InvalidError: a path is absolute, leads out, stands twice or goes through a file.
     """
 
-    def __init__(self, files: Sequence[SourceFile]) -> None:
+    def __init__(
+        self, files: Sequence[SourceFile], times_ns: Mapping[str, int] | None = None
+    ) -> None:
         self._root = _Place()
+        self._has_times = times_ns is not None
+        self._times_ns = times_ns or {}
         for file in files:
             self._add(file)
 
@@ -68,14 +76,16 @@ class Context:
         if len(names) > DEPTH_MAX:
             raise InvalidError(f"{file.path[:80]!r}… is more than {DEPTH_MAX} directories deep")
         place = self._root
-        for name in names[:-1]:
-            place = place.children.setdefault(name, _Place())
+        for depth, name in enumerate(names[:-1], 1):
+            if name not in place.children:
+                place.children[name] = _Place(mtime_ns=self._times_ns.get("/".join(names[:depth])))
+            place = place.children[name]
             if not place.is_directory:
                 raise InvalidError(f"{file.path!r} goes through a file of the build context")
         last = place.children.setdefault(names[-1], _Place())
         if last.file is not None or (last.children and file.kind != "dir"):
             raise InvalidError(f"{file.path!r} stands twice in the build context")
-        last.file = file
+        last.file, last.mtime_ns = file, self._times_ns.get(file.path)
 
     def match(self, pattern: str, selection: Selection = EVERYTHING) -> list[Source]:
         """The sources that a word stands for; empty only for a pattern that matches nothing.
@@ -95,6 +105,7 @@ class Context:
         sources = []
         for path, place in found:
             source = _source_of(path[-1] if path else "", self._follow(path) or place)
+            source = replace(source, has_client_times=self._has_times)
             kept = selected(source, pattern, path, selection, self._directory_at)
             sources += [] if kept is None else [kept]
         return sources
@@ -102,7 +113,8 @@ class Context:
     def _directory_at(self, path: Sequence[str]) -> Entry:
         place = self._at(path)
         mode = 0o755 if place is None or place.file is None else place.file.mode
-        return Entry(path="/".join(path), kind="dir", mode=mode)
+        mtime_ns = None if place is None else place.mtime_ns
+        return Entry(path="/".join(path), kind="dir", mode=mode, mtime_ns=mtime_ns)
 
     def _named(self, pattern: str, names: list[str]) -> _Place:
         place = self._follow(names)
@@ -180,13 +192,14 @@ def _below(place: _Place, path: list[str]) -> Iterator[tuple[list[str], _Place]]
 def _source_of(name: str, place: _Place) -> Source:
     if not place.is_directory:
         assert place.file is not None
-        return Source(name=name, is_directory=False, entries=(entry_of(place.file, ""),))
+        entry = entry_of(place.file, "", place.mtime_ns)
+        return Source(name=name, is_directory=False, entries=(entry,))
     entries = tuple(_entry(path, below) for path, below in _below(place, []))
-    return Source(name=name, is_directory=True, entries=entries)
+    return Source(name=name, is_directory=True, entries=entries, mtime_ns=place.mtime_ns)
 
 
 def _entry(path: list[str], place: _Place) -> Entry:
     joined = "/".join(path)
     if place.file is None:
-        return Entry(path=joined, kind="dir", mode=0o755)
-    return entry_of(place.file, joined)
+        return Entry(path=joined, kind="dir", mode=0o755, mtime_ns=place.mtime_ns)
+    return entry_of(place.file, joined, place.mtime_ns)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import stat
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 
@@ -25,8 +26,15 @@ class Entry:
     data: bytes | None = None
     size_bytes: int = 0
     target: str = ""
+    mtime_ns: int | None = None
+    """It is in no key. With None, the entry gets the time at which it is copied."""
     node: Node | None = None
     """What it is in another image: kind ``node``, and all else stands there."""
+
+    @property
+    def is_file(self) -> bool:
+        """Whether it is a regular file."""
+        return self.kind == "file" if self.node is None else stat.S_ISREG(self.node.mode)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -38,6 +46,10 @@ class Source:
     entries: tuple[Entry, ...]
     is_download: bool = False
     """ADD does not unpack it."""
+    mtime_ns: int | None = None
+    """The time of a directory itself, if it is known."""
+    has_client_times: bool = False
+    """Its files have the times of the client's files, or come from a stage that has seen those."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -85,7 +97,7 @@ class CopyWork:
     """``--link``: copied as into an empty image, which is then laid over the real one."""
 
 
-def entry_of(file: SourceFile, path: str) -> Entry:
+def entry_of(file: SourceFile, path: str, mtime_ns: int | None = None) -> Entry:
     """A file of a client as an entry at another path.
 
     Raises:
@@ -102,6 +114,7 @@ def entry_of(file: SourceFile, path: str) -> Entry:
         digest=file.digest if file.kind == "file" else None,
         size_bytes=file.size_bytes if file.kind == "file" else 0,
         target=file.target or "" if file.kind == "symlink" else "",
+        mtime_ns=mtime_ns,
     )
 
 
@@ -124,7 +137,7 @@ def selected(
         last = len(path) + 1 if source.is_directory else len(path)
         above = [directory_at(path[:end]) for end in range(first + 1, last)]
         entries = [*_moved(above, first), *_below(source.entries, "/".join(path[first:]))]
-        source = Source(name="", is_directory=True, entries=tuple(entries))
+        source = replace(source, name="", is_directory=True, entries=tuple(entries), mtime_ns=None)
     if not source.is_directory:
         return None if selection.is_excluded(source.name) else source
     kept = (entry for entry in source.entries if not selection.is_excluded(entry.path))

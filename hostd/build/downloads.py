@@ -13,6 +13,7 @@ from collections import OrderedDict
 from collections.abc import AsyncIterator, Callable
 from contextlib import aclosing
 from dataclasses import dataclass, replace
+from email.utils import parsedate_to_datetime
 from urllib.parse import unquote, urlsplit
 
 import aiohttp
@@ -26,6 +27,7 @@ from hostd.errors import RegistryError
 from hostd.fs import CAS
 from hostd.ids import Digest
 from hostd.memory import PIECE_BYTES
+from hostd.model.files import TIME_NS_MAX
 
 UNNAMED = "__unnamed__"
 """BuildKit's name for the file of an address without a path."""
@@ -70,7 +72,13 @@ class Downloads:
         if wanted.checksum not in ("", found.sha256):
             text = f"digest mismatch {found.sha256}: {wanted.checksum}"
             raise problem(text, line=line, column=column)
-        entry = Entry(path="", mode=FILE_MODE, digest=found.digest, size_bytes=found.size_bytes)
+        entry = Entry(
+            path="",
+            mode=FILE_MODE,
+            digest=found.digest,
+            size_bytes=found.size_bytes,
+            mtime_ns=_time_ns(found.modified),
+        )
         return Source(
             name=name, is_directory=False, entries=(entry,), is_download=not wanted.is_unpacked
         )
@@ -109,6 +117,15 @@ class Downloads:
         with await asyncio.to_thread(self._cas.path(digest).open, "rb") as file:
             while piece := await asyncio.to_thread(file.read, PIECE_BYTES):
                 yield piece
+
+
+def _time_ns(last_modified: str) -> int | None:
+    """Return the time of a ``Last-Modified`` header, which the file gets as under Docker."""
+    try:
+        seconds = int(parsedate_to_datetime(last_modified).timestamp())
+    except (ValueError, OverflowError):
+        return None
+    return min(max(seconds * 10**9, 0), TIME_NS_MAX)
 
 
 async def follow(client: HTTPClient, url: str, headers: dict[str, str]) -> tuple[str, int]:

@@ -179,6 +179,7 @@ class Executor:
             has_network=work.has_network,
             has_sdk=work.has_sdk,
             shares_packages=granted.shares_packages,
+            empties_caches_for=granted.empties_caches_for,
         )
 
     async def _image_of(self, mount: Mount, digests: Mapping[str, Digest]) -> ImageId | None:

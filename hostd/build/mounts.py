@@ -1,6 +1,6 @@
 """``RUN --mount``: what a step sees that is no part of its layer.
 
-cache    a directory that later builds find again; in no key
+cache    a directory that later builds of the same user find again; its content is in no key
 bind     files of the context, of a stage or of an image; what is written there is discarded
 tmpfs    an empty directory in memory, discarded
 secret   a file (or variable) from whoever builds; in no key, log or layer
@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import csv
 import difflib
+import posixpath
 import re
 from dataclasses import dataclass
 
@@ -118,6 +119,8 @@ def mount_of(options: dict[str, str], target: str, files: AnySource | None) -> M
             target = f"/run/secrets/{name}"
     if kind == "ssh":
         name = options.get("id") or "default"
+    if kind == "cache" and not options.get("id"):
+        name = posixpath.normpath(name)
     sharing = options.get("sharing", "shared").lower()
     if sharing not in ("shared", "locked", "private"):
         raise InvalidError(f"sharing is {sharing[:40]!r}, expected shared, locked or private")

@@ -34,3 +34,5 @@ class StepOrder(msgspec.Struct, frozen=True, kw_only=True):
     has_network: bool
     has_sdk: bool
     shares_packages: bool
+    empties_caches_for: str = ""
+    """The id of the build, if its cache mounts begin empty."""

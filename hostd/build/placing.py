@@ -4,15 +4,15 @@ Everything is decided on the tree in memory: links in the image are followed ins
 looked up in its own /etc/passwd, and no path of the host takes part. Result is a new tree. As
 in BuildKit, the destination keeps its attributes and directories below it get those of the source.
 
-Modification times come from the content, not from the client: the same files make the same image.
-They differ between contents, because a ``.pyc`` of an older file with the same size and time would
-be taken for the newer one's.
+Files keep the modification times of their sources. A file without one, such as a heredoc, gets the
+present time, so that ``make`` takes it for new.
 """
 
 from __future__ import annotations
 
 import os
 import stat
+import time
 from collections.abc import Iterator, Mapping
 
 from hostd.build.binding import source_of_tree
@@ -23,7 +23,7 @@ from hostd.build.steps import DirectoryWork
 from hostd.build.unpacking import unpack_stream
 from hostd.errors import InvalidError
 from hostd.fs import ImageStore, Node, Tree, directory, merge_layer, place, symlink
-from hostd.fs.image import SOURCE_MTIME_NS, source_mtime_ns
+from hostd.fs.image import SOURCE_MTIME_NS
 from hostd.ids import Digest
 from hostd.memory import PIECE_BYTES
 
@@ -75,11 +75,13 @@ def place_copies(
             f"several files match, and {work.destination} is not a directory",
             hint=f"write {work.destination}/",
         )
+    now_ns = time.time_ns()
     for source in work.sources:
         owned: dict[int, Node] = {}
         assert isinstance(source, Source), "the sources of a step are bound before it is done"
         if work.unpack and (unpacked := _unpacked(source, images, digests)) is not None:
             source = unpacked
+        layer.directory_mtime_ns = _directory_time(source)
         at = destination
         if into and not source.is_directory:
             at = _join(destination, os.fsencode(source.name))
@@ -89,9 +91,17 @@ def place_copies(
             if entry.node is not None:
                 node = _foreign(entry.node, work, layer.owner, owned)
             else:
-                node = _node(entry, work, layer.owner, images, digests)
+                node = _node(entry, work, layer.owner, images, digests, now_ns)
             layer.put(_join(at, os.fsencode(entry.path)), node)
     return layer.over(parent)
+
+
+def _directory_time(source: Source) -> int:
+    """Return the time of directories that are made for a source: its own, or its newest entry's."""
+    if source.mtime_ns is not None:
+        return source.mtime_ns
+    times = (entry.node.mtime_ns if entry.node else entry.mtime_ns for entry in source.entries)
+    return max(filter(None, times), default=SOURCE_MTIME_NS)
 
 
 def _foreign(node: Node, work: CopyWork, owner: tuple[int, int], owned: dict[int, Node]) -> Node:
@@ -117,15 +127,16 @@ def _node(
     owner: tuple[int, int],
     images: ImageStore,
     digests: Mapping[str, Digest],
+    now_ns: int,
 ) -> Node:
     uid, gid = owner
+    mtime_ns = now_ns if entry.mtime_ns is None else entry.mtime_ns
     if entry.kind == "symlink":
-        return symlink(os.fsencode(entry.target), uid=uid, gid=gid, mtime_ns=SOURCE_MTIME_NS)
+        return symlink(os.fsencode(entry.target), uid=uid, gid=gid, mtime_ns=mtime_ns)
     mode = applied(work.mode, entry.mode, is_directory=entry.kind == "dir")
     if entry.kind == "dir":
-        return directory(mode, uid=uid, gid=gid, mtime_ns=SOURCE_MTIME_NS)
+        return directory(mode, uid=uid, gid=gid, mtime_ns=mtime_ns)
     digest = _content(entry, images, digests)
-    mtime_ns = source_mtime_ns(digest)
     return images.file_node(digest, mode, uid=uid, gid=gid, mtime_ns=mtime_ns)
 
 
@@ -145,6 +156,8 @@ class _Layer:
         self._resolved: dict[bytes, bytes] = {}
         self._made: set[bytes] = {b"/"}
         self.owner = owner
+        self.directory_mtime_ns = SOURCE_MTIME_NS
+        """The time of the directories that ``make_directories`` makes."""
 
     def put(self, path: bytes, node: Node) -> None:
         """Put a node at a path; links on the way are followed, at the end they are replaced."""
@@ -172,7 +185,7 @@ class _Layer:
             raise InvalidError(f"{os.fsdecode(path)} is there and is not a directory")
         if existing is None:
             uid, gid = self.owner
-            mtime_ns = SOURCE_MTIME_NS
+            mtime_ns = self.directory_mtime_ns
             place(
                 self._root,
                 path,

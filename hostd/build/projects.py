@@ -11,6 +11,7 @@ from blake3 import blake3
 
 from hostd.build.copying import AnySource
 from hostd.build.mounts import Mount
+from hostd.build.source_times import can_be_compared
 from hostd.build.steps import RunWork
 from hostd.errors import Error, ImageBuildError
 from hostd.fs import FileSystem, ImageStore, Tree
@@ -29,6 +30,9 @@ _PROGRAM_REVISION = "7e2a48e9f56206bf64374ecd9ad0ad9d018c6ae03dde72a7095640f0b12
 A change of it makes every lab build all its projects again, which can take hours and may resolve
 other versions. So change it only if the new program cannot work on the images of the earlier one.
 """
+_MAKEFILE = re.compile(r"(?i)(^|/)(gnu)?makefile$|\.(mk|ninja)$")
+_INPUT_THAT_DIFFERS = {"/modification times": "unknown"}
+"""No project has this path, so whoever compares the inputs asks for the step to run again."""
 _AGENT_SOCKET = "/run/hostd/ssh-agent"
 _START = f"""\
 for needs in "and __import__('importlib.util').util.find_spec('pip')" ""; do
@@ -78,7 +82,12 @@ def work_of(step: SetUpProject, files: AnySource, secrets: Sequence[Mount]) -> R
     return RunWork(
         args=("/bin/sh", "-c", _START),
         stdin=msgspec.json.encode(
-            {"plan": step.plan, "git_tag": step.git_tag, "known_hosts": step.known_hosts}
+            {
+                "plan": step.plan,
+                "git_tag": step.git_tag,
+                "known_hosts": step.known_hosts,
+                "has_times": step.times_ns is not msgspec.UNSET,
+            }
         ),
         mounts=(Mount(kind="bind", target=SOURCE, files=files, read_only=True), *lent),
         has_sdk=True,
@@ -108,18 +117,39 @@ class _Input(msgspec.Struct):
     plan: ProjectPlan
 
 
+class _StoredReport(ProjectReport, frozen=True, kw_only=True):
+    """A report as it stands in an image."""
+
+    has_times: bool = False
+    """The step saw the real modification times of the project's files."""
+
+    def may_depend_on_wrong_times(self) -> bool:
+        """Return whether a tool such as ``make`` may have kept an outdated file of the project."""
+        if self.has_times:
+            return False
+        return can_be_compared(self.inputs) or any(map(_MAKEFILE.search, self.inputs))
+
+
 class Reports:
     """Reads the reports that such steps leave in their images."""
 
     def __init__(self, images: ImageStore, fs: FileSystem) -> None:
         self._images, self._fs = images, fs
 
-    async def of_image(self, image: ImageId) -> ProjectReport:
-        """Return the report of a finished image, without loading its tree."""
+    async def of_image(self, image: ImageId, *, wants_times: bool) -> ProjectReport:
+        """Return the report of a finished image, without loading its tree.
+
+        Args:
+            wants_times: whoever asks can run the step again with the files' real times.
+        """
         index = await asyncio.to_thread(self._images.open_index, image)
         if (nid := index.resolve(REPORT)) is None:
             raise _unusable("it is missing")
-        return await self._decoded(index.inline_data(nid), index.digest(nid))
+        stored = await self._decoded(index.inline_data(nid), index.digest(nid))
+        inputs = stored.inputs
+        if wants_times and stored.may_depend_on_wrong_times():
+            inputs = {**inputs, **_INPUT_THAT_DIFFERS}
+        return ProjectReport(inputs=inputs, variables=stored.variables, warnings=stored.warnings)
 
     async def activated(self, config: ImageConfig, tree: Tree) -> ImageConfig:
         """Return the configuration with the variables that the step has exported."""
@@ -129,12 +159,12 @@ class Reports:
         report = await self._decoded(node.inline, node.digest)
         return msgspec.structs.replace(config, env={**config.env, **report.variables})
 
-    async def _decoded(self, data: bytes | None, digest: Digest | None) -> ProjectReport:
+    async def _decoded(self, data: bytes | None, digest: Digest | None) -> _StoredReport:
         if not data and digest is not None:
             await self._fs.have_blob(digest)
             data = await asyncio.to_thread(self._images.cas.read, digest)
         try:
-            return msgspec.json.decode(data or b"", type=ProjectReport)
+            return msgspec.json.decode(data or b"", type=_StoredReport)
         except msgspec.DecodeError as error:
             raise _unusable(str(error)) from None
 

@@ -12,7 +12,7 @@ from __future__ import annotations
 import base64
 import binascii
 import os
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import assert_never
@@ -20,7 +20,7 @@ from typing import assert_never
 import msgspec
 from blake3 import blake3
 
-from hostd.build import dockerfile, evaluation, outline, projects
+from hostd.build import dockerfile, evaluation, outline, projects, source_times
 from hostd.build.context import Context
 from hostd.build.copying import AnySource, CopyWork, Entry, Source, entry_of
 from hostd.build.dockerfile import Instruction
@@ -161,7 +161,7 @@ class Plan:
     def _context(self, step: Dockerfile) -> Context:
         known = self._contexts.get(id(step))
         if known is None:
-            known = self._contexts[id(step)] = Context(step.context)
+            known = self._contexts[id(step)] = Context(step.context, _times_of(step))
         return known
 
     def _all_declared(self) -> set[str]:
@@ -219,7 +219,7 @@ def _plan_step(step: Step, planner: Planner) -> None:
         case Call():
             _plan_call(step, planner)
         case SetUpProject():
-            files = _copy_work(Copy(files=step.files or [])).sources[0]
+            files = _copy_work(Copy(files=step.files or [], times_ns=step.times_ns)).sources[0]
             title = projects.without_values(step.title)
             planner.add(f"RUN {title}", work=projects.work_of(step, files, _secret_mounts(step)))
         case Copy():
@@ -272,7 +272,7 @@ def _plan_commands(step: Dockerfile, planner: Planner) -> None:
     scope = evaluation.plan_instructions(
         script.instructions,
         planner,
-        context=Context(step.context),
+        context=Context(step.context, _times_of(step)),
         build_args=step.build_args,
         outer=outline.platform_arguments(),
         escape=script.escape,
@@ -335,18 +335,25 @@ def _plan_call(step: Call, planner: Planner) -> None:
     planner.add(f"CALL {step.module}.{step.function}", work=work, force=step.force)
 
 
+def _times_of(step: Copy | Dockerfile) -> Mapping[str, int] | None:
+    return None if step.times_ns is msgspec.UNSET else step.times_ns
+
+
 def _copy_work(step: Copy) -> CopyWork:
     """Files with final paths are the contents of a directory that lies over the root."""
     entries: dict[str, Entry] = {}
+    times_ns = _times_of(step)
     for file in step.files:
         path = clean_path(file.path)
         if not file.path.startswith("/") or path == "/":
             raise InvalidError(f"copy: path is {file.path!r}, expected an absolute path of a file")
         if path in entries:
             raise InvalidError(f"copy: {file.path!r} stands twice")
-        entries[path] = entry_of(file, path[1:])
+        entries[path] = entry_of(file, path[1:], times_ns.get(file.path) if times_ns else None)
     ordered = tuple(entries[path] for path in sorted(entries))
-    source = Source(name="", is_directory=True, entries=ordered)
+    source = Source(
+        name="", is_directory=True, entries=ordered, has_client_times=times_ns is not None
+    )
     return CopyWork(sources=(source,), destination="/", into_directory=True, owner=step.owner)
 
 
@@ -364,16 +371,33 @@ def base_key(image_id: ImageId | None) -> str:
     return _hash(b"base", image_id or "scratch")
 
 
-def layer_keys(base: str, steps: Sequence[PlannedStep]) -> list[str]:
+def layer_keys(
+    base: str,
+    steps: Sequence[PlannedStep],
+    *,
+    earlier: Sequence[PlannedStep] = (),
+    person: str = "",
+) -> list[str]:
     """For each step the key of the files after it; steps without work repeat the one before.
 
     Sources of other stages must have been bound (``binding.py``): their content is in the keys.
+
+    Args:
+        earlier: the steps that have led to ``base``.
+        person: whose cache mounts the steps get. What they make of them is that person's too.
     """
     keys: list[str] = []
     key = base
+    follows_timed_files = source_times.has_timed_files(earlier)
     for step in steps:
         if step.work is not None:
-            key = _hash(b"layer", [key, _canonical(step.work, step.config)])
+            facts = [key, _canonical(step.work, step.config)]
+            follows_timed_files = follows_timed_files or source_times.has_timed_files([step])
+            if source_times.depends_on_times(step, follows_timed_files=follows_timed_files):
+                facts.append("real times")
+            if step.has_cache_mount:
+                facts.append({"caches of": person})
+            key = _hash(b"layer", facts)
         keys.append(key)
     return keys
 

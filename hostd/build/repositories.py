@@ -15,8 +15,9 @@ import re
 import shutil
 import ssl
 import subprocess
+import time
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from urllib.parse import urlsplit
 
@@ -92,7 +93,7 @@ class Repositories:
             raise _at(wanted, error) from error
         finally:
             await asyncio.to_thread(shutil.rmtree, own, ignore_errors=True)
-        return source_of_tree("", tree)
+        return await asyncio.to_thread(_as_checked_out, source_of_tree("", tree))
 
     async def _fetched(self, git: _Git, url: str, address: Address, *, keeps_git: bool) -> Tree:
         await git("init", "--quiet", "--bare", "--template=")
@@ -209,6 +210,16 @@ async def _guarded(url: str, site: Site) -> tuple[str, dict[str, str]]:
         environ["GIT_CONFIG_KEY_0"] = "http.curloptResolve"
         environ["GIT_CONFIG_VALUE_0"] = f"{parts.hostname}:{port}:{','.join(addresses)}"
     return url, environ
+
+
+def _as_checked_out(source: Source) -> Source:
+    """Give the files the present time, as git does. A commit may be older than the last build."""
+    now_ns = time.time_ns()
+    entries = (
+        replace(entry, node=entry.node and entry.node.replace(mtime_ns=now_ns))
+        for entry in source.entries
+    )
+    return replace(source, entries=tuple(entries), mtime_ns=now_ns)
 
 
 def _certificates(site: Site) -> bytes:

@@ -21,6 +21,8 @@ from dataclasses import replace
 from enum import Enum
 from pathlib import Path
 
+from msgspec import UNSET
+
 from hostd.build.agents import Agents
 from hostd.build.attachments import Granted
 from hostd.build.caches import Caches
@@ -55,7 +57,7 @@ from hostd.errors import (
 from hostd.fs import CAS, ImageStore, RootFS, Tree
 from hostd.ids import BuildId, ImageId, new_id
 from hostd.log import get_logger
-from hostd.model import BuildEvent, BuildRequest, From, ImageConfig, PushRequest, Recipe
+from hostd.model import BuildEvent, BuildRequest, Dockerfile, From, ImageConfig, PushRequest, Recipe
 from hostd.model.builds import BuildInfo
 from hostd.model.projects import ProjectReport, SetUpProject
 from hostd.runtime import ContainerSpec
@@ -295,13 +297,14 @@ class Builder:
         """
         key = request_key(request.recipe, force=request.force, pull=request.pull)
         who = requester or Requester()
-        if has_own_names:
+        steps = request.recipe.steps
+        # A Dockerfile may have cache mounts, also through ONBUILD, and those are each user's own.
+        if has_own_names or any(isinstance(step, Dockerfile) for step in steps):
             key += f" of {who.owner}"
         if mode is Mode.LOCAL and request.name:
             mode = Mode.REPLICATED
         key += f" {mode.value}"
         build = self._begin(key, lambda build: self._make(build, request, who, mode), who.owner)
-        steps = request.recipe.steps
         claim = Claim(
             who.owner,
             since_us=build.summary.info.created_at_us,
@@ -497,7 +500,12 @@ class Builder:
             request=request,
             requester=replace(requester, on_request=build.allocation_ids.append),
             events=build.log,
-            granted=Granted(request.secrets, build.agents, request.shares_packages),
+            granted=Granted(
+                request.secrets,
+                build.agents,
+                request.shares_packages,
+                empties_caches_for=build.id if request.force else "",
+            ),
             layers=self._layers,
             bases=self._bases,
             executor=self.executor,
@@ -509,8 +517,9 @@ class Builder:
             is_lookup=mode is Mode.LOOKUP,
         )
         image = await self._replicated(build, shop, mode)
-        if isinstance(request.recipe.steps[-1], SetUpProject):
-            build.report = await self._reports.of_image(image)
+        if isinstance(last := request.recipe.steps[-1], SetUpProject):
+            wants_times = last.times_ns is not UNSET
+            build.report = await self._reports.of_image(image, wants_times=wants_times)
         await self.note_use(image, requester.owner)
         # Names that came with requests which joined meanwhile are given as well.
         while build.claims:

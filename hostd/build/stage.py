@@ -15,11 +15,11 @@ import asyncio
 import contextlib
 import time
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from hostd.build.attachments import Granted
 from hostd.build.binding import bound, match_tree
-from hostd.build.copying import RemoteSource, Source, selected
+from hostd.build.copying import CopyWork, RemoteSource, Source, selected
 from hostd.build.dispatch import Dispatcher
 from hostd.build.downloads import Downloads
 from hostd.build.eventlog import EventLog
@@ -30,6 +30,7 @@ from hostd.build.python.other_images import installs_packages
 from hostd.build.recipe import base_key, image_key, layer_keys
 from hostd.build.repositories import Repositories
 from hostd.build.resolution import Bases, FoundBase
+from hostd.build.source_times import has_timed_files, warning_for, with_present_times
 from hostd.build.steps import PlannedStep, RunWork
 from hostd.errors import BlobError, CancelledError, ImageBuildError
 from hostd.fs import Tree
@@ -153,6 +154,8 @@ class Stage:
         self._keys: list[str] = []
         """Of the files before the first step, and after each of them; as far as they are known."""
         self._final_key = ""
+        self._has_reused_layer = False
+        """Some of its files come from the cache, with the times of an earlier build."""
         self.config: ImageConfig = steps[-1].config if steps else base.config
         # Result of the search in the cache, then the image. Never set when the build fails.
         loop = asyncio.get_running_loop()
@@ -168,6 +171,11 @@ class Stage:
     def files_key(self) -> str:
         """The key of its last layer; known when it is done."""
         return self._keys[-1]
+
+    def _steps_before(self, end: int | None = None) -> list[PlannedStep]:
+        """Return the steps of the stages that it is based on, and its own before ``end``."""
+        inherited = self._base._steps_before() if isinstance(self._base, Stage) else []
+        return [*inherited, *self._steps[:end]]
 
     async def wait_cached(self) -> bool:
         """Whether nothing of it had to be made; known early."""
@@ -200,6 +208,7 @@ class Stage:
         if isinstance(base, Stage):
             image = await base.wait_image()
             self._keys = [base.files_key]
+            self._has_reused_layer = base._has_reused_layer
             self._add_cached(0, self._base_text)
             return image
         found = await self._shop.bases.find_made(base)
@@ -226,7 +235,12 @@ class Stage:
                 found = {source: await self._fetched(source) for source in wanted}
                 self._steps[number] = bound(step, found)
         steps = self._steps[done:end]
-        self._keys += await asyncio.to_thread(layer_keys, self._keys[-1], steps)
+        person = ""
+        if any(step.has_cache_mount for step in steps):
+            person = await self._shop.layers.cache_key_of(self._shop.requester.owner)
+        self._keys += await asyncio.to_thread(
+            layer_keys, self._keys[-1], steps, earlier=self._steps_before(done), person=person
+        )
         if end == len(self._steps):
             self._final_key = image_key(self._keys[-1], self.config)
 
@@ -237,9 +251,11 @@ class Stage:
             found = await origin.source(source, site)
             kept = selected(found, "", [found.name], source.selection)
             return [] if kept is None else [kept]
-        image = await self.inputs[source.origin].wait_image()
-        tree = await self._tree(image)
-        return await asyncio.to_thread(match_tree, tree, source)
+        stage = self.inputs[source.origin]
+        tree = await self._tree(await stage.wait_image())
+        matches = await asyncio.to_thread(match_tree, tree, source)
+        has_client_times = has_timed_files(stage._steps_before())
+        return [replace(each, has_client_times=has_client_times) for each in matches]
 
     async def _find_all(self) -> ImageId | None:
         """The finished image, if the very same was made before."""
@@ -265,6 +281,7 @@ class Stage:
         return start, None
 
     def _add_all_cached(self, start: int, end: int) -> None:
+        self._has_reused_layer |= end > start
         for number, step in enumerate(self._steps[start:end], start + 1):
             self._add_cached(number, step.text)
 
@@ -280,6 +297,7 @@ class Stage:
         """Make the steps, in parts that end before a step whose sources are not there yet."""
         tree: Tree | None = None
         start = 0
+        has_old_times = self._has_reused_layer
         while start < len(self._steps):
             end = max(start + 1, self._next_unbound(start + 1))
             await self._bind(end)
@@ -290,10 +308,31 @@ class Stage:
                 done, found = await self._find_start(start, end)
             if found is not None:
                 self._add_all_cached(start, done)
-                image, tree = found, None
+                image, tree, has_old_times = found, None, True
+            if has_old_times and done < end and image is not None:
+                image, has_old_times = await self._with_present_times(image, done), False
             image, tree = await self._make(done, end, image, tree)
             start = end
         return await self._finish(tree, image)
+
+    async def _with_present_times(self, image: ImageId, done: int) -> ImageId:
+        """Return the layer of the first ``done`` steps as the commands after them must see it."""
+        cached, ahead = self._steps_before(done), self._steps[done:]
+        has_copies = any(isinstance(step.work, CopyWork) for step in cached)
+        if not (has_copies and any(isinstance(step.work, RunWork) for step in ahead)):
+            return image
+        tree = await asyncio.to_thread(
+            with_present_times,
+            await self._tree(image),
+            cached,
+            has_cache_mount=any(step.has_cache_mount for step in ahead),
+            now_ns=time.time_ns(),
+        )
+        if tree is None:
+            return image
+        # No key leads to it: other builds' sources have other times again.
+        layers = self._shop.layers
+        return await layers.save(tree, await layers.config(image), (), parent=image)
 
     def _next_unbound(self, start: int) -> int:
         for number in range(max(start, len(self._keys) - 1), len(self._steps)):
@@ -333,6 +372,8 @@ class Stage:
                     self._add_cached(number, step.text)
                     return found
             with self._step(number, step.text) as output:
+                if text := await asyncio.to_thread(warning_for, self._steps_before(number)):
+                    output.text(f"hostd: warning: {text}", is_error=True)
                 tree = await self._execute(number, step, parent, output)
                 image = await self._save(tree, number, parent)
                 is_installer = isinstance(step.work, RunWork) and installs_packages(step.work.args)

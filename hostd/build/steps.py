@@ -93,6 +93,12 @@ class PlannedStep:
     """Line and column in the Dockerfile that it came from."""
 
     @property
+    def has_cache_mount(self) -> bool:
+        """Whether it is a command with a cache mount."""
+        mounts = self.work.mounts if isinstance(self.work, RunWork) else ()
+        return any(mount.kind == "cache" for mount in mounts)
+
+    @property
     def sources(self) -> Sequence[AnySource]:
         """All files that it takes from elsewhere."""
         if isinstance(self.work, CopyWork):

@@ -8,6 +8,10 @@ from msgspec import Meta
 
 from hostd.model.base import DigestText, Record, Reply
 
+TIME_NS_MAX = 2**63 - 1
+FileTimes = dict[str, Annotated[int, Meta(ge=0, le=TIME_NS_MAX)]]
+"""The modification times of a client's files and directories, by their paths."""
+
 
 class SourceFile(Record, frozen=True, kw_only=True):
     """One file, directory or symbolic link of a client, named by its content."""

@@ -9,7 +9,7 @@ from msgspec import Meta
 
 from hostd.model.apps import GPUWish
 from hostd.model.base import EnvMap, Name, Record, Reply
-from hostd.model.files import SourceFile
+from hostd.model.files import FileTimes, SourceFile
 from hostd.model.objects import Mount
 from hostd.model.projects import ProjectReport, SetUpProject
 
@@ -72,6 +72,8 @@ class Copy(Record, frozen=True, kw_only=True, tag_field="op", tag="copy"):
     files: list[SourceFile]
     owner: str | None = None
     """``user[:group]``, numbers or names of the image; None: 0:0."""
+    times_ns: FileTimes | msgspec.UnsetType = msgspec.UNSET
+    """They are in no key. A file without a time gets the time of the build."""
 
 
 class Env(Record, frozen=True, kw_only=True, tag_field="op", tag="env"):
@@ -128,6 +130,8 @@ class Dockerfile(Record, frozen=True, kw_only=True, tag_field="op", tag="dockerf
     text: Annotated[str, Meta(max_length=1 << 20)]
     context: list[SourceFile] = []
     """Every file of the context, with paths relative to it."""
+    times_ns: FileTimes | msgspec.UnsetType = msgspec.UNSET
+    """As in ``Copy``; the directories on the way to the files may have one too."""
     is_partial: bool = False
     """The context has only files that the text can name; a base image's ONBUILD may want others."""
     build_args: dict[str, str] = {}
@@ -166,7 +170,7 @@ class BuildRequest(Record, frozen=True, kw_only=True):
     name: Name | None = None
     """Give the finished image this name."""
     force: bool = False
-    """Ignore the cache for every step after the base."""
+    """Ignore the cache for every step after the base, and begin with empty cache mounts."""
     pull: bool = False
     """Ask the registry for the image of ``from``, also when it is here under that name."""
     shares_packages: bool = True

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Annotated
 
-from msgspec import Meta
+from msgspec import UNSET, Meta, UnsetType
 from msgspec.structs import replace
 
 from hostd.model.base import Record, Reply
-from hostd.model.files import SourceFile
+from hostd.model.files import FileTimes, SourceFile
 from hostd.model.images import BuildEvent, BuildRequest, Recipe, Step
 from hostd.model.projects import ProjectReport
 
@@ -43,8 +43,14 @@ class JobRecipe(Record, frozen=True, kw_only=True):
 
     parts: Annotated[list[BuildPart], Meta(min_length=1, max_length=500)]
     files: Annotated[list[list[SourceFile]], Meta(max_length=500)] = []
+    times_ns: Annotated[list[FileTimes], Meta(max_length=500)] | UnsetType = UNSET
+    """The modification times for each list of files."""
     is_unlisted: bool = False
     """The image is of a project, so other members' lists leave it out."""
+
+    def __post_init__(self) -> None:
+        if self.times_ns is not UNSET and len(self.times_ns) != len(self.files):
+            raise ValueError("times_ns needs one item for each list of files")
 
     def requests(self) -> Iterator[BuildRequest]:
         """Yield a request for each part, with the steps of its shortcut after its own."""
@@ -71,3 +77,21 @@ class JobBuildEvent(Reply, frozen=True, kw_only=True):
     problem: dict[str, object] | None = None
     notes: list[str] = []
     """The last line has what the job's owner should know about its image."""
+
+
+def without_times(recipe: JobRecipe) -> JobRecipe:
+    """Return a recipe as a host of 0.6.0 can read it, which knows no field ``times_ns``."""
+
+    def plain(steps: list[Step]) -> list[Step]:
+        return [
+            replace(step, times_ns=UNSET) if hasattr(step, "times_ns") else step for step in steps
+        ]
+
+    parts = []
+    for part in recipe.parts:
+        request = replace(part.request, recipe=Recipe(steps=plain(part.request.recipe.steps)))
+        other = part.shortcut
+        if other is not None:
+            other = replace(other, steps=plain(other.steps), fallback=plain(other.fallback))
+        parts.append(replace(part, request=request, shortcut=other))
+    return replace(recipe, parts=parts, times_ns=UNSET)

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import Annotated, Literal
 
-from msgspec import Meta
+from msgspec import UNSET, Meta, UnsetType
 
 from hostd.model.base import AbsolutePath, EnvMap, Record, Reply
-from hostd.model.files import SourceFile
+from hostd.model.files import FileTimes, SourceFile
 
 _Version = Annotated[str, Meta(pattern=r"^[0-9]{1,3}\.[0-9]{1,3}$")]
 
@@ -73,6 +73,8 @@ class SetUpProject(Record, frozen=True, kw_only=True, tag_field="op", tag="proje
     files: list[SourceFile] | None = None
     """Their paths begin with a slash, which stands for the root. With None, the build only looks
     into the cache, and otherwise fails with the field ``needs_files``."""
+    times_ns: FileTimes | UnsetType = UNSET
+    """As in ``Copy``. A look-up sends an empty one if its files would come with times."""
     git_tag: str = ""
     """The version for build backends that ask git. It is not a part of the key."""
     secrets: Annotated[list[str], Meta(max_length=100)] = []

@@ -5,7 +5,14 @@ from __future__ import annotations
 from contextlib import closing, suppress
 from typing import TYPE_CHECKING, Literal
 
-from hostd.errors import ConnectionError, DockerfileError, Error, ImageBuildError, from_problem
+from hostd.errors import (
+    ConnectionError,
+    DockerfileError,
+    Error,
+    ImageBuildError,
+    InvalidError,
+    from_problem,
+)
 from hostd.sdk.asking import repeat_steps
 from hostd.sdk.waiting import Wait, consume, finish
 
@@ -53,9 +60,20 @@ def build_steps(  # noqa: PLR0913 - the options of one request
     query = "&".join(f"{flag}=1" for flag in ("unlisted" if is_unlisted else None, mode) if flag)
     path = f"/api/v1/builds?{query}" if query else "/api/v1/builds"
 
-    def run(wanted: dict[str, object]) -> Steps[str]:
+    def send(wanted: dict[str, object]) -> Steps[str]:
         # Steps that were finished are cached: a build goes on where a lost host had left it.
         return repeat_steps(client, lambda: _follow(client, path, wanted, observer, place, agents))
+
+    def run(wanted: dict[str, object]) -> Steps[str]:
+        try:
+            return (yield from send(wanted))
+        except InvalidError as error:
+            from hostd.sdk.api import older
+
+            if older.unknown_field(error) != "times_ns":
+                raise
+        older.drop_file_times(wanted)
+        return (yield from send(wanted))
 
     try:
         return (yield from run(request))

@@ -100,7 +100,11 @@ class LocalCopy:
 
     def resolve(self, contents: Contents) -> dict[str, object]:
         """The build step; the files' content is noted for upload."""
-        return {"op": "copy", "files": contents.describe(self.entries())}
+        from hostd.sdk.source import times_of
+
+        entries = self.entries()
+        files = contents.describe(entries)
+        return {"op": "copy", "files": files, "times_ns": times_of(entries)}
 
 
 class LocalDockerfile:
@@ -158,11 +162,14 @@ class LocalDockerfile:
             whole: also files that the text cannot name, since a base image's ONBUILD may.
         """
         from hostd.sdk.context_names import EVERYTHING, context_names
+        from hostd.sdk.source import context_times
 
         text = self._content()
         names = EVERYTHING if whole else context_names(text)
         step: dict[str, object] = {"op": "dockerfile", "text": text}
-        step["context"] = contents.describe(self.entries(names))
+        entries = self.entries(names)
+        step["context"] = contents.describe(entries)
+        step["times_ns"] = context_times(self._context_dir, entries)
         step["build_args"] = self._build_args
         if names != EVERYTHING:
             step["is_partial"] = True

@@ -26,7 +26,7 @@ from hostd.sdk.transfer.outer_links import announce_found, announce_path
 from hostd.sdk.transfer.walk import Found, walk
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Callable, Iterable, Iterator, Sequence
     from typing import Any
 
     from hostd.sdk.function import Function
@@ -148,6 +148,33 @@ def build_context(
     if names != EVERYTHING and any(_leads_away(entry) for entry in found):
         return _walk(folder, "", predicate, follow=False)
     return found
+
+
+def times_of(entries: Iterable[Entry]) -> dict[str, int]:
+    """Return the modification times of entries by their remote paths, for a build.
+
+    Call this after their content is hashed: new content with an old time would mislead ``make``.
+    """
+    times_ns = {}
+    for entry in entries:
+        try:
+            status = os.stat(entry.local, follow_symlinks=entry.kind != "symlink")
+        except OSError:  # It is a text that was made here, or gone. It gets the time of the build.
+            continue
+        times_ns[entry.remote] = min(max(status.st_mtime_ns, 0), 2**63 - 1)
+    return times_ns
+
+
+def context_times(folder: str, entries: Sequence[Entry]) -> dict[str, int]:
+    """Return ``times_of`` a build context, with the directories that have no entry of their own."""
+    parents: set[str] = set()
+    for entry in entries:
+        parent = entry.remote.rpartition("/")[0]
+        while parent and parent not in parents:
+            parents.add(parent)
+            parent = parent.rpartition("/")[0]
+    directories = (Entry(path, os.path.join(folder, path), "dir") for path in sorted(parents))
+    return times_of([*directories, *entries])
 
 
 def _leads_away(entry: Entry) -> bool:

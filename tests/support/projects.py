@@ -3,6 +3,7 @@
 import hashlib
 import io
 import json
+import os
 import tarfile
 import zipfile
 from pathlib import Path
@@ -14,6 +15,15 @@ def write_files(root: Path, files: dict[str, str]) -> Path:
     for name, text in files.items():
         (root / name).parent.mkdir(parents=True, exist_ok=True)
         (root / name).write_text(text)
+    return root
+
+
+def write_outdated_table(root: Path) -> Path:
+    """Write a project whose table.out says ``old``, until ``make`` lets it say ``new``."""
+    rule = "table.out: table.in\n\tcp table.in table.out\n"
+    write_files(root, {"Makefile": rule, "table.in": "new\n", "table.out": "old\n"})
+    os.utime(root / "table.out", (1_600_000_000, 1_600_000_000))
+    os.utime(root / "table.in", ns=(0, 1_700_000_000_123_456_789))
     return root
 
 

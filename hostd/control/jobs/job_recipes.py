@@ -13,7 +13,7 @@ import msgspec
 
 from hostd.errors import InvalidError, VersionMismatchError
 from hostd.ids import Digest
-from hostd.model.job_builds import JobRecipe
+from hostd.model.job_builds import JobRecipe, without_times
 from hostd.model.jobs import NewJob
 from hostd.model.projects import SetUpProject
 from hostd.peer.storage.copies import Copies
@@ -29,6 +29,8 @@ class StoredRecipe(msgspec.Struct, frozen=True, kw_only=True):
     recipe: JobRecipe
     job: NewJob
     checks_program: bool
+    recipe_with_times: JobRecipe | None = None
+    """While a host of 0.6.0 may lead, ``recipe`` lacks the files' times, which it would refuse."""
 
 
 @dataclass(frozen=True)
@@ -71,6 +73,10 @@ class JobRecipes:
         fields = {name: getattr(wanted, name) for name in NewJob.__struct_fields__}
         job = msgspec.structs.replace(NewJob(**fields), recipe=None)
         stored = StoredRecipe(recipe=recipe, job=job, checks_program=checks_program)
+        if not self.store.all_hosts_know(8):
+            stored = msgspec.structs.replace(
+                stored, recipe=without_times(recipe), recipe_with_times=recipe
+            )
 
         def sealed() -> bytes:
             return self.sealer.seal_bytes(msgspec.json.encode(stored), _PURPOSE)
@@ -82,6 +88,8 @@ class JobRecipes:
         sealed = await self.copies.get(Digest(digest))
 
         def opened() -> StoredRecipe:
-            return msgspec.json.decode(self.sealer.open_bytes(sealed, _PURPOSE), type=StoredRecipe)
+            text = self.sealer.open_bytes(sealed, _PURPOSE)
+            stored = msgspec.json.decode(text, type=StoredRecipe)
+            return msgspec.structs.replace(stored, recipe=stored.recipe_with_times or stored.recipe)
 
         return await asyncio.to_thread(opened)

@@ -10,6 +10,7 @@ from collections.abc import Callable, Sequence
 from contextlib import aclosing
 from dataclasses import dataclass
 
+from msgspec import UNSET
 from msgspec.structs import replace
 
 from hostd.build import Build, Builder
@@ -70,6 +71,8 @@ class RecipeBuild:
             return await self._build(request)
         assert part.files is not None, "JobRecipes.check has refused that"
         files = self.recipe.files[part.files]
+        times_ns = UNSET if self.recipe.times_ns is UNSET else self.recipe.times_ns[part.files]
+        step = replace(step, times_ns=UNSET if times_ns is UNSET else {})
         for _ in range(LOOKUPS_MAX):
             try:
                 image = await self._build(_ending_with(request, [step]))
@@ -78,7 +81,7 @@ class RecipeBuild:
                     raise
                 if part.shortcut and (plain := await self._shortcut(request, part.shortcut)):
                     return plain
-                step = replace(step, files=files)
+                step = replace(step, files=files, times_ns=times_ns)
                 image = await self._build(_ending_with(request, [step]))
             assert self.last is not None
             report = self.last.report

@@ -7,7 +7,6 @@ import filecmp
 import hashlib
 import os
 import shutil
-import time
 from pathlib import Path
 
 from hostd.runner.project.opened import OpenedPaths
@@ -20,9 +19,11 @@ class Checkout:
     """The copy of a project's files at the path at which its jobs will have them."""
 
     def __init__(self, source: Path, root: Path, *, links_data: bool) -> None:
-        """Make the copy. With ``links_data``, large files other than packages are only linked."""
+        """Make the copy, with the files' own times.
+
+        With ``links_data``, large files other than packages are only linked.
+        """
         self._source, self._root = source, root
-        self._copied_ns = time.time_ns() - 10**9
         self.files: list[str] = []
         self._links: list[str] = []
         self._directories: list[str] = []
@@ -31,7 +32,8 @@ class Checkout:
             for name in (*directories, *names):
                 self._copy(Path(parent, name), links_data)
         for path in (*self.files, *self._directories):
-            os.utime(root / path, ns=(self._copied_ns, self._copied_ns))
+            mtime_ns = (source / path).stat().st_mtime_ns
+            os.utime(root / path, ns=(mtime_ns, mtime_ns))
         self._opened = OpenedPaths(root, self._directories)
 
     def _copy(self, origin: Path, links_data: bool) -> None:
@@ -77,11 +79,11 @@ class Checkout:
         """Return the files that the step has changed or deleted."""
 
         def is_changed(path: str) -> bool:
-            copy = self._root / path
+            copy, origin = self._root / path, self._source / path
             if not copy.is_file():
                 return True
-            is_touched = copy.stat().st_mtime_ns != self._copied_ns
-            return is_touched and not filecmp.cmp(copy, self._source / path, shallow=False)
+            is_touched = copy.stat().st_mtime_ns != origin.stat().st_mtime_ns
+            return is_touched and not filecmp.cmp(copy, origin, shallow=False)
 
         return list(filter(is_changed, self.files))
 

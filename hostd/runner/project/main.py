@@ -25,6 +25,7 @@ from hostd.runner.project import (
 )
 from hostd.runner.project.built_wheels import BuiltWheels
 from hostd.runner.project.checkout import Checkout
+from hostd.runner.project.compared_files import compared_files
 from hostd.runner.project.cuda_builds import CudaBuilds
 from hostd.runner.project.step import Step, StepError, say
 
@@ -53,7 +54,12 @@ def main() -> None:
         except (StepError, OSError) as error:
             say(str(error))
             sys.exit(1)
-    report = {"inputs": inputs, "variables": step.variables, "warnings": step.warnings}
+    report = {
+        "inputs": inputs,
+        "variables": step.variables,
+        "warnings": step.warnings,
+        "has_times": order.get("has_times", False),
+    }
     Path(REPORT).parent.mkdir(exist_ok=True)
     Path(REPORT).write_text(json.dumps(report))
 
@@ -94,17 +100,23 @@ def _install(step: Step, checkout: Checkout) -> list[str]:
             return bool(_BUILD_SCRIPT.search(name))
         return not _PROSE.fullmatch(name)
 
-    read = [path for path in checkout.read_files() if matters(os.path.basename(path))]
+    read = [path for path in _used_files(checkout) if matters(os.path.basename(path))]
     script = step.plan["file"] if step.plan["tool"] == "script" else ""
     return [path for path in read if path not in linked and path != script]
 
 
 def _set_up(step: Step, checkout: Checkout) -> list[str]:
     setup_command.run(step)
-    read = checkout.read_files()
+    read = _used_files(checkout)
     # A new file beside those that were read may be meant too, as with R/*.R or src/*.c.
     parents = {os.path.dirname(path) for path in read}
     return [*read, *(path for path in checkout.listed_directories() if path in parents)]
+
+
+def _used_files(checkout: Checkout) -> list[str]:
+    """Return the files that the step has read, and those whose times it may have compared."""
+    read = checkout.read_files()
+    return [*read, *compared_files(Path(SOURCE), checkout.files, read)]
 
 
 @contextlib.contextmanager

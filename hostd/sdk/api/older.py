@@ -64,6 +64,22 @@ def spells_names(release: Release) -> bool:
     return release >= (0, 7)
 
 
+def keeps_file_times(release: Release) -> bool:
+    """Return whether the steps of a recipe may have the field ``times_ns``."""
+    return release >= (0, 7)
+
+
+def drop_file_times(record: Any) -> None:
+    """Remove the field ``times_ns`` from a BuildRequest or a JobRecipe and all its steps."""
+    if isinstance(record, list):
+        for each in record:
+            drop_file_times(each)
+    elif isinstance(record, dict):
+        record.pop("times_ns", None)
+        for name in ("parts", "request", "recipe", "shortcut", "steps", "fallback"):
+            drop_file_times(record.get(name))
+
+
 def schema_change(plan: Mapping[str, Any]) -> str:
     """Return a phrase if an upgrade raises the schema. A leader before 0.6.0 states no schemas."""
     if not plan.get("schema"):

@@ -29,6 +29,7 @@ from hostd.sdk.projects.hints import hint_for
 from hostd.sdk.projects.shortcut import has_old_pip, needs_own_package
 from hostd.sdk.projects.steps import ProjectStep
 from hostd.sdk.recipe import build_request
+from hostd.sdk.source import times_of
 from hostd.sdk.upload import Contents
 
 if TYPE_CHECKING:
@@ -226,6 +227,7 @@ class _Builder:
                 ends.append((self._request(Image(pending)), step))
         parts: list[dict[str, Any]] = []
         files: list[list[dict[str, object]]] = []
+        times: list[dict[str, int]] = []
         known: dict[Sources, tuple[int, str]] = {}
         agents = None
         for request, step in ends:
@@ -234,12 +236,15 @@ class _Builder:
                 continue
             if step.sources not in known:
                 known[step.sources] = len(files), step.sources.git_tag()
-                files.append(self._uploaded(step))
+                records, times_ns = self._uploaded(step)
+                files.append(records)
+                times.append(times_ns)
             parts[-1]["files"], request["recipe"]["steps"][-1]["git_tag"] = known[step.sources]
             parts[-1]["shortcut"] = self._shortcut_record(step)
             agents = agents or _agents_of(step)
         is_of_project = any(isinstance(step, ProjectStep) for step in image.steps)
-        return Unbuilt({"parts": parts, "files": files, "is_unlisted": is_of_project}, agents)
+        recipe = {"parts": parts, "files": files, "times_ns": times, "is_unlisted": is_of_project}
+        return Unbuilt(recipe, agents)
 
     def _shortcut_record(self, step: ProjectStep) -> dict[str, object] | None:
         def records(steps: tuple[StepRecord, ...]) -> object:
@@ -303,7 +308,8 @@ class _Builder:
                     return plain_id
                 if self._is_lookup:
                     raise
-                sent.update(files=self._uploaded(step), git_tag=step.sources.git_tag())
+                files, times_ns = self._uploaded(step)
+                sent.update(files=files, times_ns=times_ns, git_tag=step.sources.git_tag())
                 image_id = yield from self._ask(request, image, agents)
             report, contents = self._watcher.report, Contents()
             assert report is not None, "the last step is a project's"
@@ -349,13 +355,14 @@ class _Builder:
             mode="lookup" if self._is_lookup else None,
         )
 
-    def _uploaded(self, step: ProjectStep) -> list[dict[str, object]]:
+    def _uploaded(self, step: ProjectStep) -> tuple[list[dict[str, object]], dict[str, int]]:
+        """Upload the files of a step, and return their records and their times."""
         entries = [each._replace(remote=f"/{path}") for path, each in step.sources.entries.items()]
         size_bytes = sum(each.status.st_size for each in entries if each.status)
         contents = Contents()
         uploading = contents.uploading(self._client, self._observer, size_bytes)
         with uploading as upload, contents.remembering(step.sources.root, _ALL_FILES):
-            return contents.describe(entries, upload)
+            return contents.describe(entries, upload), times_of(entries)
 
     @cached_property
     def _gpus(self) -> list[GPUInfo]:

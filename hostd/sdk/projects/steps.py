@@ -102,7 +102,13 @@ class ProjectStep:
 
     def resolve(self, contents: Contents) -> dict[str, object]:
         """Return the step without its files, in which form it only asks the cache."""
-        return {"op": "project", "title": self.title, "plan": self.plan, "identity": self.identity}
+        return {
+            "op": "project",
+            "title": self.title,
+            "plan": self.plan,
+            "identity": self.identity,
+            "times_ns": {},
+        }
 
     def for_older_cluster(self) -> tuple[StepRecord, ...]:
         """Return the fallback.

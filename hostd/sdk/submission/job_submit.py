@@ -82,6 +82,8 @@ def submit(
                 request["image_id"] = found
             else:
                 unbuilt, request["recipe"] = found, found.recipe
+                if not older.keeps_file_times(checked[1]):
+                    older.drop_file_times(found.recipe)
         request["id"] = new_id("fc")
 
         def post(files: dict[str, Any]) -> JobDetails | None:

@@ -3,6 +3,7 @@
 import http.server
 import os
 import subprocess
+import time
 
 import pytest
 
@@ -92,7 +93,9 @@ async def test_repositories_come_without_a_checkout(private_addresses, repositor
                     f"FROM scratch\nADD {flags} {opened}/{way}/lab.git{source} /src/\n"
                 )
 
+            began_ns = time.time_ns()
             image = await added("")
+            assert workshop.images.tree(image).lookup(b"/src/run.sh").mtime_ns >= began_ns
             assert workshop.read(image, "/src/docs/index.md") == b"two\n"
             assert workshop.stat(image, "/src/run.sh")[0] == 0o100755
             assert workshop.images.tree(image).lookup(b"/src/docs/passwd").target == b"/etc/passwd"

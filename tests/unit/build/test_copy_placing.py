@@ -7,6 +7,7 @@ import lzma
 import stat
 import subprocess
 import tarfile
+import time
 
 import pytest
 
@@ -155,14 +156,15 @@ def test_existing_directories_keep_their_attributes(parent, images):
     assert (stat.S_IMODE(tree.lookup(b"/srv").mode), tree.lookup(b"/srv").uid) == (0o700, 5)
 
 
-def test_same_content_has_the_same_time_and_other_content_another(parent, images):
-    def mtime(data):
-        return (
-            place_copies(parent, copy(text("a", data), to="/a"), images, {}).lookup(b"/a").mtime_ns
-        )
+def test_a_file_and_its_new_directory_get_the_time_of_the_source(parent, images):
+    tree = place_copies(parent, copy(text("a", mtime_ns=1_234), to="/new/a"), images, {})
+    assert [tree.lookup(path).mtime_ns for path in (b"/new", b"/new/a")] == [1_234, 1_234]
 
-    assert mtime(b"one") == mtime(b"one")
-    assert mtime(b"one") // 10**9 != mtime(b"two") // 10**9
+
+def test_a_file_without_a_time_is_new(parent, images):
+    before_ns = time.time_ns()
+    tree = place_copies(parent, copy(text("a"), to="/a"), images, {})
+    assert before_ns <= tree.lookup(b"/a").mtime_ns <= time.time_ns()
 
 
 def test_named_link_is_replaced_inside_a_directory(parent, images):

@@ -217,3 +217,15 @@ async def test_two_files_are_never_joined_into_one(serve, add, second, said):
 async def test_unchanged_file_is_not_sent_again(serve, add):
     url = await serve(in_turn(always(DATA, ETag='"1"'), always(status=304)))
     assert await add(url) == await add(url)
+
+
+@pytest.mark.parametrize(
+    ("header", "expected_ns"),
+    [("Sun, 09 Sep 2001 01:46:40 GMT", 10**18), ("yesterday", None), ("", None)],
+)
+async def test_the_file_has_the_time_that_the_server_states(serve, tmp_path, header, expected_ns):
+    url = await serve(always(b"data", Last_Modified=header))
+    with contextlib.closing(CAS(tmp_path / "cas")) as cas:
+        wanted = RemoteSource(origin=url, pattern="", position=(1, 1))
+        source = await Downloads(cas).source(wanted, SITE)
+    assert source.entries[0].mtime_ns == expected_ns
