@@ -470,7 +470,22 @@ def _hash(kind: bytes, value: object) -> str:
 
 def request_key(recipe: Recipe, *, force: bool, pull: bool = False) -> str:
     """Equal for requests that ask for the same work: they share one build."""
-    return _hash(b"request", [recipe, force, pull])
+    # As in the keys of layers, it only counts whether the files have times.
+    steps = [
+        msgspec.structs.replace(step, times_ns={}) if getattr(step, "times_ns", None) else step
+        for step in recipe.steps
+    ]
+    return _hash(b"request", [steps, force, pull])
+
+
+def may_have_cache_mounts(recipe: Recipe) -> bool:
+    """Return whether a recipe may name a cache mount, without parsing it."""
+    texts = (
+        " ".join([step.text, *step.build_args.values()]).lower()
+        for step in recipe.steps
+        if isinstance(step, Dockerfile)
+    )
+    return any("--mount" in text and "cache" in text for text in texts)
 
 
 __all__ = [
@@ -479,6 +494,7 @@ __all__ = [
     "base_key",
     "image_key",
     "layer_keys",
+    "may_have_cache_mounts",
     "parse_recipe",
     "request_key",
 ]

@@ -36,7 +36,7 @@ from hostd.build.layers import Layers
 from hostd.build.ownership import Claim, record_claim
 from hostd.build.projects import Reports
 from hostd.build.pulling import Puller
-from hostd.build.recipe import request_key
+from hostd.build.recipe import may_have_cache_mounts, request_key
 from hostd.build.replication import Availability, LabImages, Replication
 from hostd.build.repositories import Repositories
 from hostd.build.resolution import Bases
@@ -57,7 +57,7 @@ from hostd.errors import (
 from hostd.fs import CAS, ImageStore, RootFS, Tree
 from hostd.ids import BuildId, ImageId, new_id
 from hostd.log import get_logger
-from hostd.model import BuildEvent, BuildRequest, Dockerfile, From, ImageConfig, PushRequest, Recipe
+from hostd.model import BuildEvent, BuildRequest, From, ImageConfig, PushRequest, Recipe
 from hostd.model.builds import BuildInfo
 from hostd.model.projects import ProjectReport, SetUpProject
 from hostd.runtime import ContainerSpec
@@ -298,8 +298,7 @@ class Builder:
         key = request_key(request.recipe, force=request.force, pull=request.pull)
         who = requester or Requester()
         steps = request.recipe.steps
-        # A Dockerfile may have cache mounts, also through ONBUILD, and those are each user's own.
-        if has_own_names or any(isinstance(step, Dockerfile) for step in steps):
+        if has_own_names or may_have_cache_mounts(request.recipe):
             key += f" of {who.owner}"
         if mode is Mode.LOCAL and request.name:
             mode = Mode.REPLICATED

@@ -3,7 +3,7 @@
 import msgspec
 import pytest
 
-from hostd.build.recipe import layer_keys, parse_recipe
+from hostd.build.recipe import layer_keys, parse_recipe, request_key
 from hostd.model import BuildRequest, Copy, Dockerfile, From, ImageConfig, Recipe, SourceFile
 from hostd.model.job_builds import BuildPart, JobRecipe, Shortcut, without_times
 from hostd.runner.project.compared_files import compared_files
@@ -22,6 +22,11 @@ def key_of(instructions, time_ns):
 
 def test_no_key_holds_a_time():
     assert key_of("COPY . /\nRUN make", 1) == key_of("COPY . /\nRUN make", 2)
+
+
+def test_requests_that_differ_only_in_their_times_share_a_build():
+    recipes = [Recipe(steps=[Copy(files=[], times_ns={"/a": each})]) for each in (1, 2)]
+    assert len({request_key(each, force=False) for each in recipes}) == 1
 
 
 @pytest.mark.parametrize(
