@@ -15,7 +15,7 @@ from pathlib import Path
 
 from tests.support.measuring import recording, report
 
-RESULTS = Path(os.environ.get(recording.VARIABLE, recording.PRODUCT.parent / ".coverage-results"))
+RESULTS = Path.cwd() / ".coverage-results"
 HOOK = (
     f"import os; {recording.VARIABLE!r} in os.environ and"
     f" __import__('runpy').run_path({recording.__file__!r}, run_name='start_of_python')\n"
