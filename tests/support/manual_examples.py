@@ -1,8 +1,8 @@
 """Reads the code blocks of the manual's pages, and turns a page into a shell script.
 
-A block of ``sh`` runs, unless the line before it is ``<!-- not run: REASON -->``. A block of any
-language is saved as a file if the text before it says "Save this as `NAME`". A command that ends
-with the comment ``# fails`` must fail.
+A block of ``sh`` runs, unless the line before it is ``<!-- not run: REASON -->``. After the line
+``<!-- run on two hosts -->``, it is a step of ``tests/cluster/test_manual_on_two_hosts.py`` instead.
+A block of any language is saved as a file if the text before it says "Save this as `NAME`".
 """
 
 import re
@@ -20,6 +20,7 @@ class Block:
     code: str
     saved_as: str | None
     not_run_because: str | None
+    needs_two_hosts: bool
 
     @property
     def is_shell(self):
@@ -29,8 +30,7 @@ class Block:
     def script(self):
         if self.saved_as:
             return f"cat > {self.saved_as} <<'END_OF_FILE'\n{self.code}END_OF_FILE\n"
-        must_fail = r"if \1\nthen echo 'this command should have failed' >&2; exit 1; fi"
-        return re.sub(r"(?m)^(.*\S) +# fails\b.*", must_fail, self.code) if self.is_shell else ""
+        return self.code if self.is_shell else ""
 
 
 def pages_of(part):
@@ -44,8 +44,15 @@ def blocks_in(text):
         paragraph = before.rstrip().rpartition("\n\n")[2]
         name = re.search(r"Save this as `(.+?)`", paragraph)
         reason = re.search(r"<!-- not run:(.*)-->$", paragraph)
-        code = textwrap.dedent(code)
-        found.append(Block(language, code, name and name[1], reason and reason[1].strip()))
+        found.append(
+            Block(
+                language,
+                textwrap.dedent(code),
+                saved_as=name and name[1],
+                not_run_because=reason and reason[1].strip(),
+                needs_two_hosts=paragraph.endswith("<!-- run on two hosts -->"),
+            )
+        )
     return found
 
 
@@ -55,6 +62,6 @@ def blocks_of(page, beginning=""):
 
 
 def script_of(page, beginning=""):
-    """Return the blocks that run, in their order, from the text ``beginning`` on."""
-    blocks = blocks_of(page, beginning)
+    """Return the blocks that run on one host, in their order, from the text ``beginning`` on."""
+    blocks = (each for each in blocks_of(page, beginning) if not each.needs_two_hosts)
     return "".join(each.script for each in blocks if each.not_run_because is None)

@@ -136,10 +136,10 @@ def refusals_in(code):
 
 
 @pytest.mark.parametrize("page", [*pages_of("use"), *pages_of("admin")])
-def test_the_parser_accepts_each_example_that_no_test_runs(page):
-    marked = [each for each in blocks_of(page) if each.not_run_because is not None]
-    assert [each.code for each in marked if not each.not_run_because] == [], "give a reason"
-    assert [refusal for each in marked for refusal in refusals_in(each.code)] == []
+def test_the_parser_accepts_each_example_also_if_no_test_runs_it(page):
+    blocks = [each for each in blocks_of(page) if each.is_shell]
+    assert [each.code for each in blocks if each.not_run_because == ""] == [], "give a reason"
+    assert [refusal for each in blocks for refusal in refusals_in(each.code)] == []
 
 
 @pytest.mark.parametrize(
