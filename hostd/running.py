@@ -46,6 +46,7 @@ from hostd.control.hosts.stuck_starts import requeue_stuck_starts
 from hostd.control.notify.copy_alerts import CopyAlerts
 from hostd.control.notify.file_alerts import FileAlerts
 from hostd.control.notify.pace_alerts import PaceAlerts
+from hostd.control.objects.writer_list import WriterList
 from hostd.control.storage.away_data import AwayData
 from hostd.control.usage.usage import keep_usage, restore_usage
 from hostd.errors import Error
@@ -339,6 +340,9 @@ def _leader_loops(daemon: Assembly) -> list[Loop]:
         ).run,
         control.cuda_reader.run,
         work.single_attempts.run,
+        WriterList(
+            store, clock, cluster, daemon.host.commits, work.dispatcher.listed_writers.container_ids
+        ).run,
         control.workspaces.run,
         control.live_volumes.run,
         control.job_origins.run,

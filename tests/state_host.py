@@ -31,6 +31,7 @@ from hostd.fs.streaming.reader import ContentReader
 from hostd.functions import Scheduler
 from hostd.runtime.volumes.live.requests import LiveRequests
 from hostd.runtime.volumes.volumes import VolumeWriter
+from hostd.runtime.volumes.writers.commit_waits import CommitWaits
 from hostd.scheduler.loop import Allocator
 from hostd.store import History, Sealer, Store
 
@@ -158,6 +159,7 @@ class StateHost:
         parts.builder = SimpleNamespace(
             open_builds=list, running=list, replication=Replication(None)
         )
+        parts.commit_waits = CommitWaits(store, lambda _: asyncio.sleep(0, []), int)
         parts.job_results = Parts(saving=parts)
         vars(parts).update(given)
         parts.config = copy.copy(parts.config)

@@ -202,9 +202,15 @@ class Control:
         self.leases = Leases(store, clock)
         self.history_limit = HistoryLimit(store, clock, content.images, host.volumes.tree)
         self.volumes = Volumes(
-            store, clock, content.images, host.volumes, self.uploads, self.history_limit
+            store,
+            clock,
+            content.images,
+            host.volumes,
+            self.uploads,
+            self.history_limit,
+            host.commit_waits,
         )
-        self.volume_reads = VolumeReads(store, host.volumes, self.volumes)
+        self.volume_reads = VolumeReads(store, host.volumes, self.volumes, host.commit_waits)
 
     def _wire_hosts(
         self, state: State, content: Content, host: Host, scheduling: Scheduling, work: Work
@@ -395,6 +401,7 @@ class Control:
             scheduling.allocator,
             work.credentials,
             work.guests,
+            host.commits,
         )
 
     def _wire_job_changes(self, state: State, content: Content, host: Host, work: Work) -> None:

@@ -52,6 +52,9 @@ from hostd.runtime.volumes.live.parts import LiveParts
 from hostd.runtime.volumes.live.requests import LiveRequests
 from hostd.runtime.volumes.token_files import TokenFiles
 from hostd.runtime.volumes.volumes import VolumeWriter
+from hostd.runtime.volumes.writers.commit_waits import CommitWaits
+from hostd.runtime.volumes.writers.host_commits import HostCommits
+from hostd.runtime.volumes.writers.lab_commits import LabCommits, ask_leader
 
 
 def make_runtime(state: State) -> Runtime:
@@ -170,6 +173,7 @@ class Host:
             meter=self.meter,
             unclosed=self.live_mounts.allocations,
         )
+        self._wire_commit_waits()
         self.allocations.caches = self.caches = Caches(
             config.cache,
             state.data / "caches",
@@ -201,6 +205,18 @@ class Host:
         state.stack.push_async_callback(self.live_mounts.close)
         await self._make_reporter()
 
+    def _wire_commit_waits(self) -> None:
+        """Let containers wait for the last commits of ended work, wherever that has run."""
+        state = self._state
+        here = HostCommits(self.allocations, self.attachments, self.pending, state.host_name)
+        self.commits = LabCommits(state.store, state.cluster, here)
+        ask_lab = self.commits.outstanding
+        if state.lab is not None:
+            ask_lab = partial(ask_leader, state.lab, here)
+        self.commit_waits = self.attachments.waits = CommitWaits(
+            state.store, ask_lab, lambda: state.config.limits.read_wait_s
+        )
+
     async def _make_reporter(self) -> None:
         state, content, config = self._state, self._content, self._state.config
         nfs = [] if await asyncio.to_thread(why_no_nfs, state.data) else [NFS]
@@ -226,6 +242,7 @@ class Host:
         self.reporter.idle_jobs = self.meter.idle_jobs
         self.reporter.job_oom_kills = self.meter.oom_kills
         self.reporter.disk_reserve_bytes = content.cas.reserve_bytes
+        self.reporter.volume_waits = self.commit_waits.waits.copy
         self.reporter.homes = self.disk_guard.homes.sizes
         self.reporter.saving = lambda: len(self.allocations.saving) + self.pending.count()
 
@@ -240,6 +257,7 @@ class Host:
             self.reporter.offer,
             self.meter.offer,
             self.loads.offer,
+            self.commits.offer,
             self.live_keeper.offer,
             self.caches.offer,
             self.gpu_guard.offer,

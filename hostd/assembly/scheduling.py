@@ -48,5 +48,6 @@ class Scheduling:
             return None if row is None or volume_id in self.allocator.live_volumes else row.image_id
 
         self.stager = Stager(self.allocator, state.cluster, clock, newest)
+        self.allocator.volume_wait_of = self.monitor.volume_wait_of
         host.reporter.hear_leader = self.monitor.hear_leader
         state.cluster.hosts_changed = self.monitor.update

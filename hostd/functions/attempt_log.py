@@ -29,8 +29,9 @@ from hostd.log import get_logger
 from hostd.model import AttemptInfo
 from hostd.runtime.patience import Patience
 from hostd.store import Store
-from hostd.store.files import fences
+from hostd.store.files import fences, volume_writers
 from hostd.store.files.fences import Fence, Writer
+from hostd.store.files.volume_writers import WriterChange
 from hostd.store.work.attempts import AttemptRow, EndAttempts, HostPatienceRow
 
 if TYPE_CHECKING:
@@ -86,6 +87,9 @@ class AttemptRecords:
         """Those of them that the journal does not have either."""
         self._fences_due: list[Fence] = []
         self._writers_due: list[Writer] = []
+        self._changes_due: list[WriterChange] = []
+        self._has_list = False
+        """The state has the list of volumes' writers."""
         self._callbacks: list[Callable[[], None]] = []
         self._is_writing = False
         self._is_flush_due = False
@@ -110,6 +114,8 @@ class AttemptRecords:
         self._attempts.write_fence = self._put_fence
         self._attempts.start(self, rows, self._cluster.hosts.keys() - self._hosts.keys())
         self._scheduler.writers.start(writers, self._put_writer, self._needs_writers)
+        self._scheduler.listed_writers.write = self._put_change
+        self._has_list = self._store.schema >= volume_writers.SCHEMA
         await self._claims.begin(self._heard)
         self._reconcile_writers()
 
@@ -135,7 +141,7 @@ class AttemptRecords:
         self._is_writing = False
         for kept in (self._unwritten, self._due, self._hosts_due, self._declared_lost):
             kept.clear()
-        self._fences_due, self._writers_due = [], []
+        self._fences_due, self._writers_due, self._changes_due = [], [], []
         self._callbacks = []
 
     async def finish_writing(self) -> None:
@@ -218,6 +224,9 @@ class AttemptRecords:
 
     def _reconcile_writers(self) -> None:
         self._scheduler.writers.reconcile(self._claims.connected(), self.is_removed)
+        if not self._has_list and self._store.schema >= volume_writers.SCHEMA:
+            self._has_list = True
+            self._scheduler.listed_writers.list_again()
 
     def _needs_writers(self) -> bool:
         return self._store.schema >= fences.SCHEMA and len(self._cluster.hosts) > 1
@@ -278,6 +287,11 @@ class AttemptRecords:
         self._writers_due.append(writer)
         self._flush_soon()
 
+    def _put_change(self, change: WriterChange) -> None:
+        if self._has_list:
+            self._changes_due.append(change)
+            self._flush_soon()
+
     def when_written(self, then: Callable[[], None]) -> None:
         """As ``attempts.Recorder.when_written``."""
         self._callbacks.append(then)
@@ -297,6 +311,9 @@ class AttemptRecords:
             batch.fences.extend(self._fences_due)
             batch.writers.extend(self._writers_due)
             self._fences_due, self._writers_due = [], []
+        if self._changes_due:
+            self._journal.batch().volume_writers.extend(self._changes_due)
+            self._changes_due = []
         if self._store.all_hosts_know(SCHEMA):
             due, self._due = self._due, {}
             for row in due.values():

@@ -46,6 +46,7 @@ from hostd.functions.ports import ContainerHandle, ContainerLauncher, LogWriter
 from hostd.functions.retrying import RetryPlacement, fill_batch
 from hostd.functions.rollouts import Rollouts
 from hostd.functions.views import container_info
+from hostd.functions.volume_writers import ListedWriters
 from hostd.functions.writers import Writers
 from hostd.ids import ContainerId
 from hostd.log import get_logger
@@ -127,7 +128,9 @@ class Engine:
             clock, find=self.answers.find_input, tell=self._tell, run_again=self._run_again
         )
         self.writers = Writers(self.attempts)
-        self.fleet.on_followed = self.writers.follow
+        self.listed_writers = ListedWriters()
+        self.fleet.on_followed = self._note_followed
+        self.fleet.on_stop = self.listed_writers.stopped
         self._deadlines = Deadlines(clock, timers, self.attempts, self._time_out)
         self.adoption = Adoption(
             launcher=launcher,
@@ -424,6 +427,8 @@ class Engine:
         if container.children:
             self.nesting.answered(container, token)
         entry = pool.take_back(container, token, now_us)
+        if container.id in self.listed_writers.cancelling:
+            self.listed_writers.answered(container)
         if container.children:
             self.nesting.look_at(container)
         if has_run:
@@ -576,6 +581,7 @@ class Engine:
         )
         self.adoption.gone(container)
         self.writers.gone(container, may_live=isinstance(error, ConnectionError))
+        self.listed_writers.gone(container, may_live=isinstance(error, ConnectionError))
         if crash := container.start_failure or (
             error if before in (*LAUNCHING, Phase.READY) else None
         ):
@@ -637,6 +643,10 @@ class Engine:
             if token in running or token in self.attempts.open:
                 self._end_attempt(container, token, *outcome)
         return absent
+
+    def _note_followed(self, container: Container) -> None:
+        self.listed_writers.follow(container)
+        self.writers.follow(container)
 
     def _remember(self, container: Container) -> None:
         info = container_info(container)
@@ -713,6 +723,7 @@ class Engine:
         if token in self.attempts.open:
             self._end_attempt(container, token, "cancelled", "nobody waits for it any more")
         container.cancelled_us = self._clock.monotonic_us()
+        self.listed_writers.cancelled(container)
         _handle(container).cancel_input(token)
         if container.cancel_timer is None:
             self._watch_cancelled(container, CANCEL_GRACE_S)

@@ -41,6 +41,8 @@ class HostView:
     starting: int
     waiting: Callable[[str], WaitingRequest | None]
     """The request of a function for containers, if it is in the queue."""
+    volume_wait: Callable[[str], str] = lambda _: ""
+    """Returns a sentence if a container waits for another writer's commit."""
 
 
 def clock_time(at_us: int) -> str:
@@ -262,6 +264,8 @@ def _why_starting(pool: Pool, host: HostView) -> str:
     since = span(host.now_us - first.allocation.begun_us)
     count = f"{pool.starting} containers are" if pool.starting > 1 else "its container is"
     usual = f"; a start takes {span(pool.start_us)}" if pool.start_us is not None else ""
+    if wait := host.volume_wait(first.id):
+        usual = f"; {wait}"
     return f"{count} starting, {first.id} is {first.state} after {since}{usual}"
 
 
@@ -320,7 +324,8 @@ def _why_container(container: Container, host: HostView) -> str:
     age = span(host.now_us - container.allocation.begun_us)
     if container.allocation.is_launching:
         limit = span(container.pool.startup_timeout_s * 1e6)
-        return f"is {container.state} for {age} of at most {limit}"
+        wait = host.volume_wait(container.id)
+        return f"is {container.state} for {age} of at most {limit}" + (f"; {wait}" if wait else "")
     head = container.head
     if container.state == "busy" and head is not None:
         since = span(host.now_us - container.head_us)

@@ -33,6 +33,7 @@ from hostd.store.calls import (
     Result,
 )
 from hostd.store.files.fences import Fence, Writer
+from hostd.store.files.volume_writers import WriterChange
 from hostd.store.work.attempts import AttemptRow, HostPatienceRow, RecordAttempts
 
 log = get_logger(__name__)
@@ -65,6 +66,7 @@ class Batch:
         self.attempts: list[AttemptRow] = []
         self.fences: list[Fence] = []
         self.writers: list[Writer] = []
+        self.volume_writers: list[WriterChange] = []
         self.hosts: list[HostPatienceRow] = []
         """Attempts, fences, writers and hosts go into a second command, which 0.1.0 lacks."""
         self.at_us = 0
@@ -147,7 +149,8 @@ class Journal:
     async def _propose(self, batch: Batch) -> object:
         batch.at_us = batch.at_us or self._clock.wall_us()
         known: object = {}
-        has_records = bool(batch.attempts or batch.fences or batch.writers or batch.hosts)
+        has_writers = bool(batch.writers or batch.volume_writers)
+        has_records = bool(batch.attempts or batch.fences or batch.hosts) or has_writers
         if batch.calls or batch.inputs or batch.results or batch.endings or not has_records:
             known = await self._store.propose(await self._command(batch))
         if has_records:
@@ -160,6 +163,7 @@ class Journal:
                         hosts=hosts,
                         fences=tuple(batch.fences),
                         writers=tuple(batch.writers),
+                        volume_writers=tuple(batch.volume_writers),
                     )
                 )
         return known

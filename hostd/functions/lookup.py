@@ -93,6 +93,7 @@ class Lookup:
             containers_max=fleet.containers_max,
             starting=fleet.starting,
             waiting=fleet.allocator.waiting,
+            volume_wait=fleet.allocator.volume_wait_of,
         )
 
     def statistics(self) -> SchedulerStatistics:

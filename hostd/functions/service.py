@@ -109,6 +109,7 @@ class Scheduler:
         self._engine = self._make_engine()
         self.attempts: Attempts = self._engine.attempts
         self.writers = self._engine.writers
+        self.listed_writers = self._engine.listed_writers
         self._credit = Credit(self._engine, self._timers)
         self.endpoints = Endpoints(self._engine.apps)
         self._variants = Variants(self._engine)

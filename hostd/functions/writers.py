@@ -19,10 +19,10 @@ from hostd.agent.functions.remote_wire import LeftContainer
 from hostd.functions.attempts import Attempts
 from hostd.functions.calls import Input
 from hostd.functions.container import Container
-from hostd.functions.gangs import Ranks
 from hostd.functions.ports import Survivor
+from hostd.functions.volume_writers import places_of, writable_volumes
 from hostd.ids import ContainerId, HostId
-from hostd.model import HeldInput, VolumeMount
+from hostd.model import HeldInput
 from hostd.store.files.fences import Writer, WriterState
 
 REPEATED_MAX: Final = 1_000
@@ -90,11 +90,9 @@ class Writers:
     def follow(self, container: Container) -> None:
         """Record a container that was launched or adopted, if it can write to a volume."""
         function = container.pool.function
-        if not any(isinstance(e, VolumeMount) and not e.read_only for e in function.spec.mounts):
+        if not writable_volumes(container):
             return
-        places = [(container.id, HostId(container.host_id))]
-        if isinstance(container.handle, Ranks):
-            places = [(each.container_id, each.host_id) for each in container.handle.gang.members]
+        places = places_of(container)
         group = self.inherited.pop(container.id, None) or self._lost.pop(container.id, None)
         if group is None:
             group = _Group([Writer(*each, container.id, function.id) for each in places])

@@ -102,6 +102,7 @@ SERVICES: Mapping[str, Caller] = {
     "upgrade.tell": _LAB,
     "upload.admit": _LAB,
     "upload.room": _LAB,
+    "volume.commits": _LAB,
     "volume.live": _LAB,
     "volume.users": _LAB,
     "web.admit": _LAB,

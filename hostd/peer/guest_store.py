@@ -56,6 +56,7 @@ Subject = Literal[
     "volume",
     "version",
     "restraint",
+    "commits",
     "sandbox",
     "image",
     "secret",
@@ -71,7 +72,7 @@ class Request(msgspec.Struct, frozen=True, array_like=True):
 
     subject: Subject
     key: str = ""
-    """An id or a name; of ``propose`` the command."""
+    """An id or a name; of ``propose`` the command, and of ``commits`` the question."""
     number: int = 0
 
 

@@ -98,6 +98,8 @@ class HostReport(msgspec.Struct, frozen=True, array_like=True):
     job_progress: Mapping[str, JobProgress] = {}
     job_oom_kills: Mapping[str, int] = {}
     """How many processes these containers have lost for lack of memory, while they ran on."""
+    volume_waits: Mapping[str, str] = {}
+    """These containers wait for other writers' commits, each with a sentence about that."""
 
 
 class Reporter:
@@ -127,6 +129,7 @@ class Reporter:
         self.idle_jobs: Callable[[], Mapping[str, float]] = dict
         self.job_progress: Callable[[], Mapping[str, JobProgress]] = dict
         self.job_oom_kills: Callable[[], Mapping[str, int]] = dict
+        self.volume_waits: Callable[[], Mapping[str, str]] = dict
         self.conditions: Callable[[], tuple[Condition, ...]] = tuple
         self.loop_paused_s: Callable[[], float] = float
         self.longest_loop_pause_s: Callable[[], float] = float
@@ -195,6 +198,7 @@ class Reporter:
             unsent_bytes=unsent_bytes,
             job_progress=self.job_progress() if with_allocations else {},
             job_oom_kills=self.job_oom_kills() if with_allocations else {},
+            volume_waits=self.volume_waits() if with_allocations else {},
         )
 
     def offer(self, peers: Peers) -> None:

@@ -16,6 +16,7 @@ import asyncio
 import builtins
 import contextlib
 import itertools
+import math
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Callable, Collection, Sequence
 from dataclasses import dataclass, field, replace
@@ -252,6 +253,11 @@ class Allocations:
 class Allocation:
     """One entry of the table and its container. ``async with`` closes it."""
 
+    inputs: Callable[[], Collection[int]] = tuple
+    """Returns the tokens of the inputs that a function's container has."""
+    answered_at_s = -math.inf
+    """When such a container has last ended an input, on the monotonic clock."""
+
     def __init__(self, host: Allocations, held: HeldAllocation) -> None:
         self.id = held.id
         self.held = held
@@ -305,6 +311,16 @@ class Allocation:
         held, known = self.held, {gpu.id: gpu for gpu in self._host.gpus.offered}
         return sum(known[e].fraction(held.gpu_memory_mib) if e in known else 1 for e in held.gpus)
 
+    @property
+    def has_exited(self) -> bool:
+        """Whether it has had a container, whose processes have ended."""
+        return self.container is not None and not self.container.is_running
+
+    def note_stop(self) -> None:
+        """Fence the commits of lasting work that is being stopped."""
+        if self._host.attachments is not None:
+            self._host.attachments.note_stop(self.id)
+
     def has_broken_mounts(self) -> bool:
         """Return whether its root or one of its volumes has lost hostd-fs for good."""
         return self._host.fs.faults().is_any_broken(self.root_names())
@@ -337,6 +353,8 @@ class Allocation:
         access = await self._directory_access(setup, workload)
         if gpus:
             await host.wait_gpus(self.held, setup.gpu_wait_s)
+        if host.attachments is not None:  # This holds no turn, which other containers need.
+            await host.attachments.await_commits(self.id, setup.mounts, workload.notify)
         async with workload.start_turn():
             root = self._borrowed_root or await self._mount_root(setup, access)
             workload.on_mounted(root)

@@ -47,6 +47,8 @@ from hostd.runtime.volumes.late_mounts import wait_mounted
 from hostd.runtime.volumes.notices import VolumeUser
 from hostd.runtime.volumes.token_files import TokenFiles
 from hostd.runtime.volumes.volume_overlay import VolumeOverlay
+from hostd.runtime.volumes.writers.commit_waits import CommitWaits
+from hostd.runtime.volumes.writers.host_commits import CommitsQuestion
 from hostd.store import Store
 from hostd.store.objects import missing
 from hostd.store.sealing import PREFIX, Sealer
@@ -196,6 +198,8 @@ class Attachments:
         """By container."""
         self._closing: dict[str, _Held] = {}
         """Of containers that have ended, until their last commits are done."""
+        self.waits: CommitWaits | None = None
+        """Is set when the host's allocations exist, which its answers need."""
         self._ended: list[str] = []
         """Containers of an earlier daemon that did not go on."""
 
@@ -246,6 +250,42 @@ class Attachments:
             if any(each.mount.volume_id == volume_id for each in held.all_volumes)
             and not container_id.startswith("tp-")  # A template only waits for containers.
         ]
+
+    def writable(self, volume_ids: Collection[str]) -> list[AttachedVolume]:
+        """Return the writable mounts of these versioned volumes, until their last commits end."""
+        return [
+            each
+            for container_id, held in (self._held | self._closing).items()
+            for each in held.volumes
+            if each.mount.volume_id in volume_ids
+            and not (each.mount.read_only or container_id.startswith("tp-"))
+        ]
+
+    def is_adopted(self, container_id: str) -> bool:
+        """Return whether an earlier daemon has made a container's mounts."""
+        return self._held.get(container_id, _Held()).is_adopted
+
+    def note_stop(self, container_id: str) -> None:
+        """Fence a container that is being stopped, unless the leader has done that."""
+        held = self._held.get(container_id, _Held())
+        has_writable = any(not each.mount.read_only for each in held.volumes)
+        if has_writable and held.user.stop_record is None:
+            assert self._parts is not None
+            record = self._parts.writer.record_stop(container_id)
+            held.user.stop_record = asyncio.create_task(record)  # noqa: TID251 - commits await it
+
+    def note_exiting(self, container_id: str) -> None:
+        """Note that a function's container is being stopped, which does not take long."""
+        self._held.get(container_id, _Held()).user.is_exiting = True
+
+    async def await_commits(
+        self, container_id: str, mounts: Sequence[Mount], notify: Callable[[str], None]
+    ) -> None:
+        """Wait until the volumes of a container that starts have what ended work has written."""
+        volume_ids = tuple(each.volume_id for each in mounts if isinstance(each, VolumeMount))
+        if volume_ids and self.waits is not None:
+            question = CommitsQuestion(volume_ids=volume_ids, asker=container_id)
+            await self.waits.before_mount(question, notify)
 
     def versions_of(self, container_id: ContainerId) -> list[MountedVersion]:
         """Return the versions of volumes with which a container has begun."""
@@ -454,6 +494,13 @@ class Attachments:
             raise
         if pid is None:
             raise NotFoundError(f"container {container_id} has ended")
+        if isinstance(volume, AttachedVolume) and self.waits is not None:
+            user = self._held[container_id].user
+            # Two exit hooks that reload would otherwise wait for each other.
+            question = CommitsQuestion(
+                volume_ids=(volume_id,), asker=container_id, awaits_exits=not user.is_exiting
+            )
+            await self.waits.before_mount(question, user.notify, is_reload=True)
         return await volume.reload(pid)
 
     async def reload_all(self, container_id: str) -> int:

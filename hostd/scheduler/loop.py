@@ -92,6 +92,8 @@ class Allocator:
     """Gives out parts of hosts to all kinds of work."""
 
     _why_away: Callable[[AllocationRequest], str] | None = None
+    volume_wait_of: Callable[[str], str] = staticmethod(lambda _id: "")
+    """Returns a sentence if a container waits for another writer's commit."""
 
     def __init__(
         self,
@@ -363,7 +365,7 @@ class Allocator:
             return ""
         live = self._live_in_words(allocation.request)
         data = self._data_in_words(allocation.request, [allocation.host_id])
-        return "; ".join(filter(None, (live, data)))
+        return "; ".join(filter(None, (self.volume_wait_of(allocation_id), live, data)))
 
     def _live_in_words(self, request: AllocationRequest) -> str:
         ties = live_volumes.tied(request, self.live_volumes).constraints.live

@@ -96,6 +96,12 @@ class HostMonitor:
         present = {self._cluster.host_id, *self._connected()}
         return {key: report for key, report in self._reports.items() if key in present}
 
+    def volume_wait_of(self, container_id: str) -> str:
+        """Return what a container's host has said about its wait for another writer's commit."""
+        allocation = self._allocator.ledger.allocations.get(container_id)
+        report = None if allocation is None else self._reports.get(allocation.host_id)
+        return "" if report is None else report.volume_waits.get(container_id, "")
+
     def offer(self, peers: Peers) -> None:
         """Follow the connections to other hosts."""
         peers.watch(self._connection_changed)

@@ -31,6 +31,8 @@ AGAIN_S = 30.0
 """How long a lost host is asked again: restarts and changes of the leader take some seconds."""
 CONTAINER_AGAIN_S = 1_800.0
 """The same for a container's own host, which it outlives: the default of ``runtime.outlive_s``."""
+RELOAD_WAIT_S = 600.0
+"""A host lets the reload of a volume wait so long for the last commits of ended work."""
 PAUSE_S, PAUSE_S_MAX = 0.05, 1.0
 INLINE_MAX = 256 * 1024
 """Larger values are uploaded as blobs; the same figure as in hostd/model."""

@@ -21,10 +21,10 @@ from hostd.errors import (
 )
 from hostd.sdk.api import older
 from hostd.sdk.arguments import checked_class, path_text, refusing
-from hostd.sdk.asking import ask_steps
+from hostd.sdk.asking import RELOAD_WAIT_S, ask_steps
 from hostd.sdk.attached import attached_fields, resolved
 from hostd.sdk.building import build_whole_steps
-from hostd.sdk.client import Client
+from hostd.sdk.client import REQUEST_TIMEOUT_S, Client
 from hostd.sdk.context import environment_of, is_modal
 from hostd.sdk.dashboard import page_url
 from hostd.sdk.image import Image
@@ -364,7 +364,9 @@ class Sandbox:
             RuntimeError: a file of one is open there; the text names it.
         """
         try:
-            yield from self._client.answer_steps("POST", f"{self._path}/reload")
+            yield from self._client.answer_steps(
+                "POST", f"{self._path}/reload", timeout=RELOAD_WAIT_S + REQUEST_TIMEOUT_S
+            )
         except ConflictError as error:
             raise RuntimeError(str(error)) from None
 

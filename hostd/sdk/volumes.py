@@ -213,8 +213,10 @@ class Volume(StoredObject):
         Raises:
             RuntimeError: a file of the volume is open; the text names it.
         """
+        from hostd.sdk.asking import RELOAD_WAIT_S, ask
+
         try:
-            self._ask("POST", self._path("reload"))
+            ask(self._client, "POST", self._path("reload"), wait_s=RELOAD_WAIT_S)
         except ConflictError as error:
             raise RuntimeError(str(error)) from None
 

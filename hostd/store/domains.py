@@ -70,6 +70,7 @@ from hostd.store.files import (
     served_weights,
     storage_layout,
     storage_quotas,
+    volume_writers,
     workspace_options,
     workspaces,
 )
@@ -149,6 +150,7 @@ DOMAINS: tuple[Domain, ...] = (
     job_readers.DOMAIN,
     conflicts.DOMAIN,
     fences.DOMAIN,
+    volume_writers.DOMAIN,
     left_homes.DOMAIN,
     live_volumes.DOMAIN,
     storage_layout.DOMAIN,

@@ -33,9 +33,11 @@ _APART: Final = (
     "job_volumes",
     "retired_versions",
     "rollback_content",
+    "volume_writers",
 )
 """Caches; and the log, kept answers, reports of backups and the versions that jobs have read, which
-name what is long gone. The content of a rollback copy belongs to no object, and in no backup."""
+name what is long gone. The content of a rollback copy belongs to no object, and in no backup.
+A fenced writer whose version is gone yields to all that it has not seen."""
 WHEEL_KEYS: Final = "wheel-"
 """Begins the keys of ``layers`` that are entries of the wheel store; they count for some days."""
 _PREFIXES: Final = ("blake3:", "sha256:", "im-")

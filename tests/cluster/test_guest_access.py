@@ -10,8 +10,9 @@ import asyncio
 import http.client
 import json
 import socket
+import sqlite3
 import threading
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, closing, suppress
 from typing import Any, get_args
 
 import msgspec
@@ -34,6 +35,7 @@ from hostd.peer.site import join_site
 from hostd.peer.trust import Trust
 from hostd.store import CommitVolume, EndSandbox, RecordSandbox, domains
 from hostd.store.files.conflicts import CommitRecord, RecordConflicts
+from hostd.store.files.volume_writers import ChangeWriters, MissedCommits, WriterChange
 from hostd.store.lab.accounting import Reading, RecordReadings
 from hostd.store.work.attempt_orders import NoteIsolation
 from hostd.store.work.jobs import AttemptEnd, ReportJobAttempts
@@ -51,7 +53,7 @@ OF_THE_LAB = CONTENT | {
 }
 PROPOSED = {
     *("ReportJobAttempts", "RecordReadings", "CommitVolume", "RecordConflicts", "RecordImage"),
-    *("RecordSandbox", "EndSandbox", "EndSandboxes", "NoteIsolation"),
+    *("RecordSandbox", "EndSandbox", "EndSandboxes", "NoteIsolation", "ChangeWriters"),
 }
 SECRETS = {name: f"the-secret-of-{name}-job" for name in ("real", "played", "lab")}
 
@@ -235,6 +237,7 @@ def test_a_guest_is_told_only_what_its_own_containers_need(lab):
         "curve": other.container,
         "credential": other.container,
         "identity": "main",
+        "commits": json.dumps({"asker": own.container, "volume_ids": [other.volume]}),
     }
     for subject, key in refused.items():
         with pytest.raises(PermissionDeniedError, match="guest"):
@@ -273,7 +276,7 @@ def conflicts_of(container, volume):
     return RecordConflicts(at_us=1, volume_id=volume, record=record)
 
 
-def test_a_guest_proposes_nine_commands_and_those_for_its_own_containers(lab):
+def test_a_guest_proposes_ten_commands_and_those_for_its_own_containers(lab):
     propose, own, other = lab.played.propose, lab.own, lab.real
     assert {kind.__name__ for kind in COMMANDS} == PROPOSED
     label = {"kind": "LabelHost", "at_us": 1, "id": lab.played.row.id, "labels": {"place": "real"}}
@@ -311,6 +314,18 @@ def test_a_guest_proposes_nine_commands_and_those_for_its_own_containers(lab):
     with pytest.raises(Error, match="image"):  # Nothing is acknowledged that the lab does not have.
         propose(replace(commit, image_id="im-" + "0" * 26))
     assert lab.ask("GET", f"/volumes/{own.volume}/versions")["items"] == []
+
+
+def test_a_guest_fences_and_warns_no_work_but_its_own(lab):
+    own, other = lab.own, lab.real
+    changes = (WriterChange(own.container, "lost"), WriterChange(own.container, "closed"))
+    missed = tuple(MissedCommits(each.container, each.volume, "it lacks") for each in (own, other))
+    lab.played.propose(ChangeWriters(at_us=1, changes=changes, missed=missed))
+    assert "it lacks" in " ".join(own.shown()["warnings"])
+    assert other.shown()["warnings"] == []
+    with closing(sqlite3.connect(lab.members[0].data_dir / "state.db")) as db:
+        sql = "SELECT state FROM volume_writers WHERE container_id = ?"
+        assert db.execute(sql, (own.container,)).fetchall() == [("open",)]
 
 
 def test_what_a_guest_reports_is_charged_to_nobody_else(lab):

@@ -64,6 +64,15 @@ def text_of(volume, path):
     return b"".join(volume.read_file(path)).decode()
 
 
+def test_tasks_that_follow_each_other_on_a_guest_each_add_to_the_last_ones_file(lab):
+    lab.hostctl("volume", "create", "epochs")
+    cores = lab.ask("GET", f"/hosts/{next(iter(lab.guests.values())).id}")["usage"]["cpu_count"]
+    script = "echo epoch >>/v/count; head -c 30000000 /dev/urandom >/v/model"
+    options = "--no-files", *THERE, "--volume", "epochs:/v", "--cpu", str(0.6 * cores)
+    lab.hostctl("submit", "--wait", "--array", "1-3", *options, "--", "sh", "-c", script)
+    assert lab.hostctl("volume", "get", "epochs", "count", "-").split() == ["epoch"] * 3
+
+
 def test_sandboxes_and_shells_have_their_secrets_volumes_and_identities(lab):
     volume = hostd.Volume.from_name("of-sandbox", create_if_missing=True)
     image = hostd.Image.debian_slim()

@@ -147,6 +147,8 @@ class InteractiveAttempt(Attempt):
         """Let the attempt end; the first reason counts."""
         if self.ending is None:
             self.ending = Ending(returncode, reason, outcome, is_exit)
+            if not is_exit and outcome != "lost":  # The leader has fenced a lost attempt.
+                self.allocation.note_stop()
             self._has_ended.set()
             self.news.set()
             if self._starting is not None:

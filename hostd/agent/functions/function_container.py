@@ -18,6 +18,7 @@ import os
 import shutil
 import signal
 import socket
+import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
@@ -124,6 +125,9 @@ class FunctionContainer(Workload):
         self._survivor = survivor
         held = survivor.inputs if survivor is not None else None
         self._link = RunnerLink(self, workshop.clock, held, memory=workshop.memory)
+        self._allocation.inputs = lambda: self._link.inputs
+        if survivor is not None:  # It may have answered while no daemon ran.
+            self._allocation.answered_at_s = time.monotonic()
         self._notes = Notes(workshop.run_dir / "ct" / container_id)
         self._streaming = streaming_methods(function.spec)
         self._web_methods = web_methods(function.spec)
@@ -468,6 +472,8 @@ class FunctionContainer(Workload):
     def _decide(self, verdict: Verdict) -> None:
         if not self._verdict.done():
             self._verdict.set_result(verdict)
+            if (attachments := self._shop.allocations.attachments) is not None:
+                attachments.note_exiting(self.id)
 
     def _explain(self, verdict: Verdict, exited: ContainerExit | None) -> tuple[Error | None, str]:
         """The error for callers, and a few words for lists."""
@@ -639,6 +645,7 @@ class FunctionContainer(Workload):
         """It answers; first what it wrote until then."""
         if status != "yield" and (held := self._link.last_answered) and held.token == token:
             self._answered[token] = held
+            self._allocation.answered_at_s = time.monotonic()
         self._when_drained(partial(self._pass_on_output, token, status, fields, timings))
 
     def _pass_on_output(

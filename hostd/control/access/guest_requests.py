@@ -26,10 +26,12 @@ from hostd.peer.guest_store import REQUEST, Answer, Request, Subject
 from hostd.runtime.curve import Curve
 from hostd.runtime.volumes import token_files
 from hostd.runtime.volumes.commit_record import LOST_MAX, WRITTEN_MAX
+from hostd.runtime.volumes.writers.host_commits import CommitsQuestion
 from hostd.store import CommitVolume, EndSandbox, EndSandboxes, RecordImage, RecordSandbox, domains
 from hostd.store.change import Change
 from hostd.store.cloud.guests import Grant
 from hostd.store.files import conflicts
+from hostd.store.files.volume_writers import ChangeWriters, WriterChange
 from hostd.store.lab.accounting import RecordReadings
 from hostd.store.work import job_volumes
 from hostd.store.work.attempt_orders import NoteIsolation, Order
@@ -44,6 +46,7 @@ if TYPE_CHECKING:
     from hostd.peer import Cluster, Peers
     from hostd.peer.storage.copies import Copies
     from hostd.runtime.attachments import Attachments
+    from hostd.runtime.volumes.writers.lab_commits import LabCommits
     from hostd.scheduler.loop import Allocator
     from hostd.store import Sealer, Store
     from hostd.store.identity import Issuer
@@ -71,6 +74,7 @@ class GuestRequests:
     allocator: Allocator
     credentials: ContainerCredentials
     guests: GuestGrants
+    commits: LabCommits
     delivered: dict[ImageId, float] = field(default_factory=dict)
     """The images that have arrived from guests lately, each with its time."""
 
@@ -262,6 +266,36 @@ class _Guest:
         is_its = request.key in await self._leader.guests.of(self._id, [request.key])
         return await self._store.fences.restraint_of(request.key) if is_its else None
 
+    async def commits(self, request: Request) -> object:
+        try:
+            question = msgspec.json.decode(request.key, type=CommitsQuestion)
+        except msgspec.MsgspecError as error:
+            raise InvalidError(f"the question of guest {self._id} is damaged: {error}") from error
+        grant = await self._grant(question.asker, may_have_ended=True)
+        for volume_id in question.volume_ids:
+            await self._mounted(volume_id, [grant], writes=False)
+        return await self._leader.commits.outstanding(replace(question, commits_busy=False))
+
+    async def change_writers(self, command: ChangeWriters) -> Change:
+        """A guest may fence its own containers, and the writers whose files those have missed."""
+        named = {each.container_id for each in command.changes}
+        named.update(each.container_id for each in command.missed)
+        own = await self._leader.guests.of(self._id, named)
+        missed = tuple(
+            replace(each, text=each.text[:REASON_CHARACTERS_MAX])
+            for each in command.missed
+            if each.container_id in own
+            and any(
+                isinstance(mount, VolumeMount) and mount.volume_id == each.volume_id
+                for mount in own[each.container_id].mounts
+            )
+        )
+        writers = await self._store.volume_writers.of_volumes({each.volume_id for each in missed})
+        allowed = {WriterChange(each, "stop") for each in own}
+        allowed.update(WriterChange(each.container_id, "missed") for each in writers)
+        changes = tuple(each for each in command.changes if each in allowed)
+        return replace(command, changes=changes, missed=missed, attempts=())
+
     async def _mounted(
         self, volume_id: str, grants: list[Grant], *, writes: bool
     ) -> ObjectRow | None:
@@ -420,6 +454,7 @@ QUESTIONS: Mapping[Subject, Callable[[_Guest, Request], Awaitable[object]]] = {
     "volume": _Guest.volume,
     "version": _Guest.version,
     "restraint": _Guest.restraint,
+    "commits": _Guest.commits,
     "sandbox": _Guest.sandbox,
     "image": _Guest.image,
     "secret": _Guest.secret,
@@ -433,6 +468,7 @@ COMMANDS: Mapping[type[Change], Callable[[_Guest, Any], Awaitable[Change]]] = {
     RecordReadings: _Guest.record_readings,
     CommitVolume: _Guest.commit_volume,
     conflicts.RecordConflicts: _Guest.record_conflicts,
+    ChangeWriters: _Guest.change_writers,
     RecordSandbox: _Guest.record_sandbox,
     NoteIsolation: _Guest.note_isolation,
     EndSandbox: _Guest.end_sandbox,

@@ -14,6 +14,7 @@ from hostd.fs import Tree
 from hostd.ids import ImageId
 from hostd.model.conflicts import KEPT_DAYS
 from hostd.runtime.volumes.volumes import VolumeWriter
+from hostd.runtime.volumes.writers.commit_waits import CommitWaits
 from hostd.store import Store
 
 
@@ -24,7 +25,7 @@ class OpenVersion(NamedTuple):
     tree: Tree
     lease: Lease
     warning: str = ""
-    """Why it may lack the present files of a live volume."""
+    """Why it may lack the present files of a live volume, or the last ones of ended work."""
 
 
 @dataclass(frozen=True)
@@ -34,6 +35,7 @@ class VolumeReads:
     store: Store
     volume_writer: VolumeWriter
     volumes: Volumes
+    commit_waits: CommitWaits
 
     async def open(self, volume_id: str, number: int | None, *, saves: bool = True) -> OpenVersion:
         """Return the version with this number, or the newest. Raises NotFoundError.
@@ -45,7 +47,10 @@ class VolumeReads:
         if number is None:
             if saves and volume.is_live and self.volume_writer.live is not None:
                 warning = await self.volume_writer.live.refresh(volume.id)
-            warning = warning or unsaved_text(await self.store.saves.all(volume.id))
+            missed = ""
+            if saves and not volume.is_live:
+                missed = await self.commit_waits.before_read(volume.id)
+            warning = warning or unsaved_text(await self.store.saves.all(volume.id)) or missed
             number, image = await self.volume_writer.newest(volume.id)
         elif lease := await self.store.read_leases.find(volume.id, str(number)):
             image = ImageId(lease.content)

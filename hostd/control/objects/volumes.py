@@ -42,6 +42,7 @@ from hostd.model.conflicts import VolumeAuthor
 from hostd.model.objects import DeletedVolume, VolumeUndelete
 from hostd.runtime.volumes.live.requests import Request
 from hostd.runtime.volumes.volumes import VolumeWriter
+from hostd.runtime.volumes.writers.commit_waits import CommitWaits
 from hostd.store import ObjectRow, Store, VersionRow
 from hostd.store.files import served_weights
 from hostd.store.files.conflicts import DropConflicts
@@ -68,6 +69,7 @@ class Volumes:
     volume_writer: VolumeWriter
     uploads: Uploads
     history_limit: HistoryLimit
+    commit_waits: CommitWaits
 
     def _nodes(
         self, files: list[SourceEntry], described: Described, times_ns: Iterable[int]
@@ -136,6 +138,7 @@ class Volumes:
                 )
             return layer
 
+        await self.commit_waits.before_change(volume_id)
         done = await self.volume_writer.change(
             volume_id, edit, author=VolumeAuthor(title="upload", owner=user), request_id=request_id
         )
@@ -154,6 +157,7 @@ class Volumes:
             )
             return await live.send(row, removal)
         edit = functools.partial(without, path=wanted.path, recursive=wanted.recursive)
+        await self.commit_waits.before_change(volume_id)
         with removing_files():
             return (await self.volume_writer.change(volume_id, edit, request_id=request_id)).version
 
@@ -168,6 +172,7 @@ class Volumes:
             now_ns=self.clock.wall_us() * 1000,
         )
         author = VolumeAuthor(title="copy", owner=user)
+        await self.commit_waits.before_change(volume_id)
         done = await self.volume_writer.change(
             volume_id, edit, author=author, request_id=request_id
         )
@@ -184,6 +189,7 @@ class Volumes:
         """Make an earlier version the newest; the number of the new version."""
         row = await required(self.store, volume_id, "volume")
         version = await self.version_of(row, wanted.version)
+        await self.commit_waits.before_change(row.id)
         return (await self.volume_writer.restore(row.id, version, request_id=request_id)).version
 
     async def version_of(self, volume: ObjectRow, number: int) -> VersionRow:

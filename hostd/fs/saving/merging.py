@@ -117,6 +117,8 @@ class Merge:
     ``metacopy``, where merely opening a file for writing can change its time."""
     is_late: bool = False
     """The changes yield to all that the writer has not seen, whatever the files' times say."""
+    at_stop: Tree | None = None
+    """The volume when the writer was ordered to stop. Late changes yield only to what differs."""
     losses: list[Loss] = field(default_factory=list)
     spared: list[bytes] = field(default_factory=list)
     """The paths of others' files that have stayed in a deleted directory."""
@@ -135,10 +137,15 @@ class Merge:
         is_unwritten = has_same_content and (not self.trusts_times or _is_same_write(own, seen))
         if is_unwritten and not _is_same_write(seen, newest):
             return None  # Only its attributes have changed, and those of an outdated file.
+        if has_same_content and own.size and newest and content_key(newest) != content_key(own):
+            # A program that opens a file for writing may write the same bytes back, as HDF5 does.
+            if own.mtime_ns > newest.mtime_ns:
+                self.losses.append(Loss("late", path, own, newest.mtime_ns))
+            return None
         if newest is not None and own.is_dir:
             layer = self._directory(own, seen, None, path)
             return layer and self._replacement(layer, seen, newest, path)
-        if self.is_late and newest is None and seen is not None and not seen.is_dir:
+        if newest is None and seen is not None and not seen.is_dir and self._yields(None, path):
             self.losses.append(Loss("late", path, own, 0))  # Another writer has deleted it.
             return None
         return own if newest is None else self._replacement(own, seen, newest, path)
@@ -182,30 +189,40 @@ class Merge:
 
     def _replacement(self, own: Node, seen: Node | None, newest: Node, path: bytes) -> Node | None:
         """Put a change in the place of what the newest version has, and record who loses by it."""
+        yields = self._yields(newest, path)
         unseen = [
             (path + inner, node)
             for inner, node in files_in(newest)
-            if self._is_unseen(node, seen and Tree(seen).lookup(inner))
+            if self._is_unseen(node, seen and Tree(seen).lookup(inner), yields=yields)
         ]
         # Two writers that create equal files lose nothing. Two that change a file alike may have
         # counted from the same number.
         is_equal = content_key(own) == content_key(newest)
-        if unseen and is_equal and self.is_late:
+        if unseen and is_equal and yields:
             return None  # The file stays the other writer's, so the next late commit yields too.
         if not unseen or (
             is_equal and (seen is None or not own.size or _is_same_write(own, newest))
         ):
             return own
         latest_ns = max(node.mtime_ns for _, node in unseen)
-        if self.is_late or (self.written_at_ns is not None and latest_ns > self.written_at_ns):
+        if yields or (self.written_at_ns is not None and latest_ns > self.written_at_ns):
             self.losses += (Loss("late", *each, latest_ns) for each in files_in(own, path))
             return None
         kind: ConflictKind = "deleted" if own.is_whiteout else "replaced"
         self.losses += (Loss(kind, at, node, node.mtime_ns, seen) for at, node in unseen)
         return own
 
-    def _is_unseen(self, newest: Node, seen: Node | None) -> bool:
-        if self.is_late and self.trusts_times:
+    def _yields(self, newest: Node | None, path: bytes) -> bool:
+        """Return whether a late change must give way to what the newest version has at a path."""
+        if not self.is_late or self.at_stop is None:
+            return self.is_late
+        if newest is None:
+            return self.at_stop.lookup(path) is not None
+        files = files_in(newest, path)
+        return any(not _is_same_write(node, self.at_stop.lookup(at)) for at, node in files)
+
+    def _is_unseen(self, newest: Node, seen: Node | None, *, yields: bool) -> bool:
+        if yields and self.trusts_times:
             return not _is_same_write(newest, seen)
         return content_key(newest) != content_key(seen)
 

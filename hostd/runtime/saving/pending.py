@@ -140,6 +140,11 @@ class PendingSaves:
         states = (each.state for each in self._entries.values())
         return [each for each in states if each.subject.container_id == container_id]
 
+    def last_saves_of(self, subject_id: str) -> list[tuple[SaveState, bool]]:
+        """Return the unsaved layers of ended work, each with whether its save is under way."""
+        entries = (each for each in self._entries.values() if each.state.subject.id == subject_id)
+        return [(each.state, each.is_under_way) for each in entries if each.state.is_last]
+
     def under_way(self) -> list[SaveSubject]:
         """Return the directories whose save nothing has refused so far."""
         return [each.state.subject for each in self._entries.values() if each.is_under_way]
@@ -239,7 +244,7 @@ class PendingSaves:
             subject=subject,
             host=self._host_name(),
             since_us=now_us() if known is None else known.state.since_us,
-            problem=_problem_of(error),
+            problem=problem_of(error),
             is_last=is_last,
             is_optional=bool(fields.get("is_optional")),
             is_lasting=bool(fields.get("is_lasting")),
@@ -250,7 +255,8 @@ def _is_running(entry: _Entry) -> bool:
     return entry.task is not None and not entry.task.done()
 
 
-def _problem_of(error: Error | OSError | None) -> str:
+def problem_of(error: Error | OSError | None) -> str:
+    """Return why a save has failed, in words that everybody may read."""
     if error is None:
         return UNDER_WAY
     if isinstance(error, Error):

@@ -40,10 +40,11 @@ from hostd.fs.saving.merging import Merge, files_in, shrunk_files
 from hostd.ids import ImageId
 from hostd.log import get_logger
 from hostd.model import VolumeMount
+from hostd.model.conflicts import VolumeAuthor
 from hostd.model.saves import SaveSubject
 from hostd.runtime.finishing import finish_in_thread
 from hostd.runtime.oci import rootfs as roots
-from hostd.runtime.saving.pending import NO_LEADER, PendingSaves
+from hostd.runtime.saving.pending import NO_LEADER, PendingSaves, problem_of
 from hostd.runtime.saving.source import record_layer
 from hostd.runtime.saving.sources.volume_layer import VolumeLayer, VolumeOrigin, version_below
 from hostd.runtime.spec import BindMount
@@ -116,14 +117,24 @@ class AttachedVolume:
         self.first_version: tuple[int, ImageId] | None = None
         """The number and image with which the container began; None after an adoption."""
         self.due_at = time.monotonic() + COMMIT_EVERY_S
+        self._committed_at_s = time.monotonic()
+        """All that the container has written before this time is committed."""
+        self._awaited_commit: asyncio.Task[str] | None = None
+
+    @property
+    def author(self) -> VolumeAuthor:
+        """Return whose the container is."""
+        return self._user.author
+
+    @property
+    def is_exiting(self) -> bool:
+        """See ``VolumeUser``."""
+        return self._user.is_exiting
 
     async def open(self) -> BindMount:
         """Mount the newest version; what the container gets bound."""
         self._overlays = [overlay := await self._mounted()]
         await self._record(overlay)
-        if unsaved := await self._parts.writer.unsaved(self.mount.volume_id):
-            await self._look_up_volume()
-            self._notices.tell(unsaved[0].text)
         self.first_version = overlay.committed.seen, overlay.image
         source = await asyncio.to_thread(self._source, overlay)
         self._parts.fs.stat_ahead(overlay.root, source, volume=self.mount.volume_id)
@@ -155,6 +166,7 @@ class AttachedVolume:
                 with suppress(Error, OSError):  # An earlier release has written no record.
                     await self._record(self._overlays[-1])
         self._may_repeat = True
+        self._committed_at_s = 0.0
         return bool(self._overlays)
 
     @property
@@ -263,10 +275,33 @@ class AttachedVolume:
         """
         return await self._alone(self._commit)
 
-    async def commit_draft(self) -> None:
-        """Commit in the background, and tell the container's owner if that fails."""
+    def commit_since(self, written_at_s: float) -> None:
+        """Begin a draft for which another container waits, unless a later commit has been made."""
+        if self._committed_at_s < written_at_s:
+            commit = self.commit_draft(written_at_s=written_at_s)
+            self._awaited_commit = asyncio.create_task(commit)  # noqa: TID251 - it raises nothing
+
+    @property
+    def awaited_commit(self) -> asyncio.Task[str] | None:
+        """Return the task of ``commit_since`` while it runs."""
+        task = self._awaited_commit
+        return None if task is None or task.done() else task
+
+    async def _awaited_draft(self, written_at_s: float) -> None:
+        if self._committed_at_s < written_at_s and not self._is_closing:
+            await self._commit(is_draft=True, is_awaited=True)
+
+    async def commit_draft(self, *, written_at_s: float | None = None) -> str:
+        """Commit in the background. If that fails, tell the container's owner and return why.
+
+        Args:
+            written_at_s: somebody waits for what was written before this time.
+        """
         try:
-            await self._alone(self._draft)
+            if written_at_s is None:
+                await self._alone(self._draft)
+            else:
+                await self._alone(partial(self._awaited_draft, written_at_s))
         except (Error, OSError) as error:  # the next one, or the last, tries again
             log.warning("volume not committed", volume=self.mount.volume_id, error=str(error))
             if self._overlays and not isinstance(error, QuotaExceededError):
@@ -275,6 +310,8 @@ class AttachedVolume:
                 self._is_in_doubt = True
             else:
                 self._notices.failed(error, await self._uncommitted_paths())
+            return problem_of(error)
+        return ""
 
     async def _draft(self) -> None:
         """Check the quota by the files' sizes alone, which is quick, and commit if that is due."""
@@ -293,18 +330,25 @@ class AttachedVolume:
         if time.monotonic() >= self._reading_due_at:
             await self._commit(is_draft=True)
 
-    async def _commit(self, *, is_draft: bool = False) -> int:
+    async def _commit(self, *, is_draft: bool = False, is_awaited: bool = False) -> int:
         version, self._uncommitted = self._seen, []
+        began_s, is_background = time.monotonic(), is_draft and not is_awaited
         if not self.mount.read_only:
             for overlay in self._overlays:
-                version = await self._commit_overlay(overlay, is_draft=is_draft)
+                version = await self._commit_overlay(
+                    overlay, is_draft=is_draft, is_background=is_background
+                )
+        if not is_background:  # Such a commit may leave a file for the next one.
+            self._committed_at_s = began_s
         return version
 
-    async def _commit_overlay(self, overlay: VolumeOverlay, *, is_draft: bool) -> int:
+    async def _commit_overlay(
+        self, overlay: VolumeOverlay, *, is_draft: bool, is_background: bool = False
+    ) -> int:
         writer, started = self._parts.writer, time.monotonic()
         try:
             reading = await self._read(
-                overlay, is_background=is_draft, allows_partial=is_draft or self._is_closing
+                overlay, is_background=is_background, allows_partial=is_draft or self._is_closing
             )
         except (Error, OSError):
             with suppress(Error):  # Without a leader, the notice gives the volume's id.
@@ -320,6 +364,9 @@ class AttachedVolume:
             await self._look_up_volume()
         if reading is not None and reading.own is not None:
             merge = Merge(reading.own, reading.seen.root, trusts_times=not self.follows)
+            if (stop := self._user.stop_record) is not None and not await asyncio.shield(stop):
+                # Whatever the container has not seen may be newer than the order.
+                merge.is_late, merge.at_stop = True, reading.seen
             self._uncommitted = [reading.own]
             # The container may have been killed while it rewrote a checkpoint.
             may_be_torn = self._is_closing and bool(
@@ -449,7 +496,14 @@ class AttachedVolume:
         Raises:
             ConflictError: a file of the volume is open in the container.
         """
-        return await self._alone(partial(self._reload, pid))
+        try:
+            return await self._alone(partial(self._reload, pid))
+        except ConflictError as error:
+            if not error.fields.get("is_overtaken"):
+                raise
+            # An error would keep the program from saving its checkpoint.
+            self._notices.tell(error.text)
+            return self._seen
 
     async def _reload(self, pid: int) -> int:
         await self._commit()

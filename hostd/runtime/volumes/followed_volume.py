@@ -82,6 +82,8 @@ class FollowedVolume(AttachedVolume):
                 await self._parts.writer.wait_current()
             self._notices.not_followed(await self._alone(lambda: self._catch_up(self._pid)))
         except (Error, OSError) as error:
+            if isinstance(error, Error) and error.fields.get("is_overtaken"):
+                return  # The workspace is stopping.
             why = error.text if isinstance(error, Error) else error.strerror
             self._notices.tell(f"the changes of others are not shown here yet: {why}")
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
@@ -24,6 +25,10 @@ class VolumeUser:
     notify: Callable[[str], None] = lambda _: None
     shows_conflicts: bool = False
     """The work reads its conflicts from the state, and needs no notice of them."""
+    is_exiting: bool = False
+    """It is a function's container that is being stopped, and may be running its exit hooks."""
+    stop_record: asyncio.Task[bool] | None = None
+    """This host is stopping the work. The task returns whether the state has fenced it in time."""
 
 
 class VolumeNotices:
@@ -42,15 +47,23 @@ class VolumeNotices:
 
     def merged(self, merge: Merge, *, base: int, is_recorded: bool) -> None:
         """Tell what a commit has replaced, and what it has spared."""
-        if merge.losses and merge.is_late:
+        yielded = [each.path for each in merge.losses if each.kind == "late"]
+        replaced = [each.path for each in merge.losses if each.kind != "late"]
+        if yielded and merge.is_late:
+            why = "was given up" if merge.at_stop is None else "was ordered to stop"
             self.tell(
-                f"this work was given up, so {self._changes([each.path for each in merge.losses])}"
+                f"this work {why}, so {self._changes(yielded)}"
                 f" have not replaced another writer's; {kept_text(self._name)}"
             )
-        elif merge.losses and not (is_recorded and self._user.shows_conflicts):
+        elif yielded:
+            self.tell(
+                f"this work has saved {self._files(yielded)} unchanged, so the newer content of"
+                f" another writer stays; {kept_text(self._name)}"
+            )
+        if replaced and not (is_recorded and self._user.shows_conflicts):
             way_back = kept_text(self._name) if is_recorded else f"version {base} has their copies"
             self.tell(
-                f"another writer had changed {self._files([each.path for each in merge.losses])}"
+                f"another writer had changed {self._files(replaced)}"
                 f" meanwhile, and this one's changes have replaced that; {way_back};"
                 f" {live_text(self._name)}"
             )

@@ -12,7 +12,7 @@ from msgspec import UNSET
 from msgspec.structs import replace
 
 from hostd.clock import Clock
-from hostd.errors import BlobMissingError, ConflictError, NotFoundError
+from hostd.errors import BlobMissingError, ConflictError, Error, NotFoundError
 from hostd.fs import Node, Tree
 from hostd.fs.garbage import Secure
 from hostd.fs.saving.merging import Loss, Merge, files_in, shrunk_files
@@ -32,9 +32,9 @@ from hostd.ids import ImageId
 from hostd.log import get_logger
 from hostd.model import ImageConfig
 from hostd.model.conflicts import RECOVERY, VolumeAuthor, kept_text
-from hostd.model.saves import SaveState
 from hostd.runtime.volumes.commit_record import lost_files, save_lost, written_paths
 from hostd.runtime.volumes.live.requests import LiveRequests, Request
+from hostd.runtime.volumes.writers.stop_orders import record_stop
 from hostd.store import CommitVolume, ObjectRow, Store, VersionRow
 from hostd.store.files.conflicts import SCHEMA, CommitRecord, RecordConflicts, WrittenPath
 from hostd.store.files.fences import Restraint
@@ -130,10 +130,6 @@ class VolumeWriter:
         known = await self._store.objects.find(volume_id)
         return known if known is not None and known.kind == "volume" else None
 
-    async def unsaved(self, volume_id: str) -> list[SaveState]:
-        """Return which changes of ended work the newest version lacks."""
-        return [each.state for each in await self._store.saves.all(volume_id) if each.state.is_last]
-
     async def wait_current(self) -> None:
         """Wait until this host knows every commit that has been acknowledged anywhere."""
         await self._store.barrier()
@@ -212,8 +208,18 @@ class VolumeWriter:
                 if error.fields.get("is_suspended") and time.monotonic() < until_s:
                     await asyncio.sleep(SUSPENDED_POLL_S)  # This host's state may be behind.
                     await self._await_decision(author.container_id, until_s)
-                else:
-                    edit.is_late = True
+                    continue
+                edit.is_late = True
+                if (overtaken_at := error.fields.get("overtaken_at")) is not None:
+                    edit.at_stop = await self._tree_at_stop(ImageId(overtaken_at), Tree(edit.seen))
+
+    async def _tree_at_stop(self, image: ImageId, seen: Tree) -> Tree:
+        """Return the version of a fence. Without it, all that is unseen counts as newer."""
+        try:
+            return await self.tree(image) if image else Tree()
+        except (Error, OSError) as error:
+            log.warning("the version of a fence cannot be read", image=image, why=str(error))
+            return seen
 
     async def _await_decision(self, container_id: str, until_s: float) -> Restraint | None:
         """Wait until a container is not suspended or the time is up, and return its restraint."""
@@ -227,7 +233,8 @@ class VolumeWriter:
         """Return the newest version for a container's view.
 
         Raises:
-            ConflictError: its work was given up. It could replace the files that it got to see.
+            ConflictError: its work was given up, or it is overtaken, which the field
+                ``is_overtaken`` says. It could replace the files that it got to see.
         """
         newest = await self.newest(volume_id)
         # The fence is read last: in the log it comes before every version of a successor.
@@ -236,7 +243,14 @@ class VolumeWriter:
             raise ConflictError("the new leader has not heard from all hosts of this work yet")
         if restraint == "given_up":
             raise ConflictError("this work was given up while its host was away")
+        if restraint == "overtaken":
+            text = "this work is being stopped, so it does not get the files that are newer"
+            raise ConflictError(text, is_overtaken=True)
         return newest
+
+    async def record_stop(self, container_id: str) -> bool:
+        """Fence a container that this host stops, and return whether that has succeeded in time."""
+        return await record_stop(self._store, container_id)
 
     async def keep_shrunk(self, volume_id: str, edit: Callable[[Tree], Node]) -> None:
         """Keep as conflicts the files that a recovered change is about to make smaller."""

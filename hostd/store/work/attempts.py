@@ -17,6 +17,7 @@ from hostd.ids import ContainerId, HostId
 from hostd.model.calls import AttemptOutcome
 from hostd.store.change import Change, Domain
 from hostd.store.files.fences import Fence, Writer, record_fences, record_writers
+from hostd.store.files.volume_writers import WriterChange, record_changes
 from hostd.store.reading import Reader
 
 TABLES = """
@@ -87,6 +88,8 @@ class RecordAttempts(Change, frozen=True, kw_only=True):
     fences: tuple[Fence, ...] = ()
     writers: tuple[Writer, ...] = ()
     """A state below schema 7 ignores the fences and the writers."""
+    volume_writers: tuple[WriterChange, ...] = ()
+    """A state below schema 8 ignores these."""
 
 
 class EndAttempts(Change, frozen=True, kw_only=True):
@@ -108,6 +111,7 @@ SET ended_at_us = excluded.ended_at_us, outcome = excluded.outcome, reason = exc
 def _record(db: sqlite3.Connection, _index: int, command: RecordAttempts) -> None:
     record_fences(db, command.fences)
     record_writers(db, command.writers)
+    record_changes(db, command.volume_writers)
     db.executemany(_UPSERT, map(msgspec.structs.astuple, command.attempts))
     db.executemany(
         "INSERT OR REPLACE INTO host_patience VALUES (?, ?, ?, ?)",

@@ -21,6 +21,7 @@ from hostd.store.change import Change, Domain, Reject
 from hostd.store.files.attempt_files import record_ends, record_files
 from hostd.store.files.attempt_results import record_results
 from hostd.store.files.fences import fence_lost_attempts
+from hostd.store.files.volume_writers import end_attempts, fence_attempts, list_attempts
 from hostd.store.work.job_import_times import ImportTime, record_import_times
 from hostd.store.work.job_volumes import MountedVersion, record_versions
 from hostd.store.work.system_times import record_system_times
@@ -297,6 +298,8 @@ def _change(db: sqlite3.Connection, _index: int, command: ChangeJobs) -> None:
         f"UPDATE job_attempts SET stop = ?2, stop_reason = ?3 WHERE {_OPEN}",  # noqa: S608
         command.stops,
     )
+    list_attempts(db, [each.container_id for each in command.attempts])
+    fence_attempts(db, (container_id for container_id, _, _ in command.stops))
     _end(db, command.ends)
     db.executemany(
         "UPDATE job_attempts SET is_settled = 1 WHERE container_id = ?",
@@ -310,6 +313,7 @@ def _change(db: sqlite3.Connection, _index: int, command: ChangeJobs) -> None:
 
 def _end(db: sqlite3.Connection, ends: tuple[AttemptEnd, ...]) -> None:
     fence_lost_attempts(db, [each.container_id for each in ends if each.outcome == "lost"])
+    end_attempts(db, [(each.container_id, each.outcome) for each in ends])
     record_ends(db, [each.container_id for each in ends if each.outcome != "succeeded"])
     record_system_times(db, [(e.container_id, e.system_s) for e in ends if e.system_s is not None])
     db.executemany(

@@ -21,6 +21,8 @@ CASES = {
     "a newer file is deleted": (OLD, GONE, THEIRS, {}, {"/x": "deleted"}),
     "an unseen name is deleted": (None, GONE, THEIRS, {"/x": "theirs"}, {}),
     "it was only opened": (OLD, OLD.replace(), THEIRS, {"/x": "theirs"}, {}),
+    "it was saved unchanged": (OLD, file("old", 3), THEIRS, {"/x": "theirs"}, {"/x": "late"}),
+    "it was saved unchanged before": (OLD, file("old", 2), file("new", 3), {"/x": "new"}, {}),
     "chmod of an outdated file": (OLD, OLD.replace(mode=0o100600), THEIRS, {"/x": "theirs"}, {}),
     "rm -r": (folder(a=OLD, d=folder(b=OLD)), GONE, folder(a=OLD, d=folder(b=OLD)), {}, {}),
     "rm -r spares new and changed files": (

@@ -1,0 +1,88 @@
+"""Tells the list of volumes' writers what happens to the containers of functions.
+
+``store/files/volume_writers.py`` describes that list. Everything here runs between two awaits.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from hostd.functions.container import Container
+from hostd.functions.gangs import Ranks
+from hostd.ids import ContainerId, HostId
+from hostd.model import VolumeMount
+from hostd.store.files.volume_writers import WriterChange, WriterEvent
+
+
+def writable_volumes(container: Container) -> tuple[str, ...]:
+    """Return the ids of the volumes to which a container can write."""
+    mounts = container.pool.function.spec.mounts
+    return tuple(e.volume_id for e in mounts if isinstance(e, VolumeMount) and not e.read_only)
+
+
+def places_of(container: Container) -> list[tuple[ContainerId, HostId]]:
+    """Return a container's id and host, or those of all ranks if it stands for a gang."""
+    if isinstance(container.handle, Ranks):
+        return [(each.container_id, each.host_id) for each in container.handle.gang.members]
+    return [(container.id, HostId(container.host_id))]
+
+
+class ListedWriters:
+    """Keeps the containers with writable volumes that this leader follows."""
+
+    def __init__(self) -> None:
+        self.write: Callable[[WriterChange], None] = lambda _: None
+        """Brings a change into the state."""
+        self.cancelling: set[ContainerId] = set()
+        """These containers run an input that was cancelled or has timed out."""
+        self._listed: dict[ContainerId, Container] = {}
+
+    def follow(self, container: Container) -> None:
+        """List a container that was launched or adopted."""
+        if volume_ids := writable_volumes(container):
+            self._listed[container.id] = container
+            title = f"function {container.pool.function.spec.name}"
+            for container_id, host_id in places_of(container):
+                self.write(WriterChange(container_id, "open", host_id, title, volume_ids))
+            if not container.allocation.is_launching:
+                # An earlier leader may have cancelled an input. If that one still runs, its
+                # adoption cancels it again.
+                self._note(container, "cancel_ended")
+
+    def container_ids(self) -> set[str]:
+        """Return the ids of all listed containers, with the ranks of gangs."""
+        return {key for each in self._listed.values() for key, _ in places_of(each)}
+
+    def list_again(self) -> None:
+        """List all containers, because the state has only just got the list."""
+        for container in self._listed.values():
+            self.follow(container)
+
+    def stopped(self, container: Container) -> None:
+        """Fence a container that is being told to end."""
+        self._note(container, "stop")
+
+    def cancelled(self, container: Container) -> None:
+        """Fence a container while it has the files of an input that is being cancelled."""
+        if container.id in self._listed and not container.pool.is_server:
+            self.cancelling.add(container.id)
+            self._note(container, "cancel")
+
+    def answered(self, container: Container) -> None:
+        """Note that a container in ``cancelling`` has ended an input."""
+        if all(entry.token == token for token, entry in container.in_flight.items()):
+            self.cancelling.remove(container.id)
+            self._note(container, "cancel_ended")
+
+    def gone(self, container: Container, *, may_live: bool) -> None:
+        """Note the end of a container, or the loss of its host."""
+        if container.in_flight and not may_live:  # Its inputs are about to run elsewhere.
+            self._note(container, "stop")
+        self._note(container, "lost" if may_live else "ended")
+        self._listed.pop(container.id, None)
+        self.cancelling.discard(container.id)
+
+    def _note(self, container: Container, event: WriterEvent) -> None:
+        if container.id in self._listed:
+            for container_id, _ in places_of(container):
+                self.write(WriterChange(container_id, event))

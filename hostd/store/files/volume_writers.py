@@ -1,0 +1,269 @@
+"""The list of each versioned volume's open writers, for all kinds of work.
+
+A container is listed from its placement until its host has made its last commit. The list has two
+uses. Work that starts asks the hosts of these writers for outstanding commits
+(``runtime/volumes/writers/``). And an order to stop sets a *fence* in the writer's rows.
+
+The first commit of anybody else after that order *overtakes* the writer, and leaves the version
+before it in the row. From then on the state rejects the writer's ordinary commits. Its host makes
+each of them again as a late one, which yields to whatever differs from that version.
+
+The commands of jobs and volumes are older than these tables, so they use them from their schema on.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Collection, Iterable, Sequence
+from typing import Final, Literal, NamedTuple
+
+import msgspec
+
+from hostd.errors import ConflictError
+from hostd.ids import HostId
+from hostd.store.change import Change, Domain, Reject
+from hostd.store.reading import Reader
+from hostd.store.versions import version_of
+
+SCHEMA: Final = 8
+TABLES = """
+CREATE TABLE volume_writers (
+    container_id  TEXT NOT NULL,
+    volume_id     TEXT NOT NULL,
+    host_id       TEXT NOT NULL,
+    title         TEXT NOT NULL,                 -- the work as people know it, such as "job train"
+    state         TEXT NOT NULL DEFAULT 'open',  -- WriterState
+    fence         TEXT NOT NULL DEFAULT '',      -- WriterFence
+    overtaken_at  TEXT,                          -- im-…: the volume at the order; '': it was empty
+    PRIMARY KEY (container_id, volume_id)
+) STRICT, WITHOUT ROWID;
+CREATE INDEX volume_writers_by_volume ON volume_writers (volume_id, fence);
+CREATE TRIGGER writers_go_with_volume AFTER DELETE ON objects WHEN old.kind = 'volume' BEGIN
+    DELETE FROM volume_writers WHERE volume_id = old.id;
+END;
+
+CREATE TABLE missed_commits (           -- attempts that have gone on without another writer's files
+    container_id  TEXT NOT NULL,
+    volume_id     TEXT NOT NULL,
+    text          TEXT NOT NULL,        -- the sentence that the attempt's log has
+    PRIMARY KEY (container_id, volume_id)
+) STRICT, WITHOUT ROWID;
+CREATE TRIGGER missed_commits_go_with_attempt AFTER DELETE ON job_attempts BEGIN
+    DELETE FROM missed_commits WHERE container_id = old.container_id;
+END;
+"""
+
+WriterState = Literal["open", "ended", "lost"]
+"""An open writer may still run. One that has ended may have a commit left, and so may one that the
+leader has lost, but nobody waits for that while its host is away."""
+WriterFence = Literal["", "stop", "cancel", "until_commit"]
+"""A fence of ``stop`` lasts. One of ``until_commit`` is lifted once the writer's host has committed
+what ended work has written there. A function's container outlives a cancelled input, so ``cancel``
+turns into that when the input has ended."""
+WriterEvent = Literal[
+    "open", "ended", "lost", "stop", "cancel", "cancel_ended", "missed", "lifted", "closed"
+]
+"""A writer is ``missed`` when other work goes on without its files."""
+
+_EVENTS: Final[dict[WriterEvent, str]] = {
+    "open": "UPDATE volume_writers SET state = 'open' WHERE",
+    "ended": "UPDATE volume_writers SET state = 'ended' WHERE",
+    "lost": "UPDATE volume_writers SET state = 'lost' WHERE",
+    "stop": "UPDATE volume_writers SET fence = 'stop' WHERE",
+    "cancel": "UPDATE volume_writers SET fence = 'cancel' WHERE fence != 'stop' AND",
+    "missed": "UPDATE volume_writers SET fence = 'until_commit' WHERE fence = '' AND",
+    "cancel_ended": "UPDATE volume_writers SET fence = 'until_commit' WHERE fence = 'cancel' AND",
+    "lifted": "UPDATE volume_writers SET fence = '', overtaken_at = NULL"
+    " WHERE fence = 'until_commit' AND",
+    "closed": "DELETE FROM volume_writers WHERE state != 'open' AND",
+}
+_LIST: Final = """
+INSERT OR IGNORE INTO volume_writers (container_id, volume_id, host_id, title)
+SELECT ?1, id, ?2, ?3 FROM objects
+WHERE id IN (SELECT value FROM json_each(?4)) AND id NOT IN (SELECT volume_id FROM live_volumes)
+"""
+_MOUNTS_OF_ATTEMPT: Final = """
+SELECT a.host_id, a.stop,
+    coalesce('job ' || j.name, json_extract(o.needs, '$.held.kind') || ' '
+        || coalesce(nullif(json_extract(o.needs, '$.held.name'), ''), a.container_id)),
+    coalesce(json_extract(j.program, '$.mounts'), json_extract(o.needs, '$.mounts'), '[]')
+FROM job_attempts a LEFT JOIN jobs j ON j.id = a.job_id
+LEFT JOIN attempt_orders o ON o.container_id = a.container_id
+WHERE a.container_id = ? AND a.ended_at_us = 0
+"""
+
+
+class WriterChange(msgspec.Struct, frozen=True, array_like=True):
+    """Says what has happened to a writer. Only ``open`` has the last three fields."""
+
+    container_id: str
+    event: WriterEvent
+    host_id: str = ""
+    title: str = ""
+    volume_ids: tuple[str, ...] = ()
+
+
+class MissedCommits(msgspec.Struct, frozen=True, array_like=True):
+    """Says that a container has gone on with a volume that lacks another writer's files."""
+
+    container_id: str
+    volume_id: str
+    text: str
+
+
+class ChangeWriters(Change, frozen=True, kw_only=True):
+    """Change the list of writers, in the order of the changes."""
+
+    changes: tuple[WriterChange, ...] = ()
+    missed: tuple[MissedCommits, ...] = ()
+    attempts: tuple[str, ...] = ()
+    """These attempts may have begun before the state had the list."""
+
+
+def record_changes(db: sqlite3.Connection, changes: Sequence[WriterChange]) -> None:
+    """Apply changes to the list."""
+    if not changes or version_of(db) < SCHEMA:
+        return
+    for each in changes:
+        if each.volume_ids:
+            db.execute(_LIST, (each.container_id, each.host_id, each.title, _json(each.volume_ids)))
+        db.execute(f"{_EVENTS[each.event]} container_id = ?", (each.container_id,))
+
+
+def list_attempts(db: sqlite3.Connection, container_ids: Sequence[str]) -> None:
+    """List open attempts of jobs, sandboxes, shells and workspaces with their writable volumes."""
+    if not container_ids or version_of(db) < SCHEMA:
+        return
+    for container_id in container_ids:
+        for host_id, stop, title, mounts in db.execute(
+            _MOUNTS_OF_ATTEMPT, (container_id,)
+        ).fetchall():
+            volume_ids = tuple(
+                each["volume_id"]
+                for each in msgspec.json.decode(mounts)
+                if "volume_id" in each and not each.get("read_only")
+            )
+            if volume_ids:
+                event: WriterEvent = "open" if stop is None else "stop"
+                record_changes(db, [WriterChange(container_id, event, host_id, title, volume_ids)])
+
+
+def fence_attempts(db: sqlite3.Connection, container_ids: Iterable[str]) -> None:
+    """Fence attempts that have just been ordered to stop."""
+    record_changes(db, [WriterChange(each, "stop") for each in container_ids])
+
+
+def end_attempts(db: sqlite3.Connection, outcomes: Sequence[tuple[str, str]]) -> None:
+    """Take attempts off the list. Those that were lost or have unsaved files stay for now."""
+    if not outcomes or version_of(db) < SCHEMA:
+        return
+    for container_id, outcome in outcomes:
+        # A host reports its unsaved directories before it reports the end of their writer.
+        db.execute(
+            "DELETE FROM volume_writers WHERE container_id = ?1 AND state = 'open' AND ?2 != 'lost'"
+            " AND volume_id NOT IN"
+            " (SELECT subject_id FROM unsaved_directories WHERE container_id = ?1)",
+            (container_id, outcome),
+        )
+        db.execute(f"{_EVENTS['lost']} container_id = ?", (container_id,))
+
+
+def note_commit(db: sqlite3.Connection, volume_id: str, writer: str, image_before: str) -> None:
+    """Let a commit overtake the volume's fenced writers."""
+    if version_of(db) >= SCHEMA:
+        db.execute(
+            "UPDATE volume_writers SET overtaken_at = ?"
+            " WHERE volume_id = ? AND fence != '' AND overtaken_at IS NULL AND container_id != ?",
+            (image_before, volume_id, writer),
+        )
+
+
+def require_not_overtaken(db: sqlite3.Connection, volume_id: str, writer: str) -> None:
+    """Reject a commit of an overtaken writer. The error's ``overtaken_at`` is that of its row."""
+    found = db.execute(
+        "SELECT overtaken_at FROM volume_writers"
+        " WHERE container_id = ? AND volume_id = ? AND overtaken_at NOT NULL",
+        (writer, volume_id),
+    ).fetchone()
+    if found is not None:
+        text = f"others have written to the volume since {writer} was ordered to stop"
+        raise Reject(ConflictError(text, is_fenced=True, overtaken_at=found[0]))
+
+
+def _change(db: sqlite3.Connection, _index: int, command: ChangeWriters) -> None:
+    list_attempts(db, command.attempts)
+    record_changes(db, command.changes)
+    db.executemany(
+        "INSERT OR REPLACE INTO missed_commits"
+        " SELECT container_id, ?2, ?3 FROM job_attempts WHERE container_id = ?1",
+        map(msgspec.structs.astuple, command.missed),
+    )
+
+
+def _json(value: object) -> str:
+    return msgspec.json.encode(value).decode()
+
+
+DOMAIN = Domain(tables=TABLES, commands={ChangeWriters: _change}, since=SCHEMA)
+
+_SELECT: Final = "SELECT container_id, volume_id, host_id, title, state, fence FROM volume_writers"
+
+
+class WriterRow(NamedTuple):
+    """One container that can write to one volume."""
+
+    container_id: str
+    volume_id: str
+    host_id: HostId
+    title: str
+    state: WriterState
+    fence: WriterFence
+
+
+class MissedRow(NamedTuple):
+    """A row of ``missed_commits``, with its attempt's job and task."""
+
+    work_id: str
+    position: int
+    text: str
+
+
+class VolumeWriters:
+    """Reads the tables."""
+
+    def __init__(self, reader: Reader) -> None:
+        self._reader = reader
+
+    async def of_volumes(self, volume_ids: Collection[str]) -> list[WriterRow]:
+        """Return the writers of these volumes."""
+        where = "volume_id IN (SELECT value FROM json_each(?))"
+        return await self._select(where, _json(list(volume_ids)))
+
+    async def unsettled(self) -> list[WriterRow]:
+        """Return the rows that must be closed or lifted as soon as their hosts confirm it."""
+        return await self._select("state != 'open' OR fence = 'until_commit'")
+
+    async def of_functions(self) -> list[WriterRow]:
+        """Return the open writers that are no attempts of lasting work."""
+        return await self._select(
+            "state = 'open' AND container_id NOT IN"
+            " (SELECT container_id FROM job_attempts WHERE NOT is_settled)"
+        )
+
+    async def is_stopped(self, container_id: str) -> bool:
+        """Return whether the state has an order for a container to stop."""
+        return bool(await self._select("container_id = ? AND fence = 'stop'", container_id))
+
+    async def missed_by(self, work_ids: Collection[str]) -> list[MissedRow]:
+        """Return what the attempts of these jobs, or these single attempts, have missed."""
+        rows = await self._reader.rows(
+            "SELECT job_id, position, text FROM missed_commits CROSS JOIN job_attempts"
+            " USING (container_id) WHERE job_id IN (SELECT value FROM json_each(?))"
+            " ORDER BY position, number",
+            (_json(list(work_ids)),),
+        )
+        return [MissedRow(*row) for row in rows]
+
+    async def _select(self, where: str, *values: object) -> list[WriterRow]:
+        rows = await self._reader.rows(f"{_SELECT} WHERE {where}", values)
+        return [WriterRow(*row) for row in rows]
