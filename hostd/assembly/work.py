@@ -55,6 +55,7 @@ from hostd.functions.durable import DurableCalls
 from hostd.ids import Digest
 from hostd.jobs.attempt import Jobs
 from hostd.jobs.controller import JobController
+from hostd.jobs.durable_exit import DurableExits
 from hostd.jobs.exits import Exits
 from hostd.jobs.results.collector import HostResults
 from hostd.jobs.saved_state import KeptAttempt
@@ -310,6 +311,7 @@ class Work:
         host.reporter.unsent_bytes = exits.unsent_bytes
         copy_ups = CopyUps()
         state.stack.push_async_callback(copy_ups.close)
+        self._durable_exits = DurableExits()
         jobs = Jobs(
             parts=parts,
             store=state.store,
@@ -320,6 +322,7 @@ class Work:
             results=self.job_results,
             exits=exits,
             copy_ups=copy_ups,
+            durable_exits=self._durable_exits,
         )
         self.sandboxes = rowless_work.AllSandboxes(
             parts,
@@ -366,6 +369,7 @@ class Work:
         decode = msgspec.msgpack.decode
 
         def of_job(root: RootFS, record: bytes) -> JobLayer:
+            self._durable_exits.find(root.upper)
             return JobLayer(saving, root, decode(record, type=JobOrigin))
 
         def of_volume(root: RootFS, record: bytes) -> VolumeLayer:

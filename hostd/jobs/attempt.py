@@ -44,6 +44,7 @@ from hostd.ids import ImageId, is_guest
 from hostd.jobs import causes, ends, slurm_spec
 from hostd.jobs.attempt_saves import AttemptSaves
 from hostd.jobs.container_spec import container_spec, prepare_root
+from hostd.jobs.durable_exit import DurableExits
 from hostd.jobs.earlier_attempts import (
     make_room_for_checkpoint,
     may_have_checkpoint,
@@ -114,6 +115,7 @@ class Jobs:
     results: HostResults
     exits: Exits
     copy_ups: CopyUps
+    durable_exits: DurableExits
 
     async def attempts(self, rows: Sequence[JobAttemptRow]) -> list[Attempt]:
         """Return an attempt for each row whose job is still there."""
@@ -186,6 +188,8 @@ class JobAttempt(Attempt, Workload):
             name, is_for_script = (own.name, own.is_for_script) if own else ("SIGTERM", False)
             self._stop = Stop(outcome, reason, name, kill_at_s, grace_s, is_for_script)
             self._stopped_at_us = self._parts.clock.wall_us()
+            if outcome != "lost":  # The leader has fenced a lost attempt.
+                self.allocation.note_stop()
             if self._starting is not None:
                 self._starting.reschedule(0)
         elif kill_at_s < self._stop.kill_at_s:
@@ -255,14 +259,31 @@ class JobAttempt(Attempt, Workload):
         if inputs:  # Their layers end with the detachment.
             await finish_in_thread(layer.inputs.finish)
         unkept = "; ".join(filter(None, (unkept, layer.inputs.describe())))
-        attachments = parts.allocations.attachments
-        uncommitted = await attachments.detach(self.id) if attachments is not None else []
-        if await saves.finish() is None:
-            self._saved_layer = layer
+        uncommitted = await self._save_last(end, saves, layer)
         if problem := await results.save():
             self.say(problem)
         await self.allocation.wait_evicted()
         return self._with_losses(kept, end, unkept, uncommitted)
+
+    async def _save_last(self, end: AttemptEnd, saves: AttemptSaves, layer: JobLayer) -> list[str]:
+        """Commit the volumes and save the job's own files. Return what a quota has refused."""
+        attachments = self._parts.allocations.attachments
+        async with asyncio.TaskGroup() as tasks:
+            noting = tasks.create_task(self._note_exit(end, layer.root))
+            uncommitted = await attachments.detach(self.id) if attachments is not None else []
+            if await saves.finish() is None:
+                self._saved_layer = layer
+            noting.cancel()
+        return uncommitted
+
+    async def _note_exit(self, end: AttemptEnd, root: RootFS) -> None:
+        """Keep a power cut during the last save from repeating a job that has ended."""
+        if end.outcome == "lost" or self.allocation.shortage is not None:
+            return  # The lab has its end already, or some of its files may have been dropped.
+        attachments = self._parts.allocations.attachments
+        volumes = attachments.uppers_of(self.id) if attachments is not None else []
+        is_small = self._jobs.exits.is_small(self.id)
+        await self._jobs.durable_exits.write(end, root.upper, volumes, is_small=is_small)
 
     def _input_overlays(self) -> dict[str, VolumeOverlay]:
         attachments = self._parts.allocations.attachments
@@ -339,6 +360,9 @@ class JobAttempt(Attempt, Workload):
     async def _start(self) -> AttemptEnd | None:
         """Its end, if it does not come to run."""
         parts, row = self._parts, self._row
+        if (end := self._jobs.durable_exits.found.pop(self.id, None)) is not None:
+            self.say("the job had ended when its host went down, and its files are being saved")
+            return end
         if row.began_at_us or self.id in parts.pending.recovered:
             return self._ended("lost", "was lost: its host was rebooted")
         if row.number > 1:

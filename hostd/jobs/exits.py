@@ -54,6 +54,10 @@ class Exits:
         """Return the disk space that the attempts take until their last saves have ended."""
         return sum(self._sizes.values())
 
+    def is_small(self, container_id: str) -> bool:
+        """Return whether an attempt has written so little that its last save is quick."""
+        return self._sizes.get(container_id, 0) < NOTABLE_BYTES
+
     async def add(self, end: AttemptEnd, layers: Sequence[Path]) -> None:
         """Give an attempt's resources back. ``layers`` are its writable ones."""
         measuring = asyncio.get_running_loop().run_in_executor(

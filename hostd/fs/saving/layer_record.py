@@ -1,7 +1,7 @@
 """The file beside a writable layer that says whose files the layer holds.
 
     <layer>/in-use    the record, from the container's start
-    <layer>/unsaved   the same file, once the last save has failed and the layer is synced
+    <layer>/unsaved   the same file, once the layer is synced while its last save fails or lasts
 
 A layer that has either file is never deleted. ``runtime/saving`` defines the record's
 content, and removes the file when everything is saved.
