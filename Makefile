@@ -112,7 +112,7 @@ test-release: ## Every suite of a release. It goes on where it stopped; ARGS=--p
 	done; exit $$status
 
 soak-files: $(TEST_READY) ## Random stories of writers that share a volume: SEEDS=20 new ones, or from seed FIRST
-	HOSTD_STORY_SEEDS=$(or $(SEEDS),20) HOSTD_STORY_FIRST=$(FIRST) $(STRICT) $(RESUMABLE) tests/cluster/test_file_story.py
+	HOSTD_STORY_SEEDS=$(or $(SEEDS),20) HOSTD_STORY_FIRST=$(FIRST) $(STRICT) $(RESUMABLE) tests/cluster/test_file_story.py tests/cluster/test_impatient_story.py
 
 soak: soak-files ## Those stories, then real clusters under load and faults: MINUTES=10, HOSTS=3 or 5, SEED=1, ENGINE=embedded or etcd
 	HOSTD_SOAK_MINUTES=$(or $(MINUTES),10) HOSTD_SOAK_HOSTS=$(or $(HOSTS),3) HOSTD_SOAK_SEED=$(or $(SEED),1) \

@@ -1,0 +1,85 @@
+"""People who never wait for a save get what a plain directory gives them, or they are told."""
+
+import os
+import shutil
+from functools import partial
+
+import pytest
+
+from tests.cluster.lab import installed
+from tests.daemon_process import ROOT
+from tests.support.impatient_story import STEPS, ImpatientStory
+from tests.support.seeds import first_seed
+from tests.support.small_lab import SmallLab
+
+pytestmark = [pytest.mark.cluster, pytest.mark.root, pytest.mark.long]
+FIRST = first_seed("HOSTD_STORY_FIRST")
+SEEDS = range(FIRST, FIRST + int(os.environ.get("HOSTD_STORY_SEEDS", "2")))
+LENGTH = 8
+GUARDS = {
+    "a start waits": (
+        "runtime/attachments.py",
+        "await self.waits.before_mount(question, notify)",
+        "queue_stages",
+    ),
+    "other hosts are asked": (
+        "store/work/jobs.py",
+        "list_attempts(db, [each.container_id for each in command.attempts])",
+        "follow_on_other_host",
+    ),
+    "a client's change waits": (
+        "control/objects/volumes.py",
+        "await self.commit_waits.before_change(volume_id)",
+        "change_by_client",
+    ),
+    "an order fences": (
+        "store/volumes.py",
+        "volume_writers.require_not_overtaken(db, command.volume_id, command.writer)",
+        "cancel_and_resubmit",
+    ),
+    "a checkpoint counts": (
+        "runtime/volumes/volumes.py",
+        "edit.at_stop = await self._tree_at_stop(ImageId(overtaken_at), Tree(edit.seen))",
+        "cancel_for_a_checkpoint",
+    ),
+}
+"""Each guard is a statement of a file, and has the step that needs it."""
+
+
+@pytest.fixture(autouse=True)
+def _leaves_nothing():
+    """The lab ends all daemons, and what they started."""
+
+
+@pytest.mark.parametrize("guard", GUARDS)
+def test_the_story_finds_a_missing_guard(tmp_path, monkeypatch, guard):
+    path, statement, step = GUARDS[guard]
+    monkeypatch.delenv("PYTHONPATH", raising=False)
+    for name in ("hostd", "ui"):
+        shutil.copytree(ROOT / name, tmp_path / name)
+    source = (tmp_path / "hostd" / path).read_text()
+    assert statement in source
+    (tmp_path / "hostd" / path).write_text(source.replace(statement, "pass"))
+    with (
+        SmallLab(2, install=partial(installed, source=tmp_path)) as lab,
+        ImpatientStory(lab, 0) as story,
+    ):
+        assert story.tell([step])
+
+
+@pytest.fixture(scope="module")
+def lab():
+    with SmallLab(2) as lab:
+        yield lab
+
+
+def test_each_step_gives_the_result_of_a_plain_directory(lab):
+    with ImpatientStory(lab, -1) as story:
+        story.tell(STEPS)
+        assert story.differences == []
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_no_difference_from_a_plain_directory_is_silent(lab, seed):
+    with ImpatientStory(lab, seed) as story:
+        assert story.tell(story.random_steps(LENGTH)) == []
