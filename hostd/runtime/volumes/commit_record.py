@@ -8,7 +8,7 @@ from typing import Final
 
 from hostd.file_names import spell
 from hostd.fs import ImageStore, Node, Tree
-from hostd.fs.saving.merging import Loss, files_in
+from hostd.fs.saving.merging import Loss, content_key, files_in
 from hostd.fs.tree import directory, merge_layer, place
 from hostd.fs.versions.patching import save_with_pieces
 from hostd.ids import ImageId
@@ -22,15 +22,20 @@ LOST_PATH_BYTES_MAX: Final = 100_000
 """So many lost files of one commit, with paths of so many bytes together, get a row each."""
 
 
-def written_paths(layer: Node) -> tuple[WrittenPath, ...]:
-    """Return a few paths that cover all files of a layer as closely as they can."""
+def written_paths(layer: Node, before: Tree) -> tuple[WrittenPath, ...]:
+    """Return a few paths that cover all files of a layer over a version as closely as they can."""
     pending, found = deque([(b"", layer)]), list[WrittenPath]()
     while pending:
         path, node = pending.popleft()
         if node.is_dir and len(found) + len(pending) + len(node.children) <= WRITTEN_MAX:
             pending.extend((path + b"/" + name, child) for name, child in node.children.items())
         elif times := [each.mtime_ns for _, each in files_in(node)]:
-            found.append(WrittenPath(_stored_path(path), min(times), max(times)))
+            old = None if node.is_dir else before.lookup(path)
+            is_unchanged = old is not None and old.size and content_key(old) == content_key(node)
+            unchanged_since_ns = old.mtime_ns if old is not None and is_unchanged else None
+            found.append(
+                WrittenPath(_stored_path(path), min(times), max(times), unchanged_since_ns)
+            )
     return tuple(found)
 
 

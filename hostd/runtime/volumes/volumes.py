@@ -339,7 +339,7 @@ class VolumeWriter:
             if change.patch is None:
                 return image, ()
             patched = may_patch and save_patched(images, image, change, volume_id)
-            return patched or change, written_paths(change.patch)
+            return patched or change, written_paths(change.patch, view.tree)
 
         def rewrite(change: Change) -> ImageId:
             new = save_plain(images, image, change, ImageConfig(), sync=True, volume=volume_id)

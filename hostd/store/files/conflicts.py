@@ -31,6 +31,8 @@ from hostd.store.reading import Reader
 from hostd.store.versions import version_of
 
 SCHEMA = 5
+UNCHANGED_SCHEMA = 8
+"""A state below this schema ignores ``WrittenPath.unchanged_since_ns``."""
 AUTHORS_MAX, PRUNED_EVERY = 20_000, 100
 """A volume keeps so many rows of ``volume_authors``. That is enforced once in so many versions."""
 
@@ -83,6 +85,8 @@ class WrittenPath(msgspec.Struct, frozen=True, array_like=True):
     path: str
     first_ns: int
     last_ns: int
+    unchanged_since_ns: int | None = None
+    """The file's earlier time, if its content is the same. Its author then stays who it was."""
 
 
 class LostFile(msgspec.Struct, frozen=True, array_like=True):
@@ -138,7 +142,9 @@ def record_commit(
     ).fetchone()
     author = msgspec.structs.replace(record.author, work_id=work_id)
     for lost in record.lost:
-        other = VolumeAuthor() if lost.kind == "over_quota" else _author_of(db, volume_id, lost)
+        other = VolumeAuthor()
+        if lost.kind != "over_quota":
+            other = _author_of(db, volume_id, lost.path, lost.other_mtime_ns)
         is_repeated = record.may_repeat and other.container_id == author.container_id
         # A late file that has yielded to its author's own commit has no other copy.
         if is_repeated and not (lost.kind == "late" and version_of(db) >= fences.SCHEMA):
@@ -167,14 +173,21 @@ def record_commit(
                 *(record.lost_image, lost.kind, lost.files, loser.work_id, winner.work_id, at_us),
             ),
         )
+
+    def author_of(written: WrittenPath) -> VolumeAuthor:
+        if written.unchanged_since_ns is None or version_of(db) < UNCHANGED_SCHEMA:
+            return author
+        earlier = _author_of(db, volume_id, written.path, written.unchanged_since_ns)
+        return author if earlier == VolumeAuthor() else earlier
+
     db.executemany(
         "INSERT INTO volume_authors VALUES (?1, ?2, ?3, ?4, ?5, ?6)"
         " ON CONFLICT (volume_id, path, author) DO UPDATE"
         " SET first_ns = min(first_ns, ?4), last_ns = max(last_ns, ?5), version = ?6",
-        (
-            (volume_id, e.path, _json(author), e.first_ns, e.last_ns, version)
+        [
+            (volume_id, e.path, _json(author_of(e)), e.first_ns, e.last_ns, version)
             for e in record.written
-        ),
+        ],
     )
     if version % PRUNED_EVERY == 0:
         db.execute(
@@ -184,13 +197,13 @@ def record_commit(
         )
 
 
-def _author_of(db: sqlite3.Connection, volume_id: str, lost: LostFile) -> VolumeAuthor:
-    names = lost.path.split("/")
+def _author_of(db: sqlite3.Connection, volume_id: str, path: str, mtime_ns: int) -> VolumeAuthor:
+    names = path.split("/")
     paths = ["/".join(names[:length]) for length in range(len(names) + 1)]
     found = db.execute(
         "SELECT author FROM volume_authors WHERE volume_id = ? AND ? BETWEEN first_ns AND last_ns"
         " AND path IN (SELECT value FROM json_each(?)) ORDER BY length(path) DESC, version DESC",
-        (volume_id, lost.other_mtime_ns, _json(paths)),
+        (volume_id, mtime_ns, _json(paths)),
     ).fetchone()
     return VolumeAuthor() if found is None else _decode_author(found[0])
 
