@@ -30,7 +30,16 @@ from tests.daemon_process import CACHE
 ROOT = Path(__file__).resolve().parent.parent
 RELEASE = "c0bfe41"
 TIMEOUT_S = 1_800
-STARTS = ("sandbox_start", "sandbox_exec", "submit_to_running", "submit_and_wait")
+STARTS = (
+    "sandbox_start",
+    "sandbox_exec",
+    "submit_to_running",
+    "submit_and_wait",
+    "job_with_volume",
+    "array_with_volume",
+    "cached_build",
+)
+PATHS = ("feedback_loop", "--parts", "paths", "--hosts", "3", "--turns", "1")
 SETTLE_S = 0.1
 """A side cleans up after a start, which must not slow the other side's."""
 BASE_IMAGE = """
@@ -98,10 +107,10 @@ def starts_in_turns(other: Path, own: Path, count: int) -> dict[str, dict[str, f
     return figures
 
 
-def run(tree: Path, name: str) -> Any:
+def run(tree: Path, name: str, *options: str) -> Any:
     """What one benchmark of a tree prints."""
     done = subprocess.run(
-        [sys.executable, "-m", f"benchmarks.{name}"],
+        [sys.executable, "-m", f"benchmarks.{name}", *options],
         cwd=tree,
         env=environment(tree),
         stdout=subprocess.PIPE,
@@ -121,12 +130,28 @@ def measure(tree: Path) -> dict[str, float]:
     }
 
 
+def crossings(other: Path, own: Path, megabytes: int) -> dict[str, dict[str, float]]:
+    """Compare the crossings of ``data_paths``, which each side measures with its own code."""
+    there, here = (
+        run(tree, *PATHS, "--path-megabytes", str(megabytes))["paths"] for tree in (other, own)
+    )
+    return {
+        name: {
+            "here_vs_there": ratio(here[name]["crossings"], row["crossings"]),
+            "here": here[name]["crossings"],
+            "there": row["crossings"],
+        }
+        for name, row in there.items()
+    }
+
+
 def main() -> None:
     """Measure and print."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--commit", default=RELEASE)
     parser.add_argument("--rounds", type=int, default=5, help="of the calls; 0 leaves them out")
     parser.add_argument("--starts", type=int, default=30)
+    parser.add_argument("--path-megabytes", type=int, default=0, help="0 leaves the crossings out")
     options = parser.parse_args()
     CACHE.mkdir(parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory(dir=CACHE) as top:  # The base image's files are linked.
@@ -135,7 +160,8 @@ def main() -> None:
         prepare(own, commit_of_checkout())
         starts = starts_in_turns(other, own, options.starts)
         rounds = [(measure(other), measure(own)) for _ in range(options.rounds)]
-    figures: dict[str, Any] = {"commit": options.commit, **starts}
+        paths = crossings(other, own, options.path_megabytes) if options.path_megabytes else {}
+    figures: dict[str, Any] = {"commit": options.commit, **starts, **paths}
     for name in rounds[0][0] if rounds else ():
         there, here = ([each[side][name] for each in rounds] for side in (0, 1))
         middle = ratio(statistics.median(here), statistics.median(there))

@@ -1,4 +1,4 @@
-"""The start of a sandbox, a command in it, and the time from ``hostctl submit`` to a job's start.
+"""The start of a sandbox, a command in it, a job's start, a cached build, and an array.
 
 ``against_release`` runs this file in a release's tree too, so it uses only what 0.2.0 has.
 """
@@ -10,6 +10,7 @@ import sys
 import tempfile
 import time
 from collections.abc import Callable
+from pathlib import Path
 
 import hostd
 from benchmarks.measure import daemon, report, summary, timed
@@ -17,6 +18,18 @@ from benchmarks.slurm import Hostd, keep_run_in_memory
 
 WARM_UP = 3
 SHORT_JOB = ("submit", "--wait", "--no-files", "true")
+VOLUME_JOB = ("submit", "--wait", "--no-files", "--volume", "starts:/v")
+ARRAY = (*VOLUME_JOB, "--array", "1-20", "sh", "-c", "echo $(date +%N) >/v/$HOSTD_ARRAY_INDEX")
+"""Each task writes a file, so the next ones start while it is being committed."""
+SOURCE_FILES = 100
+
+
+def write_project(top: Path) -> None:
+    """Write a Dockerfile that copies some sources."""
+    (top / "src").mkdir(parents=True)
+    for number in range(SOURCE_FILES):
+        (top / f"src/{number}.c").write_text(f"int part_{number};\n")
+    (top / "Dockerfile").write_text("FROM debian_slim\nCOPY src /src\nRUN cat /src/* >/all\n")
 
 
 def sandbox_start_s(image: hostd.Image) -> float:
@@ -41,11 +54,21 @@ def main() -> None:
         tempfile.TemporaryDirectory() as directory,
         hostd.Sandbox.create(image=image, isolation="runc") as sandbox,
     ):
+        project = Path(directory, "project")
+        write_project(project)
+        process.hostctl("volume", "create", "starts", check=True)
+
+        def command_s(*words: str) -> float:
+            return timed(lambda: process.hostctl(*words, check=True))
+
         measures: dict[str, Callable[[], float]] = {
             "sandbox_start": lambda: sandbox_start_s(image),
             "sandbox_exec": lambda: timed(lambda: sandbox.exec("true").wait()),
             "submit_to_running": Hostd(process, directory).to_running,
-            "submit_and_wait": lambda: timed(lambda: process.hostctl(*SHORT_JOB, check=True)),
+            "submit_and_wait": lambda: command_s(*SHORT_JOB),
+            "job_with_volume": lambda: command_s(*VOLUME_JOB, "true"),
+            "array_with_volume": lambda: command_s(*ARRAY),
+            "cached_build": lambda: command_s("build", str(project)),
         }
         if options.in_turns:
             for line in sys.stdin:
