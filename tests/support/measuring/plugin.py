@@ -1,11 +1,14 @@
-"""Runs the shortest modules first, so that a run which is interrupted has measured most of them."""
+"""Lets an interrupted run count: the shortest modules go first, and each test saves its lines."""
 
 import os
 from pathlib import Path
 
+import coverage
 import pytest
 
-from tests.support.measuring.recording import VARIABLE
+from tests.support.measuring.recording import VARIABLE, Appender
+
+APPENDER = Appender(coverage.Coverage.current(), Path(os.environ[VARIABLE]))
 
 
 @pytest.hookimpl(wrapper=True, tryfirst=True)  # This sorts after tests/conftest.py has.
@@ -21,6 +24,7 @@ def pytest_collection_modifyitems(items):
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_protocol(item):
     result = yield
+    APPENDER.append()  # After Ctrl-C, pytest-xdist kills a worker that is slow to end.
     _note("ended", "a", [item.nodeid])
     return result
 
