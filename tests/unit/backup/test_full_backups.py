@@ -256,7 +256,6 @@ def test_a_backup_does_not_count_if_its_destination_is_taken_meanwhile(idle_site
     assert not list(idle_site.place.glob("backups/*"))
 
 
-@pytest.mark.long
 def test_backups_add_what_is_new_and_the_oldest_go_with_what_only_they_need(site):
     assert site.hostctl("backup", "set", "--keep", "2")[0] == 0
     site.put("scratch", old := os.urandom(3_000_000))
@@ -369,7 +368,6 @@ def test_failures_are_seen_and_told_once(site):
     assert site.hostctl("cluster", "check")[0] == 0
 
 
-@pytest.mark.long
 def test_damage_in_the_destination_is_refused_and_repaired(site):
     made = site.create()
     blob = site.blob(site.place / "blobs", WEIGHTS)
