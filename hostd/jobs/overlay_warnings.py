@@ -109,15 +109,16 @@ class OverlayWarnings:
 
     async def run_until(self, has_ended: asyncio.Event, paths: SavedPaths) -> None:
         """Check now and then, and once more when the job has ended."""
-        pause_s = CHECK_EVERY_S
-        while not has_ended.is_set():
-            await self.watch()  # After an adoption, or when a reload has made a new overlay.
+        pause_s, is_last = CHECK_EVERY_S, False
+        while not is_last:
+            if not has_ended.is_set():
+                await self.watch()  # After an adoption, or when a reload has made a new overlay.
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(pause_s):
                     await has_ended.wait()
-            started_s = time.monotonic()
+            started_s, is_last = time.monotonic(), has_ended.is_set()
             try:
-                await self._check(paths, is_last=has_ended.is_set())
+                await self._check(paths, is_last=is_last)
             except (Error, OSError) as error:
                 log.warning("a job's changed files are not checked", why=str(error))
             pause_s = max(CHECK_EVERY_S, CHECK_SHARE * (time.monotonic() - started_s))

@@ -106,18 +106,21 @@ class HardLinkFinder:
 
     def _search(self, image: ImageId) -> _Names | None:
         """Return all paths of the files with several names, or None if they cannot be joined."""
-        index = self._images.open_index(image)
-        further_names = self._images.manifest(image).entries + 1 - index.inodes
-        if further_names <= 0:
+        if not (count := _link_count(self._images, image)):
             return ()
-        if further_names > LINKS_MAX:
+        if count > LINKS_MAX:
             return None
-        paths = []
+        index, paths = self._images.open_index(image), []
         for path, nid in index.walk():
             attributes = index.stat(nid)
             if attributes.nlink > 1 and stat.S_ISREG(attributes.mode):
                 paths.append(path)
         return paths if all(len(each) <= PATH_BYTES_MAX for each in paths) else None
+
+
+def _link_count(images: ImageStore, image: ImageId) -> int:
+    """Return how many names of a plain image are not the first of their file."""
+    return max(images.manifest(image).entries + 1 - images.open_index(image).inodes, 0)
 
 
 def _directories_above(index: IndexReader, paths: Iterable[bytes]) -> list[tuple[bytes, Node]]:
@@ -132,12 +135,16 @@ def _directories_above(index: IndexReader, paths: Iterable[bytes]) -> list[tuple
     return sorted(found.items(), key=lambda each: each[0])
 
 
-def without_joined_links(layer: Node, seen: Node, below: IndexReader) -> Node:
+def without_joined_links(layer: Node, seen: Tree, images: ImageStore, version: ImageId) -> Node:
     """Return a layer in which the untouched hard links of the version below look like any file.
 
     ``own_changes`` takes each file with several names for a change, since it may have got a new
     one. With a node for each name, those that are as in ``seen`` are no part of a commit.
     """
+    base = images.base_of(version)
+    if not 0 < _link_count(images, base) <= LINKS_MAX:
+        return layer
+    below = images.open_index(base)
     paths_of = defaultdict[int, list[bytes]](list)
     nodes: dict[int, Node] = {}
     for path, node in files_in(layer):
@@ -147,7 +154,7 @@ def without_joined_links(layer: Node, seen: Node, below: IndexReader) -> Node:
     untouched = {
         key
         for key, paths in paths_of.items()
-        if len(paths) > 1 and _is_untouched(nodes[key], paths, Tree(seen), below)
+        if len(paths) > 1 and _is_untouched(nodes[key], paths, seen, below)
     }
 
     def separated(node: Node) -> Node:

@@ -75,8 +75,7 @@ class VolumeOverlay:
         seen = self.seen()
         if self.root.owner is not None:
             restore_owners(update, seen.lookup)
-        below = self._images.open_index(self._images.base_of(self.image))
-        layer = without_joined_links(changes_of(told, update), seen.root, below)
+        layer = without_joined_links(changes_of(told, update), seen, self._images, self.image)
         return Reading(update, seen, own_changes(seen.root, layer))
 
     def confirm(self, reading: Reading | None, version: int) -> None:

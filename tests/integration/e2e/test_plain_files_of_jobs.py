@@ -143,9 +143,10 @@ def test_a_submitted_directory_can_be_renamed_and_is_saved_so(lab, tmp_path):
 def test_links_and_renames_in_an_input_are_those_of_a_plain_directory(lab, plain):
     lab.job(MAKE, "--wait", "--name", lab.volume)
     program = f"import os; os.chdir('/in')\n{MAPPING}view = mapped('matrix'); write('matrix')"
-    program += "\nos.rename('current', 'moved'); print(os.listdir('moved'))"
+    program += "\nos.rename('current', 'moved'); open('table', 'a').write('b')"
+    program += "\nprint(os.listdir('moved'), open('latest').read())"
     done = lab.job(program, "--wait", "--input", f"{lab.volume}:/in")
-    assert done.stdout == "['inner']\n"
+    assert done.stdout == "['inner'] aab\n"
     (warning,) = warnings_of(done)
     assert " /in" in warning
 
@@ -194,6 +195,15 @@ def test_a_short_job_is_warned_of_a_mapping_that_misses_a_change(lab, name, chan
     (warning,) = warnings_of(done)
     assert f"changed /data/{name} while a process {WARNING}" in warning
     assert "live volume" in warning
+
+
+@pytest.mark.long
+def test_a_warm_job_is_warned_too(lab):
+    lab.in_volume(MAKE)
+    program = f"{MAPPING}view = mapped('/data/matrix'); write('/data/matrix')"
+    (lab.directory / "fill.py").write_text(program)
+    done = lab.hostctl("submit", "--warm", "--wait", "--volume", f"{lab.volume}:/data", "fill.py")
+    assert len(warnings_of(done)) == 1
 
 
 def test_a_mapping_of_a_submitted_file_is_warned_of(lab):
