@@ -582,7 +582,7 @@ class JobAttempt(Attempt, Workload):
         assert allocation.root is not None, self.id
         await record_layer(allocation.root, self._origin(kept, allocation.root))
         self._keep()
-        await self._overlay_warnings.watch()
+        await self._overlay_warnings.watch(is_before_start=True)
         await container.start()
         kept.began_at_us = parts.clock.wall_us()
         self._keep()

@@ -90,7 +90,7 @@ class OverlayWarnings:
         self._watched: set[str] = set()
         self._told: set[tuple[str, bytes]] = set()
 
-    async def watch(self) -> None:
+    async def watch(self, *, is_before_start: bool = False) -> None:
         """Watch the container and its present overlays, unless they are watched already."""
         container, copy_ups = self._allocation.container, self._copy_ups
         if container is None or not container.cgroup:
@@ -103,7 +103,7 @@ class OverlayWarnings:
         for root in (each.root for each in self._places() if each.root.name not in self._watched):
             self._watched.add(root.name)
             try:
-                copy_ups.watch_overlay(root)
+                copy_ups.watch_overlay(root, is_unused=is_before_start)
             except OSError as error:
                 log.warning("a job is not warned of outdated mappings", why=str(error))
 

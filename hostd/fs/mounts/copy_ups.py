@@ -28,6 +28,9 @@ from hostd.log import get_logger
 
 log = get_logger(__name__)
 
+MARKED_LINKS_MAX: Final = 100
+"""A mark on a file also holds each commit that reads it, so many hard links get none."""
+
 # linux/fanotify.h
 _CLOEXEC: Final = 0x1
 _NONBLOCK: Final = 0x2
@@ -67,14 +70,19 @@ class CopyUps:
         """End ``watch_container``. The marks of overlays go with their directories."""
         self._send(cgroup, None)
 
-    def watch_overlay(self, root: RootFS) -> None:
-        """Hold the copy-ups of a mounted overlay. This looks up no path in the overlay itself."""
+    def watch_overlay(self, root: RootFS, *, is_unused: bool) -> None:
+        """Hold the copy-ups of a mounted overlay. This looks up no path in the overlay itself.
+
+        Args:
+            is_unused: no container has had it yet, so no path in its upper leads through a link.
+        """
         if self._program is None:
             return
         with contextlib.suppress(FileNotFoundError):  # A reload has replaced the overlay.
             self._mark(os.fsencode(root.work / "work"), OPEN_PERM | _EVENT_ON_CHILD)
-            for path in root.joined_links:  # These get their data where they lie.
-                self._mark(os.fsencode(root.upper) + path, OPEN_PERM)
+            if is_unused and len(root.joined_links) <= MARKED_LINKS_MAX:
+                for path in root.joined_links:  # These get their data where they lie.
+                    self._mark(os.fsencode(root.upper) + path, OPEN_PERM)
 
     async def close(self) -> None:
         """End the program, which lets every copy-up go on."""
