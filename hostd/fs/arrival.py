@@ -91,7 +91,8 @@ async def have_pieces(
     def absent() -> list[Digest]:
         patch = functools.reduce(composed, images.patches_of(image), directory())
         patch = patch if change is None else composed(patch, change)
-        return images.cas.invalid(each.digest for each in pieced(patch) if each.digest)
+        pieces = (each.digest for each in pieced(patch) if each.digest)
+        return images.cas.unproved(pieces, is_wanted=True)
 
     for name in await asyncio.to_thread(absent):
         await fetcher.fetch(name)

@@ -109,7 +109,7 @@ class WriteBehind:
         assert len(data) <= BLOB_BYTES_MAX
         text = blake3(data).hexdigest()
         name = digest(text)
-        if name not in self._pending and not self._cas.is_verified(name):
+        if name not in self._pending and not self._cas.can_reuse(name, sync=True):
             begin, self._end = self._end, self._end + len(data)
             self._memory[begin : self._end] = data
             self._group.append((text, begin, self._end))

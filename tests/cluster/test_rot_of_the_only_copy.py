@@ -146,3 +146,11 @@ def test_an_upload_with_a_wrong_hash_is_the_clients_fault(lab, method):
     problem, status = answer.rsplit(b"\n", 1)
     assert status == b"422"
     assert json.loads(problem)["code"] == "blob_corrupt"
+
+
+def test_importing_an_image_again_replaces_its_rotten_file(lab, tmp_path):
+    content = import_rotten_image(lab, "imported")
+
+    lab.ctl("image", "import", lab.work / "imported", "--name", "again")
+
+    assert lab.blob_path(1, content).read_bytes() == content

@@ -59,7 +59,7 @@ async def list_job_files(
     is_lacking = lacks_last_files(unsaved) if unsaved else bool(lag and job.status.ended_at_us)
     lease = lease_of(job, saved)
     is_leased = "lease" in request.query and await leases.renew(lease)
-    found = await job_files.entries(
+    found = await job_files.in_pieces().entries(
         job, index, path, saved=saved, with_home=acts_for(request, job.owner)
     )
     purged = await purge_notice(store, job, index)
@@ -100,7 +100,9 @@ async def read_job_file(
     """Download a file of a job."""
     path = request.query.get("path", "")
     job, index = await opened_job(store, request, ref)
-    node = await job_files.one_file(job, index, path, with_home=acts_for(request, job.owner))
+    node = await job_files.in_pieces().one_file(
+        job, index, path, with_home=acts_for(request, job.owner)
+    )
     return await send_file(downloads, request, path, node)
 
 
@@ -145,6 +147,8 @@ async def read_job_files(
         saved = await job_files.leased_layers(job, name)
     else:
         saved = await job_files.saved_layers(job, index)
-    found = await job_files.entries(job, index, saved=saved, with_home=acts_for(request, job.owner))
+    found = await job_files.in_pieces().entries(
+        job, index, saved=saved, with_home=acts_for(request, job.owner)
+    )
     files = [StoredFile(e.shown(), e.node) for e in found if e.is_file and e.path in wanted]
     return await downloads.send_files(request, files, lease_of(job, saved) if name else None)

@@ -12,6 +12,7 @@ reboot, ``hostd-before-reboot`` has those in which the save before differs.
 from __future__ import annotations
 
 import asyncio
+import dataclasses
 import hashlib
 import os
 import stat
@@ -87,6 +88,10 @@ class JobFiles:
     live: LiveRequests
     keeps_pieces: bool = False
     """A file that has grown is returned in its pieces, so that no content is fetched."""
+
+    def in_pieces(self) -> JobFiles:
+        """Return a finder for downloads, which read each piece from any whole copy."""
+        return dataclasses.replace(self, keeps_pieces=True)
 
     async def saved_layers(self, job: JobRow, index: int | None, path: str = "") -> SavedLayers:
         """Return the newest layers of the tasks that can have files at a path."""

@@ -69,7 +69,7 @@ class JobsIndex(VolumeWriter):
         self.image: ImageId | None = None
         self.is_whole = False
         """Every folder has been read at least once."""
-        self._files = dataclasses.replace(files, keeps_pieces=True)
+        self._files = files.in_pieces()
         self._user = user
         self._version = 0
         self._wanted: dict[Folder, _Files] = {}

@@ -2,6 +2,7 @@
 
 import hashlib
 import json
+import mmap
 import os
 import shlex
 from concurrent.futures import ThreadPoolExecutor
@@ -10,6 +11,7 @@ from functools import partial
 from types import SimpleNamespace
 
 import pytest
+from blake3 import blake3
 
 from hostd.ids import new_id
 from hostd.runner.hub_addresses import DOWNLOAD_MARK
@@ -203,6 +205,22 @@ def test_a_cache_in_a_place_of_one_s_own_gets_ordinary_files(lab, model):
     lab.bob.run("volume", "create", "mine").check_returncode()
     assert job(lab.bob, code, "--volume", "mine:/root/.cache")[0] == copy(m.weights)
     assert lab.hub.downloads_of(m.weights) == 1
+
+
+@pytest.mark.parametrize("size_bytes", [3 << 20, 20 << 20])
+def test_a_rotten_copy_is_downloaded_again_and_reaches_nobody(lab, model, size_bytes):
+    m = model(size_bytes)
+    fetch = partial(job, lab.ada, f"tell(load({m.name!r}))", "--env", "HF_HOME=/own")
+    fetch()
+    digits = blake3(m.weights).hexdigest()
+    path = lab.daemon.data_dir / "cas/objects" / digits[:2] / digits[2:]
+    with path.open("r+b") as file, mmap.mmap(file.fileno(), 0) as stored:
+        stored[-1] = m.weights[-1]  # Only the first write to a page changes the file's times.
+        fetch()
+        stored[-1] ^= 1
+
+    assert fetch() == [copy(m.weights)]
+    assert lab.hub.downloads_of(m.weights) == 2
 
 
 def test_a_job_s_own_settings_and_switches_win(lab):
