@@ -511,6 +511,11 @@ class CAS:
         """Return the damaged files that were put aside."""
         return [e.quarantine / name for e in self.disks.all for name in e.listing(e.quarantine)]
 
+    def damaged_file(self, name: Digest) -> Path | None:
+        """Return a blob's file in quarantine. A reader with its chunk list can use parts of it."""
+        paths = ((each, each.quarantine / hex_of(name)) for each in self.disks.all)
+        return next((path for each, path in paths if each.exists(path)), None)
+
     def delete(self, name: Digest) -> None:
         """Remove a blob; no error if it is not here."""
         self._stamps.forget(_key(name))

@@ -181,11 +181,25 @@ class BlobServer:
         sources = [each for each in self._fetcher.sources if isinstance(each, PeerSource)]
         return msgspec.structs.replace(
             found,
-            arriving={d: _bits(part) for d, part in arriving.items()},
+            arriving=self._damaged_parts(set(digests).difference(found.digests))
+            | {d: _bits(part) for d, part in arriving.items()},
             coming={
                 d: [number for each in sources for number in each.receiving(d)] for d in arriving
             },
         )
+
+    def _damaged_parts(self, absent: Iterable[Digest]) -> dict[Digest, bytes]:
+        """Offer all chunks of big blobs in quarantine. Readers hash each, and most are whole.
+
+        Two copies that are damaged in different places can so still give the blob.
+        """
+        found = {}
+        for d in absent:
+            with contextlib.suppress(OSError):
+                path = self._cas.damaged_file(d)
+                if path is not None and (size := path.stat().st_size) >= BIG_BLOB_MIN:
+                    found[d] = b"\xff" * (size // CHUNK_BYTES // 8 + 1)
+        return found
 
     async def _keep(self, _host: HostId, names: Names) -> Holdings:
         return self._holdings(sorted(await self._keeper.promise(names.digests)))
@@ -212,6 +226,8 @@ class BlobServer:
         arriving = self._fetcher.arriving(part.digest)
         if arriving is not None and part.length and arriving.has(part.offset, part.length):
             paths = [whole, arriving.path, arriving.directory.file(part.digest)]  # It may move.
+        elif part.length and not self._cas.has(part.digest):
+            paths += filter(None, [self._cas.damaged_file(part.digest)])
         for path in paths:
             with contextlib.suppress(FileNotFoundError):
                 return os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC)

@@ -77,34 +77,49 @@ class BlobReader:
             raise InvalidError(f"offset {offset} is outside blob {d}, which has {size} bytes")
         if offset == size:
             return
-        if size < BIG_BLOB_MIN:
-            whole = partial(self._read, d, size, bytes.fromhex(hex_of(d)))
-            parts, skip = in_order(whole, [0], 1), offset
-        else:
-            chunks = await self.chunk_list(d, size)
-            _check_size(d, size, chunks.size)
-            first, skip = divmod(offset, CHUNK_BYTES)
-            parts = in_order(
-                lambda n: self._read(d, chunks.length(n), chunks.hash(n), n * CHUNK_BYTES),
-                range(first, -(-end // CHUNK_BYTES)),
-                WINDOW,
-            )
-        async with contextlib.aclosing(parts):
-            async for pieces in parts:
-                for piece in pieces:
-                    if skip < len(piece):
-                        yield piece[skip:]
-                    skip = max(skip - len(piece), 0)
+        with contextlib.ExitStack() as opened:
+            chunks = None if size < BIG_BLOB_MIN else await self.chunk_list(d, size)
+            # An open file lets the stream end well, even if the blob is collected meanwhile.
+            file = await run_to_end(self._threads, partial(self._open_here, d, chunks, opened))
+            read = partial(self._read, d, file)
+            if chunks is None:
+                whole = partial(read, size, bytes.fromhex(hex_of(d)))
+                parts, skip = in_order(whole, [0], 1), offset
+            else:
+                _check_size(d, size, chunks.size)
+                first, skip = divmod(offset, CHUNK_BYTES)
+                parts = in_order(
+                    lambda n: read(chunks.length(n), chunks.hash(n), n * CHUNK_BYTES),
+                    range(first, -(-end // CHUNK_BYTES)),
+                    WINDOW,
+                )
+            async with contextlib.aclosing(parts):
+                async for pieces in parts:
+                    for piece in pieces:
+                        if skip < len(piece):
+                            yield piece[skip:]
+                        skip = max(skip - len(piece), 0)
 
-    async def _read(self, d: Digest, length: int, expected: bytes, offset: int) -> list[bytes]:
-        """Return a range with a known hash, from this host's copy or else from a source."""
+    def _open_here(
+        self, d: Digest, chunks: ChunkList | None, opened: contextlib.ExitStack
+    ) -> int | None:
+        """Open this host's copy. A damaged one will do for a blob that is checked in chunks."""
+        for path in (self._cas.path(d), None if chunks is None else self._cas.damaged_file(d)):
+            if path is not None:
+                with contextlib.suppress(OSError):
+                    return opened.enter_context(path.open("rb", buffering=0)).fileno()
+        return None
+
+    async def _read(
+        self, d: Digest, file: int | None, length: int, expected: bytes, offset: int
+    ) -> list[bytes]:
+        """Return a range with a known hash, from this host's open copy or else from a source."""
         if length == CHUNK_BYTES and expected == hash_of_zeros(length):
             return [bytes(length)]
 
-        def read_here() -> list[bytes]:
+        def read_here(descriptor: int) -> list[bytes]:
             buffer = Buffer(d, length, expected)
-            with self._cas.path(d).open("rb", buffering=0) as file:
-                buffer.write(os.pread(file.fileno(), length, offset))
+            buffer.write(os.pread(descriptor, length, offset))
             return buffer.checked()
 
         async def ask(source: BlobSource) -> list[bytes]:
@@ -112,9 +127,9 @@ class BlobReader:
             await source.fetch(d, buffer, offset=offset, length=length)
             return buffer.checked()
 
-        if self._cas.has(d):
+        if file is not None:
             try:
-                return await run_to_end(self._threads, read_here)
+                return await run_to_end(self._threads, partial(read_here, file))
             except (BlobCorruptError, OSError):
                 with contextlib.suppress(BlobError):  # A damaged copy goes to quarantine.
                     await run_to_end(self._threads, partial(self._cas.verify, d))
