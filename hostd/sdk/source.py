@@ -151,14 +151,11 @@ def build_context(
 
 
 def times_of(entries: Iterable[Entry]) -> dict[str, int]:
-    """Return the modification times of entries by their remote paths, for a build.
-
-    Call this after their content is hashed: new content with an old time would mislead ``make``.
-    """
+    """Return the modification times of entries by their remote paths, for a build."""
     times_ns = {}
     for entry in entries:
         try:
-            status = os.stat(entry.local, follow_symlinks=entry.kind != "symlink")
+            status = entry.status or os.stat(entry.local, follow_symlinks=entry.kind != "symlink")
         except OSError:  # It is a text that was made here, or gone. It gets the time of the build.
             continue
         times_ns[entry.remote] = min(max(status.st_mtime_ns, 0), 2**63 - 1)
@@ -299,5 +296,9 @@ def _entries(
                 found.enter()
         elif found.is_file() and not is_ignored:
             announce_found(found)
-            mode = upload_mode(local, os.stat(local))
-            yield Entry(remote, local, mode=mode & 0o777 if follow else mode)
+            status = os.stat(local)
+            mode = upload_mode(local, status)
+            if follow:  # These may be hashed much later, so their status would be outdated.
+                yield Entry(remote, local, mode=mode & 0o777)
+            else:
+                yield Entry(remote, local, mode=mode, status=status)

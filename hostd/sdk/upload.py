@@ -111,7 +111,7 @@ class Contents:
             record.update(digest=self.add_bytes(entry.data), size_bytes=len(entry.data))
         elif entry.kind == "file":
             if upload is None:
-                found = self._digests.of(entry.local)
+                found = self._digests.of(entry.local, None, entry.status)
                 self._sources[found.digest] = entry.local
                 self._sizes[found.digest] = found.size_bytes
                 self.files.append(entry.local)

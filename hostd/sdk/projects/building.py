@@ -362,7 +362,9 @@ class _Builder:
         contents = Contents()
         uploading = contents.uploading(self._client, self._observer, size_bytes)
         with uploading as upload, contents.remembering(step.sources.root, _ALL_FILES):
-            return contents.describe(entries, upload), times_of(entries)
+            records = contents.describe(entries, upload)
+        # Earlier steps may have run since the listing, and an edit must not get its old time.
+        return records, times_of(each._replace(status=None) for each in entries)
 
     @cached_property
     def _gpus(self) -> list[GPUInfo]:
