@@ -92,6 +92,14 @@ def test_a_signal_and_a_requeue_reach_all_nodes(site):
     assert (lines.count("again"), "saved 0" in lines, "saved 1" in lines) == (2, True, True)
 
 
+def test_a_kill_for_memory_on_another_node_ends_the_job_so(site):
+    script = """srun -N1 -n1 -w $(scontrol show hostnames | tail -1) python3 -c 'b"x" * 2**30'
+    echo the script goes on"""
+    job = site.submit("-N2 --mem=128M", script)
+    site.reaches(job, "OUT_OF_MEMORY")
+    assert "the script goes on" in site.output(job)
+
+
 def test_tasks_get_their_gpus(site):
     assert site.run(f"sinfo -hn {site.nodes[1]} -o %G") == "gpu:h100_80gb_hbm3:4"
     show = "sh -c 'echo $SLURM_PROCID $CUDA_VISIBLE_DEVICES $(ls /dev/nvidia[0-9] | wc -l)'"
