@@ -12,10 +12,11 @@ from tests.daemon_process import ROOT
 pytestmark = [pytest.mark.root, pytest.mark.long]
 
 MEASURED = """
-import os, signal
+import os, signal, sys
 from pathlib import Path
 
 from hostd.control.objects.upload_groups import POOLED_FILES_MIN
+from hostd.control.storage.version_release import choose
 from tests.cluster.lab import wait_for
 from tests.daemon_process import DaemonProcess
 from tests.support import forked_daemons
@@ -25,7 +26,12 @@ def appended():
     return "".join(map(Path.read_text, Path(".coverage-results/raw").glob("appended.*")))
 
 
+def test_that_traces_by_itself():
+    sys.settrace(None)
+
+
 def test_a_daemon_is_killed(tmp_path):
+    assert choose({}, 1) == []
     DaemonProcess.is_forked = True
     (files := tmp_path / "files").mkdir()
     for number in range(2 * POOLED_FILES_MIN):
@@ -61,8 +67,8 @@ def test_the_report_has_the_lines_of_a_killed_daemon_and_its_pool_after_ctrl_c(t
         text=True,
         timeout=800,
     )
-    assert "1 passed" in done.stdout, done.stdout + done.stderr
-    assert "1 of 3 tests ran" in done.stdout
+    assert "2 passed" in done.stdout, done.stdout + done.stderr
+    assert "2 of 4 tests ran" in done.stdout
     files = json.loads((tmp_path / ".coverage-results/coverage.json").read_text())["files"]
 
     def ran(module, function):
@@ -70,4 +76,5 @@ def test_the_report_has_the_lines_of_a_killed_daemon_and_its_pool_after_ctrl_c(t
 
     assert ran("api/routes/gpu_names", "list_names")
     assert ran("pool/worker", "_reply_to")
+    assert ran("control/storage/version_release", "choose")
     assert not ran("api/routes/cloud", "bake_pool")

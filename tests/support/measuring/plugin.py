@@ -1,6 +1,7 @@
 """Lets an interrupted run count: the shortest modules go first, and each test saves its lines."""
 
 import os
+import sys
 from pathlib import Path
 
 import coverage
@@ -23,7 +24,11 @@ def pytest_collection_modifyitems(items):
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_protocol(item):
+    tracer = sys.gettrace()
     result = yield
+    sys.settrace(
+        tracer
+    )  # A test that traces by itself would end the measurement of all later ones.
     APPENDER.append()  # After Ctrl-C, pytest-xdist kills a worker that is slow to end.
     _note("ended", "a", [item.nodeid])
     return result
