@@ -274,6 +274,21 @@ def test_backups_add_what_is_new_and_the_oldest_go_with_what_only_they_need(site
     site.assert_restored(newer)
 
 
+def test_no_content_is_deleted_while_the_record_of_a_backup_is_damaged(site):
+    assert site.hostctl("backup", "set", "--keep", "1")[0] == 0
+    site.put("scratch", old := os.urandom(100_000))
+    first = site.create()
+    scratch = site.blob(site.place / "blobs", old)
+    (record,) = (each for each in site.place.rglob(f"*{first['id']}*") if each.is_file())
+    record.write_bytes(b"rot")
+    site.host.do(_delete(site, "scratch"))
+    site.hostctl("backup", "create")
+    assert scratch.exists()
+    record.unlink()
+    site.create()
+    assert not scratch.exists()
+
+
 async def _delete(site, volume):
     store = site.host.parts.store
     row = await store.objects.named("volume", volume, "main")
