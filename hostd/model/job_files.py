@@ -23,6 +23,8 @@ class JobFile(Reply, frozen=True, kw_only=True):
     """Of a link."""
     is_output: bool = False
     """It lies in ``$HOSTD_OUTPUT``."""
+    tag: str = ""
+    """This changes with a file's content, even if its size and time do not."""
 
 
 class JobFileList(Reply, frozen=True, kw_only=True):

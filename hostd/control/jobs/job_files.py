@@ -31,6 +31,7 @@ from hostd.fs.saving.walk import Scope
 from hostd.fs.tree import directory
 from hostd.fs.versions.compare import layer_between
 from hostd.fs.versions.patching import tree_with_pieces
+from hostd.fs.volumes import content_tag
 from hostd.ids import Digest, ImageId
 from hostd.jobs.input_changes import KEPT_AT
 from hostd.jobs.mending import without_paths
@@ -75,6 +76,7 @@ class Entry(NamedTuple):
             mode=stat.S_IMODE(node.mode),
             target=spell(node.target),
             is_output=self.is_output,
+            tag=content_tag(node) if self.is_file else "",
         )
 
 

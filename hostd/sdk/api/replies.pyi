@@ -960,6 +960,7 @@ class JobFile(TypedDict):
     mode: int
     target: str
     is_output: bool
+    tag: str
 
 class JobFileList(TypedDict):
     items: list[JobFile]

@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import os
 import warnings
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
+from types import MappingProxyType
 from typing import TYPE_CHECKING, NamedTuple
 
 from hostd.errors import ConflictError, VersionMismatchError
 from hostd.file_names import as_spelled
 from hostd.sdk.api import API, replies, routes
 from hostd.sdk.output import default_observer
+from hostd.sdk.transfer.digests import saved_tags
 from hostd.sdk.transfer.download import fetch_files
 from hostd.sdk.transfer.download_target import Downloaded, RemoteFile, Target, local_errors
 
@@ -21,6 +23,8 @@ if TYPE_CHECKING:
 __all__ = ["Downloaded", "JobFile", "Listing", "download", "list_files", "listing"]
 
 LIST_TIMEOUT_S = 300.0
+_TAGS_OF_JOBS = -1
+"""The part of a directory's record of downloads, beside the pages of ``volume_download.py``."""
 
 
 class JobFile(NamedTuple):
@@ -46,6 +50,7 @@ class _SavedFiles(list[JobFile]):
     unsaved = ""
     purged = ""
     lacks_last_files = False
+    tags: Mapping[str, str] = MappingProxyType({})
 
 
 class Listing(NamedTuple):
@@ -106,6 +111,7 @@ def listing(
         raise ConflictError("the cluster cannot reserve these files now", hint="try again")
     files = _SavedFiles(map(job_file, found["items"]))
     files.save = found["leased_save"] or ""
+    files.tags = {each["path"]: each["tag"] for each in found["items"]}
     files.unsaved = found["unsaved"]
     files.purged = found["purged"]
     files.lacks_last_files = found["lacks_last_files"]
@@ -151,9 +157,12 @@ def download_listed(
     """Do the same for the files of a job or a workspace, from the route that streams them."""
     with local_errors(os.fspath(to)):
         target = Target(os.fspath(to), replaces="all" if force else "older", warn=warn)
-        wanted = {each.path: RemoteFile(*each[:6]) for each in files}
-        wanted = {path: each for path, each in wanted.items() if target.wants(each)}
-        gone = fetch_files(client, route, wanted, target, observer or default_observer())
+        tags = files.tags if isinstance(files, _SavedFiles) else {}
+        wanted = {each.path: RemoteFile(*each[:6], tags.get(each.path, "")) for each in files}
+        # Two jobs may have files of one name, size and time, as after unpacking an archive.
+        with saved_tags(os.fspath(to), _TAGS_OF_JOBS) as target.tags:
+            wanted = {path: each for path, each in wanted.items() if target.wants(each)}
+            gone = fetch_files(client, route, wanted, target, observer or default_observer())
         target.skipped.update(dict.fromkeys(gone, "the job has deleted it meanwhile"))
         return target.finish()
 

@@ -62,7 +62,7 @@ DEFAULTS: dict[str, dict[str, object]] = {
     'JobAttemptInfo': {'rank': None, 'waits_until_us': None, 'progress': None},
     'JobBuildEvent': {'build': None, 'report': None, 'warning': '', 'is_last': False, 'problem': None, 'notes': []},
     'JobDetails': {'remark': None, 'nodes': None, 'run_s': None, 'left_s': None, 'hosts': [], 'place': None, 'start': None, 'outcome': None, 'exit_status': None, 'array': '', 'tasks': {}, 'dependency': '', 'begin_at_us': None, 'stalled_s': None, 'progress': None, 'warnings': [], 'schedule': None, 'workspace': '', 'is_resumable': False, 'resume_args': [], 'cloud': 'auto', 'spread': False, 'ends_with': 'all', 'network': 'own', 'rdma': False, 'is_warm': False, 'values': {}, 'allow_submit': False, 'is_shared_by_name': False, 'is_shared_with_you': False, 'task_states': [], 'causes': [], 'notes': [], 'code_id': '', 'takes_recipe': False},
-    'JobFile': {'target': '', 'is_output': False},
+    'JobFile': {'target': '', 'is_output': False, 'tag': ''},
     'JobFileList': {'state': None, 'is_stopping': False, 'leased_save': None, 'attempt': None, 'unsaved': '', 'purged': '', 'lacks_last_files': False, 'next_cursor': None},
     'JobInfo': {'remark': None, 'nodes': None, 'run_s': None, 'left_s': None, 'hosts': [], 'place': None, 'start': None, 'outcome': None, 'exit_status': None, 'array': '', 'tasks': {}, 'dependency': '', 'begin_at_us': None, 'stalled_s': None, 'progress': None, 'warnings': [], 'schedule': None},
     'JobInput': {'path': '', 'name': ''},
