@@ -6,12 +6,41 @@ The client and the leader both look such results up, and must arrive at the same
 
 from __future__ import annotations
 
+import fnmatch
 import hashlib
 import json
-from collections.abc import Callable, Iterable, Sequence
+import stat
+from collections.abc import Callable, Mapping, Sequence
+from typing import NamedTuple, Optional
 
 LOOKUPS_MAX = 50
 """A further look-up is needed only where a changed step has read further files."""
+
+# Most inputs are paths from the project's root. The others begin with a slash.
+PROGRAMS_INPUT = "/programs"
+"""This input stands for which of the other inputs are executable files."""
+_KIND, _NAMES = "/kind/", "/names/"
+
+
+class Entry(NamedTuple):
+    """A file or a link of a project."""
+
+    mode: int
+    target: Optional[str]
+    """A file has none."""
+
+
+def kind_input(path: str) -> str:
+    """Return the input for whether a path exists, is executable, or is a link, and to what.
+
+    Everybody can read a report, and the path may be any word of a script, so it is hashed.
+    """
+    return _KIND + digest_of(path)[:16]
+
+
+def names_input(pattern: str) -> str:
+    """Return the input for the paths that match a pattern, in which ``*`` includes slashes."""
+    return _NAMES + pattern
 
 
 def digest_of(*facts: object) -> str:
@@ -19,13 +48,40 @@ def digest_of(*facts: object) -> str:
     return hashlib.sha256(json.dumps(facts, sort_keys=True).encode()).hexdigest()
 
 
+def facts_of(inputs: Sequence[str], entries: Mapping[str, Entry]) -> dict[str, str]:
+    """Return the present values of those inputs that are no paths."""
+
+    def kind(entry: Entry) -> str:
+        if entry.target is not None:
+            return digest_of(entry.target)[:16]
+        return "program" if entry.mode & stat.S_IXUSR else "file"
+
+    kinds = {}
+    if any(each.startswith(_KIND) for each in inputs):
+        kinds = {kind_input(path): kind(entry) for path, entry in entries.items()}
+    found = {}
+    for each in inputs:
+        if each == PROGRAMS_INPUT:
+            programs = (e for e in inputs if e in entries and kind(entries[e]) == "program")
+            found[each] = digest_of(sorted(set(programs)))
+        elif each.startswith(_KIND):
+            found[each] = kinds.get(each, "")
+        elif each.startswith(_NAMES):
+            pattern = each[len(_NAMES) :]
+            found[each] = digest_of(sorted(e for e in entries if fnmatch.fnmatchcase(e, pattern)))
+    return found
+
+
 def input_digests(
-    paths: Sequence[str], entries: Iterable[str], file_digest: Callable[[str], str | None]
+    paths: Sequence[str],
+    entries: Mapping[str, Entry | None],
+    file_digest: Callable[[str], str | None],
 ) -> dict[str, str]:
     """Return the present values for the ``inputs`` of a step's report.
 
     Args:
-        entries: the paths of all files, directories and links of the project, from its root.
+        entries: all files, links and directories of the project, by their paths from its root.
+            A directory has the value None.
         file_digest: returns the digest of a regular file, and None for any other path.
     """
     found = dict.fromkeys(paths, "")
@@ -44,4 +100,4 @@ def input_digests(
         if listed:
             content = "\0".join(sorted(listed)).encode()
             found[path] = f"sha256:{hashlib.sha256(content).hexdigest()}"
-    return found
+    return {**found, **facts_of(paths, {path: each for path, each in entries.items() if each})}

@@ -91,7 +91,8 @@ class ProjectReport(Reply, frozen=True, kw_only=True):
     """What a ``SetUpProject`` step has found out."""
 
     inputs: dict[str, str] = {}
-    """The SHA-256 of each file that it depends on; for a directory, that of its sorted names."""
+    """The SHA-256 of each file that it depends on; for a directory, that of its sorted names.
+    Keys that begin with a slash stand for other facts, which ``project_inputs.py`` describes."""
     variables: EnvMap = {}
     """The step has added these to the image's configuration."""
     warnings: list[str] = []

@@ -23,7 +23,7 @@ from hostd.model import BuildRequest, From, Recipe, SourceFile
 from hostd.model.images import Step
 from hostd.model.job_builds import BuildPart, JobBuildEvent, JobRecipe, Shortcut
 from hostd.model.projects import SetUpProject
-from hostd.project_inputs import LOOKUPS_MAX, digest_of, input_digests
+from hostd.project_inputs import LOOKUPS_MAX, Entry, digest_of, input_digests
 from hostd.runtime.attachments import Attachments
 from hostd.runtime.placed import Requester
 
@@ -136,4 +136,8 @@ def _ending_with(request: BuildRequest, steps: Sequence[Step]) -> BuildRequest:
 
 def _digests(paths: Sequence[str], files: Sequence[SourceFile]) -> dict[str, str]:
     digests = {each.path.removeprefix("/"): each.digest for each in files}
-    return input_digests(paths, digests, digests.get)
+    entries = {
+        each.path.removeprefix("/"): None if each.kind == "dir" else Entry(each.mode, each.target)
+        for each in files
+    }
+    return input_digests(paths, entries, digests.get)

@@ -53,9 +53,12 @@ class Checkout:
             self.files.append(path)
 
     def read_files(self) -> list[str]:
-        """Stop watching, and return the files that were opened, moved or deleted."""
+        """Stop watching, and return the files that were opened, linked, moved or deleted."""
         self._opened.stop()
-        return [path for path in self.files if self._was_read(path)]
+        return [path for path in self.files if self._was_read(path) or self._was_linked(path)]
+
+    def _was_linked(self, path: str) -> bool:
+        return (self._root / path).stat().st_nlink > 1
 
     def listed_directories(self) -> list[str]:
         """Return the directories below the root whose names were read."""

@@ -12,7 +12,7 @@ import re
 from pathlib import Path
 from typing import Sequence
 
-_MAKEFILE = re.compile(r"(?i)(^|/)(gnu)?makefile(\.\w+)?$|\.(mk|make|d|ninja)$")
+MAKEFILE = re.compile(r"(?i)(^|/)(gnu)?makefile(\.\w+)?$|\.(mk|make|d|ninja)$")
 _TIME_TEST = re.compile(r"\s-(nt|ot|newer)\s|\bgetmtime\b|\bst_mtime")
 _SCRIPT_SUFFIXES = (".sh", ".bash", ".py")
 _WORD = re.compile(r"[\w.+*%?-]+")
@@ -45,7 +45,7 @@ def compared_files(source: Path, files: Sequence[str], read: Sequence[str]) -> l
 
 def _rules_in(path: Path) -> str:
     """Return the text of a makefile without its commands, or that of a script which tests times."""
-    is_makefile = _MAKEFILE.search(path.name) is not None
+    is_makefile = MAKEFILE.search(path.name) is not None
     if not (is_makefile or path.suffix in _SCRIPT_SUFFIXES):
         return ""
     text = path.read_text(errors="replace").replace("\\\n", " ")

@@ -12,6 +12,7 @@ import tempfile
 from pathlib import Path
 from typing import Iterator
 
+from hostd.project_inputs import PROGRAMS_INPUT, facts_of
 from hostd.runner.project import (
     REPORT,
     SOURCE,
@@ -22,6 +23,7 @@ from hostd.runner.project import (
     python_tools,
     pytorch,
     setup_command,
+    unopened_inputs,
 )
 from hostd.runner.project.built_wheels import BuiltWheels
 from hostd.runner.project.checkout import Checkout
@@ -50,7 +52,7 @@ def main() -> None:
         step = Step({"cuda_architectures": [], **order["plan"]}, Path(scratch))
         try:
             git_access.configure(order.get("known_hosts"))
-            inputs = _carry_out(step, order["git_tag"])
+            inputs = _carry_out(step, order["git_tag"], has_facts=order.get("has_times", False))
         except (StepError, OSError) as error:
             say(str(error))
             sys.exit(1)
@@ -64,8 +66,12 @@ def main() -> None:
     Path(REPORT).write_text(json.dumps(report))
 
 
-def _carry_out(step: Step, git_tag: str) -> dict[str, str]:
-    """Return the digests of the files on which the result depends."""
+def _carry_out(step: Step, git_tag: str, *, has_facts: bool) -> dict[str, str]:
+    """Return the digests of the files on which the result depends.
+
+    Args:
+        has_facts: the client understands inputs that are no paths, as all that send times do.
+    """
     is_setup = step.plan["tool"] == "setup"
     checkout = Checkout(Path(SOURCE), step.root, links_data=not is_setup)
     step.directory.mkdir(parents=True, exist_ok=True)
@@ -81,9 +87,26 @@ def _carry_out(step: Step, git_tag: str) -> dict[str, str]:
             f"the build has changed {', '.join(changed[:3])}, but your own copy takes its place;"
             " change it on your machine, or list it in .hostdignore if the build makes it"
         )
+    inputs = [path for path in inputs if ".egg-info" not in path]
+    facts = _facts(step, checkout, inputs) if has_facts else {}
     checkout.remove()
     step.export(**step.plan["variables"])
-    return {path: checkout.digest(path) for path in inputs if ".egg-info" not in path}
+    return {**{path: checkout.digest(path) for path in inputs}, **facts}
+
+
+def _facts(step: Step, checkout: Checkout, inputs: list[str]) -> dict[str, str]:
+    """Return what the result may depend on besides the content of these files."""
+    source = Path(SOURCE)
+    entries = unopened_inputs.entries_of(source)
+    read = [path for path in inputs if path in entries]
+    further = [PROGRAMS_INPUT, *unopened_inputs.followed_links(source, entries, read)]
+    if step.plan["tool"] == "setup":
+        directory = os.path.relpath(step.directory, step.root)
+        listed = set(checkout.listed_directories())
+        further += unopened_inputs.named_paths(
+            source, step.plan["command"], directory, read, listed
+        )
+    return facts_of([*inputs, *further], entries)
 
 
 def _install(step: Step, checkout: Checkout) -> list[str]:

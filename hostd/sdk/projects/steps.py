@@ -8,8 +8,8 @@ from collections.abc import Mapping, Sequence
 from functools import cached_property
 from typing import TYPE_CHECKING, Any
 
+from hostd import project_inputs
 from hostd.errors import VersionMismatchError
-from hostd.project_inputs import input_digests
 from hostd.sdk.source import Entry
 
 if TYPE_CHECKING:
@@ -55,7 +55,11 @@ class Sources:
                 return None
             return str(contents.describe([entry])[0]["digest"])
 
-        return input_digests(paths, self.entries, file_digest)
+        entries = {
+            path: None if each.kind == "dir" else project_inputs.Entry(each.mode, each.target)
+            for path, each in self.entries.items()
+        }
+        return project_inputs.input_digests(paths, entries, file_digest)
 
     def git_tag(self) -> str:
         """Return the nearest tag that looks like a version, or a version that stands for none."""

@@ -1,4 +1,4 @@
-"""Each way of building lets ``make`` see the times of the user's files."""
+"""Each way of building follows the user's edits, and a download follows those of a job."""
 
 import os
 import subprocess
@@ -63,3 +63,50 @@ def test_setup_follows_an_edit_of_a_source_that_make_has_only_compared(daemon, p
     assert built() == first
     write_files(project, {"table.in": "edited\n"})
     assert built()[0] == "edited"
+
+
+FILES = {
+    "a": "A\n",
+    "b": "B\n",
+    "d/x/first": "",
+    "include/other.h": "",
+    "default/n.h": "old\n",
+    "Makefile": "N = old\n-include config.mk\nshow:\n\t@echo $(N)\n",
+    "train.py": "",
+}
+CHANGES = {
+    "a link": ("cat link", "ln -sfn b link"),
+    "a copied directory": ("cp -r d /d && find /d", "mkdir d/z && touch d/z/second"),
+    "a mode": ("cp -r d /d && stat -c %A /d/x/first", "chmod +x d/x/first"),
+    "an optional file": ("make", "echo N = new >config.mk"),
+    "a header": ("echo '#include <n.h>' | cpp -P -Iinclude -Idefault", "echo new >include/n.h"),
+    "a hard link": ("ln a other && stat -c %s other", "echo longer >a"),
+    "a listing": ("ls d", "touch d/second"),
+    "a pattern": ("echo *.c", "touch new.c"),
+    "a test": ("test -f d/flag && echo yes || echo no", "touch d/flag"),
+}
+
+
+@pytest.mark.parametrize(("command", "change"), CHANGES.values(), ids=CHANGES)
+def test_setup_follows_a_change_of_what_it_has_not_opened(daemon, tmp_path, command, change):
+    def built():
+        setup = f"({command}) >/result && cat /proc/sys/kernel/random/uuid >>/result"
+        submit = ("submit", "--wait", "--cpu=0.1", "--setup", setup, "cat /result")
+        *result, run = output_of(daemon, tmp_path, *submit).split()
+        return result, run
+
+    write_files(tmp_path, FILES)
+    (tmp_path / "link").symlink_to("a")
+    first = built()
+    write_files(tmp_path, {"train.py": "# This edit builds nothing.", "notes.txt": ""})
+    assert built() == first
+    subprocess.run(["sh", "-c", change], cwd=tmp_path, check=True)
+    assert built()[0] != first[0]
+
+
+def test_job_get_replaces_another_jobs_file_of_the_same_size_and_time(daemon, tmp_path):
+    for number in "12":
+        script = f"echo {number} >result; touch -d 2020-01-01 result"
+        job = output_of(daemon, tmp_path, "submit", "--no-files", "--cpu=0.1", script)
+        output_of(daemon, tmp_path, "job", "get", "--wait", job)
+        assert (tmp_path / "result").read_text() == f"{number}\n"
