@@ -66,12 +66,17 @@ def command(
     if job is not None and job["state"] in ("queued", "held") and not settings.quiet:
         print(f"note: job {job['name']} is {job['state']}: {plain(job['reason'])}", file=sys.stderr)
     lines = read_lines(settings.client(), ref, tail=tail, follow=follow, text=grep, rank=rank)
+    count = 0
     for line in lines:
+        count += 1
         if settings.output == "table":
             line["text"] = prefix(line, task=is_array, rank=rank is None) + line["text"]
         print(_text(settings, line, timestamps))
         if follow:
             sys.stdout.flush()
+    if count == tail == TAIL_DEFAULT and not settings.quiet:
+        sys.stdout.flush()
+        print(f"note: these are the last {tail} lines; --tail N prints more", file=sys.stderr)
 
 
 def prefix(line: Mapping[str, Any], *, task: bool, rank: bool = True) -> str:
