@@ -67,6 +67,7 @@ def test_nothing_of_the_daemon_is_there(lib: Path) -> None:
         "link_protocol.py",
         "units.py",
         "cuda.py",
+        "file_names.py",
         "gpu_kinds.py",
         "names.py",
         "project_inputs.py",

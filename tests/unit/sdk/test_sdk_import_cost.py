@@ -50,7 +50,7 @@ def define() -> list[str]:
 def test_defining_an_app_loads_only_small_modules() -> None:
     loaded = set(define())
     assert {name for name in loaded if name.startswith("hostd")} == {
-        "hostd", "hostd.errors", "hostd.sdk", "hostd.sdk.app", "hostd.sdk.arguments", "hostd.sdk.attached", "hostd.sdk.context",
+        "hostd", "hostd.errors", "hostd.file_names", "hostd.sdk", "hostd.sdk.app", "hostd.sdk.arguments", "hostd.sdk.attached", "hostd.sdk.context",
         "hostd.sdk.entry_module", "hostd.sdk.entrypoint", "hostd.sdk.function", "hostd.sdk.generic",
         "hostd.sdk.image", "hostd.sdk.installers", "hostd.sdk.local_files", "hostd.sdk.marks", "hostd.sdk.naming", "hostd.sdk.options", "hostd.sdk.retries",
         "hostd.sdk.twin",
