@@ -271,9 +271,8 @@ class _Guest:
             question = msgspec.json.decode(request.key, type=CommitsQuestion)
         except msgspec.MsgspecError as error:
             raise InvalidError(f"the question of guest {self._id} is damaged: {error}") from error
-        grant = await self._grant(question.asker, may_have_ended=True)
-        for volume_id in question.volume_ids:
-            await self._mounted(volume_id, [grant], writes=False)
+        for volume_id in question.volume_ids:  # The asker may be a template, which has no grant.
+            await self.volume(Request("volume", volume_id))
         return await self._leader.commits.outstanding(replace(question, commits_busy=False))
 
     async def change_writers(self, command: ChangeWriters) -> Change:
