@@ -17,33 +17,32 @@ FIRST = first_seed("HOSTD_STORY_FIRST")
 SEEDS = range(FIRST, FIRST + int(os.environ.get("HOSTD_STORY_SEEDS", "2")))
 LENGTH = 8
 GUARDS = {
-    "a start waits": (
-        "runtime/attachments.py",
-        "await self.waits.before_mount(question, notify)",
-        "queue_stages",
-    ),
-    "other hosts are asked": (
-        "store/work/jobs.py",
-        "list_attempts(db, [each.container_id for each in command.attempts])",
-        "follow_on_other_host",
-    ),
-    "a client's change waits": (
-        "control/objects/volumes.py",
-        "await self.commit_waits.before_change(volume_id)",
-        "change_by_client",
-    ),
-    "an order fences": (
-        "store/volumes.py",
-        "volume_writers.require_not_overtaken(db, command.volume_id, command.writer)",
-        "cancel_and_resubmit",
-    ),
-    "a checkpoint counts": (
-        "runtime/volumes/volumes.py",
-        "edit.at_stop = await self._tree_at_stop(ImageId(overtaken_at), Tree(edit.seen))",
-        "cancel_for_a_checkpoint",
-    ),
+    "queue_stages": {"runtime/attachments.py": "await self.waits.before_mount(question, notify)"},
+    "follow_on_other_host": {
+        "store/work/jobs.py": "list_attempts(db, [each.container_id for each in command.attempts])"
+    },
+    "change_by_client": {
+        "control/objects/volumes.py": "await self.commit_waits.before_change(volume_id)"
+    },
+    "cancel_and_resubmit": {
+        "store/volumes.py": (
+            "volume_writers.require_not_overtaken(db, command.volume_id, command.writer)"
+        )
+    },
+    "cancel_for_a_checkpoint": {
+        "runtime/volumes/volumes.py": (
+            "edit.at_stop = await self._tree_at_stop(ImageId(overtaken_at), Tree(edit.seen))"
+        )
+    },
+    # The refusal covers only the moment until the deletion, which the story may be too slow for.
+    "purge": {
+        "control/work/logs.py": (
+            'raise NotFoundError(f"there is no log of {ident}: its job was purged or has expired")'
+        ),
+        "agent/saved_logs.py": "await self.delete_orphans()",
+    },
 }
-"""Each guard is a statement of a file, and has the step that needs it."""
+"""For each step, these statements of these files are the guard that it needs."""
 
 
 @pytest.fixture(autouse=True)
@@ -51,15 +50,15 @@ def _leaves_nothing():
     """The lab ends all daemons, and what they started."""
 
 
-@pytest.mark.parametrize("guard", GUARDS)
-def test_the_story_finds_a_missing_guard(tmp_path, monkeypatch, guard):
-    path, statement, step = GUARDS[guard]
+@pytest.mark.parametrize("step", GUARDS)
+def test_the_story_finds_a_missing_guard(tmp_path, monkeypatch, step):
     monkeypatch.delenv("PYTHONPATH", raising=False)
     for name in ("hostd", "ui"):
         shutil.copytree(ROOT / name, tmp_path / name)
-    source = (tmp_path / "hostd" / path).read_text()
-    assert statement in source
-    (tmp_path / "hostd" / path).write_text(source.replace(statement, "pass"))
+    for path, statement in GUARDS[step].items():
+        source = (tmp_path / "hostd" / path).read_text()
+        assert statement in source
+        (tmp_path / "hostd" / path).write_text(source.replace(statement, "pass"))
     with (
         SmallLab(2, install=partial(installed, source=tmp_path)) as lab,
         ImpatientStory(lab, 0) as story,
