@@ -97,7 +97,7 @@ class Content:
             self.images, self.fetcher, budget_bytes=config.fs.cas_bytes_max
         )
         self.fetcher.on_miss = ReadAround(
-            self.images, self.fetcher, self.prefetcher, self.fs
+            self.images, self.fetcher, self.prefetcher, self.fs, self.fs.may_lack
         ).note_miss
         self.storage = Storage(
             config,

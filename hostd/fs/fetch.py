@@ -111,9 +111,13 @@ class Fetcher:
         self.expects_sources = False
         """They are about to be replaced by more: until then, readers wait for what nobody has."""
         self.on_miss: Callable[[Digest], None] = lambda _d: None
-        """Is told of each small blob that a reader waits for."""
+        """Is told of each small blob that a reader waits for, unless ``fetch_many`` has it."""
         self.on_read: Callable[[Digest, int | None], None] = lambda _d, _chunk: None
-        """Is told of those too, and of each chunk that is read of an incomplete blob."""
+        """Is told of all those blobs, and of each chunk that is read of an incomplete blob."""
+        self.oversized: dict[ImageId, str] = {}
+        """Read-around lists the mounted volumes here that do not fit the disk, with the figures."""
+        self._foreseen: list[Collection[Digest]] = []
+        """The blobs of each ``fetch_many`` that is running."""
         self._listeners: dict[Digest, list[Callable[[int], None]]] = {}
         """They are told how many bytes of a big blob are here."""
         self._running: dict[_Key, asyncio.Future[Outcome]] = {}
@@ -215,7 +219,8 @@ class Fetcher:
 
     async def fetch_late(self, d: Digest, thread_id: int = 0) -> None:
         """The same, for a reader who waits: the blob is in the layer that the kernel tries next."""
-        self.on_miss(d)
+        if not any(d in each for each in self._foreseen):
+            self.on_miss(d)
         self.on_read(d, None)
         await self._for_reader(d, thread_id, lambda: self.fetch(d))
         await self._in_thread(lambda: self._cas.link_late(d))
@@ -247,7 +252,16 @@ class Fetcher:
             blobs: names and sizes. What cannot be had is left to whoever reads it. Big blobs are
                 left out: they are served while they arrive.
         """
-        await _in_parallel(self._bring_batch, _batches(blobs), BATCHES_PARALLEL)
+        names = {d for d, _ in blobs}
+        self._foreseen.append(names)
+        try:
+            await _in_parallel(self._bring_batch, _batches(blobs), BATCHES_PARALLEL)
+        finally:
+            self._foreseen.remove(names)
+
+    async def fetch_guessed(self, batch: Sequence[Digest]) -> None:
+        """Get one batch of small blobs that may be read soon. What does not come is left out."""
+        await self._bring_batch(batch)
 
     async def fetch_all(
         self, sizes: Mapping[Digest, int], arrived: Progress = lambda _bytes, _blobs: None

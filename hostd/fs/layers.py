@@ -250,6 +250,11 @@ class ImageLayers:
         layer.is_ready = True
         return time.perf_counter_ns() - started
 
+    def may_lack(self, image: ImageId) -> bool:
+        """Return False if the check of an image has found all of its blobs here."""
+        layers = [layer for (each, _), layer in self._layers.items() if each == image]
+        return not layers or any(each.may_lack or not each.is_checked for each in layers)
+
     def whole_blobs(self) -> Container[Digest]:
         """Return blobs that are known to be here and whole without a look at their files."""
         self._look_for_touched_blobs()

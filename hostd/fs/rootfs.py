@@ -307,6 +307,10 @@ class FileSystem:
         """Return the images of those of these roots that are mounted."""
         return {image for name in self._roots.keys() & names for image in self._roots[name].images}
 
+    def may_lack(self, image: ImageId) -> bool:
+        """Return False if a mounted image is known to have all of its blobs on this host."""
+        return self._layers is None or self._layers.may_lack(image)
+
     def root_of_layer(self, upper: Path) -> RootFS:
         """Return the root of a writable layer. One that is not mounted names no images."""
         name, work = upper.parent.name, upper.with_name("work")

@@ -7,6 +7,8 @@ session, so they stay, and only their read fails.
 Only jobs wait for room, because the owner of a session may have come to delete files. When that
 wait ends, the read fails. A job that has filled the disk itself would otherwise run again for ever.
 
+The guard also tells a container when one of its volumes does not fit the host's disk.
+
 A request to hostd-fs names at most one thread. Other readers of the same file wait inside the
 kernel. The guard takes a container for such a reader if it mounts the blob, and one of its threads
 has been blocked for some seconds.
@@ -73,7 +75,7 @@ class _Reader:
 
 
 class ReadGuard:
-    """Watches the waiting reads of one host. It does nothing while there are none."""
+    """Watches the waiting reads and the oversized volumes of one host."""
 
     def __init__(
         self, allocations: Allocations, images: ImageStore, limit_s: Callable[[], float]
@@ -82,7 +84,10 @@ class ReadGuard:
         self._images = images
         self._limit_s = limit_s
         self._waiting = allocations.fs.reader.fetcher.waiting
+        self._oversized = allocations.fs.reader.fetcher.oversized
         self._readers: dict[Container, _Reader] = {}
+        self._warned: set[Container] = set()
+        """These containers have been told that a volume does not fit."""
 
     async def run(self) -> None:
         """Work until cancelled."""
@@ -95,11 +100,28 @@ class ReadGuard:
                     await self._check(reads)
                 else:
                     self._readers.clear()
+                self._warn_of_oversized_volumes()
         finally:
             # The daemon stops its containers, and must not wait long for one that cannot die.
             self._waiting.limit_s = STOPPING_S
             for read in self._waiting.reads:
                 read.since_s = time.monotonic()
+
+    def _warn_of_oversized_volumes(self) -> None:
+        self._warned = {each for each in self._warned if each.is_running}
+        if not self._oversized:
+            return
+        for allocation in self._allocations.unclosed.values():
+            container = allocation.container
+            if container is None or not container.is_running or container in self._warned:
+                continue
+            if images := self._images_of(allocation).intersection(self._oversized):
+                self._warned.add(container)
+                container.note(
+                    f"a volume does not fit this host: {self._oversized[min(images)]}."
+                    " The rest is fetched file by file, which is slow; read the files in the order"
+                    " of their names, pack them into shards, or use a host with a larger disk"
+                )
 
     async def _check(self, reads: Collection[WaitingRead]) -> None:
         self._readers = {

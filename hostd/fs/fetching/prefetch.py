@@ -142,9 +142,7 @@ class Prefetcher:
 
         With ``may_sample``, a few small files of a huge volume may be overlooked.
         """
-        await have_index(self._images, self._fetcher, data.image)
-        if self._forgetting is None:
-            self._forgetting = asyncio.get_running_loop().call_later(FORGET_S, self._forget)
+        await self._prepare_census(data.image)
         below = os.fsencode(data.directory)
 
         def look() -> dict[Digest, int]:
@@ -152,6 +150,16 @@ class Prefetcher:
             return self._census.lacking(data.image, below=below, only_patches=only_patches)
 
         return await asyncio.to_thread(look)
+
+    async def absent_files(self, image: ImageId) -> list[tuple[bytes, Digest, int]]:
+        """Return the path, blob and size of each absent file; errors as ``have_index``."""
+        await self._prepare_census(image)
+        return await asyncio.to_thread(self._census.absent_files, image)
+
+    async def _prepare_census(self, image: ImageId) -> None:
+        await have_index(self._images, self._fetcher, image)
+        if self._forgetting is None:
+            self._forgetting = asyncio.get_running_loop().call_later(FORGET_S, self._forget)
 
     def _seems_here(self, image: ImageId) -> bool:
         """Return whether an index is huge, and its big files and a sample of the rest are here."""
@@ -169,15 +177,19 @@ class Prefetcher:
         self._forgetting = None
         self._census.forget()
 
-    def shortage(self, size: int, files: int, *, beside: _Entry | None = None) -> str:
-        """Say why so much more does not fit beside the other transfers; empty if it fits."""
+    def room_bytes(self, *, beside: _Entry | None = None) -> int:
+        """Return how much more may be fetched ahead beside the other transfers."""
         free = self._cas.space().free_bytes - self._cas.reserve_bytes
         others = (e for e in self._entries.values() if e is not beside and is_running(e.transfer))
         room = ROOM_SHARE * min(free, self._budget_bytes or free)
-        room = max(room - sum(each.presence.lacking_bytes for each in others), 0)
+        return max(int(room) - sum(each.presence.lacking_bytes for each in others), 0)
+
+    def shortage(self, size: int, files: int, *, beside: _Entry | None = None) -> str:
+        """Say why so much more does not fit beside the other transfers; empty if it fits."""
+        room = self.room_bytes(beside=beside)
         if not files or size + files * BLOCK_BYTES <= room:
             return ""
-        needed, there = spell_memory(math.ceil(size / 2**20)), spell_memory(int(room) >> 20)
+        needed, there = spell_memory(math.ceil(size / 2**20)), spell_memory(room >> 20)
         return f"{needed} are missing, and {there} of its disk can be used for that"
 
     async def _transfer(self, data: DataSet, entry: _Entry) -> None:

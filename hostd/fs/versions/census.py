@@ -46,17 +46,30 @@ class Census:
         Raises:
             NotFoundError, BlobMissingError, BlobCorruptError: its index or a patch is not here.
         """
+        files = self.absent_files(image, below=below, only_patches=only_patches)
         images, manifest = self._images, self._images.manifest(image)
-        base, layers = images.base_of(image), images.patches_of(image)
         own = {Digest(manifest.index): manifest.index_bytes}
-        parts: list[tuple[str | None, Callable[[], Iterable[_File]]]]
-        parts = [(None, list) if only_patches else (manifest.index, partial(self._of_index, base))]
         if patches := manifest.patches:
             own[Digest(patches.base)] = images.cas.size(Digest(patches.base))
             own.update({Digest(each.digest): each.size for each in patches.parts if each.digest})
+        found = {name: size for name, size in own.items() if not self._has(name)}
+        return found | {name: size for _, name, size in files}
+
+    def absent_files(
+        self, image: ImageId, *, below: bytes = b"", only_patches: bool = False
+    ) -> list[_File]:
+        """Return the path, blob and size of each absent file, in the order of the tree.
+
+        The arguments and errors are those of ``lacking``.
+        """
+        images, manifest = self._images, self._images.manifest(image)
+        base, layers = images.base_of(image), images.patches_of(image)
+        parts: list[tuple[str | None, Callable[[], Iterable[_File]]]]
+        parts = [(None, list) if only_patches else (manifest.index, partial(self._of_index, base))]
+        if patches := manifest.patches:
             for patch, layer in zip(patches.parts, layers, strict=True):
                 parts.append((patch.digest, partial(_of_patch, layer)))
-        found = {name: size for name, size in own.items() if not self._has(name)}
+        found: list[_File] = []
         if len(self._open) > PARTS_MAX:
             self.forget()
         known = self._open
@@ -68,7 +81,7 @@ class Census:
                 inside = b"/".join((b"", *split(below), b""))
                 files = [each for each in files if each[0].startswith(inside)]
             above = layers[number:]
-            found |= {d: n for at, d, n in files if not any(hides(each, at) for each in above)}
+            found += [file for file in files if not any(hides(each, file[0]) for each in above)]
         return found
 
     def _lacks(self, file: _File) -> bool:

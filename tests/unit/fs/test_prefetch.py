@@ -2,9 +2,11 @@
 
 import asyncio
 import os
+import random
 from contextlib import asynccontextmanager
 
 import pytest
+from blake3 import blake3
 
 from hostd.errors import BlobMissingError
 from hostd.fs import CAS, DirectorySource, Fetcher, ImageStore, ingest_directory
@@ -12,6 +14,7 @@ from hostd.fs.fetching import prefetch
 from hostd.fs.fetching.prefetch import Prefetcher
 from hostd.fs.fetching.read_around import MISSES_MIN, ReadAround
 from hostd.fs.garbage import Needed
+from hostd.ids import digest
 from hostd.model import ImageConfig
 from hostd.model.staging import DataSet, Presence, StagingOrder
 
@@ -54,6 +57,7 @@ class Host:
             path.write_bytes(os.urandom(SIZE))
         if big_bytes:
             (top / "tree" / "big").write_bytes(os.urandom(big_bytes))
+        self.top = top
         self.theirs = CAS(top / "other" / "cas")
         home = ImageStore(self.theirs, top / "other" / "images")
         tree = ingest_directory(top / "tree", self.theirs, sync=False)
@@ -64,9 +68,8 @@ class Host:
         self.fetcher = Fetcher(self.cas, [self.holder], 600.0)
         self.prefetcher = Prefetcher(self.images, self.fetcher, budget_bytes=budget_bytes)
         self.mounted = {self.image}
-        self.fetcher.on_miss = ReadAround(
-            self.images, self.fetcher, self.prefetcher, self
-        ).note_miss
+        self.read_around = ReadAround(self.images, self.fetcher, self.prefetcher, self)
+        self.fetcher.on_miss = self.read_around.note_miss
 
     async def needed(self):
         return Needed(cached_images=frozenset(self.mounted))
@@ -202,8 +205,76 @@ async def test_read_around_ends_with_the_mount(tmp_path):
         assert host.here == MISSES_MIN
 
 
-async def test_an_image_that_is_no_volume_stays_on_demand(tmp_path):
+async def watch(host):
+    """Miss files of other images until read-around has looked at this one."""
+    await host.prefetcher.lacking(DataSet(host.image))
+    for _ in range(MISSES_MIN):
+        host.fetcher.on_miss(digest("0" * 64))
+    await until(lambda: host.read_around._watched)
+    host.holder.singles = 0
+
+
+async def read_slowly(host, blobs):
+    """Read as a program does that is slower than the link, and return the number of requests."""
+    for d in blobs:
+        await host.read([d])
+        await until(lambda: not host.read_around._watched[host.image].tasks)
+    return host.holder.singles + host.fetcher.statistics().batches
+
+
+def blobs_of(host, pattern):
+    paths = sorted((host.top / "tree").glob(pattern))
+    return [digest(blake3(each.read_bytes()).hexdigest()) for each in paths]
+
+
+async def test_the_files_of_an_image_come_in_batches_in_any_order_of_reads(tmp_path):
     async with running(tmp_path, volume="") as host:
-        await host.prefetcher.lacking(DataSet(host.image))
-        await host.read(host.blobs[:300])
-        assert (host.here, host.fetcher.statistics().batches) == (300, 0)
+        await watch(host)
+        assert await read_slowly(host, random.Random(1).sample(host.blobs, FILES)) <= FILES / 16
+        assert host.here == FILES
+
+
+async def test_a_miss_in_an_image_brings_only_near_files_of_its_kind(tmp_path):
+    for directory in ("first", "second", "third"):
+        (tmp_path / "tree" / directory).mkdir(parents=True)
+        for name in (f"{number}.{suffix}" for number in range(65) for suffix in ("pyc", "h")):
+            (tmp_path / "tree" / directory / name).write_bytes(os.urandom(SIZE))
+    async with running(tmp_path, volume="") as host:
+        await watch(host)
+        modules = blobs_of(host, "second/*.pyc")
+        assert await read_slowly(host, [modules[30]]) == 2
+        assert set(filter(host.cas.has, host.blobs)) == set(modules)
+
+
+async def test_a_reader_that_overtakes_a_replay_causes_no_guesses(tmp_path):
+    async with running(tmp_path, volume="") as host:
+        await watch(host)
+        host.holder.gate.clear()
+        recorded = host.blobs[:300]
+        replay = asyncio.create_task(host.fetcher.fetch_many([(d, SIZE) for d in recorded]))
+        await until(lambda: host.holder.waiting)
+        await host.read(recorded[-20:])
+        host.holder.gate.set()
+        await replay
+        await until(lambda: not host.read_around._watched[host.image].tasks)
+        assert host.here == len(recorded)
+
+
+async def test_of_a_volume_that_exceeds_the_disk_as_much_as_fits_comes_in_batches(tmp_path):
+    room = FILES // 2 * (SIZE + prefetch.BLOCK_BYTES)
+    async with running(tmp_path, budget_bytes=int(room / prefetch.ROOM_SHARE)) as host:
+        await watch(host)
+        await read_slowly(host, blobs_of(host, "*/*")[-MISSES_MIN:])
+        assert (host.here, host.holder.singles) == (FILES // 2 + MISSES_MIN, MISSES_MIN)
+        assert "are missing" in host.fetcher.oversized[host.image]
+        host.mounted.clear()
+        await until(lambda: not host.fetcher.oversized)
+
+
+@pytest.mark.parametrize("is_in_order", [True, False])
+async def test_beyond_the_room_of_the_disk_only_reads_in_order_get_batches(tmp_path, is_in_order):
+    async with running(tmp_path, budget_bytes=1) as host:
+        await watch(host)
+        blobs = blobs_of(host, "*/*")
+        await read_slowly(host, blobs if is_in_order else blobs[::-1])
+        assert host.holder.singles <= FILES / 8 if is_in_order else host.holder.singles == FILES

@@ -25,6 +25,7 @@ async def test_a_job_is_told_once_of_each_cause_for_which_its_read_waits(monkeyp
     allocations = Mock(unclosed={"job": job}, attachments=None)
     allocations.fs.images_of.return_value = set()
     waiting = allocations.fs.reader.fetcher.waiting = WaitingReads(600)
+    allocations.fs.reader.fetcher.oversized = {}
     away = HolderAwayError.of("the file", ["host gpu2"])
     read = WaitingRead("0" * 64, os.getpid(), away, since_s=time.monotonic() - 60)
     waiting.reads.add(read)
@@ -39,3 +40,16 @@ async def test_a_job_is_told_once_of_each_cause_for_which_its_read_waits(monkeyp
         read.error = StorageFullError("the disk is full")
         assert "the host's disk is full" in await notes.get()
         watching.cancel()
+
+
+async def test_only_work_that_mounts_an_oversized_volume_is_told_and_only_once():
+    reader, other = (Mock(root_names=lambda name=name: [name]) for name in ("im-data", "im-other"))
+    allocations = Mock(unclosed={"reader": reader, "other": other}, attachments=None)
+    allocations.fs.images_of = set
+    allocations.fs.reader.fetcher.oversized = {"im-data": "9 GiB are missing"}
+    guard = read_guard.ReadGuard(allocations, Mock(), lambda: 600)
+    for _ in range(2):
+        guard._warn_of_oversized_volumes()
+    (note,) = reader.container.note.call_args_list
+    assert note.args[0].startswith("a volume does not fit this host: 9 GiB are missing")
+    other.container.note.assert_not_called()
