@@ -8,6 +8,10 @@ time of a thread with a blocking socket, in which OpenSSL works without the inte
            ── parts ─▶                   their length (u32), then msgpack: ``list[Part]``
            ◀─ contents ──                of each part the length (i64; -1: not here), then the bytes
 
+A length below -1 announces a part of ``-2 - length`` bytes in the pieces of ``compression.py``. The
+holder chooses that form between the lab and a guest, and on a connection that has proved slow. It
+never does for an asker that has not allowed it, as releases before 0.7.0 do not.
+
 A guest cannot dial the lab. It asks for a connection (``peers.SPARE``), and the holder dials it
 with ``SWAPPED`` as the greeting; after TLS the guest asks, and the one that dialled answers.
 
@@ -41,10 +45,11 @@ import msgspec
 
 from hostd.errors import BlobMissingError, ConnectionError
 from hostd.fs.fetching.progress import current_watch
-from hostd.fs.sources import BATCH_BLOBS_MAX, Gate, Sink
+from hostd.fs.sources import BATCH_BLOBS_MAX, Bytes, Gate, Sink
 from hostd.ids import Digest, HostId, is_guest
 from hostd.log import get_logger
 from hostd.memory import aligned_buffer
+from hostd.peer import compression
 from hostd.peer.trust import Trust, host_of, server_name_of
 
 log = get_logger(__name__)
@@ -53,8 +58,10 @@ GREETING = b"hostd-bulk/1\n"
 """What a connection begins with. The first byte of TLS is 0x16."""
 SWAPPED = b"hostd-give/1\n"
 """The same, and as long, when the holder has dialled."""
-BUFFER_BYTES = 256 * 1024
+BUFFER_BYTES = compression.PIECE_BYTES
 """Of each side: what is received, hashed and written should stay in the processor's cache."""
+FLUSH_BYTES = 64 * 1024
+"""So much of compressed pieces leaves at once, so that the link works while more is compressed."""
 CONNECTIONS_MAX = 64
 """That others may have to this host; each is a thread."""
 THREADS = 16
@@ -76,6 +83,7 @@ _REQUEST = Struct(">I")
 _LENGTH = Struct(">q")
 _COUNT = Struct("i")
 _ABSENT = -1
+_IN_PIECES = -2
 
 
 class Part(msgspec.Struct, frozen=True, array_like=True):
@@ -84,6 +92,8 @@ class Part(msgspec.Struct, frozen=True, array_like=True):
     digest: Digest
     offset: int = 0
     length: int | None = None
+    may_compress: bool = False
+    """The asker understands compressed pieces. Releases before 0.7.0 ignore this field."""
 
 
 class Shelf(Protocol):
@@ -133,6 +143,7 @@ class BulkServer:
         self._context = trust.server_context()
         self._context.sslsocket_class = _Socket
         self._is_refused = is_refused
+        self._host_id = trust.host_id
         self._client = client
         self._lock = threading.Lock()
         self._open: dict[socket.socket, HostId | None] = {}
@@ -219,7 +230,9 @@ class BulkServer:
         tls.settimeout(STALL_S)
         out = _Outgoing(tls, count)
         while (parts := _receive_request(tls)) is not None:
+            is_slow = are_far_apart(self._host_id, host_id) or compression.is_slow(tls)
             for part in parts[:BATCH_BLOBS_MAX]:
+                out.is_in_pieces = is_slow and part.may_compress
                 _give(part, shelf, out)
             out.flush()
 
@@ -242,6 +255,11 @@ class BulkServer:
         return tls, host_id, greeting == SWAPPED
 
 
+def are_far_apart(one: HostId, other: HostId) -> bool:
+    """Return whether the lab's uplink lies between two hosts."""
+    return is_guest(one) != is_guest(other)
+
+
 class _Outgoing:
     """Fills records: many small blobs leave in one system call."""
 
@@ -250,14 +268,42 @@ class _Outgoing:
         self._count = count
         self._buffer = aligned_buffer(BUFFER_BYTES)
         self._filled = 0
+        self.is_in_pieces = False
+        """The next part goes in pieces, which are compressed if they shrink."""
 
     def length(self, length: int) -> None:
-        if BUFFER_BYTES - self._filled < _LENGTH.size:
-            self.flush()
-        _LENGTH.pack_into(self._buffer, self._filled, length)
-        self._filled += _LENGTH.size
+        if self.is_in_pieces and length != _ABSENT:
+            length = _IN_PIECES - length
+        self._add(_LENGTH.pack(length))
+
+    def _add(self, data: bytes) -> None:
+        rest = memoryview(data)
+        while rest:
+            count = min(len(rest), BUFFER_BYTES - self._filled)
+            self._buffer[self._filled : self._filled + count] = rest[:count]
+            self._filled, rest = self._filled + count, rest[count:]
+            if self._filled == BUFFER_BYTES:
+                self.flush()
+
+    def _pieces(
+        self, descriptor: int, offset: int, length: int, done: Callable[[int], None]
+    ) -> None:
+        while length > 0:
+            piece = os.pread(descriptor, min(length, compression.PIECE_BYTES), offset)
+            if not piece:
+                raise OSError("a blob became shorter while it was sent")
+            data = compression.compressed(piece) or piece
+            self._add(compression.HEADER.pack(len(piece), len(data)))
+            self._add(data)
+            offset, length = offset + len(piece), length - len(piece)
+            done(len(piece))
+            if self._filled >= FLUSH_BYTES:
+                self.flush()
 
     def file(self, descriptor: int, offset: int, length: int, done: Callable[[int], None]) -> None:
+        if self.is_in_pieces:
+            self._pieces(descriptor, offset, length, done)
+            return
         if length > BUFFER_BYTES:
             self.flush()  # Pages and records then begin where the buffer does, on both sides.
         while length > 0:
@@ -531,29 +577,48 @@ class _Reading:
     def _receive(self, tls: ssl.SSLSocket) -> set[int]:
         if self._is_stopped:
             raise OSError("nobody waits for it any more")
-        body = msgspec.msgpack.encode(self._parts)
+        body = msgspec.msgpack.encode(
+            [Part(e.digest, e.offset, e.length, True) for e in self._parts]
+        )
         header, came = bytearray(_LENGTH.size), set()
         try:
             tls.sendall(_REQUEST.pack(len(body)) + body)
             _fill(tls, memoryview(header))
         except (OSError, EOFError) as error:
             raise _Stale(str(error)) from error
-        buffer = _receiving.buffer
-        for number in range(len(self._parts)):
+        for number, part in enumerate(self._parts):
             if number:
                 _fill(tls, memoryview(header))
             (length,) = _LENGTH.unpack(header)
             if length == _ABSENT:
                 continue
+            is_in_pieces = length <= _IN_PIECES
+            if is_in_pieces:
+                length = _IN_PIECES - length
+                if part.length is not None and length > part.length:
+                    raise OSError(f"it announced {length} bytes for a part of {part.length}")
             sink = self._sink_of(number)
             while length > 0:
-                piece = buffer[:length]
-                _fill(tls, piece, self._watch.note)
+                piece = self._next_piece(tls, length) if is_in_pieces else self._next(tls, length)
                 if not self._gate.write(sink, piece):
                     raise OSError("nobody waits for it any more")
                 length -= len(piece)
             came.add(number)
+        # The holder would count the time of a delayed acknowledgement against the link.
+        tls.setsockopt(socket.IPPROTO_TCP, socket.TCP_QUICKACK, 1)
         return came
+
+    def _next(self, tls: ssl.SSLSocket, length: int) -> memoryview:
+        """Receive so many bytes, or as many as fit the thread's buffer."""
+        piece = _receiving.buffer[:length]
+        _fill(tls, piece, self._watch.note)
+        return piece
+
+    def _next_piece(self, tls: ssl.SSLSocket, left: int) -> Bytes:
+        size, sent = compression.sizes_in(self._next(tls, compression.HEADER.size))
+        if size > left:
+            raise OSError(f"it sent a piece of {size} bytes when {left} were left")
+        return compression.unpacked(self._next(tls, sent), size)
 
 
 class _Stale(OSError):

@@ -53,9 +53,10 @@ from hostd.fs.scrub import verify_quietly
 from hostd.fs.sources import BATCH_BLOBS_MAX, Bytes, Sink, announce_size
 from hostd.ids import Digest, HostId, ImageId, is_guest
 from hostd.log import get_logger
-from hostd.peer.bulk import Part
+from hostd.peer.bulk import Part, are_far_apart
 from hostd.peer.channel import Channel, Priority
 from hostd.peer.chunk_turns import ChunkTurns, Turn
+from hostd.peer.compression import PIECE_BYTES, BadPieceError, message_of, piece_in
 from hostd.peer.holder_speeds import HolderSpeeds
 from hostd.peer.likely_holders import LikelyHolders
 
@@ -68,8 +69,8 @@ if TYPE_CHECKING:
 
 log = get_logger(__name__)
 
-PIECE_BYTES = 256 * 1024
-"""Read from the disk at a time, in a thread."""
+ON_LOOP_BYTES = 32 * 1024
+"""A piece up to this size is compressed sooner than a thread would begin."""
 ASK_TIMEOUT_S = 3.0
 """For hosts to say what they have; a host that is slower is not the one to fetch from."""
 ASK_MORE_S = 0.1
@@ -239,12 +240,17 @@ class BlobServer:
             self._sending_bytes += size
 
     async def _read(self, channel: Channel) -> None:
-        """A small part, or one for a host that cannot dial this one."""
+        """A small part, or one for a host that cannot dial this one.
+
+        An empty first message announces that the others are those of ``compression.py``.
+        """
         part = msgspec.msgpack.decode(await channel.receive() or b"", type=Part)
         file, left = self.open(part)
         offset = part.offset
         self.sending(left)
         try:
+            if part.may_compress:
+                channel.send_nowait(b"")
             while left > 0:
                 length = min(left, PIECE_BYTES)
                 piece = _read_cached(file, length, offset)
@@ -252,7 +258,7 @@ class BlobServer:
                     piece = await asyncio.to_thread(os.pread, file, length, offset)
                 if not piece:
                     break
-                await channel.send(piece)
+                await channel.send(await _as_message(piece) if part.may_compress else piece)
                 offset, left = offset + len(piece), left - len(piece)
                 self.sending(-len(piece))
         finally:
@@ -543,11 +549,20 @@ class PeerSource:
                 return
         channel = self._peers.open(host_id, READ, priority=Priority.BULK)
         channel.on_frame = current_watch().note
+        # Within the lab, the time of a single small blob is that of its round trip.
+        may_compress = are_far_apart(self._peers.host_id, host_id)
+        part = msgspec.structs.replace(part, may_compress=may_compress)
         channel.send_nowait(msgspec.msgpack.encode(part))
         channel.end()
+        is_in_pieces = False
         try:
-            async for piece in channel:
-                sink.write(piece)
+            async for message in channel:
+                if message:
+                    sink.write(piece_in(message) if is_in_pieces else message)
+                else:
+                    is_in_pieces = True
+        except BadPieceError as error:
+            raise ConnectionError(f"host {host_id} did not send its content: {error}") from error
         finally:
             channel.reset()
 
@@ -899,8 +914,12 @@ class _Pieces:
 
     def __init__(self) -> None:
         self.pieces: list[bytes] = []
+        self._size = 0
 
     def write(self, data: Bytes) -> None:
+        self._size += len(data)
+        if self._size > BIG_BLOB_MIN:  # A few compressed bytes could otherwise fill the memory.
+            raise OSError("a blob of a batch is too large")
         self.pieces.append(bytes(data))
 
 
@@ -927,6 +946,12 @@ def _bits(blob: PartialBlob) -> bytes:
 
 def _sizes(holdings: Holdings) -> dict[Digest, int]:
     return dict(zip(holdings.digests, holdings.sizes, strict=True))
+
+
+async def _as_message(piece: bytes) -> bytes:
+    if len(piece) <= ON_LOOP_BYTES:
+        return message_of(piece)
+    return await asyncio.to_thread(message_of, piece)
 
 
 def _read_cached(file: int, length: int, offset: int) -> bytes:
