@@ -30,6 +30,7 @@ from hostd.fs.streaming.blocking import BlockingReader
 from hostd.ids import ImageId, is_guest
 from hostd.peer import Peers
 from hostd.peer.exchange import BlobServer, sources_of
+from hostd.peer.external_reads import ExternalReads, ExternalSource
 from hostd.peer.first_reads import LabTraces, offer_traces
 from hostd.peer.joining import PKI
 from hostd.peer.site import Sites, join_site
@@ -134,8 +135,14 @@ class Content:
     def _join_blobs(self, server: BlobServer, peers: Peers) -> None:
         """Let hosts have each other's blobs; the bucket is asked last."""
         server.offer(peers)
+        config = self._state.config
+        own = blob_sources(config)
         hosts = sources_of(peers, self.storage.holders)
-        self.fetcher.sources = [*blob_sources(self._state.config), *hosts, *self._buckets()]
+        if peers.is_guest:
+            self.fetcher.sources = [*own, *hosts, ExternalSource(peers)]
+        else:
+            self.fetcher.sources = [*own, *hosts, *self._buckets()]
+            ExternalReads([*own, *self._buckets()], config.fs.fetch_timeout_s).offer(peers)
 
     def _buckets(self) -> list[BlobSource]:
         return [] if self.bucket is None else [self.bucket]

@@ -33,6 +33,8 @@ SERVICES: Mapping[str, Caller] = {
     "blob.have": _ALL,
     "blob.read": _ALL,
     "image.manifest": _ALL,
+    "external.manifest": _GUEST,
+    "external.read": _GUEST,
     "blob.keep": _GUEST,
     "blob.verify": _GUEST,
     "bulk.spare": _GUEST,
