@@ -16,8 +16,10 @@ Concurrency: on the daemon's loop; replays are tasks of the fetcher.
 from __future__ import annotations
 
 import asyncio
+import math
 import os
 import secrets
+import time
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -52,6 +54,8 @@ log = get_logger(__name__)
 
 RECORD_S: Final = 30.0
 """How long the first start is watched; imports of large packages take 10 s."""
+EXTENSIONS_MAX: Final = 9
+"""A start that is still fetching its image is watched longer, so often by a third of that time."""
 LARGE_IMAGE_BYTES: Final = 512 << 20
 """For a smaller image, recording a job or searching through other work's traces does not pay."""
 RECORDED_JOBS_MAX: Final = 4
@@ -130,6 +134,7 @@ class _Replay:
     reads: Reads = ()
     asked: dict[Part, None] = field(default_factory=dict)
     """What any reader of this host has asked for since the trace was last extended."""
+    asked_at_s: float = -math.inf
     timer: asyncio.TimerHandle | None = None
 
 
@@ -217,6 +222,13 @@ class Tracer:
 
     async def _finish_later(self, root: str) -> None:
         await asyncio.sleep(RECORD_S)
+        # Beyond a slow link the imports take longer, and files that came in a batch are not missed.
+        for _ in range(EXTENSIONS_MAX):
+            recording = self._recordings.get(root)
+            replay = recording and self._replays.get((recording.image, recording.function))
+            if not replay or time.monotonic() - replay.asked_at_s > RECORD_S / 3:
+                break
+            await asyncio.sleep(RECORD_S / 3)
         await self.finish(root)
 
     async def finish(self, root: str) -> None:
@@ -269,6 +281,7 @@ class Tracer:
         for key, replay in self._replays.items():
             if replay.is_cold and len(replay.asked) < READS_MAX:
                 replay.asked[Part(blob, chunk)] = None
+                replay.asked_at_s = time.monotonic()
                 if replay.timer is None:
                     loop = asyncio.get_running_loop()
                     replay.timer = loop.call_later(RECORD_S, self._learn_now, key, replay)

@@ -40,6 +40,7 @@ SERVICES: Mapping[str, Caller] = {
     "bulk.spare": _GUEST,
     "traces.find": _GUEST,
     "traces.record": _GUEST,
+    "traces.related": _GUEST,
     # Checked against what is placed on the guest (``control/access/guest_requests.py``).
     "guest.request": _GUEST,
     # A guest may send the logs of its own attempts only (``agent/logs/holder.py``).

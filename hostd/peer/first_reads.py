@@ -2,17 +2,21 @@
 
 A thousand files that are missed one by one cost a thousand round trips to the lab. With a trace
 they come in batches, while the container starts.
+
+A guest must not learn what other images hold. So the lab compares a new image with its relatives,
+and the guest gets only entries of its own image.
 """
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from typing import TYPE_CHECKING, Annotated
 
 import msgspec
 
 from hostd.errors import ConnectionError, Error, InvalidError
-from hostd.fs.fetching.trace_reads import Reads, without_chunks
+from hostd.fs.fetching.trace_reads import Part, Reads, fits, parts_of, reads_of, without_chunks
 from hostd.fs.recording import READS_MAX
 from hostd.ids import HostId, ImageId
 from hostd.log import get_logger
@@ -24,9 +28,11 @@ if TYPE_CHECKING:
 
 log = get_logger(__name__)
 
-FIND, RECORD = "traces.find", "traces.record"
+FIND, RECORD, RELATED = "traces.find", "traces.record", "traces.related"
 TIMEOUT_S = 5.0
 """Only speed depends on a trace, and a container's start waits for it."""
+RELATED_TIMEOUT_S = 60.0
+"""The lab may have to fetch the indexes of the relatives, and no start waits for that."""
 
 
 class Trace(msgspec.Struct, frozen=True, array_like=True):
@@ -37,6 +43,10 @@ class Trace(msgspec.Struct, frozen=True, array_like=True):
     reads: Annotated[list[int], msgspec.Meta(max_length=READS_MAX)] = []
     is_own: bool = False
     """False: they are of another function of the image."""
+    knows_chunks: bool = False
+    """The sender takes entries for the chunks of large files. Releases before 0.7.0 do not."""
+    any_name: bool = False
+    """In a question for related traces: those of other functions count too."""
 
 
 def offer_traces(book: TraceBook, fs: FileSystem, images: ImageStore, peers: Peers) -> None:
@@ -44,21 +54,38 @@ def offer_traces(book: TraceBook, fs: FileSystem, images: ImageStore, peers: Pee
 
     async def find(_guest: HostId, asked: Trace) -> Trace:
         reads, is_own = await book.find(asked.image, asked.function)
-        return Trace(asked.image, asked.function, without_chunks(reads), is_own)
+        entries = list(reads) if asked.knows_chunks else without_chunks(reads)
+        return Trace(asked.image, asked.function, entries, is_own, knows_chunks=True)
 
-    def files_of(image: ImageId) -> set[int]:
-        return {nid for _, nid in images.open_index(image).walk()}
+    def inherited(image: ImageId, traces: Related) -> Reads:
+        parts: list[Part] = []
+        for other, reads in traces:
+            with contextlib.suppress(Error):
+                parts += parts_of(images.open_index(other), reads)
+        return reads_of(images.open_index(image), parts)
+
+    async def related(_guest: HostId, asked: Trace) -> Trace:
+        traces = await book.related(asked.image, asked.function, any_name=asked.any_name)
+        if not traces:
+            return Trace(asked.image, asked.function)
+        await fs.have_index(asked.image)
+        for other, _ in traces:
+            with contextlib.suppress(Error):  # That image may have been deleted.
+                await fs.have_index(other)
+        reads = await asyncio.to_thread(inherited, asked.image, traces)
+        return Trace(asked.image, asked.function, list(reads))
 
     async def record(_guest: HostId, trace: Trace) -> Trace:
         await fs.have_index(trace.image)
         # Every host that replays it would look at these places of the index.
-        if not set(trace.reads) <= await asyncio.to_thread(files_of, trace.image):
+        if not await asyncio.to_thread(lambda: fits(images.open_index(trace.image), trace.reads)):
             raise InvalidError(f"the trace names files that image {trace.image} does not have")
         await book.record(trace.image, trace.function, trace.reads)
         return Trace(trace.image, trace.function)
 
     peers.answer(FIND, Trace, find)
     peers.answer(RECORD, Trace, record)
+    peers.answer(RELATED, Trace, related)
 
 
 class LabTraces:
@@ -66,6 +93,7 @@ class LabTraces:
 
     def __init__(self) -> None:
         self._peers: Peers | None = None
+        self._lab_knows_chunks = False
 
     def offer(self, peers: Peers) -> None:
         """Ask over these connections from now on."""
@@ -74,21 +102,30 @@ class LabTraces:
     async def find(self, image: ImageId, function: str) -> tuple[Reads, bool]:
         """The best trace there is, and whether it is this function's own."""
         try:
-            found = await self._ask(FIND, Trace(image, function))
+            found = await self._ask(FIND, Trace(image, function, knows_chunks=True))
         except Error as error:
             log.info("the lab has sent no trace", image=image, why=str(error))
             return (), False
+        self._lab_knows_chunks = found.knows_chunks
         return found.reads, found.is_own
 
     async def record(self, image: ImageId, function: str, reads: Reads) -> None:
         """Have the lab keep a trace."""
-        await self._ask(RECORD, Trace(image, function, without_chunks(reads)))
+        entries = list(reads) if self._lab_knows_chunks else without_chunks(reads)
+        await self._ask(RECORD, Trace(image, function, entries))
 
     async def related(self, image: ImageId, function: str, *, any_name: bool) -> Related:
-        """Return nothing, because a guest may read only the images of its own work."""
-        return ()
+        """Return what the lab has found in related traces, as one trace of this same image."""
+        question = Trace(image, function, any_name=any_name)
+        try:
+            found = await self._ask(RELATED, question, RELATED_TIMEOUT_S)
+        except Error as error:
+            log.info("the lab has sent no related trace", image=image, why=str(error))
+            return ()
+        return [(image, found.reads)] if found.reads else ()
 
-    async def _ask(self, service: str, trace: Trace) -> Trace:
+    async def _ask(self, service: str, trace: Trace, timeout_s: float | None = None) -> Trace:
         if self._peers is None or not (lab := self._peers.lab):
             raise ConnectionError("no host of the lab is connected")
-        return await self._peers.request(lab[0], service, trace, Trace, timeout_s=TIMEOUT_S)
+        limit_s = timeout_s or TIMEOUT_S
+        return await self._peers.request(lab[0], service, trace, Trace, timeout_s=limit_s)

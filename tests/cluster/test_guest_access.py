@@ -48,7 +48,7 @@ pytestmark = [pytest.mark.cluster, pytest.mark.root]
 
 CONTENT = {"blob.chunks", "blob.have", "blob.read", "image.manifest"}
 OF_THE_LAB = CONTENT | {
-    *("blob.keep", "bulk.spare", "traces.find", "traces.record"),
+    *("blob.keep", "bulk.spare", "traces.find", "traces.record", "traces.related"),
     *("external.read", "external.manifest"),
     *("guest.request", "guest.api", "web.take", "logs.keep"),
 }

@@ -31,8 +31,20 @@ class Part(NamedTuple):
 
 
 def without_chunks(reads: Reads) -> list[int]:
-    """Return the entries that guests and hosts before 0.5.0 understand."""
+    """Return the entries that hosts before 0.5.0 and guests before 0.7.0 understand."""
     return [each for each in reads if not each >> _CHUNK_SHIFT]
+
+
+def fits(index: IndexReader, reads: Reads) -> bool:
+    """Return whether all entries name files of an image, or chunks of its large files."""
+    nodes = {nid for _, nid in index.walk()}
+    for entry in reads:
+        high, nid = divmod(entry, 1 << _CHUNK_SHIFT)
+        if nid not in nodes or not 0 <= high <= _CHUNKS_MAX:
+            return False
+        if high and index.stat(nid).size <= LIBRARY_BYTES_MAX:
+            return False
+    return True
 
 
 def parts_of(index: IndexReader, reads: Reads) -> dict[Part, int]:

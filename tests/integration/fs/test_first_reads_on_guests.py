@@ -11,6 +11,9 @@ import pytest
 
 from hostd.errors import InvalidError
 from hostd.fs import Fetcher
+from hostd.fs.chunks import BIG_BLOB_MIN
+from hostd.fs.fetching import trace_reads
+from hostd.fs.fetching.trace_reads import Part, parts_of, reads_of
 from hostd.peer import bulk
 from hostd.peer.exchange import BlobServer, sources_of
 from hostd.peer.first_reads import LabTraces, offer_traces
@@ -67,3 +70,39 @@ async def test_first_reads_of_one_guest_are_sent_ahead_to_the_next(
 
         with pytest.raises(InvalidError, match="does not have"):
             await traces.record(image, "train", [2**40])
+
+
+async def test_a_guest_inherits_the_reads_of_a_related_image_and_learns_nothing_else_of_it(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("hostd.peer.first_reads.TIMEOUT_S", 60)
+    monkeypatch.setattr(trace_reads, "LIBRARY_BYTES_MAX", BIG_BLOB_MIN)
+    (top := tmp_path / "tree").mkdir()
+    for name in ("read", "unread", "private"):
+        (top / name).write_bytes(os.urandom(2_000))
+    (top / "library").write_bytes(os.urandom(BIG_BLOB_MIN + 1))
+    lab, book = new_host(tmp_path / "lab"), Book()
+    earlier = lab.save(top)
+    read, private, library = (lab.blob_of(earlier, e) for e in (b"/read", b"/private", b"/library"))
+    used = [Part(private), Part(read), Part(library, 2)]
+    await book.record(earlier, "train", reads_of(lab.images.open_index(earlier), used))
+    (top / "private").unlink()
+    (top / "added").write_bytes(os.urandom(2_000))
+    image = lab.save(top)
+
+    async with hosts(tmp_path, 1, 1) as (leader, peers):
+        offer_traces(book, lab.file_system("fuse"), lab.images, leader)
+        (traces := LabTraces()).offer(peers)
+        meet(leader, peers)
+        await peers.wait_connected(leader.host_id)
+        ((named, reads),) = await traces.related(image, "train", any_name=False)
+        assert named == image
+        parts = parts_of(lab.images.open_index(image), reads)
+        assert list(parts) == [Part(read), Part(library), Part(library, 2)]
+
+        await traces.find(image, "train")
+        await traces.record(image, "train", reads)
+        assert await traces.find(image, "train") == (reads, True)
+        for wrong in (-1, reads[0] | 1 << 48):  # The second is a chunk of a small file.
+            with pytest.raises(InvalidError, match="does not have"):
+                await traces.record(image, "train", [wrong])
