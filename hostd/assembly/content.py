@@ -29,6 +29,7 @@ from hostd.fs.fetching.read_around import ReadAround
 from hostd.fs.streaming.blocking import BlockingReader
 from hostd.ids import ImageId, is_guest
 from hostd.peer import Peers
+from hostd.peer.crossings import Crossings
 from hostd.peer.exchange import BlobServer, sources_of
 from hostd.peer.external_reads import ExternalReads, ExternalSource
 from hostd.peer.first_reads import LabTraces, offer_traces
@@ -137,10 +138,11 @@ class Content:
         server.offer(peers)
         config = self._state.config
         own = blob_sources(config)
-        hosts = sources_of(peers, self.storage.holders)
         if peers.is_guest:
+            hosts = sources_of(peers, crossings=Crossings(peers, self.fetcher))
             self.fetcher.sources = [*own, *hosts, ExternalSource(peers)]
         else:
+            hosts = sources_of(peers, self.storage.holders)
             self.fetcher.sources = [*own, *hosts, *self._buckets()]
             ExternalReads([*own, *self._buckets()], config.fs.fetch_timeout_s).offer(peers)
 

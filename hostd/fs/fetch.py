@@ -495,6 +495,10 @@ class Fetcher:
 
         await _in_parallel(bring, chunks, BATCHES_PARALLEL)
 
+    def running(self, d: Digest, chunk: int | None) -> asyncio.Future[Outcome] | None:
+        """Return the end of the fetch of a blob or chunk, if one is under way. Do not cancel it."""
+        return self._running.get(d if chunk is None else (d, chunk))
+
     def arriving(self, d: Digest) -> PartialBlob | None:
         """What there is of a big blob that this host is fetching: others may have it already."""
         return self.partials.blobs.get(d)

@@ -33,6 +33,7 @@ SERVICES: Mapping[str, Caller] = {
     "blob.have": _ALL,
     "blob.read": _ALL,
     "image.manifest": _ALL,
+    "site.claim": Caller.LAB | Caller.NEIGHBOUR,
     "external.manifest": _GUEST,
     "external.read": _GUEST,
     "blob.keep": _GUEST,

@@ -12,7 +12,7 @@ parts and batches travel on connections of their own (``bulk.py``), single small
 connection that is there, with the lowest priority. Who fetches, hashes, and says when
 a host's copy was damaged: then that host checks its copy, and the next one is asked.
 
-A guest asks the guests of its site first, then the lab. The lab asks a guest only for what that one
+A guest asks its site first (``crossings.py``), then the lab. The lab asks a guest only for what that one
 hands in (``from_guest``): whoever knows a digest can read the blob, so it tells guests no others.
 """
 
@@ -63,6 +63,7 @@ from hostd.peer.likely_holders import LikelyHolders
 if TYPE_CHECKING:
     from hostd.fs import CAS, Fetcher, ImageStore, StoreKeeper
     from hostd.fs.fetching.partial_blob import PartialBlob
+    from hostd.peer.crossings import Crossings, Wanted
     from hostd.peer.peers import Peers
     from hostd.peer.storage.holders import Holders
     from hostd.peer.storage.placement import Placements
@@ -290,10 +291,12 @@ def from_guest(host_id: HostId) -> Iterator[None]:
         _guest.reset(token)
 
 
-def sources_of(peers: Peers, holders: Holders | None = None) -> list[PeerSource]:
+def sources_of(
+    peers: Peers, holders: Holders | None = None, crossings: Crossings | None = None
+) -> list[PeerSource]:
     """Other hosts as sources of blobs, the nearest first."""
     if peers.is_guest:
-        return [SiteSource(peers), PeerSource(peers)]
+        return [SiteSource(peers, crossings), PeerSource(peers)]
     if holders is None:
         return [PeerSource(peers)]
     source = PeerSource(peers, holders.placements)
@@ -834,10 +837,33 @@ class SiteSource(PeerSource):
 
     name = "hosts of this site"
 
-    def __init__(self, peers: Peers) -> None:
+    def __init__(self, peers: Peers, crossings: Crossings | None = None) -> None:
         super().__init__(peers)
+        self._crossings = crossings
         self._pardon_s = 0.0
         """When silent hosts are asked again."""
+
+    async def fetch(
+        self, d: Digest, sink: Sink, *, offset: int = 0, length: int | None = None
+    ) -> None:
+        """Read it from a neighbour, also from one that is still fetching it from the lab."""
+        await self._wait_for_turn([(d, None if length is None else offset // CHUNK_BYTES)])
+        await super().fetch(d, sink, offset=offset, length=length)
+
+    async def fetch_batch(
+        self, digests: Sequence[Digest], deliver: Callable[[Digest, bytes], None]
+    ) -> None:
+        """Deliver those that the neighbours have, or are still fetching from the lab."""
+        await self._wait_for_turn([(d, None) for d in digests])
+        await super().fetch_batch(digests, deliver)
+
+    async def _wait_for_turn(self, wanted: Sequence[Wanted]) -> None:
+        if self._crossings is None:
+            return
+        self._silent.update(await self._crossings.wait_for_turn(wanted, self._hosts()))
+        for d, chunk in wanted:
+            if not self._holders(d, chunk):  # A neighbour may have got it since it was asked.
+                self._known.pop(d, None)
 
     def _hosts(self) -> tuple[HostId, ...]:
         # An instance that was terminated says no goodbye: not every blob shall wait for it.

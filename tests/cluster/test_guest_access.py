@@ -204,7 +204,7 @@ def test_a_guests_own_socket_is_no_way_into_the_cluster(lab):
 
 def test_every_service_has_its_line_and_a_guest_opens_only_what_containers_need(lab):
     offered = set()
-    for host, allowed in ((lab.members[0], OF_THE_LAB), (lab.daemon, CONTENT)):
+    for host, allowed in ((lab.members[0], OF_THE_LAB), (lab.daemon, {*CONTENT, "site.claim"})):
         status = host.client().request("GET", "/api/v1/status")
         services = status["statistics"]["services"]
         assert set(services) <= SERVICES.keys(), "say in peer/access.py who may open it"

@@ -3,6 +3,7 @@
 from contextlib import asynccontextmanager
 
 from hostd.fs import CAS, Fetcher, ImageStore
+from hostd.peer.crossings import Crossings
 from hostd.peer.exchange import BlobServer, sources_of
 from tests.integration.fs.fs_host import until
 from tests.unit.peer.hosts_on_loopback import hosts, meet
@@ -24,7 +25,8 @@ class SiteHost:
         self.cas = CAS(directory / self.id)
         self.images = ImageStore(self.cas, directory / self.id / "images")
         self.fetcher = Fetcher(self.cas, [], 120.0)
-        self.fetcher.sources = sources_of(peers)
+        crossings = Crossings(peers, self.fetcher) if peers.is_guest else None
+        self.fetcher.sources = sources_of(peers, crossings=crossings)
         BlobServer(self.cas, self.images, self.fetcher, None).offer(peers)
 
     def sent_to(self, other):
