@@ -34,6 +34,7 @@ from hostd.peer.exchange import BlobServer, sources_of
 from hostd.peer.external_reads import ExternalReads, ExternalSource
 from hostd.peer.first_reads import LabTraces, offer_traces
 from hostd.peer.joining import PKI
+from hostd.peer.signed_reads import SignedSource, offer_addresses
 from hostd.peer.site import Sites, join_site
 from hostd.peer.trust import Trust
 from hostd.runtime.disk_guard import reserve_of
@@ -134,17 +135,20 @@ class Content:
             await self.copies.secure(images=[image], after=after, writer=writer)
 
     def _join_blobs(self, server: BlobServer, peers: Peers) -> None:
-        """Let hosts have each other's blobs; the bucket is asked last."""
+        """Let hosts have each other's blobs. The bucket comes last, but on a guest second."""
         server.offer(peers)
         config = self._state.config
         own = blob_sources(config)
         if peers.is_guest:
-            hosts = sources_of(peers, crossings=Crossings(peers, self.fetcher))
-            self.fetcher.sources = [*own, *hosts, ExternalSource(peers)]
+            site, lab = sources_of(peers, crossings=Crossings(peers, self.fetcher))
+            bucket = SignedSource(peers)
+            self._state.stack.push_async_callback(bucket.close)
+            self.fetcher.sources = [*own, site, bucket, lab, ExternalSource(peers)]
         else:
             hosts = sources_of(peers, self.storage.holders)
             self.fetcher.sources = [*own, *hosts, *self._buckets()]
             ExternalReads([*own, *self._buckets()], config.fs.fetch_timeout_s).offer(peers)
+            offer_addresses(peers, self.bucket.signed_address if self.bucket else None)
 
     def _buckets(self) -> list[BlobSource]:
         return [] if self.bucket is None else [self.bucket]

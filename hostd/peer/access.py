@@ -36,6 +36,7 @@ SERVICES: Mapping[str, Caller] = {
     "site.claim": Caller.LAB | Caller.NEIGHBOUR,
     "external.manifest": _GUEST,
     "external.read": _GUEST,
+    "external.sign": _GUEST,
     "blob.keep": _GUEST,
     "blob.verify": _GUEST,
     "bulk.spare": _GUEST,

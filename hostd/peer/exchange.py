@@ -12,7 +12,7 @@ parts and batches travel on connections of their own (``bulk.py``), single small
 connection that is there, with the lowest priority. Who fetches, hashes, and says when
 a host's copy was damaged: then that host checks its copy, and the next one is asked.
 
-A guest asks its site first (``crossings.py``), then the lab. The lab asks a guest only for what that one
+A guest asks the guests of its site first, then the lab. The lab asks a guest only for what that one
 hands in (``from_guest``): whoever knows a digest can read the blob, so it tells guests no others.
 """
 

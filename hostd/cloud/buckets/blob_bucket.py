@@ -278,6 +278,14 @@ class BlobBucket:
 
         await for_all(digests, bring)
 
+    def signed_address(self, d: Digest, life_s: int) -> str | None:
+        """Return an address at which a blob can be read for so long. A NAS has none. Blocks."""
+        sign: Callable[[str, int], str] | None = getattr(self.place, "signed_address", None)
+        if sign is None:
+            return None
+        with self.explaining():
+            return sign(path_of(d), life_s)
+
     async def suspect(self, d: Digest) -> None:
         """See ``MayRot``. The check of a large blob goes on after the wait."""
         await asyncio.wait([self._check(d)], timeout=CHECK_WAIT_S)

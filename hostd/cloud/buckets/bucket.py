@@ -136,6 +136,12 @@ class Bucket:
         """Some bytes of a file; there must be at least one at ``offset``."""
         return b"".join(self.pieces(path, offset, length, lambda _: None))
 
+    def signed_address(self, path: str, life_s: int) -> str:
+        """Return an address at which anybody can read this one file for so long."""
+        named = {"Bucket": self._options.bucket, "Key": self._key(path), **self._extra}
+        sign = self._client.generate_presigned_url
+        return str(self._guarded(sign, "get_object", Params=named, ExpiresIn=life_s))
+
     def pieces(
         self, path: str, offset: int, length: int | None, on_size: Callable[[int], None]
     ) -> Generator[bytes, None, None]:
@@ -297,7 +303,7 @@ def _client(options: BucketOptions) -> Any:
     has_keys = bool(key and secret) and not options.role_arn
     region = env.get("AWS_REGION") or env.get("AWS_DEFAULT_REGION") or DEFAULT_REGION
     config = Config(
-        signature_version=None if has_keys or options.role_arn else UNSIGNED,
+        signature_version="s3v4" if has_keys or options.role_arn else UNSIGNED,
         max_pool_connections=CONNECTIONS,
         connect_timeout=TIMEOUT_S,
         read_timeout=TIMEOUT_S,
