@@ -48,7 +48,8 @@ pytestmark = [pytest.mark.cluster, pytest.mark.root]
 
 CONTENT = {"blob.chunks", "blob.have", "blob.read", "image.manifest"}
 OF_THE_LAB = CONTENT | {
-    *("blob.keep", "bulk.spare", "traces.find", "traces.record", "traces.related"),
+    *("blob.keep", "blob.verify", "bulk.spare"),
+    *("traces.find", "traces.record", "traces.related"),
     *("external.read", "external.manifest", "external.sign"),
     *("guest.request", "guest.api", "web.take", "logs.keep"),
 }
