@@ -33,6 +33,7 @@ from hostd.assembly import Assembly
 from hostd.assembly.api import servers
 from hostd.clock import SystemClock, use_retention_lag
 from hostd.cloud.controller.instance_boot import InstanceBoot
+from hostd.cloud.controller.lab_addresses import AddressWatch
 from hostd.compat.v0_1 import gate
 from hostd.config import Config
 from hostd.control.gpus.gpu_watch import GPUWatch
@@ -322,6 +323,7 @@ def _leader_loops(daemon: Assembly) -> list[Loop]:
         partial(drain_hosts, work.dispatcher, cluster, clock),
         partial(keep_usage, store, scheduling.allocator, control.shares),
         partial(keep_cloud, control.leading),
+        AddressWatch(cluster, control.leading, control.cloud_pools).run,
         control.pool_trials.end_abandoned,
         work.guests.run,
         work.durable.run,

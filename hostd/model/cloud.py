@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Annotated, Literal
 
-from msgspec import Meta
+from msgspec import UNSET, Meta, UnsetType
 
 from hostd.model.base import Name, Record, Reply
 
@@ -23,7 +23,10 @@ class MachineType(Record, frozen=True, kw_only=True):
 
 
 class Pool(Record, frozen=True, kw_only=True):
-    """Where, what and how much the leader may launch. Credentials are no part of it."""
+    """Where, what and how much the leader may launch. Credentials are no part of it.
+
+    Hosts before 0.7.0 refuse the fields that may be unset, so those wait for schema 8.
+    """
 
     name: Name
     provider: ProviderName
@@ -62,6 +65,8 @@ class Pool(Record, frozen=True, kw_only=True):
     users: tuple[str, ...] = ()
     """Users and groups that may use it; empty: all."""
     is_paused: bool = False
+    follows_lab_address: bool | UnsetType = UNSET
+    """hostd has found ``lab_addresses`` itself, and so changes them when the lab's address does."""
 
 
 class Offer(Record, frozen=True, kw_only=True):

@@ -168,6 +168,7 @@ class World:
         self.pools, self.most = {}, Counter()
         self.guests, self.removed, self.saving = {}, set(), set()
         self.jobs, self.events, self.bugs = {}, [], []
+        self.alerts = []
         self.findings = ()
         self.leader = self.allocator = None
         self.is_lab_gone = False
@@ -310,6 +311,9 @@ class World:
 
     def sent_to_lab_bytes(self, host_id):
         return 0
+
+    async def alert(self, pool, kind, text):
+        self.alerts.append(text)
 
     def event(self, action, target):
         self.events.append(action)

@@ -165,6 +165,38 @@ async def test_a_setup_refusal_pauses_the_pool_until_it_is_resumed(world):
     assert await world.wait(100, lambda: job.ends)
 
 
+@story(tick_s=10.0)
+async def test_a_refused_pool_notifies_the_admins_once_and_tries_again_after_an_hour(world):
+    world.put(pool_of())
+    world.region.refusals = ["setup"]
+    job = world.submit(10, cloud="only")
+    await world.wait(3_000)
+    assert world.alerts == ["pool p is paused: the cloud refused a launch: setup says the cloud"]
+    assert await world.wait(900, lambda: job.ends)
+
+
+@story(tick_s=10.0)
+async def test_an_admins_pause_after_a_refusal_does_not_end_by_itself(world):
+    world.put(pool_of())
+    world.region.refusals = ["setup"]
+    world.submit(10, cloud="only")
+    await world.wait(100)
+    world.operate(ChangePool, name="p", is_paused=True)
+    await world.wait(4_000)
+    assert types(world) == []
+
+
+@story()
+async def test_an_account_that_is_being_verified_rests_all_types_and_then_launches(world):
+    world.put(pool_of(types=("small", "large")))
+    world.region.refusals = ["unverified"]
+    job = world.submit(10, cloud="only")
+    await world.wait(60)
+    assert len(world.region.requests) == len(world.alerts) == 1
+    assert "pool p tries again in" in world.why(job)
+    assert await world.wait(300, lambda: job.ends)
+
+
 @story()
 async def test_nothing_is_launched_that_hostd_cannot_be_brought_onto(world):
     world.findings = (Finding(subject="hostd", level="error", text="no bundle for arm64"),)
@@ -219,6 +251,7 @@ async def test_a_budget_is_used_nearly_whole_with_a_warning_and_ends_in_a_preemp
     assert [each for each in world.events if "Warn" in each] == [
         "Warn: pool p has spent 80% of the day's budget of $1.00"
     ]
+    assert world.alerts == ["pool p has spent 80% of the day's budget of $1.00"]
     assert world.why(job).endswith("budget used up in pool p")
 
 
@@ -320,6 +353,7 @@ async def test_a_removed_pool_stays_until_its_stuck_instance_is_gone(world):
     assert world.region.running() == []  # Its lease was ended; its disk is left.
     (finding,) = cloud_views.findings(world.leader.controller)
     assert (finding.status, "UnauthorizedOperation" in finding.found) == ("fail", True)
+    assert ["does not end" in each for each in world.alerts] == [True]
     with pytest.raises(errors.ConflictError, match="in use"):
         world.operate(DropPool, name="p")
     world.region.refuses_terminate = False

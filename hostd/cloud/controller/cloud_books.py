@@ -14,7 +14,7 @@ from hostd.model.cloud import BudgetUse, Phase, Pool
 from hostd.store.change import Change
 from hostd.store.cloud.cloud_records import CloudRecords, LaunchRow, PoolRow
 from hostd.store.cloud.cloud_spending import DAY_US, HOUR_US, Period, periods
-from hostd.store.cloud.cloud_state import ChangeLaunch, PayLaunch
+from hostd.store.cloud.cloud_state import ChangeLaunch, ChangePool, PayLaunch
 
 MONTH_DAYS_MAX = 31
 
@@ -74,6 +74,13 @@ class Books:
         answer = await self._store.propose(command)
         await self._read()
         return answer
+
+    async def resume(self, name: str, pause_reason: str) -> None:
+        """End a pool's pause, unless it has another reason by now, such as an admin's order."""
+        async with self._lock:
+            if (row := self.pools.get(name)) is not None and row.pause_reason == pause_reason:
+                at_us = self._clock.wall_us()
+                await self._write(ChangePool(at_us=at_us, name=name, is_paused=False))
 
     async def change(self, launch_id: str, *only_in: Phase, **fields: object) -> LaunchRow:
         """Set fields of a launch; ConflictError if it is gone, or in none of the phases given."""

@@ -20,6 +20,7 @@ from hostd.cloud.controller.cloud_launches import Launches, deadline_us
 from hostd.cloud.controller.cloud_leases import EXPECTED_US, NOTICE_US, Leases, Step
 from hostd.cloud.controller.cloud_listing import Listings
 from hostd.cloud.controller.cloud_parts import SECOND_US, Parts
+from hostd.cloud.controller.cloud_troubles import Troubles
 from hostd.errors import ConnectionError, Error
 from hostd.log import get_logger
 from hostd.model.cloud import Offer, Pool
@@ -69,6 +70,7 @@ class Controller:
         self.launches = Launches(parts)
         self.leases = Leases(parts)
         self.listings = Listings(parts, self.launches)
+        self._troubles = Troubles(parts, self.listings)
         self._slots = slots
         self._tick_s = tick_s
         self._wake = asyncio.Event()
@@ -131,10 +133,13 @@ class Controller:
                         f"Warn: {who} has spent {use.spent / use.budget:.0%} of the"
                         f" {period.name}'s budget of ${use.budget:,.2f}"
                     )
-        if new := [text for key, text in over.items() if key not in row.warned]:
+        if new := {key: text for key, text in over.items() if key not in row.warned}:
+            for key, text in new.items():
+                if key.startswith("/"):  # It is the budget of the whole pool.
+                    await self.parts.lab.alert(name, f"budget{key}", text.removeprefix("Warn: "))
             at_us = self.parts.clock.wall_us()
             await self.books.write(ChangePool(at_us=at_us, name=name, warned=tuple(over)))
-            for text in new:
+            for text in new.values():
                 self.parts.lab.event(text, name)
 
     # --- steps -----------------------------------------------------------------------------------
@@ -142,7 +147,8 @@ class Controller:
     def _begin_steps(self, tasks: asyncio.TaskGroup) -> None:
         books, begin = self.books, partial(self._begin, tasks)
         for (kind, key), chore in tuple(self._chores.items()):
-            is_known = key in (books.pools if kind in ("list", "offers") else books.launches)
+            is_of_pool = kind in ("list", "offers", "troubles")
+            is_known = key in (books.pools if is_of_pool else books.launches)
             if not is_known and (chore.task is None or chore.label == "bootstrap"):
                 self._cancel(self._chores.pop((kind, key)))
                 self.launches.steps.pop(key, None)
@@ -152,6 +158,7 @@ class Controller:
             is_soon = pool.removed_at_us or any(map(self._is_changing, books.of_pool(name)))
             every_s = LIST_SOON_S if is_soon else LIST_S
             begin("list", name, partial(self.listings.reconcile, name), every_s=every_s)
+            begin("troubles", name, partial(self._troubles.check, name), every_s=WARN_S)
             if not pool.removed_at_us:
                 begin("offers", name, partial(self.refresh_offers, name), every_s=OFFERS_S)
         for row in books.launches.values():

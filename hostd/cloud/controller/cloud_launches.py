@@ -28,7 +28,9 @@ POWER_ON_S: Final = 300
 CALL_WITHIN_S: Final = 60 - SWITCH_EVERY_S
 """After its money was reserved."""
 CALL_EVERY_US: Final = SECOND_US // 2
-REST_S: Final = {"no_capacity": scaled(180), "quota": scaled(600)}
+REST_S: Final = {"no_capacity": scaled(180), "quota": scaled(600), "unverified": scaled(180)}
+REFUSED: Final = "the cloud refused a launch"
+"""Begins the reason of a pause that ends by itself (``cloud_troubles.py``)."""
 CONSOLE_S: Final = 15.0
 CONSOLE_CHARACTERS_MAX: Final = 4_000
 
@@ -149,20 +151,22 @@ class Launches:
         books, now_us, text = self._books, self._parts.clock.wall_us(), words(error)
         offer = row.request.offer
         if error.kind == "setup":
-            await self._pause(row.pool, f"the cloud refused a launch: {text}")
+            await self._pause(row.pool, f"{REFUSED}: {text}")
         else:
-            others = books.pools[row.pool].offers if error.kind == "quota" else ()
+            others = books.pools[row.pool].offers if error.kind != "no_capacity" else ()
             until_us = now_us + round(REST_S[error.kind] * 1e6)
             rests = tuple(
                 Rest(type=each.type, zone=each.zone, until_us=until_us, reason=text)
                 for each in (offer, *others)
-                if _family(each.type) == _family(offer.type)
+                if error.kind == "unverified" or _family(each.type) == _family(offer.type)
             )
             await books.write(ChangePool(at_us=now_us, name=row.pool, rests=rests))
         reason = f"the cloud refused {offer.type} in {offer.zone}: {text}"
         await books.change(
             row.id, "wanted", phase="terminating", reason=reason, open_calls=row.open_calls
         )
+        if error.kind in ("quota", "unverified"):
+            await self._parts.lab.alert(row.pool, error.kind, f"in pool {row.pool}, {reason}")
 
     def target(self, row: LaunchRow) -> Target:
         """A launch that is booting."""

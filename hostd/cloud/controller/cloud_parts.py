@@ -49,6 +49,9 @@ class Lab(Protocol):
     def sent_to_lab_bytes(self, host_id: HostId) -> int:
         """As it has reported last; 0 if it has not."""
 
+    async def alert(self, pool: str, kind: str, text: str) -> None:
+        """Notify the admins, at most once a day for each pool and kind of trouble."""
+
     def event(self, action: str, target: str) -> None:
         """Show something among the cluster's events."""
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from dataclasses import dataclass
-from ipaddress import IPv4Address, IPv4Network
 from typing import Any
 
 import msgspec
@@ -16,9 +15,9 @@ from hostd.cloud.controller import cloud_limits
 from hostd.cloud.controller.cloud_access import CloudCredentials
 from hostd.cloud.controller.cloud_controller import Leading
 from hostd.cloud.controller.cloud_pools import CloudPools
+from hostd.cloud.controller.lab_addresses import lab_addresses, locked_out
 from hostd.cloud.providers import credentials as credential_files
 from hostd.cloud.providers.common import failed, passed, warned
-from hostd.cloud.providers.lab_address import public_address
 from hostd.cloud.providers.provider import Account, CloudError
 from hostd.cloud.providers.providers import open_provider
 from hostd.errors import AlreadyExistsError, ConflictError, ConnectionError, InvalidError
@@ -28,6 +27,7 @@ from hostd.model.cloud_setup import Credentials, PoolChange, PoolRequest, PoolSe
 from hostd.model.shares import ShareInfo
 from hostd.peer import Cluster
 from hostd.store import Store
+from hostd.store.cloud.cloud_state import NEWER_SCHEMA
 
 _OF_FIREWALL = frozenset(("firewall", "lab_addresses", "ssh_port", "peer_port", "subnets"))
 _OF_CLOUD = _OF_FIREWALL | {"credentials", "zones", "types", "is_spot", "image", "disk_gib"}
@@ -103,6 +103,8 @@ class PoolEditor:
         asks_cloud = bool(fields.keys() & _OF_CLOUD)
         credentials, is_paused = fields.pop("credentials", None), fields.pop("is_paused", None)
         before, findings = info.pool, list[Finding]()
+        if "lab_addresses" in fields:
+            fields["follows_lab_address"] = msgspec.UNSET
         pool = cloud_limits.checked(replace(before, **fields))
         if asks_cloud:
             opens = bool(fields.keys() & _OF_FIREWALL)
@@ -140,7 +142,7 @@ class PoolEditor:
             credentials = new or await self.cloud_credentials.credentials_of(pool)
             cloud_limits.check_credentials(pool, credentials)
             if opens_firewall and pool.firewall and not pool.lab_addresses:
-                pool = replace(pool, lab_addresses=await self._lab_addresses(pool))
+                pool = await self._with_found_addresses(pool)
             findings = await self._findings(pool, credentials)
             if opens_firewall:
                 refuse_errors(each for each in findings if each.subject != "firewall")
@@ -162,7 +164,7 @@ class PoolEditor:
 
     async def _with_firewall(self, pool: Pool, credentials: Credentials) -> Pool:
         if not pool.lab_addresses:
-            pool = replace(pool, lab_addresses=await self._lab_addresses(pool))
+            pool = await self._with_found_addresses(pool)
         await self.cluster.found()
         provider = await self._open(pool, credentials)
         try:
@@ -187,15 +189,12 @@ class PoolEditor:
         finally:
             await provider.close()
 
-    async def _lab_addresses(self, pool: Pool) -> tuple[str, ...]:
-        """The leader's public address, and those of the lab's hosts that have their own."""
-        found = {await public_address(pool)}
-        for row in self.cluster.hosts.values():
-            with suppress(ValueError):
-                address = IPv4Address(row.address.rpartition(":")[0])
-                if address.is_global and row.role != "guest":
-                    found.add(address)
-        return tuple(f"{each}/32" for each in sorted(found))
+    async def _with_found_addresses(self, pool: Pool) -> Pool:
+        return replace(
+            pool,
+            lab_addresses=await lab_addresses(self.cluster, pool),
+            follows_lab_address=self.store.all_hosts_know(NEWER_SCHEMA) or msgspec.UNSET,
+        )
 
     async def check(self, name: str) -> list[Finding]:
         """What would stop a launch of a pool. Nothing is paid for, or changed.
@@ -209,13 +208,11 @@ class PoolEditor:
         except CloudError as error:
             return [failed("account", error.text, error.hint or "")]
         with suppress(ConnectionError):
-            for address in map(IPv4Network, await self._lab_addresses(pool)):
-                if not any(address.subnet_of(IPv4Network(each)) for each in pool.lab_addresses):
-                    text = f"the lab has the address {address[0]}, which the pool does not let in"
-                    hint = (
-                        f"hostctl cloud set {name} --lab-address '' finds the lab's addresses again"
-                    )
-                    findings.append(warned("firewall", text, hint))
+            for network in locked_out(await lab_addresses(self.cluster, pool), pool):
+                address = network.removesuffix("/32")
+                text = f"the lab has the address {address}, which the pool does not let in"
+                hint = f"hostctl cloud set {name} --lab-address '' finds the lab's addresses again"
+                findings.append(warned("firewall", text, hint))
         return findings
 
 

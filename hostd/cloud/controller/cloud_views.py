@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from hostd.cloud.controller.cloud_controller import Controller
-from hostd.cloud.controller.cloud_parts import SECOND_US
+from hostd.cloud.controller.cloud_troubles import STUCK_US
 from hostd.model import DoctorCheck
 from hostd.model.cloud import Costs, DayCost, LaunchInfo, PoolInfo, Spending
 from hostd.scheduler.pools import first_cost
@@ -13,7 +13,6 @@ from hostd.units import spell_duration
 
 GONE_SHOWN = 20
 DAYS_SHOWN = 62
-STUCK_US = 600 * SECOND_US
 
 
 def launch_info(controller: Controller, row: LaunchRow) -> LaunchInfo:

@@ -7,8 +7,9 @@ from typing import Literal, Protocol
 from hostd import errors
 from hostd.model.cloud import Finding, Instance, LaunchRequest, Offer
 
-RefusalKind = Literal["no_capacity", "quota", "throttled", "setup", "unknown"]
-"""After ``unknown`` the request may have been carried out; after the others it has not."""
+RefusalKind = Literal["no_capacity", "quota", "unverified", "throttled", "setup", "unknown"]
+"""After ``unknown`` the request may have been carried out; after the others it has not.
+``unverified``: the cloud is still checking a new account, or its first use of a region."""
 
 
 class CloudError(errors.Error):

@@ -16,7 +16,9 @@ from hostd.cloud.controller.cloud_controller import Controller, Leading
 from hostd.cloud.controller.cloud_parts import Parts
 from hostd.cloud.providers.provider import Provider
 from hostd.config import LimitsConfig
+from hostd.control.gpus.gpu_alerts import admins_of
 from hostd.control.hosts.settling import is_settled
+from hostd.control.notify.file_alerts import raise_alert
 from hostd.errors import NotFoundError
 from hostd.functions import Scheduler
 from hostd.ids import ContainerId, HostId, new_id
@@ -28,6 +30,9 @@ from hostd.scheduler.loop import Allocator
 from hostd.scheduler.monitor import HostMonitor
 from hostd.scheduler.resources import Resources
 from hostd.store import History, Sealer, SetHostState, Store
+from hostd.store.notifications import Event
+
+QUIET_US = 24 * 3_600 * 1_000_000
 
 
 async def restore_cloud(
@@ -167,6 +172,16 @@ class LeaderLab:
         """Since its daemon started."""
         report = self.monitor.reports.get(host_id)
         return report.sent_to_lab_bytes if report is not None else 0
+
+    async def alert(self, pool: str, kind: str, text: str) -> None:
+        """In the name of the leader's host, since hosts of every release can store that."""
+        host_id, now_us = self.cluster.host_id, self.clock.wall_us()
+        name = row.name if (row := self.cluster.hosts.get(host_id)) is not None else host_id
+        reason = f"{text}. hostctl cloud show {pool} has more"
+        for admin in await admins_of(self.store):
+            event = Event("failed", host_id, name, admin, reason, None, now_us)
+            key = f"pool {pool} {kind} {admin}"
+            await raise_alert(self.store, self.clock, key, event, (), QUIET_US)
 
     def event(self, action: str, target: str) -> None:
         """In this leader's history."""

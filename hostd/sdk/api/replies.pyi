@@ -1343,6 +1343,7 @@ class Pool(TypedDict):
     user_budget_month: float | None
     users: list[str]
     is_paused: bool
+    follows_lab_address: NotRequired[bool]
 
 class PoolInfo(TypedDict):
     pool: Pool

@@ -40,6 +40,8 @@ CREATE TABLE cloud_spending (
     PRIMARY KEY (pool, user, day)
 ) STRICT, WITHOUT ROWID;
 """
+NEWER_SCHEMA: Final = 8
+"""The fields of these records and commands that may be unset need this schema."""
 FAILURES_MAX: Final = 3
 """Bootstraps that may fail in a row before their pool is paused."""
 LAUNCHES_KEPT_US: Final = 35 * DAY_US

@@ -174,6 +174,10 @@ async def test_each_refusal_has_its_kind_and_the_clouds_words(cloud, connect):
         table |= {
             "MaxSpotInstanceCountExceeded": "quota",
             "InstanceLimitExceeded": "quota",
+            "MaxIOPSLimitExceeded": "quota",
+            "NetworkInterfaceLimitExceeded": "quota",
+            "InsufficientReservedInstanceCapacity": "no_capacity",
+            "PendingVerification": "unverified",
             "InternalError": "unknown",
         }
         table |= {

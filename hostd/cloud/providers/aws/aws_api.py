@@ -44,9 +44,12 @@ _KINDS: dict[RefusalKind, tuple[str, ...]] = {
         "MaxSpotInstanceCountExceeded",
         "InstanceLimitExceeded",
         "VolumeLimitExceeded",
+        "MaxIOPSLimitExceeded",
     ),
+    "unverified": ("PendingVerification",),
     "throttled": (
         "RequestLimitExceeded",
+        "RequestResourceCountExceeded",
         "Throttling",
         "ThrottlingException",
         "TooManyRequestsException",
@@ -70,7 +73,7 @@ _HINTS = {
         "check the access key and its secret, and that the account has this region enabled;"
         " `hostctl cloud set POOL --credentials` takes a new key",
     ),
-    **dict.fromkeys(_KINDS["quota"], QUOTA_HINT),
+    "PendingVerification": "AWS usually finishes its check within minutes; else ask its support",
     "AuthFailure.ServiceLinkedRoleCreationNotPermitted": "the account has never used spot: run"
     " `aws iam create-service-linked-role --aws-service-name spot.amazonaws.com` once",
     "InvalidGroup.NotFound": "give --firewall a group of this region, or '' for hostd's own",
@@ -98,16 +101,28 @@ def _session() -> Any:
     return boto3.session.Session(botocore_session=session)
 
 
+def _kind_of(code: str, status: int) -> RefusalKind:
+    for kind, codes in _KINDS.items():
+        if code in codes:
+            return kind
+    # EC2 has dozens of further codes in these two families.
+    if code.endswith(("LimitExceeded", "CountExceeded")):
+        return "quota"
+    if code.startswith("Insufficient") and code.endswith("Capacity"):
+        return "no_capacity"
+    return "setup" if 400 <= status < 500 and not code.isdigit() else "unknown"
+
+
 def _refusal(operation: str, error: ClientError) -> CloudError:
     said = error.response.get("Error", {})
     code = str(said.get("Code", ""))
     status = error.response.get("ResponseMetadata", {}).get("HTTPStatusCode", 500)
-    otherwise: RefusalKind = "setup" if 400 <= status < 500 and not code.isdigit() else "unknown"
-    kind = next((kind for kind, codes in _KINDS.items() if code in codes), otherwise)
+    kind = _kind_of(code, status)
     # What follows there is a kilobyte that only AWS can decode.
     words = str(said.get("Message", "")).partition(" Encoded authorization failure")[0]
     text = f"AWS answered {operation} with {code}: {words.rstrip('.')}"
-    return CloudError(kind, text, hint=_HINTS.get(code), cause=code)
+    hint = QUOTA_HINT if kind == "quota" else _HINTS.get(code)
+    return CloudError(kind, text, hint=hint, cause=code)
 
 
 class Api:
