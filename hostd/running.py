@@ -285,6 +285,7 @@ async def _restore_cloud(daemon: Assembly) -> None:
         work.single_attempts,
         work.job_log_copies,
         control.cloud_credentials,
+        daemon.host.volumes,
     )
     boot = InstanceBoot(state.config, state.store, state.clock, state.cluster)
     await restore_cloud(state.store, state.clock, scheduling.allocator, control.leading, lab, boot)

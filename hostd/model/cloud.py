@@ -12,6 +12,8 @@ ProviderName = Literal["aws", "gcp"]
 Phase = Literal["wanted", "launched", "booting", "ready", "draining", "terminating", "gone"]
 """Of a launch, in their order."""
 Dollars = Annotated[float, Meta(gt=0, le=1e9)]
+EGRESS_PRICES = {"aws": 0.09, "gcp": 0.12}
+"""The list prices of a GB to the internet, in the first tier of the cheapest regions."""
 
 
 class MachineType(Record, frozen=True, kw_only=True):
@@ -67,6 +69,13 @@ class Pool(Record, frozen=True, kw_only=True):
     is_paused: bool = False
     follows_lab_address: bool | UnsetType = UNSET
     """hostd has found ``lab_addresses`` itself, and so changes them when the lab's address does."""
+    egress_price: float | UnsetType = UNSET
+    """Dollars for each GB that an instance sends to the lab. Unset: the provider's usual price."""
+
+
+def egress_price_of(pool: Pool) -> float:
+    """Return the dollars that a GB from a pool's instances to the lab counts as."""
+    return EGRESS_PRICES[pool.provider] if pool.egress_price is UNSET else pool.egress_price
 
 
 class Offer(Record, frozen=True, kw_only=True):
@@ -90,6 +99,8 @@ class Offer(Record, frozen=True, kw_only=True):
     """The image has this version of hostd installed."""
     subnet: str = ""
     root_device: str = ""
+    local_disk_gib: int | UnsetType = UNSET
+    """Of the NVMe disks that the type includes. It waits for schema 8, as in ``Pool``."""
 
 
 class LaunchRequest(Record, frozen=True, kw_only=True):
@@ -207,7 +218,7 @@ class DayCost(Reply, frozen=True, kw_only=True):
 
 
 class Costs(Reply, frozen=True, kw_only=True):
-    """Price times hours. Disks, addresses and traffic are extra."""
+    """Price times hours, and the traffic to the lab. Disks and addresses are extra."""
 
     spending: list[Spending]
     """Each pool, followed by its users."""
@@ -245,3 +256,7 @@ class PoolInfo(Reply, frozen=True, kw_only=True):
     rests: list[Rest]
     launches: list[LaunchInfo]
     """Those that are not gone, then the latest others; each newest first."""
+    egress_price: float = 0.0
+    """The dollars that each GB to the lab counts as."""
+    link_bytes_per_s: float = 0.0
+    """The measured rate from the lab to its instances; 0 if none has measured it."""

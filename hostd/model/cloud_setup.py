@@ -60,6 +60,7 @@ class PoolChange(Record, frozen=True, kw_only=True):
     budget_month: float | UnsetType | None = UNSET
     user_budget_day: float | UnsetType | None = UNSET
     user_budget_month: float | UnsetType | None = UNSET
+    egress_price: float | UnsetType = UNSET
     users: tuple[str, ...] | UnsetType = UNSET
     is_paused: bool | UnsetType = UNSET
 

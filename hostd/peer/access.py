@@ -56,6 +56,7 @@ SERVICES: Mapping[str, Caller] = {
     "cloud.credentials": _LAB,  # And there for members only.
     "cloud.lease": _LAB,
     "cloud.notice": _LAB,
+    "cloud.probe": _LAB,
     "cloud.seal": _LAB,
     "container.claim": _LAB,
     "container.run": _LAB,

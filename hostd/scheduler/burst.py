@@ -1,12 +1,14 @@
 """The part of a pass that decides which instances are launched and which are drained. Pure.
 
 Work that would wait longer than a boot gets room on instances that are booting, else the cheapest
-machine that suits it. Then come ``min`` and ``spare``. What none of these needs is drained once it
-has been idle.
+machine that suits it, with a disk for its volumes. Then come ``min`` and ``spare``. What none of
+these needs is drained once it has been idle.
 """
 
 from __future__ import annotations
 
+import math
+import statistics
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -14,8 +16,10 @@ from functools import cached_property
 from typing import Final, NamedTuple
 
 from hostd.ids import HostId
+from hostd.model.allocations import gpu_memory_of
 from hostd.scheduler import feasible
 from hostd.scheduler.durations import Durations
+from hostd.scheduler.gpu_names import memory_gib_of
 from hostd.scheduler.ledger import Host, Ledger
 from hostd.scheduler.pools import Cloud, InstanceState, Machine, PoolState, first_cost
 from hostd.scheduler.reclaim import Reclaimable, Stage
@@ -26,6 +30,8 @@ from hostd.scheduler.rules import Caps
 LAST_PART: Final = 0.1
 LAST_US_MAX: Final = 3_600 * 1_000_000
 """In this part of its lifetime, and no longer, an instance takes no new work."""
+LIKE_SHARE: Final = 0.85
+"""A card with this share of another's memory is of its class, as an A10G and an RTX 4090 are."""
 
 
 class Late(NamedTuple):
@@ -34,6 +40,8 @@ class Late(NamedTuple):
     request: AllocationRequest
     copies: Mapping[str, int]
     """How many of them, by each pool's measure."""
+    room_mib: int = 0
+    """The disk space that its volumes need."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -78,6 +86,12 @@ class _Room:
 
     host: Host
     free: Resources
+    room_mib: float = math.inf
+    """The planned disk space of an instance that is still to come."""
+
+    @classmethod
+    def of(cls, machine: Machine) -> _Room:
+        return cls(machine.host, machine.host.capacity, machine.room_mib)
 
     def places(self, request: AllocationRequest, shape: Shape, most: int) -> int:
         constraints, free, count = request.constraints, self.free, 0
@@ -118,13 +132,15 @@ class Burst:
             self._drain_unwanted(state)
         for each in self._staying.values():
             if each.stage == "booting" or each.is_expected:
-                self._coming.append(_Room(each.machine.host, each.machine.host.capacity))
+                self._coming.append(_Room.of(each.machine))
         unserved = set()
         for late in self._demand.late:
             request = late.request
             line, waiting = (request.owner, request.shape), request.copies - started[request.id]
             copies = {name: min(count, waiting) for name, count in late.copies.items()}
-            if line not in unserved and not self._serve(Late(request, copies), caps, durations):
+            if line not in unserved and not self._serve(
+                late._replace(copies=copies), caps, durations
+            ):
                 unserved.add(line)
         for state in sorted(self._cloud.pools.values(), key=_cheapest):
             self._keep_ready(state)
@@ -143,10 +159,10 @@ class Burst:
             if rule:
                 return False
             shape = request.shape._replace(gpu=wishes)
-            room = next((each for each in self._coming if each.places(request, shape, 1)), None)
-            room = room or self._launch_for(
-                request, shape, pools, request.owner, f"launched for {request.title}"
-            )
+            coming = (each for each in self._coming if each.room_mib >= late.room_mib)
+            room = next((each for each in coming if each.places(request, shape, 1)), None)
+            reason = f"launched for {request.title}"
+            room = room or self._launch_for(late, shape, pools, request.owner, reason)
             if room is None:
                 self._free_a_place(request, pools)
                 return False
@@ -159,7 +175,7 @@ class Burst:
 
     def _launch_for(
         self,
-        request: AllocationRequest,
+        late: Late,
         shape: Shape,
         pools: Collection[PoolState],
         user: str,
@@ -171,18 +187,27 @@ class Burst:
                 (state, machine)
                 for state in pools
                 if self._counts[state.pool.name] < state.pool.max
-                for machine in self._launchable(state, user)
-                if _Room(machine.host, machine.host.capacity).places(request, one, 1)
+                for machine in self._launchable(state, user, late.room_mib)
+                if _Room.of(machine).places(late.request, one, 1)
             ]
+            if one.gpu and one.gpu[0].startswith("ANY:") and not gpu_memory_of(one.gpu):
+                least_mib = self._usual_gpu_gib * 1_024 * LIKE_SHARE
+                options = [o for o in options if o[1].offer.gpu_memory_mib >= least_mib] or options
             if options:
                 return self._launch(*min(options, key=lambda o: o[1].offer.price), user, reason)
         return None
 
-    def _launchable(self, state: PoolState, user: str) -> list[Machine]:
+    @cached_property
+    def _usual_gpu_gib(self) -> float:
+        """The median memory of the lab's cards, on which work that names no GPU was written."""
+        lab = (each.host for each in self._ledger.accounts.values() if not each.host.site)
+        sizes = [size for host in lab for size in map(memory_gib_of, host.capacity.gpus) if size]
+        return statistics.median_low(sizes) if sizes else 0
+
+    def _launchable(self, state: PoolState, user: str, room_mib: int = 0) -> list[Machine]:
         reserved, name = self._reserved, state.pool.name
-        return state.launchable(
-            min(state.left_to(e) - reserved.get((name, e), 0) for e in ("", user))
-        )
+        dollars = min(state.left_to(e) - reserved.get((name, e), 0) for e in ("", user))
+        return state.launchable(dollars, room_mib)
 
     def _launch(self, state: PoolState, machine: Machine, user: str, reason: str) -> _Room:
         name = state.pool.name
@@ -190,7 +215,7 @@ class Burst:
         self._counts[name] += 1
         for key in {(name, ""), (name, user)}:
             self._reserved[key] = self._reserved.get(key, 0) + first_cost(machine.offer)
-        self._coming.append(room := _Room(machine.host, machine.host.capacity))
+        self._coming.append(room := _Room.of(machine))
         return room
 
     def _keep_ready(self, state: PoolState) -> None:
@@ -203,7 +228,7 @@ class Burst:
         for request in self._demand.recent if pool.spare else ():
             reason = f"launched as spare room for work like {request.title}"
             while self._places(request, pool.spare) < pool.spare:
-                if self._launch_for(request, request.shape, [state], "", reason) is None:
+                if self._launch_for(Late(request, {}), request.shape, [state], "", reason) is None:
                     break
 
     def _kept(self, state: PoolState) -> int:
@@ -269,12 +294,12 @@ class Burst:
         for state in pools:
             machines = self._launchable(state, request.owner)
             if self._kept(state) < self._counts[state.pool.name] or not any(
-                _Room(each.host, each.host.capacity).places(request, request.shape, 1)
-                for each in machines
+                _Room.of(each).places(request, request.shape, 1) for each in machines
             ):
                 continue
             for each in self._idle(state):
-                if not each.machine.suits(request):
+                is_passed = each.host_id in request.constraints.passed_over
+                if is_passed or not each.machine.suits(request):
                     self._drain(each, f"it is idle, and {request.title} needs another machine")
                     return
 

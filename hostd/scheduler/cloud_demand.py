@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
 
 from hostd.clock import Clock
 from hostd.scheduler.burst import Late
 from hostd.scheduler.forecast import Future, Snapshot
 from hostd.scheduler.forecaster import QUICK_S, REST_FACTOR, WORK_S_MAX
+from hostd.scheduler.instance_fit import InstanceFit
 from hostd.scheduler.pools import Cloud
 from hostd.scheduler.queue import Queue
 from hostd.scheduler.request import ALL_POOLS, AllocationRequest, Tier
@@ -26,6 +28,7 @@ class DemandWatch:
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
+        self.fit = InstanceFit()
         self._recent: dict[object, tuple[AllocationRequest, int]] = {}
         self._further_since: dict[str, int] = {}
         """Since when each function has wanted more containers than it has."""
@@ -33,6 +36,8 @@ class DemandWatch:
 
     def note(self, request: AllocationRequest) -> None:
         """A request has started, or still waits."""
+        if request.constraints.passed_over:  # Spare room is for later work, with other limits.
+            request = replace(request, constraints=request.constraints._replace(passed_over=()))
         key = request.owner, request.shape._replace(tier=Tier.FIRST, parent=""), request.cloud
         self._recent.pop(key, None)
         self._recent[key] = request, self._clock.wall_us()
@@ -54,12 +59,17 @@ class DemandWatch:
             if line[0].tier is Tier.FURTHER
             for entry in line
         }
-        waits_s = {
-            state.wait_s
-            for name, state in cloud.pools.items()
-            if state.launchable(state.left_to(""))
-            and sum(not each.idle_since_us for each in cloud.of_pool(name)) < state.pool.max
-        }
+        with_data = [entry.request for line in lines for entry in line if entry.request.volumes]
+        waits_s = set()
+        for name, state in cloud.pools.items():
+            instances = cloud.of_pool(name)
+            is_full = sum(not each.idle_since_us for each in instances) >= state.pool.max
+            may_launch = not is_full and state.launchable(state.left_to(""))
+            if may_launch:
+                waits_s.add(state.wait_s)
+            if may_launch or instances:  # Those are passed over until the copying is worth it.
+                copies_s = {self.fit.copy_s(each, state) for each in with_data}
+                waits_s.update(state.wait_s + each for each in copies_s if each)
         if not (lines and waits_s) or self._clock.monotonic_us() < self._rests_until_us:
             return {}
         loop = asyncio.get_running_loop()
@@ -78,16 +88,27 @@ class DemandWatch:
         for key in left[min(left)] if left else ():
             if (request := queue.get(key)) is None or not _may_burst(request):
                 continue
+            if not self.fit.knows_data(request):
+                continue
             wanted_s = (now_us - self._further_since.get(key, now_us)) / 1e6
             copies = {}
             for name, state in cloud.pools.items():
-                count = min(left.get(state.wait_s, {}).get(key, 0), request.copies)
+                wait_s = state.wait_s + self.fit.copy_s(request, state)
+                count = min(left.get(wait_s, {}).get(key, 0), request.copies)
                 if request.kind == "function" and wanted_s < state.wait_s:
                     is_first = request.tier is not Tier.FURTHER and count == request.copies
                     count = int(is_first)
                 copies[name] = count
-            found.append(Late(request, copies))
+            found.append(Late(request, copies, self.fit.room_mib(request)))
         return found
+
+    def note_late(self, queue: Queue, late: Sequence[Late]) -> None:
+        """Let late jobs take instances that lack their volumes, for as long as they wait."""
+        late_in = {key: pools for key, pools in self.fit.late_in.items() if queue.get(key)}
+        for each in (one for one in late if one.request.volumes):
+            if pools := frozenset(name for name, count in each.copies.items() if count):
+                late_in[each.request.id] = pools.union(late_in.get(each.request.id, ()))
+        self.fit.late_in = late_in
 
 
 def _may_burst(request: AllocationRequest) -> bool:

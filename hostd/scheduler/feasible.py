@@ -34,6 +34,7 @@ def matches(constraints: Constraints, host: Host) -> bool:
         constraints.only_host in (None, host.id)
         and host.id not in constraints.unfit
         and host.id not in constraints.exhausted
+        and host.id not in constraints.passed_over
         and not constraints.data_away
         and (
             not constraints.hosts

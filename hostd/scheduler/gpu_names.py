@@ -7,6 +7,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
 from hostd.gpu_kinds import kind_of
+from hostd.model import GPU
 from hostd.scheduler.request import AllocationRequest
 
 NOMINAL_SHARE = 0.9
@@ -29,6 +30,11 @@ def kinds_meant(means: Sequence[str], memory_gib: Mapping[str, float]) -> tuple[
         enough.sort(key=lambda model: (sizes[model], model))
         kinds += [kind_of(model) for model in enough] or [each]
     return tuple(dict.fromkeys(kinds))
+
+
+def memory_gib_of(gpu: GPU) -> float:
+    """Return a card's memory, by its driver or else by its name; 0 if neither tells."""
+    return gpu.memory_mib / 1_024 or _in_name(gpu.model)
 
 
 def _in_name(model: str) -> float:

@@ -220,10 +220,16 @@ class Allocator:
         """From now on there are these pools, and only their ready instances take work."""
         before, self.cloud = self.cloud, cloud
         self._forecaster.is_stale |= len(before.instances) != len(cloud.instances)
-        if before.terms != cloud.terms:
+        if self._demand.fit.note(cloud, self._clock.wall_us()) or before.terms != cloud.terms:
             self._place_anew()
         for host in tuple(self._guests.values()):
             self.set_host(host)
+
+    def set_volume_bytes(self, sizes: Mapping[VolumeUse, int]) -> None:
+        """Take the sizes of the volumes of the jobs that may go to a pool."""
+        if sizes != self._demand.fit.volume_bytes:
+            self._demand.fit.volume_bytes = sizes
+            self.set_cloud(self.cloud)
 
     def _placed(self, request: AllocationRequest) -> AllocationRequest:
         why = self._why_away(request) if self._why_away is not None else ""
@@ -233,7 +239,7 @@ class Allocator:
         if request.volume_ids:
             request = live_volumes.tied(request, self.live_volumes)
         request = self.cloud.placed(gpu_names.renamed(request, self.rules.gpu_names), self.rules)
-        return self.cuda_fit.fitted(request, self._machines())
+        return self.cuda_fit.fitted(self._demand.fit.fitted(request), self._machines())
 
     def _place_anew(self) -> None:
         for request in list(self.queue):
@@ -257,6 +263,10 @@ class Allocator:
             self._note_demand(line[0].request)
         recent = [cloud.placed(each, self.rules) for each in watch.recent()]
         late = watch.late(cloud, self.queue, left)
+        watch.note_late(self.queue, late)
+        if watch.fit.note(cloud, self._clock.wall_us()):
+            self._place_anew()
+            late = watch.late(cloud, self.queue, left)
         demand = CloudDemand(cloud=cloud, late=late, recent=recent)
         if self._is_due:
             self.run_pass(demand)
@@ -306,6 +316,7 @@ class Allocator:
         """What the owner of a new request should know."""
         meanings = gpu_names.notes(request.demand.gpu, self.rules.gpu_names)
         request = gpu_names.renamed(request, self.rules.gpu_names)
+        meanings += self._demand.fit.notes(request)
         return meanings + notes_for(
             request, self.queue, self.ledger, self.rules, has_colleagues=has_colleagues
         )
@@ -566,7 +577,9 @@ class Allocator:
         request = self.queue.get(request.id) or request
         if request.constraints.data_away:
             return reasons.Sentence(request.constraints.data_away)
-        cloud = self.cloud.sentence(request, self.rules, now_us=now_us)
+        fit = self._demand.fit
+        cloud = self.cloud.sentence(request, self.rules, fit.threshold_in_words, now_us=now_us)
+        cloud = "; ".join(filter(None, (fit.in_words(request), cloud)))
         reason, hosts = self._plan.reason(request), self._plan.awaiting_data.get(request.id)
         data = ""
         if request.volumes:

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import math
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final, Literal, NamedTuple
+
+import msgspec
 
 from hostd.errors import NoCapacityError
 from hostd.ids import HostId
@@ -15,7 +17,7 @@ from hostd.model.cloud import Offer, Pool, Rest
 from hostd.scheduler import feasible
 from hostd.scheduler.gpu_names import NOMINAL_SHARE
 from hostd.scheduler.ledger import Host
-from hostd.scheduler.request import ALL_POOLS, LAB, AllocationRequest, CloudWish
+from hostd.scheduler.request import ALL_POOLS, LAB, AllocationRequest, CloudWish, VolumeUse
 from hostd.scheduler.resources import Resources
 from hostd.scheduler.rules import Rules
 
@@ -25,6 +27,8 @@ SYSTEM_DISK_MIB: Final = 12 * 1_024
 """The part of an instance's disk that its system and hostd are assumed to take."""
 EC2_GPU_SYSTEM_DISK_MIB: Final = 60 * 1_024
 """The same for EC2's default GPU image, which has several CUDA toolkits of about 10 GB each."""
+DISK_PRICE: Final = 0.10 / 730
+"""Dollars an hour for each GiB that a disk has beyond the pool's own size."""
 FIRST_PAID_S: Final = 960
 """What a launch reserves: five minutes for the machine to boot, and its first lease."""
 POOLS_TOLD_MAX: Final = 3
@@ -35,6 +39,27 @@ class Machine(NamedTuple):
 
     offer: Offer
     host: Host
+    disk_gib: int
+    """The size of its boot disk."""
+    boot_room_mib: int
+    """What the system is assumed to leave of that."""
+
+    @property
+    def room_mib(self) -> int:
+        """The disk space for hostd. It is never measured, so that it holds for the instance too."""
+        return max(self.boot_room_mib, (self.offer.local_disk_gib or 0) * 1_024)
+
+    def with_room(self, mib: int) -> Machine:
+        """Return the machine with a boot disk that is large enough, and the price of that."""
+        if mib <= self.room_mib:
+            return self
+        more_gib = math.ceil((mib - self.boot_room_mib) / 1_024)
+        price = round(self.offer.price + more_gib * DISK_PRICE, 6)
+        return self._replace(
+            offer=msgspec.structs.replace(self.offer, price=price),
+            disk_gib=self.disk_gib + more_gib,
+            boot_room_mib=self.boot_room_mib + more_gib * 1_024,
+        )
 
     def suits(self, request: AllocationRequest) -> bool:
         """Whether one container could run on it, whatever sites the request avoids."""
@@ -46,13 +71,17 @@ class Machine(NamedTuple):
         )
 
 
-def machine_of(pool: Pool, offer: Offer, slots: Resources, memory_share: float) -> Machine:
+def machine_of(
+    pool: Pool, offer: Offer, slots: Resources, memory_share: float, disk_gib: int = 0
+) -> Machine:
     """As far as the cloud's list tells; ``slots`` has the places that a host has by default."""
     model = f"{offer.gpu_model} {round(offer.gpu_memory_mib / 1_024)}GB"
     mib = int(offer.gpu_memory_mib * NOMINAL_SHARE)
-    name, disk_mib = f"{offer.type} of pool {pool.name}", pool.disk_gib * 1_024
+    name, disk_gib = f"{offer.type} of pool {pool.name}", disk_gib or pool.disk_gib
     has_large_image = pool.provider == "aws" and offer.gpus and not pool.image
     system_mib = EC2_GPU_SYSTEM_DISK_MIB if has_large_image else SYSTEM_DISK_MIB
+    boot_room_mib = max(disk_gib * 1_024 - system_mib, 0)
+    local_mib = (offer.local_disk_gib or 0) * 1_024
     host = Host(
         id=HostId(f"{pool.name}/{offer.type}/{offer.zone}"),
         name=name,
@@ -65,10 +94,10 @@ def machine_of(pool: Pool, offer: Offer, slots: Resources, memory_share: float) 
             ),
         ),
         labels={"pool": pool.name, "zone": offer.zone, "type": offer.type},
-        disk_mib=disk_mib,
-        disk_free_mib=max(disk_mib - system_mib, 0),
+        disk_mib=max(disk_gib * 1_024, local_mib),
+        disk_free_mib=max(boot_room_mib, local_mib),
     )
-    return Machine(offer, host)
+    return Machine(offer, host, disk_gib, boot_room_mib)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -79,6 +108,8 @@ class PoolState:
     machines: Sequence[Machine]
     """The cheapest first."""
     boot_s: float
+    link_bytes_per_s: float = 0.0
+    """The measured rate from the lab to its instances; 0: none has measured it."""
     halt: str = ""
     """Why it launches nothing, to follow "is"; empty: it does."""
     is_emptied: bool = False
@@ -102,11 +133,11 @@ class PoolState:
         """Of a user's budget, or of the pool's."""
         return self.left.get(user, self.user_budget if user else math.inf)
 
-    def launchable(self, dollars: float) -> list[Machine]:
-        """As far as pauses, refusals and so much money go."""
+    def launchable(self, dollars: float, room_mib: int = 0) -> list[Machine]:
+        """As far as pauses, refusals and so much money go; each with so much room on its disk."""
         return [
             each
-            for each in (() if self.halt else self.machines)
+            for each in (one.with_room(room_mib) for one in (() if self.halt else self.machines))
             if (each.offer.type, each.offer.zone) not in self.rests
             and first_cost(each.offer) <= dollars
         ]
@@ -116,6 +147,10 @@ class PoolState:
         users, top = self.pool.users, rules.top(owner)
         is_member = top.kind == "group" and (top.name in users or f"@{top.name}" in users)
         return not users or owner in users or is_member
+
+
+Threshold = Callable[[AllocationRequest, PoolState], str]
+"""Says which wait of a request is worth an instance of a pool."""
 
 
 class InstanceState(NamedTuple):
@@ -135,6 +170,8 @@ class InstanceState(NamedTuple):
     """It is ready, and its host has been away so briefly that it still counts as room."""
     text: str = ""
     """Booting: what it does or lacks. Leaving: why."""
+    volumes: frozenset[VolumeUse] = frozenset()
+    """Its jobs have mounted these, so they need not cross the link again."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -249,15 +286,26 @@ class Cloud:
         launchable = (one.host for each in pools for one in each.machines)
         return [*(each for each in hosts if each.site in sites), *launchable]
 
-    def sentence(self, request: AllocationRequest, rules: Rules, *, now_us: int) -> str:
+    def sentence(
+        self, request: AllocationRequest, rules: Rules, threshold: Threshold, *, now_us: int
+    ) -> str:
         """What the cloud does for a request that waits, or why nothing; empty: it is no option."""
         suited = [p for p in self.named(request) if any(m.suits(request) for m in p.machines)]
         if not suited:
             return "no pool has a machine for it" if request.cloud.cloud == "only" else ""
-        told = (self._told(each, request, rules, now_us) for each in suited[:POOLS_TOLD_MAX])
+        told = (
+            self._told(each, request, rules, threshold, now_us) for each in suited[:POOLS_TOLD_MAX]
+        )
         return "; ".join(told)
 
-    def _told(self, state: PoolState, request: AllocationRequest, rules: Rules, now_us: int) -> str:
+    def _told(
+        self,
+        state: PoolState,
+        request: AllocationRequest,
+        rules: Rules,
+        threshold: Threshold,
+        now_us: int,
+    ) -> str:
         pool, owner = state.pool, request.owner
         if not state.admits(owner, rules):
             return f"{owner or 'work without an owner'} may not use pool {pool.name}"
@@ -267,7 +315,8 @@ class Cloud:
         refused = f"{refusal.type} in {refusal.zone}: {refusal.reason}" if refusal else ""
         instances = self.of_pool(pool.name)
         for each in instances if owner not in state.barred else ():
-            if each.stage == "booting" and each.machine.suits(request):
+            is_passed = each.host_id in request.constraints.passed_over
+            if each.stage == "booting" and each.machine.suits(request) and not is_passed:
                 age_s, offer = max(now_us - each.created_at_us, 0) / 1e6, each.machine.offer
                 details = [f"{offer.type} of pool {pool.name}", each.text]
                 return (
@@ -287,7 +336,8 @@ class Cloud:
         if not ready:
             again_s = (min(each.until_us for each in rests if each) - now_us) / 1e6
             return f"the cloud refused {refused}; pool {pool.name} tries again in {again_s:.0f} s"
-        return f"pool {pool.name} launches an instance if it would wait over {state.wait_s:.0f} s"
+        wait = threshold(request, state)
+        return f"pool {pool.name} launches an instance if it would wait over {wait}"
 
 
 def first_cost(offer: Offer) -> float:

@@ -99,6 +99,8 @@ class Constraints(NamedTuple):
     """Why no host can read its data at present. The allocator works it out."""
     exhausted: tuple[HostId, ...] = ()
     """These hosts lack the cores or the memory for one more container of this function."""
+    passed_over: tuple[HostId, ...] = ()
+    """These instances are not worth its while (``instance_fit.py``)."""
 
 
 class Software(NamedTuple):

@@ -127,6 +127,7 @@ DOMAINS: tuple[Domain, ...] = (
     backups.DOMAIN,
     accounting.DOMAIN,
     cloud.DOMAIN,
+    cloud.TRAFFIC_DOMAIN,
     guests.DOMAIN,
     former_workers.DOMAIN,
     lineage.DOMAIN,

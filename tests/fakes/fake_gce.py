@@ -29,6 +29,7 @@ TYPES = {
     "n1-standard-8": {"guestCpus": 8, "memoryMb": 30_720},
     "t2a-standard-2": {"guestCpus": 2, "memoryMb": 8_192, "architecture": "ARM64"},
     "g2-standard-4": {"guestCpus": 4, "memoryMb": 16_384, "accelerators": [{"guestAcceleratorType": "nvidia-l4", "guestAcceleratorCount": 1}]},
+    "c3-standard-8-lssd": {"guestCpus": 8, "memoryMb": 32_768, "bundledLocalSsds": {"defaultInterface": "NVME", "partitionCount": 2}},
 }  # fmt: skip
 PRICES = {"n2-standard-4": 0.194, "n2-standard-8": 0.388, "g2-standard-4": 0.707}
 FAMILIES = {

@@ -18,6 +18,8 @@ from dataclasses import dataclass, field, replace
 from types import SimpleNamespace
 from unittest import mock
 
+from msgspec import UNSET
+
 from hostd import errors
 from hostd.cloud.bootstrap.boot import BootError
 from hostd.cloud.controller import cloud_controller
@@ -44,6 +46,7 @@ SLOTS = Resources(containers=100, sandboxes=100, shells=10, starts=100)
 NOON_US = 20_800 * DAY_US + DAY_US // 2
 TYPES = {"small": (0.2, 4, 0), "large": (0.8, 16, 0), "gpu": (1.0, 4, 1), "gpu4": (5.0, 16, 4)}
 """Price, cores and GPUs."""
+TYPES |= {"gpu80": (3.0, 8, 1), "nvme": (0.22, 4, 0)}
 ROWLESS_S = 120
 CENT = 1e-4
 """Of slack for rounding; a hundredth of one."""
@@ -74,7 +77,8 @@ def offers_of(pool):
             memory_mib=cpu * 4_096,
             gpu_model="L4" if gpus else "",
             gpus=gpus,
-            gpu_memory_mib=24_000 if gpus else 0,
+            gpu_memory_mib=81_920 if each.name == "gpu80" else 24_000 if gpus else 0,
+            local_disk_gib=900 if each.name == "nvme" else UNSET,
             image="image",
             is_baked=True,
         )
@@ -168,7 +172,8 @@ class World:
         self.pools, self.most = {}, Counter()
         self.guests, self.removed, self.saving = {}, set(), set()
         self.jobs, self.events, self.bugs = {}, [], []
-        self.alerts = []
+        self.alerts, self.sent, self.volumes = [], Counter(), {}
+        self.link_bytes_per_s, self.schema = 12.5e6, 8
         self.findings = ()
         self.leader = self.allocator = None
         self.is_lab_gone = False
@@ -254,6 +259,9 @@ class World:
     async def barrier(self):
         pass
 
+    def all_hosts_know(self, version):
+        return version <= self.schema
+
     def operate(self, kind, **fields):
         """An administrator's command."""
         self.apply(kind(at_us=self.loop.wall_us(), **fields))
@@ -310,7 +318,10 @@ class World:
             self.allocator.remove_host(host_id)
 
     def sent_to_lab_bytes(self, host_id):
-        return 0
+        return self.sent[host_id]
+
+    async def volume_bytes(self, volume):
+        return self.volumes[volume.volume_id]
 
     async def alert(self, pool, kind, text):
         self.alerts.append(text)
@@ -342,6 +353,9 @@ class World:
         require(machine.request.user_data.startswith(target.keys), "the keys are the launch's")
         machine.host_id, self.guests[target.host_id] = target.host_id, machine
         self._report()
+
+    async def measure_link(self, target):
+        return self.link_bytes_per_s
 
     def _is_up(self, host_id):
         machine = self.guests.get(host_id)

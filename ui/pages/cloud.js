@@ -19,7 +19,7 @@ export default function Cloud() {
     <${Loaded} of=${pools}>${(/** @type {any} */ { items }) => (items.length ? html`<${Totals} pools=${items} />
       <${Tabs} tabs=${TABS} chosen=${tab} choose=${(/** @type {string} */ to) => setQuery({ tab: to })} />
       ${tab === "costs" ? html`<${Costs} />` : items.map((/** @type {any} */ info) => html`<${Pool} key=${info.pool.name} info=${info} />`)}
-      <p class="muted">Costs are estimates: price times hours, by days and months of UTC. Disks, addresses and traffic are extra.</p>`
+      <p class="muted">Costs are estimates: hours and traffic to the lab, by days and months of UTC. Disks and addresses are extra.</p>`
       : html`<${Empty} title="No cloud pool" command=${ADD}>With one, work that would wait for the lab runs on instances of EC2 or GCE, within a budget.<//>`)}<//>
   <//>`;
 }

@@ -26,6 +26,11 @@ def _budget(text: str) -> float | str:
     return "" if text in ("", "none") else _dollars(text)
 
 
+def _price(text: str) -> float:
+    """Traffic may be free, as with a waiver for universities."""
+    return 0.0 if re.fullmatch(r"\$?0+\.?0*", text) else _dollars(text)
+
+
 def _types(text: str) -> list[dict[str, Any]]:
     found = []
     # A comma before a digit is a decimal comma, and is refused as a price.
@@ -70,6 +75,13 @@ _OPTIONS = (
         _budget,
         "DOLLARS",
         "Each user's budget for a month.",
+    ),
+    _option(
+        "--egress-price",
+        "egress_price",
+        _price,
+        "DOLLARS",
+        "The price of a GB that instances send to the lab (default: 0.09 on EC2, 0.12 on GCE).",
     ),
     click.option(
         "--spot/--on-demand",

@@ -71,6 +71,16 @@ def print_finding(settings: Settings, finding: Item) -> None:
     print_check(settings, {**check, "status": status})
 
 
+def _link(info: Item) -> list[tuple[str, str]]:
+    if "egress_price" not in info:  # The daemon is older than 0.7.0.
+        return []
+    rate = info["link_bytes_per_s"]
+    return [
+        ("link", f"{size(rate)}/s from the lab" if rate else "not measured yet"),
+        ("traffic", f"${info['egress_price']:g} for each GB to the lab"),
+    ]
+
+
 def print_pool(settings: Settings, info: Item) -> None:
     """Its settings and spending, then its launches."""
     pool, offers = info["pool"], info["offers"]
@@ -90,6 +100,7 @@ def print_pool(settings: Settings, info: Item) -> None:
         ("instances", f"{info['instances']}; min {pool['min']}, max {pool['max']}"),
         ("spare", pool["spare"]),
         ("boot", f"about {_time(info['boot_s'])}; burst after {_time(pool['burst_after_s'])} more"),
+        *_link(info),
         ("ends", f"idle for {_time(pool['idle_s'])}, or after {_time(pool['lifetime_s'])}"),
         ("today", _use(info["day"])),
         ("this month", _use(info["month"])),

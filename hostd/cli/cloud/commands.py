@@ -254,4 +254,4 @@ def show_costs(settings: Settings, user: str | None, by_day: bool) -> None:
         print(json.dumps(costs, indent=2 if settings.output == "json" else None))
         return
     cloud_view.print_costs(costs, by_day=by_day)
-    _say(settings, "price times hours, in UTC; (+) is reserved; disks and traffic are extra")
+    _say(settings, "hours and traffic to the lab, in UTC; (+) is reserved; disks are extra")

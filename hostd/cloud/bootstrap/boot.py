@@ -76,6 +76,13 @@ class Boot(Protocol):
         It waits and fails as ``bootstrap`` does, but can succeed only once: the sshd ends.
         """
 
+    async def measure_link(self, target: Target) -> float:
+        """Return the bytes a second from the lab to a new host, which learns the rate back.
+
+        Raises:
+            Error: it did not answer in time.
+        """
+
     async def renew(self, host_id: HostId, lease_s: float) -> None:
         """Let the instance live for so long from now, and no longer. 0 powers it off.
 

@@ -10,10 +10,12 @@ import shlex
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 
+from hostd.cloud.bootstrap import local_disk
 from hostd.cloud.bootstrap.boot import BootError, Step, Target
 from hostd.cloud.bootstrap.payload import payload_for
 from hostd.cloud.bootstrap.session import Session, connect
 from hostd.cloud.bootstrap.user_data import BOOT_DIRECTORY, SEAL_SCRIPT, Keys
+from hostd.config import Config
 from hostd.errors import ConnectionError
 from hostd.log import get_logger
 from hostd.peer import installer
@@ -99,6 +101,8 @@ class Bootstrap:
         found = await self._look(session)
         if "hostd=started" in found:
             return
+        if self.target.offer.local_disk_gib:
+            await self._use_local_disk(session)
         if "hostd=installed" not in found:
             await self._install(session)
         said = await self._test(session, "request")
@@ -108,6 +112,14 @@ class Bootstrap:
         admission = await admit(said[said.index(REQUEST_MARK) :])
         self.on_step("start")
         await session.run("the start of hostd", _IN_TURN + _START, [admission])
+
+    async def _use_local_disk(self, session: Session) -> None:
+        script = local_disk.script(str(Config().data_dir))
+        said = await session.run("mounting the local disk", _IN_TURN + script)
+        if why := said.partition(local_disk.NOT_USED)[2].strip():
+            log.warning(
+                "an instance uses only its boot disk", launch=self.target.launch_id, why=why
+            )
 
     async def prepare_image(self, session: Session) -> None:
         """Install anew even over this version, test, and leave nothing of this instance."""

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from hostd.cloud.bootstrap.boot import Notice
+from hostd.cloud.bootstrap.link import offer_probe
 from hostd.cloud.bootstrap.spot import read_notice
 from hostd.cloud.bootstrap.user_data import LEASE_FILE, SEAL_SCRIPT
 from hostd.errors import ExecutionError
@@ -59,6 +60,12 @@ class MachineEnd:
         self._noticed_s = math.inf
         """The machine's uptime at which the cloud takes it back."""
         self._is_leased = False
+        self.to_lab_bytes_per_s = 0.0
+        """How fast files can leave before the end; 0 if that is not known."""
+
+    def note_rate(self, bytes_per_s: float) -> None:
+        """Record how fast bytes have crossed to the lab."""
+        self.to_lab_bytes_per_s = bytes_per_s
 
     def watch_lease(self) -> None:
         """Count the lease from now on: this host is an instance."""
@@ -92,6 +99,7 @@ def offer_instance(clock: Clock, peers: Peers, end: MachineEnd | None = None) ->
             end.note(found)
         return NoticeAnswer(found)
 
+    offer_probe(peers, end.note_rate)
     peers.answer(LEASE, Lease, lambda _, lease: _write_lease(lease))
     peers.answer(NOTICE, NoticeQuestion, lambda _, question: notice(question))
     peers.answer(SEAL, Nothing, lambda _, __: asyncio.to_thread(_seal))

@@ -10,11 +10,17 @@ import msgspec
 
 from hostd.clock import Clock
 from hostd.errors import ConflictError
-from hostd.model.cloud import BudgetUse, Phase, Pool
+from hostd.model.cloud import BudgetUse, Offer, Phase, Pool, egress_price_of
 from hostd.store.change import Change
 from hostd.store.cloud.cloud_records import CloudRecords, LaunchRow, PoolRow
 from hostd.store.cloud.cloud_spending import DAY_US, HOUR_US, Period, periods
-from hostd.store.cloud.cloud_state import ChangeLaunch, ChangePool, PayLaunch
+from hostd.store.cloud.cloud_state import (
+    NEWER_SCHEMA,
+    ChangeLaunch,
+    ChangePool,
+    PayLaunch,
+    PayTraffic,
+)
 
 MONTH_DAYS_MAX = 31
 
@@ -29,6 +35,9 @@ class State(Protocol):
 
     async def barrier(self) -> None:
         """As ``Store.barrier``."""
+
+    def all_hosts_know(self, version: int) -> bool:
+        """As ``Store.all_hosts_know``."""
 
 
 class Books:
@@ -124,6 +133,30 @@ class Books:
         )
         assert isinstance(paid, LaunchRow)
         return paid
+
+    async def pay_traffic(self, row: LaunchRow, sent_bytes: int, parts: dict[str, float]) -> None:
+        """See ``PayTraffic``. While a host is too old for it, the bytes are only counted."""
+        if not self._store.all_hosts_know(NEWER_SCHEMA):
+            await self.change(row.id, sent_to_lab_bytes=sent_bytes)
+            return
+        at_us, price = self._clock.wall_us(), egress_price_of(self.pools[row.pool].pool)
+        await self.write(
+            PayTraffic(at_us=at_us, id=row.id, sent_bytes=sent_bytes, price=price, parts=parts)
+        )
+
+    async def note_link(self, name: str, bytes_per_s: float) -> None:
+        """Record a measured rate. A lower one counts half, since the link may have been busy."""
+        before = self.pools[name].link_bytes_per_s or 0
+        rate = max(bytes_per_s, (before + bytes_per_s) / 2)
+        if rate != before and self._store.all_hosts_know(NEWER_SCHEMA):
+            at_us = self._clock.wall_us()
+            await self.write(ChangePool(at_us=at_us, name=name, link_bytes_per_s=rate))
+
+    def storable(self, offers: tuple[Offer, ...]) -> tuple[Offer, ...]:
+        """Return the offers without the fields that a host of the lab could not read."""
+        if self._store.all_hosts_know(NEWER_SCHEMA):
+            return offers
+        return tuple(msgspec.structs.replace(e, local_disk_gib=msgspec.UNSET) for e in offers)
 
     def of_pool(self, name: str) -> list[LaunchRow]:
         """Its launches, oldest first."""

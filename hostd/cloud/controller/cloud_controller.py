@@ -21,12 +21,15 @@ from hostd.cloud.controller.cloud_leases import EXPECTED_US, NOTICE_US, Leases, 
 from hostd.cloud.controller.cloud_listing import Listings
 from hostd.cloud.controller.cloud_parts import SECOND_US, Parts
 from hostd.cloud.controller.cloud_troubles import Troubles
+from hostd.cloud.controller.volume_sizes import VolumeSizes
 from hostd.errors import ConnectionError, Error
 from hostd.log import get_logger
 from hostd.model.cloud import Offer, Pool
 from hostd.model.hosts import MEMORY_SHARE
+from hostd.scheduler.instance_fit import counted_volumes
 from hostd.scheduler.ledger import Host
 from hostd.scheduler.pools import Cloud, InstanceState, Machine, PoolState, machine_of
+from hostd.scheduler.request import VolumeUse
 from hostd.scheduler.resources import Resources
 from hostd.store.cloud.cloud_records import LaunchRow, PoolRow
 from hostd.store.cloud.cloud_spending import HOUR_US
@@ -71,12 +74,15 @@ class Controller:
         self.leases = Leases(parts)
         self.listings = Listings(parts, self.launches)
         self._troubles = Troubles(parts, self.listings)
+        self._volume_sizes = VolumeSizes(parts)
+        self._volumes: dict[str, frozenset[VolumeUse]] = {}
+        """By launch: the volumes of the jobs that this leader has seen on its instance."""
         self._slots = slots
         self._tick_s = tick_s
         self._wake = asyncio.Event()
         self._warns_at_us = 0
         self._chores: dict[tuple[str, str], _Chore] = {}
-        self._machines: dict[tuple[Pool, Offer], Machine] = {}
+        self._machines: dict[tuple[Pool, Offer, int], Machine] = {}
         self._sizes: dict[tuple[str, str, int], Host] = {}
         """What instances really had, by pool, type and disk."""
 
@@ -114,7 +120,13 @@ class Controller:
         for each in plan.launches:
             offer = each.machine.offer
             if await self.launches.can_boot(each.pool, offer) and each.pool in books.pools:
-                await self.launches.add(each.pool, offer, user=each.user, reason=each.reason)
+                await self.launches.add(
+                    each.pool,
+                    offer,
+                    user=each.user,
+                    reason=each.reason,
+                    disk_gib=each.machine.disk_gib,
+                )
         if plan.launches:
             allocator.set_cloud(self.present())
         if (now_us := self.parts.clock.monotonic_us()) >= self._warns_at_us:
@@ -149,11 +161,14 @@ class Controller:
         for (kind, key), chore in tuple(self._chores.items()):
             is_of_pool = kind in ("list", "offers", "troubles")
             is_known = key in (books.pools if is_of_pool else books.launches)
-            if not is_known and (chore.task is None or chore.label == "bootstrap"):
+            if key and not is_known and (chore.task is None or chore.label == "bootstrap"):
                 self._cancel(self._chores.pop((kind, key)))
                 self.launches.steps.pop(key, None)
+                self._volumes.pop(key, None)
                 self.leases.forget(key)
                 self.listings.forget(key)
+        if books.pools:
+            begin("volume sizes", "", self._volume_sizes.refresh)
         for name, pool in books.pools.items():
             is_soon = pool.removed_at_us or any(map(self._is_changing, books.of_pool(name)))
             every_s = LIST_SOON_S if is_soon else LIST_S
@@ -240,7 +255,7 @@ class Controller:
         """Ask a pool's cloud for its prices and images."""
         if (row := self.books.pools.get(name)) is None:
             return
-        offers = await (await self.parts.lab.provider(row.pool)).offers()
+        offers = self.books.storable(await (await self.parts.lab.provider(row.pool)).offers())
         if self.books.pools.get(name, row).pool == row.pool and offers != row.offers:
             at_us = self.parts.clock.wall_us()
             await self.books.write(ChangePool(at_us=at_us, name=name, offers=offers))
@@ -269,8 +284,9 @@ class Controller:
         user_budgets = filter(None, (pool.user_budget_day, pool.user_budget_month))
         return PoolState(
             pool=pool,
-            machines=[self._machine(pool, each) for each in offers],
+            machines=[self._machine(pool, each, pool.disk_gib) for each in offers],
             boot_s=row.boot_s or BOOT_S[all(each.is_baked for each in offers)],
+            link_bytes_per_s=row.link_bytes_per_s or 0.0,
             halt=halt,
             is_emptied=bool(row.removed_at_us) or (pool.is_paused and not row.pause_reason),
             is_removed=bool(row.removed_at_us),
@@ -292,15 +308,15 @@ class Controller:
         price = max((row.request.offer.price for row in rows), default=0)
         return left[user] + returned / HOUR_US < price * 2 * NOTICE_US / HOUR_US
 
-    def _machine(self, pool: Pool, offer: Offer) -> Machine:
+    def _machine(self, pool: Pool, offer: Offer, disk_gib: int) -> Machine:
         """As large as an instance of its type was, lest one that is too small be launched again."""
-        if (machine := self._machines.get((pool, offer))) is None:
-            machine = machine_of(pool, offer, self._slots, MEMORY_SHARE)
-            self._machines[pool, offer] = machine
-        if (real := self._sizes.get((pool.name, offer.type, pool.disk_gib))) is None:
+        if (machine := self._machines.get((pool, offer, disk_gib))) is None:
+            machine = machine_of(pool, offer, self._slots, MEMORY_SHARE, disk_gib)
+            self._machines[pool, offer, disk_gib] = machine
+        if (real := self._sizes.get((pool.name, offer.type, disk_gib))) is None:
             return machine
         host = replace(machine.host, capacity=real.capacity, disk_free_mib=real.disk_free_mib)
-        return Machine(offer, host)
+        return machine._replace(host=host)
 
     def _instance(self, row: LaunchRow) -> InstanceState:
         request, idle_since_us, away_us = row.request, 0, 0
@@ -312,17 +328,22 @@ class Controller:
         elif row.phase == "ready":
             stage, (idle_since_us, away_us) = "ready", self.leases.observe(row)
             if not away_us:
-                host = self.parts.allocator.ledger.accounts[row.host_id].host
-                self._sizes.setdefault((row.pool, request.offer.type, request.disk_gib), host)
+                account = self.parts.allocator.ledger.accounts[row.host_id]
+                size = row.pool, request.offer.type, request.disk_gib
+                self._sizes.setdefault(size, account.host)
+                work = (each.request for each in account.allocations.values() if each.request)
+                volumes = self._volumes.get(row.id, frozenset())
+                self._volumes[row.id] = volumes.union(*map(counted_volumes, work))
         return InstanceState(
             id=row.id,
             host_id=row.host_id,
             pool=row.pool,
-            machine=self._machine(self.books.pools[row.pool].pool, request.offer),
+            machine=self._machine(self.books.pools[row.pool].pool, request.offer, request.disk_gib),
             stage=stage,
             created_at_us=row.created_at_us,
             ends_at_us=row.ends_at_us,
             idle_since_us=idle_since_us,
+            volumes=self._volumes.get(row.id, frozenset()),
             is_expected=0 < away_us <= EXPECTED_US,
             text=self.launches.progress(row) if stage == "booting" else row.reason,
         )

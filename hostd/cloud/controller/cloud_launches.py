@@ -15,10 +15,13 @@ from hostd.cloud.controller.cloud_parts import SECOND_US, Parts
 from hostd.cloud.providers.provider import CloudError
 from hostd.errors import Error
 from hostd.ids import GUEST_PREFIX, HostId, new_id
+from hostd.log import get_logger
 from hostd.model.cloud import LaunchRequest, Moment, Offer, Purpose, Rest
 from hostd.store.cloud.cloud_records import LaunchRow
 from hostd.store.cloud.cloud_state import AddLaunch, ChangePool
 from hostd.units import spell_duration
+
+log = get_logger(__name__)
 
 READY_WITHIN_S: Final = 600
 FIRST_LEASE_S: Final[dict[Purpose, int]] = {"work": READY_WITHIN_S, "check": 1_200, "bake": 3_600}
@@ -76,7 +79,14 @@ class Launches:
         self._parts.lab.event(f"Pause pool {name}: {reason}", name)
 
     async def add(
-        self, pool_name: str, offer: Offer, *, user: str, reason: str, purpose: Purpose = "work"
+        self,
+        pool_name: str,
+        offer: Offer,
+        *,
+        user: str,
+        reason: str,
+        purpose: Purpose = "work",
+        disk_gib: int = 0,
     ) -> str:
         """Write the row of a new launch, and return its id; raises beyond ``max`` or a budget."""
         parts, pool = self._parts, self._books.pools[pool_name].pool
@@ -89,7 +99,7 @@ class Launches:
                 cluster=cluster,
                 pool=pool.name,
                 offer=offer,
-                disk_gib=pool.disk_gib,
+                disk_gib=disk_gib or pool.disk_gib,
                 firewall=pool.firewall,
                 lifetime_s=round(pool.lifetime_s) if purpose == "work" else lease_s,
                 user_data="",
@@ -195,6 +205,10 @@ class Launches:
         except BootError as error:
             await self.fail(row, f"its bootstrap failed: {words(error)}")
             return
+        try:
+            await self._books.note_link(row.pool, await parts.boot.measure_link(self.target(row)))
+        except Error as error:  # The instance can work all the same.
+            log.warning("the link to an instance is not measured", launch=row.id, why=str(error))
         await self._books.pay(row.id, self._books.launches.get(row.id, row).paid_until_us, {})
         await self._books.change(
             row.id, "booting", phase="ready", steps=steps, idle_since_us=parts.clock.wall_us()

@@ -10,6 +10,7 @@ from functools import partial
 from typing import Final
 
 from hostd.cloud.controller.cloud_parts import SECOND_US, Parts
+from hostd.cloud.controller.cloud_traffic import Traffic
 from hostd.errors import Error
 from hostd.scheduler.ledger import Allocation
 from hostd.store.cloud.cloud_records import LaunchRow
@@ -45,6 +46,7 @@ class _Seen:
     active_at_us: int = 0
     away_since_us: int = 0
     renews_at_us: int = 0
+    meters_at_us: int = 0
 
 
 class Leases:
@@ -53,11 +55,13 @@ class Leases:
     def __init__(self, parts: Parts) -> None:
         self._parts = parts
         self._books = parts.books
+        self.traffic = Traffic(parts)
         self._seen: defaultdict[str, _Seen] = defaultdict(_Seen)
 
     def forget(self, launch_id: str) -> None:
         """A launch is gone."""
         self._seen.pop(launch_id, None)
+        self.traffic.forget(launch_id)
 
     def observe(self, row: LaunchRow) -> tuple[int, int]:
         """Since when a host is idle (0: it is not), and for how long it has been away."""
@@ -95,6 +99,8 @@ class Leases:
             return partial(self._end, row, f"its host was away for {spell_duration(away_us / 1e6)}")
         if row.phase == "draining" and row.idle_since_us and away_us > EXPECTED_US and not is_busy:
             return partial(self._end, row, row.reason)
+        if now_us >= self._seen[row.id].meters_at_us and self.traffic.is_due(row):
+            return partial(self._pay_traffic, row)
         if not away_us and is_busy == bool(row.idle_since_us):
             return partial(self._note_idle, row, 0 if is_busy else now_us)
         if not away_us and self._parts_of(row).keys() != {each.user for each in row.payers}:
@@ -111,13 +117,11 @@ class Leases:
         return partial(self._renew, row, wanted_us) if is_short or is_long or is_unpaid else None
 
     async def _end(self, row: LaunchRow, reason: str) -> None:
-        await self._books.end(row.id, reason, sent_to_lab_bytes=self._sent_bytes(row))
+        await self.traffic.book(row)
+        await self._books.end(row.id, reason)
 
     async def _note_idle(self, row: LaunchRow, since_us: int) -> None:
         await self._books.change(row.id, idle_since_us=since_us)
-
-    def _sent_bytes(self, row: LaunchRow) -> int:
-        return max(row.sent_to_lab_bytes, self._parts.lab.sent_to_lab_bytes(row.host_id))
 
     # --- money -----------------------------------------------------------------------------------
 
@@ -131,6 +135,18 @@ class Leases:
 
     async def _pay(self, row: LaunchRow, until_us: int) -> None:
         await self._books.pay(row.id, until_us, self._parts_of(row))
+
+    async def _pay_traffic(self, row: LaunchRow) -> None:
+        """Book the traffic, and stop the work whose budget it has used up."""
+        books, now_us = self._books, self._parts.clock.wall_us()
+        self._seen[row.id].meters_at_us = now_us + AGAIN_US
+        await self.traffic.book(row)
+        pool = books.pools[row.pool].pool
+        if books.left(pool, "", with_reserved=True) <= 0:
+            stop_at_us = min(now_us + NOTICE_US, row.lease_until_us)
+            await self.drain(row, "budget used up", stop_at_us=stop_at_us)
+        elif any(books.left(pool, each.user) < 0 for each in row.payers):
+            await self._pay(row, row.paid_until_us)  # This shortens the times that they can pay.
 
     def _wanted_us(self, row: LaunchRow) -> int:
         """Until when its work may need it, so that a lab that is cut off costs no work.
@@ -162,8 +178,7 @@ class Leases:
         except Error as error:
             why = f"its lease cannot be renewed: {error}"
         else:
-            sent = self._sent_bytes(row)
-            row = await books.change(row.id, lease_until_us=lease_us, sent_to_lab_bytes=sent)
+            row = await books.change(row.id, lease_until_us=lease_us)
             if row.paid_until_us > lease_us + MARGIN_US:
                 row = await books.pay(row.id, lease_us + MARGIN_US, self._parts_of(row))
         soon_us = parts.clock.wall_us() + NOTICE_US

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from ipaddress import IPv4Network
 from urllib.parse import urlsplit
 
+from msgspec import UNSET
 from msgspec.structs import replace
 
 from hostd.cloud.providers.common import failed, passed, warned
@@ -32,6 +33,7 @@ _RANGES = {
     "budget_month": ("--budget-month", 0.01, 1e9),
     "user_budget_day": ("--user-budget-day", 0.01, 1e9),
     "user_budget_month": ("--user-budget-month", 0.01, 1e9),
+    "egress_price": ("--egress-price", 0, 100),
 }
 
 
@@ -57,7 +59,7 @@ def checked(pool: Pool) -> Pool:
         "give --budget-day or --budget-month, in dollars",
     )
     for field, (option, least, most) in _RANGES.items():
-        if (value := getattr(pool, field)) is not None:
+        if (value := getattr(pool, field)) not in (None, UNSET):
             text = f"{option} is {value}, expected {least:.10g} to {most:.10g}"
             _require(least <= value <= most, text)
     _require(pool.min <= pool.max, f"--min is {pool.min}, more than --max {pool.max}")

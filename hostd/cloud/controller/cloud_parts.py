@@ -12,6 +12,7 @@ from hostd.cloud.providers.provider import Provider
 from hostd.ids import HostId
 from hostd.model.cloud import Pool
 from hostd.scheduler.loop import Allocator
+from hostd.scheduler.request import VolumeUse
 
 SECOND_US = 1_000_000
 
@@ -48,6 +49,9 @@ class Lab(Protocol):
 
     def sent_to_lab_bytes(self, host_id: HostId) -> int:
         """As it has reported last; 0 if it has not."""
+
+    async def volume_bytes(self, volume: VolumeUse) -> int:
+        """Return the size of a volume's newest version, or of the mounted directory of that."""
 
     async def alert(self, pool: str, kind: str, text: str) -> None:
         """Notify the admins, at most once a day for each pool and kind of trouble."""

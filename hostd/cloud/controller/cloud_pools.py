@@ -70,7 +70,7 @@ class CloudPools:
         if before and all(getattr(before.pool, key) == getattr(pool, key) for key in _OF_OFFERS):
             offers = before.offers  # A budget can be lowered while the cloud does not answer.
         else:
-            offers = await self._offers(controller, pool)
+            offers = controller.books.storable(await self._offers(controller, pool))
         at_us = self.clock.wall_us()
         return await self._changed(
             controller, PutPool(at_us=at_us, pool=pool, offers=offers, is_new=is_new)

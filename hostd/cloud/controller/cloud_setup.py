@@ -73,6 +73,7 @@ class PoolEditor:
             )
         if (credentials := fields.pop("credentials", None)) is None:
             raise InvalidError("a pool needs credentials")
+        self._check_known(fields)
         pool = cloud_limits.checked(Pool(**{"types": (), **fields}))
         if not self.store.all_hosts_know(3):
             raise ConflictError(
@@ -85,6 +86,12 @@ class PoolEditor:
         await self._check_free(pool.name)
         info = await self.cloud_pools.put_pool(pool, is_new=True)
         return PoolSetup(name=pool.name, info=info, findings=findings)
+
+    def _check_known(self, fields: dict[str, Any]) -> None:
+        if "egress_price" in fields and not self.store.all_hosts_know(NEWER_SCHEMA):
+            raise ConflictError(
+                "--egress-price needs hostd 0.7.0 on all hosts", hint="hostctl upgrade status"
+            )
 
     async def _check_free(self, name: str) -> None:
         for info in await self.cloud_pools.list_pools():
@@ -100,6 +107,7 @@ class PoolEditor:
             NotFoundError: there is no such pool.
         """
         fields, info = _given(wanted), await self.cloud_pools.show_pool(name)
+        self._check_known(fields)
         asks_cloud = bool(fields.keys() & _OF_CLOUD)
         credentials, is_paused = fields.pop("credentials", None), fields.pop("is_paused", None)
         before, findings = info.pool, list[Finding]()

@@ -5,7 +5,7 @@ from __future__ import annotations
 from hostd.cloud.controller.cloud_controller import Controller
 from hostd.cloud.controller.cloud_troubles import STUCK_US
 from hostd.model import DoctorCheck
-from hostd.model.cloud import Costs, DayCost, LaunchInfo, PoolInfo, Spending
+from hostd.model.cloud import Costs, DayCost, LaunchInfo, PoolInfo, Spending, egress_price_of
 from hostd.scheduler.pools import first_cost
 from hostd.store.cloud.cloud_records import CloudRecords, LaunchRow, PoolRow
 from hostd.store.cloud.cloud_spending import DAY_US, HOUR_US, date_of
@@ -23,6 +23,7 @@ def launch_info(controller: Controller, row: LaunchRow) -> LaunchInfo:
         reason += f"; {controller.launches.progress(row)}"
     elif row.phase == "terminating" and row.trouble:
         reason += f"; {row.trouble}"
+    is_gone = row.phase == "gone"
     paid_us = min(now_us, row.paid_until_us) - row.created_at_us
     return LaunchInfo(
         id=row.id,
@@ -36,13 +37,15 @@ def launch_info(controller: Controller, row: LaunchRow) -> LaunchInfo:
         public_address=instance.public_address if instance else "",
         host_id=row.host_id,
         created_at_us=row.created_at_us,
-        gone_at_us=row.phases[-1].at_us if row.phase == "gone" else None,
+        gone_at_us=row.phases[-1].at_us if is_gone else None,
         phases=list(row.phases),
         steps=list(row.steps or controller.launches.steps.get(row.id, ())),
         lease_until_us=row.lease_until_us,
-        cost=round(row.request.offer.price * paid_us / HOUR_US, 6),
+        cost=round(row.request.offer.price * paid_us / HOUR_US + (row.traffic_dollars or 0), 6),
         containers=len(account.allocations) if account is not None else 0,
-        sent_to_lab_bytes=max(row.sent_to_lab_bytes, parts.lab.sent_to_lab_bytes(row.host_id)),
+        sent_to_lab_bytes=row.sent_to_lab_bytes
+        if is_gone
+        else controller.leases.traffic.sent_bytes(row),
         console=row.console,
     )
 
@@ -72,6 +75,8 @@ async def pool_info(controller: Controller, records: CloudRecords, row: PoolRow)
         offers=[each.offer for each in state.machines],
         rests=list(state.rests.values()),
         launches=[launch_info(controller, each) for each in (*reversed(live), *gone)],
+        egress_price=egress_price_of(pool),
+        link_bytes_per_s=state.link_bytes_per_s,
     )
 
 
@@ -81,7 +86,7 @@ async def costs(controller: Controller, records: CloudRecords, user: str | None)
     today = now_us // DAY_US
     booked = await records.booked(today - DAYS_SHOWN)
     sent = await records.sent_to_lab_bytes((today - date_of(today).day + 1) * DAY_US)
-    for live in books.launches.values():  # A row has the count of its last lease.
+    for live in books.launches.values():  # A row has the count of its last booking.
         since = launch_info(controller, live).sent_to_lab_bytes - live.sent_to_lab_bytes
         sent[live.pool] = sent.get(live.pool, 0) + since
     spending = []

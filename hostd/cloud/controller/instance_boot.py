@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, get_args
 import msgspec
 
 from hostd.clock import Clock
-from hostd.cloud.bootstrap import instance, user_data
+from hostd.cloud.bootstrap import instance, link, user_data
 from hostd.cloud.bootstrap.boot import BootError, Notice, Step, Target
 from hostd.cloud.bootstrap.payload import check_payload
 from hostd.cloud.controller.instance_setup import Welcome
@@ -32,6 +32,8 @@ if TYPE_CHECKING:
 SENDERS_MAX = 4
 CONNECT_S = 60.0
 ASK_S = 5.0
+LINK_FRESH_US = 600_000_000
+"""Instances of a pool that boot within this time share one measurement of the link."""
 INHERITED = (
     "log_level",
     "fs.fetch_timeout_s",
@@ -58,6 +60,9 @@ class InstanceBoot:
         self._cluster = cluster
         self._settings = config.cloud
         self._senders = asyncio.Semaphore(SENDERS_MAX)
+        self._measuring = asyncio.Lock()
+        self._links: dict[str, tuple[link.Link, int]] = {}
+        """By pool: its last measurement, and until when that is fresh."""
 
     def check(self, offers: tuple[Offer, ...]) -> tuple[Finding, ...]:
         """One finding for each architecture that has no baked image."""
@@ -85,6 +90,17 @@ class InstanceBoot:
         steps, why = await self._steps(target, on_step), ""
         while why := await steps.attempt(steps.prepare_image, last=why):
             pass
+
+    async def measure_link(self, target: Target) -> float:
+        """Only one instance measures at a time, since they would share the link."""
+        ask, name = link.asker(self._peers(), target.host_id), target.pool.name
+        async with self._measuring:
+            now_us = self._clock.monotonic_us()
+            if name not in self._links or self._links[name][1] <= now_us:
+                self._links[name] = await link.measure(ask), now_us + LINK_FRESH_US
+        measured = self._links[name][0]
+        await ask(link.Probe(to_lab_bytes_per_s=measured.to_lab))
+        return measured.from_lab
 
     async def renew(self, host_id: HostId, lease_s: float) -> None:
         """The instance counts from when it hears of it: no two clocks are compared."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import os
 from dataclasses import dataclass, field
 
 from hostd.allocations.log_copies import LogCopies
@@ -19,20 +20,25 @@ from hostd.config import LimitsConfig
 from hostd.control.gpus.gpu_alerts import admins_of
 from hostd.control.hosts.settling import is_settled
 from hostd.control.notify.file_alerts import raise_alert
-from hostd.errors import NotFoundError
+from hostd.errors import Error, NotFoundError
+from hostd.fs.saving.merging import files_in
+from hostd.fs.tree import Tree
 from hostd.functions import Scheduler
 from hostd.ids import ContainerId, HostId, new_id
 from hostd.jobs.controller import JobController
 from hostd.model import EventInfo
 from hostd.model.cloud import Pool
 from hostd.peer import Cluster
+from hostd.runtime.volumes.volumes import VolumeWriter
 from hostd.scheduler.loop import Allocator
 from hostd.scheduler.monitor import HostMonitor
+from hostd.scheduler.request import VolumeUse
 from hostd.scheduler.resources import Resources
 from hostd.store import History, Sealer, SetHostState, Store
 from hostd.store.notifications import Event
 
 QUIET_US = 24 * 3_600 * 1_000_000
+INDEX_TIMEOUT_S = 10.0
 
 
 async def restore_cloud(
@@ -78,6 +84,7 @@ class LeaderLab:
     single_attempts: SingleAttempts
     job_log_copies: LogCopies
     cloud_credentials: CloudCredentials
+    volumes: VolumeWriter
     _providers: dict[str, tuple[Pool, Provider]] = field(default_factory=dict)
     _replaced: dict[str, Provider] = field(default_factory=dict)
     """Of each pool the one before: a call may still be under way."""
@@ -172,6 +179,23 @@ class LeaderLab:
         """Since its daemon started."""
         report = self.monitor.reports.get(host_id)
         return report.sent_to_lab_bytes if report is not None else 0
+
+    async def volume_bytes(self, volume: VolumeUse) -> int:
+        """A directory counts as its whole volume if the index cannot be read."""
+        if (row := await self.store.volumes.latest(volume.volume_id)) is None:
+            return 0
+        if not volume.directory.strip("/"):
+            return row.size_bytes
+
+        def size_in(tree: Tree) -> int:
+            found = tree.lookup(os.fsencode(volume.directory))
+            return 0 if found is None else sum(node.size for _, node in files_in(found))
+
+        try:
+            async with asyncio.timeout(INDEX_TIMEOUT_S):
+                return await asyncio.to_thread(size_in, await self.volumes.tree(row.image_id))
+        except (Error, OSError):
+            return row.size_bytes
 
     async def alert(self, pool: str, kind: str, text: str) -> None:
         """In the name of the leader's host, since hosts of every release can store that."""

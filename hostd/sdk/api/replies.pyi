@@ -1268,6 +1268,7 @@ class Offer(TypedDict):
     is_baked: bool
     subnet: str
     root_device: str
+    local_disk_gib: NotRequired[int]
 
 class Origin(TypedDict):
     id: str
@@ -1344,6 +1345,7 @@ class Pool(TypedDict):
     users: list[str]
     is_paused: bool
     follows_lab_address: NotRequired[bool]
+    egress_price: NotRequired[float]
 
 class PoolInfo(TypedDict):
     pool: Pool
@@ -1357,6 +1359,8 @@ class PoolInfo(TypedDict):
     offers: list[Offer]
     rests: list[Rest]
     launches: list[LaunchInfo]
+    egress_price: float
+    link_bytes_per_s: float
 
 class PoolSetup(TypedDict):
     name: str

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final, get_args
 
 import msgspec
-from msgspec import Struct
+from msgspec import UNSET, Struct, UnsetType
 
 from hostd.ids import HostId
 from hostd.model.cloud import Instance, LaunchRequest, Moment, Offer, Phase, Pool, Purpose, Rest
@@ -31,6 +31,8 @@ class PoolRow(Struct, frozen=True, kw_only=True):
     """It stays until its cloud has listed no instance of it for a while."""
     warned: tuple[str, ...] = ()
     """The budgets of this day and month for which there was an event."""
+    link_bytes_per_s: float | UnsetType = UNSET
+    """The measured rate from the lab to its instances."""
 
 
 class Payer(Struct, frozen=True):
@@ -79,6 +81,8 @@ class LaunchRow(Struct, frozen=True, kw_only=True):
     stop_at_us: int = 0
     """Draining: its work is preempted, and must have left by then; 0: it may finish."""
     sent_to_lab_bytes: int = 0
+    traffic_dollars: float | UnsetType = UNSET
+    """What was booked for those bytes."""
 
     @property
     def id(self) -> str:

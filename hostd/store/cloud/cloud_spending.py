@@ -59,11 +59,16 @@ def book(
     """Add a price an hour over a span of time; a span that runs backwards gives it back."""
     sign = 1 if span_us[0] <= span_us[1] else -1
     for begin_us, end_us in _days(min(span_us), max(span_us)):
-        db.execute(
-            "INSERT INTO cloud_spending VALUES (?, ?, ?, ?)"
-            " ON CONFLICT DO UPDATE SET dollars = dollars + excluded.dollars",
-            (pool, user, begin_us // DAY_US, sign * price * (end_us - begin_us) / HOUR_US),
-        )
+        book_once(db, pool, user, sign * price * (end_us - begin_us) / HOUR_US, begin_us)
+
+
+def book_once(db: sqlite3.Connection, pool: str, user: str, dollars: float, at_us: int) -> None:
+    """Add an amount to the day of a moment."""
+    db.execute(
+        "INSERT INTO cloud_spending VALUES (?, ?, ?, ?)"
+        " ON CONFLICT DO UPDATE SET dollars = dollars + excluded.dollars",
+        (pool, user, at_us // DAY_US, dollars),
+    )
 
 
 def affordable_until_us(

@@ -10,13 +10,14 @@ import sqlite3
 from typing import Any, Final
 
 import msgspec
+from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
 
 from hostd.errors import AlreadyExistsError, ConflictError, NotFoundError, QuotaExceededError
 from hostd.model.cloud import Moment, Offer, Phase, Pool, Rest
 from hostd.store.change import Change, Domain, Reject
 from hostd.store.cloud.cloud_records import LaunchRow, Payer, PoolRow, decode_launch, decode_pool
-from hostd.store.cloud.cloud_spending import DAY_US, affordable_until_us, book
+from hostd.store.cloud.cloud_spending import DAY_US, affordable_until_us, book, book_once
 
 TABLES = """
 CREATE TABLE cloud_pools (
@@ -42,6 +43,8 @@ CREATE TABLE cloud_spending (
 """
 NEWER_SCHEMA: Final = 8
 """The fields of these records and commands that may be unset need this schema."""
+GB: Final = 2**30
+"""Both clouds bill traffic in this unit."""
 FAILURES_MAX: Final = 3
 """Bootstraps that may fail in a row before their pool is paused."""
 LAUNCHES_KEPT_US: Final = 35 * DAY_US
@@ -69,6 +72,7 @@ class ChangePool(Change, frozen=True, kw_only=True):
     warned: tuple[str, ...] | None = None
     rests: tuple[Rest, ...] = ()
     """In addition."""
+    link_bytes_per_s: float | UnsetType = UNSET
 
 
 class DropPool(Change, frozen=True, kw_only=True):
@@ -102,6 +106,17 @@ class PayLaunch(Change, frozen=True, kw_only=True):
     parts: dict[str, float]
     is_owed: bool = False
     """The instance has run so long, whatever the pool's budget says."""
+
+
+class PayTraffic(Change, frozen=True, kw_only=True):
+    """An instance has sent this much to the lab in all. What is new is booked, whatever is left."""
+
+    id: str
+    sent_bytes: int
+    price: float
+    """Dollars for a GB."""
+    parts: dict[str, float]
+    """These users bear these parts of it."""
 
 
 def _pool(db: sqlite3.Connection, name: str) -> PoolRow:
@@ -146,7 +161,8 @@ def _put_pool(db: sqlite3.Connection, _index: int, command: PutPool) -> PoolRow:
         )
     if pool.is_paused and before.pool.is_paused:
         row = replace(row, pause_reason=before.pause_reason)
-    return _save_pool(db, replace(row, boot_s=before.boot_s))
+    row = replace(row, boot_s=before.boot_s, link_bytes_per_s=before.link_bytes_per_s)
+    return _save_pool(db, row)
 
 
 def _change_pool(db: sqlite3.Connection, _index: int, command: ChangePool) -> PoolRow:
@@ -160,6 +176,8 @@ def _change_pool(db: sqlite3.Connection, _index: int, command: ChangePool) -> Po
         row = _paused(row, command.pause_reason)
     if command.is_removed:
         row = replace(row, removed_at_us=row.removed_at_us or command.at_us)
+    if command.link_bytes_per_s is not UNSET:
+        row = replace(row, link_bytes_per_s=command.link_bytes_per_s)
     if command.offers is not None:
         row = replace(row, offers=command.offers, offers_at_us=command.at_us)
     return _save_pool(db, row if command.warned is None else replace(row, warned=command.warned))
@@ -266,6 +284,19 @@ def _paid(db: sqlite3.Connection, row: LaunchRow, command: PayLaunch) -> LaunchR
     return replace(row, paid_until_us=until_us, payers=tuple(payers))
 
 
+def _pay_traffic(db: sqlite3.Connection, _index: int, command: PayTraffic) -> LaunchRow:
+    row = _launch(db, command.id)
+    if command.sent_bytes <= row.sent_to_lab_bytes:
+        return row
+    dollars = (command.sent_bytes - row.sent_to_lab_bytes) * command.price / GB
+    for user, part in (("", 1.0), *sorted(command.parts.items())):
+        book_once(db, row.pool, user, dollars * part, command.at_us)
+    dollars += row.traffic_dollars or 0
+    row = replace(row, sent_to_lab_bytes=command.sent_bytes, traffic_dollars=dollars)
+    return _save_launch(db, row, command.at_us)
+
+
+TRAFFIC_DOMAIN = Domain(tables="", commands={PayTraffic: _pay_traffic}, since=NEWER_SCHEMA)
 DOMAIN = Domain(
     tables=TABLES,
     commands={

@@ -89,6 +89,9 @@ def test_a_pool_is_added_changed_paused_and_removed(admin, cloud, daemon):
     assert (pool["budget_day"], pool["budget_month"], pool["idle_s"]) == (None, 300, 120)
     assert "needs a budget" in admin.run("set", admin.pool, "--budget-month", "none", status=2)
     assert "spot" in admin.run("show", admin.pool)
+    admin.run("set", admin.pool, "--egress-price", "0")
+    assert "$0 for each GB to the lab" in admin.run("show", admin.pool)
+    assert "expected 0 to 100" in admin.run("set", admin.pool, "--egress-price", "900", status=2)
 
     cloud.rights, cloud.lab_address = None, "198.51.100.8"
     assert "198.51.100.8, which the pool does not let in" in admin.run("check", admin.pool)

@@ -413,3 +413,10 @@ async def test_an_operation_that_ended_in_an_internal_error_is_not_asked_for_aga
     cloud.refuse("INTERNAL_ERROR")
     made = await provider.launch(request := wish(request.offer))
     assert (made.state, cloud.alive()) == ("running", [request.id])
+
+
+@long_on_aws
+async def test_an_offer_has_the_size_of_the_local_disks_that_its_type_includes(cloud, connect):
+    name, gib = ("g6.xlarge", 232) if cloud.provider == "aws" else ("c3-standard-8-lssd", 750)
+    offers = await (await connect(types=priced(cloud.type, name))).offers()
+    assert {(e.type, e.local_disk_gib or 0) for e in offers} == {(cloud.type, 0), (name, gib)}

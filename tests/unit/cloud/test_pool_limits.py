@@ -51,7 +51,8 @@ def test_networks_are_written_as_the_clouds_take_them():
 
 
 def test_a_request_can_give_every_field_of_a_pool():
-    assert set(PoolRequest.__struct_fields__) == set(Pool.__struct_fields__)
+    learned = {"follows_lab_address"}
+    assert set(PoolRequest.__struct_fields__) == set(Pool.__struct_fields__) - learned
 
 
 def test_advice_tells_what_a_budget_cannot_pay():

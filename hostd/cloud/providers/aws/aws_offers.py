@@ -6,6 +6,8 @@ import json
 from datetime import UTC, datetime
 from typing import Any
 
+from msgspec import UNSET
+
 from hostd.clock import Clock
 from hostd.cloud.providers.aws.aws_api import DENIED, Api, filters
 from hostd.cloud.providers.common import baked_name, check_disk, check_zones, did_you_mean
@@ -77,6 +79,7 @@ async def offers(api: Api, pool: Pool, clock: Clock) -> tuple[Offer, ...]:
                 is_baked=is_baked,
                 subnet=subnets[zone],
                 root_device=image["RootDeviceName"],
+                local_disk_gib=_local_disk_gib(facts) or UNSET,
                 **gpu,
             )
             for zone, price in prices.items()
@@ -110,6 +113,13 @@ def _architecture(facts: dict[str, Any]) -> str:
         if name in facts["ProcessorInfo"]["SupportedArchitectures"]:
             return name
     raise CloudError("setup", f"{facts['InstanceType']} does not run Linux", hint="choose another")
+
+
+def _local_disk_gib(facts: dict[str, Any]) -> int:
+    """Return the size of a type's instance store, if that is NVMe: only that is always attached."""
+    store = facts.get("InstanceStorageInfo", {})
+    is_nvme = store.get("NvmeSupport") == "required"
+    return int(store.get("TotalSizeInGB", 0)) * 10**9 // 2**30 if is_nvme else 0
 
 
 def _gpu(facts: dict[str, Any]) -> dict[str, Any]:

@@ -8,6 +8,8 @@ from __future__ import annotations
 import re
 from typing import Any
 
+from msgspec import UNSET
+
 from hostd.cloud.providers.common import baked_name, check_disk, check_zones, did_you_mean
 from hostd.cloud.providers.gcp.gcp_api import Api, last
 from hostd.cloud.providers.provider import CloudError
@@ -18,6 +20,8 @@ GPU_IMAGE = (
     "ubuntu-accelerator-2404-{}-with-nvidia-580"
 )
 CPU_IMAGE = "projects/ubuntu-os-cloud/global/images/family/ubuntu-2404-lts-{}"
+LOCAL_DISK_GIB = 375
+"""The size of each Local SSD of the types with GPUs. Some others have larger ones."""
 _GPUS = {
     "nvidia-tesla-t4": ("T4", 16),
     "nvidia-tesla-p4": ("P4", 8),
@@ -99,6 +103,7 @@ async def offers(api: Api, pool: Pool) -> tuple[Offer, ...]:
             architecture = "aarch64" if facts.get("architecture") == "ARM64" else "x86_64"
             if (key := (bool(gpu), architecture)) not in images:
                 images[key] = await _image(api, pool, *key)
+            local_disks = facts.get("bundledLocalSsds", {}).get("partitionCount", 0)
             found.append(
                 Offer(
                     type=kind.name,
@@ -111,6 +116,7 @@ async def offers(api: Api, pool: Pool) -> tuple[Offer, ...]:
                     image=images[key][0],
                     is_baked=images[key][1],
                     subnet=subnet,
+                    local_disk_gib=local_disks * LOCAL_DISK_GIB or UNSET,
                     **gpu,
                 )
             )
