@@ -136,8 +136,10 @@ class JobLayer(LayerSource):
         if self._parts.reports.has_files(self._id):  # That older layer must not come last.
             raise TimeoutError("its earlier files wait for the leader")
         row = await store.jobs.attempt(self._id)
-        if row is None or (row.ended_at_us and is_guest(row.host_id)) or self._was_saved(row):
+        if row is None or self._was_saved(row):
             return
+        if is_guest(row.host_id) and row.outcome not in ("running", "lost"):
+            return  # The lab takes nothing more of an attempt whose end the guest has reported.
         saver = await self._read(is_last=True)
         if (layer := saver.latest) is not None and layer != self._reported:
             await self._parts.secure(layer)

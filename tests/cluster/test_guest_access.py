@@ -34,6 +34,7 @@ from hostd.peer.reports import Reporter
 from hostd.peer.site import join_site
 from hostd.peer.trust import Trust
 from hostd.store import CommitVolume, EndSandbox, RecordSandbox, domains
+from hostd.store.files.attempt_files import SaveLateFiles
 from hostd.store.files.conflicts import CommitRecord, RecordConflicts
 from hostd.store.files.volume_writers import ChangeWriters, MissedCommits, WriterChange
 from hostd.store.lab.accounting import Reading, RecordReadings
@@ -56,6 +57,7 @@ OF_THE_LAB = CONTENT | {
 PROPOSED = {
     *("ReportJobAttempts", "RecordReadings", "CommitVolume", "RecordConflicts", "RecordImage"),
     *("RecordSandbox", "EndSandbox", "EndSandboxes", "NoteIsolation", "ChangeWriters"),
+    "SaveLateFiles",
 }
 SECRETS = {name: f"the-secret-of-{name}-job" for name in ("real", "played", "lab")}
 
@@ -278,7 +280,7 @@ def conflicts_of(container, volume):
     return RecordConflicts(at_us=1, volume_id=volume, record=record)
 
 
-def test_a_guest_proposes_ten_commands_and_those_for_its_own_containers(lab):
+def test_a_guest_proposes_eleven_commands_and_those_for_its_own_containers(lab):
     propose, own, other = lab.played.propose, lab.own, lab.real
     assert {kind.__name__ for kind in COMMANDS} == PROPOSED
     label = {"kind": "LabelHost", "at_us": 1, "id": lab.played.row.id, "labels": {"place": "real"}}
@@ -307,6 +309,7 @@ def test_a_guest_proposes_ten_commands_and_those_for_its_own_containers(lab):
         conflicts_of(own.container, own.read_only),
         ReportJobAttempts(at_us=1, ends=(AttemptEnd(other.container, 1, "failed"),)),
         ReportJobAttempts(at_us=1, files=((other.container, image),)),
+        SaveLateFiles(at_us=1, container_id=other.container, layer=image),
         sandbox,
         NoteIsolation(at_us=1, id=other.container),
         EndSandbox(at_us=1, id=new_id("sb"), returncode=0, reason=""),

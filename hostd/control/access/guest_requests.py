@@ -31,6 +31,7 @@ from hostd.store import CommitVolume, EndSandbox, EndSandboxes, RecordImage, Rec
 from hostd.store.change import Change
 from hostd.store.cloud.guests import Grant
 from hostd.store.files import conflicts
+from hostd.store.files.attempt_files import SaveLateFiles
 from hostd.store.files.volume_writers import ChangeWriters, WriterChange
 from hostd.store.lab.accounting import RecordReadings
 from hostd.store.work import job_volumes
@@ -158,11 +159,7 @@ class _Guest:
         def within(key: Any, at_us: int) -> int:
             return max(rows[key].started_at_us, min(at_us, self._now_us))
 
-        files = tuple(
-            (key, layer)
-            for key, layer in command.files
-            if key in rows and not rows[key].ended_at_us
-        )
+        files = tuple(e for e in command.files if e[0] in rows and _takes_files(rows[e[0]]))
         results = tuple(e for e in command.results if e[0] in rows and not rows[e[0]].ended_at_us)
         for _, layer in (*files, *results):
             await self._take(layer)
@@ -190,6 +187,14 @@ class _Guest:
                 if each.container_id in rows
             ),
         )
+
+    async def save_late_files(self, command: SaveLateFiles) -> Change:
+        """A guest that was cut off hands in what its attempts have written meanwhile."""
+        row = await self._store.jobs.attempt(command.container_id)
+        if row is None or row.host_id != self._id or not _takes_files(row):
+            raise self._refusal(f"to save files of {command.container_id}")
+        await self._take(command.layer)
+        return command
 
     async def _own_versions(self, told: Sequence[MountedVersion]) -> tuple[MountedVersion, ...]:
         """Return those of volumes that the containers were given."""
@@ -416,7 +421,8 @@ class _Guest:
         return replace(command, index=Digest(manifest.index), **true)
 
     async def deliver(self, request: Request) -> None:
-        if not await self._leader.guests.naming(self._id, self._id):
+        has_work = await self._leader.guests.naming(self._id, self._id)
+        if not (has_work or await self._store.jobs.has_lost_on(self._id)):
             raise self._refusal("to store anything")
         await self._take(ImageId(request.key))
 
@@ -443,6 +449,11 @@ class _Guest:
         return await self._store.propose(replace(checked, at_us=self._leader.clock.wall_us()))
 
 
+def _takes_files(row: JobAttemptRow) -> bool:
+    """Return whether an attempt runs, or was given up before its host could save its files."""
+    return not row.ended_at_us or row.outcome == "lost"
+
+
 QUESTIONS: Mapping[Subject, Callable[[_Guest, Request], Awaitable[object]]] = {
     "attempts": _Guest.attempts,
     "attempt": _Guest.attempt,
@@ -464,6 +475,7 @@ QUESTIONS: Mapping[Subject, Callable[[_Guest, Request], Awaitable[object]]] = {
 }
 COMMANDS: Mapping[type[Change], Callable[[_Guest, Any], Awaitable[Change]]] = {
     ReportJobAttempts: _Guest.report_attempts,
+    SaveLateFiles: _Guest.save_late_files,
     RecordReadings: _Guest.record_readings,
     CommitVolume: _Guest.commit_volume,
     conflicts.RecordConflicts: _Guest.record_conflicts,

@@ -442,6 +442,11 @@ class JobRecords:
         where = "NOT is_settled AND host_id = ? AND ended_at_us = 0"
         return await self._attempts(where, host_id, columns=columns)
 
+    async def has_lost_on(self, host_id: str) -> bool:
+        """Return whether an attempt was given up on a host, which may still have its files."""
+        sql = "SELECT 1 FROM job_attempts WHERE host_id = ? AND outcome = 'lost'"
+        return bool(await self._reader.rows(f"{sql} ORDER BY rowid DESC LIMIT 1", (host_id,)))
+
     async def _jobs(self, where: str, *parameters: object) -> list[JobRow]:
         rows = await self._reader.rows(f"SELECT * FROM jobs WHERE {where}", parameters)  # noqa: S608
         return [_job(row) for row in rows]
