@@ -36,7 +36,9 @@ DRAIN_GRACE_S = 40.0
 EXTENDED_DRAIN_GRACE_S = 300.0
 """A job's grace period may be this long if systemd waits for the whole drain."""
 SAVE_S = 20.0
-"""A grace period ends so long before the machine goes away, for the last files to reach the lab."""
+"""A grace period ends at least so long before the machine goes away, for the last files."""
+SHORTEST_GRACE_S = 10.0
+"""However large the last files are, a job gets this long to finish writing them."""
 GUEST_DRAIN_GRACE_S = 10.0
 """The longest grace when an instance's daemon stops. GCE takes a spot instance back by shutting it
 down, and cuts the power 30 s later; the daemon may have read no notice by then."""
@@ -264,4 +266,8 @@ class Agent:
 
     def _longest_grace_s(self) -> float:
         """Return the grace period that leaves time to save before the machine goes away."""
-        return max(round(self._machine_left_s() - SAVE_S, 0), 0.0)
+        if (left_s := self._machine_left_s()) == math.inf:
+            return left_s
+        save_s = sum(each.save_s() for each in self._attempts.values())  # They share the link.
+        grace_s = min(left_s - SAVE_S, max(left_s - save_s, SHORTEST_GRACE_S))
+        return max(round(grace_s, 0), 0.0)

@@ -134,6 +134,10 @@ class Attempt(ABC):
     def set_time_limit(self, time_s: float) -> None:  # noqa: B027 - only jobs have one that changes
         """Take the time limit that the state has now."""
 
+    def save_s(self) -> float:
+        """Return how long its last files are expected to need from an instance to the lab."""
+        return 0.0
+
     def give_up(self) -> None:
         """Kill the attempt: the state has its end already, and its work may run elsewhere."""
         if not self._is_given_up:

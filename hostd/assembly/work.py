@@ -323,6 +323,7 @@ class Work:
             exits=exits,
             copy_ups=copy_ups,
             durable_exits=self._durable_exits,
+            machine_end=host.machine_end,
         )
         self.sandboxes = rowless_work.AllSandboxes(
             parts,

@@ -29,6 +29,7 @@ from hostd.agent.functions.function_spec import MIB
 from hostd.agent.functions.templates import Templates
 from hostd.agent.held_ends import without_files
 from hostd.agent.saved_state import SavedContainer
+from hostd.cloud.bootstrap.instance import MachineEnd
 from hostd.errors import (
     BlobMissingError,
     ConnectionError,
@@ -62,6 +63,7 @@ from hostd.jobs.saved_state import KeptAttempt, SavedPaths, Stop
 from hostd.jobs.saving import JobLayer, JobOrigin, SavingParts, scope_of, subject_of
 from hostd.jobs.sweeps import program_of_task
 from hostd.jobs.unkept_files import describe_unkept
+from hostd.jobs.unsent_files import UnsentFiles
 from hostd.jobs.warm import import_time
 from hostd.jobs.warm.python_command import is_python
 from hostd.jobs.warm.start import WarmStart, objection
@@ -116,6 +118,7 @@ class Jobs:
     exits: Exits
     copy_ups: CopyUps
     durable_exits: DurableExits
+    machine_end: MachineEnd
 
     async def attempts(self, rows: Sequence[JobAttemptRow]) -> list[Attempt]:
         """Return an attempt for each row whose job is still there."""
@@ -169,6 +172,7 @@ class JobAttempt(Attempt, Workload):
         """Both of those as the state names them, before they were made fit for mounting."""
         self._saved_layer: JobLayer | None = None
         """Is set when all its files are saved."""
+        self._unsent = UnsentFiles(jobs.machine_end, self.say)
         self._lib = Path()
         self._warm: WarmStart | None = None
         self._has_written = False
@@ -211,7 +215,21 @@ class JobAttempt(Attempt, Workload):
             self._job = self._job.with_time_limit(time_s)
             self._wake.set()
 
+    def save_s(self) -> float:
+        """By the most that it has had unsent at once."""
+        return self._unsent.save_s
+
     # --- its life --------------------------------------------------------------------------------
+
+    async def live(self) -> None:
+        """On a guest, also watch the files that the lab does not have yet."""
+        if not is_guest(self._row.host_id):
+            await super().live()
+            return
+        async with asyncio.TaskGroup() as tasks:
+            watching = tasks.create_task(self._unsent.run())
+            await super().live()
+            watching.cancel()
 
     async def _run(self) -> AttemptEnd:
         end = await (self._adopt() if self._is_adopted else self._start())
@@ -242,6 +260,7 @@ class JobAttempt(Attempt, Workload):
         )
         results = Collector(self._jobs.results, self._job, self._row, root, paths)
         self.allocation.stack.callback(results.close)
+        self._unsent.begin(partial(saves.places, parts.allocations.attachments))
         async with asyncio.TaskGroup() as tasks:
             has_ended = asyncio.Event()
             tasks.create_task(saves.run_until(has_ended))
@@ -249,6 +268,7 @@ class JobAttempt(Attempt, Workload):
             tasks.create_task(results.run_until(has_ended, is_adopted=self._is_adopted))
             kept.end = end = end or await self._watch(kept)
             has_ended.set()
+            self._unsent.note_exit(end.outcome)
             self._keep()
             await self.allocation.stop()
             await self._release(end)
@@ -274,6 +294,7 @@ class JobAttempt(Attempt, Workload):
             if await saves.finish() is None:
                 self._saved_layer = layer
             noting.cancel()
+        self._unsent.finish(is_saved=not self._parts.pending.of_container(self.id))
         return uncommitted
 
     async def _note_exit(self, end: AttemptEnd, root: RootFS) -> None:

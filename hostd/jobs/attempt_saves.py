@@ -10,12 +10,16 @@ from typing import Final
 
 from hostd.errors import Error
 from hostd.fs.saving.layer_saver import SAVE_EVERY_S
+from hostd.fs.saving.walk import Scope
 from hostd.fs.versions.patching import view_of
 from hostd.ids import ImageId
 from hostd.jobs.checkpoints import may_be_checkpoint, replaced_files
 from hostd.jobs.saving import JobLayer, SavingParts, scope_of
+from hostd.jobs.unsent_files import Place
+from hostd.model import VolumeMount
 from hostd.model.conflicts import files_text
 from hostd.model.saves import SaveState
+from hostd.runtime.attachments import Attachments
 from hostd.runtime.saving.pending import PendingSaves
 from hostd.store.files.attempt_files import KEPT_DAYS, SCHEMA
 from hostd.store.work.job_records import JobAttemptRow, JobRow
@@ -45,6 +49,8 @@ class AttemptSaves:
         self._replaced: set[bytes] = set()
         self._replaced_notices = 0
         self._input_problem = ""
+        self._prefixes: dict[str, bytes | None] = {}
+        """How the log names the files of each volume (``Place.prefix``)."""
 
     async def run_until(self, has_ended: asyncio.Event) -> None:
         """Save in the background, and finish a save that is under way when the job ends."""
@@ -76,6 +82,24 @@ class AttemptSaves:
             self._say(state.text if state.is_lasting else f"{state.text}; hostd keeps trying")
         await self._tell_replaced()
         return state
+
+    async def places(self, attachments: Attachments | None) -> list[Place]:
+        """Return the attempt's writable layers, each with what the lab has of it."""
+        layer, program = self._layer, self._job.program
+        found = [Place(layer.root.upper, layer.delivered, scope_of(layer.origin.paths))]
+        written = (e for e in program.mounts if isinstance(e, VolumeMount) and not e.read_only)
+        volume_ids = {each.volume_id for each in written} - {*program.input_volumes().values()}
+        for volume_id in sorted(volume_ids):
+            if volume_id not in self._prefixes:
+                row = await self._parts.store.objects.find(volume_id)
+                is_named = row is not None and row.name and not row.is_private
+                self._prefixes[volume_id] = f"{row.name}:".encode() if row and is_named else None
+            overlays = (
+                attachments.overlays_of(self._row.container_id, volume_id) if attachments else ()
+            )
+            prefix = self._prefixes[volume_id]
+            found += [Place(e.root.upper, e.committed.told, Scope(), prefix) for e in overlays]
+        return found
 
     def _tell_unsaved_inputs(self) -> None:
         problem = self._layer.inputs.problem

@@ -17,6 +17,7 @@ from hostd.fs import FileSystem, ImageStore, RootFS
 from hostd.fs.garbage import Needed, Secure
 from hostd.fs.saving.layer_saver import LayerSaver
 from hostd.fs.saving.walk import Scope
+from hostd.fs.tree import Node
 from hostd.fs.versions.pieces import pieces_of
 from hostd.ids import ContainerId, ImageId, is_guest, now_us
 from hostd.jobs.checkpoints import has_checkpoint
@@ -98,6 +99,8 @@ class JobLayer(LayerSource):
         super().__init__(parts.fs, root, origin)
         self.origin = origin
         self.saver: LayerSaver | None = None
+        self.delivered: Node | None = None
+        """The writable layer as it was last replicated."""
         self._saver_images = root.images
         self.inputs = InputChanges(root.upper, parts.images)
         if not self.is_recovered:  # Otherwise their files may be torn.
@@ -126,6 +129,7 @@ class JobLayer(LayerSource):
             reports.files(self._id, layer, has_checkpoint=self._has_new_checkpoint)
             self._reported = layer
             self._has_new_checkpoint = False
+        self.delivered = saver.changes
         saver.reader.check_complete()
         if is_last:
             self.inputs.check_complete()

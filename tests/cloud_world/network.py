@@ -114,6 +114,11 @@ class Network:
         _run(*machine.in_network("ip", "link", "set", "eth0", "up"))
         _run(*machine.in_network("ip", "route", "add", "default", "via", "172.31.0.1"))
 
+    def limit_to_lab(self, mbit: int) -> None:
+        """Let all instances together send only so many megabits a second to the lab."""
+        shape = ("tbf", "rate", f"{mbit}mbit", "burst", "32kb", "latency", "50ms")
+        _run("tc", "-n", self.cloud, "qdisc", "add", "dev", "wan", "root", *shape)
+
     def dials_from_the_cloud(self) -> int:
         """How often an instance has tried to open a connection beyond its network."""
         command = ["ip", "netns", "exec", self.router, "nft", "-j", "list", "counters"]

@@ -132,6 +132,28 @@ def test_a_job_that_outlasts_gces_30_seconds_is_killed_in_time_to_save(bundles, 
         assert int(re.search(r"still ran after SIGTERM and (\d+)s", logs)[1]) <= 10
 
 
+def test_a_checkpoint_that_cannot_cross_in_time_is_warned_of_and_named_when_it_is_lost(bundles):
+    script = """[ $HOSTD_ATTEMPT = 1 ] || exit 0
+        head -c 60M /dev/urandom >model.pt; head -c 20M /dev/urandom >/v/state.pt; sleep 1d & wait"""
+    with World("gcp", bundles=bundles) as world:
+        world.network.limit_to_lab(4)
+        world.add_pool(*LIMITS, "--spot")
+        world.hostctl("volume", "create", "runs")
+        filler = world.fill_lab()
+        job = world.submit("--volume", "runs:/v", "--", "sh", "-c", script)
+        launch = wait_ready(world)
+        assert world.get("cloud/pools/burst")["link_bytes_per_s"] > 0
+        wait_for("the warning", lambda: "with a notice of 30s" in world.hostctl("logs", job))
+        world.hostctl("job", "cancel", filler)
+        world.wait_job(filler)
+
+        world.give_notice(launch["id"])
+        world.wait_job(job)
+        logs = world.hostctl("logs", job)
+        assert re.search(r"/model.pt, runs:/state.pt \(80 MiB\) did not reach the lab", logs), logs
+        assert world.wait_gone()[0]["sent_to_lab_bytes"] > 2**20
+
+
 def test_the_switch_ends_a_busy_instance_whose_lab_and_daemon_are_gone(bundles):
     with World("aws", bundles=bundles) as world:
         world.add_pool(*LIMITS)

@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from hostd.cloud.bootstrap.boot import Notice
-from hostd.cloud.bootstrap.link import offer_probe
-from hostd.cloud.bootstrap.spot import read_notice
+from hostd.cloud.bootstrap.link import ASSUMED_BYTES_PER_S, offer_probe
+from hostd.cloud.bootstrap.spot import EC2_NOTICE_S, GCE_NOTICE_S, read_notice
 from hostd.cloud.bootstrap.user_data import LEASE_FILE, SEAL_SCRIPT
 from hostd.errors import ExecutionError
 from hostd.model.cloud import ProviderName
@@ -60,8 +60,10 @@ class MachineEnd:
         self._noticed_s = math.inf
         """The machine's uptime at which the cloud takes it back."""
         self._is_leased = False
-        self.to_lab_bytes_per_s = 0.0
-        """How fast files can leave before the end; 0 if that is not known."""
+        self.to_lab_bytes_per_s: float = ASSUMED_BYTES_PER_S
+        """How fast files can leave before the end."""
+        self.notice_s = math.inf
+        """How long a spot notice would be. Only spot instances are asked for one."""
 
     def note_rate(self, bytes_per_s: float) -> None:
         """Record how fast bytes have crossed to the lab."""
@@ -94,6 +96,7 @@ def offer_instance(clock: Clock, peers: Peers, end: MachineEnd | None = None) ->
     end.watch_lease()
 
     async def notice(question: NoticeQuestion) -> NoticeAnswer:
+        end.notice_s = EC2_NOTICE_S if question.provider == "aws" else GCE_NOTICE_S
         found = await read_notice(question.provider, question.url, clock.wall_us())
         if found is not None:
             end.note(found)

@@ -20,6 +20,8 @@ if TYPE_CHECKING:
     from hostd.peer import Peers
 
 PROBE: Final = "cloud.probe"
+ASSUMED_BYTES_PER_S: Final = 12_500_000
+"""A daemon that has not been told the rate, as after its restart, assumes 100 Mbit/s."""
 FIRST_BYTES: Final = 64 << 10
 PIECE_BYTES: Final = 1 << 20
 ROUND_BYTES_MAX: Final = 16 << 20

@@ -64,7 +64,6 @@ class LayerSaver:
         self._scope = scope
         self._is_unused = is_unused
         self._changes = directory()
-        """The writable layer as the last reading has found it."""
         self._has_unsaved_changes = False
         self._added: Node | None = None
         self._saved: tuple[ImageId, Node] | None = None
@@ -76,6 +75,11 @@ class LayerSaver:
     def latest(self) -> ImageId | None:
         """The newest layer that this saver has stored."""
         return None if self._saved is None else self._saved[0]
+
+    @property
+    def changes(self) -> Node:
+        """The writable layer as the last reading has found it."""
+        return self._changes
 
     def add(self, files: Node | None) -> None:
         """Let the next saves include files from elsewhere, in place of those of the last call."""

@@ -19,9 +19,13 @@ class Attempt(list):
     """Records the limit of each order to stop."""
 
     id = "attempt"
+    needs_s = 0
 
     def stop(self, _outcome, _reason, *, within_s=None):
         self.append(within_s)
+
+    def save_s(self):
+        return self.needs_s
 
     interrupt = agent.Attempt.interrupt
 
@@ -65,6 +69,18 @@ def test_spot_notice_shortens_the_grace_once(clock, notice_s, grace_s):
         made._obey(attempt, PREEMPTED)
         clock.now_s += 2
     assert attempt == [None, grace_s, None]
+
+
+@pytest.mark.parametrize(
+    ("needs_s", "grace_s"), [((5,), 100), ((70,), 50), ((40, 40), 40), ((900,), 10)]
+)
+def test_the_time_for_saving_follows_the_size_of_all_jobs_files(clock, needs_s, grace_s):
+    made, attempt = agent_with_attempt(GUEST_PREFIX, end := instance.MachineEnd())
+    made._attempts["other"] = other = Attempt()
+    attempt.needs_s, other.needs_s, *_ = *needs_s, 0
+    end.note(Notice(left_s=EC2_NOTICE_S, text=""))
+    made._obey(attempt, PREEMPTED)
+    assert attempt == [grace_s]
 
 
 def test_lease_counts_on_an_instance_only(clock, tmp_path):
