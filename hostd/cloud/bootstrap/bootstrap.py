@@ -12,7 +12,7 @@ from dataclasses import dataclass
 
 from hostd.cloud.bootstrap import local_disk
 from hostd.cloud.bootstrap.boot import BootError, Step, Target
-from hostd.cloud.bootstrap.payload import payload_for
+from hostd.cloud.bootstrap.payload import Payload, payload_for
 from hostd.cloud.bootstrap.session import Session, connect
 from hostd.cloud.bootstrap.user_data import BOOT_DIRECTORY, SEAL_SCRIPT, Keys
 from hostd.config import Config
@@ -28,7 +28,7 @@ REQUEST_MARK = "-----BEGIN CERTIFICATE REQUEST-----"
 _ENVIRONMENT = f"/opt/hostd/versions/{installer.VERSION}"
 _INCOMING = "/var/tmp/hostd-incoming"
 _STARTED = f"{BOOT_DIRECTORY}/started"
-_IN_TURN = "exec 8>/run/hostd-boot.lock\nflock 8\n"
+IN_TURN = "exec 8>/run/hostd-boot.lock\nflock 8\n"
 _SETUP = f"{_ENVIRONMENT}/bin/python3 -I -m hostd.cloud.controller.instance_setup"
 _LOOK = f"""\
 # An update of the driver or of systemd would end work that runs.
@@ -45,10 +45,9 @@ head -c {size} >{file}
 """
 _INSTALL = """\
 sh -s -- --yes --quiet --no-start --prefix /opt/hostd --source {file}
-rm -rf {incoming} {environment}/share/hostd/bundle.tar {environment}/share/hostd/base-image.tar.zst
+rm -rf {incoming} {environment}/share/hostd/base-image.tar.zst
 """
-_START = f"""\
-[ ! -e {_STARTED} ] || exit 0
+START = f"""\
 systemctl stop hostd
 {_SETUP} accept
 systemctl enable --quiet --no-reload hostd
@@ -56,8 +55,8 @@ if ! systemctl start hostd; then
     journalctl -u hostd -n 20 --no-pager -o cat
     exit 1
 fi
-touch {_STARTED}
 """
+_START_ONCE = f"[ ! -e {_STARTED} ] || exit 0\n{START}touch {_STARTED}\n"
 _CLEAN = f"""\
 if command -v cloud-init >/dev/null; then cloud-init clean --logs || true; fi
 rm -f /etc/ssh/ssh_host_*
@@ -105,17 +104,16 @@ class Bootstrap:
             await self._use_local_disk(session)
         if "hostd=installed" not in found:
             await self._install(session)
-        said = await self._test(session, "request")
-        if REQUEST_MARK not in said:
-            raise BootError(f"the instance made no signing request: {said[-300:]}")
+        self.on_step("self_test")
+        request = await signing_request(session, self.target.offer.gpus)
         self.on_step("admit")
-        admission = await admit(said[said.index(REQUEST_MARK) :])
+        admission = await admit(request)
         self.on_step("start")
-        await session.run("the start of hostd", _IN_TURN + _START, [admission])
+        await session.run("the start of hostd", IN_TURN + _START_ONCE, [admission])
 
     async def _use_local_disk(self, session: Session) -> None:
         script = local_disk.script(str(Config().data_dir))
-        said = await session.run("mounting the local disk", _IN_TURN + script)
+        said = await session.run("mounting the local disk", IN_TURN + script)
         if why := said.partition(local_disk.NOT_USED)[2].strip():
             log.warning(
                 "an instance uses only its boot disk", launch=self.target.launch_id, why=why
@@ -125,29 +123,49 @@ class Bootstrap:
         """Install anew even over this version, test, and leave nothing of this instance."""
         await self._look(session)
         await self._install(session)
-        await self._test(session, "test")
-        await session.run("cleaning up", _IN_TURN + _CLEAN)
+        self.on_step("self_test")
+        await _test(session, "test", self.target.offer.gpus)
+        await session.run("cleaning up", IN_TURN + _CLEAN)
 
     async def _look(self, session: Session) -> list[str]:
-        return (await session.run("the first command", _IN_TURN + _LOOK)).split()
+        return (await session.run("the first command", IN_TURN + _LOOK)).split()
 
     async def _install(self, session: Session) -> None:
         self.on_step("send")
         architecture = self.target.offer.architecture
         payload = await asyncio.to_thread(payload_for, architecture, self.bundle_dir)
-        names = {
-            "incoming": _INCOMING,
-            "file": shlex.quote(f"{_INCOMING}/{payload.name}"),
-            "environment": _ENVIRONMENT,
-            "size": payload.size,
-        }
         async with self.senders:
-            await session.run("sending hostd", _IN_TURN + _SEND.format(**names), payload.pieces())
+            await send(session, payload, _INCOMING)
         self.on_step("install")
-        script = installer.script_with(url="", archives={}).encode()
-        await session.run("install.sh", _IN_TURN + _INSTALL.format(**names), [script])
+        await install(session, payload, _INCOMING, keeps_archive=False)
 
-    async def _test(self, session: Session, command: str) -> str:
-        self.on_step("self_test")
-        script = f"{_IN_TURN}{_SETUP} {command} --gpus {self.target.offer.gpus}"
-        return await session.run("the self-test", script)
+
+async def send(session: Session, payload: Payload, incoming: str) -> None:
+    """Put hostd's archive or wheel into a directory of the machine."""
+    file = shlex.quote(f"{incoming}/{payload.name}")
+    script = _SEND.format(incoming=incoming, file=file, size=payload.size)
+    await session.run("sending hostd", IN_TURN + script, payload.pieces())
+
+
+async def install(
+    session: Session, payload: Payload, incoming: str, *, keeps_archive: bool
+) -> None:
+    """Install what ``send`` has brought, without starting it, and delete that directory."""
+    file = shlex.quote(f"{incoming}/{payload.name}")
+    script = _INSTALL.format(incoming=incoming, file=file, environment=_ENVIRONMENT)
+    if not keeps_archive:
+        script += f"rm -f {_ENVIRONMENT}/share/hostd/bundle.tar\n"
+    text = installer.script_with(url="", archives={}).encode()
+    await session.run("install.sh", IN_TURN + script, [text])
+
+
+async def signing_request(session: Session, gpus: int) -> str:
+    """Run the self-test, and return the machine's signing request."""
+    said = await _test(session, "request", gpus)
+    if REQUEST_MARK not in said:
+        raise BootError(f"the machine made no signing request: {said[-300:]}")
+    return said[said.index(REQUEST_MARK) :]
+
+
+async def _test(session: Session, command: str, gpus: int) -> str:
+    return await session.run("the self-test", f"{IN_TURN}{_SETUP} {command} --gpus {gpus}")

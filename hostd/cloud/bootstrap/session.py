@@ -7,7 +7,9 @@ from __future__ import annotations
 
 import asyncio
 import io
+import itertools
 import os
+import shlex
 import socket
 from collections.abc import AsyncIterator, Iterable
 from contextlib import asynccontextmanager, closing
@@ -28,10 +30,16 @@ OUTPUT_BYTES_MAX = 2**20
 
 
 class Session:
-    """Runs commands as root."""
+    """Runs shell scripts on a machine."""
 
-    def __init__(self, client: Client) -> None:
+    def __init__(
+        self, client: Client, *, sudo: str = "", preamble: str = "", silence_s: float | None = None
+    ) -> None:
+        """``sudo`` precedes each command and ``preamble`` its input, as ``ssh.py`` finds them."""
         self._client = client
+        self._sudo = sudo
+        self._preamble = preamble.encode()
+        self._silence_s = silence_s
 
     async def run(self, what: str, script: str, stdin: Iterable[bytes] = ()) -> str:
         """What a shell script prints. It is on a command line: secrets belong into ``stdin``.
@@ -46,10 +54,15 @@ class Session:
             tail.extend(piece)
             del tail[:-OUTPUT_BYTES_MAX]
 
+        command = f"exec {self._sudo}sh -euc {shlex.quote(script)}"
+        pieces = itertools.chain([self._preamble], stdin)
         try:
-            status = await asyncio.to_thread(self._client.run, f"set -eu\n{script}", stdin, keep)
+            status = await asyncio.to_thread(
+                self._client.run, command, pieces, keep, silence_s=self._silence_s
+            )
         except FAILURES as error:
-            raise ConnectionError(f"the connection was lost: {error}") from error
+            why = str(error) or "the machine fell silent"
+            raise ConnectionError(f"the connection was lost: {why}") from error
         output = tail.decode(errors="replace")
         if status:
             lines = output.strip().splitlines()

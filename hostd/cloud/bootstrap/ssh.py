@@ -19,10 +19,9 @@ from pathlib import Path
 
 import paramiko
 
-from hostd.cloud.bootstrap.ssh_client import FAILURES, Client, fingerprint_of, marked
+from hostd.cloud.bootstrap.ssh_client import FAILURES, PORT, Client, fingerprint_of, marked
 from hostd.errors import AuthError, ConnectionError, Error, ExecutionError, InvalidError
 
-PORT = 22
 SILENCE_S = 600.0
 """Between two pieces of output: installing packages may be silent for minutes."""
 SUDO_ANSWER_S = 60.0
@@ -32,11 +31,11 @@ LAST_LINES = 20
 KEY_FILES = ("id_ed25519", "id_ecdsa", "id_rsa")
 """The keys in ``~/.ssh`` that paramiko tries."""
 
-_SUDO = "sudo -n sh -s"
+_SUDO = "sudo -n "
 _SCRIPT_MARK = "hostd-script-follows"
 _SUDO_WITH_PASSWORD = (
     "sudo -S -k -p '' sh -c"
-    f" 'while read -r line; do if [ \"$line\" = {_SCRIPT_MARK} ]; then exec sh -s; fi; done'"
+    f' \'while read -r line; do if [ "$line" = {_SCRIPT_MARK} ]; then exec "$@"; fi; done\' sh '
 )
 """It skips its input up to the mark, so a password that sudo has not read is never executed."""
 _NOT_FOUND = 127
@@ -118,17 +117,37 @@ def run_script(login: Login, script: str, *, known: Path, line: Callable[[str], 
         last.append(text)
         line(text)
 
-    with contextlib.closing(Client(partial(_check_key, login), known=known)) as client:
+    with contextlib.closing(client_for(login, known)) as client:
+        sudo, preamble = log_in_for_root(client, login, known)
         try:
-            _log_in(client, login, known)
-            command, preamble = _root_shell(client, login)
-            status = _run(client, command, preamble + script, pass_on, SILENCE_S)
+            status = _run(client, f"{sudo}sh -s", preamble + script, pass_on, SILENCE_S)
         except Error:
             raise
         except (*FAILURES, UnicodeError) as error:
             raise _unusable(login, error) from error
     if status != 0:
         raise _script_failure(login, status, last)
+
+
+def client_for(login: Login, known: Path) -> Client:
+    """Return a client that accepts a known machine, or the one whose key the login names."""
+    return Client(partial(_check_key, login), known=known)
+
+
+def log_in_for_root(client: Client, login: Login, known: Path) -> tuple[str, str]:
+    """Log in. Return what must precede a command, and its input, so that root runs it. Blocks.
+
+    Raises:
+        AuthError: the machine's key is unknown or wrong, or the login or sudo is refused.
+        ConnectionError: it cannot be reached, or was lost.
+    """
+    try:
+        _log_in(client, login, known)
+        return _way_to_root(client, login)
+    except Error:
+        raise
+    except (*FAILURES, UnicodeError) as error:
+        raise _unusable(login, error) from error
 
 
 def _log_in(client: Client, login: Login, known: Path) -> None:
@@ -182,22 +201,22 @@ def _unusable(login: Login, error: Exception) -> ConnectionError:
     return ConnectionError(f"{login.host}:{login.port} cannot be used: {why}", hint=hint)
 
 
-def _root_shell(client: Client, login: Login) -> tuple[str, str]:
-    """Return the command that runs its input as root, and the input that must precede a script.
+def _way_to_root(client: Client, login: Login) -> tuple[str, str]:
+    """Return the words that run a command as root, and the input that must precede its own.
 
     Each way is tried without a script first. After a wrong password, sudo would take the script's
     lines for further attempts, which can lock the account.
     """
     if login.user == "root":
-        return "sh -s", ""
+        return "", ""
     said: list[str] = []
-    status = _run(client, _SUDO, "", said.append, SUDO_ANSWER_S)
+    status = _run(client, f"{_SUDO}sh -s", "", said.append, SUDO_ANSWER_S)
     if status == 0:
         return _SUDO, ""
     if login.password is not None and status != _NOT_FOUND:
         said.clear()
         password = f"{login.password}\n"
-        status = _run(client, _SUDO_WITH_PASSWORD, password, said.append, SUDO_ANSWER_S)
+        status = _run(client, f"{_SUDO_WITH_PASSWORD}sh -s", password, said.append, SUDO_ANSWER_S)
         if status == 0:
             return _SUDO_WITH_PASSWORD, f"{password}{_SCRIPT_MARK}\n"
     raise _sudo_refusal(login, status, said)

@@ -15,6 +15,7 @@ from pathlib import Path
 
 import paramiko
 
+PORT = 22
 CONNECT_TIMEOUT_S = 15.0
 FAILURES = (OSError, EOFError, paramiko.SSHException)
 """A connection that cannot be made, or that is lost, raises one of these."""
@@ -52,6 +53,25 @@ class Client(paramiko.MissingHostKeyPolicy):  # type: ignore[misc]  # paramiko h
         self._client = paramiko.SSHClient()
         self._client.set_log_channel(__name__)
         self._client.set_missing_host_key_policy(self)
+
+    def expect_key(self, address: tuple[str, int], host_key: str) -> None:
+        """Know the machine by this key. Of its several keys, the machine is asked for this one."""
+        host, port = address
+        key = paramiko.hostkeys.HostKeyEntry.from_line(f"machine {host_key}").key
+        name = host if port == PORT else f"[{host}]:{port}"
+        self._client.get_host_keys().add(name, key.get_name(), key)
+
+    @property
+    def host_key(self) -> str:
+        """The key that the machine has shown, in OpenSSH's format."""
+        key = self._transport().get_remote_server_key()
+        return f"{key.get_name()} {key.get_base64()}"
+
+    @property
+    def is_open(self) -> bool:
+        """Whether the connection has been made, and is not known to have ended."""
+        transport = self._client.get_transport()
+        return transport is not None and bool(transport.is_active())
 
     def log_in(
         self,
@@ -138,6 +158,15 @@ class Client(paramiko.MissingHostKeyPolicy):  # type: ignore[misc]  # paramiko h
             if channel.exit_status < 0:
                 raise EOFError("the connection ended before the command did")
             return int(channel.exit_status)
+
+    def forward(self, address: tuple[str, int], *, timeout_s: float) -> paramiko.Channel:
+        """Return a stream to a TCP port, which the machine's sshd dials.
+
+        Raises:
+            paramiko.ChannelException: the sshd may not dial it, or nothing listens there.
+        """
+        origin = ("127.0.0.1", 0)
+        return self._transport().open_channel("direct-tcpip", address, origin, timeout=timeout_s)
 
     def close(self) -> None:
         """End the connection. A call that blocks in another thread then fails."""

@@ -109,10 +109,11 @@ class Keys(NamedTuple):
 
 def new_keys() -> str:
     """Two new Ed25519 keys as one text."""
-    return json.encode(Keys(*_new_pair(), *_new_pair())).decode()
+    return json.encode(Keys(*new_pair(), *new_pair())).decode()
 
 
-def _new_pair() -> tuple[str, str]:
+def new_pair() -> tuple[str, str]:
+    """Return a new Ed25519 key and its public half, in OpenSSH's formats."""
     key = Ed25519PrivateKey.generate()
     private = key.private_bytes(Encoding.PEM, PrivateFormat.OpenSSH, NoEncryption())
     public = key.public_key().public_bytes(Encoding.OpenSSH, PublicFormat.OpenSSH)

@@ -19,7 +19,7 @@ from hostd.cloud.controller.instance_setup import Welcome
 from hostd.config import Config
 from hostd.errors import ConnectionError, Error, TimeoutError
 from hostd.peer import Cluster
-from hostd.peer.guest_admission import admit_guest
+from hostd.peer.guest_admission import Admission, admit_guest
 from hostd.peer.joining import advertised_address
 from hostd.store import Store
 
@@ -158,10 +158,7 @@ class InstanceBoot:
             raise ConnectionError(f"the admission is not recorded yet: {error}") from error
         except Error as error:
             raise BootError(f"the instance was not admitted: {error}", hint=error.hint) from error
-        settings = {key: operator.attrgetter(key)(self._config) for key in INHERITED}
-        settings |= {"peer.listen": listen, "peer.advertise": address}
-        settings |= {"api.listen": "", "web.listen": ""}
-        return msgspec.json.encode(Welcome(admission, settings))
+        return welcome_for(self._config, admission, listen=listen, address=address)
 
     async def _wait_connected(self, target: Target) -> None:
         try:
@@ -184,6 +181,14 @@ class InstanceBoot:
             raise
         except Error as error:
             raise BootError(str(error)) from error
+
+
+def welcome_for(config: Config, admission: Admission, *, listen: str, address: str) -> bytes:
+    """Return what a new guest is told: its admission, and its settings."""
+    settings = {key: operator.attrgetter(key)(config) for key in INHERITED}
+    settings |= {"peer.listen": listen, "peer.advertise": address}
+    settings |= {"api.listen": "", "web.listen": ""}
+    return msgspec.json.encode(Welcome(admission, settings))
 
 
 def _load_steps() -> type[Bootstrap]:
