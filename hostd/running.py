@@ -460,6 +460,7 @@ def _host_loops(daemon: Assembly) -> list[Loop]:
         state.cluster.run,
         state.tls.run,
         daemon.upgrades.run,
+        control.rented.keep_tunnels,
         control.cloud_credentials.keep_credentials,
         control.backups.make_backups,
     ]

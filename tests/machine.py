@@ -172,7 +172,22 @@ class Machine:
         """What runs a program of this machine in that one's network."""
         return ["nsenter", "-t", str(self.init), "-n", *map(str, command)]
 
+    def reboot(self) -> None:
+        """Cut the power and boot again. The machine keeps its files, and loses its cables."""
+        self._kill()
+        self._remove_groups()
+        self.init = 0
+        self._boot()
+
     def __exit__(self, *_: object) -> None:
+        self._kill()
+        for name in ("root", "files"):
+            if os.path.ismount(self.top / name):
+                _run("umount", "-l", self.top / name)
+        self._remove_groups()
+        shutil.rmtree(self.top)
+
+    def _kill(self) -> None:
         if self.process is not None:
             if self.init and self.process.poll() is None:
                 os.kill(self.init, signal.SIGKILL)  # With it ends every process of the machine.
@@ -181,13 +196,11 @@ class Machine:
             except subprocess.TimeoutExpired:
                 self.process.kill()
                 self.process.wait(10)
-        for name in ("root", "files"):
-            if os.path.ismount(self.top / name):
-                _run("umount", "-l", self.top / name)
+
+    def _remove_groups(self) -> None:
         for group in self._groups:
             for directory, _, _ in os.walk(group, topdown=False):
                 os.rmdir(directory)
-        shutil.rmtree(self.top)
 
 
 def connect(

@@ -15,6 +15,7 @@ from hostd.cloud.controller.cloud_controller import Leading
 from hostd.cloud.controller.cloud_pools import CloudPools
 from hostd.cloud.controller.cloud_setup import PoolEditor
 from hostd.cloud.controller.cloud_trials import PoolTrials
+from hostd.cloud.rented.machines import RentedMachines
 from hostd.compat.v0_1 import calls_as_jobs
 from hostd.control.access.guest_requests import GuestRequests
 from hostd.control.access.job_rights import JobRights
@@ -218,6 +219,7 @@ class Control:
         """Wire the hosts, their users, and who gets how much of them."""
         config, store, clock, cluster = state.config, state.store, state.clock, state.cluster
         self.host_directories = HostDirectories(config, store, state.host_id, cluster)
+        self.rented = RentedMachines(state.config, store, clock, cluster, state.sealer)
         self.hosts = Hosts(
             store,
             clock,
@@ -229,6 +231,7 @@ class Control:
             self._metrics,
             self.work_guards,
             self.copy_reports,
+            self.rented,
         )
         self.membership = Membership(
             config,

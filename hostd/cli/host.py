@@ -105,6 +105,10 @@ def show_host(settings: Settings, host: str) -> None:
         ("capability", _of_gpus(record, "compute_capability")),
         ("labels", _labels(record) or "-"),
     ]
+    if record.get("users") is not None:
+        lines.append(("users", ", ".join(record["users"]) or "all"))
+    if record.get("why_unreachable"):
+        lines.append(("unreachable", record["why_unreachable"]))
     print_record(settings, record, lines)
 
 
@@ -202,9 +206,16 @@ def access(settings: Settings) -> None:
 @click.argument("machine", metavar="USER@MACHINE")
 @click.option(
     "--role",
-    type=click.Choice(("member", "worker")),
+    type=click.Choice(("member", "worker", "guest")),
     default="member",
     help="The role of the new host (default: member).",
+)
+@click.option(
+    "--user",
+    "users",
+    multiple=True,
+    metavar="NAME",
+    help="A user or @GROUP whose work may run on a guest (default: all users).",
 )
 @click.option(
     "--label", "labels", multiple=True, metavar="KEY=VALUE", help="A label for the new host."
@@ -220,6 +231,7 @@ def add(
     settings: Settings,
     machine: str,
     role: str,
+    users: tuple[str, ...],
     labels: tuple[str, ...],
     host_key: str | None,
     password: bool,
@@ -228,8 +240,14 @@ def add(
 
     The leader does it, with the SSH keys and known_hosts of its root. A user other than root
     needs sudo on the machine.
+
+    A rented or borrowed machine outside the lab is added with --role guest. It needs nothing but
+    its SSH port, and gets neither the state nor the keys of the lab. Add it again to change its
+    users; --user '' stands for all.
     """
     body: dict[str, object] = {"target": machine, "role": role, "labels": parse_labels(labels)}
+    if users:
+        body["users"] = " ".join(users).replace(",", " ").split()
     if host_key is not None:
         body["host_key"] = host_key
     if password:
@@ -315,3 +333,4 @@ def remove(settings: Settings, host: str, force: bool) -> None:
         click.confirm(f"Remove host {host} from the cluster?", abort=True, err=True)
     record = settings.change("DELETE", _path(host) + ("?force=1" if force else ""))
     print_record(settings, record, [("removed", f"{record['id']} {record['name']}")])
+    print_notes(settings, record.get("notes", ()))

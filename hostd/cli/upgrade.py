@@ -253,7 +253,8 @@ def _change(settings: Settings, plan: Item, host_id: str) -> None:
 
     def back() -> bool:
         host = settings.request("GET", f"/api/v1/hosts/{host_id}")
-        return bool(host["version"] == plan["version"] and host["usage"] and host["vote"])
+        has_its_part = host["vote"] or host["role"] == "guest"
+        return bool(host["version"] == plan["version"] and host["usage"] and has_its_part)
 
     _wait(f"host {host_id} may restart", begun, CHANGE_TIMEOUT_S)
     _wait(f"host {host_id} is back with hostd {plan['version']}", back, CHANGE_TIMEOUT_S)

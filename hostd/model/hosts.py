@@ -275,9 +275,13 @@ class HostInfo(Reply, frozen=True, kw_only=True):
     version: str = ""
     """Of hostd there; empty: it cannot be reached."""
     notes: list[str] = []
-    """In the reply to a drain: what that does to the work on the host."""
+    """In the reply to a drain: what that does to the work on the host. To a removal: what stays."""
     conditions: list[ConditionInfo] = []
     """Its disks and mounts that stall or fail."""
+    users: list[str] | None = None
+    """Of a rented machine: the users and groups whose work it may run; empty: all."""
+    why_unreachable: str = ""
+    """Of a rented machine that is not connected: what the leader's SSH connection has met."""
 
 
 class HostChange(Record, frozen=True, kw_only=True):
@@ -362,8 +366,11 @@ class HostAddition(Record, frozen=True, kw_only=True):
     """Of the user; None: the SSH keys of the leader's root."""
     host_key: Annotated[str, Meta(pattern=r"^SHA256:[A-Za-z0-9+/]{43}$")] | None = None
     """Fingerprint of the machine, when its key is not in known_hosts."""
-    role: Literal["member", "worker"] = "member"
+    role: Literal["member", "worker", "guest"] = "member"
+    """A guest needs no way to the lab, which reaches it through its SSH port."""
     labels: LabelMap = {}
+    users: Annotated[tuple[str, ...], Meta(max_length=1_000)] | None = None
+    """The users and groups whose work a guest may run; empty: all. None: all, or as before."""
 
 
 class HostAdditionEvent(Reply, frozen=True, kw_only=True):

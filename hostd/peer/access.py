@@ -54,6 +54,7 @@ SERVICES: Mapping[str, Caller] = {
     "access.holds": _LAB,
     "build.place": _LAB,
     "cloud.credentials": _LAB,  # And there for members only.
+    "cloud.dismiss": _LAB,
     "cloud.lease": _LAB,
     "cloud.notice": _LAB,
     "cloud.probe": _LAB,

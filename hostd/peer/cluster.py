@@ -145,6 +145,7 @@ class Cluster:
         self._port: HostsPort | None = None
         self._offers: list[Callable[[Peers], None]] = []
         self._removed: set[HostId] = set()
+        self._tunnels: dict[HostId, str] = {}
         self._applied = -1
         self._founding = asyncio.Lock()
         self._admitting = asyncio.Lock()
@@ -278,16 +279,31 @@ class Cluster:
         if self.hosts != before:
             self.hosts_changed()
         if self.peers is not None and not self.is_guest:
-            self.peers.know(self._addresses())
+            self.peers.know(self._dialled_addresses())
+
+    def use_tunnels(self, tunnels: dict[HostId, str]) -> None:
+        """Dial the rented machines at these addresses on this host's loopback."""
+        self._tunnels = tunnels
+        if self.peers is not None and not self.is_guest:
+            self.peers.know(self._dialled_addresses())
+
+    def _dialled_addresses(self) -> dict[HostId, str]:
+        tunnels = {key: where for key, where in self._tunnels.items() if key in self.hosts}
+        return self._addresses() | tunnels
 
     def _addresses(self) -> dict[HostId, str]:
         """Where the others are; the state of a host that has just joined does not know them."""
-        addresses = {row.id: row.address for row in self.hosts.values() if row.address}
+        addresses = self._direct_addresses()
         path = self._config.data_dir / HOSTS
         if self.host_id not in addresses and path.exists():
             told = msgspec.json.decode(path.read_bytes(), type=dict[HostId, str])
             addresses = {**told, **addresses}
         return addresses
+
+    def _direct_addresses(self) -> dict[HostId, str]:
+        """Rented machines are left out, because their addresses are those of their sshd."""
+        rows = self.hosts.values()
+        return {row.id: row.address for row in rows if row.address and row.rental is None}
 
     async def _record_hosts(self) -> None:
         """Write into the state who and where the hosts are, as they say themselves. Leader only."""
@@ -445,7 +461,7 @@ class Cluster:
             self._tasks.create_task(self.contact.keep_saved())
             self.peers.watch(self._connection_changed)
             self._tasks.create_task(self._keep_greeting(self.peers))
-            self.peers.know(self._addresses())
+            self.peers.know(self._dialled_addresses())
 
     def versions(self) -> dict[HostId, str]:
         """Of hostd on the hosts that can be reached, this one included; guests are left out."""
@@ -708,7 +724,7 @@ class Cluster:
             host_id=host_id,
             role=str(role),
             certificate=certificate,
-            hosts={row.id: row.address for row in self.hosts.values() if row.address},
+            hosts=self._direct_addresses(),
             files={name: path.read_text() for name, path in paths.items() if path.exists()},
             engine=self._store.engine,
             name=name,

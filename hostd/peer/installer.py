@@ -27,6 +27,19 @@ PACKAGE = Path(hostd.__file__).parent
 SCRIPT = "install.sh"
 CLIENT_SCRIPT = "client.sh"
 VERSION = hostd.__version__
+_REACHES_LAB = """\
+lab={address} reached=0
+curl -sk -o /dev/null --max-time 10 --pinnedpubkey {pin} "https://$lab/ca.crt" </dev/null ||
+    reached=$?
+case $reached in 6 | 7 | 28)
+    echo "error: this machine cannot reach the lab at $lab"
+    echo "hint: open that port for it; a machine outside the lab's network needs none if you add\
+ it with hostctl host add --role guest"
+    exit 5
+esac
+"""
+"""Fails early if curl cannot resolve the name (6), cannot connect (7) or runs out of time (28).
+The installer explains every other failure."""
 _TIMESTAMP = (2020, 1, 1, 0, 0, 0)
 """Of every file: the same version gives the same bytes on every host."""
 
@@ -203,4 +216,5 @@ def install_command(address: str, curl_pin: str, token: str) -> str:
 def join_script(address: str, curl_pin: str, token: str) -> str:
     """The installer with its arguments inside, so that the token is on no command line."""
     arguments = f"set -- --yes --join {address} --token {shlex.quote(token)}\n"
-    return arguments + install_script(address, curl_pin)
+    check = _REACHES_LAB.format(address=shlex.quote(address), pin=shlex.quote(curl_pin))
+    return arguments + check + install_script(address, curl_pin)

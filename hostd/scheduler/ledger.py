@@ -52,7 +52,9 @@ class Host:
     offers: tuple[str, ...] = ()
     """Its settings that let containers have its network or devices."""
     site: str = LAB
-    """Of a cloud instance its pool; ALL_POOLS if it has none."""
+    """Of a cloud instance its pool, of a rented machine its own id; else ALL_POOLS for a guest."""
+    rented_for: tuple[str, ...] | None = None
+    """The users and groups that may use a rented machine, or () for all. Other hosts have None."""
     closed: str = ""
     """Why it takes no work, to follow "is": ``cordoned (fan swap)``. Empty: it takes work."""
     is_reachable: bool = True

@@ -218,7 +218,10 @@ class Allocator:
 
     def set_cloud(self, cloud: Cloud) -> None:
         """From now on there are these pools, and only their ready instances take work."""
-        before, self.cloud = self.cloud, cloud
+        guests = self._guests.values()
+        rented = {each.id: each.rented_for for each in guests if each.rented_for is not None}
+        before = self.cloud
+        self.cloud = cloud = replace(cloud, rented=rented)
         self._forecaster.is_stale |= len(before.instances) != len(cloud.instances)
         if self._demand.fit.note(cloud, self._clock.wall_us()) or before.terms != cloud.terms:
             self._place_anew()
@@ -679,6 +682,8 @@ class Allocator:
         """Add a host, or replace what is known of it."""
         if is_guest(host.id):
             self._guests[host.id] = host
+            if host.rented_for != self.cloud.rented.get(host.id):
+                self.set_cloud(self.cloud)
             host = self.cloud.host_of(host)
         known = self.ledger.accounts.get(host.id)
         before = known.host if known is not None else None
@@ -704,7 +709,10 @@ class Allocator:
         self.ledger.remove_host(host_id)
         self._note_hosts()
         self._changed()
-        if not is_guest(host_id):  # Pools replace their instances.
+        is_rented = host_id in self.cloud.rented
+        if is_rented:
+            self.set_cloud(self.cloud)
+        if is_rented or not is_guest(host_id):  # Pools replace their instances.
             self._refuse_stranded_waiters()
 
     def _refuse_stranded_waiters(self) -> None:

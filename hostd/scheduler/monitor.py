@@ -280,6 +280,7 @@ class HostMonitor:
             name=row.name if row is not None else "this host" if is_here else host_id,
             former_names=row.former_names if row is not None else (),
             labels=row.labels if row is not None else {},
+            rented_for=row.rental.users if row is not None and row.rental is not None else None,
             offers=report.offers if report is not None else (HOST_NETWORK, RDMA),  # It may.
             capacity=self._capacity(report) if report is not None else NOTHING,
             closed=closed or absence or self.why_avoided(host_id),

@@ -144,9 +144,7 @@ class PoolState:
 
     def admits(self, owner: str, rules: Rules) -> bool:
         """Whether somebody is among its users."""
-        users, top = self.pool.users, rules.top(owner)
-        is_member = top.kind == "group" and (top.name in users or f"@{top.name}" in users)
-        return not users or owner in users or is_member
+        return is_among(owner, self.pool.users, rules)
 
 
 Threshold = Callable[[AllocationRequest, PoolState], str]
@@ -176,10 +174,12 @@ class InstanceState(NamedTuple):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Cloud:
-    """All pools and instances."""
+    """All pools, instances and rented machines."""
 
     pools: Mapping[str, PoolState] = field(default_factory=dict)
     instances: Sequence[InstanceState] = ()
+    rented: Mapping[HostId, tuple[str, ...]] = field(default_factory=dict)
+    """Who may use each rented machine. The allocator fills this in from its hosts."""
 
     def of_pool(self, name: str) -> list[InstanceState]:
         """The instances of one pool."""
@@ -188,7 +188,8 @@ class Cloud:
     @property
     def terms(self) -> list[object]:
         """All that decides where a request may run."""
-        return [(p.pool, p.machines, p.is_removed, p.barred) for p in self.pools.values()]
+        pools = [(p.pool, p.machines, p.is_removed, p.barred) for p in self.pools.values()]
+        return [*pools, self.rented]
 
     def booting(self) -> list[tuple[int, Host]]:
         """When each instance that boots is expected to be ready, and the host that it will be."""
@@ -211,6 +212,8 @@ class Cloud:
 
     def host_of(self, guest: Host) -> Host:
         """A guest with its site, and closed unless its launch is ready for work."""
+        if guest.rented_for is not None:
+            return replace(guest, site=guest.id)
         instance = next((each for each in self.instances if each.host_id == guest.id), None)
         if instance is None:
             closed = "no instance of a pool" if self.pools else guest.closed
@@ -238,21 +241,38 @@ class Cloud:
         """Those of them that its owner may use."""
         return [each for each in self.named(request) if each.admits(request.owner, rules)]
 
+    def named_rented(self, request: AllocationRequest) -> list[HostId]:
+        """Return the rented machines that a request means, whoever asks.
+
+        They have no provider or region. Scavengers may use them, since their work costs nothing.
+        """
+        wish = request.cloud
+        if wish.cloud not in ("auto", "only") or wish.regions or request.count > 1:
+            return []
+        return list(self.rented)
+
+    def usable_rented(self, request: AllocationRequest, rules: Rules) -> list[HostId]:
+        """Return those of them that its owner may use."""
+        named = self.named_rented(request)
+        return [each for each in named if is_among(request.owner, self.rented[each], rules)]
+
     def placed(self, request: AllocationRequest, rules: Rules) -> AllocationRequest:
         """The request, with the sites that it must avoid at present.
 
         A ``cloud=`` or ``region=`` that no pool can fulfil means the lab, as it does without pools.
         """
         wish, before = request.cloud, request.constraints
-        if not (self.pools or before.avoided) and wish.cloud == "auto" and not wish.regions:
+        sites: list[str] = [*self.pools, *self.rented]
+        if not (sites or before.avoided) and wish.cloud == "auto" and not wish.regions:
             return request
         usable = self.usable(request, rules)
         is_only = wish.cloud == "only" or (
             wish.is_choice and any(one.suits(request) for each in usable for one in each.machines)
         )
         open_to = {each.pool.name for each in usable if request.owner not in each.barred}
-        avoided = tuple(name for name in self.pools if name not in open_to)
-        if not open_to and (self.pools or wish.is_choice or wish.cloud == "never"):
+        open_to.update(self.usable_rented(request, rules))
+        avoided = tuple(name for name in sites if name not in open_to)
+        if not open_to and (sites or wish.is_choice or wish.cloud == "never"):
             avoided = (ALL_POOLS,)
         avoided += (LAB,) if is_only else ()
         if avoided == before.avoided:
@@ -265,20 +285,24 @@ class Cloud:
         """Of the hosts and of those that pools could launch, the ones that a request may ever use.
 
         Raises:
-            NoCapacityError: it runs only in the cloud, and has no pool.
+            NoCapacityError: it runs only in the cloud, and has no pool or rented machine.
         """
         named = list(self.named(request))
         # Functions are checked before their owner is known.
         pools = self.usable(request, rules) if request.owner else named
-        if request.cloud.cloud == "only" and not pools:
+        named_rented = self.named_rented(request)
+        rented = self.usable_rented(request, rules) if request.owner else named_rented
+        if request.cloud.cloud == "only" and not (pools or rented):
             why = "there is no pool for it"
+            if named_rented:
+                why = f"{request.owner} may not use any rented machine"
             if named:
                 why = f"{request.owner} may not use pool {named[0].pool.name}"
             raise NoCapacityError(
                 f"{request.title} shall run only in the cloud, but {why}",
                 hint="hostctl cloud list shows the pools; an administrator adds or changes them",
             )
-        sites = {each.pool.name for each in pools}
+        sites = {each.pool.name for each in pools}.union(rented)
         if request.cloud.cloud != "only":
             sites.add(LAB)
         if not self.pools and request.cloud.cloud != "never":
@@ -292,7 +316,8 @@ class Cloud:
         """What the cloud does for a request that waits, or why nothing; empty: it is no option."""
         suited = [p for p in self.named(request) if any(m.suits(request) for m in p.machines)]
         if not suited:
-            return "no pool has a machine for it" if request.cloud.cloud == "only" else ""
+            needs_pool = request.cloud.cloud == "only" and not self.usable_rented(request, rules)
+            return "no pool has a machine for it" if needs_pool else ""
         told = (
             self._told(each, request, rules, threshold, now_us) for each in suited[:POOLS_TOLD_MAX]
         )
@@ -338,6 +363,13 @@ class Cloud:
             return f"the cloud refused {refused}; pool {pool.name} tries again in {again_s:.0f} s"
         wait = threshold(request, state)
         return f"pool {pool.name} launches an instance if it would wait over {wait}"
+
+
+def is_among(owner: str, users: Sequence[str], rules: Rules) -> bool:
+    """Return whether a list of users and groups names somebody. An empty one names everybody."""
+    top = rules.top(owner)
+    is_member = top.kind == "group" and (top.name in users or f"@{top.name}" in users)
+    return not users or owner in users or is_member
 
 
 def first_cost(offer: Offer) -> float:

@@ -50,7 +50,7 @@ from hostd.store.access import (
 )
 from hostd.store.change import Apply, Change, Domain
 from hostd.store.cloud import cloud_state as cloud
-from hostd.store.cloud import former_workers, guests
+from hostd.store.cloud import former_workers, guests, rented
 from hostd.store.files import (
     attempt_files,
     attempt_results,
@@ -129,6 +129,7 @@ DOMAINS: tuple[Domain, ...] = (
     cloud.DOMAIN,
     cloud.TRAFFIC_DOMAIN,
     guests.DOMAIN,
+    rented.DOMAIN,
     former_workers.DOMAIN,
     lineage.DOMAIN,
     dicts.LENGTHS_DOMAIN,

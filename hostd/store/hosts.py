@@ -12,6 +12,7 @@ import msgspec
 from hostd.errors import AuthError, ConflictError, NotFoundError
 from hostd.ids import HostId
 from hostd.store.change import Change, Domain, Reject
+from hostd.store.cloud.rented import Rental
 from hostd.store.lab.former_names import record_name
 from hostd.store.reading import Reader
 
@@ -281,6 +282,8 @@ class HostRow:
     """Both of a guest, as in ``guests.TABLES``."""
     former_names: tuple[str, ...] = ()
     """The names that it has had, and that no host has taken since."""
+    rental: Rental | None = None
+    """Only a guest that an admin has added over SSH has one."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -309,6 +312,7 @@ def _host_row(row: Any) -> HostRow:
         site=row[10] or "",
         private_address=row[11] or "",
         former_names=tuple(msgspec.json.decode(row[12])),
+        rental=msgspec.json.decode(row[13], type=Rental) if row[13] else None,
     )
 
 
@@ -328,8 +332,8 @@ class Hosts:
         rows = await self._reader.rows(
             "SELECT hosts.*, site, private_address, (SELECT json_group_array(f.name)"
             " FROM former_host_names f WHERE f.host_id = hosts.id"
-            " AND f.name NOT IN (SELECT name FROM hosts WHERE state != 'removed'))"
-            " FROM hosts LEFT JOIN guests USING (id)"
+            " AND f.name NOT IN (SELECT name FROM hosts WHERE state != 'removed')), r.content"
+            " FROM hosts LEFT JOIN guests USING (id) LEFT JOIN rented_machines r USING (id)"
             " ORDER BY joined_at_us, id"
         )
         return [host for host in map(_host_row, rows) if removed or host.state != "removed"]

@@ -43,8 +43,8 @@ function Label({ host }) {
   <//>`;
 }
 
-/** A guest has the long id of its launch for a name. @param {any} host */
-const nameOf = ({ id, name, role }) => (role !== "guest" ? html`<a href=${`/hosts/${id}`}>${name}</a>`
+/** An instance has the long id of its launch for a name. A rented machine has `users`, and no launch. @param {any} host */
+const nameOf = ({ id, name, role, users }) => (role !== "guest" || users ? html`<a href=${`/hosts/${id}`}>${name}</a>`
   : html`<a href=${`/hosts/${id}`} title=${name}>${name.replace(/^vm-\w{22}/, "vm-…")}</a> <a class="mark" href=${`/cloud/${name}`} aria-label=${`Cloud instance of ${name}`}>cloud</a>`);
 
 /** @param {api.HostInfo} host */

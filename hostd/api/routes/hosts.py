@@ -16,7 +16,7 @@ from hostd.control.gpus import gpu_watch
 from hostd.control.gpus.gpus import GPUViews
 from hostd.control.hosts.hosts import Hosts
 from hostd.control.hosts.membership import Membership
-from hostd.errors import Error, to_problem
+from hostd.errors import Error, InvalidError, to_problem
 from hostd.ids import HostId
 from hostd.model import (
     GPUInfo,
@@ -169,37 +169,43 @@ async def drop_token(hosts: Hosts, request_id: RequestId, ref: str) -> web.Respo
     event="added a host over SSH",
 )
 async def add_host(
-    config: Config, cluster: Cluster, request: web.Request, wanted: HostAddition
+    config: Config, cluster: Cluster, hosts: Hosts, request: web.Request, wanted: HostAddition
 ) -> web.StreamResponse:
     """Install hostd on a machine over SSH and let it join."""
     # 100 ms that no other request needs.
     from hostd.cloud.bootstrap.ssh import Login, run_script  # noqa: PLC0415
 
     login = Login.parse(wanted.target, password=wanted.password, fingerprint=wanted.host_key)
-    script = await cluster.join_script(role=wanted.role, labels=wanted.labels)
-    known = config.data_dir / "ssh" / "known_hosts"
-    before = frozenset(cluster.hosts)
+    if wanted.users is not None and wanted.role != "guest":
+        raise InvalidError(
+            f"a {wanted.role} runs everybody's work, so it has no list of users",
+            hint="leave out --user, or add --role guest",
+        )
     loop, lines = asyncio.get_running_loop(), asyncio.Queue[str | None]()
 
     def tell(text: str | None) -> None:
         loop.call_soon_threadsafe(lines.put_nowait, text)
 
-    def work() -> None:
-        try:
-            run_script(login, script, known=known, line=tell)
-        finally:
-            tell(None)
+    async def add() -> HostId:
+        if wanted.role == "guest":
+            return await hosts.rented.add(wanted, tell)
+        script = await cluster.join_script(role=wanted.role, labels=wanted.labels)
+        known = config.data_dir / "ssh" / "known_hosts"
+        before = frozenset(cluster.hosts)
+        await asyncio.to_thread(run_script, login, script, known=known, line=tell)
+        return await cluster.wait_new(before)
 
     response = await start_lines(request)
-    installing = loop.run_in_executor(None, work)
-    while (text := await lines.get()) is not None:
-        await response.write(line_of(HostAdditionEvent(type="line", text=text)))
+    adding = loop.create_task(add())
+    adding.add_done_callback(lambda _: tell(None))
     try:
-        await installing
-        host_id = await cluster.wait_new(before)
-        event = HostAdditionEvent(type="done", host_id=host_id)
+        while (text := await lines.get()) is not None:
+            await response.write(line_of(HostAdditionEvent(type="line", text=text)))
+        event = HostAdditionEvent(type="done", host_id=await adding)
     except Error as error:
         event = HostAdditionEvent(type="failed", text=error.text, problem=to_problem(error))
+    finally:
+        adding.cancel()
     await response.write(line_of(event))
     return response
 

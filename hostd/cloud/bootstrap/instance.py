@@ -1,10 +1,14 @@
-"""What the daemon of an instance does for the leader: the lease, spot notices, the sshd's end."""
+"""What the daemon of an instance does for the leader: the lease, spot notices, the sshd's end.
+
+A rented machine has none of these. Its daemon removes hostd when the lab dismisses the machine.
+"""
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
 import math
+import shlex
 import subprocess
 import time
 from pathlib import Path
@@ -16,15 +20,20 @@ from hostd.cloud.bootstrap.boot import Notice
 from hostd.cloud.bootstrap.link import ASSUMED_BYTES_PER_S, offer_probe
 from hostd.cloud.bootstrap.spot import EC2_NOTICE_S, GCE_NOTICE_S, read_notice
 from hostd.cloud.bootstrap.user_data import LEASE_FILE, SEAL_SCRIPT
+from hostd.config import DEFAULT_PATH
 from hostd.errors import ExecutionError
 from hostd.model.cloud import ProviderName
+from hostd.peer.upgrade import installed_in
 
 if TYPE_CHECKING:
     from hostd.clock import Clock
     from hostd.peer import Peers
 
 LEASE, NOTICE, SEAL = "cloud.lease", "cloud.notice", "cloud.seal"
+DISMISS = "cloud.dismiss"
 SEAL_TIMEOUT_S = 30.0
+DISMISS_AFTER_S = 2
+"""The daemon goes on for this long, so that its answer reaches the lab."""
 
 
 class Lease(msgspec.Struct, frozen=True):
@@ -44,6 +53,12 @@ class NoticeAnswer(msgspec.Struct, frozen=True):
     """What it said."""
 
     notice: Notice | None
+
+
+class Dismissal(msgspec.Struct, frozen=True):
+    """The lab is about to remove this host."""
+
+    keeps_data: bool
 
 
 class Nothing(msgspec.Struct, frozen=True):
@@ -106,6 +121,7 @@ def offer_instance(clock: Clock, peers: Peers, end: MachineEnd | None = None) ->
     peers.answer(LEASE, Lease, lambda _, lease: _write_lease(lease))
     peers.answer(NOTICE, NoticeQuestion, lambda _, question: notice(question))
     peers.answer(SEAL, Nothing, lambda _, __: asyncio.to_thread(_seal))
+    peers.answer(DISMISS, Dismissal, lambda _, order: asyncio.to_thread(_uninstall_soon, order))
 
 
 async def _write_lease(lease: Lease) -> Nothing:
@@ -113,6 +129,21 @@ async def _write_lease(lease: Lease) -> Nothing:
     new = Path(f"{LEASE_FILE}.new")
     new.write_text(f"{math.floor(_uptime_s() + lease.seconds)}\n")
     new.replace(LEASE_FILE)
+    return Nothing()
+
+
+def _uninstall_soon(order: Dismissal) -> Nothing:
+    """Run the uninstaller in a unit of its own, which outlives the daemon that it stops."""
+    if (prefix := installed_in()) is None:
+        raise ExecutionError("hostd was not installed here by install.sh")
+    uninstall = [str(prefix / "uninstall.sh"), "--yes", *(["--keep-data"] * order.keeps_data)]
+    script = f"sleep {DISMISS_AFTER_S}; rm -f {DEFAULT_PATH}; exec {shlex.join(uninstall)}"
+    command = ["systemd-run", "--quiet", "--collect", "--unit=hostd-dismissal", "sh", "-c", script]
+    done = subprocess.run(
+        command, capture_output=True, text=True, timeout=SEAL_TIMEOUT_S, check=False
+    )
+    if done.returncode:
+        raise ExecutionError(f"the uninstaller did not start: {done.stderr.strip()}")
     return Nothing()
 
 

@@ -72,9 +72,12 @@ def wait_for_gpus(wanted: int, root: Path, wait_s: float) -> None:
 
 
 def accept(config: Config, welcome: Welcome) -> None:
-    """Prepare the first start of the daemon."""
-    lines = (f"{key} = {json.dumps(value)}\n" for key, value in welcome.settings.items())
-    DEFAULT_PATH.write_text("".join(lines))
+    """Prepare the first start of the daemon. A guest that has run keeps its edited settings."""
+    id_file = config.data_dir / "host-id"
+    has_run = id_file.exists() and id_file.read_text().strip() == welcome.admission.host_id
+    if not (has_run and DEFAULT_PATH.exists()):
+        lines = (f"{key} = {json.dumps(value)}\n" for key, value in welcome.settings.items())
+        DEFAULT_PATH.write_text("".join(lines))
     save_admission(config.data_dir, welcome.admission)
 
 

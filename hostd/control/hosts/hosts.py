@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from hostd.allocations.single_attempts import SingleAttempts
 from hostd.clock import Clock
+from hostd.cloud.rented.machines import RentedMachines
 from hostd.control.hosts.conditions import conditions_of
 from hostd.control.objects.repeats import repeatable
 from hostd.control.storage.copy_reports import CopyReports
@@ -37,6 +38,7 @@ class Hosts:
     metrics: Metrics
     guards: WorkGuards
     copy_reports: CopyReports
+    rented: RentedMachines
 
     def info_of(self, row: HostRow) -> HostInfo:
         """A host as the API shows it."""
@@ -64,6 +66,8 @@ class Hosts:
             conditions=conditions_of(self.cluster, row.id),
             usage=self.metrics.usage(row.id),
             version=hello.version if hello else self.cluster.versions().get(row.id, ""),
+            users=list(row.rental.users) if row.rental is not None else None,
+            why_unreachable="" if is_connected else self.rented.problem_of(row.id),
         )
 
     async def change(self, ref: str, wanted: HostChange) -> HostInfo:
@@ -96,8 +100,9 @@ class Hosts:
         host = await self.store.hosts.find(ref)
         if len(await self.store.hosts.all()) == 1:
             raise ConflictError(f"host {host.id} is the only one of its cluster")
-        if not force and not is_guest(host.id):
+        if not force and (host.rental is not None or not is_guest(host.id)):
             await self.guards.check_files_saved(host, "--force removes the host without them")
+        if not force and not is_guest(host.id):
             await self.copy_reports.require_other_copies(host)
             for volume in await self.store.live_volumes.claimed():
                 if volume.host_id == host.id and not volume.is_saved:
@@ -107,8 +112,11 @@ class Hosts:
                         hint="hostd leave on that host loses nothing; --force takes the copy",
                     )
         await self.guards.release_host(host.id)
-        await self.cluster.remove(host, request_id, self.info_of(host))
-        return self.info_of(host)
+        notes = await self.rented.dismiss(host, keeps_data=force) if host.rental else []
+        await self.cluster.remove(host, request_id, replace(self.info_of(host), notes=notes))
+        if host.rental is not None:
+            await self.rented.forget(host.id)
+        return replace(self.info_of(host), notes=notes)
 
     @repeatable
     async def drop_token(self, request_id: str, token_id: str) -> None:

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from hostd.errors import ConflictError, Error
-from hostd.ids import Digest, HostId
+from hostd.ids import Digest, HostId, is_guest
 from hostd.model import BundleRef, HostUpgrade, HostVersionChange, UpgradePlan
 from hostd.peer import Cluster, Upgrades
 from hostd.peer.storage.copies import Copies
@@ -46,7 +46,11 @@ class ClusterUpgrades:
     host_upgrades: Upgrades
 
     async def plan(self, data: bytes) -> UpgradePlan:
-        """The hosts that lack the version of a wheel, or the newest one here; the leader last."""
+        """The hosts that lack the version of a wheel, or the newest one here.
+
+        The leader is the last of the lab. Rented machines follow it, since a guest puts its
+        queries to the leader and so must not be the newer of the two.
+        """
         if data:
             version, schema = await asyncio.to_thread(check_bundle, data, self.store.schema)
             bundle = Bundle(version, await self.copies.put(data))
@@ -54,21 +58,29 @@ class ClusterUpgrades:
             bundle = await self._newest()
             path = await self.host_upgrades.have(bundle)
             _, schema = await asyncio.to_thread(check_bundle, path, self.store.schema)
-        versions = self.cluster.versions()
+        versions = self._versions()
         hosts = await self._upgradable()
         old = [row.id for row in hosts if versions.get(row.id, bundle.version) != bundle.version]
         return UpgradePlan(
             version=bundle.version,
             digest=bundle.digest,
-            hosts=sorted(old, key=lambda host_id: host_id == self.host_id),
+            hosts=sorted(old, key=lambda host_id: (is_guest(host_id), host_id == self.host_id)),
             away=[row.id for row in hosts if row.id not in versions],
             schema=self.store.schema,
             new_schema=schema,
         )
 
     async def _upgradable(self) -> list[HostRow]:
-        """All hosts but guests, which keep their version for their short lives."""
-        return [row for row in await self.store.hosts.all() if row.role != "guest"]
+        """All hosts but the instances of pools, which keep their version for their short lives."""
+        return [row for row in await self.store.hosts.all() if row.role != "guest" or row.rental]
+
+    def _versions(self) -> dict[HostId, str]:
+        """Return the versions of the lab's hosts and the rented machines that can be reached."""
+        versions, peers = self.cluster.versions(), self.cluster.peers
+        for row in self.cluster.hosts.values():
+            if row.rental and peers is not None and (hello := peers.hello_of(row.id)):
+                versions[row.id] = hello.version
+        return versions
 
     async def _newest(self) -> Bundle:
         versions = self.cluster.versions()
@@ -85,7 +97,7 @@ class ClusterUpgrades:
         return list(await asyncio.gather(*(self._progress(row) for row in rows)))
 
     async def _progress(self, row: HostRow) -> HostUpgrade:
-        version = self.cluster.versions().get(row.id, "")
+        version = self._versions().get(row.id, "")
         progress = Progress()
         if row.id == self.host_id:
             progress = await self.host_upgrades.tell()
@@ -110,14 +122,14 @@ class ClusterUpgrades:
     async def install(self, wanted: BundleRef) -> None:
         """Begin to install a version on all hosts that can be reached and run another."""
         bundle = await self.host_upgrades.with_chunks(Bundle(wanted.version, Digest(wanted.digest)))
-        for host_id, version in self.cluster.versions().items():
+        for host_id, version in self._versions().items():
             if version != bundle.version:
                 await self._tell(host_id, INSTALL, bundle)
 
     async def change(self, wanted: HostVersionChange) -> HostUpgrade:
         """Let one host start again as the version that was installed there."""
         host = await self.store.hosts.find(wanted.host_id)
-        if self.cluster.versions().get(host.id) != wanted.version:
+        if self._versions().get(host.id) != wanted.version:
             await self._refuse_if_needed(host)
             await self._tell(host.id, CHANGE, Bundle(wanted.version, Digest(wanted.digest)))
         return await self._progress(host)

@@ -728,6 +728,8 @@ class HostInfo(TypedDict):
     version: str
     notes: list[str]
     conditions: list[ConditionInfo]
+    users: list[str] | None
+    why_unreachable: str
 
 class HostMount(TypedDict):
     kind: Literal["host"]

@@ -596,7 +596,7 @@ OPTIONS = (
     Option(
         "cloud",
         "never|auto|only",
-        help="Whether to run in a cloud pool. The default, auto, does so if the lab is full.",
+        help="Whether to run outside the lab. The default, auto, does so if the lab is full.",
         read=cloud,
         is_in_0_1=True,
     ),

@@ -49,7 +49,7 @@ DEFAULTS: dict[str, dict[str, object]] = {
     'GPUUse': {'temperature_c': 0, 'power_w': 0},
     'GitState': {'branch': '', 'changed': [], 'changed_count': 0},
     'HostAdditionEvent': {'text': '', 'host_id': '', 'problem': None},
-    'HostInfo': {'is_leader': False, 'vote': '', 'reason': '', 'labels': {}, 'drain_until_us': 0, 'usage': None, 'version': '', 'notes': [], 'conditions': []},
+    'HostInfo': {'is_leader': False, 'vote': '', 'reason': '', 'labels': {}, 'drain_until_us': 0, 'usage': None, 'version': '', 'notes': [], 'conditions': [], 'users': None, 'why_unreachable': ''},
     'HostMount': {'read_only': False},
     'HostStatus': {'listen': '', 'url': '', 'statistics': {}, 'conditions': []},
     'HostUpgrade': {'state': '', 'wanted': '', 'why': '', 'rollback_copy': None},

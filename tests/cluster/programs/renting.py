@@ -1,0 +1,17 @@
+"""User code for a rented machine."""
+
+import os
+
+import hostd
+
+app = hostd.App("renting")
+
+
+@app.function(labels={"place": "rented"}, secrets=[hostd.Secret.from_name("own")])
+def reversed_secret() -> str:
+    return os.environ["KEY"][::-1]
+
+
+@app.local_entrypoint()
+def main() -> None:
+    print(reversed_secret.remote())
