@@ -7,6 +7,7 @@ from msgspec.structs import replace
 
 from hostd import errors
 from hostd.model.cloud import LaunchRequest
+from hostd.scheduler.request import VolumeUse
 from hostd.store.cloud.cloud_spending import DAY_US
 from hostd.store.cloud.cloud_state import ChangePool
 from tests.sim.cloud_world import NOON_US, World, offers_of, pool_of, require
@@ -16,13 +17,16 @@ EVENTS = 8
 CLEAN_WITHIN_S = 3_000
 """Spare room is kept for 30 min; a launch may take 10, and its absence 5 to prove."""
 NEW_MONTH_US = 20_819 * DAY_US
+VOLUMES = {"small": 2 << 30, "large": 200 << 30}
+MOUNTS = [(), (), (VolumeUse("small"),), (), (VolumeUse("large"),)]
+"""The jobs take these in turn."""
 
 
 def play(seed, *, kill_at=0):
     """One story; raises ViolationError. ``kill_at``: the step at which the leader dies."""
     begin_us = NEW_MONTH_US - 600 * 1_000_000 if seed % 3 == 0 else NOON_US
     world = World(seed, tick_s=TICK_S, begin_us=begin_us, is_like_gce=seed % 2 == 0)
-    world.kill_at = kill_at
+    world.kill_at, world.volumes = kill_at, VOLUMES
     return world.run(_story)
 
 
@@ -74,6 +78,7 @@ def _event(world, chance):
                     cloud=chance.choice(["auto", "auto", "only", "never"]),
                     owner=chance.choice(["ada", "bob"]),
                     time_limit_s=chance.choice([2_400.0, 86_400.0]),
+                    volumes=MOUNTS[len(world.jobs) % len(MOUNTS)],
                 )
         elif kind == "stray":
             stray = region.make(_stray(pool, len(region.machines)))

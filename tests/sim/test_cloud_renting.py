@@ -191,7 +191,8 @@ def test_plain_gpus_prefer_as_much_memory_as_the_labs_cards_have(cards, offered,
 async def test_traffic_is_charged_once_to_pool_and_user_through_restarts(world):
     world.put(pool_of())
     machine = await started(world, world.submit(HOUR, cloud="only"))
-    for count in (100 * GB, 10 * GB):  # The instance's daemon restarts between them.
+    # A transfer is broken off, and then the instance's daemon restarts.
+    for count in (100 * GB, 99 * GB, 10 * GB):
         world.sent[machine.host_id] = count
         await world.wait(60)
     world.kill_leader(1)

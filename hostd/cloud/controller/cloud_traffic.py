@@ -48,10 +48,12 @@ class Traffic:
         if row.payers:
             meter.payers = {each.user: each.part for each in row.payers}
         if reported := self._parts.lab.sent_to_lab_bytes(row.host_id):
-            if reported < meter.reported:
+            # A count also falls a little when a transfer is broken off. That is no restart.
+            if reported < meter.reported / 2:
                 meter.earlier += meter.reported
-            meter.reported = reported
-            meter.earlier = max(meter.earlier, row.sent_to_lab_bytes - reported)
+                meter.reported = 0
+            meter.reported = max(meter.reported, reported)
+            meter.earlier = max(meter.earlier, row.sent_to_lab_bytes - meter.reported)
         return max(meter.earlier + meter.reported, row.sent_to_lab_bytes)
 
     def is_due(self, row: LaunchRow) -> bool:
