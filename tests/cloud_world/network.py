@@ -103,6 +103,11 @@ class Network:
         rules = "; ".join(["flush set ip cloud open", *lines])
         _run("ip", "netns", "exec", self.cloud, "nft", rules)
 
+    def open_the_lab(self) -> None:
+        """Let instances dial the lab's hosts."""
+        _run("ip", "netns", "exec", self.router, "nft", "flush chain ip router in")
+        _ip("route add 172.31.0.0/24 via 198.51.100.2", netns=self.router)
+
     def plug(self, number: int, machine: Machine) -> None:
         """Give an instance its cable."""
         _ip(

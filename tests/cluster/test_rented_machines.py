@@ -182,6 +182,17 @@ def test_adding_a_machine_again_mends_a_deleted_key_and_a_daemon_that_is_off():
         assert guests(world) == []
 
 
+def test_a_machine_that_reaches_the_lab_joins_as_a_worker_and_cannot_be_a_guest_too():
+    with World("gcp") as world:
+        rented = RentedMachine(world)
+        world.network.open_the_lab()
+        added = rented.add("--role", "worker")
+        assert added.returncode == 0, added.stderr
+        assert [each["role"] for each in world.get("hosts")["items"]] == ["member", "worker"]
+        assert "hostd of its own" in rented.add("--role", "guest").stderr
+        assert rented.authorized_keys() == [OWN_KEY]
+
+
 def test_an_unfit_machine_is_refused_with_the_reason_and_is_left_as_it_was():
     with World("gcp") as world:
         rented = RentedMachine(world)
