@@ -2,8 +2,13 @@
 
 from __future__ import annotations
 
-import pytest
+import hashlib
+import os
 
+import pytest
+from blake3 import blake3
+
+from hostd.fs.chunks import BIG_BLOB_MIN
 from tests.cluster.guests import _daemon, lab_with_guests
 from tests.cluster.lab import wait_for
 
@@ -40,3 +45,27 @@ def test_the_second_guest_gets_a_jobs_first_reads_in_batches_and_upgrades_leave_
             listed = {each["id"] for each in lab.ask("GET", "/upgrade")["items"]}
             assert listed.isdisjoint(each.id for each in lab.guests.values())
             assert "changed" in lab.hostctl("upgrade", "apply")
+
+
+def test_a_job_on_a_guest_reads_files_that_only_the_nas_has(tmp_path):
+    contents = {"small": os.urandom(2_000), "big": os.urandom(BIG_BLOB_MIN + 5)}
+    for directory in ("nas", "set"):
+        (tmp_path / directory).mkdir()
+    for name, content in contents.items():
+        (tmp_path / "set" / name).write_bytes(content)
+    with lab_with_guests("first") as lab:
+        (host,) = lab.members
+        host.stop()
+        host.settings |= {"peer.bucket": str(tmp_path / "nas"), "peer.bucket_owns": "true"}
+        host.start()
+        lab.hostctl("volume", "create", "data")
+        lab.hostctl("volume", "put", "data", str(tmp_path / "set"), "/", timeout_s=300)
+        for content in contents.values():
+            digits = blake3(content).hexdigest()
+            wait_for("the NAS has it", (tmp_path / "nas/blobs" / digits[:2] / digits[2:]).exists)
+            (host.data_dir / "cas/objects" / digits[:2] / digits[2:]).unlink()
+        options = "--name", "read", "--label", "place=first", "--volume", "data:/data:ro"
+        command = "sh", "-c", "sha256sum /data/set/*"
+        lab.hostctl("submit", "--wait", "--no-files", *options, "--", *command, timeout_s=300)
+        log = lab.hostctl("logs", "read")
+        assert all(hashlib.sha256(each).hexdigest() in log for each in contents.values())
