@@ -7,7 +7,7 @@ import secrets
 import shutil
 import tempfile
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
@@ -34,6 +34,8 @@ class Guest:
     name: str
     data_dir: Path
     address: str
+    public_address: str = ""
+    """Where the lab dials it, if that is not its own address."""
 
 
 @dataclass
@@ -95,7 +97,7 @@ async def _admit(data_dir: Path, guests: list[Guest]) -> None:
                 request=make_request(guest.data_dir),
                 name=guest.name,
                 site="site",
-                address=guest.address,
+                address=guest.public_address or guest.address,
                 private_address=guest.address,
                 ends_at_us=int(time.time() + 86_400) * 10**6,
                 labels={"place": guest.name},
@@ -111,9 +113,18 @@ def _daemon(data_dir: Path, address: str = "", **settings: str) -> DaemonProcess
 
 
 @contextmanager
-def lab_with_guests(*names: str, members: int = 1, with_api: bool = False) -> Iterator[GuestLab]:
-    """The first guest has a daemon. The first member leads, and has the base image."""
-    data_dir = shared_data_dir()
+def lab_with_guests(
+    *names: str,
+    members: int = 1,
+    with_api: bool = False,
+    data_dir: Path | None = None,
+    way_to: Callable[[str], str] = lambda address: address,
+) -> Iterator[GuestLab]:
+    """The first guest has a daemon. The first member leads, and has the base image.
+
+    ``way_to`` returns the address at which the lab reaches the address of a guest.
+    """
+    data_dir = data_dir or shared_data_dir()
     directory = Path(tempfile.mkdtemp(prefix="guests-", dir=CACHE))
     with ExitStack() as stack, ThreadPoolExecutor(2) as pool:
         stack.callback(shutil.rmtree, directory, ignore_errors=True)
@@ -121,6 +132,8 @@ def lab_with_guests(*names: str, members: int = 1, with_api: bool = False) -> It
             Guest(HostId(new_id(GUEST_PREFIX)), name, directory / name, f"127.0.0.1:{free_port()}")
             for name in names
         ]
+        for guest in guests:
+            guest.public_address = way_to(guest.address)
         pool.submit(asyncio.run, _admit(data_dir, guests)).result()
         hosts = [
             _daemon(
