@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from hostd.peer.joining import SHARED_BY_ALL
-from tests.bundle import bundle_of
+from tests.bundle import bundle_of, write_bundle
 from tests.cloud_world.instance import LIBRARIES
 from tests.cloud_world.rented import OWN_KEY, PASSWORD, RentedMachine
 from tests.cloud_world.world import World, wait_for
@@ -156,8 +156,10 @@ def upgrade(world, rented):
     world.hostctl("upgrade", "apply", "new.whl")
 
 
-def test_adding_a_machine_again_mends_a_deleted_key_and_a_daemon_that_is_off():
-    with World("gcp") as world:
+def test_adding_a_machine_again_mends_a_deleted_key_and_a_daemon_that_is_off(tmp_path):
+    """This machine is sent a bundle's archive, and the others here the wheel."""
+    write_bundle(tmp_path)
+    with World("gcp", bundles=tmp_path) as world:
         rented = RentedMachine(world)
         rented.add("--role", "guest").check_returncode()
         (guest,) = guests(world)
