@@ -1,7 +1,12 @@
 """Work that waits for a pool, on a real daemon. The instances have no address, and never boot."""
 
+import io
+import os
+from functools import partial
+
 import pytest
 
+import hostd
 from hostd.sdk.cloud_wishes import for_cluster
 from tests.cluster.lab import wait_for
 from tests.daemon_process import DaemonProcess, free_port, shared_data_dir
@@ -59,3 +64,30 @@ def test_a_job_is_told_each_step_and_a_killed_leader_forgets_no_instance(tmp_pat
         assert get("cloud/costs")["days"][-1]["dollars"] > 0
         wait_told("no pool has a machine for it")
         hostctl("job", "cancel", job)
+
+
+def test_explain_shows_the_copying_of_a_volume_or_of_its_mounted_directory(tmp_path, monkeypatch):
+    settings = {"peer.listen": f"127.0.0.1:{free_port()}", "peer.advertise": "127.0.0.1"}
+    with fake_cloud("gcp") as cloud, DaemonProcess(shared_data_dir(), **settings) as daemon:
+        monkeypatch.setenv("HOSTD_SOCKET", str(daemon.socket))
+        words, variables = cloud.add_arguments(tmp_path)
+        words += "--max", "1", "--budget-day", "9", "--burst-after", "1h"
+        daemon.hostctl("cloud", "add", "p", *words, env=variables, check=True)
+        volume = hostd.Volume.from_name("shards", create_if_missing=True)
+        with volume.batch_upload() as upload:
+            for name in ("train/a", "test/b"):
+                upload.put_file(io.BytesIO(bytes(24 << 20)), name)
+        options = {"cpu": os.cpu_count(), "no_files": True, "time": 600}
+        jobs = [hostd.Job.submit("sleep", "600", cloud="never", **options)]
+        for mount, told in (
+            (volume, "4s are for copying 48 MiB of volumes at the assumed 11.9 MiB/s"),
+            (volume.with_mount_options(sub_path="train"), "2s are for copying 24 MiB"),
+        ):
+            jobs.append(hostd.Job.submit("true", volumes={"/v": mount}, **options))
+            explain = partial(daemon.hostctl, "explain", jobs[-1].object_id)
+            wait_for(
+                told, lambda explain=explain, told=told: told in explain().stdout, deadline_s=60
+            )
+        for job in reversed(jobs):
+            job.cancel()
+        assert cloud.machines == []
