@@ -22,6 +22,7 @@ from hostd.backoff import backoff_s
 from hostd.cloud.bootstrap.ssh_client import CONNECT_TIMEOUT_S, FAILURES, Client, fingerprint_of
 from hostd.errors import AuthError, ConnectionError, Error
 from hostd.peer.bulk import GREETING
+from hostd.peer.connection import TCP_NOTSENT_LOWAT
 from hostd.peer.joining import PORT, parse_address
 
 DAEMON = ("127.0.0.1", PORT)
@@ -66,7 +67,7 @@ class Door:
             try:
                 sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
                 sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, SILENCE_S * 1000)
-                sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, QUEUED_BYTES)
+                sock.setsockopt(socket.IPPROTO_TCP, TCP_NOTSENT_LOWAT, QUEUED_BYTES)
                 client.log_in(self.account, place, key=key, sock=sock)
             except BaseException:
                 client.close()
