@@ -15,6 +15,8 @@ from hostd.fs.tree import differences
 
 STORE = tempfile.TemporaryDirectory(prefix="hostd-copy-laws-")
 IMAGES = ImageStore(CAS(Path(STORE.name) / "cas"), Path(STORE.name) / "images")
+MTIME_NS = 1_700_000_000 * 10**9
+"""An entry without a time gets that of the copy, in which two copies differ."""
 
 names = st.sampled_from(["a", "b", "c"])
 paths = st.lists(names, min_size=1, max_size=4).map("/".join)
@@ -40,14 +42,16 @@ def trees(draw):
 def entries(draw, path):
     kind = draw(st.sampled_from(["file", "file", "dir", "symlink"]))
     data = b"new" if kind == "file" else None
-    return Entry(path=path, kind=kind, data=data, target="a" if kind == "symlink" else "")
+    target = "a" if kind == "symlink" else ""
+    return Entry(path=path, kind=kind, data=data, target=target, mtime_ns=MTIME_NS)
 
 
 @st.composite
 def sources(draw):
     name = draw(names)
     if draw(st.booleans()):
-        return Source(name=name, is_directory=False, entries=(Entry(path="", data=b"new"),))
+        file = Entry(path="", data=b"new", mtime_ns=MTIME_NS)
+        return Source(name=name, is_directory=False, entries=(file,))
     below = sorted(draw(st.sets(paths, max_size=4)))
     return Source(
         name=name, is_directory=True, entries=tuple(draw(entries(path)) for path in below)

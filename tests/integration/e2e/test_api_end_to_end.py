@@ -75,7 +75,7 @@ def test_health_needs_no_token(listening):
         ("POST", "/api/v1/builds", b'{"recipe": {"steps": []}}', 422, "invalid"),
         ("GET", "/api/v1/blobs/blake3:..%2f..%2fpasswd", None, 422, "invalid"),
         ("GET", "/api/v1/blobs/blake3:" + "0" * 64, None, 404, "blob_missing"),
-        ("PUT", "/api/v1/blobs/sha256:" + "0" * 64, b"other bytes", 500, "blob_corrupt"),
+        ("PUT", "/api/v1/blobs/sha256:" + "0" * 64, b"other bytes", 422, "blob_corrupt"),
         ("GET", "/api/v1/calls?limit=-1", None, 422, "invalid"),
         ("GET", "/api/v1/calls/fc-1", None, 404, "not_found"),
         ("GET", "/api/v1/logs/ap-00000000000000000000000000", None, 404, "not_found"),
