@@ -5,11 +5,10 @@ beginning of such an escape is spelled ``\x5c``. All else stays as it is, so tha
 is its own spelling, and no two names have the same one.
 
 Standard library only and Python 3.9: the SDK imports this module on laptops and in containers.
+Every container's start loads it, so it imports ``re`` only for the rare names that need it.
 """
 
 from __future__ import annotations
-
-import re
 
 _ESCAPE = rb"\\x(5c|[89a-f][0-9a-f])"
 
@@ -19,6 +18,8 @@ def spell(path: bytes | str) -> str:
     if isinstance(path, str):
         path = path.encode(errors="surrogateescape")
     if b"\\x" in path:
+        import re  # noqa: PLC0415
+
         path = re.sub(_ESCAPE, rb"\\x5cx\1", path)
     return path.decode(errors="backslashreplace")
 
@@ -32,13 +33,17 @@ def unspell(path: str) -> bytes:
 
 
 def _unspell_name(given: bytes) -> bytes:
+    import re  # noqa: PLC0415
+
     name = re.sub(_ESCAPE, lambda found: bytes([int(found[1], 16)]), given)
     return name if spell(name).encode() == given else given
 
 
 def can_spell(path: str) -> bool:
     """Return whether a local path has a spelling. On Windows, it may hold half a surrogate pair."""
-    return path.isascii() or not re.search("[\ud800-\udc7f\udd00-\udfff]", path)
+    return path.isascii() or not any(
+        "\ud800" <= each <= "\udc7f" or "\udd00" <= each <= "\udfff" for each in path
+    )
 
 
 def has_escapes(path: str) -> bool:
@@ -50,5 +55,7 @@ def as_spelled(argument: str) -> str:
     """Return the spelling of a path that a user gave, either as a listing shows it or as bytes."""
     if argument.isascii():
         return argument
+    import re  # noqa: PLC0415
+
     names = argument.split("/")
     return "/".join(spell(name) if re.search("[\udc80-\udcff]", name) else name for name in names)
