@@ -22,7 +22,7 @@ def places_after_a_join(state="active"):
     """The host "new" is connected, and the monitor's loop has not asked for its report yet."""
     rows = {
         name: SimpleNamespace(
-            id=name, name=name, state="active", reason="", former_names=(), labels={}
+            id=name, name=name, state="active", reason="", former_names=(), labels={}, rental=None
         )
         for name in ("here", "new", "off")
     }

@@ -9,10 +9,10 @@ from hostd.errors import NoCapacityError
 
 def set_host(one, state="active", **labels):
     row = SimpleNamespace(
-        id="ho-1", name="gpu1", state=state, labels=labels, reason="", former_names=()
+        id="ho-1", name="gpu1", state=state, labels=labels, reason="", former_names=(), rental=None
     )
     away = SimpleNamespace(
-        id="ho-2", name="attic", state="active", labels={}, reason="", former_names=()
+        id="ho-2", name="attic", state="active", labels={}, reason="", former_names=(), rental=None
     )
     one.cluster.hosts = {row.id: row, away.id: away}
     one.monitor.update()

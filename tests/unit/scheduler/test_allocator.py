@@ -132,7 +132,9 @@ async def test_hosts_bring_their_own_limits_and_those_of_the_released_version_th
         }
     )
     rows = {
-        name: SimpleNamespace(name=name, state="active", reason="", former_names=(), labels={})
+        name: SimpleNamespace(
+            name=name, state="active", reason="", former_names=(), labels={}, rental=None
+        )
         for name in ("here", "old", "new", "away")
     }
     cluster = SimpleNamespace(host_id="here", hosts=rows, peers=peers, leads=False, conditions={})

@@ -25,7 +25,7 @@ class Host:
         return {
             "path": path, "type": "symlink" if path in self.links else "file",
             "size_bytes": len(self.files.get(path, "")), "mtime_ns": THEN_NS, "mode": 0o4750,
-            "target": self.links.get(path, ""), "is_output": False,
+            "target": self.links.get(path, ""), "is_output": False, "tag": "",
         }  # fmt: skip
 
     def versioned_steps(self, *_, **__):
