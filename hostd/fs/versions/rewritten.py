@@ -21,6 +21,10 @@ from hostd.ids import digest
 FILE_BYTES_MIN: Final = 4 << 20
 FILE_BYTES_MAX: Final = 1 << 30
 """Another host's start, and a workspace that follows, must fetch all pieces and join them."""
+ROOM_FACTOR: Final = 10
+"""The disk must have room for so many copies of the file. Each version in pieces leaves a joined
+copy, which nothing names and which stays for the grace period of garbage. A whole file of an
+earlier version or attempt gives way at once."""
 PIECE_BYTES_MIN: Final = 256 << 10
 PIECES_MAX: Final = 192
 """This leaves room for the pieces of later appends."""
@@ -34,6 +38,8 @@ def rewritten_file(node: Node, fd: int, batch: Batch, cas: CAS, before: Node | N
     size = status.st_size
     is_sparse = status.st_blocks * 512 < size // 2  # A whole blob keeps its holes.
     if before is None or is_sparse or not FILE_BYTES_MIN <= size <= FILE_BYTES_MAX:
+        return None
+    if cas.room(cas.disks.home) < ROOM_FACTOR * size:
         return None
     if before.digest is None or not _is_mostly_same(fd, size, cas, before):
         return None

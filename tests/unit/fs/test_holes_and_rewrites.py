@@ -46,6 +46,17 @@ def test_any_series_of_changes_in_place_gives_the_files_content(cas, tmp_path):
     assert in_pieces > 15
 
 
+@pytest.mark.parametrize(("room_mib", "has_pieces"), [(30, False), (100, True)])
+def test_a_changed_file_stays_one_blob_on_a_short_disk(cas, tmp_path, room_mib, has_pieces):
+    """Joined copies of a checkpoint would fill that disk, because they do not give way."""
+    path, weights = tmp_path / "file", os.urandom(6 * MIB)
+    path.write_bytes(b"1" + weights)
+    before = store(cas, path, None)
+    cas.room = lambda _: room_mib * MIB
+    path.write_bytes(b"2" + weights)
+    assert bool(store(cas, path, before).pieces) == has_pieces
+
+
 def test_a_file_that_is_written_anew_stays_one_blob(cas, tmp_path):
     path, node = tmp_path / "file", None
     for _ in range(2):
