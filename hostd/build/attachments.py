@@ -129,9 +129,11 @@ class Attachments:
                 first = await self._bind(f"{name}-{number}", files, stack) if files else None
                 # As in BuildKit, another owner, mode or first content makes another cache.
                 facts = (person, mount.id, mount.uid, mount.gid, mount.mode, files)
+                # Code in containers must not read what its owner's builds have left there.
+                kind = "mount" if order.shares_packages else "mount of code"
                 source = await stack.enter_async_context(
                     self._caches.use(
-                        f"mount {json.dumps(facts)}",
+                        f"{kind} {json.dumps(facts)}",
                         sharing=mount.sharing,
                         mode=0o755 if mount.mode is None else mount.mode,
                         uid=mount.uid,

@@ -73,9 +73,7 @@ class _Graph:
             base = await self._stage(wanted)
             text = f"FROM {base.name}"
         else:
-            base = await self._shop.bases.find(
-                wanted, self._shop.request, self._shop.requester.owner
-            )
+            base = await self._shop.bases.find(wanted, self._shop.request, self._shop.requester)
             text = f"FROM {wanted.image}"
         steps = await asyncio.to_thread(self._plan.steps, base.config, number)
         name = self._plan.name(number)
@@ -92,9 +90,7 @@ class _Graph:
         known = self._stages.get(source.origin)
         if known is None:
             request = BaseRequest(image=source.origin, position=source.position)
-            base = await self._shop.bases.find(
-                request, self._shop.request, self._shop.requester.owner
-            )
+            base = await self._shop.bases.find(request, self._shop.request, self._shop.requester)
             known = self._stages[source.origin] = Stage(
                 self._shop,
                 name=source.origin,

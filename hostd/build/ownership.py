@@ -6,6 +6,7 @@ import re
 from collections.abc import Sequence
 from dataclasses import dataclass
 
+from hostd.errors import PermissionDeniedError
 from hostd.ids import ImageId
 from hostd.names import meanings
 from hostd.store import ImageRow, NameImage, Store
@@ -67,6 +68,19 @@ async def find_image(
             if (row := await store.images.find(each)) is not None:
                 return row
     return None
+
+
+def refuse_shortened_id(ref: str) -> None:
+    """Refuse the beginning of an id, with which code in a container could find every image.
+
+    The image of a project has no name, and may have its author's tokens among its variables.
+    """
+    bare = ref.rpartition("/")[2]
+    if re.fullmatch(r"im-[0-9a-z]*", bare) and not _is_whole_id(bare):
+        raise PermissionDeniedError(
+            f"{ref:.80} is not the whole id of an image, which code in containers must give",
+            hint="give the whole id, or a name of the image",
+        )
 
 
 def _is_whole_id(ref: str) -> bool:

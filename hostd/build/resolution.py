@@ -16,7 +16,7 @@ from pathlib import Path
 from hostd.build import base, reach
 from hostd.build.layers import Layers
 from hostd.build.lines import problem
-from hostd.build.ownership import find_image
+from hostd.build.ownership import find_image, refuse_shortened_id
 from hostd.build.pulling import Puller, RemoteImage, credentials_for
 from hostd.build.recipe import BaseRequest
 from hostd.build.reference import Reference, hub_spellings, parse_reference
@@ -36,6 +36,7 @@ from hostd.fs import CAS
 from hostd.ids import ImageId, new_id
 from hostd.log import get_logger
 from hostd.model import BuildRequest, ImageConfig
+from hostd.runtime.placed import Requester
 from hostd.store import NameImage, Store
 
 log = get_logger(__name__)
@@ -124,19 +125,21 @@ class Bases:
     def _read_site(self) -> Site:
         return base.read_site(self._config)
 
-    async def find(self, request: BaseRequest, build: BuildRequest, who: str) -> FoundBase:
+    async def find(self, request: BaseRequest, build: BuildRequest, who: Requester) -> FoundBase:
         """What a recipe starts from, as far as it is known without making anything.
 
         Args:
             build: what it is wanted for; it may have credentials for registries.
-            who: the person whose own images a name means first.
+            who: a name means the images of this person first.
 
         Raises:
             AuthError, RegistryError: the registry that it lies in does not say what it is.
             DockerfileError, InvalidError, NotFoundError: no such image, or no such Python.
         """
+        if who.parent:
+            refuse_shortened_id(request.image)
         try:
-            return await self._find(request, build, who)
+            return await self._find(request, build, who.owner)
         except (InvalidError, NotFoundError, RegistryError) as error:
             raise _placed(error, request) from error
 

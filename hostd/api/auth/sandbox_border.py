@@ -3,6 +3,9 @@
 Code uses the sandboxes of its environment, and gives them nothing that it has not itself: no other
 named secret, directory of the host or bucket, and no network if its function has none. Images are
 of no environment, so it names them by their whole id only, as it does blobs.
+
+A job with ``--allow-submit`` also builds, pulls, names and finds images as its owner would. Its
+builds get no secret or mount that the job lacks, and none of the caches of its owner's builds.
 """
 
 from __future__ import annotations
@@ -16,6 +19,7 @@ from hostd.api.auth.border import check_environment, own_sandbox
 from hostd.api.auth.parts import auth_parts
 from hostd.api.route import body_of
 from hostd.build.base import NAMES
+from hostd.build.ownership import refuse_shortened_id
 from hostd.build.resolution import SCRATCH
 from hostd.errors import PermissionDeniedError
 from hostd.functions import Scheduler
@@ -33,11 +37,15 @@ from hostd.model import (
     SandboxRequest,
     VolumeMount,
 )
+from hostd.model.images import CommandStep
 from hostd.model.projects import SetUpProject
 from hostd.store import Store
 from hostd.store.sealing import PREFIX as SEALED
 
-IMAGE_HINT = "begin with Image.debian_slim(), or build it with hostctl build and use Image.from_id"
+IMAGE_HINT = (
+    "a job that is submitted with --allow-submit may do this; other code begins with"
+    " Image.debian_slim(), or with Image.from_id and an image from hostctl build"
+)
 
 
 async def new_sandbox(request: web.Request, caller: ContainerId) -> None:
@@ -89,16 +97,61 @@ async def new_mount(
         await _check_image(store, image)
 
 
-async def plain_build(
+async def new_build(
     store: Store, dispatcher: Scheduler, request: web.Request, caller: ContainerId
 ) -> None:
+    """The build is a plain one, unless the code has its owner's rights to images."""
+    wanted, function = await body_of(request, BuildRequest), dispatcher.function_of(caller)
+    if not await _has_image_rights(store, request, caller):
+        await _check_plain(store, function, wanted)
+        return
+    if wanted.ssh or any(isinstance(step, SetUpProject) for step in wanted.recipe.steps):
+        raise PermissionDeniedError(
+            "code in containers builds without SSH agents, and sets no project up",
+            hint="build that image with hostctl build --name NAME, and use Image.from_name",
+        )
+    _check_secrets(function, [wanted.registry_secret] if wanted.registry_secret else [])
+    for step in wanted.recipe.steps:
+        if isinstance(step, CommandStep):
+            await check_given(store, function, None, step.secrets, step.mounts)
+            if step.mounts:  # A step assumes the roles of buckets as its environment.
+                check_environment(request, step.environment)
+
+
+async def image_user(store: Store, request: web.Request, caller: ContainerId) -> None:
+    """The code has its owner's rights to images, and gives a name or a whole id."""
+    if not await _has_image_rights(store, request, caller):
+        # Clients know the end of this sentence, and go on without the answer (``sdk/api/older``).
+        text = f"{request.method} {request.path} is not for code in containers"
+        raise PermissionDeniedError(text, hint=IMAGE_HINT)
+    refuse_shortened_id(request.match_info.get("ref", ""))
+
+
+async def _has_image_rights(store: Store, request: web.Request, caller: ContainerId) -> bool:
+    """Return whether the code is that of a job with ``--allow-submit`` which is not cancelled.
+
+    Raises:
+        PermissionDeniedError: its owner has lost the right to build.
+    """
+    attempt = await store.jobs.attempt(caller)
+    if attempt is None or attempt.ended_at_us or attempt.stop == "cancelled":
+        return False
+    job = await store.jobs.get(attempt.job_id)
+    if job is None or not (job := job.of_task(attempt.position)).program.allow_submit:
+        return False
+    if not store.all_hosts_know(8):  # An older host would give a step its owner's cache mounts.
+        return False
+    await auth_parts(request).job_rights.role_of(job.owner, job.terms, job.program)
+    return True
+
+
+async def _check_plain(store: Store, function: FunctionDefinition, wanted: BuildRequest) -> None:
     """The build changes nothing that others use, and the daemon fetches nothing that it names.
 
     Dockerfiles have shared caches and addresses; a ``call`` step chooses its own key in the cache,
     and the values of secrets are in none.
     """
-    wanted = await body_of(request, BuildRequest)
-    function, steps = dispatcher.function_of(caller), wanted.recipe.steps
+    steps = wanted.recipe.steps
     if wanted != BuildRequest(recipe=wanted.recipe) or any(
         isinstance(step, Dockerfile | Call | SetUpProject)
         or (isinstance(step, Run) and (step.force or step.secrets or step.mounts))

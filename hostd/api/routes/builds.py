@@ -7,13 +7,12 @@ import binascii
 import re
 from contextlib import aclosing
 
-import msgspec
 from aiohttp import web
 
 from hostd.api.auth import owner_rules
 from hostd.api.auth.admission import caller_of, owner_of
 from hostd.api.auth.names import image_names_for, note_image_owner, warn_of_replacement
-from hostd.api.auth.sandbox_border import plain_build
+from hostd.api.auth.sandbox_border import new_build
 from hostd.api.forwarding import Forwarder, outlast_lead_if
 from hostd.api.route import LINES, body_of, line_of, route, start_lines
 from hostd.api.routes.calls import LIMIT_DEFAULT, LIMIT_MAX, number_of
@@ -21,7 +20,7 @@ from hostd.build import Build, Builder
 from hostd.build.service import Mode
 from hostd.control.hosts.host_client import HERE
 from hostd.control.images.build_history import BuildHistory
-from hostd.control.images.builds import for_older_hosts, with_own_cache, with_secrets
+from hostd.control.images.builds import for_older_hosts, of_code, with_own_cache, with_secrets
 from hostd.control.lifecycle import Lifecycle
 from hostd.errors import InvalidError
 from hostd.ids import BuildId
@@ -36,7 +35,7 @@ from hostd.store import Store
 @route(
     "POST /builds",
     grows=True,
-    containers=plain_build,
+    containers=new_build,
     reply=BuildEvent,
     media=LINES,
     query=(
@@ -60,7 +59,7 @@ async def build_image(
     Identical builds that run at the same time share one log.
     """
     if caller_of(request) is not None:
-        wanted = msgspec.structs.replace(wanted, shares_packages=False)
+        wanted = of_code(wanted, owner_of(request))
     requester = Requester(owner_of(request), parent=caller_of(request) or "")
     if not store.all_hosts_know(6):
         wanted = for_older_hosts(wanted)

@@ -17,6 +17,7 @@ from hostd.api.auth.names import (
     warn_of_replacement,
 )
 from hostd.api.auth.ownership import is_exempt
+from hostd.api.auth.sandbox_border import image_user
 from hostd.api.file_stream import send_stream
 from hostd.api.forwarding import outlast_lead
 from hostd.api.route import LINES, body_of, reply_list, route
@@ -73,7 +74,7 @@ async def list_images(
     return await as_visible(request, image_store, await _with_owners(store, names, infos))
 
 
-@route("GET /images/{ref}")
+@route("GET /images/{ref}", containers=image_user)
 async def show_image(
     store: Store, image_store: ImageStore, request: web.Request, ref: str
 ) -> ImageInfo:
@@ -85,7 +86,11 @@ async def show_image(
     return (await as_visible(request, image_store, infos))[0]
 
 
-@route("GET /image-name-check", query=(("name", "the name that an image is to get"),))
+@route(
+    "GET /image-name-check",
+    containers=image_user,
+    query=(("name", "the name that an image is to get"),),
+)
 async def check_image_name(request: web.Request) -> ImageNameCheck:
     """Say whether giving an image this name would replace a colleague's image."""
     name = request.query.get("name", "")

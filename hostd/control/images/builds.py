@@ -37,6 +37,21 @@ def with_own_cache(wanted: BuildRequest, owner: str) -> BuildRequest:
     return msgspec.structs.replace(wanted, recipe=Recipe(steps=steps))
 
 
+def of_code(wanted: BuildRequest, owner: str) -> BuildRequest:
+    """Keep a build that code in a container asks for apart from those of people.
+
+    It shares no cache directory with them. A call step names its own key, with which code
+    could otherwise plant a layer in an image that its owner builds later and runs with secrets.
+    """
+    steps = [
+        msgspec.structs.replace(step, env={**step.env, "HOSTD_BUILD_CODE_OF": owner})
+        if isinstance(step, Call)
+        else step
+        for step in wanted.recipe.steps
+    ]
+    return msgspec.structs.replace(wanted, recipe=Recipe(steps=steps), shares_packages=False)
+
+
 def for_older_hosts(wanted: BuildRequest) -> BuildRequest:
     """Return a request that a host of 0.4.0 can run, which offers no nvcc and hides no secret.
 

@@ -681,7 +681,11 @@ OPTIONS = (
         help='Repeat the job at these times, in UTC or a named zone: "0 2 * * * Europe/Berlin".',
         read=schedule,
     ),
-    Option("allow-submit", help="Let the job submit other jobs while it runs.", kind=bool),
+    Option(
+        "allow-submit",
+        help="Let the job submit other jobs, and build and name images for its sandboxes.",
+        kind=bool,
+    ),
     Option(
         "priority",
         "N",
