@@ -36,6 +36,12 @@ def _caps(item: Mapping[str, Any]) -> str:
     return ", ".join(caps) or "-"
 
 
+def _sandboxes(item: Mapping[str, Any]) -> str:
+    if "sandboxes" not in item:  # The daemon is of an earlier release.
+        return "-"
+    return f"{item['sandboxes']}/{item['sandboxes_share']:g}"
+
+
 COLUMNS: Columns = (
     ("NAME", _name),
     ("GROUP", lambda item: item["rule"]["group"] or "-"),
@@ -44,6 +50,7 @@ COLUMNS: Columns = (
     (">GPU-HOURS", lambda item: f"{item['gpu_hours']:.1f}"),
     (">GPUS/SHARE", lambda item: f"{item['gpus']:g}/{item['gpus_share']:g}"),
     (">CORES/SHARE", lambda item: f"{item['cpu']:g}/{item['cpu_share']:g}"),
+    (">SANDBOXES/SHARE", _sandboxes),
     (">GUARANTEE", lambda item: str(item["rule"]["gpus_guaranteed"] or "-")),
     ("CAPS", _caps),
 )

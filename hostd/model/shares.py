@@ -56,5 +56,8 @@ class ShareInfo(Reply, frozen=True, kw_only=True):
     gpus_share: float
     """What it is entitled to at present, of what it holds or waits for."""
     cpu_share: float
+    sandboxes: int = 0
+    """Running at present."""
+    sandboxes_share: float = 0.0
     notes: list[str] = []
     """In the answer to a change: what the operator should know."""

@@ -463,11 +463,13 @@ class Allocator:
         *,
         timeout_s: float,
         on_wait: Callable[[str], None] | None = None,
+        waited_s: float = 0.0,
     ) -> AsyncIterator[Allocation]:
         """Wait for the allocation of one container, which ends with the block (or ``hand_over``).
 
         Args:
             on_wait: gets a sentence with place and reason, whenever these have changed.
+            waited_s: this part of the timeout has passed under earlier leaders.
 
         Raises:
             NoCapacityError: no host could ever run it, or the last one that could has left.
@@ -485,7 +487,7 @@ class Allocator:
         try:
             self.submit(request, start)
             self.flush()
-            await self._wait(request, waiter.done, timeout_s, on_wait)
+            await self._wait(request, waiter.done, timeout_s, on_wait, waited_s)
             if waiter.error is not None:
                 raise waiter.error
             if waiter.allocation is None:
@@ -514,9 +516,10 @@ class Allocator:
         done: asyncio.Event,
         timeout_s: float,
         on_wait: Callable[[str], None] | None,
+        waited_s: float,
     ) -> None:
         loop, told = asyncio.get_running_loop(), None
-        deadline = loop.time() + timeout_s
+        deadline = loop.time() + timeout_s - waited_s
         while not done.is_set():
             try:
                 async with asyncio.timeout_at(

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Collection, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import cache, cached_property
 from itertools import islice
 
@@ -28,8 +28,9 @@ from hostd.scheduler.reasons import Cause, Reason, reason_without_room, unit_of
 from hostd.scheduler.reclaim import Reclaimable, Stage, Victims
 from hostd.scheduler.request import AllocationRequest, Constraints, Shape, Tier
 from hostd.scheduler.reservation import Ends, Reservation, reserve
-from hostd.scheduler.resources import Resources
+from hostd.scheduler.resources import NOTHING, SANDBOXES, Resources
 from hostd.scheduler.rules import Caps, Rules
+from hostd.scheduler.sandbox_places import SandboxPlaces
 from hostd.scheduler.shares import Shares
 
 __all__ = ["History", "Placement", "Plan", "Reclaim", "Start", "plan"]
@@ -124,7 +125,9 @@ def plan(
     this = _Pass(queue, ledger, history, reclaimable, rules, now_us)
     turns = Turns(queue, this.standings, ledger.cost, history.durations, now_us=now_us)
     for entry in turns:
-        if this.serve(entry):
+        if this.jumps_queue_beyond_share(entry):
+            turns.demote(entry)
+        elif this.serve(entry):
             turns.go_on()
             if (remainder := entry.request.after_start()) is not None:
                 turns.add(Entry.of(remainder, entry.number))
@@ -156,6 +159,7 @@ class _Pass:
         self._rules = rules
         self._caps = Caps(rules, ledger.gpus_held, ledger.size)
         self._shares = Shares(ledger, queue, rules)
+        self._sandbox_places = SandboxPlaces(ledger)
         self._list_reclaimable = cache(reclaimable)
         self._borrowed = Borrowed(ledger, self._shares, rules, now_us, self._list_reclaimable)
         self._durations = history.durations
@@ -202,8 +206,58 @@ class _Pass:
     def _victims(self) -> Victims:
         return Victims(self._reclaimable, self._ledger, self.standings)
 
+    def jumps_queue_beyond_share(self, entry: Entry) -> bool:
+        """Whether this is a nested sandbox that must wait for its owner's turn after all.
+
+        An evaluation in a job asks for sandboxes for hours, and would pass everybody for so long.
+        An owner's only sandbox stays nested, so that the code which waits for it can always go on.
+        So does one that needs no more than what its parent holds anyway.
+        """
+        request, shares = entry.request, self._shares
+        if request.kind != "sandbox" or entry.tier is not Tier.NESTED:
+            return False
+        if not shares.held(request.owner, SANDBOXES) or self._sandbox_places.fits_parent(request):
+            return False
+        return bool(shares.excess(request.owner, self._ledger.asked(entry.shape)))
+
     def serve(self, entry: Entry) -> bool:
         """Decide on one copy of a request; whether it has its room, at once or soon."""
+        if entry.request.leaves_places and (kept := self._hosts_kept_for_others(entry.request)):
+            return self._serve_elsewhere(entry, kept)
+        return self._serve(entry)
+
+    def _hosts_kept_for_others(self, request: AllocationRequest) -> list[Account]:
+        """The hosts whose last places a sandbox must leave to its owner's colleagues."""
+        return [
+            account
+            for account, free in self._candidates(request, self._free, ())
+            if self._sandbox_places.are_kept_for_others(
+                request.owner, account.host.id, free.sandboxes
+            )
+        ]
+
+    def _serve_elsewhere(self, entry: Entry, kept: Sequence[Account]) -> bool:
+        """Serve a sandbox as if it avoided some hosts. If it waits, they are part of the reason."""
+        request, reasons = entry.request, self.plan.reasons
+        avoided = tuple(each.host.id for each in kept)
+        elsewhere = replace(request, constraints=request.constraints._replace(exhausted=avoided))
+        shape = entry.shape._replace(constraints=elsewhere.constraints)
+        if self._serve(entry._replace(request=elsewhere, shape=shape)):
+            return True
+        reason = reasons.get((request.owner, shape)) or reasons[shape]
+        if reason.cause is Cause.HOST:
+            host = kept[0].host
+            rule = (
+                f"{request.owner or 'everybody'} has"
+                f" {self._sandbox_places.held(request.owner, host.id)} sandboxes on {host.name},"
+                f" whose last places are kept for other people"
+                f" (limits.sandboxes_max = {host.capacity.sandboxes})"
+            )
+            reason = Reason(Cause.RULE, rule=rule)
+        reasons[request.owner, entry.shape] = reason
+        return False
+
+    def _serve(self, entry: Entry) -> bool:
         request, shape = entry.request, entry.shape
         wishes, rule = self._caps.allowed(request)
         if rule := rule or self._beyond_class(request, shape):
@@ -297,6 +351,8 @@ class _Pass:
         kinds = frozenset(wish.partition(":")[0] for wish in shape.gpu)
         if kinds in reservations or request.tier is Tier.FURTHER or shape.work_class == "scavenger":
             return
+        if taken := self._sandbox_places.nested:  # They will end too, but the ledger lacks them.
+            candidates = [(e, free.plus(taken.get(e.host.id, NOTHING))) for e, free in candidates]
         made = reserve(
             request,
             candidates,
@@ -346,10 +402,10 @@ class _Pass:
                 if feasible.matches(constraints, each.host)
                 and feasible.is_open(constraints, each.host)
             ]
-        if request.tier is Tier.NESTED:
-            return [(each, free[each.host.id].plus(each.lent_to(request))) for each in accounts]
         for reservation in bound:
             free = free | {key: free[key].minus(part) for key, part in reservation.shares.items()}
+        if request.tier is Tier.NESTED or (request.kind == "sandbox" and request.parent):
+            return [(each, free[each.host.id].plus(each.lent_to(request))) for each in accounts]
         return [(each, free[each.host.id]) for each in accounts]
 
     def _place(self, request: AllocationRequest, shape: Shape, bound: _Bound) -> _Shares | None:
@@ -386,6 +442,8 @@ class _Pass:
         for host_id, share in shares:
             self._free[host_id] = self._free[host_id].minus(share)
             self._free_soon[host_id] = self._free_soon[host_id].minus(share)
+            if request.kind == "sandbox":
+                self._sandbox_places.add(request, host_id, share)
         self._give(request, shape)
         if wait is Wait.KEEPS_ROOM:
             return True

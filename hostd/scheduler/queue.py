@@ -10,6 +10,7 @@ import heapq
 import math
 from bisect import bisect_left, insort
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import replace
 from typing import Final, NamedTuple
 
 from hostd.scheduler.durations import Durations
@@ -207,6 +208,17 @@ class Turns:
     def add(self, entry: Entry) -> None:
         """This entry gets a turn too."""
         self._push(entry, iter(()))
+
+    def demote(self, entry: Entry) -> None:
+        """The nested entry that came last, and the rest of its line, wait for their owner's turn.
+
+        They keep their shape, under which their reasons are found.
+        """
+
+        def demoted(each: Entry) -> Entry:
+            return each._replace(tier=Tier.FIRST, request=replace(each.request, tier=Tier.FIRST))
+
+        self._push(demoted(entry), map(demoted, self._rest))
 
     def _push(self, entry: Entry, rest: Iterator[Entry]) -> None:
         work_class = entry.shape.work_class

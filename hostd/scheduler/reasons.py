@@ -13,7 +13,7 @@ from hostd.scheduler.ledger import Host, Ledger
 from hostd.scheduler.rank import Candidate
 from hostd.scheduler.request import SLOTS, AllocationRequest, Shape, title
 from hostd.scheduler.reservation import Reservation
-from hostd.scheduler.resources import CONTAINERS, CPU, MEMORY, NOTHING, Kind, Resources
+from hostd.scheduler.resources import CONTAINERS, CPU, MEMORY, NOTHING, SANDBOXES, Kind, Resources
 from hostd.units import DAY, HOUR, MINUTE, SECOND, spell_duration, spell_memory
 
 CLOSED_NAMED_MAX = 3
@@ -285,7 +285,8 @@ def _closed(request: AllocationRequest, hosts: Sequence[Host]) -> str:
 
 def unit_of(kind: Kind) -> str:
     """In what a kind of resource is counted."""
-    return {CPU: "cores", MEMORY: "MiB of memory", CONTAINERS: "containers"}.get(kind, "GPUs")
+    units = {CPU: "cores", MEMORY: "MiB of memory", CONTAINERS: "containers"}
+    return (units | {SANDBOXES: "sandboxes"}).get(kind, "GPUs")
 
 
 def ordinal(number: int) -> str:

@@ -98,7 +98,8 @@ class Constraints(NamedTuple):
     data_away: str = ""
     """Why no host can read its data at present. The allocator works it out."""
     exhausted: tuple[HostId, ...] = ()
-    """These hosts lack the cores or the memory for one more container of this function."""
+    """These hosts lack the cores or the memory for one more container of this function, or keep
+    their last places for the sandboxes of other people."""
     passed_over: tuple[HostId, ...] = ()
     """These instances are not worth its while (``instance_fit.py``)."""
 
@@ -200,6 +201,8 @@ class AllocationRequest:
     """After a preemption, it continues from its last checkpoint."""
     heirs: int = 0
     """Of a HEIR: for how many of its copies jobs were preempted."""
+    leaves_places: bool = False
+    """A sandbox whose owner has colleagues leaves them a host's last places."""
 
     @property
     def shape(self) -> Shape:

@@ -118,17 +118,19 @@ class Resources(NamedTuple):
 NOTHING: Final = Resources()
 
 Kind = frozenset[str]
-"""What shares are computed of: cores, memory, containers, or the GPUs of some models."""
+"""What shares are computed of: cores, memory, containers, sandboxes, or the GPUs of some models."""
 Amounts = Mapping[Kind, float]
 CPU: Final = frozenset({"cpu"})
 MEMORY: Final = frozenset({"memory_mib"})
 CONTAINERS: Final = frozenset({"containers"})
+SANDBOXES: Final = frozenset({"sandboxes"})
 
 
 @lru_cache(maxsize=4_096)
 def amounts_of(resources: Resources) -> Amounts:
     """By kind, each model of GPU for itself; without what is zero."""
     found = {CPU: resources.cpu, MEMORY: resources.memory_mib, CONTAINERS: resources.containers}
+    found[SANDBOXES] = resources.sandboxes
     found |= Counter(frozenset({gpu.model}) for gpu in resources.gpus)
     for gpu, mib in resources.parts:
         add_to(found, {frozenset({gpu.model}): gpu.fraction(mib)})

@@ -12,7 +12,7 @@ from hostd.control.gpus.gpu_names import GPUNames
 from hostd.errors import InvalidError, NotFoundError
 from hostd.model.shares import GPU_HOURS_DAYS, ShareChange, ShareInfo, ShareKind
 from hostd.scheduler.loop import Allocator
-from hostd.scheduler.resources import CPU, Kind, amount
+from hostd.scheduler.resources import CPU, SANDBOXES, Kind, amount
 from hostd.scheduler.rules import DEFAULT, Party
 from hostd.scheduler.shares import Shares as FairShares
 from hostd.store import Store
@@ -66,6 +66,7 @@ class Shares:
         waiting = (owner for owner, _ in allocator.queue.lines)
         owners = {*rules.users, *usage, *ledger.held, *ledger.scavengers, *waiting}
         cores = {owner: amount(held, CPU) for owner, held in ledger.holdings.items()}
+        sandboxes = {owner: amount(held, SANDBOXES) for owner, held in ledger.holdings.items()}
 
         def info(party: Party) -> ShareInfo:
             members = sorted(rules.members(party))
@@ -84,6 +85,8 @@ class Shares:
                 cpu=rules.total(party, cores),
                 gpus_share=share(ledger.all_gpus),
                 cpu_share=share(CPU),
+                sandboxes=round(rules.total(party, sandboxes)),
+                sandboxes_share=share(SANDBOXES),
             )
 
         parties = [Party("group", name) for name in rules.groups] + [
