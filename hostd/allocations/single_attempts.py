@@ -64,18 +64,28 @@ class SingleAttempts:
         self._is_due = asyncio.Event()
 
     async def place(
-        self, needs: Grant, order: msgspec.Struct, sandbox: RecordSandbox | None = None
+        self,
+        needs: Grant,
+        order: msgspec.Struct,
+        sandbox: RecordSandbox | None = None,
+        request_id: str = "",
     ) -> None:
         """Write an attempt for a place that the scheduler has given, and wake its host.
 
+        Args:
+            request_id: the state keeps the attempt's id as the answer to this request.
+
         Raises:
-            AlreadyExistsError: the sandbox's name is in use.
+            AlreadyExistsError: the sandbox's name is in use, or the request has its answer.
         """
         content = self._sealer.seal_bytes(msgspec.msgpack.encode(order), ORDER_PURPOSE)
         command = PlaceAttempt(
             at_us=self._clock.wall_us(), order=Order(needs, content), sandbox=sandbox
         )
-        await self._store.propose(command)
+        if request_id:
+            await self._store.propose_once(command, request_id, needs.held.id)
+        else:
+            await self._store.propose(command)
         self._wakeups.wake("agent", needs.host_id)
 
     async def find(self, container_id: str) -> JobAttemptRow | None:

@@ -32,6 +32,8 @@ from hostd.store.stalls import STALL_WAIT_S
 
 INTERVAL_S_MIN, INTERVAL_S_MAX = 0.1, 15.0
 """Clients before 0.4.0 get the longest interval, which is half of their shortest timeout."""
+FIRST_S = 2.0
+"""At the first heartbeat, the client of a sandbox asks why that waits."""
 DISK_HUNG_S = 300.0
 """Even a disk that writes back gigabytes creates an empty file sooner."""
 PATIENT_INTERVAL_S = 5.0
@@ -102,7 +104,7 @@ async def send_heartbeats(
             request.transport.write(_INTERIM)
         timer = loop.call_later(interval_s, beat)
 
-    timer = loop.call_later(interval_s, beat)
+    timer = loop.call_later(min(interval_s, FIRST_S) if grows else interval_s, beat)
     try:
         async with limit:
             return await handler(request)

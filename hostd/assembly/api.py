@@ -119,6 +119,7 @@ def api_parts(daemon: Assembly) -> Parts:
             work.agent,
             control.sandbox_starter,
             control.sandbox_control,
+            work.dispatcher,
         ),
         WorkspaceGate(
             state.config,

@@ -108,7 +108,9 @@ from hostd.control.work.homes.files import WorkspaceFiles
 from hostd.control.work.homes.images import WorkspaceImages
 from hostd.control.work.homes.jobs import WorkspaceJobs
 from hostd.control.work.index import WorkIndex
+from hostd.control.work.kinds.single_attempt import Runs
 from hostd.control.work.logs import LogReader
+from hostd.control.work.sandbox_makers import SandboxMakers
 from hostd.control.work.sandbox_start import SandboxStarter
 from hostd.control.work.sandboxes import SandboxControl
 from hostd.control.work.shared_directory import SharedDirectories
@@ -153,6 +155,9 @@ class Control:
         self.leading = Leading()
         self.work_index = WorkIndex()
         self.work_guards = WorkGuards(state.store, self.work_index)
+        allocator = scheduling.allocator
+        self.runs = Runs(state.store, state.clock, allocator, work.single_attempts, work.placer)
+        self.sandbox_makers = SandboxMakers(state.store, allocator, self.runs)
         self._wire_objects(state, content, host, scheduling, work)
         self._wire_hosts(state, content, host, scheduling, work)
         self._wire_images(state, content, work)
@@ -323,6 +328,7 @@ class Control:
             WorkspaceJobs(store, content.images, content.fs, self.home_copies),
             self.cuda_reader,
             JobRecipes(store, state.sealer, content.copies),
+            self.sandbox_makers.end_of_jobs,
         )
         self.build_logs = BuildLogs(work.jobs)
         self.jobs_as_calls = JobsAsCalls(
@@ -356,6 +362,7 @@ class Control:
             work.single_attempts,
             work.agent,
             work.sandboxes,
+            self.sandbox_makers,
         )
         self.shells = ShellControl(
             host_id=state.host_id,

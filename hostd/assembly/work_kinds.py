@@ -14,7 +14,6 @@ from hostd.control.work.kinds.jobs import JobKind
 from hostd.control.work.kinds.kind import Kind
 from hostd.control.work.kinds.sandboxes import SandboxKind
 from hostd.control.work.kinds.shells import GPURunKind, ShellKind
-from hostd.control.work.kinds.single_attempt import Runs
 from hostd.control.work.kinds.workspaces import WorkspaceKind
 from hostd.model.work import WorkKind
 
@@ -27,7 +26,7 @@ def make_kind(
 ) -> Kind:
     """Return one row of the table. The type checker refuses a ``WorkKind`` that has no case."""
     store, clock, allocator = state.store, state.clock, scheduling.allocator
-    runs = Runs(store, clock, allocator, work.single_attempts, work.placer)
+    runs = control.runs
     kind: Kind
     match name:
         case "job":
@@ -45,7 +44,7 @@ def make_kind(
             kind = CallKind(work.dispatcher, control.calls)
         case "app" | "model":
             parts = control.apps, control.deployments, control.app_problems, control.served_models
-            of_apps = store, state.history, work.dispatcher, *parts
+            of_apps = store, state.history, work.dispatcher, *parts, control.sandbox_makers
             kind = AppKind(*of_apps) if name == "app" else ModelKind(*of_apps)
         case "sandbox":
             kind = SandboxKind(store, runs)

@@ -4,25 +4,31 @@ from __future__ import annotations
 
 import os
 import re
-from typing import Any
-from urllib.parse import quote
+from collections.abc import Callable
+from functools import partial
+from typing import Any, TypeVar
+from urllib.parse import quote, urlencode
 
 import click
 
 from hostd.cli import execute
 from hostd.cli.amounts import Duration, Size
+from hostd.cli.colleagues import own_name
 from hostd.cli.group import CommandGroup
 from hostd.cli.image import image_path
 from hostd.cli.output import Columns, print_list, print_record
 from hostd.cli.settings import Settings
-from hostd.cli.units import age, moment
+from hostd.cli.units import age, moment, plain
 from hostd.cli.work_refs import find_work
 from hostd.errors import InvalidError, NotFoundError
 from hostd.sdk.sandbox_network import warn_of_address
 from hostd.units import MIB
 
+F = TypeVar("F", bound=Callable[..., Any])
+
 BASE = "/api/v1/sandboxes"
 TIME_DEFAULT_S = 300.0
+STOPPED_AT_ONCE = 8
 START_TIMEOUT_S = 300.0
 """A large image that lies on another host takes a while."""
 COLUMNS: Columns = (
@@ -170,7 +176,10 @@ def create(settings: Settings, /, **options: Any) -> None:
 
 
 def _start(settings: Settings, path: str, request: dict[str, object]) -> None:
-    record = settings.client().request("POST", path, request, timeout=START_TIMEOUT_S)
+    from hostd.sdk.sandbox_creation import create_steps
+    from hostd.sdk.waiting import finish
+
+    record = finish(create_steps(settings.client(), path, request))
     for note in record.get("notes", ()):
         click.echo(f"hostd: {note}", err=True)
     lines = [(record["id"], record["name"] or "")]
@@ -189,12 +198,45 @@ def _image(settings: Settings, ref: str | None) -> str:
         return build_image(settings, shown, Image.debian_slim())
 
 
+def _filters(function: F) -> F:
+    """Add the options that choose sandboxes, which ``list`` and ``stop`` share."""
+    options = (
+        click.option("--app", help="Only the sandboxes of this app."),
+        click.option("--name", help="Only those with this name."),
+        click.option(
+            "--tag", "tags", multiple=True, metavar="NAME=VALUE", help="Only those with this tag."
+        ),
+        click.option("--mine", is_flag=True, help="Only your own."),
+        click.option("--user", metavar="NAME", help="Only those of this user."),
+    )
+    for option in reversed(options):
+        function = option(function)
+    return function
+
+
+def _matching(
+    settings: Settings, filters: dict[str, Any], *, everything: bool = False
+) -> list[dict[str, Any]]:
+    if filters["mine"] and filters["user"]:
+        raise click.UsageError("give --mine or --user, not both")
+    if "" in (filters["app"], filters["name"], filters["user"]):
+        raise click.UsageError("--app, --name and --user cannot be empty")
+    query = [("all", str(int(everything)))]
+    query += [(key, filters[key]) for key in ("app", "name") if filters[key]]
+    query += [("tag", "=".join(pair)) for pair in _pairs("--tag", filters["tags"]).items()]
+    owner = own_name(settings) if filters["mine"] else filters["user"]
+    found = settings.request("GET", f"{BASE}?{urlencode(query)}")["items"]
+    return [each for each in found if owner in (None, each.get("owner"))]
+
+
 @command.command("list")
 @click.option("-a", "--all", "everything", is_flag=True, help="Also those that ended lately.")
+@_filters
 @click.pass_obj
-def list_sandboxes(settings: Settings, everything: bool) -> None:
+def list_sandboxes(settings: Settings, /, everything: bool, **filters: Any) -> None:
     """List sandboxes."""
-    print_list(settings, settings.request("GET", f"{BASE}?all={int(everything)}"), COLUMNS)
+    found = _matching(settings, filters, everything=everything)
+    print_list(settings, {"items": found, "next_cursor": None}, COLUMNS)
 
 
 @command.command("show")
@@ -290,10 +332,42 @@ def restore(settings: Settings, snapshot_id: str, name: str | None) -> None:
 
 
 @command.command("stop")
-@click.argument("sandboxes", nargs=-1, required=True, metavar="SANDBOX...")
+@click.argument("sandboxes", nargs=-1, metavar="[SANDBOX]...")
+@_filters
 @click.pass_obj
-def stop(settings: Settings, sandboxes: tuple[str, ...]) -> None:
-    """End sandboxes with everything that runs in them."""
+def stop(settings: Settings, /, sandboxes: tuple[str, ...], **filters: Any) -> None:
+    """End sandboxes with everything that runs in them.
+
+    Name them, or choose them with the options of hostctl sandbox list. Without --user, these
+    options choose only among your own sandboxes.
+    """
+    if bool(sandboxes) == any(filters.values()):
+        raise click.UsageError(
+            "name sandboxes, or choose them by --app, --name, --tag, --mine or --user"
+        )
+    if not sandboxes:
+        _stop_matching(settings, filters)
     for sandbox in sandboxes:
         record = settings.request("POST", _path(settings, sandbox, "terminate"))
         print_record(settings, record, [("stopped", record["id"])])
+
+
+def _stop_matching(settings: Settings, filters: dict[str, Any]) -> None:
+    from concurrent.futures import ThreadPoolExecutor
+
+    found, owner = _matching(settings, filters), filters["user"] or own_name(settings)
+    paths = [_path(settings, each["id"], "terminate") for each in found if _is_of(each, owner)]
+    # A sandbox may use its whole grace period, so several end at a time.
+    with ThreadPoolExecutor(STOPPED_AT_ONCE) as pool:
+        for record in pool.map(partial(settings.request, "POST"), paths):
+            print_record(settings, record, [("stopped", record["id"])])
+    if others := sorted({each["owner"] for each in found if not _is_of(each, owner)}):
+        text = f"the sandboxes of {', '.join(others)} match too, and keep running"
+        click.echo(f"note: {plain(text)}; --user NAME chooses those", err=True)
+    elif not found:
+        click.echo("no running sandbox matches", err=True)
+
+
+def _is_of(record: dict[str, Any], owner: str) -> bool:
+    """Return whether a sandbox belongs to somebody. One without an owner belongs to everybody."""
+    return record.get("owner", "") in (owner, "")

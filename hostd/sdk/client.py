@@ -223,6 +223,8 @@ class Client:
         self._token = token
         self.was_answered = False
         """Only then can its host have been lost, and is worth waiting for."""
+        self.daemon_version: str | None = None
+        """The last answer has stated it. Daemons before 0.4.0 do not."""
         self._tls: TLS | None = None
         if url is not None and "https:" in url:
             from hostd.sdk.tls import TLS
@@ -348,15 +350,24 @@ class Client:
         *,
         timeout: float = REQUEST_TIMEOUT_S,
         key: str = "",
+        headers: dict[str, str] | None = None,
     ) -> Steps[bytes]:
         """``request_bytes`` as steps (``waiting.py``), for an answer that may take long."""
-        return (yield from self.versioned_steps(method, path, body, timeout=timeout, key=key))[0]
+        steps = self.versioned_steps(method, path, body, timeout=timeout, key=key, headers=headers)
+        return (yield from steps)[0]
 
     def versioned_steps(
-        self, method: str, path: str, body: object, *, timeout: float, key: str
+        self,
+        method: str,
+        path: str,
+        body: object,
+        *,
+        timeout: float,
+        key: str,
+        headers: dict[str, str] | None = None,
     ) -> Steps[tuple[bytes, str | None]]:
         """Return the answer with the version that its daemon has stated, for ``sdk/api``."""
-        headers = {**_JSON, "Idempotency-Key": key} if key else _JSON
+        headers = {**_JSON, **(headers or {}), **({"Idempotency-Key": key} if key else {})}
         connection, response = yield from self._send(method, path, _encoded(body), headers, timeout)
         with _Exchange(self, connection, timeout):
             return response.read(), response.getheader("Hostd-Version")
@@ -534,6 +545,7 @@ class Client:
                 yield from connection.write(method, path, body, self._headers(headers))
             response = yield from connection.answer()
             self.was_answered = True
+            self.daemon_version = response.getheader("Hostd-Version")
             if warning := response.getheader("Hostd-Warning"):
                 warn_once(warning)
             if response.status >= 400:

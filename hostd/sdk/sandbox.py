@@ -43,6 +43,7 @@ from hostd.sdk.options import (
     warn_of_clouds,
     whole_number,
 )
+from hostd.sdk.sandbox_creation import create_steps
 from hostd.sdk.sandbox_files import SandboxFilesystem
 from hostd.sdk.sandbox_network import (
     SandboxConnectCredentials,
@@ -157,6 +158,7 @@ class Sandbox:
         Raises:
             InvalidError: a keyword is out of range or not supported.
             AlreadyExistsError: a running sandbox of the app has this name.
+            ResourceExhaustedError: it has waited in the queue for an hour.
         """
         refuse_unsupported(
             "Sandbox.create",
@@ -207,9 +209,7 @@ class Sandbox:
             client, image, verbose=verbose
         )
         request["args"] = command_in(client, image, image_id, _words(args))
-        record = json.loads(
-            (yield from client.request_steps("POST", BASE, request, timeout=START_TIMEOUT_S))
-        )
+        record = yield from create_steps(client, BASE, request, _running_app_id(app))
         for note in record.get("notes", ()):
             _tell_once(note)
         made = Sandbox(client, record)
@@ -483,8 +483,7 @@ class Sandbox:
         """
         client, path = client or Client.shared(), f"{path_of(snapshot.object_id)}/sandboxes"
         request = {"name": None if name is None else check_name("sandbox name", name)}
-        info = yield from client.answer_steps("POST", path, request, timeout=START_TIMEOUT_S)
-        return Sandbox(client, info)
+        return Sandbox(client, (yield from create_steps(client, path, request)))
 
     # Modal's names.
     _experimental_snapshot = snapshot_memory
@@ -644,6 +643,11 @@ def _environment(app: Union[App, str, None], name: str | None) -> str:
     """The one that is named, else that of an app that was looked up, else this program's."""
     deployment = getattr(app, "deployment", None) or {}
     return environment_of(name or deployment.get("app", {}).get("environment"))
+
+
+def _running_app_id(app: Union[App, str, None]) -> str | None:
+    """The id of an app that this program runs. Unlike a deployed app's, its name is not unique."""
+    return None if isinstance(app, str) or app is None or app.session is None else app.app_id
 
 
 def _app_name(app: Union[App, str]) -> str:

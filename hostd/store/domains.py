@@ -174,6 +174,7 @@ DOMAINS: tuple[Domain, ...] = (
     attempt_results.DOMAIN,
     call_retries.DOMAIN,
     system_times.DOMAIN,
+    sandboxes.MAKERS_DOMAIN,
     history_limit.DOMAIN,
     once.domain(lambda db, index, data: apply(db, index, decode(data))),
 )

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import sqlite3
+from collections.abc import Collection
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, NamedTuple
 
 import msgspec
 
@@ -14,6 +15,7 @@ from hostd.model.sandboxes import SandboxEnd
 from hostd.store.access.owners import OWNER, set_owner
 from hostd.store.change import Change, Domain, Reject
 from hostd.store.reading import Reader
+from hostd.store.versions import version_of
 
 KEPT_US = 7 * 86_400 * 1_000_000
 """Ended ones are forgotten after a week, like the results of calls."""
@@ -37,6 +39,26 @@ CREATE UNIQUE INDEX sandboxes_by_name ON sandboxes (environment, app, name)
     WHERE name IS NOT NULL AND ended_at_us IS NULL;
 CREATE INDEX sandboxes_by_end ON sandboxes (ended_at_us);
 """
+MAKERS_SCHEMA = 8
+MAKERS_TABLES = """
+CREATE TABLE sandbox_makers (
+    sandbox_id  TEXT NOT NULL,      -- sandboxes.id, while it runs
+    app_id      TEXT NOT NULL,      -- of an app, or of a job as an app
+    position    INTEGER NOT NULL,   -- of the job's task
+    PRIMARY KEY (sandbox_id, app_id)
+) STRICT;
+CREATE TRIGGER makers_go_with_sandbox AFTER UPDATE OF ended_at_us ON sandboxes BEGIN
+    DELETE FROM sandbox_makers WHERE sandbox_id = new.id;
+END;
+"""
+
+
+class Maker(NamedTuple):
+    """A job's task or an app whose sandboxes end when somebody cancels or stops it."""
+
+    app_id: str
+    position: int = 0
+
 
 # --- commands -------------------------------------------------------------------------------------
 
@@ -53,6 +75,7 @@ class RecordSandbox(Change, frozen=True, kw_only=True):
     host_id: HostId
     environment: str = "main"
     owner: str = ""
+    makers: tuple[Maker, ...] = ()
 
 
 class TagSandbox(Change, frozen=True, kw_only=True):
@@ -112,6 +135,12 @@ def _record(db: sqlite3.Connection, _index: int, command: RecordSandbox) -> obje
         ),
     )
     set_owner(db, command.id, command.owner)
+    # Until the schema has risen, hosts of an earlier release apply the same command.
+    if command.makers and version_of(db) >= MAKERS_SCHEMA:
+        db.executemany(
+            "INSERT OR IGNORE INTO sandbox_makers VALUES (?, ?, ?)",
+            [(command.id, *maker) for maker in command.makers],
+        )
     return None
 
 
@@ -153,6 +182,7 @@ DOMAIN = Domain(
         EndSandboxes: _end_all,
     },
 )
+MAKERS_DOMAIN = Domain(tables=MAKERS_TABLES, commands={}, since=MAKERS_SCHEMA)
 
 # --- queries --------------------------------------------------------------------------------------
 
@@ -240,13 +270,26 @@ class SandboxRecords:
         rows = await self._reader.rows(f"{_COLUMNS}WHERE name = ? {order}", (name,))
         return [_row(row) for row in rows]
 
+    async def running_in_app(self, environment: str, app: str) -> list[SandboxRow]:
+        """Return the running sandboxes that were created under the name of an app."""
+        where = "WHERE ended_at_us IS NULL AND environment = ? AND app = ?"
+        return [_row(row) for row in await self._reader.rows(_COLUMNS + where, (environment, app))]
+
+    async def made_by(self, app_ids: Collection[str]) -> list[tuple[str, Maker]]:
+        """Return the ids of the running sandboxes of these apps and jobs, each with its maker."""
+        rows = await self._reader.rows(
+            "SELECT * FROM sandbox_makers WHERE app_id IN (SELECT value FROM json_each(?))",
+            (msgspec.json.encode(list(app_ids)).decode(),),
+        )
+        return [(row[0], Maker(row[1], row[2])) for row in rows]
+
     async def without_attempts(self) -> list[SandboxRow]:
         """Return the running ones that were started before the state had schema 4."""
         where = "WHERE ended_at_us IS NULL AND id NOT IN (SELECT container_id FROM job_attempts)"
         return [_row(row) for row in await self._reader.rows(_COLUMNS + where)]
 
     async def all(self, *, ended: bool) -> list[SandboxRow]:
-        """Running ones, and with ``ended`` those of the last week; newest first."""
+        """All running ones, or with ``ended`` the latest of the last week; newest first."""
         where = "" if ended else "WHERE ended_at_us IS NULL "
-        order = f"ORDER BY created_at_us DESC, id DESC LIMIT {LISTED_MAX}"
+        order = f"ORDER BY created_at_us DESC, id DESC LIMIT {LISTED_MAX if ended else -1}"
         return [_row(row) for row in await self._reader.rows(_COLUMNS + where + order)]

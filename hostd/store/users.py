@@ -192,6 +192,11 @@ class Users:
         """Everybody, by name."""
         return await self._users(_USER + "ORDER BY u.name")
 
+    async def has_other_than(self, name: str) -> bool:
+        """Return whether somebody else may start work."""
+        sql = "SELECT 1 FROM users WHERE name != ? AND role != 'viewer' AND NOT is_disabled LIMIT 1"
+        return bool(await self._reader.rows(sql, (name,)))
+
     async def find(self, ref: str) -> UserRow:
         """The user with this id or name.
 

@@ -75,7 +75,7 @@ async def test_ports_and_directories_stay_with_the_leader_and_clones_with_their_
 async def test_a_workspace_gives_up_its_choice_of_hosts_only_if_they_have_left(
     monkeypatch, asked, expected
 ):
-    monkeypatch.setattr("hostd.control.work.placer.SANDBOX_WAIT_S", 0.01)
+    monkeypatch.setattr("hostd.control.work.placer.WORKSPACE_WAIT_S", 0.01)
     placer, found = placer_of(leader="", closed="not connected"), None
     wanted = WorkspaceRequest(name="dev", image_id="im", hosts=[asked])
     with suppress(ResourceExhaustedError):
@@ -131,3 +131,16 @@ async def test_a_sandbox_of_code_in_a_container_goes_before_older_ones():
     assert not older.done()
     older.cancel()
     await asyncio.wait({older})
+
+
+async def test_a_sandbox_waits_an_hour_in_all_and_keeps_its_age_under_the_next_leader():
+    placer = placer_of(leader="")
+    await host_of(sandbox(placer))
+    wanted = SandboxRequest(image_id="im")
+    young = asyncio.create_task(host_of(sandbox(placer)))
+    await asyncio.sleep(0)
+    with pytest.raises(ResourceExhaustedError, match="within 3600 s; it was 1st in the queue"):
+        await host_of(placer.sandbox(ALICE, wanted, "im", None, waited_s=3_599.99))
+    assert not young.done()
+    young.cancel()
+    await asyncio.wait({young})

@@ -49,6 +49,7 @@ ENDED_PROCESSES_MAX = 32
 CLAIM_TIMEOUT_S = max(scaled(60.0), 20.0)
 """A new attempt ends if its creator does not ask for it within this time."""
 RESTARTED = "hostd was restarted"
+CREATOR_LEFT = "the client went while it started"
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,6 +100,8 @@ class InteractiveAttempt(Attempt):
         self._shim = parts.allocations.runtime.shim
         self._has_ended = asyncio.Event()
         self._is_claimed = asyncio.Event()
+        self._creators = 0
+        """The requests that wait for its start. A repeated one may overlap with the first."""
         self._starting: asyncio.Timeout | None = None
         self._unattended: asyncio.TimerHandle | None = None
         self._tasks: asyncio.TaskGroup | None = None
@@ -197,18 +200,27 @@ class InteractiveAttempt(Attempt):
         self._is_claimed.set()
         self._expect_client(None)
 
-    async def wait_started(self) -> None:
+    async def wait_started(self, *, may_return: bool = False) -> None:
         """Claim the attempt and wait for its start. If the creator leaves, the attempt ends.
+
+        Args:
+            may_return: the creator repeats a request that was cut off.
 
         Raises:
             Error: why it could not be started.
         """
         self.claim()
+        self._creators += 1
         try:
             await self.started.wait()
         except asyncio.CancelledError:
-            self.end(TERMINATED, "the client went while it started", "cancelled")
+            if self._creators == 1 and may_return and self.container is not None:
+                self.expect_creator()  # Its command may run already, and must not run twice.
+            elif self._creators == 1:
+                self.end(TERMINATED, CREATOR_LEFT, "cancelled")
             raise
+        finally:
+            self._creators -= 1
         if self.failure is not None:
             await self.gone.wait()  # Its name and its resources are free when the creator hears.
             raise self.failure

@@ -8,7 +8,7 @@ from aiohttp import web
 from msgspec.structs import replace
 
 from hostd.api.auth import owner_rules
-from hostd.api.auth.admission import Owner, RequestId, check_may, owner_of
+from hostd.api.auth.admission import Owner, RequestId, check_may, owner_of, warn
 from hostd.api.auth.border import check_environment, unguarded
 from hostd.api.auth.unix_identity import check_new_code
 from hostd.api.route import body_of, route, whole_number
@@ -19,6 +19,7 @@ from hostd.control.jobs import jobs_as_calls
 from hostd.control.jobs.jobs import Jobs
 from hostd.control.work.guards import WorkGuards
 from hostd.control.work.kinds.kind import Resource
+from hostd.control.work.sandbox_makers import SandboxMakers
 from hostd.errors import NotFoundError
 from hostd.ids import AppId
 from hostd.model import (
@@ -127,15 +128,31 @@ async def roll_back(
 
 @route("POST /apps/{id}/stop", request=AppEnd, rule=owner_rules.app_owner, event="stopped app {}")
 async def stop_app(
-    store: Store, jobs: Jobs, apps: Apps, deployments: Deployments, request: web.Request, ref: str
+    store: Store,
+    jobs: Jobs,
+    apps: Apps,
+    deployments: Deployments,
+    sandbox_makers: SandboxMakers,
+    request: web.Request,
+    ref: str,
 ) -> AppInfo:
-    """Stop an app and its containers."""
+    """Stop an app with its containers and sandboxes.
+
+    A client gives a reason when its own run is over. The sandboxes of that app then keep running.
+    """
     app = await apps.find_app(ref)
     end = await body_of(request, AppEnd) if await request.read() else AppEnd()
     if (job := await jobs_as_calls.find(store, app.id)) is not None:
         await jobs.cancel(job, owner_of(request))
-    else:
-        await deployments.stop(AppId(app.id), end.reason)
+        return await apps.find_app(app.id)
+    await deployments.stop(AppId(app.id), end.reason)
+    is_end_of_run = app.kind != "deployed" and end != AppEnd()
+    if not is_end_of_run and (left := await sandbox_makers.end_of_app(app, owner_of(request))):
+        warn(
+            request,
+            f"other people's sandboxes in app {app.name} keep running ({left});"
+            f" hostctl sandbox list --app {app.name} shows them",
+        )
     return await apps.find_app(app.id)
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import dataclasses
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
 
 from msgspec.structs import replace
@@ -90,6 +90,8 @@ class Jobs:
     workspaces: WorkspaceJobs
     cuda_reader: CUDAReader
     recipes: JobRecipes
+    end_sandboxes: Callable[[Sequence[str], int | None, str], Awaitable[None]]
+    """Ends the sandboxes that jobs, or one task of them, have made; it is told who asks."""
 
     async def submit(
         self,
@@ -438,7 +440,7 @@ class Jobs:
             ) from None
 
     async def cancel(self, found: Found, who: str) -> None:
-        """End a job or task; nothing when it has ended."""
+        """End a job or task unless it has ended, and in any case the sandboxes that it made."""
         row, cause = found.row, f"cancelled{_by(who)}"
         if row.terms.function_id:
             with contextlib.suppress(NotFoundError):
@@ -448,6 +450,7 @@ class Jobs:
                 if not job.has_ended:
                     jobs.cancel(job, found.position, who)
         await self.wait_end(found, CANCEL_WAIT_S)
+        await self.end_sandboxes([row.id], found.position, who)
 
     async def cancel_all(
         self, wanted: JobFilter, who: str, check: Callable[[Job], None]
@@ -471,7 +474,9 @@ class Jobs:
         for job in chosen:
             if job.terms.function_id:
                 await self.durable.cancel(CallId(job.id), cause)
-        return [job.id for job in chosen]
+        ids = [job.id for job in chosen]
+        await self.end_sandboxes(ids, None, who)
+        return ids
 
     def still_open(self, job_ids: Sequence[str]) -> list[str]:
         """Return those of the jobs that have not ended."""

@@ -44,12 +44,11 @@ from hostd.scheduler.request import (
 if TYPE_CHECKING:
     from hostd.peer import Cluster
 
-SANDBOX_WAIT_S = 120.0
-"""In the queue; its client waits for 300 s in all."""
-BOOT_WAIT_S = 240.0
-"""The same for one that an instance may be launched for."""
+SANDBOX_WAIT_S = 3_600.0
+"""In the queue; heartbeats keep its client waiting."""
+WORKSPACE_WAIT_S = 120.0
 WAIT_S = 3_000.0
-"""The same for a step or a shell; a client waits an hour for the next line of a build."""
+"""In the queue, for a step or a shell; a client waits an hour for the next line of a build."""
 NAME_CHARACTERS_MAX = 60
 _PREFIXES: dict[AllocationKind, str] = {"sandbox": "sb", "build": "bs", "shell": "ct"}
 
@@ -66,13 +65,23 @@ class Placer:
     """What each sandbox and shell that is being placed has asked for, by its id."""
 
     def sandbox(
-        self, requester: Requester, wanted: SandboxRequest, image: ImageId, origin: HostId | None
+        self,
+        requester: Requester,
+        wanted: SandboxRequest,
+        image: ImageId,
+        origin: HostId | None,
+        *,
+        waited_s: float = 0.0,
+        has_colleagues: bool = False,
     ) -> AbstractAsyncContextManager[Placed]:
         """For a sandbox. If the block ends well, it lasts for as long as its host reports it.
 
         Args:
             origin: where the snapshot of memory was taken that it goes on from.
+            waited_s: it has waited so long under earlier leaders, and keeps that age.
+            has_colleagues: the lab has other users. So it has if others have run work lately.
         """
+        has_run_work = self.allocator.history.usage.by_owner.keys() | self.allocator.ledger.held
         constraints, cloud = Constraints(), wish_of(wanted, is_restored=origin is not None)
         is_new = wanted.memory_mib or wanted.cloud or wanted.regions
         if wanted.tunnels and not is_beyond_loopback(self.web_listen):
@@ -92,6 +101,8 @@ class Placer:
             cloud=cloud,
             time_limit_s=wanted.timeout_s,
             wanted=wanted,
+            waited_s=min(waited_s, SANDBOX_WAIT_S),
+            leaves_places=has_colleagues or bool(has_run_work - {requester.owner, ""}),
         )
 
     def _sandbox_demand(
@@ -200,7 +211,7 @@ class Placer:
             # The hosts that it was created for have left, which must not lock its owner out.
             request = self._workspace_request(owner, replace(wanted, hosts=[], labels={}), "")
         request = dataclasses.replace(request, saved_files=saved_files)
-        return self._wait_for(request, SANDBOX_WAIT_S, on_wait)
+        return self._wait_for(request, WORKSPACE_WAIT_S, on_wait)
 
     def check_workspace(self, owner: str, wanted: WorkspaceRequest) -> None:
         """Raise NoCapacityError if no host could ever run a workspace."""
@@ -332,13 +343,15 @@ class Placer:
         time_limit_s: float | None = None,
         wanted: SandboxRequest | ShellRequest | None = None,
         on_wait: Callable[[str], None] | None = None,
+        waited_s: float = 0.0,
+        leaves_places: bool = False,
     ) -> AsyncIterator[Placed]:
         request = AllocationRequest(
             id=new_id(_PREFIXES[kind]),
             kind=kind,
             owner=requester.owner,
             name=name if len(name) <= NAME_CHARACTERS_MAX else f"{name[:NAME_CHARACTERS_MAX]}…",
-            submitted_at_us=self.clock.wall_us(),
+            submitted_at_us=self.clock.wall_us() - round(waited_s * 1e6),
             demand=demand,
             constraints=constraints._replace(
                 directories=directories_of(wanted.mounts if wanted else ())
@@ -349,26 +362,30 @@ class Placer:
             image=image,
             time_limit_s=time_limit_s,
             volume_ids=volume_ids_of(wanted.mounts) if wanted else (),
+            leaves_places=leaves_places,
         )
         if requester.on_request is not None:
             requester.on_request(request.id)
-        timeout_s = WAIT_S
-        if kind == "sandbox":
-            pools = self.allocator.cloud.usable(request, self.allocator.rules)
-            timeout_s = BOOT_WAIT_S if pools else SANDBOX_WAIT_S
+        timeout_s = SANDBOX_WAIT_S if kind == "sandbox" else WAIT_S
         if wanted is not None:
             self.wanted[request.id] = wanted
         try:
-            async with self._wait_for(request, timeout_s, on_wait) as placed:
+            async with self._wait_for(request, timeout_s, on_wait, waited_s) as placed:
                 yield placed
         finally:
             self.wanted.pop(request.id, None)
 
     @asynccontextmanager
     async def _wait_for(
-        self, request: AllocationRequest, timeout_s: float, on_wait: Callable[[str], None] | None
+        self,
+        request: AllocationRequest,
+        timeout_s: float,
+        on_wait: Callable[[str], None] | None,
+        waited_s: float = 0.0,
     ) -> AsyncIterator[Placed]:
-        async with self.allocator.allocate(request, timeout_s=timeout_s, on_wait=on_wait) as given:
+        async with self.allocator.allocate(
+            request, timeout_s=timeout_s, on_wait=on_wait, waited_s=waited_s
+        ) as given:
             yield Placed(
                 held=given.held,
                 host_id=given.host_id,

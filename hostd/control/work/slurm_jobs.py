@@ -266,6 +266,7 @@ class SlurmJobs:
             async with self.job_controller.changing(found.row) as (open_jobs, job, _):
                 if not job.has_ended:
                     open_jobs.cancel(job, found.position, who)
+            await self.jobs.end_sandboxes([found.row.id], found.position, who)
 
     async def requeue(self, found: Found, who: str) -> None:
         """Start a job or task again, however its running attempt ends."""

@@ -64,6 +64,11 @@ def spells_names(release: Release) -> bool:
     return release >= (0, 7)
 
 
+def repeats_sandbox_starts(release: Release) -> bool:
+    """Return whether a repeated request for a sandbox gets the one that was made already."""
+    return release >= (0, 7)
+
+
 def keeps_file_times(release: Release) -> bool:
     """Return whether the steps of a recipe may have the field ``times_ns``."""
     return release >= (0, 7)

@@ -1583,6 +1583,8 @@ class ShareInfo(TypedDict):
     cpu: float
     gpus_share: float
     cpu_share: float
+    sandboxes: int
+    sandboxes_share: float
     notes: list[str]
 
 class ShareRule(TypedDict):

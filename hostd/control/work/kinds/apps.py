@@ -26,6 +26,7 @@ from hostd.control.work.kinds.kind import (
     only_container,
     only_one,
 )
+from hostd.control.work.sandbox_makers import SandboxMakers
 from hostd.errors import ConflictError, Error, NotFoundError
 from hostd.functions import Scheduler
 from hostd.functions.lookup import PREFIX_CHARS_MIN, whole_id
@@ -52,6 +53,7 @@ class AppKind(KeepsNoFiles):
     deployments: Deployments
     problems: AppProblems
     models: ServedModels
+    sandbox_makers: SandboxMakers
 
     kind: ClassVar[WorkKind] = "app"
     privacy: Privacy = "open"
@@ -124,8 +126,10 @@ class AppKind(KeepsNoFiles):
         if work.named_container:
             self.dispatcher.stop_container(ContainerId(work.named_id))
         else:
+            app = await self.apps.find_app(work.id)
             with suppress(NotFoundError):  # It has stopped under an earlier leader.
                 await self.deployments.stop(AppId(work.id), AppEnd().reason)
+            await self.sandbox_makers.end_of_app(app, who)
 
     async def uses(self, resource: Resource) -> list[Use]:
         """Read deployed apps from the state, because a new leader may not have restored them.

@@ -101,7 +101,7 @@ DEFAULTS: dict[str, dict[str, object]] = {
     'SecretInfo': {'owner': '', 'is_private': False},
     'ServedModelInfo': {'hint': '', 'volume_version': None},
     'SettingEffect': {'deletes': 0, 'text': ''},
-    'ShareInfo': {'notes': []},
+    'ShareInfo': {'sandboxes': 0, 'sandboxes_share': 0.0, 'notes': []},
     'ShareRule': {'group': '', 'weight': 1.0, 'gpus_guaranteed': 0, 'gpus_max': None, 'gpu_hours_max': None, 'queued_max': None},
     'SignInOptions': {'provider': '', 'web_urls': []},
     'Signature': {'doc': '', 'parameters': [], 'returns': {}},

@@ -283,6 +283,7 @@ OPERATIONS = {
     "show_queue": "GET /api/v1/jobs JobList",
     "show_result": "GET /api/v1/calls/{}/result JSONResult",
     "show_sandbox": "GET /api/v1/sandboxes/{} SandboxInfo",
+    "show_sandbox_request": "GET /api/v1/sandbox-requests/{} WaitingRequest",
     "show_secret": "GET /api/v1/secrets/{} SecretInfo",
     "show_session": "GET /api/v1/session Identity",
     "show_setting_effect": "GET /api/v1/cluster/settings/{}/effect SettingEffect",
