@@ -11,11 +11,11 @@ import builtins
 import contextlib
 import math
 import time
-from collections import OrderedDict
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import TypeVar
 
 from hostd.agent.attempt import Attempt, HostParts, Kind
+from hostd.agent.entry.ended import EndedAttempts
 from hostd.agent.entry.interactive import RESTARTED, TERMINATED, InteractiveAttempt
 from hostd.agent.saved_state import SavedContainer
 from hostd.agent.wakeups import Wakeups
@@ -47,8 +47,6 @@ FRESH_S = 10.0
 """An attempt that reaches this host later than this starts only once the leader confirms it."""
 ARRIVAL_TIMEOUT_S = 30.0
 """How long a client waits for the agent to read a row that the leader has just written."""
-ENDED_KEPT = 32
-"""The output of this many ended sandboxes and shells can still be read."""
 STOPPED = "hostd was stopped on its host"
 
 
@@ -83,7 +81,7 @@ class Agent:
         self._wakeups = wakeups
         self._found = found
         self._attempts: dict[str, Attempt] = {}
-        self._ended: OrderedDict[str, Attempt] = OrderedDict()
+        self._ended = EndedAttempts()
         self._awaited: dict[str, list[asyncio.Future[Attempt]]] = {}
         self._taken: set[str] = set(parts.reports.ended)
         """Attempts that this daemon has had, until it reads that they have ended."""
@@ -247,9 +245,7 @@ class Agent:
             del self._attempts[attempt.id]
             self._kill_at_s.pop(attempt.id, None)
             if isinstance(attempt, InteractiveAttempt):
-                self._ended[attempt.id] = attempt
-                if len(self._ended) > ENDED_KEPT:
-                    self._ended.popitem(last=False)
+                self._ended.add(attempt)
 
     def _obey(self, attempt: Attempt, row: JobAttemptRow) -> None:
         if row.time_s is not None:

@@ -188,6 +188,8 @@ class ProcessRequest(Record, frozen=True, kw_only=True):
     """Run a command in a sandbox."""
 
     args: Annotated[list[str], Meta(min_length=1)]
+    id: Annotated[str, Meta(pattern=r"^pr-[0-9a-z]{26}$", max_length=29)] | None = None
+    """A request that comes again with the same id gets the first one's command."""
     env: EnvMap = {}
     secrets: Annotated[list[str], Meta(max_length=100)] = []
     """As in FunctionSpec; ``env`` wins."""
@@ -207,6 +209,8 @@ class ProcessInfo(Reply, frozen=True, kw_only=True):
     args: list[str]
     returncode: int | None
     """128 + n when signal n ended it, -1 when its time was over; None: it runs."""
+    counts_input: bool = False
+    """Input that comes again with the same ``key`` reaches the command only once."""
 
 
 class FileInfo(Reply, frozen=True, kw_only=True):

@@ -3,7 +3,8 @@
 ``Runtime`` makes containers from a ``ContainerSpec``. See DESIGN.md.
 """
 
-from hostd.runtime.container import Container, ExecProcess
+from hostd.runtime.container import Container
+from hostd.runtime.exec_process import ExecProcess
 from hostd.runtime.runtime import Runtime, RuntimeStatistics
 from hostd.runtime.spec import (
     BindMount,

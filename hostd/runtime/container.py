@@ -18,7 +18,7 @@ import os
 import signal
 import socket
 import time
-from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from concurrent.futures import Executor
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -29,29 +29,31 @@ from hostd.log import get_logger
 from hostd.model import ContainerProcess
 from hostd.runtime import sweep
 from hostd.runtime.cgroup import Cgroup
+from hostd.runtime.exec_process import KILL_TIMEOUT_S, ExecProcess, LastingProcess, read_pid
 from hostd.runtime.logs.output import ContainerOutput
 from hostd.runtime.oci.bundle import HostLimits, process_object
-from hostd.runtime.oci.oci import OCIRuntime, Parent
+from hostd.runtime.oci.oci import InnerProcess, OCIRuntime
 from hostd.runtime.oci.pty import console_socket
 from hostd.runtime.oci.rootfs import User, check_cwd
 from hostd.runtime.pressure import Pressure
 from hostd.runtime.processes import describe
+from hostd.runtime.rules import timeouts
 from hostd.runtime.rules.ending import end_programs
 from hostd.runtime.shim import Shim
 from hostd.runtime.spawn import Process, Stdio
 from hostd.runtime.spec import ContainerExit, ContainerSpec, Usage
-from hostd.runtime.streams import Pipes, Streams, Take, set_size
+from hostd.runtime.streams import Pipes, Streams, set_size
 
 log = get_logger(__name__)
-
-KILL_TIMEOUT_S = 30.0
-"""For a killed container to end; only a process that hangs in the kernel takes longer."""
 
 FREEZE_TIMEOUT_S = 10.0
 """For processes to stand still; one in the middle of a long write needs a moment."""
 
 OUTPUT_GRACE_S = 2.0
 """For the pipes to end after PID 1 did; they do at once unless a descriptor escaped."""
+
+_Execute = Callable[..., Awaitable[int]]
+"""``OCIRuntime.execute``, which lacks only the streams and the console."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,87 +79,6 @@ class Made:
     master: int | None
     helper: Process | None = None
     """Of a copy of a template: the OCI runtime's process, which is not its PID 1."""
-
-
-class ExecProcess:
-    """A program that was started in a running container."""
-
-    def __init__(self, process: Process, streams: Streams) -> None:
-        self._process = process
-        self._streams = streams
-        self.pid = process.pid
-
-    async def read(self, take: Take | None = None) -> tuple[str, bytes] | None:
-        """The next piece of output and its stream (``stdout``, ``stderr``); None at the end."""
-        return await self._streams.read(take)
-
-    async def write(self, data: bytes) -> bool:
-        """Give the program input; False when it reads no more."""
-        return await self._streams.write(data)
-
-    async def write_eof(self) -> None:
-        """End its input."""
-        await self._streams.write_eof()
-
-    def resize(self, rows: int, columns: int) -> None:
-        """Set the size of its terminal."""
-        self._streams.resize(rows, columns)
-
-    def signal(self, number: int) -> None:
-        """Send it a signal."""
-        self._process.signal(number)
-
-    async def wait(self) -> int:
-        """Its exit status, as a shell gives it."""
-        code = os.waitstatus_to_exitcode(await asyncio.shield(self._process.exited()))
-        return code if code >= 0 else 128 - code
-
-    async def close(self) -> None:
-        """Kill it if it runs and give everything back; may be repeated."""
-        self._process.signal(signal.SIGKILL)
-        with contextlib.suppress(TimeoutError):
-            await self._process.wait(KILL_TIMEOUT_S)
-        self._streams.close()
-
-
-class LastingProcess(ExecProcess):
-    """One that outlives the daemon: the shim is its parent, and has copies of its streams."""
-
-    def __init__(self, process: Process, streams: Streams, shim: Shim, name: str) -> None:
-        super().__init__(process, streams)
-        self._shim = shim
-        self._name = name
-
-    @classmethod
-    def begun(cls, made: ExecProcess, shim: Shim, name: str) -> LastingProcess:
-        """Of one that the shim has just started."""
-        outputs, stdin = made._streams.descriptors
-        shim.hold(name, outputs, pid=made.pid)
-        if stdin is not None:
-            shim.hold(f"{name}/stdin", [stdin])
-        return cls(made._process, made._streams, shim, name)
-
-    @classmethod
-    def adopt(cls, shim: Shim, name: str, container: Container) -> LastingProcess | None:
-        """Of an earlier daemon, which may have ended since; None: that daemon closed it."""
-        if (held := shim.found.pop(name, None)) is None:
-            return None
-        process = container._process if held.pid == container.pid else Process(held.pid)
-        stdin = held.fds[0] if len(held.fds) == 1 else None  # A terminal.
-        if (pipe := shim.found.pop(f"{name}/stdin", None)) is not None:
-            (stdin,) = pipe.fds
-        outputs = dict(zip(("stdout", "stderr"), held.fds, strict=False))
-        return cls(process, Streams(outputs, stdin, process.exited()), shim, name)
-
-    async def write_eof(self) -> None:
-        """End its input."""
-        self._shim.drop(f"{self._name}/stdin")
-        await super().write_eof()
-
-    async def close(self) -> None:
-        """Kill it if it runs and give everything back; may be repeated."""
-        await super().close()
-        self._shim.drop(self._name)
 
 
 class Container:
@@ -289,6 +210,10 @@ class Container:
         """Return gVisor's table of processes. Raises ContainerStartError after its end."""
         return await self._host.oci.processes(self.id, self.bundle)
 
+    async def inner_details(self) -> list[InnerProcess]:
+        """Return the sessions and variables of those processes too; ContainerStartError."""
+        return await self._host.oci.process_details(self.id, self.bundle)
+
     async def signal_inner(self, pid: int, number: int) -> None:
         """Signal a process of that table. Raises ContainerStartError if it has ended."""
         await self._host.oci.signal(self.id, self.bundle, pid=pid, number=number)
@@ -328,6 +253,7 @@ class Container:
         cwd: str | None = None,
         tty: tuple[int, int] | None = None,
         lasts_as: str = "",
+        is_marked: bool = False,
     ) -> ExecProcess:
         """Start one more program as the container's user, with its environment and limits.
 
@@ -336,7 +262,8 @@ class Container:
             env: added to the container's environment.
             cwd: None: the container's.
             tty: rows and columns of a terminal; None: pipes.
-            lasts_as: it outlives the daemon; the name for ``LastingProcess.adopt``.
+            lasts_as: it outlives the daemon; the name for ``adopt_process``.
+            is_marked: with ``lasts_as``, it allows ``kill_command`` to find its daemons.
 
         Raises:
             ConflictError: the container does not run.
@@ -345,23 +272,71 @@ class Container:
         if not self._started or not self.is_running:
             raise ConflictError(f"container {self.id} does not run")
         check_cwd(cwd or self.spec.cwd)
-        path = self.bundle / f"exec-{next(self._exec_serial)}.json"
-        self._write_process(path, args, env=env or {}, cwd=cwd, tty=tty)
+        path = self._exec_path(lasts_as or str(next(self._exec_serial)))
+        mark = timeouts.mark_of(lasts_as) if is_marked else None
+        self._write_process(path, args, env=env or {}, cwd=cwd, tty=tty, mark=mark)
         shim = self._host.shim
-        parent = functools.partial(shim.spawn, lasts_as) if lasts_as else None
+        execute = functools.partial(
+            self._host.oci.execute,
+            self.id,
+            path,
+            parent=functools.partial(shim.spawn, lasts_as) if lasts_as else None,
+            inner_pid_file=path.with_suffix(".inner") if is_marked and self._has_gvisor else None,
+        )
         try:
             if tty is None:
-                made = await self._exec_with_pipes(path, parent)
+                made = await self._exec_with_pipes(execute, lasts_as)
             else:
-                made = await self._exec_with_terminal(path, tty, parent)
+                made = await self._exec_with_terminal(execute, lasts_as, tty)
             return LastingProcess.begun(made, shim, lasts_as) if lasts_as else made
         except BaseException:
             if lasts_as:
                 shim.drop(lasts_as)
+                self.forget_command(lasts_as)
             raise
         finally:
-            for suffix in (".json", ".pid", ".log"):
-                path.with_suffix(suffix).unlink(missing_ok=True)
+            _remove_exec_files(path)
+
+    def adopt_process(self, lasts_as: str) -> LastingProcess:
+        """Go on with a program that ``exec`` has started under an earlier daemon."""
+        pid = self._host.shim.found[lasts_as].pid
+        process = self._process if pid == self.pid else Process(pid)
+        return LastingProcess.adopt(self._host.shim, lasts_as, process)
+
+    async def adopt_starting(self, lasts_as: str) -> LastingProcess | None:
+        """Finish an ``exec`` that an earlier daemon has begun. Return None if nothing has run.
+
+        Raises:
+            ConflictError: the program may have run, and cannot be found.
+        """
+        path = self._exec_path(lasts_as)
+        try:
+            pid_file = path.with_suffix(".pid")
+            return await LastingProcess.adopt_starting(self._host.shim, lasts_as, pid_file)
+        finally:
+            _remove_exec_files(path)
+
+    async def kill_command(self, lasts_as: str, process: ExecProcess) -> None:
+        """Kill a program of ``exec`` with all that it has started."""
+        mark = timeouts.mark_of(lasts_as)
+        if self._has_gvisor:
+            inner_pid = read_pid(self._exec_path(lasts_as).with_suffix(".inner"))
+            await timeouts.kill_in_gvisor(self, inner_pid, mark)
+        else:
+            await asyncio.to_thread(timeouts.kill_on_host, self, process.pid, mark)
+        process.signal(signal.SIGKILL)
+
+    def forget_command(self, lasts_as: str) -> None:
+        """Remove what was kept for ``kill_command``."""
+        if self._has_gvisor:
+            self._exec_path(lasts_as).with_suffix(".inner").unlink(missing_ok=True)
+
+    @property
+    def _has_gvisor(self) -> bool:
+        return self.spec.isolation == "gvisor"
+
+    def _exec_path(self, name: str) -> Path:
+        return self.bundle / f"exec-{name.replace('/', '-')}.json"
 
     async def exec_on_socket(
         self, args: Sequence[str], *, env: Mapping[str, str], connection: socket.socket
@@ -370,15 +345,14 @@ class Container:
 
         The program must end by itself when the other end of the socket is closed.
         """
-        path = self.bundle / f"exec-{next(self._exec_serial)}.json"
+        path = self._exec_path(str(next(self._exec_serial)))
         self._write_process(path, args, env=env, cwd="/", tty=None)
         stdio = Stdio(connection.fileno(), connection.fileno(), connection.fileno())
         try:
             pid = await self._host.oci.execute(self.id, path, stdio=stdio, console=None)
             Process(pid).exited()  # PID 1 cannot end before this one is reaped.
         finally:
-            for suffix in (".json", ".pid", ".log"):
-                path.with_suffix(suffix).unlink(missing_ok=True)
+            _remove_exec_files(path)
 
     @contextlib.asynccontextmanager
     async def frozen(self) -> AsyncIterator[None]:
@@ -397,6 +371,7 @@ class Container:
 
     def first_process(self, pipes: Pipes, lasts_as: str) -> ExecProcess:
         """PID 1 as if ``exec`` had started it; the container was created with these pipes."""
+        LastingProcess.announce(self._host.shim, lasts_as, *pipes.our_ends)
         made = ExecProcess(self._process, pipes.streams(self._process.exited()))
         return LastingProcess.begun(made, self._host.shim, lasts_as)
 
@@ -519,6 +494,7 @@ class Container:
         env: Mapping[str, str],
         cwd: str | None,
         tty: tuple[int, int] | None,
+        mark: int | None = None,
     ) -> None:
         process = process_object(
             list(args),
@@ -530,17 +506,18 @@ class Container:
             limits=self._host.limits,
             has_devices=bool(self.spec.devices),
         )
+        if mark is not None:
+            timeouts.add_mark(process, mark, has_gvisor=self._has_gvisor)
         path.write_text(json.dumps(process))
         path.chmod(0o600)
 
     async def _exec_with_terminal(
-        self, path: Path, size: tuple[int, int], parent: Parent | None
+        self, execute: _Execute, lasts_as: str, size: tuple[int, int]
     ) -> ExecProcess:
         with console_socket(self._host.places.consoles) as console:
-            pid = await self._host.oci.execute(
-                self.id, path, stdio=Stdio(), console=console.path, parent=parent
-            )
-            process = Process(pid)
+            if lasts_as:
+                LastingProcess.announce(self._host.shim, lasts_as, [], None)
+            process = Process(await execute(stdio=Stdio(), console=console.path))
             try:
                 master = await console.receive()
             except ContainerStartError:
@@ -550,10 +527,14 @@ class Container:
         set_size(master, *size)
         return ExecProcess(process, Streams({"stdout": master}, master, process.exited()))
 
-    async def _exec_with_pipes(self, path: Path, parent: Parent | None) -> ExecProcess:
+    async def _exec_with_pipes(self, execute: _Execute, lasts_as: str) -> ExecProcess:
         with contextlib.closing(Pipes()) as pipes:
-            pid = await self._host.oci.execute(
-                self.id, path, stdio=pipes.stdio, console=None, parent=parent
-            )
-            process = Process(pid)
+            if lasts_as:
+                LastingProcess.announce(self._host.shim, lasts_as, *pipes.our_ends)
+            process = Process(await execute(stdio=pipes.stdio, console=None))
             return ExecProcess(process, pipes.streams(process.exited()))
+
+
+def _remove_exec_files(path: Path) -> None:
+    for suffix in (".json", ".pid", ".log"):
+        path.with_suffix(suffix).unlink(missing_ok=True)

@@ -10,7 +10,9 @@ Each message is a JSON array with descriptors. An upgraded daemon talks to the o
 never change their meaning.
 
     ["spawn", name, args, env]   three standard streams and a pipe, which gets the pid or -errno;
-                                 no new zombie is reaped until "hold" or "drop" of that name
+                                 no new zombie is reaped until "hold" or "drop" of that name.
+                                 If the name is held already, that lasts through a restart of the
+                                 daemon, except with the shims of hostd 0.6.0 and before
     ["spawn", name, args, env, mount]   the same, in a mount namespace that hides this mount; the
                                  shim of hostd 0.1.0 does not know it
     ["hold", name, pid]          keep these descriptors, and the zombie of this pid (0: none)
@@ -60,7 +62,7 @@ class Holdings:
 
     def serve(self, daemon: socket.socket, signals: int) -> None:
         """Obey one daemon until it has gone."""
-        self._spawning.clear()
+        self._spawning &= self.held.keys()
         poll = select.poll()
         poll.register(daemon, select.POLLIN)
         poll.register(signals, select.POLLIN)
@@ -86,6 +88,7 @@ class Holdings:
             case ["drop", name]:
                 self._spawning.discard(name)
                 for each in [n for n in self.held if n == name or n.startswith(f"{name}/")]:
+                    self._spawning.discard(each)
                     fds += self.held.pop(each)[1]
             case ["list"]:
                 for name, (pid, held) in self.held.items():

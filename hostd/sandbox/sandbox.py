@@ -54,7 +54,7 @@ class Sandbox(InteractiveAttempt):
         saved: SavedContainer | None = None,
         record: Record | None = None,
     ) -> None:
-        super().__init__(parts, held, saved, record=record)
+        super().__init__(parts, held, saved, record=record, overflow_space=keeper.overflow_space)
         self.request = request
         self.image = image
         self.config = ImageConfig()
@@ -73,7 +73,6 @@ class Sandbox(InteractiveAttempt):
         """What its container had open before any ``exec``; see ``snapshots``."""
         self.notes: list[str] = []
         """What its creator should know about its start."""
-        self.overflow_space = keeper.overflow_space
         self._keeper = keeper
         self._idle: asyncio.TimerHandle | None = None
 
@@ -107,7 +106,7 @@ class Sandbox(InteractiveAttempt):
             self._idle = loop.call_later(limit_s, self._on_idle, limit_s)
 
     def _on_idle(self, limit_s: float) -> None:
-        if not self.started.is_set() or any(e.returncode is None for e in self.processes.values()):
+        if not self.started.is_set() or self.commands.running_count:
             self.touch()
         else:
             self.end(TIMED_OUT, f"idle for {limit_s:g} s", "timed_out")
@@ -173,11 +172,14 @@ class Sandbox(InteractiveAttempt):
         self.touch()
         return super().process(process_id)
 
+    def has_unread_results(self) -> bool:
+        """Return whether a client may still come for a result, although the sandbox has ended."""
+        return self.commands.has_unread()
+
     def take_first_process(self, container: Container, pipes: Pipes) -> None:
         """Make PID 1 its own command, if ``is_command_first``."""
-        process_id = new_id("pr")
-        made = container.first_process(pipes, f"{self.id}/{process_id}/process")
-        self.main = self.add_command(process_id, ProcessRequest(args=self.request.args), made)
+        request = ProcessRequest(args=self.request.args)
+        self.main = self.commands.take_first_process(container, new_id("pr"), request, pipes)
 
     async def _open_container(self) -> Container:
         return await self._keeper.open(self)

@@ -96,7 +96,9 @@ class Sandboxes:
         self._store = store
         self._host_id = host_id
         self._kept = dict(kept)
-        self._overflow_space = OverflowSpace(manifests.cas.root, manifests.cas.check_data_disk)
+        self._overflow_space = OverflowSpace(
+            manifests.cas.root, manifests.cas.check_data_disk, self._runtime.shim
+        )
         self.snapshots = parts.snapshots
 
     async def attempts(self, rows: Sequence[JobAttemptRow]) -> list[Attempt]:

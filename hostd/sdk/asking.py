@@ -31,6 +31,8 @@ AGAIN_S = 30.0
 """How long a lost host is asked again: restarts and changes of the leader take some seconds."""
 CONTAINER_AGAIN_S = 1_800.0
 """The same for a container's own host, which it outlives: the default of ``runtime.outlive_s``."""
+SANDBOX_AGAIN_S = 300.0
+"""The same for a sandbox, whose host takes over hundreds of them before it answers again."""
 RELOAD_WAIT_S = 600.0
 """A host lets the reload of a volume wait so long for the last commits of ended work."""
 PAUSE_S, PAUSE_S_MAX = 0.05, 1.0
@@ -110,11 +112,13 @@ def repeat_steps(
     *,
     progress: Callable[[], int] = int,
     follows: bool = False,
+    limit_s: float | None = None,
 ) -> Steps[T]:
     """``repeat`` as steps (``waiting.py``).
 
     Args:
         follows: the caller waits for work that goes on without a leader, so it waits for one too.
+        limit_s: how long a lost host is asked again, in place of ``AGAIN_S``.
     """
     lost = None  # Counted from then: a build or a wait may have taken long before it.
     failures = 0
@@ -133,13 +137,67 @@ def repeat_steps(
             elif lacks_leader(error) and furthest == first and not client.is_of_container:
                 raise
             lost = lost or time.monotonic()
-            again_s = AGAIN_S if client.was_answered else 0.0
+            again_s = (limit_s or AGAIN_S) if client.was_answered else 0.0
             if client.is_of_container:
                 again_s = CONTAINER_AGAIN_S
             if is_final(error) or time.monotonic() >= lost + again_s:
                 raise
             failures += 1
             yield from pause(backoff_s(failures, PAUSE_S, PAUSE_S_MAX))
+
+
+def sandbox_steps(
+    client: Client,
+    act: Callable[[], Steps[T]],
+    *,
+    on_doubt: Callable[[], None] = lambda: None,
+) -> Steps[T]:
+    """Do something with a sandbox, and pause while its daemon restarts or the leader changes.
+
+    Args:
+        act: must do no harm if it is repeated.
+        on_doubt: is called after each attempt that has failed, but may have taken effect.
+    """
+
+    def attempt() -> Steps[T]:
+        try:
+            return (yield from act())
+        except (ConnectionError, DaemonStoppedError) as error:
+            if not isinstance(error.__cause__, (ConnectionRefusedError, FileNotFoundError)):
+                on_doubt()
+            raise
+
+    return repeat_steps(client, attempt, follows=True, limit_s=SANDBOX_AGAIN_S)
+
+
+def ask_sandbox_steps(
+    client: Client,
+    method: str,
+    path: str,
+    body: object = None,
+    *,
+    timeout: float = REQUEST_TIMEOUT_S,
+    done_if: Callable[[Error], bool] = lambda _: False,
+) -> Steps[Any]:
+    """Return the answer to a request about a sandbox, as ``sandbox_steps`` does.
+
+    Args:
+        done_if: recognises the error with which the request fails once it has taken effect. After
+            an attempt whose answer was lost, that error gives None.
+    """
+    doubts: list[bool] = []
+    try:
+        return (
+            yield from sandbox_steps(
+                client,
+                lambda: client.answer_steps(method, path, body, timeout=timeout),
+                on_doubt=lambda: doubts.append(True),
+            )
+        )
+    except Error as error:
+        if doubts and done_if(error):
+            return None
+        raise
 
 
 def request_id() -> str:

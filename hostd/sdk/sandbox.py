@@ -21,7 +21,7 @@ from hostd.errors import (
 )
 from hostd.sdk.api import older
 from hostd.sdk.arguments import checked_class, path_text, refusing
-from hostd.sdk.asking import RELOAD_WAIT_S, ask_steps
+from hostd.sdk.asking import RELOAD_WAIT_S, ask_sandbox_steps
 from hostd.sdk.attached import attached_fields, resolved
 from hostd.sdk.building import build_whole_steps
 from hostd.sdk.client import REQUEST_TIMEOUT_S, Client
@@ -52,7 +52,13 @@ from hostd.sdk.sandbox_network import (
     port_fields,
     tunnel_of,
 )
-from hostd.sdk.sandbox_process import ContainerProcess, StreamReader, StreamType, StreamWriter
+from hostd.sdk.sandbox_process import (
+    ContainerProcess,
+    StreamReader,
+    StreamType,
+    StreamWriter,
+    start_steps,
+)
 from hostd.sdk.sandbox_snapshot import SandboxSnapshot, path_of
 from hostd.sdk.twin import (
     also_awaited,
@@ -220,7 +226,7 @@ class Sandbox:
     def from_id(sandbox_id: str, client: Client | None = None) -> Sandbox:
         """A sandbox that somebody made, running or ended lately."""
         client = client or Client.shared()
-        return Sandbox(client, client.request("GET", f"{BASE}/{quote(sandbox_id, safe='')}"))
+        return Sandbox(client, _request(client, "GET", f"{BASE}/{quote(sandbox_id, safe='')}"))
 
     @both_static
     def from_name(
@@ -315,7 +321,7 @@ class Sandbox:
         """
         while (yield from self._ask(WAIT_S)) is None:
             pass
-        info = self._client.request("GET", self._path)
+        info = yield from ask_sandbox_steps(self._client, "GET", self._path)
         end = info.get("end") or older.sandbox_end(info)
         if raise_on_termination and end != "exited":
             text = f"sandbox {self.object_id} has ended: {info['reason']}"
@@ -325,8 +331,8 @@ class Sandbox:
 
     def _ask(self, wait_s: int) -> Steps[int | None]:
         if self._returncode is None:
-            info = yield from ask_steps(
-                self._client, "GET", f"{self._path}?wait_s={wait_s}", follows=wait_s > 0
+            info = yield from ask_sandbox_steps(
+                self._client, "GET", f"{self._path}?wait_s={wait_s}"
             )
             self._returncode = info["returncode"]
         return self._returncode
@@ -337,7 +343,7 @@ class Sandbox:
 
         Either way it has ended, and its volumes are committed, when this returns.
         """
-        info = yield from self._client.answer_steps("POST", f"{self._path}/terminate")
+        info = yield from ask_sandbox_steps(self._client, "POST", f"{self._path}/terminate")
         self._returncode = info["returncode"]
         return self._returncode if wait else None
 
@@ -364,8 +370,11 @@ class Sandbox:
             RuntimeError: a file of one is open there; the text names it.
         """
         try:
-            yield from self._client.answer_steps(
-                "POST", f"{self._path}/reload", timeout=RELOAD_WAIT_S + REQUEST_TIMEOUT_S
+            yield from ask_sandbox_steps(
+                self._client,
+                "POST",
+                f"{self._path}/reload",
+                timeout=RELOAD_WAIT_S + REQUEST_TIMEOUT_S,
             )
         except ConflictError as error:
             raise RuntimeError(str(error)) from None
@@ -413,9 +422,9 @@ class Sandbox:
             ),
         }
         try:
-            info = self._client.request("POST", f"{self._path}/processes", request)
+            info = finish(start_steps(self._client, f"{self._path}/processes", request))
         except ConflictError as error:
-            if not is_modal() or self._client.request("GET", self._path)["returncode"] is None:
+            if not is_modal() or _request(self._client, "GET", self._path)["returncode"] is None:
                 raise
             from hostd.sdk.modal_names import modal_errors
 
@@ -453,7 +462,7 @@ class Sandbox:
             "ttl_s": None if ttl is None else number("ttl", ttl, 0.1, TTL_S_MAX),
         }
         route = f"{self._path}/snapshot"
-        reply = yield from self._client.answer_steps("POST", route, request, timeout=timeout)
+        reply = yield from ask_sandbox_steps(self._client, "POST", route, request, timeout=timeout)
         return Image.from_id(reply["image_id"])
 
     @both_waiting
@@ -468,7 +477,9 @@ class Sandbox:
         """
         path = f"{self._path}/memory-snapshots"
         request = {"ttl_s": number("ttl", ttl, 0.1, TTL_S_MAX)}
-        reply = yield from self._client.answer_steps("POST", path, request, timeout=START_TIMEOUT_S)
+        reply = yield from ask_sandbox_steps(
+            self._client, "POST", path, request, timeout=START_TIMEOUT_S
+        )
         return SandboxSnapshot(reply["id"], self._client)
 
     @both_static_waiting
@@ -497,18 +508,19 @@ class Sandbox:
             "image_id": (yield from build_whole_steps(self._client, image, verbose=False)),
         }
         route = f"{self._path}/mounts"
-        yield from self._client.answer_steps("PUT", route, request, timeout=START_TIMEOUT_S)
+        yield from ask_sandbox_steps(self._client, "PUT", route, request, timeout=START_TIMEOUT_S)
 
     @both
     def unmount_image(self, path: Union[str, PurePath]) -> None:
         """Undo ``mount_image``; what was written there is gone."""
         request = {"path": check_absolute("path", path), "image_id": None}
-        self._client.request("PUT", f"{self._path}/mounts", request)
+        route = f"{self._path}/mounts"
+        finish(ask_sandbox_steps(self._client, "PUT", route, request, done_if=_is_not_found))
 
     @both
     def tunnels(self, timeout: float = 50) -> dict[int, Tunnel]:
         """Where its ports are reached from outside, by port; those that ``create`` was given."""
-        record = self._client.request("GET", self._path, timeout=timeout)
+        record = _request(self._client, "GET", self._path, timeout=timeout)
         return {t["port"]: tunnel_of(t) for t in record["tunnels"]}
 
     @both
@@ -528,7 +540,7 @@ class Sandbox:
             "port": whole_number("port", port, 1, 65_535),
             "user_metadata": user_metadata or "",
         }
-        reply = self._client.request("POST", f"{self._path}/tokens", request)
+        reply = _request(self._client, "POST", f"{self._path}/tokens", request)
         tunnel = tunnel_of(reply["tunnel"])
         return SandboxConnectCredentials(tunnel.url, reply["token"], tunnel)
 
@@ -541,7 +553,7 @@ class Sandbox:
     ) -> None:
         """Replace both lists, also for open connections; without any it reaches the internet."""
         policy = policy_fields(outbound_cidr_allowlist, outbound_domain_allowlist)
-        self._client.request("PUT", f"{self._path}/network", policy)
+        _request(self._client, "PUT", f"{self._path}/network", policy)
 
     # Modal's earlier name, which Harbor uses.
     _experimental_set_outbound_network_policy = set_outbound_network_policy
@@ -549,18 +561,18 @@ class Sandbox:
     @both
     def network_denials(self) -> List[tuple[str, str]]:
         """What its allow-lists refused: ``domain``, ``outbound`` or ``inbound``, and which."""
-        found = self._client.request("GET", f"{self._path}/denials")["items"]
+        found = _request(self._client, "GET", f"{self._path}/denials")["items"]
         return [(each["kind"], each["target"]) for each in found]
 
     @both
     def set_tags(self, tags: Mapping[str, str]) -> None:
         """Replace its tags."""
-        self._client.request("PUT", f"{self._path}/tags", {"tags": dict(tags)})
+        _request(self._client, "PUT", f"{self._path}/tags", {"tags": dict(tags)})
 
     @both
     def get_tags(self) -> dict[str, str]:
         """Its tags."""
-        return dict(self._client.request("GET", self._path)["tags"])
+        return dict(_request(self._client, "GET", self._path)["tags"])
 
     @both
     def open(self, path: str, mode: str = "r") -> IO[Any]:
@@ -608,8 +620,19 @@ def _tell_once(note: str) -> None:
     print(f"hostd: {note}", file=sys.stderr)  # noqa: T201 - it is for the person
 
 
+def _request(
+    client: Client, method: str, path: str, body: object = None, timeout: float = REQUEST_TIMEOUT_S
+) -> Any:
+    """Return the answer to a request that may be repeated, also through a daemon's restart."""
+    return finish(ask_sandbox_steps(client, method, path, body, timeout=timeout))
+
+
+def _is_not_found(error: Exception) -> bool:
+    return isinstance(error, NotFoundError)
+
+
 def _listed(client: Client, query: str) -> List[Sandbox]:
-    return [Sandbox(client, record) for record in client.request("GET", f"{BASE}?{query}")["items"]]
+    return [Sandbox(client, each) for each in _request(client, "GET", f"{BASE}?{query}")["items"]]
 
 
 def _words(args: Sequence[object]) -> List[str]:

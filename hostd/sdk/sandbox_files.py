@@ -10,15 +10,17 @@ from typing import TYPE_CHECKING, NamedTuple, Union
 from urllib.parse import quote
 
 from hostd import exception
-from hostd.errors import FileError, InvalidError, TimeoutError
+from hostd.errors import ConnectionError, Error, FileError, InvalidError, TimeoutError
 from hostd.sdk.arguments import Refused, checked_class
+from hostd.sdk.asking import ask_sandbox_steps, sandbox_steps
 from hostd.sdk.context import is_modal
+from hostd.sdk.interrupting import is_final
 from hostd.sdk.options import check_absolute
 from hostd.sdk.twin import both, both_iterate, both_waiting
-from hostd.sdk.waiting import Wait, consume
+from hostd.sdk.waiting import Wait, consume, finish
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Callable, Sequence
     from typing import IO, Any
 
     from hostd.sdk.client import Client
@@ -218,12 +220,27 @@ class SandboxFilesystem:
     @both_waiting
     def read_bytes(self, path: str) -> Steps[bytes]:
         """The content of a file."""
+        content = io.BytesIO()
+        yield from self._get(path, content)
+        return content.getvalue()
+
+    def _get(self, path: str, file: IO[bytes]) -> Steps[None]:
+        route = self._at("file", path)
+        has_written = False
+
+        def write(piece: bytes) -> None:
+            nonlocal has_written
+            has_written = True
+            file.write(piece)
+
+        def download() -> Steps[None]:
+            if has_written:  # The file may have changed, so all of it is read again.
+                file.seek(0)
+                file.truncate()
+            yield from consume(self._client.chunk_steps("GET", route), write)
+
         with _errors():
-            pieces: list[bytes] = []
-            yield from consume(
-                self._client.chunk_steps("GET", self._at("file", path)), pieces.append
-            )
-            return b"".join(pieces)
+            yield from sandbox_steps(self._client, download)
 
     @both_waiting
     def read_text(self, path: str) -> Steps[str]:
@@ -242,9 +259,13 @@ class SandboxFilesystem:
             yield from self._put(data, remote_path)
 
     def _put(self, data: bytes, remote_path: str) -> Steps[None]:
+        route = self._at("file", remote_path)
+
+        def upload() -> Steps[None]:
+            return consume(self._client.chunk_steps("PUT", route, bytes(data)), len)
+
         with _errors():
-            route = self._at("file", remote_path)
-            yield from consume(self._client.chunk_steps("PUT", route, bytes(data)), len)
+            yield from sandbox_steps(self._client, upload)
 
     @both_waiting
     def write_text(self, data: str, remote_path: str) -> Steps[None]:
@@ -263,21 +284,21 @@ class SandboxFilesystem:
         """Save a file of the sandbox here."""
         if is_modal():
             os.makedirs(os.path.dirname(os.path.abspath(local_path)), exist_ok=True)
-        with _errors(), open(local_path, "wb") as file:
-            yield from consume(self._client.chunk_steps("GET", self._at("file", path)), file.write)
+        with open(local_path, "wb") as file:
+            yield from self._get(path, file)
 
     @both
     def list_files(self, path: str) -> list[FileInfo]:
         """What a directory holds, by name."""
         with _errors():
-            reply = self._client.request("GET", self._at("directory", path))
+            reply = finish(ask_sandbox_steps(self._client, "GET", self._at("directory", path)))
             return [_info(record) for record in reply["items"]]
 
     @both
     def stat(self, path: str) -> FileInfo:
         """What a path names; a link is told as such."""
         with _errors():
-            return _info(self._client.request("GET", self._at("stat", path)))
+            return _info(finish(ask_sandbox_steps(self._client, "GET", self._at("stat", path))))
 
     @both
     def make_directory(self, path: str, *, create_parents: bool = True) -> None:
@@ -313,19 +334,48 @@ class SandboxFilesystem:
             filter: only changes of these types.
         """
         flag = "&recursive=1" if recursive else ""
-        with _errors():
-            limit = WATCH_S_MAX if timeout is None else timeout
-            lines = self._client.line_steps("GET", self._at("watch", path) + flag, timeout=limit)
-            while isinstance(next(lines), Wait):
-                pass  # The first line says that it is watched now.
-        return _events(lines, filter)
+        route = self._at("watch", path) + flag
+        limit = WATCH_S_MAX if timeout is None else timeout
+
+        def connect() -> Steps[Stream[dict[str, Any]]]:
+            lines = self._client.line_steps("GET", route, timeout=limit)
+            while isinstance(first := next(lines), Wait):  # The first line says that it is watched.
+                yield first
+            return lines
+
+        def begin() -> Steps[Stream[dict[str, Any]]]:
+            with _errors():
+                return (yield from sandbox_steps(self._client, connect))
+
+        return _events(_resuming(finish(begin()), begin, path), filter)
 
     def _change(self, **request: object) -> None:
+        def is_done(error: Error) -> bool:
+            number = errno.EEXIST if request["op"] == "mkdir" else errno.ENOENT
+            return isinstance(error, FileError) and error.fields.get("errno") == number
+
+        route = f"{self._base}/files"
         with _errors():
-            self._client.request("POST", f"{self._base}/files", request)
+            finish(ask_sandbox_steps(self._client, "POST", route, request, done_if=is_done))
 
     def _at(self, what: str, path: str) -> str:
         return f"{self._base}/{what}?path={quote(check_absolute('path', path), safe='/')}"
+
+
+def _resuming(
+    lines: Stream[dict[str, Any]], begin: Callable[[], Steps[Stream[dict[str, Any]]]], path: str
+) -> Stream[dict[str, Any]]:
+    """Watch again after a broken connection, and say that changes were lost in between."""
+    while True:
+        try:
+            yield from lines
+        except ConnectionError as error:
+            if is_final(error):
+                raise
+        else:
+            return
+        lines = yield from begin()
+        yield {"kind": "lost", "path": path}
 
 
 def _events(

@@ -12,9 +12,19 @@ import time
 from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Union
 
-from hostd.errors import ConnectionError, Error, InvalidError, OutputLostError, TimeoutError
+from hostd.errors import (
+    ConflictError,
+    ConnectionError,
+    DaemonStoppedError,
+    Error,
+    InvalidError,
+    OutputLostError,
+    TimeoutError,
+)
+from hostd.ids import new_id
+from hostd.sdk.api import older
 from hostd.sdk.arguments import refusing
-from hostd.sdk.asking import ask_steps
+from hostd.sdk.asking import ask_sandbox_steps, request_id, sandbox_steps
 from hostd.sdk.interrupting import End, if_unwanted, in_steps, is_final, is_interrupted
 from hostd.sdk.options import whole_number
 from hostd.sdk.platform.streams import write_text
@@ -55,6 +65,28 @@ class _Subscriptable:
         return cls
 
 
+def start_steps(client: Client, path: str, request: dict[str, object]) -> Steps[dict[str, Any]]:
+    """Start a command, and return its record. It runs once, however often the request is sent."""
+    named = {**request, "id": new_id("pr")}
+    doubts: list[bool] = []
+    try:
+        info = yield from sandbox_steps(
+            client,
+            lambda: client.answer_steps("POST", path, named),
+            on_doubt=lambda: doubts.append(True),
+        )
+    except InvalidError as error:
+        if older.unknown_field(error) != "id":
+            raise
+        if doubts:  # A newer host may have started it.
+            raise ConnectionError(
+                f"the connection to {client.where} broke while the command was started",
+                hint="look for its effects before you run it again",
+            ) from None
+        info = yield from client.answer_steps("POST", path, request)
+    return dict(info)
+
+
 def _pieces(client: Client, path: str, after: int) -> Stream[bytes]:
     """Yield the bytes as they come. Asks again after a long silence, or a restart of the host."""
     losses = 0
@@ -65,11 +97,11 @@ def _pieces(client: Client, path: str, after: int) -> Stream[bytes]:
                 yield piece
         except TimeoutError:
             continue
-        except ConnectionError as error:
+        except (ConnectionError, DaemonStoppedError) as error:
             losses += 1
             if losses > LOSSES_MAX or is_final(error):
                 raise
-            yield from ask_steps(client, "GET", path.rpartition("/")[0], follows=True)
+            yield from ask_sandbox_steps(client, "GET", path.rpartition("/")[0])
             continue
         return
 
@@ -243,8 +275,24 @@ class StreamWriter:
             ConflictError: the command does not read any more.
         """
         data, self._waiting = bytes(self._waiting), bytearray()
-        eof = "?eof=1" if self._is_over else ""
-        yield from consume(self._client.chunk_steps("POST", f"{self._path}{eof}", data), len)
+        path = f"{self._path}?key={request_id()}{'&eof=1' if self._is_over else ''}"
+        doubts: list[bool] = []
+
+        def send() -> Steps[None]:
+            if not doubts or (yield from self._wants_input_again()):
+                yield from consume(self._client.chunk_steps("POST", path, data), len)
+
+        yield from sandbox_steps(self._client, send, on_doubt=lambda: doubts.append(True))
+
+    def _wants_input_again(self) -> Steps[bool]:
+        """Return False if the command has ended, which the input may have made it do."""
+        info = yield from self._client.answer_steps("GET", self._path.rpartition("/")[0])
+        if info["returncode"] is None and not info.get("counts_input"):
+            raise ConflictError(
+                "the connection broke, and a part of the command's input may be missing",
+                hint="a command that hostd 0.7.0 or later has started gets its input again",
+            )
+        return info["returncode"] is None
 
 
 @refusing("attach")
@@ -301,8 +349,8 @@ class ContainerProcess(_Subscriptable):
 
     def _ask(self, wait_s: int) -> Steps[int | None]:
         if self._returncode is None:
-            info = yield from ask_steps(
-                self._client, "GET", f"{self._path}?wait_s={wait_s}", follows=wait_s > 0
+            info = yield from ask_sandbox_steps(
+                self._client, "GET", f"{self._path}?wait_s={wait_s}"
             )
             self._returncode = info["returncode"]
         return self._returncode

@@ -14,7 +14,6 @@ import builtins
 import signal
 import time
 from abc import abstractmethod
-from collections import OrderedDict
 from collections.abc import Coroutine, Sequence
 from dataclasses import dataclass
 from typing import Any, TypeVar
@@ -23,17 +22,17 @@ import msgspec
 from msgspec.structs import replace
 
 from hostd.agent.attempt import Attempt, HostParts, Record
-from hostd.agent.entry.journal import Command, Journal
+from hostd.agent.entry.commands import Commands
 from hostd.agent.entry.overflow import OverflowSpace
-from hostd.agent.entry.process import LastingCommand, adopt_commands, time_left_s
+from hostd.agent.entry.process import LastingCommand, time_left_s
 from hostd.agent.saved_state import SavedContainer
 from hostd.clock import scaled
-from hostd.errors import ConflictError, Error, NotFoundError, ResourceExhaustedError, unforeseen
+from hostd.errors import ConflictError, Error, ResourceExhaustedError, unforeseen
 from hostd.ids import new_id
 from hostd.model import ProcessRequest
 from hostd.model.allocations import HeldAllocation
 from hostd.model.jobs import JobOutcome
-from hostd.runtime import Container, ExecProcess
+from hostd.runtime import Container
 from hostd.runtime.rules.ending import signal_group
 from hostd.store.work.job_records import JobAttemptRow
 from hostd.store.work.jobs import AttemptEnd
@@ -44,8 +43,6 @@ TIMED_OUT, TERMINATED = 124, 137
 """The return codes of an attempt that did not end by itself."""
 PROCESSES_MAX = 256
 """So many commands may run at a time in one container."""
-ENDED_PROCESSES_MAX = 32
-"""The output of so many ended commands is kept; a client reads it soon after the end."""
 CLAIM_TIMEOUT_S = max(scaled(60.0), 20.0)
 """A new attempt ends if its creator does not ask for it within this time."""
 RESTARTED = "hostd was restarted"
@@ -73,14 +70,18 @@ class InteractiveAttempt(Attempt):
         saved: SavedContainer | None,
         *,
         record: Record | None = None,
+        overflow_space: OverflowSpace | None = None,
     ) -> None:
-        """With ``saved``, an earlier daemon has started the container."""
+        """With ``saved``, an earlier daemon has started the container.
+
+        Without an ``overflow_space``, only the end of a long output is kept.
+        """
         super().__init__(parts, held, record=record)
         self.title = f"{held.kind} {held.id}"
         self.container: Container | None = None
         self.main: LastingCommand | None = None
         """The attempt's own command, if it has one. Its end is the attempt's."""
-        self.processes: OrderedDict[str, LastingCommand] = OrderedDict()
+        self.commands = Commands(held, parts.allocations.runtime.shim, overflow_space)
         self.started = asyncio.Event()
         """Is set when the attempt runs, or when it is clear that it never will."""
         self.news = asyncio.Event()
@@ -92,8 +93,6 @@ class InteractiveAttempt(Attempt):
         """When its time limit ends it, on the monotonic clock."""
         self.changing = asyncio.Lock()
         """Is held by whoever adds to what the end must remove; the end waits for it."""
-        self.overflow_space: OverflowSpace | None = None
-        """Where long output of its commands is kept. Without it, only the end is."""
         self.grace_s = parts.config.runtime.stop_grace_s
         self._end_signal: int = signal.SIGTERM
         self._saved = saved
@@ -105,6 +104,8 @@ class InteractiveAttempt(Attempt):
         self._starting: asyncio.Timeout | None = None
         self._unattended: asyncio.TimerHandle | None = None
         self._tasks: asyncio.TaskGroup | None = None
+        self._starts: dict[str, asyncio.Future[LastingCommand | Exception]] = {}
+        """The outcomes of the commands that are being started, by their ids."""
 
     # --- what a kind supplies --------------------------------------------------------------------
 
@@ -226,17 +227,30 @@ class InteractiveAttempt(Attempt):
             raise self.failure
 
     async def exec(self, request: ProcessRequest) -> LastingCommand:
-        """Start a command.
+        """Start a command, or return the one that has the request's id.
+
+        The start goes on if the client leaves, because the client may come back with the same id.
 
         Raises:
-            ConflictError: the attempt has ended.
+            ConflictError: the attempt has ended, or the id cannot be used.
             ResourceExhaustedError: PROCESSES_MAX commands run.
             ContainerStartError: there is no such program.
         """
-        process = await self._spawn(request)
-        assert self._tasks is not None, self.id
-        self._tasks.create_task(process.live(), name=f"process {process.id}")
-        return process
+        process_id = request.id or new_id("pr")
+        if (known := self.commands.repeated(process_id, request)) is not None:
+            return known
+        if process_id not in self._starts:
+            self.running()
+            if self._tasks is None:
+                raise ConflictError(f"{self.title} is still starting")
+            if self.commands.running_count + len(self._starts) >= PROCESSES_MAX:
+                raise ResourceExhaustedError(f"{self.title} runs {PROCESSES_MAX} commands already")
+            self._tasks.create_task(self._run_command(process_id, request), name=process_id)
+            self._starts[process_id] = asyncio.get_running_loop().create_future()
+        outcome = await asyncio.shield(self._starts[process_id])
+        if isinstance(outcome, Exception):
+            raise outcome
+        return outcome
 
     def process(self, process_id: str) -> LastingCommand:
         """Return one of its commands; ``main`` is its own.
@@ -244,54 +258,34 @@ class InteractiveAttempt(Attempt):
         Raises:
             NotFoundError: there is none of this id (any more).
         """
-        found = self.main if process_id == "main" else self.processes.get(process_id)
-        if found is None:
-            raise NotFoundError(f"{self.title} has no command {process_id} (any more)")
-        return found
+        if process_id == "main" and self.main is not None:
+            return self.main
+        return self.commands.find(process_id)
+
+    def has_unread_results(self) -> bool:
+        """Return whether a client may still come for a result, although the attempt has ended."""
+        return False
 
     # --- commands --------------------------------------------------------------------------------
 
     def adopt_commands(self, container: Container, main_id: str) -> None:
         """Take over the commands of an earlier daemon from the shim."""
-        self.processes.update((each.id, each) for each in adopt_commands(self._shim, container))
-        for each in self.processes.values():
-            each.overflow_into(self.overflow_space)
-        self.main = self.processes.get(main_id)
+        self.main = self.commands.adopt(container, main_id)
         if main_id and self.main is None:
             self.end(TERMINATED, "its command was lost while hostd was away", "lost")
 
-    def add_command(
-        self, process_id: str, request: ProcessRequest, made: ExecProcess
-    ) -> LastingCommand:
-        """Give a process that the shim holds its journal."""
-        deadline_s = None if request.timeout_s is None else time.monotonic() + request.timeout_s
-        is_piped = request.stdout == "pipe", request.stderr == "pipe"
-        journal = Journal.new(
-            Command(id=process_id, args=request.args, deadline_s=deadline_s, is_piped=is_piped)
-        )
-        self._shim.hold(f"{self.id}/{process_id}", [journal.fd])
-        process = self.processes[process_id] = LastingCommand(journal, made)
-        process.overflow_into(self.overflow_space)
-        ended = [key for key, each in self.processes.items() if each.returncode is not None]
-        for key in ended[:-ENDED_PROCESSES_MAX]:
-            del self.processes[key]
-            self._shim.drop(f"{self.id}/{key}")
-        return process
-
-    async def _spawn(self, request: ProcessRequest) -> LastingCommand:
-        container = self.running()
-        if sum(each.returncode is None for each in self.processes.values()) >= PROCESSES_MAX:
-            raise ResourceExhaustedError(f"{self.title} runs {PROCESSES_MAX} commands already")
-        size = (request.rows, request.columns) if request.tty else None
-        process_id = new_id("pr")
-        name = f"{self.id}/{process_id}/process"
-        made = await container.exec(
-            request.args, env=request.env, cwd=request.workdir, tty=size, lasts_as=name
-        )
-        if self._tasks is None or self.ending is not None:
-            await made.close()
-            raise ConflictError(f"{self.title} has ended")
-        return self.add_command(process_id, request, made)
+    async def _run_command(self, process_id: str, request: ProcessRequest) -> None:
+        outcome: LastingCommand | Exception = ConflictError(f"{self.title} has ended")
+        try:
+            outcome = await self.commands.start(self.running(), process_id, request)
+        except Exception as error:  # noqa: BLE001 - the request raises it, and the attempt goes on
+            if self.ending is None:
+                outcome = error
+        finally:
+            self._starts.pop(process_id).set_result(outcome)
+        if isinstance(outcome, LastingCommand):
+            assert self.container is not None, self.id
+            await self.commands.live(self.container, outcome, is_main=False)
 
     # --- its life --------------------------------------------------------------------------------
 
@@ -318,6 +312,7 @@ class InteractiveAttempt(Attempt):
                     await self._serve(await self._open())
                 finally:
                     self._shim.drop(self.id)  # PID 1 does not end while a command is a zombie.
+                    self.commands.close()
                     problem = await self._finish()
         except* (Error, OSError) as group:
             error = _first(group, self.allocation.held.kind)
@@ -364,7 +359,9 @@ class InteractiveAttempt(Attempt):
     async def _serve(self, container: Container) -> None:
         """Run the attempt's command, and the others, until something ends it."""
         self.container = container
+        await self.commands.adopt_starting(container)
         async with asyncio.TaskGroup() as self._tasks:
+            first = self.commands.unfinished()
             helpers = [self._tasks.create_task(each) for each in self._helpers()]
             if (limit := self._time_limit()) is not None:
                 self.deadline_s = self.deadline_s or time.monotonic() + limit[0]
@@ -372,12 +369,14 @@ class InteractiveAttempt(Attempt):
             self._tasks.create_task(self._watch(container))
             request = self._main_request()
             if request is not None and self.main is None and self.ending is None:
-                self.main = await self._spawn(request)
+                self.main = await self.commands.start(container, new_id("pr"), request)
+                first.append(self.main)
             if self.main is not None:
                 self._on_main(self.main)
                 self._tasks.create_task(self._follow(self.main))
-            for process in self.processes.values():
-                self._tasks.create_task(process.live(), name=f"process {process.id}")
+            for process in first:
+                living = self.commands.live(container, process, is_main=process is self.main)
+                self._tasks.create_task(living, name=process.id)
             if self.main is not None and self.main.may_lack_output:
                 self.notify(
                     "hostd was killed while it read the output, so some may be missing here"
@@ -388,7 +387,7 @@ class InteractiveAttempt(Attempt):
             if self._saved is None:
                 self._record.begun(self.id, self._parts.clock.wall_us())
             await self._has_ended.wait()
-            for process in self.processes.values():
+            for process in self.commands.unfinished():
                 process.stop_waiting()
             await self._end_programs()
             for helper in helpers:

@@ -2,7 +2,7 @@
 
     header | ring of stdout | ring of stderr | what the command is
 
-The rings have what the spools keep. Pages that were never written cost nothing.
+The rings have the only copy of the output in memory. Pages that were never written cost nothing.
 
 Output moves from a pipe into its ring with one splice(2), which also advances the file's position.
 The shim's descriptor shares that position, so the next daemon sees how many bytes a killed one has
@@ -19,9 +19,10 @@ import struct
 import msgspec
 
 from hostd import libc
-from hostd.agent.entry.spool import BYTES_MAX
 from hostd.runtime.streams import CHUNK_BYTES
 
+BYTES_MAX = 4 * 2**20
+"""The size of each ring."""
 _HEADER = struct.Struct("<QQ?i")
 """Bytes written to stdout and to stderr, whether it has ended, its return code. Until it has
 ended, the last field says what the daemon is doing: nothing (0), ``_READING`` or ``_SPLICING``."""
@@ -40,6 +41,8 @@ class Command(msgspec.Struct, frozen=True, kw_only=True):
     """On the host's monotonic clock."""
     is_piped: tuple[bool, bool] = (True, True)
     """Whether stdout and stderr are kept."""
+    counts_input: bool = False
+    """The daemon that has started it keeps a ``SentInput``."""
 
 
 def memory_file(data: bytes, at: int = 0) -> int:
@@ -119,14 +122,40 @@ class Journal:
         self._ends[stream] += len(data)
         self._mark(0)
 
-    def read(self, stream: int) -> tuple[int, bytes]:
-        """The number of the first byte that is kept, and all from there on."""
-        end = self._ends[stream]
-        data = os.pread(self.fd, min(end, BYTES_MAX), _HEADER.size + stream * BYTES_MAX)
-        at = end % BYTES_MAX
-        return end - len(data), data[at:] + data[:at]
+    def end_of(self, stream: int) -> int:
+        """Return how many bytes a stream has had."""
+        return self._ends[stream]
 
-    def close(self, returncode: int) -> None:
-        """The command has ended."""
-        os.pwrite(self.fd, _HEADER.pack(*self._ends, True, returncode), 0)
+    def close(self, returncode: int | None = None) -> None:
+        """Close the file, and note the return code if the command has ended."""
+        if returncode is not None:
+            os.pwrite(self.fd, _HEADER.pack(*self._ends, True, returncode), 0)
         os.close(self.fd)
+
+
+class Ring:
+    """The last ``BYTES_MAX`` of one stream, in an open journal."""
+
+    def __init__(self, journal: Journal, stream: int) -> None:
+        self._journal = journal
+        self._stream = stream
+
+    @property
+    def begin(self) -> int:
+        """The number of the first byte that is kept."""
+        return max(self.end - BYTES_MAX, 0)
+
+    @property
+    def end(self) -> int:
+        """How many bytes were written."""
+        return self._journal.end_of(self._stream)
+
+    def read(self, place: int, count: int) -> bytes:
+        """Return up to so many bytes from this one on, which must be kept."""
+        if (count := min(count, self.end - place)) <= 0:
+            return b""
+        ring, at = _HEADER.size + self._stream * BYTES_MAX, place % BYTES_MAX
+        data = os.pread(self._journal.fd, min(count, BYTES_MAX - at), ring + at)
+        if len(data) < count:
+            data += os.pread(self._journal.fd, count - len(data), ring)
+        return data

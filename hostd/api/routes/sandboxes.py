@@ -10,6 +10,7 @@ import msgspec
 from aiohttp import web
 
 from hostd.agent.entry.interactive import TERMINATED
+from hostd.agent.entry.sent_input import KEY_PATTERN
 from hostd.api.auth import owner_rules
 from hostd.api.auth.border import check_environment, own_sandbox, unguarded
 from hostd.api.auth.sandbox_border import new_mount, new_process
@@ -298,7 +299,7 @@ async def show_process(
     """Show a command; main is the sandbox's own."""
     process = await entrance.command(request, ref, process_text)
     await _wait(process.wait(), request)
-    return process.info
+    return process.read_info()
 
 
 @route(
@@ -334,7 +335,10 @@ async def read_process(
 @route(
     "POST /sandboxes/{id}/processes/{process}/stdin",
     on_host=its_host,
-    query=(("eof", "1: this was the last"),),
+    query=(
+        ("eof", "1: this was the last"),
+        ("key", "letters, digits and '-'; a request that comes again with it writes nothing twice"),
+    ),
     containers=own_sandbox,
     rule=owner_rules.sandbox_owner,
     event="wrote to a command in sandbox {}",
@@ -344,11 +348,15 @@ async def write_process(
 ) -> ProcessInfo:
     """Give a command input."""
     process = await entrance.command(request, ref, process_text)
+    key, place = request.query.get("key", ""), 0
+    if not KEY_PATTERN.fullmatch(key):
+        raise InvalidError(f"key is {key!r:.80}, expected up to 64 letters, digits and '-'")
     async for piece in request.content.iter_any():
-        if not await process.write(piece):
+        if not await process.write(piece, key=key, place=place):
             raise ConflictError(f"command {process.id} does not read its input (any more)")
+        place += len(piece)
     if request.query.get("eof") == "1":
-        await process.write_eof()
+        await process.write_eof(key=key, place=place)
     return process.info
 
 

@@ -51,6 +51,7 @@ async def exec_in_container(
         container = await entrance.container(request, ref)
         size = (record.rows, record.columns) if record.tty else None
         process = await container.exec(record.args, env=record.env, cwd=record.workdir, tty=size)
+        process.linger()
         try:
             yield process
         finally:

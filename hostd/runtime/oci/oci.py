@@ -22,6 +22,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
 
+from hostd import libc
 from hostd.errors import ConfigError, ContainerStartError
 from hostd.log import get_logger
 from hostd.runtime import small_files
@@ -88,6 +89,16 @@ class RuntimeProgram:
         Older runc enters the user namespace first, and is refused the network's (runc #4390).
         """
         return self.name != "runc" or version_numbers(self.version) >= (1, 3, 0)
+
+
+@dataclass(frozen=True, slots=True)
+class InnerProcess:
+    """A process under gVisor, with gVisor's own pids."""
+
+    pid: int
+    parent: int
+    session: int
+    env: Sequence[str]
 
 
 PREFERRED = ("crun", "runc")
@@ -275,6 +286,15 @@ class OCIRuntime:
         found = (dict(zip(names, row, strict=False)) for row in rows if len(row) >= len(names))
         return [each for each in found if each.get("PID", "").isdecimal()]
 
+    async def process_details(self, container_id: str, bundle: Path) -> list[InnerProcess]:
+        """Return the processes that run under gVisor; ContainerStartError."""
+        with os.fdopen(libc.memfd_create("procfs"), "rb") as file:  # Variables may hold secrets.
+            args, stdio = ["trace", "procfs", container_id], Stdio(stdout=file.fileno())
+            await self._run(args, log_path=bundle / "trace.log", stdio=stdio)
+            file.seek(0)
+            dump = file.read()
+        return await asyncio.to_thread(_inner_processes, dump)
+
     async def signal(self, container_id: str, bundle: Path, *, pid: int, number: int) -> None:
         """Signal one process under gVisor; ContainerStartError."""
         await self._command(["kill", f"--pid={pid}", container_id, str(number)], bundle)
@@ -304,12 +324,14 @@ class OCIRuntime:
         stdio: Stdio,
         console: Path | None,
         parent: Parent | None = None,
+        inner_pid_file: Path | None = None,
     ) -> int:
         """Run one more program in a container; returns its host pid, a child of this process.
 
         Args:
             process: file with the OCI ``process`` object; ``.pid`` and ``.log`` appear beside it.
             parent: starts it as the child of another process instead.
+            inner_pid_file: gVisor writes its own pid of the program there.
 
         Raises:
             ContainerStartError: the container is gone, or the program cannot be executed.
@@ -318,6 +340,8 @@ class OCIRuntime:
         args = ["exec", "--detach", "--process", str(process), "--pid-file", str(pid_file)]
         if console is not None:
             args += ["--console-socket", str(console)]
+        if inner_pid_file is not None:
+            args += ["--internal-pid-file", str(inner_pid_file)]
         try:
             await self._run([*args, container_id], log_path=log_path, stdio=stdio, parent=parent)
         except ContainerStartError as error:
@@ -383,6 +407,20 @@ class OCIRuntime:
             return await loop.run_in_executor(self._thread, _spawn_without, self._hidden, start)
         except OSError as error:
             raise ContainerStartError(f"{command[0]} cannot be run: {error.strerror}") from error
+
+
+def _inner_processes(dump: bytes) -> list[InnerProcess]:
+    """Read the output of ``runsc trace procfs``, which has one object on each line."""
+    records = [json.loads(line) for line in dump.splitlines() if line.startswith(b"{")]
+    return [
+        InnerProcess(
+            pid=each["status"]["pid"],
+            parent=each["status"].get("ppid", 0),
+            session=each["stat"]["sid"],
+            env=each.get("env", ()),
+        )
+        for each in records
+    ]
 
 
 def read_log(path: Path) -> str:

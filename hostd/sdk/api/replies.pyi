@@ -1373,6 +1373,7 @@ class ProcessInfo(TypedDict):
     id: str
     args: list[str]
     returncode: int | None
+    counts_input: bool
 
 class ProcessStacks(TypedDict):
     pid: int

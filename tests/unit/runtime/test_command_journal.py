@@ -6,8 +6,7 @@ import tty
 
 import pytest
 
-from hostd.agent.entry.journal import Command, Journal
-from hostd.agent.entry.spool import BYTES_MAX
+from hostd.agent.entry.journal import BYTES_MAX, Command, Journal, Ring
 
 CALLS = ("lseek", "pwrite", "splice", "read", "pread")
 
@@ -58,9 +57,8 @@ def test_output_of_a_pipe_is_kept_once(journal, stream, earlier_bytes, after_cal
         pass
     os.close(source)
 
-    begin, data = found.read(stream)
-    assert data[earlier_bytes - begin - 1 :] == b".a line\n"
-    assert found.read(1 - stream) == (0, b"")
+    assert Ring(found, stream).read(earlier_bytes - 1, 100) == b".a line\n"
+    assert found.end_of(1 - stream) == 0
     assert not found.was_reading
 
 
@@ -79,4 +77,4 @@ def test_output_of_a_terminal_is_kept_or_its_loss_is_known(journal, after_calls)
     os.close(source)
     os.close(output)
 
-    assert found.read(0)[1] in ([b"xy", b"y"] if found.was_reading else [b"xy"])
+    assert Ring(found, 0).read(0, 100) in ([b"xy", b"y"] if found.was_reading else [b"xy"])

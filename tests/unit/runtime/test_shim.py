@@ -6,8 +6,7 @@ import signal
 import pytest
 
 from hostd import libc
-from hostd.agent.entry.journal import Command, Journal
-from hostd.agent.entry.spool import BYTES_MAX
+from hostd.agent.entry.journal import BYTES_MAX, Command, Journal, Ring
 from hostd.runtime.shim import Shim
 from hostd.runtime.spawn import Stdio, spawn
 
@@ -54,6 +53,8 @@ def test_a_journal_has_the_end_of_long_output() -> None:
         journal.write(stream, piece)
     journal.close(7)
     found = Journal(kept)
-    assert (found.read(0), found.read(1)) == ((3, data[3:] + b"12345678"), (0, b"error"))
+    out, err = Ring(found, 0), Ring(found, 1)
+    assert (out.begin, out.read(3, BYTES_MAX)) == (3, data[3:] + b"12345678")
+    assert (err.begin, err.read(0, BYTES_MAX)) == (0, b"error")
     assert (found.command, found.returncode) == (journal.command, 7)
     os.close(kept)

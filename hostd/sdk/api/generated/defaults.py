@@ -87,6 +87,7 @@ DEFAULTS: dict[str, dict[str, object]] = {
     'Policy': {'ownership': False, 'preemption': False, 'slurm': False, 'function_preemption': False},
     'Pool': {'zones': [], 'is_spot': False, 'image': '', 'disk_gib': 100, 'project': '', 'subnets': [], 'firewall': '', 'lab_addresses': [], 'ssh_port': 7422, 'peer_port': 7423, 'endpoint_url': '', 'credentials': '', 'min': 0, 'spare': 0, 'idle_s': 300.0, 'burst_after_s': 0.0, 'lifetime_s': 604800.0, 'budget_day': None, 'budget_month': None, 'user_budget_day': None, 'user_budget_month': None, 'users': [], 'is_paused': False},
     'PoolInfo': {'egress_price': 0.0, 'link_bytes_per_s': 0.0},
+    'ProcessInfo': {'counts_input': False},
     'ProcessStacks': {'threads': [], 'problem': ''},
     'ProjectReport': {'inputs': {}, 'variables': {}, 'warnings': []},
     'ProviderSettings': {'client_secret': '', 'scopes': [], 'groups_claim': 'groups', 'group_roles': {}, 'web_urls': [], 'ca_certificates': '', 'sign_in_s': None},
