@@ -30,7 +30,7 @@ from hostd.runtime.attachments import Attached
 from hostd.runtime.container import Container
 from hostd.runtime.oci.bundle import INIT_TARGET
 from hostd.runtime.patience import IRREPLACEABLE_WAIT_S, boot_id
-from hostd.runtime.spec import LIB_TARGET, BindMount, ContainerSpec
+from hostd.runtime.spec import HOST_FILES, LIB_TARGET, BindMount, ContainerSpec
 from hostd.store.work.job_records import JobAttemptRow
 from hostd.units import spell_limit
 
@@ -132,6 +132,7 @@ class Shell(InteractiveAttempt, Workload):
             cpu=request.cpu,
             memory_limit_bytes=request.memory_mib and request.memory_mib * 2**20,
             profile="shell",
+            own_files=HOST_FILES,
             outlives=True,
         )
 

@@ -3,11 +3,11 @@
 In such a container root is an ordinary id of this host, without rights on it. Its files must belong
 to that id, yet be stored as every other container's: as root's. The kernel translates in between
 (mount_setattr(2), MOUNT_ATTR_IDMAP): of a layer that is mounted so, an overlay shows id ``n`` as
-``FIRST_ID + n``, and stores what that id writes as ``n``. EROFS, ext4, xfs, btrfs and tmpfs can do
+``host_id(n)``, and stores what that id writes as ``n``. EROFS, ext4, xfs, btrfs and tmpfs can do
 it; FUSE cannot here, so images that hostd-fs serves are not shifted.
 
-This host's own root is id ``IDS`` in the layer: hostd can make files there, and gives them to the
-container afterwards.
+This host's own root is id ``_OWN_ROOT`` in the layer: hostd can make files there, and gives them to
+the container afterwards.
 """
 
 from __future__ import annotations
@@ -34,8 +34,45 @@ WORKSPACE_IDS: Final = range(0x7740_0000, 0x7FFE_0000)
 They lie above the ids that SSSD maps by default, and below systemd's foreign range.
 """
 
-_MAP: Final = f"0 {FIRST_ID} {IDS}\n{IDS} 0 1\n"
 _LAST_ID: Final = 2**32 - 2
+_UPPER_HALF: Final = 2**31
+"""Accounts get no ids from here on, because many programs take them for negative numbers."""
+_OWN_ROOT: Final = _UPPER_HALF - IDS
+
+
+def id_ranges(first_id: int = FIRST_ID) -> list[tuple[int, int, int]]:
+    """Return the ranges of a shifted container, each as its first id, the host's id and a count.
+
+    Archives bring files with the large ids of a directory service, and with ids such as -2. Those
+    lie in the upper half of the host's ids.
+    """
+    negative = _LAST_ID + 1 - IDS
+    return [
+        (0, first_id, IDS),
+        (IDS, _UPPER_HALF + IDS, _OWN_ROOT - IDS),
+        (negative, _UPPER_HALF, IDS),
+    ]
+
+
+def host_id(inner: int, first_id: int) -> int:
+    """Return the host's id for one of a container. Without a ``first_id`` they are the same."""
+    for first, shown, count in id_ranges(first_id) if first_id else ():
+        if first <= inner < first + count:
+            return shown + inner - first
+    return inner
+
+
+def inner_id(on_host: int, first_id: int) -> int:
+    """Undo ``host_id``."""
+    for first, shown, count in id_ranges(first_id) if first_id else ():
+        if shown <= on_host < shown + count:
+            return first + on_host - shown
+    return on_host
+
+
+_MAP: Final = "".join(
+    f"{stored} {shown} {count}\n" for stored, shown, count in (*id_ranges(), (_OWN_ROOT, 0, 1))
+)
 
 # The same numbers on every architecture (asm-generic/unistd.h).
 _OPEN_TREE: Final = 428

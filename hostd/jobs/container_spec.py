@@ -15,7 +15,7 @@ from hostd.runtime import syscalls
 from hostd.runtime.attachments import Attached
 from hostd.runtime.network.gang_variables import gang_defaults, gang_variables
 from hostd.runtime.oci import rootfs
-from hostd.runtime.spec import IMPORT_DIRECTORY, LIB_TARGET, BindMount, ContainerSpec
+from hostd.runtime.spec import HOST_FILES, IMPORT_DIRECTORY, LIB_TARGET, BindMount, ContainerSpec
 from hostd.store.work.job_records import JobAttemptRow, JobRow
 
 PATH_FILE = "zz-hostd.pth"
@@ -85,6 +85,7 @@ def container_spec(
             BindMount(source=api, target=API_TARGET),
             *(replace(e, read_only=False) if e.target in inputs else e for e in attached.mounts),
         ],
+        own_files=HOST_FILES,
         cpu=job.terms.cpu,
         outlives=True,
         is_held=True,

@@ -665,17 +665,7 @@ class Runtime:
         """Make the bundle and everything the OCI runtime would otherwise make in a hostile root."""
         bundle = host.places.bundles / spec.id
         bundle.mkdir(mode=0o700)
-        hosts = bundle / "hosts"
-        small_files.write_bytes(hosts, _hosts(spec, namespace).encode())
-        hosts.chmod(0o644)
-        has_own = namespace.is_host and RESOLV_CONF.exists()
-        files = [
-            BindMount(
-                source=RESOLV_CONF if has_own else self._network.resolv_conf,
-                target="/etc/resolv.conf",
-            ),
-            BindMount(source=hosts, target="/etc/hosts"),
-        ]
+        files, own_files = self._name_files(spec, namespace, bundle)
         if spec.init:
             if self._init is None:
                 raise ContainerStartError(
@@ -692,6 +682,7 @@ class Runtime:
             for mount in (*files, *spec.mounts):
                 directory = mount.is_directory()
                 rootfs.ensure_mount_point(root_fd, mount.target, directory=directory, owner=owner)
+            _place_all(root_fd, own_files, owner=spec.first_id)
             rootfs.make_directory(root_fd, "/tmp", 0o1777)
             for tmpfs in spec.tmpfs:
                 rootfs.ensure_mount_point(root_fd, tmpfs.target, directory=True)
@@ -726,6 +717,31 @@ class Runtime:
                 config["mounts"].append(PROC_REMOUNT)
         small_files.write_bytes(bundle / "config.json", _as_json(config))
         return user
+
+    def _name_files(
+        self, spec: ContainerSpec, namespace: NetworkNamespace, bundle: Path
+    ) -> tuple[list[BindMount], dict[str, bytes]]:
+        """Return those of ``NAME_FILES`` that are mounted, and the contents of the others."""
+        # An account may not change them, and a template's copies share the files of its root.
+        is_mounted = spec.account or spec.has_host_system or spec.is_of_template
+        own = () if is_mounted else spec.own_files
+        mounts, contents = [], {}
+        has_hosts_resolver = namespace.is_host and RESOLV_CONF.exists()
+        resolver = RESOLV_CONF if has_hosts_resolver else self._network.resolv_conf
+        if "/etc/resolv.conf" in own:
+            contents["/etc/resolv.conf"] = resolver.read_bytes()
+        else:
+            mounts.append(BindMount(source=resolver, target="/etc/resolv.conf"))
+        hosts = _hosts(spec, namespace).encode()
+        if "/etc/hosts" in own:
+            contents["/etc/hosts"] = hosts
+        else:
+            small_files.write_bytes(bundle / "hosts", hosts)
+            (bundle / "hosts").chmod(0o644)
+            mounts.append(BindMount(source=bundle / "hosts", target="/etc/hosts"))
+        if "/etc/hostname" in own:
+            contents["/etc/hostname"] = f"{spec.node_name}\n".encode()
+        return mounts, contents
 
     async def _abandon(self, container_id: str, host: Host, namespace: NetworkNamespace) -> None:
         self.shim.drop(HELD_CONTAINERS + container_id)
@@ -779,6 +795,11 @@ def _hosts(spec: ContainerSpec, namespace: NetworkNamespace) -> str:
         with contextlib.suppress(OSError):
             text = Path("/etc/hosts").read_text(errors="replace") + "\n"
     return text + "".join(f"{ip} {name}\n" for name, ip in {**own, **spec.names}.items())
+
+
+def _place_all(root_fd: int, contents: Mapping[str, bytes], *, owner: int) -> None:
+    for path, content in contents.items():
+        rootfs.place(root_fd, path, content, owner=owner)
 
 
 def _make_nodes(directory: Path, spec: ContainerSpec) -> Path:

@@ -22,7 +22,11 @@ IMPORT_DIRECTORY = "path"
 """This directory below ``LIB_TARGET`` is on PYTHONPATH, before an image's packages. Its module
 ``hostd`` moves the search for the SDK and its libraries behind them."""
 
-Profile = Literal["function", "build", "shell", "template", "login"]
+HOST_FILES = ("/etc/hosts", "/etc/hostname")
+NAME_FILES = (*HOST_FILES, "/etc/resolv.conf")
+"""As a mount, the last one follows the host's name servers."""
+
+Profile = Literal["function", "build", "shell", "template", "login", "sandbox"]
 Isolation = Literal["oci", "gvisor"]
 NetworkMode = Literal["bridge", "none", "host"]
 
@@ -101,6 +105,8 @@ class ContainerSpec:
         has_host_system: its ``/usr`` is the host's, which has the GPUs' driver already.
         mounts: in the order given; targets are absolute and made when absent.
         placed: paths of the rootfs that the host wrote for this container: no part of a layer.
+        own_files: those of ``NAME_FILES`` that are written into the rootfs, where the container
+            can change them. A writable mount would let it fill the run directory.
         devices: of the host's, such as GPUs; open to every user of the container, which may then
             lock any amount of memory.
         cpu: cores that were asked for: its weight when cores are short. None: that of one core.
@@ -117,11 +123,12 @@ class ContainerSpec:
             site's proxy and package mirrors for a build step. Never link-local ones.
         isolation: ``gvisor``: a kernel of its own between its programs and this host's
             (``Runtime.has_gvisor``).
-        first_id: of the host's user and group ids that are the container's 0 to 65,535. It then
-            has a user namespace, and its root is nobody on this host; the rootfs must show files
-            with these owners (``fs``). 0: its ids are the host's.
+        first_id: of the host's user and group ids that are the container's (``id_ranges``). It
+            then has a user namespace, and its root is nobody on this host; the rootfs must show
+            files with these owners (``fs``). 0: its ids are the host's.
         profile: chooses capabilities, the seccomp list and whether setuid works (``build``).
             ``login`` leaves a Unix user of the host the system calls that a login there has.
+            ``sandbox`` is only for a container with a user namespace or gVisor.
         tty: rows and columns of a terminal; output then comes through ``Container.terminal``.
         init: run catatonit as PID 1, which collects zombies and forwards signals.
         stdin: what the program reads; None: nothing.
@@ -153,6 +160,7 @@ class ContainerSpec:
     mounts: Sequence[BindMount] = ()
     tmpfs: Sequence[TmpfsMount] = ()
     placed: Sequence[str] = ()
+    own_files: Sequence[str] = ()
     devices: Sequence[DeviceNode] = ()
     cpu: float | None = None
     cpu_limit: float | None = None

@@ -16,6 +16,7 @@ from hostd.runtime.attachments import Attached
 from hostd.runtime.network.refusals import Listener, Refusals
 from hostd.runtime.network.tunnels import Tunnels, reachable
 from hostd.runtime.oci.bundle import INIT_TARGET
+from hostd.runtime.spec import NAME_FILES
 from hostd.runtime.streams import Pipes
 from hostd.sandbox.mounts import Mounts, Part
 from hostd.sandbox.policy import KeptPolicy, NetworkPolicy
@@ -152,6 +153,11 @@ class SandboxStart(Workload):
             outlives=True,
             follows=sandbox.isolation == "gvisor",
         )
+        # gVisor restores a snapshot only with the mounts and rights with which it was taken.
+        if not request.memory_snapshots and self._origin is None:
+            is_set_apart = sandbox.isolation == "gvisor" or root.first_id > 0
+            profile = "sandbox" if is_set_apart else spec.profile
+            spec = replace(spec, own_files=NAME_FILES, profile=profile)
         if self._pipes is not None:
             spec = replace(spec, args=request.args, init_cwd="", stdio=self._pipes.stdio)
         return spec

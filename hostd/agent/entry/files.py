@@ -18,6 +18,7 @@ from typing import Literal
 
 from hostd.errors import FileError, InvalidError
 from hostd.fs import RootFS
+from hostd.fs.shifted import host_id, inner_id
 from hostd.model import FileInfo, FileRequest
 from hostd.runtime import syscalls
 from hostd.runtime.accounts import file_rights_of
@@ -43,7 +44,8 @@ class Files:
     @classmethod
     def of(cls, root: RootFS, user: rootfs.User) -> Files:
         """For a mounted root and the user of its container."""
-        return cls(root.path, root.first_id + user.uid, root.first_id + user.gid, root.first_id)
+        uid, gid = (host_id(each, root.first_id) for each in (user.uid, user.gid))
+        return cls(root.path, uid, gid, root.first_id)
 
     def open_read(self, path: str) -> tuple[int, int]:
         """A descriptor of a regular file, and its size; the caller closes it."""
@@ -182,7 +184,7 @@ class Files:
             kind=kinds.get(stat.S_IFMT(status.st_mode), "other"),
             size_bytes=status.st_size,
             mode=stat.S_IMODE(status.st_mode),
-            uid=status.st_uid - self.first_id,
-            gid=status.st_gid - self.first_id,
+            uid=inner_id(status.st_uid, self.first_id),
+            gid=inner_id(status.st_gid, self.first_id),
             modified_at_us=status.st_mtime_ns // 1000,
         )

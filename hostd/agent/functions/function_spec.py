@@ -16,7 +16,7 @@ from hostd.runtime import syscalls
 from hostd.runtime.allocation import Setup
 from hostd.runtime.attachments import Attached
 from hostd.runtime.oci import rootfs
-from hostd.runtime.spec import LIB_TARGET, BindMount, ContainerSpec
+from hostd.runtime.spec import HOST_FILES, LIB_TARGET, BindMount, ContainerSpec
 
 IO_TARGET = "/run/hostd/io"
 API_TARGET = "/run/hostd/api"
@@ -149,6 +149,7 @@ def container_spec(
         cwd=HOME if image.workdir in ("", "/") else image.workdir,
         user=image.user,
         mounts=[*mounts, *attached.mounts],
+        own_files=HOST_FILES,
         cpu=spec.cpu,
         cpu_limit=spec.cpu_limit,
         memory_limit_bytes=memory_limit_bytes,

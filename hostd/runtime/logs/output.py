@@ -27,6 +27,7 @@ from hostd.clock import Clock
 from hostd.runtime.logs.lines import STREAMS, SYSTEM, LineStream, Recorder
 from hostd.runtime.logs.pacing import FULL_SINK_REST_S, call_in_turn
 from hostd.runtime.spec import OutputSink
+from hostd.runtime.streams import open_to_all_users
 
 REDRAW_S = 2.0
 """A line that is redrawn with CR and has no end yet is handed on this often, as it looks then."""
@@ -139,6 +140,7 @@ def _open_pipes(directory: Path | None, *, is_adopted: bool) -> dict[str, tuple[
                     writer = os.open(path, os.O_RDWR | os.O_CLOEXEC)
                     undo.callback(os.close, writer)
                 found[name] = (reader, writer)
+            open_to_all_users(found[name][0])
         undo.pop_all()
     return found
 

@@ -16,7 +16,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
-from hostd.fs.shifted import FIRST_ID, IDS
+from hostd.fs.shifted import FIRST_ID, IDS, id_ranges
 from hostd.runtime.oci.rootfs import User
 from hostd.runtime.oci.seccomp import oci_profile
 from hostd.runtime.oci.threads import PIDS_MIN, default_pids_max
@@ -43,9 +43,13 @@ FUNCTION_CAPABILITIES = (
 BUILD_CAPABILITIES = (*FUNCTION_CAPABILITIES, "CAP_SYS_CHROOT")
 """The ten that package managers need."""
 
+SANDBOX_CAPABILITIES = (*BUILD_CAPABILITIES, "CAP_SETPCAP")
+"""For sshd and for programs that drop their rights. They count for nothing on the host."""
+
 TEMPLATE_CAPABILITIES = ("CAP_SETPCAP", "CAP_SYS_CHROOT", "CAP_SYS_ADMIN")
 """What a template has besides, in its own user namespace: for ``setns``, and to drop them. Never
 CAP_SYS_PTRACE or CAP_NET_ADMIN: its root is the host's uid 0."""
+_CAPABILITIES = {"build": BUILD_CAPABILITIES, "sandbox": SANDBOX_CAPABILITIES}
 ALL_IDS = 2**32 - 1
 
 MASKED_PATHS = (
@@ -237,7 +241,7 @@ def process_object(
     """A ``process`` object: of a container's first program, or of one that is executed later."""
     if user.is_root_inside:
         user = replace(user, uid=0, gid=0)
-    capabilities = list(BUILD_CAPABILITIES if profile == "build" else FUNCTION_CAPABILITIES)
+    capabilities = list(_CAPABILITIES.get(profile, FUNCTION_CAPABILITIES))
     process: dict[str, Any] = {
         "terminal": tty is not None,
         "user": {"uid": user.uid, "gid": user.gid, "umask": 0o22},
@@ -273,7 +277,8 @@ def environment(env: Mapping[str, str], user: User, *, tty: bool) -> list[str]:
 
 def mount_targets(spec: ContainerSpec) -> tuple[str, ...]:
     """Every path of the rootfs that starting this container may make: no part of a layer."""
-    own = ("/etc/resolv.conf", "/etc/hosts", INIT_TARGET, "/run/hostd", "/dev/shm")
+    names = dict.fromkeys(("/etc/resolv.conf", "/etc/hosts", *spec.own_files))
+    own = (*names, INIT_TARGET, "/run/hostd", "/dev/shm")
     asked = [*(m.target for m in spec.mounts), *(m.target for m in spec.tmpfs)]
     return (*(m["destination"] for m in BASE_MOUNTS), *own, LOGIN_SCRIPT, *asked)
 
@@ -357,8 +362,8 @@ def _id_mappings(spec: ContainerSpec, user: User) -> dict[str, Any]:
         }
     if not (spec.first_id or spec.is_of_template):
         return {}
-    size = IDS if spec.first_id else ALL_IDS
-    mapping = _mappings((0, spec.first_id, size))
+    ranges = id_ranges(spec.first_id) if spec.first_id else [(0, 0, ALL_IDS)]
+    mapping = _mappings(*ranges)
     return {"uidMappings": mapping, "gidMappings": mapping}
 
 

@@ -101,8 +101,8 @@ MESSAGES = """
     shmget shutdown
 """
 
-BUILD_ONLY = "chroot"
-"""Package managers run maintainer scripts in a changed root."""
+CHANGED_ROOT = "chroot"
+"""For builds and sandboxes: package managers and sshd run programs in a changed root."""
 
 REFUSED = """
     acct add_key bpf chroot clock_settime delete_module fanotify_init fanotify_mark finit_module
@@ -143,8 +143,8 @@ _ERRNO = "SCMP_ACT_ERRNO"
 def allowed_names(profile: Profile) -> list[str]:
     """The calls that pass whatever their arguments are, sorted."""
     text = " ".join((FILES, MEMORY, PROCESSES, SIGNALS_AND_TIME, WAITING, MESSAGES))
-    if profile == "build":
-        text += " " + BUILD_ONLY
+    if profile in ("build", "sandbox"):
+        text += " " + CHANGED_ROOT
     return sorted(set(text.split()).difference(NOT_FOR_TEMPLATES if profile == "template" else ()))
 
 
@@ -159,7 +159,8 @@ def oci_profile(profile: Profile, machine: str | None = None) -> Mapping[str, An
     """The list in the form of the OCI runtime specification; the same object each time.
 
     Args:
-        profile: builds may also ``chroot``; templates enter namespaces, and make those of PIDs.
+        profile: builds and sandboxes may also ``chroot``; templates enter namespaces, and make
+            those of PIDs.
         machine: as ``platform.machine()`` says it; None: this one.
     """
     architecture = ARCHITECTURES.get(machine or platform.machine())

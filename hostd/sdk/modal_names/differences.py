@@ -18,6 +18,10 @@ if TYPE_CHECKING:
     from collections.abc import Collection, Iterator
     from typing import Any, NoReturn
 
+NO_DOCKER = (
+    "Docker and Compose cannot run in a sandbox, because it is no virtual machine, and its root may"
+    " not mount file systems or make namespaces"
+)
 IGNORED = {
     "it has no meaning on hosts of your own": """
         App.function(routing_region,proxy,i6pn,experimental_options)
@@ -111,7 +115,7 @@ REFUSED = {
     '`sandbox.exec("stat", path)` tells this': """
         FileInfo.owner FileInfo.group FileInfo.symlink_target""",
     "tunnels are at the address of their host": "Sandbox.create(custom_domain)",
-    "`isolation=` chooses between gVisor and runc": "Sandbox.create(runtime)",
+    f"`isolation=` chooses between gVisor and runc. {NO_DOCKER}": "Sandbox.create(runtime)",
     "use `pty=True`": "Sandbox.create(pty_info) Sandbox.exec(pty_info)",
     "snapshots are not encrypted": """
         Sandbox.mount_image(encryption_key) Sandbox.snapshot_directory(encryption_key)""",
@@ -229,6 +233,8 @@ def settled(name: str, known: Collection[str], given: dict[str, Any]) -> dict[st
         if keyword in known or renamed.get(keyword) in known:
             kept[keyword if keyword in known else renamed[keyword]] = value
         elif _sentence(IGNORED, name, keyword):
+            if keyword == "experimental_options" and name.endswith("Sandbox.create"):
+                _refuse_docker(value)
             ignore(name, **{keyword: value})
         elif _sentence(REFUSED, name, keyword):
             if not _asks_nothing(keyword, value):
@@ -236,6 +242,16 @@ def settled(name: str, known: Collection[str], given: dict[str, Any]) -> dict[st
         else:
             raise unknown_keyword(name, keyword, known)
     return kept
+
+
+def _refuse_docker(options: object) -> None:
+    """Fail at once, since a harness would wait for Docker and then count a failed trial."""
+    for option in ("enable_docker", "enable_docker_in_gvisor"):
+        if isinstance(options, dict) and options.get(option):
+            raise InvalidError(
+                f"Sandbox.create: {option} is not supported: {NO_DOCKER}",
+                hint="run the services as processes of one sandbox",
+            )
 
 
 def unknown_keyword(name: str, keyword: str, known: Collection[str]) -> InvalidError:

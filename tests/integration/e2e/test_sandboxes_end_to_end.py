@@ -107,9 +107,9 @@ def test_signals_timeouts_and_programs_that_are_not_there(sandbox):
 def test_root_is_nobody_on_the_host(sandbox):
     if sandbox.exec("sh", "-c", "dmesg | grep -q gVisor").wait() == 0:
         return  # A kernel of its own is more than that.
-    first, on_host, count = sandbox.exec("cat", "/proc/self/uid_map").stdout.read().split()
-    assert (first, count) == ("0", "65536")
-    assert int(on_host) > 2**30, "an id that nobody has"
+    ranges = [line.split() for line in sandbox.exec("cat", "/proc/self/uid_map").stdout]
+    assert ranges[0][0] == "0"
+    assert all(int(on_host) > 2**30 for _, on_host, _ in ranges), "ids that nobody has"
     script = "touch /srv/a && chown 7:7 /srv/a && stat -c %u:%g /srv /srv/a && ls /sys/class/net"
     made = sandbox.exec("sh", "-c", script)
     assert made.stdout.read().split() == ["0:0", "7:7", "eth0", "lo"]

@@ -14,7 +14,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from hostd.fs.ownership import Owner
-from hostd.fs.shifted import FIRST_ID, Shift, exchanged
+from hostd.fs.shifted import FIRST_ID, Shift, exchanged, host_id
 from hostd.runtime.oci import rootfs
 from hostd.runtime.spec import ContainerSpec
 from hostd.runtime.volumes.live.directory import LiveDirectory
@@ -27,7 +27,7 @@ def user_of(spec: ContainerSpec) -> Owner:
     """Return the ids that a container's user has on the host."""
     with rootfs.opened(spec.rootfs) as root_fd:
         user = rootfs.resolve_user(root_fd, spec.user)
-    return Owner(spec.first_id + user.uid, spec.first_id + user.gid)
+    return Owner(host_id(user.uid, spec.first_id), host_id(user.gid, spec.first_id))
 
 
 def show_as(user: Owner, place: Path, directory: LiveDirectory) -> bool:
