@@ -18,6 +18,7 @@ import subprocess
 import sys
 import tempfile
 import time
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
@@ -33,6 +34,8 @@ TIMEOUT_S = 1_800
 STARTS = (
     "sandbox_start",
     "sandbox_exec",
+    "sandbox_cpu",
+    "command_cpu",
     "submit_to_running",
     "submit_and_wait",
     "job_with_volume",
@@ -73,14 +76,16 @@ def environment(tree: Path) -> dict[str, str]:
     return {**os.environ, **own, SWITCH_VARIABLE: OWN_KERNEL}
 
 
-def starts_in_turns(other: Path, own: Path, count: int) -> dict[str, dict[str, float]]:
+def starts_in_turns(
+    other: Path, own: Path, names: Sequence[str], count: int
+) -> dict[str, dict[str, float]]:
     """Run the daemons of both sides at once, and compare the medians of their starts."""
 
     def ask(side: subprocess.Popen[str], name: str) -> float:
         assert side.stdout is not None
         time.sleep(SETTLE_S)
         print(name, file=side.stdin, flush=True)
-        return round(1_000 * float(side.stdout.readline()), 1)
+        return round(1_000 * float(side.stdout.readline()), 2)
 
     figures = {}
     with contextlib.ExitStack() as stack:
@@ -95,7 +100,7 @@ def starts_in_turns(other: Path, own: Path, count: int) -> dict[str, dict[str, f
                 text=True,
             )
             sides.append(stack.enter_context(side))
-        for name in STARTS:
+        for name in names:
             pairs = [[ask(side, name) for side in sides] for _ in range(WARM_UP + count)]
             there, here = map(statistics.median, zip(*pairs[WARM_UP:], strict=True))
             figures[f"{name}_ms"] = {
@@ -151,6 +156,7 @@ def main() -> None:
     parser.add_argument("--commit", default=RELEASE)
     parser.add_argument("--rounds", type=int, default=5, help="of the calls; 0 leaves them out")
     parser.add_argument("--starts", type=int, default=30)
+    parser.add_argument("--only", nargs="+", choices=STARTS, default=STARTS, help="these starts")
     parser.add_argument("--path-megabytes", type=int, default=0, help="0 leaves the crossings out")
     options = parser.parse_args()
     CACHE.mkdir(parents=True, exist_ok=True)
@@ -158,7 +164,7 @@ def main() -> None:
         other, own = Path(top, "other"), Path(top, "own")
         prepare(other, options.commit)
         prepare(own, commit_of_checkout())
-        starts = starts_in_turns(other, own, options.starts)
+        starts = starts_in_turns(other, own, options.only, options.starts)
         rounds = [(measure(other), measure(own)) for _ in range(options.rounds)]
         paths = crossings(other, own, options.path_megabytes) if options.path_megabytes else {}
     figures: dict[str, Any] = {"commit": options.commit, **starts, **paths}

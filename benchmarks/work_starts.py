@@ -1,5 +1,8 @@
 """The start of a sandbox, a command in it, a job's start, a cached build, and an array.
 
+The figures that end in ``cpu`` are the processor time of the daemon's own process, with all its
+threads, for one sandbox from its start to its end and for one command whose output is read.
+
 ``against_release`` runs this file in a release's tree too, so it uses only what 0.2.0 has.
 """
 
@@ -22,6 +25,8 @@ VOLUME_JOB = ("submit", "--wait", "--no-files", "--volume", "starts:/v")
 ARRAY = (*VOLUME_JOB, "--array", "1-20", "sh", "-c", "echo $(date +%N) >/v/$HOSTD_ARRAY_INDEX")
 """Each task writes a file, so the next ones start while it is being committed."""
 SOURCE_FILES = 100
+SANDBOXES, COMMANDS = 5, 20
+"""One measurement of processor time is the mean of so many."""
 
 
 def write_project(top: Path) -> None:
@@ -39,6 +44,21 @@ def sandbox_start_s(image: hostd.Image) -> float:
         return time.perf_counter() - begin
 
 
+def run_command(sandbox: hostd.Sandbox) -> None:
+    """Run a command as a harness does, which reads both streams and the status."""
+    process = sandbox.exec("echo", "answer")
+    assert (process.stdout.read(), process.stderr.read(), process.wait()) == ("answer\n", "", 0)
+
+
+def cpu_s(pid: int, work: Callable[[], object], count: int) -> float:
+    """Return the processor time that a process uses for each repetition of some work."""
+    clock = (~pid << 3) | 2  # As clock_getcpuclockid(3) makes it. /proc counts only ticks of 10 ms.
+    begin = time.clock_gettime(clock)
+    for _ in range(count):
+        work()
+    return (time.clock_gettime(clock) - begin) / count
+
+
 def main() -> None:
     """Measure and print."""
     parser = argparse.ArgumentParser(description=__doc__)
@@ -52,11 +72,14 @@ def main() -> None:
     with (
         daemon() as process,
         tempfile.TemporaryDirectory() as directory,
-        hostd.Sandbox.create(image=image, isolation="runc") as sandbox,
+        hostd.Sandbox.create(image=image, isolation="runc", timeout=86_400) as sandbox,
     ):
         project = Path(directory, "project")
         write_project(project)
         process.hostctl("volume", "create", "starts", check=True)
+
+        assert process.process is not None
+        pid = process.process.pid
 
         def command_s(*words: str) -> float:
             return timed(lambda: process.hostctl(*words, check=True))
@@ -64,6 +87,8 @@ def main() -> None:
         measures: dict[str, Callable[[], float]] = {
             "sandbox_start": lambda: sandbox_start_s(image),
             "sandbox_exec": lambda: timed(lambda: sandbox.exec("true").wait()),
+            "sandbox_cpu": lambda: cpu_s(pid, lambda: sandbox_start_s(image), SANDBOXES),
+            "command_cpu": lambda: cpu_s(pid, lambda: run_command(sandbox), COMMANDS),
             "submit_to_running": Hostd(process, directory).to_running,
             "submit_and_wait": lambda: command_s(*SHORT_JOB),
             "job_with_volume": lambda: command_s(*VOLUME_JOB, "true"),
