@@ -6,6 +6,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from hostd.errors import Error, PermissionDeniedError
+from hostd.sdk.asking import ask
 from hostd.sdk.context import is_modal
 from hostd.sdk.modal_names.differences import warn
 
@@ -62,7 +63,7 @@ def _configured(
     config = None
     if image is None or any(map(_may_set_them, image.steps)):
         with suppress(PermissionDeniedError):
-            config = client.request("GET", f"/api/v1/images/{image_id}").get("config")
+            config = ask(client, "GET", f"/api/v1/images/{image_id}").get("config")
     if config is None:
         return [], [], False
     # The base image's shell is for people; Modal's waits, as a sandbox without a command does.

@@ -21,7 +21,7 @@ from hostd.errors import (
 )
 from hostd.sdk.api import older
 from hostd.sdk.arguments import checked_class, path_text, refusing
-from hostd.sdk.asking import RELOAD_WAIT_S, ask_sandbox_steps
+from hostd.sdk.asking import RELOAD_WAIT_S, ask_sandbox_steps, sandbox_steps
 from hostd.sdk.attached import attached_fields, resolved
 from hostd.sdk.building import build_whole_steps
 from hostd.sdk.client import REQUEST_TIMEOUT_S, Client
@@ -211,9 +211,8 @@ class Sandbox:
         request.update(attached_fields("Sandbox.create", secrets, volumes or {}))
         request = resolved(request, client, environment)
         image = image or Image.debian_slim()
-        request["image_id"] = image_id = yield from build_whole_steps(
-            client, image, verbose=verbose
-        )
+        build = functools.partial(build_whole_steps, client, image, verbose=verbose)
+        request["image_id"] = image_id = yield from sandbox_steps(client, build)
         request["args"] = command_in(client, image, image_id, _words(args))
         record = yield from create_steps(client, BASE, request, _running_app_id(app))
         for note in record.get("notes", ()):

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 
 from hostd.errors import ConnectionError, DaemonStoppedError, Error
 from hostd.sdk.api import older
-from hostd.sdk.asking import repeat_steps, request_id
+from hostd.sdk.asking import SANDBOX_AGAIN_S, repeat_steps, request_id
 from hostd.sdk.interrupting import is_final
 from hostd.sdk.waiting import current_deadline_s, with_deadline
 
@@ -70,7 +70,9 @@ def create_steps(
         release = older.release_of(client.daemon_version)
         if is_final(error) or not older.repeats_sandbox_starts(release):
             raise
-        tries = repeat_steps(client, creation.send, progress=creation.progress, follows=True)
+        tries = repeat_steps(
+            client, creation.send, progress=creation.progress, follows=True, limit_s=SANDBOX_AGAIN_S
+        )
         content = yield from with_deadline(min(current_deadline_s(), creation.deadline_s), tries)
     finally:
         _notes.forget(creation.key)

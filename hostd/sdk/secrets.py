@@ -176,12 +176,14 @@ class Secret(StoredObject):
         Raises:
             NotFoundError: there is no such secret, or it lacks a required key.
         """
+        from hostd.sdk.asking import ask
+
         if self._env is not None:
-            reply = client.request("POST", "/api/v1/secrets/seal", {"env": self._env})
+            reply = ask(client, "POST", "/api/v1/secrets/seal", {"env": self._env})
             return str(reply["sealed"])
         found = self.id_in(environment_of(environment))
         if self._required:
-            keys = client.request("GET", f"/api/v1/secrets/{found}")["keys"]
+            keys = ask(client, "GET", f"/api/v1/secrets/{found}")["keys"]
             absent = sorted(set(self._required) - set(keys))
             if absent:
                 raise NotFoundError(
