@@ -15,7 +15,14 @@ from hostd.runtime import syscalls
 from hostd.runtime.attachments import Attached
 from hostd.runtime.network.gang_variables import gang_defaults, gang_variables
 from hostd.runtime.oci import rootfs
-from hostd.runtime.spec import HOST_FILES, IMPORT_DIRECTORY, LIB_TARGET, BindMount, ContainerSpec
+from hostd.runtime.spec import (
+    HOST_FILES,
+    IMPORT_DIRECTORY,
+    LIB_TARGET,
+    MODAL_DIRECTORY,
+    BindMount,
+    ContainerSpec,
+)
 from hostd.store.work.job_records import JobAttemptRow, JobRow
 
 PATH_FILE = "zz-hostd.pth"
@@ -93,7 +100,8 @@ def container_spec(
 
 
 def _with_sdk(env: Mapping[str, str]) -> dict[str, str]:
-    paths = filter(None, (env.get("PYTHONPATH"), f"{LIB_TARGET}/{IMPORT_DIRECTORY}"))
+    as_modal = f"{LIB_TARGET}/{MODAL_DIRECTORY}" if env.get("HOSTD_AS_MODAL") == "1" else ""
+    paths = filter(None, (as_modal, env.get("PYTHONPATH"), f"{LIB_TARGET}/{IMPORT_DIRECTORY}"))
     return {**env, "PYTHONPATH": ":".join(paths)}
 
 

@@ -21,6 +21,8 @@ LIB_TARGET = "/run/hostd/lib"
 IMPORT_DIRECTORY = "path"
 """This directory below ``LIB_TARGET`` is on PYTHONPATH, before an image's packages. Its module
 ``hostd`` moves the search for the SDK and its libraries behind them."""
+MODAL_DIRECTORY = "path-as-modal"
+"""This one has the module ``modal``. It is on the PYTHONPATH of a job with HOSTD_AS_MODAL=1."""
 
 HOST_FILES = ("/etc/hosts", "/etc/hostname")
 NAME_FILES = (*HOST_FILES, "/etc/resolv.conf")

@@ -25,7 +25,7 @@ from hostd import manual
 from hostd.errors import ContainerStartError, NotFoundError
 from hostd.log import get_logger
 from hostd.runtime.python_hook import AT_PYTHONS_START
-from hostd.runtime.spec import IMPORT_DIRECTORY
+from hostd.runtime.spec import IMPORT_DIRECTORY, MODAL_DIRECTORY
 
 log = get_logger(__name__)
 
@@ -132,6 +132,8 @@ def stage(directory: Path, *, in_use: Collection[str] = ()) -> None:
     (temporary / IMPORT_DIRECTORY).mkdir()
     (temporary / IMPORT_DIRECTORY / "hostd.py").write_text(_IMPORTER)
     (temporary / IMPORT_DIRECTORY / "sitecustomize.py").write_text(AT_PYTHONS_START)
+    (temporary / MODAL_DIRECTORY).mkdir()
+    shutil.copyfile(source / "sdk/shim/modal.py", temporary / MODAL_DIRECTORY / "modal.py")
     (package / "sdk/shim/sitecustomize.py").write_text(_SITECUSTOMIZE)
     _make_readable(temporary)
     if python := _other_interpreter():

@@ -94,6 +94,17 @@ def test_a_job_builds_pulls_and_names_images_as_its_owner(lab):
     assert (named["owners"], named["config"]["env"]["WHOSE"]) == (["ada"], "job")
 
 
+def test_import_modal_means_hostd_in_a_job_that_asks_for_it(lab):
+    packages = lab.ada.directory / "packages"
+    packages.mkdir()
+    (packages / "modal.py").write_text("Sandbox = 'of their own client'\n")
+    options = ("--env", "PYTHONPATH=packages")
+    expression = '__import__("modal").Sandbox'
+    assert in_job(lab.ada, options, expression) == ["of their own client"]
+    [seen] = in_job(lab.ada, (*options, "--env", "HOSTD_AS_MODAL=1"), expression)
+    assert "hostd.sdk" in seen
+
+
 def test_without_the_option_a_job_is_refused_and_told_of_it(lab):
     tried = (
         'output(dockerfile("FROM debian_slim\\n"), "true")',
