@@ -49,6 +49,7 @@ EROFS_CHUNKS: Final = Feature(
     (5, 15), "each mounted image takes about 2 KiB of memory for each file"
 )
 MEMORY_PEAK: Final = Feature((5, 19), "a short peak of memory may be missing from a job's figures")
+IGNORED_FILE_EVENTS: Final = Feature((6, 0))
 DATA_ONLY_LAYERS: Final = Feature(
     (6, 5),
     "an image or volume that is not all on the host is read through FUSE, and sandboxes under runc"

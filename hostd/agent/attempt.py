@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Protocol
 
 from msgspec import UNSET, UnsetType
+from msgspec.structs import replace
 
 from hostd.agent.attempt_log import AttemptLog
 from hostd.agent.logs.sender import CopySender
@@ -176,6 +177,7 @@ class Attempt(ABC):
             except Exception as error:  # the root of an attempt's task: other work must go on
                 log.exception("an attempt's task failed", container=self.id)
                 end = self._ended("interrupted", f"was ended by a fault of its host: {error}")
+                end = replace(end, lacks_files=True)
             self.log.close()
             await self._record.end(end, await self._save_log() if self.has_row else None)
             await self._on_reported()

@@ -81,4 +81,4 @@ def without_files(end: AttemptEnd, states: Sequence[SaveState]) -> AttemptEnd:
     text = f"its last files could not be saved by its end: {why}"
     outcome = "failed" if end.outcome == "succeeded" else end.outcome
     reason = end.reason if text in end.reason else f"{end.reason}; {text}"
-    return replace(end, outcome=outcome, reason=reason)
+    return replace(end, outcome=outcome, reason=reason, lacks_files=True)

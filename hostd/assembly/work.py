@@ -57,6 +57,7 @@ from hostd.jobs.attempt import Jobs
 from hostd.jobs.controller import JobController
 from hostd.jobs.durable_exit import DurableExits
 from hostd.jobs.exits import Exits
+from hostd.jobs.gangs.requests import RankRequests
 from hostd.jobs.results.collector import HostResults
 from hostd.jobs.saved_state import KeptAttempt
 from hostd.jobs.saving import JobLayer, JobOrigin, SavingParts
@@ -178,6 +179,7 @@ class Work:
             self._log_holder.offer,
             self.log_access.offer,
             self.job_results.offer,
+            self._rank_requests.offer,
         ):
             cluster.offer(register)
 
@@ -312,6 +314,7 @@ class Work:
         copy_ups = CopyUps()
         state.stack.push_async_callback(copy_ups.close)
         self._durable_exits = DurableExits()
+        self._rank_requests = RankRequests(state.cluster)
         jobs = Jobs(
             parts=parts,
             store=state.store,
@@ -320,6 +323,7 @@ class Work:
             templates=self.launcher.templates,
             saving=saving,
             results=self.job_results,
+            ranks=self._rank_requests,
             exits=exits,
             copy_ups=copy_ups,
             durable_exits=self._durable_exits,

@@ -49,11 +49,14 @@ from hostd.jobs.durable_exit import DurableExits
 from hostd.jobs.earlier_attempts import (
     make_room_for_checkpoint,
     may_have_checkpoint,
+    newer_files_notices,
     shrunk_notices,
     wait_for_late_files,
 )
 from hostd.jobs.error_line import LINES_READ
 from hostd.jobs.exits import Exits
+from hostd.jobs.gangs.rank import Rank
+from hostd.jobs.gangs.requests import RankRequests
 from hostd.jobs.input_changes import KEPT_AT
 from hostd.jobs.not_results import not_kept_of_home, not_results
 from hostd.jobs.overlay_warnings import OverlayWarnings
@@ -116,6 +119,7 @@ class Jobs:
     saving: SavingParts
     results: HostResults
     exits: Exits
+    ranks: RankRequests
     copy_ups: CopyUps
     durable_exits: DurableExits
     machine_end: MachineEnd
@@ -176,6 +180,9 @@ class JobAttempt(Attempt, Workload):
         self._lib = Path()
         self._warm: WarmStart | None = None
         self._has_written = False
+        self._rank: Rank | None = None
+        self._signalling = Signalling()
+        self._launcher_files: tuple[str, ...] = ()
         self._not_executed = ""
         self._stopped_at_us: int | None = None
         self._overlay_warnings = OverlayWarnings(jobs, self.allocation, job.program, self.say)
@@ -243,10 +250,7 @@ class JobAttempt(Attempt, Workload):
                 return self._ended("lost", "was lost: its mounts went while hostd was away")
             return end
         paths, parts = kept.paths, self._parts
-        self.allocation.saved_directories = [
-            e for e in (paths.directory, paths.output, paths.home) if e
-        ]
-        self.allocation.is_optional = scope_of(paths).is_optional
+        self._mark_saved_directories(paths)
         origin = self._origin(kept, root)
         if self._is_adopted:  # An earlier release has written no record.
             with contextlib.suppress(Error, OSError):
@@ -265,6 +269,8 @@ class JobAttempt(Attempt, Workload):
             has_ended = asyncio.Event()
             tasks.create_task(saves.run_until(has_ended))
             tasks.create_task(self._overlay_warnings.run_until(has_ended, paths))
+            if rank := self._as_rank(paths):
+                tasks.create_task(rank.run_until(has_ended, saves))
             tasks.create_task(results.run_until(has_ended, is_adopted=self._is_adopted))
             kept.end = end = end or await self._watch(kept)
             has_ended.set()
@@ -286,6 +292,20 @@ class JobAttempt(Attempt, Workload):
         return self._with_losses(kept, end, unkept, uncommitted)
 
     async def _save_last(self, end: AttemptEnd, saves: AttemptSaves, layer: JobLayer) -> list[str]:
+    def _mark_saved_directories(self, paths: SavedPaths) -> None:
+        """Tell the guard of the disk which files are results."""
+        self.allocation.saved_directories = [
+            e for e in (paths.directory, paths.output, paths.home) if e
+        ]
+        self.allocation.is_optional = scope_of(paths).is_optional
+
+    def _as_rank(self, paths: SavedPaths) -> Rank | None:
+        """Return what a rank of a gang has besides. The first call starts its watch."""
+        gang = self._row.gang
+        if self._rank is None and gang is not None and len(gang.members) > 1:
+            self._rank = Rank(self._jobs, self.allocation, self._row, paths, self.say)
+        return self._rank
+
         """Commit the volumes and save the job's own files. Return what a quota has refused."""
         attachments = self._parts.allocations.attachments
         async with asyncio.TaskGroup() as tasks:
@@ -325,6 +345,7 @@ class JobAttempt(Attempt, Workload):
         if dropped:
             problems.append(dropped)
         notes = [unkept] if unkept else []
+            end = replace(end, lacks_files=True)
         if count := self.allocation.dropped_optional:
             place = "home and inputs" if self._job.program.inputs else "home"
             notes.append(f"its host had no space to keep {files_text((), count)} of its {place}")
@@ -474,6 +495,9 @@ class JobAttempt(Attempt, Workload):
                 self.say(text)
         if self._job.terms.nodes > 1:
             layers = await records.files_by_rank(row.job_id, row.position)
+            if row.number > 1 and not row.rank:
+                for text in await newer_files_notices(self._jobs.store, self._job, row):
+                    self.say(text)
             self._saved_images = tuple(layers.values())
             layers = {rank: await plain(layer) for rank, layer in layers.items()}
             self._earlier = layers.pop(row.rank, None)
@@ -612,6 +636,7 @@ class JobAttempt(Attempt, Workload):
     async def _adopt(self) -> AttemptEnd | None:
         """Go on with what an earlier daemon left; its end, if that is known or it cannot go on."""
         kept, allocation = self._kept, self.allocation
+        self._as_rank(paths)
         assert kept is not None, self.id
         for root in filter(None, map(self._parts.allocations.fs.adopt_rootfs, kept.roots)):
             allocation.add_root(root)

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Callable
+import time
+from collections.abc import AsyncIterator, Callable
 from functools import partial
 from typing import Final
 
-from hostd.errors import Error
+from hostd.errors import ConflictError, Error
 from hostd.fs.saving.layer_saver import SAVE_EVERY_S
 from hostd.fs.saving.walk import Scope
 from hostd.fs.versions.patching import view_of
@@ -41,10 +42,14 @@ class AttemptSaves:
     ) -> None:
         self._parts = parts
         self._pending = pending
-        self._layer = layer
+        self.layer = layer
         self._job = job
         self._row = row
         self._say = say
+        self._turn = asyncio.Lock()
+        self._has_ended = False
+        self._due_s = time.monotonic() + SAVE_EVERY_S
+        self._said = ""
         self._changing: set[bytes] = set()
         self._replaced: set[bytes] = set()
         self._replaced_notices = 0
@@ -52,32 +57,60 @@ class AttemptSaves:
         self._prefixes: dict[str, bytes | None] = {}
         """How the log names the files of each volume (``Place.prefix``)."""
 
+    @property
+    def rest_s(self) -> float:
+        """The time until the next save in the background."""
+        return max(self._due_s - time.monotonic(), 0)
+
     async def run_until(self, has_ended: asyncio.Event) -> None:
         """Save in the background, and finish a save that is under way when the job ends."""
-        layer, said = self._layer, ""
         while True:
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(layer.saver.pause_s if layer.saver else SAVE_EVERY_S):
+                async with asyncio.timeout(self.rest_s):
                     await has_ended.wait()
+                async with self._turn:
+                    self._has_ended = True
                 return
-            try:
-                await layer.report(is_last=False)
-            except (Error, OSError) as error:
-                self._pending.note_failed(layer.subject, error)
-                if said != str(error):
-                    is_home = isinstance(error, Error) and error.fields.get("is_optional")
-                    files = "files in the job's home" if is_home else "the job's files"
-                    self._say(f"{files} cannot be saved at present: {error}")
-                said = str(error)
-            else:
-                self._pending.note_saved(layer.subject.key)
-            self._tell_changing()
-            self._tell_unsaved_inputs()
-            await self._tell_replaced()
+            async with self._turn:
+                if not self.rest_s:  # Otherwise the attempt's gang has saved it meanwhile.
+                    await self.save()
+
+    @contextlib.asynccontextmanager
+    async def turn(self) -> AsyncIterator[None]:
+        """Keep other saves out, so that ``save`` can be called. Raises ConflictError at the end."""
+        async with self._turn:
+            if self._has_ended:
+                raise ConflictError("it has ended")
+            yield
+
+    async def save(
+        self, *, is_awaited: bool = False, on_read: Callable[[], None] = lambda: None
+    ) -> str:
+        """Save the running attempt as ``JobLayer.report`` does, and return why that has failed."""
+        layer, problem = self.layer, ""
+        try:
+            await layer.report(is_last=False, is_awaited=is_awaited, on_read=on_read)
+        except (Error, OSError) as error:
+            self._pending.note_failed(layer.subject, error)
+            is_home = isinstance(error, Error) and error.fields.get("is_optional")
+            if self._said != str(error):
+                files = "files in the job's home" if is_home else "the job's files"
+                self._say(f"{files} cannot be saved at present: {error}")
+            self._said = str(error)
+            if not is_home:  # Otherwise all files that the job needs were saved.
+                problem = str(error) or "its save has failed"
+        else:
+            self._pending.note_saved(layer.subject.key)
+        pause_s = layer.saver.pause_s if layer.saver else SAVE_EVERY_S
+        self._due_s = max(self._due_s, time.monotonic() + pause_s)
+        self._tell_changing()
+        self._tell_unsaved_inputs()
+        await self._tell_replaced()
+        return problem
 
     async def finish(self) -> SaveState | None:
         """Make the last save, and return why it has failed. The host then keeps trying."""
-        state = await self._pending.finish(self._layer, partial(self._layer.report, is_last=True))
+        state = await self._pending.finish(self.layer, partial(self.layer.report, is_last=True))
         if state is not None:
             self._say(state.text if state.is_lasting else f"{state.text}; hostd keeps trying")
         await self._tell_replaced()
@@ -85,7 +118,7 @@ class AttemptSaves:
 
     async def places(self, attachments: Attachments | None) -> list[Place]:
         """Return the attempt's writable layers, each with what the lab has of it."""
-        layer, program = self._layer, self._job.program
+        layer, program = self.layer, self._job.program
         found = [Place(layer.root.upper, layer.delivered, scope_of(layer.origin.paths))]
         written = (e for e in program.mounts if isinstance(e, VolumeMount) and not e.read_only)
         volume_ids = {each.volume_id for each in written} - {*program.input_volumes().values()}
@@ -102,13 +135,13 @@ class AttemptSaves:
         return found
 
     def _tell_unsaved_inputs(self) -> None:
-        problem = self._layer.inputs.problem
+        problem = self.layer.inputs.problem
         if problem and problem != self._input_problem:
             self._say(f"changes to an --input cannot be saved at present: {problem}")
         self._input_problem = problem
 
     def _tell_changing(self) -> None:
-        saver = self._layer.saver
+        saver = self.layer.saver
         if saver is not None and (paths := sorted(set(saver.reader.changing) - self._changing)):
             self._changing.update(paths)
             self._say(
@@ -118,14 +151,14 @@ class AttemptSaves:
 
     async def _tell_replaced(self) -> None:
         """Say where the files of an earlier attempt are that this one has replaced."""
-        saver, row, job, store = self._layer.saver, self._row, self._job, self._parts.store
+        saver, row, job, store = self.layer.saver, self._row, self._job, self._parts.store
         if row.number == 1 or self._replaced_notices >= REPLACED_NOTICES_MAX:
             return
         with contextlib.suppress(Error, OSError):  # The next save tries again.
             left = await store.attempt_files.of(job.id, row.position)
             left = [each for each in left if each.number < row.number and each.rank == row.rank]
             paths = await self._replaced_in(
-                self._layer.origin.earlier, saver.latest if saver else None
+                self.layer.origin.earlier, saver.latest if saver else None
             )
             shared = await store.live_volumes.of_job(job.id)
             # The tasks of an array replace each other's files in their shared directory.
@@ -159,5 +192,5 @@ class AttemptSaves:
 
     def _named(self, paths: list[bytes]) -> str:
         """Name files for the log. Colleagues read that, so those of the home are only counted."""
-        scope = scope_of(self._layer.origin.paths)
+        scope = scope_of(self.layer.origin.paths)
         return files_text([each for each in paths if not scope.is_optional(each)], len(paths))

@@ -38,6 +38,16 @@ async def wait_for_late_files(store: Store, pending: PendingSaves, row: JobAttem
     ]
 
 
+async def newer_files_notices(store: Store, job: JobRow, row: JobAttemptRow) -> list[str]:
+    """Return a notice if a gang's attempt starts without the newest files of some ranks."""
+    return [
+        "this attempt starts from the last save of all ranks together; hostctl job get"
+        f" {job.task_id(row.position)} --attempt {each.number} fetches newer files of single ranks"
+        for each in await store.gang_files.newer([job.id])
+        if each.position == row.position
+    ]
+
+
 async def make_room_for_checkpoint(
     parts: SavingParts,
     row: JobAttemptRow,
@@ -92,6 +102,10 @@ async def _shrunk_in_directory(parts: SavingParts, job: JobRow, lost: JobAttempt
     left = [each for each in kept if each.rank == lost.rank and each.layer]
     if not left or left[-1].number != lost.number:
         return ""
+    if job.terms.nodes > 1:
+        present = await parts.store.jobs.files_by_rank(job.id, lost.position)
+        if present.get(lost.rank) != left[-1].layer:  # The gang has gone back to an earlier save.
+            return ""
     if left[-1].before_reboot:
         good, number, place = left[-1].before_reboot, lost.number, " into hostd-before-reboot/"
     elif len(left) > 1:  # The lost attempt had not come to its first save.

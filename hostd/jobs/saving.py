@@ -9,6 +9,7 @@ and outside the other two is the owner's alone, and so are the logins below the 
 from __future__ import annotations
 
 import os
+from collections.abc import Callable
 from dataclasses import dataclass, replace
 
 from hostd.agent.reports import Reports
@@ -30,6 +31,7 @@ from hostd.runtime.finishing import finish_in_thread
 from hostd.runtime.saving.source import LayerOrigin, LayerSource
 from hostd.store import Store
 from hostd.store.change import Change
+from hostd.store.files import gang_files
 from hostd.store.files.attempt_files import SCHEMA, SaveLateFiles
 from hostd.store.work.job_records import JobAttemptRow, JobRow
 from hostd.store.work.jobs import ReportJobAttempts
@@ -119,9 +121,20 @@ class JobLayer(LayerSource):
         blobs = frozenset(piece.digest for piece in pieces if piece.digest)
         return replace(super().needed(), blobs=blobs)
 
-    async def report(self, *, is_last: bool) -> None:
-        """Save the files of an open attempt. The host's next report names them in the state."""
-        saver, reports = await self._read(is_last=is_last), self._parts.reports
+    async def report(
+        self, *, is_last: bool, is_awaited: bool = False, on_read: Callable[[], None] = lambda: None
+    ) -> None:
+        """Save the files of an open attempt. The host's next report names them in the state.
+
+        Args:
+            is_awaited: also take a file that has just shrunk, and may be half rewritten.
+            on_read: is called when the files are in this host's store, before they are replicated.
+        """
+        try:
+            saver = await self._read(is_last=is_last, is_awaited=is_awaited)
+        finally:
+            on_read()
+        reports = self._parts.reports
         # Although nothing has changed, an earlier save may have failed to reach the lab.
         if (layer := saver.latest) is not None and layer != self._reported:
             after = None if self._reported in reports.layers else self._reported
@@ -150,7 +163,19 @@ class JobLayer(LayerSource):
             await store.propose(self._command(row, layer))
             self._reported = layer
         saver.reader.check_complete()
+        is_rank = row.gang is not None and store.all_hosts_know(gang_files.SCHEMA)
+        if is_rank and not is_guest(row.host_id) and not self._is_apart:
+            await store.propose(
+                gang_files.NoteLastSave(
+                    at_us=now_us(), container_id=self._id, is_recovered=self.is_recovered
+                )
+            )
         self.inputs.check_complete()
+
+    @property
+    def _is_apart(self) -> bool:
+        """Whether the layer has ignored fsync and was found after a reboot."""
+        return self.is_recovered and not self.root.is_durable
 
     def _was_saved(self, row: JobAttemptRow) -> bool:
         """Return whether only the layer's deletion was interrupted. Its files may be torn then."""
@@ -158,19 +183,18 @@ class JobLayer(LayerSource):
         return self.is_recovered and outcome not in ("running", "lost")
 
     def _command(self, row: JobAttemptRow, layer: ImageId) -> Change:
-        is_apart = self.is_recovered and not self.root.is_durable
         is_limited = is_guest(row.host_id) or not self._parts.store.all_hosts_know(SCHEMA)
-        if is_limited and not (row.ended_at_us or is_apart):
+        if is_limited and not (row.ended_at_us or self._is_apart):
             return ReportJobAttempts(at_us=now_us(), files=((self._id, layer),))
         return SaveLateFiles(
             at_us=now_us(),
             container_id=self._id,
             layer=layer,
             is_recovered=self.is_recovered,
-            is_apart=is_apart,
+            is_apart=self._is_apart,
         )
 
-    async def _read(self, *, is_last: bool) -> LayerSaver:
+    async def _read(self, *, is_last: bool, is_awaited: bool = False) -> LayerSaver:
         await self.fetch_lost_indexes()
         root = await self.readable_root()
         # After a reboot, an image's holders may come back only after the first try.
@@ -186,7 +210,8 @@ class JobLayer(LayerSource):
             self._has_failed = True
             # The first reading after an adoption takes old checkpoints for new ones.
             is_news = not is_last and not (self._is_adopted and saver.latest is None)
-            if saver.save(is_last=is_last) and is_news and saver.last_update is not None:
+            is_new = saver.save(is_last=is_last, is_awaited=is_awaited)
+            if is_new and is_news and saver.last_update is not None:
                 self._has_new_checkpoint |= has_checkpoint(saver.last_update)
             self._has_failed = False
 

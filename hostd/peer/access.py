@@ -74,6 +74,7 @@ SERVICES: Mapping[str, Caller] = {
     "disk.owners": _LAB,
     "host.report": _LAB,
     "jobs.lines": _LAB,
+    "jobs.rank": _LAB,
     "jobs.results": _LAB,
     "jobs.wake": _LAB,
     "logs.read": _LAB,

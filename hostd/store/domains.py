@@ -60,6 +60,7 @@ from hostd.store.files import (
     earlier_attempts,
     external_store,
     fences,
+    gang_files,
     history_limit,
     left_homes,
     live_volumes,
@@ -89,6 +90,7 @@ from hostd.store.work import (
     job_workspaces,
     jobs,
     purged_tasks,
+    rank_findings,
     system_times,
 )
 
@@ -175,6 +177,8 @@ DOMAINS: tuple[Domain, ...] = (
     call_retries.DOMAIN,
     system_times.DOMAIN,
     sandboxes.MAKERS_DOMAIN,
+    gang_files.DOMAIN,
+    rank_findings.DOMAIN,
     history_limit.DOMAIN,
     once.domain(lambda db, index, data: apply(db, index, decode(data))),
 )

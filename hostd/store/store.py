@@ -67,6 +67,7 @@ from hostd.store.files.deleted_volumes import DeletedVolumes
 from hostd.store.files.earlier_attempts import EarlierAttempts
 from hostd.store.files.external_store import ExternalStoreState
 from hostd.store.files.fences import Fences
+from hostd.store.files.gang_files import GangFiles
 from hostd.store.files.history_limit import Histories
 from hostd.store.files.holders import Holders
 from hostd.store.files.left_homes import LeftHomes
@@ -119,6 +120,7 @@ from hostd.store.work.job_outputs import JobOutputs
 from hostd.store.work.job_records import JobRecords
 from hostd.store.work.job_volumes import JobVolumes
 from hostd.store.work.job_workspaces import JobWorkspaces
+from hostd.store.work.rank_findings import RankFindings
 from hostd.store.work.system_times import SystemTimes
 
 log = get_logger(__name__)
@@ -226,6 +228,8 @@ class Store:
         self.left_homes = LeftHomes(reader)
         self.saves = Saves(reader)
         self.attempt_files = AttemptFiles(reader)
+        self.gang_files = GangFiles(reader)
+        self.rank_findings = RankFindings(reader)
         self.earlier_attempts = EarlierAttempts(reader)
         self.attempt_results = AttemptResults(reader)
         self.fences = Fences(reader)

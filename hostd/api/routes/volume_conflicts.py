@@ -15,6 +15,7 @@ from hostd.api.auth.border import own_object
 from hostd.api.auth.ownership import acts_for, check_owner, may_use
 from hostd.api.route import INTEGER_MAX, reply_list, route, whole_number
 from hostd.control.jobs.crash_warnings import crash_warnings
+from hostd.control.jobs.gang_warnings import gang_warnings
 from hostd.control.objects.objects import required
 from hostd.control.objects.volume_reads import VolumeReads, no_such_conflict
 from hostd.control.objects.volumes import Volumes
@@ -100,11 +101,13 @@ async def with_conflicts(store: Store, request: web.Request, jobs: Sequence[J]) 
         warnings[job_id].append(unsaved_text([each for each in unsaved if each.job_id == job_id]))
     missed = await missed_commit_warnings(store, [job.id for job in jobs])
     crashes = await crash_warnings(store, jobs)
+    of_gangs = await gang_warnings(store, jobs)
     shown = []
     for job in jobs:
         texts = (
             crashes.get(job.id),
             missed.get(job.id),
+            *of_gangs.get(job.id, ()),
             *job.warnings,
             *warnings[job.id.partition("_")[0]],
         )

@@ -15,6 +15,7 @@ from msgspec.structs import asdict
 
 from hostd.clock import Clock
 from hostd.control.jobs.crash_warnings import crash_warnings
+from hostd.control.jobs.gang_warnings import gang_warnings
 from hostd.control.jobs.job_views import Found, JobViews, resolve_job
 from hostd.control.storage.saves import missed_commit_warnings
 from hostd.errors import (
@@ -198,6 +199,8 @@ class JobsAsCalls:
         job, now_us = await self.job_views.details_of(found), self.clock.wall_us()
         lines = [f"{state}: tasks {indexes}" for state, indexes in job.task_states]
         lines += [f"warning: {e}" for e in (await crash_warnings(self.store, [job])).values()]
+        of_gang = (await gang_warnings(self.store, [job])).get(job.id, ())
+        lines += [f"warning: {each}" for each in of_gang]
         missed = await missed_commit_warnings(self.store, [job.id])
         lines += [f"warning: {each}" for each in missed.values()]
         for cause in job.causes:

@@ -19,6 +19,8 @@ from hostd.store.reading import Reader
 from hostd.store.versions import version_of
 
 SCHEMA: Final = 6
+GANG_SCHEMA: Final = 8
+"""From this schema on, a single rank does not change its task's files (``gang_files.py``)."""
 KEPT_DAYS: Final = 14
 ATTEMPTS_KEPT: Final = 3
 TABLES = """
@@ -35,6 +37,7 @@ END;
 """
 _JOINED = "attempt_files JOIN job_attempts a USING (container_id)"
 _SAME_TASK = "(later.job_id, later.position) = (a.job_id, a.position) AND later.number > a.number"
+SAME_ATTEMPT: Final = "(peer.job_id, peer.position, peer.number) = (a.job_id, a.position, a.number)"
 _EXPIRED = f"""
 SELECT a.container_id FROM job_attempts later CROSS JOIN job_attempts a
 WHERE later.number > 1 AND later.started_at_us < ? AND {_SAME_TASK}
@@ -135,18 +138,37 @@ def _prune(db: sqlite3.Connection, container_id: str) -> None:
 
 def _save_late(db: sqlite3.Connection, _index: int, late: SaveLateFiles) -> None:
     _put(db, late.container_id, late.layer, keeps_before=late.is_recovered)
-    current = db.execute(_STILL_CURRENT, (late.container_id,)).fetchone()
-    if current is None or late.is_apart:
-        return
-    job_id, position, rank = current
+    is_apart = late.is_apart or is_saved_with_gang(db, late.container_id)
+    if is_current(db, late.container_id) and not is_apart:
+        set_task_files(db, late.container_id, late.layer, late.at_us)
+
+
+def is_current(db: sqlite3.Connection, container_id: str) -> bool:
+    """Return whether an attempt's files may still become those of its task."""
+    return db.execute(_STILL_CURRENT, (container_id,)).fetchone() is not None
+
+
+def is_saved_with_gang(db: sqlite3.Connection, container_id: str) -> bool:
+    """Return whether a container is one of several ranks, whose task takes their files at once."""
+    sql = (
+        f"SELECT 1 FROM job_attempts a JOIN job_attempts peer ON {SAME_ATTEMPT}"  # noqa: S608
+        " WHERE a.container_id = ? AND a.gang NOT NULL AND peer.rank > 0"
+    )
+    return version_of(db) >= GANG_SCHEMA and db.execute(sql, (container_id,)).fetchone() is not None
+
+
+def set_task_files(db: sqlite3.Connection, container_id: str, layer: ImageId, at_us: int) -> None:
+    """Make a layer the one with which the next attempt of a container's task and rank starts."""
+    sql = "SELECT job_id, position, rank FROM job_attempts WHERE container_id = ?"
+    job_id, position, rank = db.execute(sql, (container_id,)).fetchone()
     if rank:
         sql = "INSERT OR REPLACE INTO job_rank_files VALUES (?, ?, ?, ?)"
-        db.execute(sql, (job_id, position, rank, late.layer))
+        db.execute(sql, (job_id, position, rank, layer))
     else:
         sql = "UPDATE job_tasks SET files = ? WHERE job_id = ? AND position = ?"
-        db.execute(sql, (late.layer, job_id, position))
+        db.execute(sql, (layer, job_id, position))
     sql = "UPDATE job_attempts SET saved_at_us = ? WHERE container_id = ?"
-    db.execute(sql, (late.at_us, late.container_id))
+    db.execute(sql, (at_us, container_id))
 
 
 def _expire(db: sqlite3.Connection, _index: int, command: ExpireAttemptFiles) -> None:

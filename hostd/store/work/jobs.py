@@ -18,9 +18,10 @@ from hostd.ids import ContainerId, HostId, ImageId
 from hostd.model.gangs import Gang
 from hostd.model.jobs import JobEvent, JobOutcome, JobProgram, JobState, JobTerms, StopCause
 from hostd.store.change import Change, Domain, Reject
-from hostd.store.files.attempt_files import record_ends, record_files
+from hostd.store.files.attempt_files import is_saved_with_gang, record_ends, record_files
 from hostd.store.files.attempt_results import record_results
 from hostd.store.files.fences import fence_lost_attempts
+from hostd.store.files.gang_files import record_gang_successes, record_rank_ends
 from hostd.store.files.volume_writers import end_attempts, fence_attempts, list_attempts
 from hostd.store.work.job_import_times import ImportTime, record_import_times
 from hostd.store.work.job_volumes import MountedVersion, record_versions
@@ -178,6 +179,8 @@ class AttemptEnd(msgspec.Struct, frozen=True, array_like=True):
     cpu_s: float = 0.0
     system_s: float | None = None
     """The part of ``cpu_s`` in the kernel. Releases before 0.7.0 pass over it."""
+    lacks_files: bool = False
+    """Some of its last files are not saved. Releases before 0.7.0 pass over it."""
 
 
 class AddJob(Change, frozen=True, kw_only=True):
@@ -300,7 +303,8 @@ def _change(db: sqlite3.Connection, _index: int, command: ChangeJobs) -> None:
     )
     list_attempts(db, [each.container_id for each in command.attempts])
     fence_attempts(db, (container_id for container_id, _, _ in command.stops))
-    _end(db, command.ends)
+    _end(db, command.ends, command.at_us)
+    record_gang_successes(db, command.settled, command.at_us)
     db.executemany(
         "UPDATE job_attempts SET is_settled = 1 WHERE container_id = ?",
         ((each,) for each in command.settled),
@@ -311,10 +315,12 @@ def _change(db: sqlite3.Connection, _index: int, command: ChangeJobs) -> None:
     )
 
 
-def _end(db: sqlite3.Connection, ends: tuple[AttemptEnd, ...]) -> None:
+def _end(db: sqlite3.Connection, ends: tuple[AttemptEnd, ...], at_us: int) -> None:
     fence_lost_attempts(db, [each.container_id for each in ends if each.outcome == "lost"])
     end_attempts(db, [(each.container_id, each.outcome) for each in ends])
     record_ends(db, [each.container_id for each in ends if each.outcome != "succeeded"])
+    complete = [(e.container_id, e.outcome != "lost" and not e.lacks_files) for e in ends]
+    record_rank_ends(db, complete, at_us)
     record_system_times(db, [(e.container_id, e.system_s) for e in ends if e.system_s is not None])
     db.executemany(
         "UPDATE job_attempts SET ended_at_us = ?2, outcome = ?3, reason = ?4, exit_status = ?5,"  # noqa: S608
@@ -329,26 +335,27 @@ def _report(db: sqlite3.Connection, _index: int, command: ReportJobAttempts) -> 
     record_import_times(db, command.import_times)
     record_results(db, command.results)
     record_files(db, command.files, command.checkpoints, command.at_us)
+    files = [each for each in command.files if not is_saved_with_gang(db, each[0])]
     db.executemany(
         "UPDATE job_tasks SET files = ?2 WHERE (job_id, position) IN"  # noqa: S608
         f" (SELECT job_id, position FROM job_attempts WHERE {_OPEN} AND rank = 0)",
-        command.files,
+        files,
     )
     db.executemany(
         "INSERT OR REPLACE INTO job_rank_files"  # noqa: S608
         f" SELECT job_id, position, rank, ?2 FROM job_attempts WHERE {_OPEN} AND rank > 0",
-        command.files,
+        files,
     )
     db.executemany(
         f"UPDATE job_attempts SET saved_at_us = ?2 WHERE {_OPEN}",  # noqa: S608
-        ((container_id, command.at_us) for container_id, _ in command.files),
+        ((container_id, command.at_us) for container_id, _ in files),
     )
     db.executemany(
         "UPDATE job_attempts SET reason = reason || '; ' || ?2"
         " WHERE container_id = ?1 AND ended_at_us > 0 AND NOT instr(reason, ?2)",
         ((each.container_id, CAME_BACK) for each in command.ends if each.reason == CAME_BACK),
     )
-    _end(db, command.ends)
+    _end(db, command.ends, command.at_us)
 
 
 def _expire(db: sqlite3.Connection, _index: int, command: ExpireJobs) -> int:

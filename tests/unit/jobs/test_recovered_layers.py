@@ -36,7 +36,7 @@ def save(tmp_path, image):
     places = {"path": tmp_path / "root", "upper": upper, "work": upper.with_name("work")}
     root = RootFS(name="", images=(), mounted_at_s=0, phases_us={}, is_mounted=False, **places)
     store = AsyncMock(all_hosts_know=Mock())
-    store.jobs.attempt.return_value = SimpleNamespace(ended_at_us=0, host_id="ho-1")
+    store.jobs.attempt.return_value = SimpleNamespace(ended_at_us=0, host_id="ho-1", gang=None)
     parts = SavingParts(
         store=store,
         fs=SimpleNamespace(have_index=partial(have_index, images, fetcher)),

@@ -41,6 +41,9 @@ TOLERANCE_SHARE: Final = 50
 UNSETTLED_EVERY_S: Final = scaled(5.0)
 """A save that has met a problem is repeated so soon once all writers have ended."""
 SERVER_IDLE_S: Final = scaled(60.0)
+READINGS_MAX: Final = 3
+"""A job's shared directory is read again until nothing has changed, but at most so often. One
+reading may find a checkpoint's first shard too early, and the file that names it as whole later."""
 
 
 class HostedVolume:
@@ -298,13 +301,17 @@ class HostedVolume:
         saver.reader.allows_partial = True
         try:
             image = self._check.save(saver, blob_losses, is_last=is_last)
+            updates = [saver.last_update]
+            while row.job_id and row.users and updates[-1] and len(updates) < READINGS_MAX:
+                image = saver.save()
+                updates.append(saver.last_update)
         except InterruptedError:
             return None
         if image != directory.saved():
             directory.note(image)
         databases = [row.status.wal_file.encode()] if row.status.wal_file else []
         has_other_owners = False
-        for path, node in Tree(saver.last_update).walk() if saver.last_update else ():
+        for path, node in (entry for each in updates if each for entry in Tree(each).walk()):
             has_other_owners |= node.uid != 0
             if stat.S_ISREG(node.mode) and node.size and not node.size % SQLITE_PAGE_BYTES_MIN:
                 databases.append(path[1:])

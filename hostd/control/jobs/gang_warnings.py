@@ -1,0 +1,41 @@
+"""The warnings in the status of a gang. Everybody sees them, so they name no files."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from hostd.jobs.gangs import exchange, left_behind
+from hostd.model.jobs import JobInfo
+from hostd.store import Store
+from hostd.store.work.rank_findings import SCHEMA
+
+_LEFT_BEHIND = (
+    "one rank has renamed or deleted a directory in which another has files, and the log names it;"
+    f" {left_behind.ADVICE}"
+)
+
+
+async def gang_warnings(store: Store, jobs: Sequence[JobInfo]) -> dict[str, list[str]]:
+    """Return the warnings of those jobs and tasks that have any, by their ids."""
+    gangs = {job.id: job for job in jobs if (job.nodes or 0) > 1}
+    if not gangs or not store.all_hosts_know(SCHEMA):
+        return {}
+    job_ids = {each.partition("_")[0] for each in gangs}
+    found: list[tuple[str, int, str]] = []
+    for each in await store.rank_findings.of(job_ids):
+        if each.finding == "left_behind":
+            found.append((each.job_id, each.position, _LEFT_BEHIND))
+        elif each.ranks > 1:
+            found.append((each.job_id, each.position, exchange.WARNING))
+    for job_id, position, number in await store.gang_files.newer(job_ids):
+        text = (
+            "its files are those of the last save of all ranks together; hostctl job get --attempt"
+            f" {number} fetches newer ones, which may not fit each other"
+        )
+        found.append((job_id, position, text))
+    warnings: dict[str, list[str]] = {}
+    for job_id, position, text in found:
+        for key in gangs.keys() & {job_id, f"{job_id}_{position}"}:
+            if text not in warnings.setdefault(key, []):
+                warnings[key].append(text)
+    return warnings

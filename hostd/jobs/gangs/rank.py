@@ -1,0 +1,132 @@
+"""What runs beside one rank of a gang: its part in common saves, and the checks of its peers."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import time
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Final
+
+from hostd.errors import ConflictError, Error
+from hostd.ids import ContainerId, now_us
+from hostd.jobs.attempt_saves import AttemptSaves
+from hostd.jobs.gangs.exchange import WARNING, Exchange, packets_of
+from hostd.jobs.gangs.left_behind import LeftBehind
+from hostd.jobs.gangs.moments import GangSaves, RankSaves
+from hostd.jobs.gangs.requests import Answer, Request
+from hostd.jobs.saved_state import SavedPaths
+from hostd.log import get_logger
+from hostd.runtime.allocation import Allocation
+from hostd.runtime.finishing import finish_in_thread
+from hostd.store.work.job_records import JobAttemptRow
+from hostd.store.work.rank_findings import SCHEMA, Finding, ReportRankFinding
+
+if TYPE_CHECKING:
+    from hostd.jobs.attempt import Jobs
+
+log = get_logger(__name__)
+
+CHECK_EVERY_S: Final = 2.0
+REPORT_S: Final = 5.0
+
+
+class Rank:
+    """It lasts as long as its allocation. Its methods run on the event loop."""
+
+    def __init__(
+        self,
+        jobs: Jobs,
+        allocation: Allocation,
+        row: JobAttemptRow,
+        paths: SavedPaths,
+        say: Callable[[str], None],
+    ) -> None:
+        """Begin to watch the rank's files, and to answer the other ranks."""
+        assert row.gang is not None, row
+        assert allocation.root is not None, row
+        self._jobs = jobs
+        self._allocation = allocation
+        self._row = row
+        self._say = say
+        self._gang_saves = GangSaves(jobs.store, jobs.ranks, row, row.gang, say)
+        self._saves: RankSaves | None = None
+        self._exchange = Exchange()
+        self._is_alone = self._has_warned_of_files = False
+        self._left_behind = LeftBehind(
+            jobs.saving,
+            jobs.ranks,
+            row,
+            row.gang,
+            allocation.root.upper,
+            paths.directory,
+            self._warn_of_files,
+        )
+        allocation.stack.push_async_callback(finish_in_thread, self._left_behind.close)
+        if paths.directory not in paths.dropped:  # Otherwise it is a mount, as with --shared-dir.
+            try:
+                self._left_behind.watch()
+            except OSError as error:
+                log.warning("a gang is not warned of renamed directories", why=str(error))
+        jobs.ranks.ranks[row.container_id] = self._answer
+        allocation.stack.callback(jobs.ranks.ranks.pop, row.container_id, None)
+
+    async def run_until(self, has_ended: asyncio.Event, saves: AttemptSaves) -> None:
+        """Save and check from time to time, and check once more when the rank has ended."""
+        if (container := self._allocation.container) is not None:
+            self._saves = RankSaves(saves, container)
+        async with asyncio.TaskGroup() as tasks:
+            saving = tasks.create_task(self._gang_saves.run())
+            is_last = False
+            while not is_last:
+                with contextlib.suppress(TimeoutError):
+                    await asyncio.wait_for(has_ended.wait(), CHECK_EVERY_S)
+                if is_last := has_ended.is_set():
+                    self._saves = None
+                    saving.cancel()
+                try:
+                    if self._jobs.store.all_hosts_know(SCHEMA):
+                        await self._left_behind.check(is_last=is_last)
+                        await self._check_exchange(has_ended=is_last)
+                except (Error, OSError) as error:
+                    log.warning("a rank is not checked", id=self._row.container_id, why=str(error))
+
+    async def _answer(self, request: Request) -> Answer:
+        if request.action == "removed":
+            await self._left_behind.hear(request)
+            return Answer()
+        if self._saves is None:
+            raise ConflictError("it is starting or ending")
+        try:
+            return await self._saves.answer(request)
+        except TimeoutError:
+            raise ConflictError("it could not be paused in time") from None
+
+    async def _check_exchange(self, *, has_ended: bool) -> None:
+        container = self._allocation.container
+        progress = self._jobs.results.progress.get(self._row.container_id)
+        if progress is not None and container is not None and container.is_running:
+            packets = await asyncio.to_thread(packets_of, container.pid)
+            if packets is not None:
+                self._exchange.note((progress.text, progress.fraction), packets, time.monotonic())
+        is_alone = self._exchange.is_alone(has_ended=has_ended)
+        if is_alone != self._is_alone:
+            count = await self._report(self._row.container_id, "alone", is_withdrawn=not is_alone)
+            self._is_alone = is_alone
+            if is_alone and count == 2:  # A single rank may work while the others wait for it.
+                self._say(f"warning: {WARNING}")
+
+    async def _warn_of_files(self, owner: ContainerId, text: str) -> None:
+        if not self._has_warned_of_files:
+            count = await self._report(owner, "left_behind")
+            self._has_warned_of_files = True
+            if count == 1:
+                self._say(text)
+
+    async def _report(
+        self, container_id: ContainerId, finding: Finding, *, is_withdrawn: bool = False
+    ) -> object:
+        command = ReportRankFinding(
+            at_us=now_us(), container_id=container_id, finding=finding, is_withdrawn=is_withdrawn
+        )
+        return await self._jobs.store.propose(command, timeout_s=REPORT_S)

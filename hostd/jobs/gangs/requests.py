@@ -1,0 +1,70 @@
+"""How the hosts of a gang ask each other about their ranks."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from typing import Final, Literal
+
+import msgspec
+
+from hostd.errors import ConnectionError, NotFoundError
+from hostd.ids import HostId, ImageId
+from hostd.model.gangs import Member
+from hostd.peer import Cluster, Peers
+
+SERVICE: Final = "jobs.rank"
+ANSWER_S: Final = 30.0
+Action = Literal["save", "save_paused", "wait_paused", "resume", "removed"]
+"""``moments.py`` has the first four, and ``left_behind.py`` the last."""
+
+
+class Request(msgspec.Struct, frozen=True):
+    """What is asked of one rank."""
+
+    action: Action
+    container_id: str = ""
+    """The rank that is asked."""
+    pause_id: str = ""
+    pause_s_max: float = 0
+    takes_any: bool = False
+    """A file that is being rewritten is saved as it is."""
+    sender: int = 0
+    """The rank that has removed the directories."""
+    directories: tuple[bytes, ...] = ()
+
+
+class Answer(msgspec.Struct, frozen=True):
+    """The result of a save. Other actions leave it empty."""
+
+    layer: ImageId | None = None
+    is_exact: bool = False
+    """Each file is as the reading has found it, and the rank stayed paused if it was to."""
+    rest_s: float = 0
+    """The rank's next save is due after so long."""
+
+
+class RankRequests:
+    """Sends requests to ranks, and hands those for this host's ranks on. Used on the event loop."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
+        self.ranks: dict[str, Callable[[Request], Awaitable[Answer]]] = {}
+        """What answers for each rank on this host, by its container."""
+
+    def offer(self, peers: Peers) -> None:
+        """Let other hosts ask."""
+        peers.answer(SERVICE, Request, self._answer)
+
+    async def ask(self, member: Member, request: Request, timeout_s: float = ANSWER_S) -> Answer:
+        """Return a rank's answer. Raises NotFoundError if its host has no such rank, or Error."""
+        request = msgspec.structs.replace(request, container_id=member.container_id)
+        if member.host_id == self._cluster.host_id:
+            return await self._answer(member.host_id, request)
+        if (peers := self._cluster.peers) is None:
+            raise ConnectionError(f"host {member.host_id} cannot be reached")
+        return await peers.request(member.host_id, SERVICE, request, Answer, timeout_s=timeout_s)
+
+    async def _answer(self, _: HostId, request: Request) -> Answer:
+        if (answer := self.ranks.get(request.container_id)) is None:
+            raise NotFoundError(f"{request.container_id} does not run at present")
+        return await answer(request)
