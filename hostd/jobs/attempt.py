@@ -58,12 +58,14 @@ from hostd.jobs.exits import Exits
 from hostd.jobs.gangs.rank import Rank
 from hostd.jobs.gangs.requests import RankRequests
 from hostd.jobs.input_changes import KEPT_AT
+from hostd.jobs.launcher_options import steer_container
 from hostd.jobs.not_results import not_kept_of_home, not_results
 from hostd.jobs.overlay_warnings import OverlayWarnings
 from hostd.jobs.results.collector import Collector, HostResults
 from hostd.jobs.resuming import resumed_command
 from hostd.jobs.saved_state import KeptAttempt, SavedPaths, Stop
 from hostd.jobs.saving import JobLayer, JobOrigin, SavingParts, scope_of, subject_of
+from hostd.jobs.signalling import Signalling
 from hostd.jobs.sweeps import program_of_task
 from hostd.jobs.unkept_files import describe_unkept
 from hostd.jobs.unsent_files import UnsentFiles
@@ -82,7 +84,6 @@ from hostd.runtime.finishing import finish_in_thread
 from hostd.runtime.logs.logread import Lines
 from hostd.runtime.oci.account_spec import as_account
 from hostd.runtime.patience import boot_id
-from hostd.runtime.rules.ending import signal_all
 from hostd.runtime.saving.source import record_layer
 from hostd.runtime.spec import ContainerSpec
 from hostd.runtime.volumes.host_directories import DirectoryRefusedError
@@ -118,8 +119,8 @@ class Jobs:
     templates: Templates
     saving: SavingParts
     results: HostResults
-    exits: Exits
     ranks: RankRequests
+    exits: Exits
     copy_ups: CopyUps
     durable_exits: DurableExits
     machine_end: MachineEnd
@@ -179,10 +180,10 @@ class JobAttempt(Attempt, Workload):
         self._unsent = UnsentFiles(jobs.machine_end, self.say)
         self._lib = Path()
         self._warm: WarmStart | None = None
-        self._has_written = False
         self._rank: Rank | None = None
         self._signalling = Signalling()
         self._launcher_files: tuple[str, ...] = ()
+        self._has_written = False
         self._not_executed = ""
         self._stopped_at_us: int | None = None
         self._overlay_warnings = OverlayWarnings(jobs, self.allocation, job.program, self.say)
@@ -268,9 +269,9 @@ class JobAttempt(Attempt, Workload):
         async with asyncio.TaskGroup() as tasks:
             has_ended = asyncio.Event()
             tasks.create_task(saves.run_until(has_ended))
-            tasks.create_task(self._overlay_warnings.run_until(has_ended, paths))
             if rank := self._as_rank(paths):
                 tasks.create_task(rank.run_until(has_ended, saves))
+            tasks.create_task(self._overlay_warnings.run_until(has_ended, paths))
             tasks.create_task(results.run_until(has_ended, is_adopted=self._is_adopted))
             kept.end = end = end or await self._watch(kept)
             has_ended.set()
@@ -291,7 +292,6 @@ class JobAttempt(Attempt, Workload):
         await self.allocation.wait_evicted()
         return self._with_losses(kept, end, unkept, uncommitted)
 
-    async def _save_last(self, end: AttemptEnd, saves: AttemptSaves, layer: JobLayer) -> list[str]:
     def _mark_saved_directories(self, paths: SavedPaths) -> None:
         """Tell the guard of the disk which files are results."""
         self.allocation.saved_directories = [
@@ -306,6 +306,7 @@ class JobAttempt(Attempt, Workload):
             self._rank = Rank(self._jobs, self.allocation, self._row, paths, self.say)
         return self._rank
 
+    async def _save_last(self, end: AttemptEnd, saves: AttemptSaves, layer: JobLayer) -> list[str]:
         """Commit the volumes and save the job's own files. Return what a quota has refused."""
         attachments = self._parts.allocations.attachments
         async with asyncio.TaskGroup() as tasks:
@@ -344,8 +345,8 @@ class JobAttempt(Attempt, Workload):
             problems.append(shortage.text)  # It has ended by itself on the full disk.
         if dropped:
             problems.append(dropped)
-        notes = [unkept] if unkept else []
             end = replace(end, lacks_files=True)
+        notes = [unkept] if unkept else []
         if count := self.allocation.dropped_optional:
             place = "home and inputs" if self._job.program.inputs else "home"
             notes.append(f"its host had no space to keep {files_text((), count)} of its {place}")
@@ -494,10 +495,10 @@ class JobAttempt(Attempt, Workload):
             for text in await wait_for_late_files(self._jobs.store, self._parts.pending, row):
                 self.say(text)
         if self._job.terms.nodes > 1:
-            layers = await records.files_by_rank(row.job_id, row.position)
             if row.number > 1 and not row.rank:
                 for text in await newer_files_notices(self._jobs.store, self._job, row):
                     self.say(text)
+            layers = await records.files_by_rank(row.job_id, row.position)
             self._saved_images = tuple(layers.values())
             layers = {rank: await plain(layer) for rank, layer in layers.items()}
             self._earlier = layers.pop(row.rank, None)
@@ -570,6 +571,12 @@ class JobAttempt(Attempt, Workload):
                 has_owners=is_as_user and self._jobs.store.policy.ownership,
             )
             spec = await finish_in_thread(partial(supervised, spec, self._job, self._row))
+        elif self._job.terms.nodes > 1:
+            steer = partial(steer_container, spec, self._row.rank, len(self._row.gpus))
+            spec, steering = await finish_in_thread(steer)
+            self._launcher_files = tuple(steering.files)
+            for text in steering.notes:
+                self.say(text)
         self._paths = await finish_in_thread(lambda: self._prepare_root(spec))
         self._is_preparing = False
         return spec
@@ -610,6 +617,7 @@ class JobAttempt(Attempt, Workload):
         unsaved = not_results(container.spec.env, container.user.home, paths.directory)
         unsaved += not_kept_of_home(paths.home, paths.directory)
         made = set(runtime.mount_targets(allocation.spec)) - {os.path.dirname(paths.output)}
+        made.update(self._launcher_files)
         paths = replace(paths, dropped=tuple({*paths.dropped, *unsaved, *made}))
         self._kept = kept = KeptAttempt(
             boot_id=boot_id(),
@@ -628,6 +636,7 @@ class JobAttempt(Attempt, Workload):
         await record_layer(allocation.root, self._origin(kept, allocation.root))
         self._keep()
         await self._overlay_warnings.watch(is_before_start=True)
+        self._as_rank(paths)
         await container.start()
         kept.began_at_us = parts.clock.wall_us()
         self._keep()
@@ -636,7 +645,6 @@ class JobAttempt(Attempt, Workload):
     async def _adopt(self) -> AttemptEnd | None:
         """Go on with what an earlier daemon left; its end, if that is known or it cannot go on."""
         kept, allocation = self._kept, self.allocation
-        self._as_rank(paths)
         assert kept is not None, self.id
         for root in filter(None, map(self._parts.allocations.fs.adopt_rootfs, kept.roots)):
             allocation.add_root(root)
@@ -741,6 +749,8 @@ class JobAttempt(Attempt, Workload):
         elif others and now_s >= stop.kill_at_s:
             kept.is_killed = True
             container.kill()
+        elif others:
+            self._signalling.end_idle_launchers(container)
         if kept != before:
             self._keep()
         return POLL_S if stop is not None else WARNED_POLL_S
@@ -757,7 +767,7 @@ class JobAttempt(Attempt, Workload):
             )
             if stop is None or (is_heard and not is_for_all):
                 return
-        _signal(container, name, is_for_script=is_for_script)
+        self._signalling.send(container, name, is_for_script=is_for_script)
 
     # --- its log ---------------------------------------------------------------------------------
 
@@ -784,11 +794,3 @@ class JobAttempt(Attempt, Workload):
                 return
         self._has_written |= stream != "system"
         self.log.line(stream, text, at_us)
-
-
-def _signal(container: Container, name: str, *, is_for_script: bool) -> None:
-    number = signal.Signals[name]
-    if is_for_script:  # The init hands it on.
-        container.signal(number)
-    else:
-        signal_all(container, number)

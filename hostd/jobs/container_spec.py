@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import os
 from collections.abc import Mapping
 from dataclasses import replace
@@ -25,6 +26,8 @@ from hostd.runtime.spec import (
 )
 from hostd.store.work.job_records import JobAttemptRow, JobRow
 
+TORCHRUN_SHUTDOWN_S = 30
+"""By default, torchrun kills its workers so long after a signal."""
 PATH_FILE = "zz-hostd.pth"
 """In the image's site-packages: ``import hostd`` works also where a script sets PYTHONPATH."""
 PATH_FILE_TEXT = (
@@ -73,7 +76,9 @@ def container_spec(
         "HOSTD_ATTEMPT": str(attempt.number),
         **({"HOSTD_ARRAY_INDEX": str(attempt.position)} if job.terms.array else {}),
     }
-    defaults = {"PYTHONUNBUFFERED": "1", **image.env}
+    shutdown_s = max(math.ceil(job.program.grace_s), TORCHRUN_SHUTDOWN_S)
+    defaults = {"PYTHONUNBUFFERED": "1", "TORCH_ELASTIC_SHUTDOWN_TIMEOUT": str(shutdown_s)}
+    defaults |= image.env
     if attempt.gang is not None:
         defaults |= gang_defaults(attempt.gang, attempt.container_id, gpus=len(attempt.gpus))
         own |= gang_variables(attempt.gang, attempt.container_id)

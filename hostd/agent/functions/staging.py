@@ -43,6 +43,7 @@ MODULES = (
     "cuda.py",
     "gpu_kinds.py",
     "names.py",
+    "launchers.py",
     "project_inputs.py",
     "moved_modules.py",
 )

@@ -7,6 +7,7 @@ import re
 import sys
 from collections.abc import Iterator, Sequence
 
+from hostd.cli.jobs.launcher_doubts import launcher_doubts
 from hostd.cli.jobs.submit_words import stray_operator
 from hostd.errors import InvalidError
 from hostd.sdk.projects.options import KEYS
@@ -53,6 +54,10 @@ def doubts(job: JobDraft, script: Script | None, *, is_separated: bool) -> Itera
     if not job.options.get("slurm"):
         yield from _bare_numbers(job)
         yield from _missing_packages(job, script)
+        count = (job.values["gpus"] or "").partition(":")[2]
+        gpus = int(count) if count.isdecimal() else int(_has_gpu(job))
+        nodes, env = job.values["nodes"] or 0, list(job.values["env"])
+        yield from launcher_doubts(job.command, script, nodes=nodes, gpus=gpus, env=env)
 
 
 def _has_gpu(job: JobDraft) -> bool:

@@ -20,6 +20,10 @@ def gang_defaults(gang: Gang, container_id: str, *, gpus: int) -> dict[str, str]
         # By its own id, NCCL would take two containers of a host for one, with shared memory.
         "NCCL_HOSTID": container_id,
     }
+    if len(gang.members) > 1:
+        found["PL_TRAINER_NUM_NODES"] = str(len(gang.members))
+        if not gpus:  # Otherwise accelerate and transformers' Trainer train alone in each process.
+            found["ACCELERATE_USE_CPU"] = "true"
     if gang.network == "own":
         found |= dict.fromkeys(
             ("NCCL_SOCKET_IFNAME", "GLOO_SOCKET_IFNAME", "TP_SOCKET_IFNAME"), INTERFACE

@@ -80,13 +80,6 @@ def programs_of(container: Container) -> list[Program]:
     return sorted(found, key=lambda each: (each.started_tick, each.pid))
 
 
-def signal_all(container: Container, number: int) -> None:
-    """Signal every program, and hold the init, whose end would kill them, until it gets SIGCONT."""
-    container.signal(signal.SIGSTOP)
-    for each in programs_of(container):
-        each.send(number)
-
-
 def signal_group(container: Container, leader: int, number: int) -> bool:
     """Signal a command with its process group, unless it would die before its children have saved.
 

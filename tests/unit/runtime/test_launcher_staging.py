@@ -68,6 +68,7 @@ def test_nothing_of_the_daemon_is_there(lib: Path) -> None:
         "units.py",
         "cuda.py",
         "file_names.py",
+        "launchers.py",
         "gpu_kinds.py",
         "names.py",
         "project_inputs.py",

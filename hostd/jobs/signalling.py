@@ -1,0 +1,67 @@
+"""Sends a job's signals to its programs, and past the launchers that would get in their way.
+
+torchrun hands SIGTERM and SIGINT on, and then waits for as long as a variable allows. Any other
+signal kills it. DeepSpeed's launcher kills its workers 30 seconds after any signal. Such a
+launcher gets no signal while it has workers, and ends by itself when they have ended.
+"""
+
+from __future__ import annotations
+
+import os
+import signal
+import time
+from pathlib import Path
+from typing import Final
+
+from hostd.launchers import DEEPSPEED, call_in_words
+from hostd.runtime.container import Container
+from hostd.runtime.rules.ending import Program, programs_of
+
+LINGER_S: Final = 3.0
+"""After its workers' end, a launcher has so long to print its report."""
+
+
+class Signalling:
+    """Signals the programs of one attempt."""
+
+    def __init__(self) -> None:
+        self._spared: set[int] = set()
+        self._had_workers_at_s = 0.0
+
+    def send(self, container: Container, name: str, *, is_for_script: bool) -> None:
+        """Signal the programs, and hold the init, whose end would kill them, until SIGCONT."""
+        number = signal.Signals[name]
+        if is_for_script:  # The init hands it on.
+            container.signal(number)
+            return
+        container.signal(signal.SIGSTOP)
+        programs = programs_of(container)
+        parents = {each.parent for each in programs}
+        self._spared = {e.pid for e in programs if e.pid in parents and _is_in_way(e, number)}
+        self._had_workers_at_s = time.monotonic()
+        for each in programs:
+            if each.pid not in self._spared:
+                each.send(number)
+
+    def end_idle_launchers(self, container: Container) -> None:
+        """End a stopped job's launchers that have no workers left. They may wait for others."""
+        if not self._spared:
+            return
+        programs, now_s = programs_of(container), time.monotonic()
+        if any(each.parent in self._spared and each.pid not in self._spared for each in programs):
+            self._had_workers_at_s = now_s
+        elif now_s > self._had_workers_at_s + LINGER_S:
+            for each in programs:
+                if each.pid in self._spared:
+                    each.send(signal.SIGTERM)
+            self._spared = set()
+
+
+def _is_in_way(program: Program, number: int) -> bool:
+    try:
+        words = os.fsdecode(Path(f"/proc/{program.pid}/cmdline").read_bytes()).split("\0")
+    except OSError:
+        return False
+    if (call := call_in_words(words)) is None:
+        return False
+    return call.launcher == DEEPSPEED or number not in (signal.SIGTERM, signal.SIGINT)
