@@ -9,7 +9,7 @@ import click
 
 from hostd.cli.group import Command
 from hostd.cli.settings import Settings
-from hostd.cli.stacks import read_stacks, stack_lines
+from hostd.cli.stacks import difference_lines, read_stacks, stack_lines
 from hostd.cli.units import plain
 from hostd.cli.waterfall import waterfall
 
@@ -26,8 +26,9 @@ def command(settings: Settings, id: str, stacks: bool = False) -> None:
     and whether the GPU, the cores or the data hold it back.
     """
     explanation = settings.request("GET", f"/api/v1/explain/{quote(id, safe='')}")
+    found = read_stacks(settings, id) if stacks else []
     if stacks:
-        explanation["stacks"] = read_stacks(settings, id)
+        explanation["stacks"] = [{**each.stacks, "rank": each.rank} for each in found]
     if settings.output in ("json", "jsonl"):
         print(json.dumps(explanation, indent=2 if settings.output == "json" else None))
         return
@@ -44,8 +45,10 @@ def command(settings: Settings, id: str, stacks: bool = False) -> None:
         print(f"  the first of {count} inputs:")
     for line in lines:
         print(f"  {line}")
-    for each in explanation.get("stacks", ()):
+    for each in found:
         print("", *map(plain, stack_lines(each)), sep="\n")
+    if differences := list(difference_lines(found)):
+        print("", *map(plain, differences), sep="\n")
 
 
 def _inputs(settings: Settings, ref: str) -> int:

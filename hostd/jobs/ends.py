@@ -20,6 +20,7 @@ from hostd.units import memory_text, spell_limit, spell_memory
 _NOT_EXECUTED = re.compile(rb"ERROR \(catatonit:\d+\): failed to exec pid1: (.+)")
 _STOP_SIGNALS = ("SIGTERM", "SIGINT")
 """A trainer that gets one of these saves its work and exits, often with the status 0."""
+_CRASH_SIGNALS = (signal.SIGSEGV, signal.SIGBUS, signal.SIGILL, signal.SIGFPE)
 
 
 def tells_of_full_disk(why: str) -> bool:
@@ -76,6 +77,8 @@ def name_end(
         is_for_peer = kept.stop.outcome == "stopped" and tells_of_lost_peer(kept.stop.reason)
         if is_for_peer and error and not tells_of_lost_peer(error):
             return End("failed", f"was ended after its own error: {error}")
+        if is_for_peer and status - 128 in _CRASH_SIGNALS:  # Writing a core dump takes its time.
+            return _name_exit(job, kept, exited, output)
         return End(kept.stop.outcome, kept.stop.reason)
     if exited.shortage is not None:
         text = f"{exited.describe()}; {exited.shortage.hint}"

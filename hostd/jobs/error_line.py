@@ -8,6 +8,7 @@ and summaries at exit. The search therefore goes backwards, past all of these.
 from __future__ import annotations
 
 import re
+import signal
 from collections.abc import Sequence
 from typing import NamedTuple
 
@@ -55,6 +56,21 @@ _LOST_PEER = re.compile(
     r"|NCCL communicator was aborted|collective operation timeout|DistNetworkError|DistStoreError"
     r"|Rendezvous(?:Connection|Closed|Timeout)Error|gloo.*(?:Timed out|Broken pipe)"
 )
+_KILLED_WORKER = tuple(
+    re.compile(each)
+    for each in (
+        r"(?m)^Root Cause .*\n(?:.*\n){1,5}? +rank +: (?P<worker>\d+) .*\n"
+        r" +exitcode +: -(?P<signal>\d+)",
+        r"failed \(exitcode: -(?P<signal>\d+)\) local_rank",
+        r"exits with return code = -(?P<signal>\d+)",
+        r"died with <Signals\.\w+: (?P<signal>\d+)>",
+        r"process (?P<worker>\d+) terminated with signal (?P<signal>SIG\w+)",
+        r"\[rank: (?P<worker>\d+)\] Child process .* terminated with code -(?P<signal>\d+)",
+    )
+)
+"""How torchrun (twice), DeepSpeed, accelerate, mp.spawn and Lightning report a worker's signal."""
+_EXITED_ROOT_CAUSE = re.compile(r"(?m)^Root Cause .*\n(?:.*\n){1,6}? +exitcode +: \d")
+_SIGNALS = {key: each for each in signal.Signals for key in (each.name, str(each.value))}
 CLOSING_LINES_MAX = 10
 """So many lines may follow a crash: the rest of its message, and the last words of a script."""
 _TRACEBACK = re.compile(r"Traceback \(most recent call last\)|^(?:Syntax|Indentation|Tab)Error: ")
@@ -98,6 +114,36 @@ def error_line(lines: Sequence[LogLine]) -> str:
 
     A Python exception is preceded by the last place in the user's own code: ``train.py:12: …``.
     """
+    printed = _printed_error(lines)
+    if (killed := _killed_worker(lines)) is None:
+        return printed
+    worker, number = killed
+    is_own = printed and not _LAUNCHER.search(printed) and "exits with return code" not in printed
+    # A launcher sends SIGTERM after another failure, and an abort follows its own message.
+    if is_own and number == signal.SIGTERM:
+        return printed
+    text = f"{worker} was killed by {number.name} ({signal.strsignal(number)})"
+    if is_own and (number == signal.SIGABRT or not tells_of_lost_peer(printed)):
+        text += f", after {printed}"
+    return _shortened(text)
+
+
+def _killed_worker(lines: Sequence[LogLine]) -> tuple[str, signal.Signals] | None:
+    """Return the worker that has died of a signal, by its launcher's last report."""
+    text = "\n".join(_text(each) for each in lines if each.stream != "system")
+    for pattern in _KILLED_WORKER:
+        for found in list(pattern.finditer(text))[-1:]:
+            after = text[found.end() :].splitlines()
+            # The launcher has restarted its workers, or a script has gone on to another program.
+            has_gone_on = sum(map(bool, map(_GOES_ON.search, after))) > CLOSING_LINES_MAX
+            has_other_cause = _EXITED_ROOT_CAUSE.search(text, found.end())
+            if found["signal"] in _SIGNALS and not (has_gone_on or has_other_cause):
+                worker = found.groupdict().get("worker")
+                return f"worker {worker}" if worker else "a worker", _SIGNALS[found["signal"]]
+    return None
+
+
+def _printed_error(lines: Sequence[LogLine]) -> str:
     errors = [each for each in _errors(lines) if each.output_after <= OUTPUT_AFTER_MAX]
     telling = [each for each in errors if not _LAUNCHER.search(each.text)]
     causes = filter(_FIRST_CAUSE.search, map(_text, lines[-OUTPUT_AFTER_MAX:]))

@@ -330,3 +330,42 @@ def test_a_program_that_asks_for_the_terminals_size_gets_a_hint(output):
 )
 def test_a_job_that_lacks_nvcc_is_told_the_step_that_brings_it(error):
     assert '--setup "nvcc --version"' in cause_of(error_line(log(raised(error))), job()).hint
+
+
+def torchrun_report(code):
+    error = "torch.distributed.elastic.multiprocessing.errors.ChildFailedError: \n====="
+    return raised(error, path="/usr/lib/python3/dist-packages/torch/run.py") + (
+        "Failures:\n[1]:\n  time      : 12:00\n  host      : rank1\n  rank      : 2 (local_rank: 0)\n"
+        "  exitcode  : -15 (pid: 8)\n-----\nRoot Cause (first observed failure):\n[0]:\n"
+        "  time      : 12:00\n  host      : rank1\n  rank      : 3 (local_rank: 1)\n"
+        f"  exitcode  : {code} (pid: 9)\n====="
+    )
+
+
+@pytest.mark.parametrize(
+    ("output", "worker"),
+    [
+        (torchrun_report(-11), "worker 3"),
+        (raised(PEER, "[rank2]: ") + torchrun_report(-11), "worker 3"),
+        ("[ERROR] [launch.py:341] ['python', 't.py'] exits with return code = -11", "a worker"),
+        (raised("CalledProcessError: Command 'x' died with <Signals.SIGSEGV: 11>."), "a worker"),
+        (raised("ProcessExitedException: process 1 terminated with signal SIGSEGV"), "worker 1"),
+        ("[rank: 1] Child process with PID 7 terminated with code -11. Forcefully", "worker 1"),
+    ],
+    ids=["torchrun", "with a lost peer", "deepspeed", "accelerate", "spawn", "lightning"],
+)
+def test_a_launchers_report_names_the_signal_of_its_worker(output, worker):
+    assert error_line(log(output)) == f"{worker} was killed by SIGSEGV (Segmentation fault)"
+
+
+@pytest.mark.parametrize("code", [1, -15])
+def test_a_workers_exception_comes_before_the_signals_that_its_launcher_sends(code):
+    output = raised("ValueError: no data", "[rank3]: ") + torchrun_report(code)
+    assert error_line(log(output)) == "worker 3: train.py:7: ValueError: no data"
+
+
+def test_an_abort_keeps_its_own_message():
+    output = "  what():  CUDA error: an illegal memory access\n" + torchrun_report(-6)
+    assert error_line(log(output)).startswith(
+        "worker 3 was killed by SIGABRT (Aborted), after what"
+    )

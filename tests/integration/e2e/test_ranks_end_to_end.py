@@ -1,0 +1,168 @@
+"""What a gang is told about its ranks, and how signals pass launchers, in real containers."""
+
+import json
+
+import pytest
+
+from tests.cluster.lab import wait_for
+
+BARRIER = """
+import os, shutil, socket, time
+rank, place = int(os.environ["NODE_RANK"]), (os.environ["MASTER_ADDR"], int(os.environ["MASTER_PORT"]))
+link = socket.create_server(("", place[1])).accept()[0] if rank == 0 else None
+while link is None:
+    try:
+        link = socket.create_connection(place)
+    except OSError:
+        time.sleep(0.05)
+def barrier():
+    link.sendall(b".")
+    link.recv(1)
+def write(directory):
+    os.makedirs(directory, exist_ok=True)
+    with open(f"{directory}/shard{rank}", "w") as file:
+        file.write("weights")
+    barrier()
+"""
+WORKER = """
+import os, signal, sys, time
+def note(number, _):
+    print("worker got", signal.Signals(number).name, flush=True)
+    if number == signal.SIGTERM or sys.argv[1:] == ["exit"]:
+        time.sleep(1)
+        print("worker has saved", flush=True)
+        sys.exit()
+for each in (signal.SIGTERM, signal.SIGUSR1):
+    signal.signal(each, note)
+print("ready", os.environ["TORCH_ELASTIC_SHUTDOWN_TIMEOUT"], flush=True)
+while True:
+    time.sleep(0.1)
+"""
+LAUNCHER = """#!/usr/bin/env python3
+import os, signal, subprocess, sys, time
+worker = subprocess.Popen([sys.executable, *sys.argv[1:]])
+signal.signal(signal.SIGTERM, lambda *_: (worker.kill(), os._exit(1)))
+worker.wait()
+time.sleep(int(os.environ.get("LINGER_S", 0)))
+"""
+"""It dies of SIGUSR1, as the real ones do, and gives its worker no time after SIGTERM."""
+
+
+class Job:
+    def __init__(self, daemon, directory, *words):
+        self.daemon = daemon
+        done = daemon.hostctl("submit", "--cpu=0.1", *words, cwd=directory)
+        assert done.returncode == 0, done.stderr
+        self.id = done.stdout.strip()
+
+    def shown(self):
+        return self.daemon.client().request("GET", f"/api/v1/jobs/{self.id}")
+
+    def ended(self):
+        return wait_for("its end", lambda: (shown := self.shown())["ended_at_us"] and shown)
+
+    def log(self):
+        lines = self.daemon.client().lines("GET", f"/api/v1/logs/{self.id}?tail=999")
+        return "\n".join(each["text"] for each in lines)
+
+    def cancel(self):
+        self.daemon.client().request("POST", f"/api/v1/jobs/{self.id}/cancel")
+        return self.ended()
+
+
+@pytest.fixture
+def gang(daemon, tmp_path):
+    def submit(code, *options):
+        (tmp_path / "train.py").write_text(BARRIER + code)
+        return Job(daemon, tmp_path, "--nodes=2", *options, "train.py")
+
+    return submit
+
+
+@pytest.mark.parametrize(
+    "code",
+    [
+        "write('out/a.tmp'); rank or os.rename('out/a.tmp', 'out/a'); barrier()",
+        "write('out/a.tmp/model'); rank or shutil.rmtree('out/a.tmp'); barrier()",
+        "write('out/a.tmp'); rank or (link.recv(1), time.sleep(3), os.rename('out/a.tmp', 'a'))",
+    ],
+    ids=["renamed", "deleted", "after the other rank's end"],
+)
+def test_a_directory_that_leaves_another_ranks_files_behind_is_named(gang, code):
+    job = gang(code)
+    [warning] = job.ended()["warnings"]
+    assert "--shared-dir" in warning
+    wait_for("the line", lambda: "directory out/a.tmp, in which rank 1 has files" in job.log())
+
+
+def test_a_running_gang_is_told_so_too(gang):
+    job = gang("write('a'); rank or shutil.rmtree('a'); time.sleep(600)")
+    wait_for("the warning", lambda: job.shown()["warnings"])
+    assert job.cancel()["state"] == "cancelled"
+
+
+@pytest.mark.parametrize(
+    ("code", "options"),
+    [
+        ("write('a'); time.sleep(rank); os.rename('a', 'b')", ()),
+        ("write(f'a{rank}'); rank or shutil.rmtree('a0'); barrier()", ()),
+        ("os.mkdir('a'); rank or os.rmdir('a'); barrier(); write('a')", ()),
+        ("write('a'); rank or os.rename('a', 'b'); barrier()", ("--shared-dir",)),
+    ],
+    ids=["each its own copy", "only its own files", "emptied before", "shared"],
+)
+def test_harmless_removals_get_no_warning(gang, code, options):
+    ended = gang(code, *options).ended()
+    assert (ended["state"], ended["warnings"]) == ("succeeded", [])
+
+
+def test_only_ranks_that_step_without_traffic_are_warned(gang):
+    code = "for step in range(1, 900): print(f'step {step}/900 loss 0.5'); time.sleep(0.5); "
+    together, alone = gang(code + "barrier()"), gang(code + "pass")
+    [warning] = wait_for("the warning", lambda: alone.shown()["warnings"])
+    assert "each of them trains alone" in warning
+    wait_for("the line", lambda: "each of them trains alone" in alone.log())
+    assert together.cancel()["warnings"] == []
+    assert alone.cancel()["warnings"] == [warning]
+
+
+def test_stacks_point_out_the_rank_that_differs(daemon, tmp_path):
+    (tmp_path / "train.py").write_text(
+        "import os, time\ndef load(): print('ready'); time.sleep(600)\n"
+        "def wait(): print('ready'); time.sleep(600)\n"
+        "load() if os.environ['NODE_RANK'] == '1' else wait()\n"
+    )
+    job = Job(daemon, tmp_path, "--nodes=3", "train.py")
+    wait_for("all ranks", lambda: job.log().count("ready") == 3)
+    said = daemon.hostctl("explain", "--stacks", job.id).stdout
+    found = json.loads(daemon.hostctl("explain", "--stacks", "-o", "json", job.id).stdout)
+    job.cancel()
+    assert "Python stacks in rank 2 (ct-" in said
+    assert "Rank 1 differs from the others:\n  rank 1 is in load (train.py:2)" in said
+    assert [each["rank"] for each in found["stacks"]] == [0, 1, 2]
+
+
+@pytest.fixture
+def launched(daemon, tmp_path):
+    def submit(launcher, *options, arguments=()):
+        (tmp_path / "worker.py").write_text(WORKER)
+        (tmp_path / launcher).write_text(LAUNCHER)
+        (tmp_path / launcher).chmod(0o755)
+        job = Job(daemon, tmp_path, *options, f"./{launcher}", "worker.py", *arguments)
+        wait_for("the worker", lambda: "ready" in job.log())
+        return job
+
+    return submit
+
+
+def test_a_warning_signal_reaches_the_workers_and_spares_their_launcher(daemon, launched):
+    job = launched("torchrun", "--time=1h", "--signal=USR1@600", "--grace=5m", arguments=["exit"])
+    assert daemon.hostctl("job", "update", job.id, "--time=601s").returncode == 0
+    assert job.ended()["state"] == "succeeded"
+    assert "ready 300\nworker got SIGUSR1\nworker has saved" in job.log()
+
+
+def test_deepspeeds_workers_get_the_grace_period_and_an_idle_launcher_does_not(launched):
+    job = launched("deepspeed", "--grace=1h", "--env=LINGER_S=3600")
+    assert job.cancel()["state"] == "cancelled"
+    assert "worker got SIGTERM\nworker has saved" in job.log()
