@@ -164,7 +164,9 @@ class Host:
         state.stack.callback(self.gpu_meter.close)
         await asyncio.to_thread(self.gpu_meter.has_tried.wait, FIRST_ANSWER_S)
         self.meter = Meter(state.store, clock, lambda: self.gpu_meter.latest)
-        self.loads = Loads(self.runtime.container, self.meter)
+        self.loads = Loads(
+            self.runtime.container, self.meter, lambda: content.fetcher.reader_count > 0
+        )
         self.allocations = Allocations(
             fs=content.fs,
             runtime=runtime,

@@ -108,6 +108,8 @@ class Fetcher:
         self._sources = SourceList(sources, timeout_s)
         self._sources.unasked = self._unasked_holders
         self.waiting = WaitingReads(timeout_s)
+        self.reader_count = 0
+        """So many reads of programs wait for a fetch at this moment."""
         self.expects_sources = False
         """They are about to be replaced by more: until then, readers wait for what nobody has."""
         self.on_miss: Callable[[Digest], None] = lambda _d: None
@@ -229,6 +231,7 @@ class Fetcher:
         self, d: Digest, thread_id: int, fetch: Callable[[], Awaitable[None]]
     ) -> None:
         """Fetch for a program, wait for absent holders or for room, and remember a failure."""
+        self.reader_count += 1
         try:
             try:
                 await fetch()
@@ -239,6 +242,8 @@ class Fetcher:
         except Error as error:
             self._last_failure = (asyncio.get_running_loop().time(), error)
             raise
+        finally:
+            self.reader_count -= 1
 
     def last_failure(self, since_s: float) -> Error | None:
         """Why the last reader who got EIO did, if that was after this time of the loop."""

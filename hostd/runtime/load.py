@@ -52,6 +52,8 @@ class Load(msgspec.Struct, frozen=True, kw_only=True):
     """The share of the time in which the busiest thread was runnable."""
     file_wait_share: _Figure = 0.0
     """The share of the time in which some thread has waited for a disk or a file system."""
+    fetch_wait_share: _Figure = 0.0
+    """The share of the time in which that was so while the host was fetching for a reader."""
     stopped: int = 0
     """So many processes are stopped by a signal."""
     killed_by: list[int] = []
@@ -64,6 +66,8 @@ class Loads:
 
     container: Callable[[str], Container]
     meter: Meter
+    is_fetching: Callable[[], bool]
+    """Returns whether a program on this host waits for absent content. It is called in a thread."""
     _recent: dict[str, asyncio.Future[Load]] = field(default_factory=dict)
 
     def offer(self, peers: Peers) -> None:
@@ -75,7 +79,8 @@ class Loads:
         key = wanted.container_id
         if key not in self._recent:
             loop = asyncio.get_running_loop()
-            self._recent[key] = loop.run_in_executor(None, measure, self.container(key).cgroup)
+            cgroup = self.container(key).cgroup
+            self._recent[key] = loop.run_in_executor(None, measure, cgroup, self.is_fetching)
             self._recent[key].add_done_callback(
                 lambda _: loop.call_later(FRESH_S, self._recent.pop, key)
             )
@@ -96,17 +101,19 @@ def _recent_point(points: Sequence[Point]) -> Point:
     return joined
 
 
-def measure(cgroup: Cgroup) -> Load:
+def measure(cgroup: Cgroup, is_fetching: Callable[[], bool]) -> Load:
     """Look at the threads of a container for half a second. Blocks."""
     runnable = Counter[str]()
-    file_waits = 0
+    file_waits = fetch_waits = 0
     threads = _threads(cgroup.processes())
     started_s = time.monotonic()
     queued_ns = {each: _queued_ns(each) for each in threads}
     for _ in range(SAMPLES):
         states = {each: _state(each) for each in threads}
         runnable.update(each for each, state in states.items() if state == "R")
-        file_waits += "D" in states.values()
+        if "D" in states.values():
+            file_waits += 1
+            fetch_waits += is_fetching()
         time.sleep(SAMPLE_EVERY_S)
     queued_s = sum(max(_queued_ns(each) - before, 0) for each, before in queued_ns.items()) / 1e9
     return Load(
@@ -114,6 +121,7 @@ def measure(cgroup: Cgroup) -> Load:
         waiting_for_cores=queued_s / (time.monotonic() - started_s),
         busiest_share=max(runnable.values(), default=0) / SAMPLES,
         file_wait_share=file_waits / SAMPLES,
+        fetch_wait_share=fetch_waits / SAMPLES,
         stopped=len({os.path.dirname(each) for each in threads if _state(each) == "T"}),
         killed_by=_signals_of_zombies(threads),
     )

@@ -8,6 +8,7 @@ import os
 import pytest
 from blake3 import blake3
 
+from benchmarks.far_start.link import long_link
 from hostd.fs.chunks import BIG_BLOB_MIN
 from tests.cluster.guests import _daemon, lab_with_guests
 from tests.cluster.lab import wait_for
@@ -69,3 +70,18 @@ def test_a_job_on_a_guest_reads_files_that_only_the_nas_has(tmp_path):
         lab.hostctl("submit", "--wait", "--no-files", *options, "--", *command, timeout_s=300)
         log = lab.hostctl("logs", "read")
         assert all(hashlib.sha256(each).hexdigest() in log for each in contents.values())
+
+
+def test_a_submitted_directory_arrives_in_batches_and_explain_names_the_fetching(tmp_path):
+    for number in range(1_000):
+        (tmp_path / f"{number:04}.txt").write_bytes(os.urandom(3_000))
+    (tmp_path / "weights.bin").write_bytes(os.urandom(40 << 20))
+    with long_link(0.04, 20) as link, lab_with_guests("first", way_to=link.way_to) as lab:
+        script = "cat *.txt | wc -c; cat weights.bin > /dev/null"
+        words = "--name", "read", "--label", "place=first", "--", "sh", "-c", script
+        lab.hostctl("submit", *words, cwd=tmp_path)
+        wait_for("the small files", lambda: "3000000" in lab.hostctl("logs", "read"))
+        # The store links each blob into "late" for which a reader has had to wait.
+        assert len(list((lab.guests["first"].data_dir / "cas/late").glob("*/*"))) < 200
+        wait_for("the cause", lambda: "host is still fetching" in lab.hostctl("explain", "read"))
+        lab.hostctl("job", "cancel", "read")

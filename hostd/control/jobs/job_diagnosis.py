@@ -104,6 +104,11 @@ def _cause(load: Load, cores: float, cpu: float, *, is_quiet: bool) -> list[str]
     if is_gpu_busy and not is_quiet:
         return []
     who = "it" if load.gpu_pct is None else "its GPU"
+    if load.fetch_wait_share >= FILE_WAIT_SHARE:
+        return [
+            f"{who} probably waits for files that its host is still fetching from other machines",
+            "hint: the host keeps them while it has room, so later reads and jobs there are faster",
+        ]
     if load.file_wait_share >= FILE_WAIT_SHARE:
         return [
             f"{who} probably waits for data, because reading or writing files takes long",

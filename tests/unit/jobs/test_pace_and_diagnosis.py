@@ -49,6 +49,7 @@ def test_a_sweep_has_an_end_only_when_no_task_waits():
     ("load", "cause"),
     [
         (Load(gpu_pct=6, cores=0.2, file_wait_share=0.9), "GPU probably waits for data"),
+        (Load(cores=0.2, file_wait_share=0.9, fetch_wait_share=0.8), "host is still fetching"),
         (Load(gpu_pct=6, cores=1, runnable=1, busiest_share=1), "waits for one thread"),
         (Load(gpu_pct=6, cores=2, runnable=8, waiting_for_cores=6), "--cpu 8 gives"),
         (Load(gpu_pct=6, cores=2, runnable=2, busiest_share=1), "cores, which are all busy"),
