@@ -152,6 +152,22 @@ class InstanceFit:
             f" limit of {spell_duration(limit_s)}; a job that runs so long is preempted"
         ]
 
+    def early_end_notes(self, deadlines_us: Mapping[HostId, int], now_us: int) -> list[str]:
+        """Return a warning if one of these hosts is an instance that ends before its deadline."""
+        early = [
+            each
+            for each in self._cloud.instances
+            if each.ends_at_us < deadlines_us.get(each.host_id, 0)
+        ]
+        if not early:
+            return []
+        first = min(early, key=lambda each: each.ends_at_us)
+        left = spell_duration(max(first.ends_at_us - now_us, 0) / 1e6)
+        return [
+            f"instance {first.id} ends in {left}, before this time limit; the job is preempted"
+            " then, and starts again with its saved files"
+        ]
+
 
 def counted_volumes(request: AllocationRequest) -> frozenset[VolumeUse]:
     """Return the volumes that count whole. A function's may hold much more than it reads."""

@@ -324,6 +324,10 @@ class Allocator:
             request, self.queue, self.ledger, self.rules, has_colleagues=has_colleagues
         )
 
+    def early_end_notes(self, deadlines_us: Mapping[HostId, int]) -> list[str]:
+        """Return a warning if running work with these deadlines would outlast its instance."""
+        return self._demand.fit.early_end_notes(deadlines_us, self._clock.wall_us())
+
     def preemption_notes(self, job_id: str) -> list[str]:
         """Return whether a job is spared from preemption, or waits for jobs that are."""
         now_us, inputs = self._clock.wall_us(), running_inputs(self._reclaimable())

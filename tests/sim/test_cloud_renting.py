@@ -145,6 +145,16 @@ async def test_a_limit_beyond_any_lifetime_gets_a_warning_and_one_new_instance(w
     assert len(types(world)) == 2
 
 
+@story(tick_s=30.0)
+async def test_a_limit_that_is_raised_beyond_the_instances_end_gets_a_warning(world):
+    old = await old_instance(world, max=1)
+    (instance,) = world.allocator.cloud.instances
+    notes = world.allocator.early_end_notes
+    assert notes({instance.host_id: instance.ends_at_us - 1}) == []
+    (note,) = notes({instance.host_id: instance.ends_at_us + 1})
+    assert note.startswith(f"instance {old.request.id} ends in 5")
+
+
 # --- the disk and the GPU ------------------------------------------------------------------------
 
 

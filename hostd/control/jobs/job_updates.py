@@ -27,7 +27,7 @@ from hostd.control.work.slurm_site import site_of
 from hostd.errors import ConflictError, InvalidError, NotFoundError
 from hostd.fs.versions.compare import changed_between
 from hostd.fs.versions.patching import view_of
-from hostd.ids import ImageId
+from hostd.ids import HostId, ImageId
 from hostd.jobs.controller import JobController
 from hostd.jobs.job import ENDED, Job
 from hostd.jobs.mending import with_new_code
@@ -155,6 +155,7 @@ class JobUpdates:
                 # A bare number means minutes, and "--time 5" must not shorten a run in silence.
                 new, old = spell_limit(new_s), spell_limit(old_s)
                 notes.append(f"its time limit is {new}, and was {old}")
+                notes += self.jobs.allocator.early_end_notes(await self._deadlines_us(changed))
             for each in opened:
                 revision, more = await self.job_workspaces.mended(
                     row, revision, each, wanted.as_code or ()
@@ -349,6 +350,16 @@ class JobUpdates:
                 hint="fetch them with hostctl job get, and submit a new job",
             )
         return terms
+
+    async def _deadlines_us(self, row: JobRow) -> dict[HostId, int]:
+        """Return for each host of a job when the last time limit of its attempts there ends."""
+        deadlines_us: dict[HostId, int] = {}
+        for each in await self.store.jobs.unsettled():
+            if each.job_id == row.id and not each.ended_at_us:
+                limit_us = round(row.terms.of_task(each.position).time_s * 1e6)
+                until_us = (each.began_at_us or self.clock.wall_us()) + limit_us
+                deadlines_us[each.host_id] = max(until_us, deadlines_us.get(each.host_id, 0))
+        return deadlines_us
 
     async def _check_time_left(self, found: Found, terms: JobTerms) -> None:
         """Refuse a limit that would end a task at once, or that comes too late for it."""
