@@ -1,7 +1,9 @@
 """Fetching chunks of a big blob before they are read, when it is read in order.
 
 The window grows as the kernel's does: nothing after the first chunk (a library's header, a look at
-a file's type), then 4, then 8 chunks. Closing the file ends what was fetched only for that.
+a file's type), then 1, 4 and 8 chunks. It begins so slowly because a mapped library is read here
+and there, and often in two neighbouring chunks by chance. Closing the file ends what was fetched
+only for that.
 """
 
 from __future__ import annotations
@@ -69,4 +71,4 @@ class ReadAhead:
 
 def _window(run: int) -> int:
     """Return how many chunks are fetched ahead after so many were read in a row."""
-    return min(AHEAD_MAX, 2 * run) if run > 1 else 0
+    return min(AHEAD_MAX, max(run - 1, 0) ** 2)
