@@ -27,7 +27,7 @@ class Entry:
     size_bytes: int = 0
     target: str = ""
     mtime_ns: int | None = None
-    """It is in no key. With None, the entry gets the time at which it is copied."""
+    """The modification time is in no cache key. None stands for the time of the copying."""
     node: Node | None = None
     """What it is in another image: kind ``node``, and all else stands there."""
 

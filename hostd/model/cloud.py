@@ -100,7 +100,7 @@ class Offer(Record, frozen=True, kw_only=True):
     subnet: str = ""
     root_device: str = ""
     local_disk_gib: int | UnsetType = UNSET
-    """Of the NVMe disks that the type includes. It waits for schema 8, as in ``Pool``."""
+    """The size of the type's local NVMe disks. The field waits for schema 8, as in ``Pool``."""
 
 
 class LaunchRequest(Record, frozen=True, kw_only=True):

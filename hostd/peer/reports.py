@@ -99,7 +99,7 @@ class HostReport(msgspec.Struct, frozen=True, array_like=True):
     job_oom_kills: Mapping[str, int] = {}
     """How many processes these containers have lost for lack of memory, while they ran on."""
     volume_waits: Mapping[str, str] = {}
-    """These containers wait for other writers' commits, each with a sentence about that."""
+    """The containers that wait for other writers' commits, each with a sentence about its wait."""
 
 
 class Reporter:

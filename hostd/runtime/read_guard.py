@@ -87,7 +87,7 @@ class ReadGuard:
         self._oversized = allocations.fs.reader.fetcher.oversized
         self._readers: dict[Container, _Reader] = {}
         self._warned: set[Container] = set()
-        """These containers have been told that a volume does not fit."""
+        """The containers that have been told that a volume does not fit."""
 
     async def run(self) -> None:
         """Work until cancelled."""

@@ -52,7 +52,7 @@ class Host:
     offers: tuple[str, ...] = ()
     """Its settings that let containers have its network or devices."""
     site: str = LAB
-    """Of a cloud instance its pool, of a rented machine its own id; else ALL_POOLS for a guest."""
+    """An instance's site is its pool, a rented machine's its id, and another guest's ALL_POOLS."""
     rented_for: tuple[str, ...] | None = None
     """The users and groups that may use a rented machine, or () for all. Other hosts have None."""
     closed: str = ""

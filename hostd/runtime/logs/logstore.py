@@ -251,7 +251,7 @@ class LogStore:
         """By container id, those that ended first before later ones."""
         self._calls: OrderedDict[str, set[str]] = OrderedDict()
         self._job_of_app: dict[str, str] = {}
-        """For the apps that were looked at: the job that each one stands for, or nothing."""
+        """Maps each app that was looked at to the job that it stands for, or to an empty text."""
         self._pairs = 0
         self._new_pairs: list[str] = []
         self._live: set[str] = set()
