@@ -26,7 +26,6 @@ OPTIONS = {
     "container_create": ["", "--oci crun"],
     "export": ["--files 30000"],
     "failover": ["--kills 7"],
-    "far_start": ["", "start --mbit 1000"],
     "gangs": ["--rounds 7"],
     "image_import": ["--rounds 1"],
     "import_sklearn": ["--cold --rounds 3 --together 0"],

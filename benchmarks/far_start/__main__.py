@@ -9,8 +9,8 @@ timed from its submission to its end. Each new machine is alone in its site, exc
 - ``sweep``: how often the shards cross that three guests read at the same time.
 - ``photos``: the share of the link that one epoch gets, in random order and in the order of the
   names, when the small files of a data set exceed the guest's store by a fifth.
-- ``lab``: the first import on a host of a lab with links of 1 Gbit/s, against the second. That host
-  owns a quarter of the image.
+- ``lab``: the first import on a host of a lab with links of 1 Gbit/s, against the second: for an
+  image that has never run, and then on the next host. Each host owns a quarter of the image.
 """
 
 from __future__ import annotations
@@ -20,6 +20,7 @@ import asyncio
 import contextlib
 import json
 import os
+import statistics
 import subprocess
 import sys
 import tempfile
@@ -42,6 +43,7 @@ IMPORTS = (
     "import torch; from transformers import AutoModelForCausalLM, AutoTokenizer, GPT2LMHeadModel"
 )
 JOB_S = 1_800
+LAB_MBIT = 1_000
 PHOTO_BYTES, SHARD_BYTES = 25_000, 4_000_000
 Figures = dict[str, float | None]
 
@@ -100,8 +102,12 @@ def install(root: Path, packages: Sequence[str]) -> None:
     subprocess.run([*pip, *packages], check=True, stdout=sys.stderr)
 
 
-def unpacked_image(options: argparse.Namespace, work: Path) -> Path:
-    root, archive = work / "root", work / "base.tar"
+def unpacked_image(options: argparse.Namespace) -> Path:
+    """Return the image's files. They are installed once for all parts, which must not change them."""
+    root: Path = options.shared / "root"
+    if root.exists():
+        return root
+    archive = options.shared / "base.tar"
     root.mkdir()
     with new_daemon() as daemon:
 
@@ -119,7 +125,8 @@ def unpacked_image(options: argparse.Namespace, work: Path) -> Path:
 
 
 def start(options: argparse.Namespace, work: Path) -> Figures:
-    root, command = unpacked_image(options, work), ["python3", "-c", options.imports]
+    root, command = work / "root", ["python3", "-c", options.imports]
+    subprocess.run(["cp", "-al", unpacked_image(options), root], check=True)
     seen: dict[str, tuple[float, float]] = {}
     with far_lab(options, work) as far:
 
@@ -186,19 +193,21 @@ def photos(options: argparse.Namespace, work: Path) -> Figures:
 
 
 def lab(options: argparse.Namespace, work: Path) -> Figures:
-    root = unpacked_image(options, work)
+    root = unpacked_image(options)
+    figures: Figures = {}
     with SmallLab(4, settings={"peer.replicas": 1}) as small:
         small.ctl("image", "import", root, "--name", "env")
         small.wait_for_copies()
-        small.throttle(3, 1_000)
-        words = "--wait", "--no-files", "--image", "env", "--host", small.id(3), "--"
-        run = partial(small.ctl, "submit", *words, "python3", "-c", options.imports)
-        first_s, second_s = timed(run), timed(run)
-    return {
-        "first_s": round(first_s, 1),
-        "second_s": round(second_s, 1),
-        "first_vs_second": ratio(first_s, second_s),
-    }
+        for number, name in ((3, "new_image"), (4, "next_host")):
+            small.throttle(number, LAB_MBIT)
+            words = "--wait", "--no-files", "--image", "env", "--host", small.id(number), "--"
+            run = partial(small.ctl, "submit", *words, "python3", "-c", options.imports)
+            first_s = timed(run)
+            second_s = statistics.median(timed(run) for _ in range(3))
+            figures[f"{name}_s"] = round(first_s, 1)
+            figures[f"{name}_again_s"] = round(second_s, 1)
+            figures[f"{name}_vs_again"] = ratio(first_s, second_s)
+    return figures
 
 
 PARTS = {each.__name__: each for each in (start, sweep, photos, lab)}
@@ -207,7 +216,7 @@ PARTS = {each.__name__: each for each in (start, sweep, photos, lab)}
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("parts", nargs="*", metavar="PART", help=f"of {', '.join(PARTS)}")
-    parser.add_argument("--mbit", type=float, default=100)
+    parser.add_argument("--mbit", dest="rates", nargs="+", type=float, default=[100, 1_000])
     parser.add_argument("--round-trip-ms", type=float, default=40)
     parser.add_argument("--packages", nargs="+", default=["torch==2.13.0", "transformers"])
     parser.add_argument("--imports", default=IMPORTS, help="the Python code of the job")
@@ -218,11 +227,16 @@ def main() -> None:
     if unknown := set(options.parts) - PARTS.keys():
         parser.error(f"there is no part {min(unknown)}")
     figures = {}
-    for name in options.parts or PARTS:
-        with tempfile.TemporaryDirectory(prefix="far-start-", dir=CACHE) as work:
-            figures[name] = PARTS[name](options, Path(work))
-    link = {"mbit": options.mbit, "round_trip_ms": options.round_trip_ms}
-    report("far_start", {**link, **figures})
+    with tempfile.TemporaryDirectory(prefix="far-start-", dir=CACHE) as shared:
+        options.shared = Path(shared)
+        for name in options.parts or PARTS:
+            for mbit in [LAB_MBIT] if name == "lab" else options.rates:
+                options.mbit = mbit
+                key = f"{name}_at_{mbit:g}_mbit"
+                with tempfile.TemporaryDirectory(dir=shared) as work:
+                    figures[key] = PARTS[name](options, Path(work))
+                print(key, json.dumps(figures[key]), file=sys.stderr)
+    report("far_start", {"round_trip_ms": options.round_trip_ms, **figures})
 
 
 if __name__ == "__main__":
