@@ -517,6 +517,8 @@ class PeerSource:
                     await self._read(host_id, Part(d, 0, BULK_MIN), tally, is_large=False)
         except (ConnectionError, BlobMissingError):
             return False
+        if self._peers.is_guest and not is_guest(host_id):  # A question would double the wait.
+            self._latest = host_id, asyncio.get_running_loop().time() + LATEST_S
         return tally.size < BULK_MIN
 
     async def reject(self, d: Digest, offset: int) -> bool:
@@ -593,9 +595,17 @@ class PeerSource:
         found = sum(map(len, parts.values()))
         if found:
             self._blob_bytes = sum(shares.values()) // found
-        if len(choices) == 1 and found == len(digests) == BATCH_BLOBS_MAX:
-            self._likely.note_alike(next(iter(choices.values())))
+        if found == len(digests):
+            self._note_alike(list(choices.values()), is_full=found == BATCH_BLOBS_MAX)
         await self._fetch_parts(parts, shares, deliver)
+
+    def _note_alike(self, choices: Sequence[Sequence[HostId]], *, is_full: bool) -> None:
+        """Note who has all blobs of a batch, so that the next batches need no question."""
+        common = [each for each in choices[0] if all(each in others for others in choices)]
+        if self._peers.is_guest and common and not is_guest(common[0]):
+            self._likely.note_alike(common, is_far=True)
+        elif is_full and len(choices) == 1:
+            self._likely.note_alike(common)
 
     async def _fetch_from_likely(
         self, digests: Sequence[Digest], deliver: Callable[[Digest, bytes], None]

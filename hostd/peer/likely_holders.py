@@ -30,6 +30,9 @@ ALIKE_S: Final = 0.25
 
 It is short, so that hosts which fetch the same image soon serve each other.
 """
+FAR_ALIKE_S: Final = 3.0
+"""A guest trusts such a guess about the lab for longer. The question would cost it as much time as
+the batch, and the lab's uplink is the limit, whichever host sends."""
 
 _writer = ContextVar[HostId | None]("writer", default=None)
 
@@ -67,10 +70,10 @@ class LikelyHolders:
         """Record that these hosts have just said what they have."""
         self._answered_at_s.update(dict.fromkeys(hosts, time.monotonic()))
 
-    def note_alike(self, holders: Sequence[HostId]) -> None:
-        """Record the hosts that had every blob of a full batch. An empty list forgets them."""
+    def note_alike(self, holders: Sequence[HostId], *, is_far: bool = False) -> None:
+        """Record the hosts that had every blob of a batch. An empty list forgets them."""
         self._alike = holders
-        self._alike_until_s = time.monotonic() + ALIKE_S
+        self._alike_until_s = time.monotonic() + (FAR_ALIKE_S if is_far else ALIKE_S)
 
     @property
     def writer(self) -> HostId | None:

@@ -21,7 +21,7 @@ from hostd.fs import CAS, Fetcher, ImageStore
 from hostd.fs.fetching.away import HolderAwayError
 from hostd.fs.sources import may_return
 from hostd.ids import Digest, image_id
-from hostd.peer import bulk, exchange, site
+from hostd.peer import bulk, exchange, likely_holders, site
 from hostd.peer.bulk import Part
 from hostd.peer.exchange import BULK_MIN, HAVE, READ, BlobServer, sources_of
 from hostd.peer.peers import SPARE, SPARES, Peers
@@ -154,6 +154,22 @@ async def test_a_guest_asks_its_site_before_the_lab(
         assert not {HAVE, READ} & set(lab.opened)
         assert lab.peers.bulk_server.sent_bytes.total() == sent
         assert first.peers.sent_to_lab_bytes < BULK_MIN
+
+
+async def test_a_guest_asks_the_lab_once_who_has_its_batches_and_again_after_a_wrong_guess(
+    tmp_path, monkeypatch
+):
+    monkeypatch.setattr(exchange, "ASK_TIMEOUT_S", 60)
+    monkeypatch.setattr(exchange, "LATECOMERS_S", 60)
+    monkeypatch.setattr(likely_holders, "FAR_ALIKE_S", 600)
+    async with cluster(tmp_path, 2, 1) as (first, second, guest):
+        for number in range(3):
+            await guest.fetcher.fetch_guessed([first.cas.put_bytes(b"%d" % number)])
+        assert first.opened.count(HAVE) == 1
+        elsewhere = second.cas.put_bytes(b"elsewhere")
+        await guest.fetcher.fetch_guessed([elsewhere])
+        assert guest.cas.has(elsewhere)
+        assert guest.fetcher.statistics().fetched == 4
 
 
 async def test_readers_on_a_guest_wait_for_a_lab_that_is_away(tmp_path: Path) -> None:
