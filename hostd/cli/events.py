@@ -26,7 +26,14 @@ COLUMNS: Columns = (
     metavar="N",
     help="How many entries to list (default: 100).",
 )
+@click.option(
+    "--sandboxes/--no-sandboxes",
+    default=None,
+    help="List only the events of sandboxes, such as their commands, or only the others.",
+)
 @click.pass_obj
-def command(settings: Settings, limit: int) -> None:
+def command(settings: Settings, limit: int, *, sandboxes: bool | None) -> None:
     """Show who changed what."""
-    print_list(settings, settings.request("GET", f"/api/v1/events?limit={limit}"), COLUMNS)
+    query = f"limit={limit}" + ("" if sandboxes is None else f"&sandboxes={int(sandboxes)}")
+    events = settings.request("GET", f"/api/v1/events?{query}")
+    print_list(settings, events, COLUMNS)

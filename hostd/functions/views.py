@@ -134,4 +134,5 @@ def call_info(call: Call, *, why: str) -> CallInfo:
         why=why,
         origin=call.origin if call.origin != call.id else "",
         owner=call.owner,
+        is_request=call.method in call.pool.web_methods,
     )

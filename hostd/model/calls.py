@@ -85,6 +85,8 @@ class CallInfo(Reply, frozen=True, kw_only=True):
     """The call that this one goes on with after its client lost the leader; mostly empty."""
     app: str = ""
     """The name of its app, if the scheduler has had the call."""
+    is_request: bool = False
+    """It is an HTTP request to a web endpoint or a served model."""
 
 
 class CallbackInfo(Reply, frozen=True, kw_only=True):

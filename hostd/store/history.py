@@ -3,19 +3,22 @@
 It is never replicated and may be lost: records wait in memory for a moment, go to the disk in
 batches from one thread with ``synchronous=NORMAL``, and are dropped (and counted) when the disk
 refuses them. Recording costs the event loop one append. Retention is bounded by rows and by age.
+The events of sandboxes and the requests to web endpoints and models come by the thousand, so each
+has its own budget of rows, and displaces neither the audit log nor other calls.
 """
 
 from __future__ import annotations
 
 import asyncio
 import errno
+import re
 import sqlite3
 import threading
 from collections import deque
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from itertools import chain, groupby
+from itertools import chain, groupby, islice
 from pathlib import Path
 from typing import TypeVar
 from urllib.parse import quote
@@ -23,7 +26,7 @@ from urllib.parse import quote
 import msgspec
 
 from hostd.clock import Clock, SystemClock, retention_time_us
-from hostd.errors import ConflictError, VersionMismatchError
+from hostd.errors import ConflictError, PermissionDeniedError, VersionMismatchError
 from hostd.log import get_logger
 from hostd.model import AppInfo, CallInfo, ContainerInfo, EventInfo
 from hostd.model.builds import BuildInfo
@@ -33,12 +36,16 @@ log = get_logger(__name__)
 HISTORY_VERSION = 3
 CALLS_MAX = 200_000
 """About 200 MB with typical phases; a month of a busy host."""
+REQUESTS_MAX = 100_000
+"""Calls of web endpoints and served models, which do not count towards ``CALLS_MAX``."""
 CONTAINERS_MAX = 50_000
 EVENTS_MAX = 100_000
+SANDBOX_EVENTS_MAX = 100_000
+"""They do not count towards ``EVENTS_MAX``."""
 APPS_MAX = BUILDS_MAX = 10_000
 AGE_MAX_US = 30 * 86_400 * 1_000_000
 BUFFER_MAX = 20_000
-"""Records waiting for the disk; the oldest are dropped beyond it."""
+"""Records waiting for the disk; beyond it the oldest are dropped, those of busy work first."""
 BATCH_MAX = 2_000
 ROWS_AT_ONCE = 50
 GATHER_S = 0.2
@@ -69,7 +76,7 @@ _EVENTS = """
 CREATE TABLE events (
     id             TEXT PRIMARY KEY,  -- ev-…
     at_us          INTEGER NOT NULL,  -- when it was asked for
-    app_id         TEXT NOT NULL,     -- empty
+    app_id         TEXT NOT NULL,     -- "sandbox" for an event of a sandbox, otherwise empty
     record         BLOB NOT NULL      -- JSON of model.EventInfo
 ) STRICT;
 CREATE INDEX events_by_time ON events (at_us);
@@ -120,6 +127,17 @@ CREATE INDEX IF NOT EXISTS calls_by_state ON calls ({_STATE}, at_us);
 CREATE INDEX IF NOT EXISTS calls_by_app_and_state ON calls (app_id, {_STATE}, at_us);
 """
 """They raise no version either."""
+_IS_REQUEST = "(json_extract(CAST(record AS TEXT), '$.is_request') IS 1)"
+_BY_BUDGET = f"""
+CREATE INDEX IF NOT EXISTS calls_by_budget ON calls ({_IS_REQUEST}, at_us);
+CREATE INDEX IF NOT EXISTS events_by_budget ON events (app_id, at_us);
+"""
+"""Nor do these, so an earlier release opens the file, and keeps one budget for each table."""
+_SANDBOX = "sandbox"
+_SANDBOX_REQUEST = re.compile(r"\w+ /api/v1/(?:memory-snapshots/[^/]+/)?sandboxes(?:/|$)")
+_EVENTS_OF_BUDGET = (
+    "SELECT record FROM events WHERE app_id = ? ORDER BY at_us DESC, id DESC LIMIT ?"
+)
 _CALLS_PAGE = """
 SELECT record FROM calls
 WHERE (at_us, id) < (?1, ?2) AND {of_app} AND {of_state}
@@ -134,12 +152,18 @@ _LATEST_OF_APP = {
 }
 R = TypeVar("R", AppInfo, BuildInfo, CallInfo, ContainerInfo, EventInfo)
 Past = AppInfo | BuildInfo | CallInfo | ContainerInfo | EventInfo
-_PRUNE = (
-    ("DELETE FROM apps WHERE at_us < ?", "SELECT at_us FROM apps", APPS_MAX),
-    ("DELETE FROM builds WHERE at_us < ?", "SELECT at_us FROM builds", BUILDS_MAX),
-    ("DELETE FROM calls WHERE at_us < ?", "SELECT at_us FROM calls", CALLS_MAX),
-    ("DELETE FROM containers WHERE at_us < ?", "SELECT at_us FROM containers", CONTAINERS_MAX),
-    ("DELETE FROM events WHERE at_us < ?", "SELECT at_us FROM events", EVENTS_MAX),
+_BUDGETS = (
+    ("apps WHERE 1", APPS_MAX),
+    ("builds WHERE 1", BUILDS_MAX),
+    (f"calls WHERE {_IS_REQUEST} = 0", CALLS_MAX),
+    (f"calls WHERE {_IS_REQUEST} = 1", REQUESTS_MAX),
+    ("containers WHERE 1", CONTAINERS_MAX),
+    ("events WHERE app_id = ''", EVENTS_MAX),
+    (f"events WHERE app_id = '{_SANDBOX}'", SANDBOX_EVENTS_MAX),
+)
+_PRUNE = tuple(
+    (f"DELETE FROM {rows} AND at_us < ?", f"SELECT at_us FROM {rows}", most)  # noqa: S608
+    for rows, most in _BUDGETS
 )
 
 
@@ -250,12 +274,17 @@ class History:
             if self._closing:
                 return
             if len(self._waiting) >= BUFFER_MAX:
-                self._waiting.popleft()
-                self._lost += 1
+                self._drop_one()
             self._waiting.append(record)
             self._recorded += 1
             if len(self._waiting) == 1:
                 self._wake.notify_all()
+
+    def _drop_one(self) -> None:
+        """Drop the oldest waiting record of busy work, or else the oldest of all."""
+        oldest = enumerate(islice(self._waiting, BATCH_MAX))
+        del self._waiting[next((at for at, each in oldest if _is_busy_work(each)), 0)]
+        self._lost += 1
 
     def _write_forever(self) -> None:
         while batch := self._take():
@@ -377,9 +406,12 @@ class History:
         """
         return await asyncio.to_thread(self._one, ContainerInfo, ref)
 
-    async def events(self, *, limit: int) -> list[EventInfo]:
-        """The latest changes, newest first."""
-        return await asyncio.to_thread(self._latest, EventInfo, limit, None)
+    async def events(self, *, limit: int, of_sandboxes: bool | None = None) -> list[EventInfo]:
+        """The latest changes, newest first: those of sandboxes, all others, or for None both."""
+        if of_sandboxes is None:
+            return await asyncio.to_thread(self._latest, EventInfo, limit, None)
+        parameters = (_SANDBOX if of_sandboxes else "", limit)
+        return await asyncio.to_thread(self._select, EventInfo, _EVENTS_OF_BUDGET, parameters)
 
     async def apps(self, *, limit: int) -> list[AppInfo]:
         """The latest apps, newest first."""
@@ -443,10 +475,24 @@ def _connect(path: Path) -> sqlite3.Connection:
         if version < HISTORY_VERSION:
             db.executescript(f"BEGIN IMMEDIATE; {_MIGRATIONS[version]} COMMIT;")
         db.executescript(_ADDED.format(name="apps") + _ADDED.format(name="builds") + _BY_STATE)
+        db.executescript(_BY_BUDGET)
     except BaseException:
         db.close()
         raise
     return db
+
+
+def _is_of_sandbox(event: EventInfo) -> bool:
+    """An attempt on somebody else's sandbox is no busy work, and stays in the audit log."""
+    is_denied = event.outcome == PermissionDeniedError.code
+    return bool(_SANDBOX_REQUEST.match(event.request)) and not is_denied
+
+
+def _is_busy_work(record: Past) -> bool:
+    """Calls of every kind may come faster than the disk takes them."""
+    return isinstance(record, CallInfo) or (
+        isinstance(record, EventInfo) and _is_of_sandbox(record)
+    )
 
 
 def _statement_for(record: Past) -> str:
@@ -457,7 +503,8 @@ def _row(record: Past) -> tuple[object, ...]:
     if isinstance(record, AppInfo | BuildInfo):
         return (record.id, record.created_at_us, msgspec.json.encode(record))
     if isinstance(record, EventInfo):
-        return (record.id, record.at_us, "", msgspec.json.encode(record))
+        budget = _SANDBOX if _is_of_sandbox(record) else ""
+        return (record.id, record.at_us, budget, msgspec.json.encode(record))
     if isinstance(record, CallInfo):
         parent = record.parent.partition(":")[0] or None
         return (record.id, record.created_at_us, record.app_id, msgspec.json.encode(record), parent)

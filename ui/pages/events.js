@@ -1,7 +1,7 @@
 import { html } from "../vendor/preact.js";
 import { useResource } from "../lib/live.js";
 import { Ago, Empty, Page } from "../lib/page.js";
-import { pageOf } from "../lib/router.js";
+import { pageOf, query, setQuery } from "../lib/router.js";
 import { List } from "../lib/table.js";
 
 /** Ids lead to what they name, while that is there. @param {string} target */
@@ -19,7 +19,9 @@ const COLUMNS = [
 ];
 
 export default function Events() {
-  const events = useResource("/events?limit=1000", "metrics");
+  const hasSandboxes = query("sandboxes") !== "0";
+  const events = useResource(`/events?limit=1000${hasSandboxes ? "" : "&sandboxes=0"}`, "metrics");
+  const choice = html`<label class="check"><input type="checkbox" checked=${hasSandboxes} onChange=${() => setQuery({ sandboxes: hasSandboxes ? "0" : null })} />also those of sandboxes</label>`;
   const empty = html`<${Empty} title="Nothing was changed yet">Whatever people and programs change is listed here.<//>`;
-  return html`<${Page} title="Events" command="hostctl events"><${List} resource=${events} columns=${COLUMNS} name="events" empty=${empty} /><//>`;
+  return html`<${Page} title="Events" command=${`hostctl events${hasSandboxes ? "" : " --no-sandboxes"}`}><${List} resource=${events} columns=${COLUMNS} name="events" filters=${choice} empty=${empty} /><//>`;
 }

@@ -20,7 +20,7 @@ from hostd.clock import Clock
 from hostd.control.hosts.host_client import HERE
 from hostd.control.objects.objects import PREFIXES
 from hostd.control.work.containers import Containers
-from hostd.errors import Error
+from hostd.errors import Error, InvalidError
 from hostd.functions import Scheduler
 from hostd.ids import FunctionId, HostId, new_id
 from hostd.model import EventInfo
@@ -196,8 +196,17 @@ def _made(response: web.StreamResponse) -> _Made:
         return _Made()
 
 
-@route("GET /events", query=(("limit", "how many, 10,000 at most"),))
+@route(
+    "GET /events",
+    query=(
+        ("limit", "how many, 10,000 at most"),
+        ("sandboxes", "0: leave out the events of sandboxes; 1: only those"),
+    ),
+)
 async def list_events(history: History, request: web.Request) -> list[EventInfo]:
     """What people and programs changed, newest first."""
     limit = number_of(request, "limit", LIMIT_DEFAULT, LIMIT_MAX)
-    return await history.events(limit=limit)
+    wanted = request.query.get("sandboxes", "")
+    if wanted not in ("", "0", "1"):
+        raise InvalidError(f"sandboxes is {wanted!r:.40}, expected 0 or 1")
+    return await history.events(limit=limit, of_sandboxes=wanted == "1" if wanted else None)

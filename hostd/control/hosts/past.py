@@ -85,7 +85,9 @@ class Past:
             async with host_session(self.cluster, host_id, timeout_s=TIMEOUT_S) as session:
                 if is_first or host_id in self.builds.elsewhere:
                     await self._copy_builds(session, host_id, limit)
-                await self.history.adopt(await _listed(session, "events", EventInfo, limit))
+                for part in ("&sandboxes=0", "&sandboxes=1"):  # Each has its own budget.
+                    events = await _listed(session, "events", EventInfo, limit, part)
+                    await self.history.adopt(events)
                 if is_first:
                     await self._copy_calls(session)
                     await self._copy_charts(session)
@@ -122,7 +124,9 @@ class Past:
             self.metrics.merge(span, charts)
 
 
-async def _listed(session: aiohttp.ClientSession, name: str, kind: type[R], limit: int) -> list[R]:
-    async with session.get(f"http://localhost/api/v1/{name}?limit={limit}") as reply:
+async def _listed(
+    session: aiohttp.ClientSession, name: str, kind: type[R], limit: int, query: str = ""
+) -> list[R]:
+    async with session.get(f"http://localhost/api/v1/{name}?limit={limit}{query}") as reply:
         items = msgspec.json.decode(await reply.read())["items"]
     return [msgspec.convert(each, kind) for each in items]

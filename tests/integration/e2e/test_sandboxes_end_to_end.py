@@ -85,6 +85,12 @@ def test_exec_has_separate_streams_and_an_input(sandbox):
     assert (process.stdout.read(), process.stderr.read()) == ("got hello b\n", "problem\n")
 
 
+def test_commands_are_listed_apart_from_the_other_events(daemon, sandbox):
+    sandbox.exec("true").wait()
+    assert "ran a command in sandbox" in daemon.hostctl("events", "--sandboxes").stdout
+    assert "ran a command in sandbox" not in daemon.hostctl("events", "--no-sandboxes").stdout
+
+
 def test_lines_arrive_while_the_command_runs(sandbox):
     process = sandbox.exec("sh", "-c", "echo one; read go; echo two", text=False)
     assert next(process.stdout) == b"one\n"

@@ -72,6 +72,7 @@ def test_a_failing_app_is_status_500_and_its_traceback_is_in_the_log(urls, daemo
     assert fetch(urls["asgi"] + "fails")[::2] == (500, b"Internal Server Error")
     assert fetch(urls["wsgi"] + "fails")[::2] == (500, b"Internal Server Error")
     call = daemon.hostctl("calls", "list", "-o", "id", "--limit", "1").stdout.strip()
+    assert daemon.client().request("GET", f"/api/v1/calls/{call}")["is_request"]
     assert "ValueError" in daemon.hostctl("explain", call).stdout
 
 

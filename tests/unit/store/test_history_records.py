@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import sqlite3
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 
 from hostd.errors import ConflictError, VersionMismatchError
-from hostd.model import CallInfo, ContainerInfo
+from hostd.model import CallInfo, ContainerInfo, EventInfo
 from hostd.store import History, history
 from tests.fakes.virtual_clock import VirtualClock
 
@@ -186,3 +188,69 @@ async def test_what_others_remember_replaces_nothing(past: History) -> None:
         "fc-1": "succeeded",
         "fc-2": "succeeded",
     }
+
+
+def event(number: int, request: str, outcome: str = "done") -> EventInfo:
+    return EventInfo(
+        id=f"ev-{number}",
+        at_us=NOW_US + number,
+        actor="ada (token)",
+        action="",
+        target="",
+        outcome=outcome,
+        request=request,
+    )
+
+
+EXEC = "POST /api/v1/sandboxes/sb-1/processes"
+
+
+@pytest.fixture
+def _small_budgets(monkeypatch: pytest.MonkeyPatch) -> None:
+    limits = tuple((delete, times, 3) for delete, times, _ in history._PRUNE)
+    monkeypatch.setattr(history, "_PRUNE", limits)
+    monkeypatch.setattr(history, "PRUNE_EVERY", 1)
+
+
+@pytest.mark.usefixtures("_small_budgets")
+@pytest.mark.parametrize(
+    "busy", [EXEC, "POST /api/v1/sandboxes", "POST /api/v1/memory-snapshots/ms-1/sandboxes"]
+)
+async def test_the_events_of_sandboxes_erase_no_other_event(past: History, busy: str) -> None:
+    past.record_event(event(0, "DELETE /api/v1/users/sandboxes"))
+    past.record_event(event(1, EXEC, "permission_denied"))
+    for number in range(2, 10):
+        past.record_event(event(number, busy))
+    ids = {
+        wanted: [each.id[3:] for each in await past.events(limit=9, of_sandboxes=wanted)]
+        for wanted in (None, True, False)
+    }
+    assert ids == {None: [*"98710"], True: [*"987"], False: [*"10"]}
+
+
+@pytest.mark.usefixtures("_small_budgets")
+async def test_requests_erase_no_other_call(past: History) -> None:
+    past.record_call(call("0"))
+    for number in range(1, 10):
+        past.record_call(replace(call(str(number), at_us=NOW_US + number), is_request=True))
+    assert [each.id[3:] for each in await past.calls(limit=9)] == [*"9870"]
+
+
+async def test_a_full_buffer_drops_busy_work_first(
+    past: History, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(history, "BUFFER_MAX", 3)
+    with past._wake:  # The writer takes nothing meanwhile, as on a disk that stalls.
+        past.record_event(event(0, "DELETE /api/v1/users/bob"))
+        for number in range(1, 10):
+            past.record_event(event(number, EXEC))
+    assert [each.id[3:] for each in await past.events(limit=9)] == [*"980"]
+
+
+@pytest.mark.usefixtures("past")
+def test_each_budget_is_pruned_through_an_index(tmp_path: Path) -> None:
+    with closing(sqlite3.connect(tmp_path / "history.db")) as db:
+        for delete, times, _ in history._PRUNE:
+            for sql in (delete, f"{times} ORDER BY at_us DESC LIMIT 1 OFFSET ?"):
+                (step,) = db.execute(f"EXPLAIN QUERY PLAN {sql}", (1,)).fetchall()
+                assert ("by_budget" if "WHERE 1" not in sql else "by_time") in step[3]
