@@ -3,17 +3,18 @@
 from __future__ import annotations
 
 import os
+import re
 import sys
 from contextlib import closing
 from typing import TYPE_CHECKING
-from urllib.parse import urlsplit
+from urllib.parse import parse_qs, urlsplit
 
 import click
 
 from hostd.cli.context import make_default, write_config
 from hostd.cli.group import Command
 from hostd.cli.settings import Settings, is_terminal
-from hostd.errors import InvalidError
+from hostd.errors import ConnectionError, InvalidError
 from hostd.sdk.contexts import Context, read_config
 from hostd.sdk.options import check_name
 
@@ -24,7 +25,7 @@ INVITATION_PREFIX = "hostd_invite_"
 
 
 @click.command(cls=Command)
-@click.argument("addresses", metavar="URL[,URL…]")
+@click.argument("addresses", metavar="URL[,URL…]|LINK")
 @click.option("--name", metavar="NAME", help="The name of the context (default: the host's name).")
 @click.option(
     "--ca",
@@ -66,11 +67,16 @@ def command(
 ) -> None:
     """Save the address of a cluster and your token for it.
 
-    If the lab has an OpenID Connect provider, you sign in there with your browser. Otherwise a
-    token or the link of an invitation is asked for, or read from standard input.
+    The link of an invitation is enough, also if the lab has its own certificate. With a URL, you
+    sign in at the lab's OpenID Connect provider if it has one. Otherwise a token or a link is asked
+    for, or read from standard input.
     """
     from hostd.sdk.client import Client
 
+    link = addresses if _code_in(addresses) else ""
+    if link and (browser or token_file or "/join" not in link):
+        raise click.UsageError("give the invitation's whole link, and no --browser or --token-file")
+    addresses = link.partition("/join")[0] or addresses
     urls = tuple(each if "://" in each else f"https://{each}" for each in addresses.split(","))
     Client(url=",".join(urls)).close()  # Wrong addresses are refused before anything is asked.
     host = str(urlsplit(urls[0]).hostname).replace(":", "_")
@@ -87,8 +93,7 @@ def command(
         environment=check_name("environment", environment) if environment else known.environment,
     )
     if not token_file:
-        with closing(Client(url=",".join(urls), ca=context.ca)) as stranger:
-            context = context._replace(token=_get_token(stranger, browser, local_port))
+        context = _with_token(context, link, browser, local_port)
     with closing(Client(url=",".join(urls), token=context.secret(), ca=context.ca)) as client:
         who = client.request("GET", "/api/v1/session", timeout=settings.timeout_s)
     if not settings.quiet:
@@ -96,16 +101,52 @@ def command(
     make_default(settings, name, context)
 
 
-def _get_token(client: Client, browser: bool | None, local_port: int) -> str:
+def _with_token(context: Context, link: str, browser: bool | None, local_port: int) -> Context:
     from hostd.cli.access.provider_login import has_provider, token_from_provider
 
-    if browser or (browser is None and is_terminal(sys.stdin) and has_provider(client)):
-        return token_from_provider(client, local_port)
-    given = _asked_token()
-    if not (code := given.rpartition("#")[2]).startswith(INVITATION_PREFIX):
-        return given
+    may_use_provider = browser is None and not link and is_terminal(sys.stdin)
+    with _stranger(context) as client:
+        if browser or (may_use_provider and not _lacks_ca(context) and has_provider(client)):
+            return context._replace(token=token_from_provider(client, local_port))
+    given = link or _asked_token()
+    if not (code := _code_in(given)):
+        return context._replace(token=given)
+    # A link never replaces an authority that this machine or this context trusts already.
+    pin = parse_qs(given.partition("#")[0].partition("?")[2]).get("ca", [""])[0]
+    if re.fullmatch(r"sha256:[0-9a-f]{64}", pin) and _lacks_ca(context):
+        context = context._replace(ca=pin)
     write_config(*read_config())  # An invitation works once, so its token must not get lost.
-    return str(client.request("POST", "/api/v1/invitations/accept", {"code": code})["token"])
+    with _stranger(context) as client:
+        accepted = client.request("POST", "/api/v1/invitations/accept", {"code": code})
+    return context._replace(token=str(accepted["token"]))
+
+
+def _code_in(given: str) -> str:
+    """Return the code of an invitation, if the text is one or a link with one."""
+    code = given.rpartition("#")[2]
+    return code if code.startswith(INVITATION_PREFIX) else ""
+
+
+def _stranger(context: Context) -> closing[Client]:
+    from hostd.sdk.client import Client
+
+    return closing(Client(url=",".join(context.urls), ca=context.ca))
+
+
+def _lacks_ca(context: Context) -> bool:
+    """Return whether no authority is known for the certificate that the lab shows."""
+    from hostd.cli.access.provider_login import has_provider
+
+    if context.ca:
+        return False
+    try:
+        with _stranger(context) as client:
+            has_provider(client)
+    except ConnectionError as error:
+        if not hasattr(error.__cause__, "verify_code"):
+            raise
+        return True
+    return False
 
 
 def _asked_token() -> str:

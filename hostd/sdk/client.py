@@ -645,7 +645,10 @@ class Client:
         reason = getattr(error, "strerror", None) or str(error) or type(error).__name__
         hint = "is the daemon running? HOSTD_URL and HOSTD_SOCKET say where to look"
         if hasattr(error, "verify_code"):  # SSLCertVerificationError, without importing ssl.
-            hint = "HOSTD_CA says whom to trust: hostctl host access on a host prints it"
+            hint = (
+                "HOSTD_CA says whom to trust: hostctl host access on a host prints it;"
+                " with an invitation, run hostctl login 'LINK'"
+            )
         if getattr(error, "errno", None) == errno.EHOSTUNREACH and sys.platform == "darwin":
             hint = (
                 "macOS 15 and later answer so until a program may use the local network: allow your"

@@ -39,6 +39,7 @@ from hostd.model.joining import (
     SignInOptions,
     SignInStart,
 )
+from hostd.peer.people import PeopleTLS, is_beyond_loopback
 from hostd.store import History, Sealer, Store
 
 LASTING_HINT = "sudo hostctl host access on a host prints a token that never ends"
@@ -77,6 +78,8 @@ async def invite_people(
     store: Store,
     clock: Clock,
     identities: Identities,
+    config: Config,
+    tls: PeopleTLS,
     request: web.Request,
     who: Who,
     wanted: InvitationRequest,
@@ -84,7 +87,8 @@ async def invite_people(
     """Invite people, each with a link that works once."""
     if wanted.confirmation:
         who = await _confirming_admin(identities, request, wanted.confirmation.strip())
-    return await invitations.invite(store, clock, who, wanted)
+    ca = tls.ca_fingerprint if is_beyond_loopback(config.api.listen) else ""
+    return await invitations.invite(store, clock, who, wanted, ca)
 
 
 async def _confirming_admin(identities: Identities, request: web.Request, token: str) -> Identity:

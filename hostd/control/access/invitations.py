@@ -23,9 +23,14 @@ CODE_PREFIX = "hostd_invite_"
 
 
 async def invite(
-    store: Store, clock: Clock, who: Identity, wanted: InvitationRequest
+    store: Store, clock: Clock, who: Identity, wanted: InvitationRequest, ca: str = ""
 ) -> list[InvitationInfo]:
-    """Invite all of these people or none. An earlier invitation of each stops working."""
+    """Invite all of these people or none. An earlier invitation of each stops working.
+
+    Args:
+        ca: the fingerprint by which ``hostctl login`` recognises a lab with its own certificate.
+    """
+    query = f"?ca={ca}" if ca else ""
     users = {row.name: row for row in await store.users.all()}
     name, count = Counter(each.name for each in wanted.people).most_common(1)[0]
     if count > 1:
@@ -55,7 +60,7 @@ async def invite(
                 role=role,
                 expires_at_us=expires_at_us,
                 code=code,
-                path=f"/join#{code}",
+                path=f"/join{query}#{code}",
             )
         )
     command = Invite(

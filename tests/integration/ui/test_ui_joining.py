@@ -58,6 +58,32 @@ def test_lines_for_a_terminal_come_with_the_command_for_windows(lab):
     assert windows in lab.hostctl("user", "invite", "wim", "--laptop").stderr
 
 
+@pytest.mark.parametrize("is_pasted", [False, True])
+def test_a_link_is_enough_for_hostctl_on_the_labs_own_certificate(lab, tmp_path, is_pasted):
+    link = invite(lab, "ida")["url"]
+    forged = re.sub(r"[0-9a-f]{64}", "0" * 64, link)
+
+    def hostctl(*words, stdin=""):
+        environ = {"HOME": str(tmp_path), "PATH": os.environ["PATH"]}
+        command = [sys.executable, "-m", "hostd.cli", *words]
+        return subprocess.run(
+            command,
+            input=stdin,
+            env=environ,
+            capture_output=True,
+            text=True,
+            timeout=90,
+            check=False,
+        )
+
+    def login(given):
+        return hostctl("login", ORIGIN, stdin=given) if is_pasted else hostctl("login", given)
+
+    assert "its CA has the fingerprint" in login(forged).stderr
+    assert "logged in as ida" in login(link).stderr
+    assert "ida" in hostctl("whoami").stdout
+
+
 def test_an_invitation_signs_the_browser_in_once_and_shows_the_line(lab, chromium):
     link = invite(lab, "ada")["url"]
     with new_page(chromium) as scanner:  # Opening the link does not use it up.
