@@ -24,6 +24,11 @@ class MetricCurve(Reply, frozen=True, kw_only=True):
     """How many points were read."""
     steps: list[float]
     values: list[float]
+    rank: int | None = None
+    """The rank of a gang that has reported it."""
+    other_axes: dict[str, list[float]] = {}
+    """Where the points lie by ``step``, by ``epoch`` or by the ``seconds`` for which the run has
+    run, as far as the source tells. These places are interpolated."""
 
 
 class RunMetric(Reply, frozen=True, kw_only=True):
@@ -40,6 +45,10 @@ class RunMetric(Reply, frozen=True, kw_only=True):
     best_step: float | None
     curves: list[MetricCurve] = []
     """It has them only if they were asked for."""
+    rank: int | None = None
+    """The values of a gang are those of this rank, which is the lowest that reports the metric."""
+    other_ranks: list[MetricCurve] = []
+    """The curves of a gang's other ranks. Only a table of one run has them."""
 
 
 class RunScore(Reply, frozen=True, kw_only=True):
@@ -62,6 +71,8 @@ class Ranking(Reply, frozen=True, kw_only=True):
     """A phrase such as ``the highest val_accuracy of each run, from the log``."""
     warnings: list[str]
     """Why the first run may not be the best."""
+    is_stated: bool = False
+    """A job has named the metric with ``--score``."""
 
 
 class RunGroup(Reply, frozen=True, kw_only=True):
@@ -131,6 +142,8 @@ class MetricInfo(Reply, frozen=True, kw_only=True):
     name: str
     goal: Literal["min", "max"] | None
     has_curve: bool
+    is_score: bool = False
+    """It ranks the runs, or it is the curve whose final value does."""
 
 
 class RunComparison(Reply, frozen=True, kw_only=True):
@@ -141,7 +154,7 @@ class RunComparison(Reply, frozen=True, kw_only=True):
     """How many runs the jobs have; more than the items if the list is cut."""
     arguments: list[str]
     metrics: list[MetricInfo]
-    """Losses and well-known scores come first."""
+    """The main loss and the score come first, and single values after the curves."""
     notes: list[str]
     ranking: Ranking | None = None
     groups: list[RunGroup] = []

@@ -178,6 +178,8 @@ class NewJob(Record, frozen=True, kw_only=True):
     """All ranks and tasks have one live working directory."""
     is_warm: bool = False
     """A Python script is forked from a template that has run its leading imports."""
+    score: Annotated[str, Meta(max_length=124)] = ""
+    """The metric that ranks its runs: ``NAME``, ``NAME:min`` or ``NAME:max``."""
     runs_entrypoint: bool = False
     """The command becomes the arguments of the image's ENTRYPOINT."""
     workspace: Annotated[str, Meta(max_length=64)] = ""
@@ -317,6 +319,8 @@ class JobProgram(Struct, frozen=True, kw_only=True, omit_defaults=True):
     replay_of: str = ""
     """The job or task that it repeats."""
     is_warm: bool = False
+    score: str = ""
+    """The metric that ranks its runs, as ``--score`` has given it. It needs schema 8."""
     lost_image: str = ""
     """The image that the job had before the lab lost it, and built the present one."""
     of_tasks: dict[int, TaskProgram] = {}
@@ -464,6 +468,8 @@ class JobDetails(JobInfo, frozen=True, kw_only=True):
     network: GangNetwork = "own"
     rdma: bool = False
     is_warm: bool = False
+    stated_score: str = ""
+    """What ``--score`` has given."""
     values: dict[str, str] = {}
     """Those that ``--each`` has given this task."""
     allow_submit: bool = False

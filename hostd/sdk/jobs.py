@@ -100,6 +100,7 @@ class Job:
         resume_args: Sequence[str] | str | None = None,
         array: str | None = None,
         each: Mapping[str, Sequence[object]] | PathLike[str] | str | None = None,
+        score: str | None = None,
         dependency: str | None = None,
         inputs: Sequence[Job | str] | Mapping[str, Job | str] = (),
         schedule: str | None = None,

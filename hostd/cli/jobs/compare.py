@@ -173,6 +173,10 @@ def _notes(table: RunComparison, shown: int) -> list[str]:
     notes = []
     if not all(run["is_finished"] for run in table["items"]):
         notes.append("* marks an unfinished run, whose values are not final")
+    ranks = {each["rank"] for run in table["items"] for each in run["metrics"].values()} - {None}
+    if ranks:
+        which = f"rank {ranks.pop()}" if len(ranks) == 1 else "its lowest rank that reports them"
+        notes.append(f"a gang's values are those of {which}; its page draws all ranks")
     if others := [each["name"] for each in table["metrics"][shown:]]:
         notes.append(f"--metric also shows {', '.join(others):.500}")
     if not table["metrics"] and not any(run["is_being_read"] for run in table["items"]):

@@ -198,6 +198,7 @@ def facts(job: JobDetails) -> list[tuple[str, object]]:
         ("retries", job["retries"]),
         ("resumable", job["is_resumable"] and "yes"),
         ("resume args", shlex.join(job["resume_args"])),
+        ("ranked by", job["stated_score"]),
         ("priority", job["priority"]),
         *job["task_states"],
         ("may submit", job["allow_submit"] and "yes"),

@@ -14,7 +14,7 @@ GROUPS = {
     "Where the job runs": "gpu-memory host label cloud",
     "When the job starts": "priority class begin hold schedule",
     "Interruptions and failures": "resumable resume-args retries signal grace notify",
-    "Arrays and pipelines": "array input dependency allow-submit",
+    "Arrays and pipelines": "array score input dependency allow-submit",
     "Jobs on several hosts": "nodes spread ends-with network rdma",
 }
 """The flags under each heading, in the order of the help. Any others follow at the end."""

@@ -65,6 +65,7 @@ def options_of(row: JobRow) -> dict[str, str]:
         "--resume-args": shlex.join(program.resume_args),
         "--array": terms.array,
         "--each": program.each and _sweep_text(program.each),
+        "--score": program.score,
         "--allow-submit": program.allow_submit and "yes",
         "--class": terms.work_class,
         "--environment": row.environment,

@@ -464,6 +464,7 @@ class JobViews:
             network=row.terms.network,
             rdma=row.terms.rdma,
             is_warm=row.program.is_warm,
+            stated_score=row.program.score,
             is_resumable=row.terms.is_resumable,
             resume_args=list(row.program.resume_args),
             values=values_of(row.program, position),

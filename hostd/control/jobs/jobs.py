@@ -6,6 +6,8 @@ import asyncio
 import contextlib
 import dataclasses
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+import re
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 
 from msgspec.structs import replace
@@ -42,6 +44,7 @@ from hostd.jobs.controller import JobController
 from hostd.jobs.job import ENDED, Job, overlay_of
 from hostd.jobs.open_jobs import OpenJobs
 from hostd.jobs.options import Condition, parse_array, parse_dependency, parse_signal
+from hostd.jobs.results.names import counter_rank, goal_of, split_goal
 from hostd.jobs.resuming import check_resume_args
 from hostd.jobs.sweeps import array_of, check_sweep
 from hostd.jobs.waiting import request_of
@@ -322,6 +325,7 @@ class Jobs:
                 slurm=slurm,
                 workspace=wanted.workspace,
                 is_warm=wanted.is_warm,
+                score=_checked_score(self.store, wanted.score),
                 each=wanted.each,
                 git=wanted.git if self.store.all_hosts_know(job_actions.SCHEMA) else None,
             ),
@@ -590,6 +594,31 @@ def check_arguments(program: JobProgram) -> None:
     """Refuse ``--resume-args`` and values of ``--each`` that would not reach the program."""
     check_resume_args(program)
     check_sweep(program)
+
+
+def _checked_score(store: Store, given: str) -> str:
+    """Refuse a ``--score`` that could not rank runs."""
+    if not given:
+        return ""
+    name, goal = split_goal(given)
+    if not re.fullmatch(r"[A-Za-z][\w/@.() -]*", name) or counter_rank(name) is not None:
+        raise InvalidError(
+            f"--score is {given!r}, expected the name of a metric, perhaps with :min or :max",
+            hint="write it as the job prints it, such as val_loss or eval/reward:max",
+            option="score",
+        )
+    if not (goal or goal_of(name)):
+        raise InvalidError(
+            f"--score {name} does not tell which values are good",
+            hint=f"write {name}:min or {name}:max",
+            option="score",
+        )
+    if not store.all_hosts_know(8):
+        raise VersionMismatchError(
+            "--score needs hostd 0.7.0 on all hosts",
+            hint="the administrator finishes the upgrade: hostctl upgrade status",
+        )
+    return given
 
 
 def require_0_3(store: Store, what: str) -> None:

@@ -36,21 +36,22 @@ class Data(IntEnum):
 
 
 class Wanted(NamedTuple):
-    """A text of ``--metric``."""
+    """A text of ``--metric``, or of a job's ``--score``."""
 
     text: str = ""
     goal: Goal | None = None
+    is_stated: bool = False
+    """It is the whole name of the score, so no similar metric may stand for it."""
 
     @classmethod
     def parse(cls, given: str) -> Wanted:
         """Read ``NAME``, ``NAME:min`` or ``NAME:max``."""
-        text, _, ending = given.rpartition(":")
-        if text and ending in ("min", "max"):
-            return cls(text, "min" if ending == "min" else "max")
-        return cls(given)
+        return cls(*names.split_goal(given))
 
     def matches(self, name: str) -> bool:
         """Return whether a name contains the text, or is another spelling of it."""
+        if self.is_stated:
+            return names.distance_to_score(name, self.text) is not None
         return self.text.lower() in name.lower() or self.means(name)
 
     def means(self, name: str) -> bool:
@@ -96,6 +97,12 @@ def choose(runs: Sequence[RunCurves], wanted: Wanted) -> str | None:
     spread = Counter(each for run in runs for each in set(map(names.quantity_of, run)))
     reporting = sum(map(bool, runs))
     text = wanted.text
+    if wanted.is_stated:
+        return min(
+            samples,
+            key=lambda e: (names.distance_to_score(e, text), data_of(e), len(e), e),
+            default=None,
+        )
     if text in samples and (names.split_of(text) or re.search(r"[/(]|_(?:step|epoch)$", text)):
         return text
 

@@ -161,8 +161,9 @@ class Comparisons:
                     await self._add_results(request, run, attempt)
                 else:
                     request.notes.add(f"only a run's last {READ_ATTEMPTS_MAX} attempts are read")
-        for name, curves in run.curves.items():
-            run.curves[name] = continued(curves, is_resumable=run.row.terms.is_resumable)
+        of_other_ranks = [each for ranks in run.other_ranks.values() for each in ranks.values()]
+        for curves in (*run.curves.values(), *of_other_ranks):
+            curves[:] = continued(curves, is_resumable=run.row.terms.is_resumable)
         if run.attempts and not run.curves and (note := _unread_places(run.row)):
             request.notes.add(note)
 
@@ -187,11 +188,19 @@ class Comparisons:
         if allowed != needed:
             request.notes.add("metrics from files that you may not read are left out")
         run.warnings += [text for access, text in results.notes if access in allowed]
+        for access, line in results.unread:
+            if await request.may_read(run.row, access):
+                run.unread.append(line)
+        rank = attempt.rank if run.row.terms.nodes > 1 else None
+        earlier = (e for e in run.attempts if e.number < attempt.number and not e.rank)
+        earlier_s = sum(hours_of(each, attempt.started_at_us) for each in earlier) * 3_600
+        origin_s = attempt.started_at_us / 1e6 - earlier_s
         for name, curves in by_name([e for e in results.curves if e.access in allowed]).items():
             known = run.curves.setdefault(name, [])
-            # In a gang, the lowest rank that reports a metric speaks for all.
-            if not known or known[-1].attempt != attempt.number:
-                known += [AttemptCurve(attempt.number, each) for each in curves]
+            # In a gang, the lowest rank that reports a metric gives its values and the score.
+            if known and known[-1].attempt == attempt.number:
+                known = run.other_ranks.setdefault(name, {}).setdefault(attempt.rank, [])
+            known += [AttemptCurve(attempt.number, each, rank, origin_s) for each in curves]
 
     async def _finished(
         self, request: _Request, run: Run, attempt: JobAttemptRow, results: Results
@@ -233,7 +242,7 @@ class Comparisons:
             request.silent_hosts.add(host_id)
             request.notes.add("a host does not answer, so its runs are shown as last saved")
             return None
-        return results if results.curves or results.notes else None
+        return None if results.is_empty else results
 
     async def _saved(self, request: _Request, attempt: JobAttemptRow) -> Results:
         image = await self.store.attempt_results.of(attempt.container_id)

@@ -10,8 +10,8 @@ from typing import Final, NamedTuple
 
 from hostd.control.results.choosing import Wanted
 from hostd.control.results.comparison import Comparisons, MayRead
+from hostd.control.results.ranking import rank_runs
 from hostd.control.results.run import Run
-from hostd.control.results.scores import score_runs
 from hostd.model.job_results import JobScore, JobScores
 from hostd.store.work.job_records import JobRow
 
@@ -74,7 +74,7 @@ class ListedScores:
 
 
 def _best(runs: Sequence[Run], *, is_complete: bool) -> JobScore | None:
-    scores = score_runs([run.current_curves() for run in runs], Wanted())
+    scores = rank_runs(runs, Wanted())
     at = next(iter(scores.ranks()), None)
     if at is None or scores.ranking is None or (score := scores.of_runs[at]) is None:
         return None

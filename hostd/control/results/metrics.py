@@ -6,12 +6,13 @@ import math
 import posixpath
 import re
 from collections.abc import Iterator, Sequence
-from typing import NamedTuple, get_args
+from typing import Literal, NamedTuple, get_args
 
 from msgspec.structs import replace
 
+from hostd.jobs.results.axes import translated
 from hostd.jobs.results.names import goal_of, split_of, with_split
-from hostd.jobs.results.stored import StoredCurve, pack_points
+from hostd.jobs.results.stored import StoredCurve, pack_points, unpack_points
 from hostd.model.job_results import MetricCurve, RunMetric, SourceKind
 
 _KINDS = get_args(SourceKind)
@@ -23,6 +24,10 @@ class AttemptCurve(NamedTuple):
 
     attempt: int
     curve: StoredCurve
+    rank: int | None = None
+    """None: the job is no gang."""
+    origin_s: float = 0
+    """The Unix time of the attempt's start, less the time for which earlier attempts have run."""
 
 
 def by_name(curves: Sequence[StoredCurve]) -> dict[str, list[StoredCurve]]:
@@ -83,7 +88,8 @@ def continued(curves: Sequence[AttemptCurve], *, is_resumable: bool) -> list[Att
     placed = list(curves[:1])
     period = max(each.curve.period for each in curves)
     first = curves[0].curve
-    for attempt, curve in curves[1:]:
+    for each in curves[1:]:
+        attempt, curve = each.attempt, each.curve
         before = placed[-1].curve
         shift = 0.0
         if attempt == placed[-1].attempt or curve.axis != first.axis:
@@ -96,8 +102,18 @@ def continued(curves: Sequence[AttemptCurve], *, is_resumable: bool) -> list[Att
                 shift = epochs * period
             elif epochs > 0 and curve.first_step <= first.first_step:
                 shift = before.last[0]  # No attempt has seen how long an epoch is.
-        placed.append(AttemptCurve(attempt, _shifted(curve, shift) if 0 < shift < 1e18 else curve))
+        if 0 < shift < 1e18:
+            curve = _shifted(curve, shift)
+        elif curve.axis == "epoch" and _counts_steps_anew(first, curve):
+            curve = replace(curve, epoch_ends=b"")
+        placed.append(each._replace(curve=curve))
     return placed
+
+
+def _counts_steps_anew(first: StoredCurve, later: StoredCurve) -> bool:
+    """Return whether a later attempt has reached a later epoch with no more steps."""
+    old, new = unpack_points(first.epoch_ends)[:2], unpack_points(later.epoch_ends)[:2]
+    return bool(old and new) and new[-1][1] > old[-1][1] and new[-1][0] <= old[-1][0]
 
 
 def _shifted(curve: StoredCurve, shift: float) -> StoredCurve:
@@ -112,6 +128,8 @@ def _shifted(curve: StoredCurve, shift: float) -> StoredCurve:
         highest=curve.highest and moved(curve.highest),
         nan_step=None if curve.nan_step is None else curve.nan_step + shift,
         packed=pack_points(map(moved, curve.points())),
+        times=pack_points(map(moved, unpack_points(curve.times))),
+        epoch_ends=pack_points(map(moved, unpack_points(curve.epoch_ends))),
     )
 
 
@@ -127,14 +145,20 @@ def current(curves: Sequence[AttemptCurve], *, is_resumable: bool) -> list[Attem
 
 
 def metric_of(
-    name: str, curves: Sequence[AttemptCurve], *, is_resumable: bool, with_points: bool
+    name: str,
+    curves: Sequence[AttemptCurve],
+    *,
+    is_resumable: bool,
+    with_points: bool,
+    goal: Literal["min", "max"] | None = None,
 ) -> RunMetric:
-    """Return the last and the best value."""
+    """Return the last and the best value. Without a goal, the name tells which values are good."""
+    goal = goal or goal_of(name)
     counted = current(curves, is_resumable=is_resumable)
     best = None
-    if goal_of(name) == "min":
+    if goal == "min":
         best = min(filter(None, (e.curve.lowest for e in counted)), key=_value, default=None)
-    elif goal_of(name) == "max":
+    elif goal == "max":
         best = max(filter(None, (e.curve.highest for e in counted)), key=_value, default=None)
     latest = curves[-1].curve
     step, value = latest.last
@@ -144,7 +168,8 @@ def metric_of(
         last_step=step if latest.axis else None,
         best=best[1] if best else None,
         best_step=best[0] if best and latest.axis else None,
-        curves=[_shown(each) for each in curves if each.curve.axis and with_points],
+        rank=curves[-1].rank,
+        curves=[drawn_curve(each) for each in curves if each.curve.axis and with_points],
     )
 
 
@@ -152,21 +177,40 @@ def _value(point: tuple[float, float]) -> float:
     return point[1]
 
 
-def _shown(found: AttemptCurve) -> MetricCurve:
+def drawn_curve(found: AttemptCurve) -> MetricCurve:
+    """Return a curve with its points."""
     points = found.curve.points()
+    steps = [step for step, _ in points]
     return MetricCurve(
         attempt=found.attempt,
         source=found.curve.source,
         axis=found.curve.axis,
         count=found.curve.count,
-        steps=[step for step, _ in points],
+        steps=steps,
         values=[value for _, value in points],
+        rank=found.rank,
+        other_axes=_other_axes(found, steps),
     )
+
+
+def _other_axes(found: AttemptCurve, steps: list[float]) -> dict[str, list[float]]:
+    curve = found.curve
+    marks = {"seconds": [(at, time - found.origin_s) for at, time in unpack_points(curve.times)]}
+    if curve.axis == "step":
+        marks["epoch"] = unpack_points(curve.epoch_ends)
+    elif curve.axis == "epoch":
+        marks["step"] = [(epoch, step) for step, epoch in unpack_points(curve.epoch_ends)]
+    axes = {}
+    for axis, own in marks.items():
+        places = translated(steps, own)
+        if places is not None and all(map(math.isfinite, places)):
+            axes[axis] = [round(each, 3) for each in places]
+    return axes
 
 
 def nan_warnings(name: str, curves: Sequence[AttemptCurve], attempts: int) -> Iterator[str]:
     """Yield a sentence for each attempt in which a loss was no finite number, the latest first."""
-    for attempt, curve in reversed(curves) if goal_of(name) == "min" else ():
+    for attempt, curve, *_ in reversed(curves) if goal_of(name) == "min" else ():
         has_recovered = math.isfinite(curve.last[1])
         # Many trainers show a loss of NaN, or a best loss of infinity, until they have one.
         if curve.nan_step is None or (has_recovered and curve.nan_step == curve.first_step):

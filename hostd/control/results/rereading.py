@@ -144,7 +144,7 @@ class Rereader:
         before = await self._store.attempt_results.of(container_id)
         earlier = await stored.load(parts.fs, parts.images, before)
         files = SavedFiles(self._store, parts.images, parts.fs, work.job, work.attempt)
-        reading = Reading(files.places, work.job.owner)
+        reading = Reading(files.places, work.job.owner, work.job.program.score)
         if LOG not in earlier.read_from and work.log is not None:
             await self._read_log(reading, work.log)
         if FILES not in earlier.read_from:
@@ -202,4 +202,5 @@ def _joined(work: Rereading, earlier: Results, reading: Reading, missing: list[s
     if len(curves) > SERIES_MAX:
         notes.add((LOG, "it has more metrics than hostd keeps"))
     read_from = sorted({*earlier.read_from, *work.sources()})
-    return Results(curves[:SERIES_MAX], sorted(notes), read_from)
+    unread = list(dict.fromkeys([*earlier.unread, *fresh.unread]))
+    return Results(curves[:SERIES_MAX], sorted(notes), read_from, unread)

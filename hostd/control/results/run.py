@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 
 from hostd.control.results.choosing import RunCurves
 from hostd.control.results.metrics import AttemptCurve, current
+from hostd.jobs.results.unread import UnreadLine
 from hostd.model.jobs import JobState
 from hostd.store.work.job_records import JobAttemptRow, JobRow
 
@@ -20,6 +21,10 @@ class Run:
     state: JobState
     attempts: list[JobAttemptRow]
     curves: dict[str, list[AttemptCurve]] = field(default_factory=dict)
+    """In a gang, these are the curves of the lowest rank that reports each metric."""
+    other_ranks: dict[str, dict[int, list[AttemptCurve]]] = field(default_factory=dict)
+    """The curves of a gang's other ranks, by metric and rank."""
+    unread: list[UnreadLine] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)
     dollars: float | None = None
     is_being_read: bool = False

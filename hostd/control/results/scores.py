@@ -31,11 +31,11 @@ SPIKE: Final = 0.15
 """A best value is suspect if it stands out from its neighbours by this part of the whole range."""
 SPIKE_POINTS_MIN: Final = 20
 WARNINGS_MAX: Final = 5
-_OVERFITS: Final = "so a run that overfits can come first"
+_OVERFITS: Final = ", so a run that overfits can come first"
 _DOUBTS: Final = {
     Data.SECOND_LOOP: "is from a second loop that is not marked as validation, and may be training",
-    Data.UNMARKED: f"may be a training figure, {_OVERFITS}; val or test in a name marks other data",
-    Data.TRAINING: f"is a training figure, {_OVERFITS}",
+    Data.UNMARKED: "may be a training figure{}; val or test in a name marks other data",
+    Data.TRAINING: "is a training figure{}",
 }
 
 
@@ -44,12 +44,15 @@ class Scores(NamedTuple):
 
     ranking: Ranking | None
     of_runs: list[RunScore | None]
+    tie_breaks: Sequence[float] = ()
+    """Of runs with equal scores, the one with the lower number here comes first."""
 
     def ranks(self) -> dict[int, int]:
         """Return the rank of each run with a score by its index, beginning with the best."""
         sign = -1 if self.ranking and self.ranking.goal == "max" else 1
-        order = sorted((sign * each.value, at) for at, each in enumerate(self.of_runs) if each)
-        return {at: rank for rank, (_, at) in enumerate(order, 1)}
+        breaks = self.tie_breaks or [0] * len(self.of_runs)
+        order = sorted((sign * e.value, breaks[at], at) for at, e in enumerate(self.of_runs) if e)
+        return {at: rank for rank, (*_, at) in enumerate(order, 1)}
 
 
 def score_runs(runs: Sequence[RunCurves], wanted: Wanted) -> Scores:
@@ -59,8 +62,9 @@ def score_runs(runs: Sequence[RunCurves], wanted: Wanted) -> Scores:
         return Scores(None, [None] * len(runs))
     warnings = []
     goal = wanted.goal or names.goal_of(name)
-    if goal and data_of(name) in _DOUBTS:
-        warnings.append(f"{name} {_DOUBTS[data_of(name)]}")
+    if goal and data_of(name) in _DOUBTS and not wanted.is_stated:
+        doubt = _DOUBTS[data_of(name)].format(_OVERFITS if len(runs) > 1 else "")
+        warnings.append(f"{name} {doubt}")
     if goal is None:
         goal = _trend(runs, name) if is_bare_split(name) else None
         warnings.append(
@@ -103,7 +107,7 @@ def _score_run(
 ) -> RunScore | None:
     own = [each for each in run if split_part(each)[1] == name and wanted.matches(each)]
     if not own:
-        own = _other_spelling(run, name)
+        own = _other_spelling(run, name, wanted)
         warnings += [f"some runs have no {name}, and are ranked by their {each}" for each in own]
     own = [each for each in own if not each.startswith(MIXED_RUNS)] or own
     if len(own) > 1 or any(each.startswith(MIXED_RUNS) for each in own):
@@ -125,9 +129,10 @@ def _score_run(
     return (max if goal == "max" else min)(scores, key=lambda each: each.value, default=None)
 
 
-def _other_spelling(run: RunCurves, name: str) -> list[str]:
+def _other_spelling(run: RunCurves, name: str, wanted: Wanted) -> list[str]:
     key = (data_of(name), names.quantity_of(name))
-    return [each for each in run if (data_of(each), names.quantity_of(each)) == key][:1]
+    allowed = filter(wanted.matches, run) if wanted.is_stated else run
+    return [each for each in allowed if (data_of(each), names.quantity_of(each)) == key][:1]
 
 
 def _method(name: str, run: RunCurves, goal: Goal | None) -> ScoreMethod:

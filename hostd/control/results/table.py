@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import csv
 import io
+from collections import Counter
 from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
@@ -13,14 +14,16 @@ from hostd.control.results.arguments import differing
 from hostd.control.results.choosing import Wanted
 from hostd.control.results.columns import inputs_of, resources_of
 from hostd.control.results.groups import groups_of
-from hostd.control.results.metrics import metric_of, nan_warnings
+from hostd.control.results.metrics import drawn_curve, metric_of, nan_warnings
+from hostd.control.results.ranking import close_means, rank_runs
 from hostd.control.results.run import Run, hours_of
-from hostd.control.results.scores import score_runs
+from hostd.control.results.scores import Scores
 from hostd.control.usage.accounting import as_text_cell
-from hostd.jobs.results.names import goal_of, importance
-from hostd.model.job_results import ComparedRun, MetricInfo, RunComparison
+from hostd.jobs.results.names import goal_of, importance, is_same_metric
+from hostd.model.job_results import ComparedRun, MetricInfo, RunComparison, RunMetric
 
 DRAWN_RUNS_MAX: Final = 100
+DRAWN_RANKS_MAX: Final = 32
 
 
 class Query(NamedTuple):
@@ -37,17 +40,17 @@ class Query(NamedTuple):
 def table_of(runs: Sequence[Run], query: Query, notes: set[str], now_us: int) -> RunComparison:
     """Return the runs in their order, with their scores and ranks."""
     wanted = [Wanted.parse(text) for text in query.texts]
-    metrics = _metrics(runs, wanted)
-    shown = {each.name for each in metrics}
-    scores = score_runs([run.current_curves() for run in runs], wanted[0] if wanted else Wanted())
+    asked = wanted[0] if wanted else Wanted()
+    scores = rank_runs(runs, asked, is_averaged=bool(query.mean_over))
+    metrics = _metrics(runs, wanted, scores, has_goal=bool(asked.goal))
+    shown = {each.name: each for each in metrics}
     ranks = scores.ranks()
     lacking = [e.name for at, e in enumerate(runs) if e.state == "succeeded" and at not in ranks]
-    if lacking and scores.ranking:
+    if lacking and scores.ranking and len(runs) > 1:
         metric = scores.ranking.metric
         notes.add(f"runs without a finite {metric} come last: {', '.join(lacking):.200}")
-    scored = {each.metric for each in scores.of_runs if each}
-    with_curve = [each.name for each in metrics if each.has_curve]
-    drawn = sorted(with_curve, key=lambda name: name not in scored)[: query.curves]
+    with_curve = sorted((e for e in metrics if e.has_curve), key=lambda e: not e.is_score)
+    drawn = [each.name for each in with_curve[: query.curves]]
     if query.curves and len(runs) > DRAWN_RUNS_MAX:
         notes.add(f"only the best {DRAWN_RUNS_MAX} runs come with their curves")
     best = sorted(range(len(runs)), key=lambda at: ranks.get(at, len(runs)))[:DRAWN_RUNS_MAX]
@@ -57,22 +60,31 @@ def table_of(runs: Sequence[Run], query: Query, notes: set[str], now_us: int) ->
     for at, run in enumerate(runs):
         arguments = {title: given[at][title] for title in titles if title in given[at]}
         item = _item(run, arguments, shown, drawn if at in best else [], now_us)
+        if len(runs) == 1:
+            item.metrics.update(_with_other_ranks(run, item.metrics, notes))
         items.append(replace(item, score=scores.of_runs[at], rank=ranks.get(at)))
     groups = groups_of(runs, scores, query.mean_over, notes) if query.mean_over else []
+    ranking = scores.ranking
+    if ranking is not None:
+        ranking = replace(ranking, warnings=[*close_means(groups), *ranking.warnings])
     return RunComparison(
         items=items,
         total=len(items),
         arguments=titles,
         metrics=metrics,
         notes=sorted(notes),
-        ranking=scores.ranking,
+        ranking=ranking,
         groups=groups,
         unmatched=[each.text for each in wanted if not any(map(each.matches, shown))],
     )
 
 
 def _item(
-    run: Run, arguments: dict[str, str], shown: set[str], drawn: Sequence[str], now_us: int
+    run: Run,
+    arguments: dict[str, str],
+    shown: dict[str, MetricInfo],
+    drawn: Sequence[str],
+    now_us: int,
 ) -> ComparedRun:
     row = run.row
     count = run.attempts[-1].number if run.attempts else 0
@@ -91,6 +103,7 @@ def _item(
                 run.curves[name],
                 is_resumable=row.terms.is_resumable,
                 with_points=name in drawn,
+                goal=shown[name].goal,
             )
             for name in names
             if name in shown
@@ -104,17 +117,60 @@ def _item(
     )
 
 
-def _metrics(runs: Sequence[Run], wanted: Sequence[Wanted]) -> list[MetricInfo]:
-    has_curve: dict[str, bool] = {}
-    for run in runs:
-        for name, curves in run.curves.items():
-            points = sum(each.curve.count for each in curves if each.curve.axis)
-            has_curve[name] = has_curve.get(name, False) or points > 1
+def _with_other_ranks(
+    run: Run, metrics: dict[str, RunMetric], notes: set[str]
+) -> dict[str, RunMetric]:
+    """Return the drawn metrics that several ranks of a gang report, with all their curves."""
+    found = {}
+    for name, ranks in run.other_ranks.items():
+        if name in metrics and metrics[name].curves:
+            if len(ranks) >= DRAWN_RANKS_MAX:
+                notes.add(f"only the first {DRAWN_RANKS_MAX} ranks come with their curves")
+            own = [each for rank in sorted(ranks)[: DRAWN_RANKS_MAX - 1] for each in ranks[rank]]
+            curves = [drawn_curve(each) for each in own if each.curve.axis]
+            found[name] = replace(metrics[name], other_ranks=curves)
+    return found
+
+
+def _metrics(
+    runs: Sequence[Run], wanted: Sequence[Wanted], scores: Scores, *, has_goal: bool
+) -> list[MetricInfo]:
+    """Return the metrics in the order in which people look for them."""
+    coverage = Counter(name for run in runs for name in run.curves)
+    with_curve = {name for run in runs for name in run.curves if _has_curve(run, name)}
+    scored = {each.metric for each in scores.of_runs if each}
+    # A score from a file of final results shows in the curve of the same metric.
+    for name in scored - with_curve:
+        twins = [each for each in with_curve if is_same_metric(each, name)]
+        if twins:
+            scored = scored - {name} | {min(twins, key=lambda each: (len(each), each))}
+    ranking = scores.ranking
+    goal = ranking.goal if ranking and (has_goal or ranking.is_stated) else None
+    reporting = sum(bool(run.curves) for run in runs)
+
+    def order(name: str) -> tuple[object, ...]:
+        is_rare = coverage[name] * 2 < reporting
+        return is_rare, name not in with_curve, importance(name)
+
+    names = sorted(coverage, key=order)
+    first = [name for name in names[:1] if name not in scored and goal_of(name)]
+    names.sort(key=lambda name: (name not in first, name not in scored))
     return [
-        MetricInfo(name=name, goal=goal_of(name), has_curve=has_curve[name])
-        for name in sorted(has_curve, key=importance)
+        MetricInfo(
+            name=name,
+            goal=(goal if name in scored else None) or goal_of(name),
+            has_curve=name in with_curve,
+            is_score=name in scored,
+        )
+        for name in names
         if not wanted or any(each.matches(name) for each in wanted)
     ]
+
+
+def _has_curve(run: Run, name: str) -> bool:
+    """A value that was reported twice at one step is no curve."""
+    curves = [each.curve for each in run.curves[name] if each.curve.axis]
+    return len(curves) > 1 or any(each.last[0] != each.first_step for each in curves)
 
 
 def as_csv(table: RunComparison) -> str:
@@ -137,7 +193,8 @@ def _group_rows(table: RunComparison) -> Iterator[Sequence[object]]:
 
 def _run_rows(table: RunComparison) -> Iterator[Sequence[object]]:
     titles = ["id", "run", "state", "finished", *table.arguments]
-    for metric in table.metrics:
+    metrics = sorted(table.metrics, key=lambda each: importance(each.name))
+    for metric in metrics:
         titles.append(f"last {metric.name}")
         if metric.goal:
             titles.append(f"best {metric.name}")
@@ -146,7 +203,7 @@ def _run_rows(table: RunComparison) -> Iterator[Sequence[object]]:
     for run in table.items:
         cells: list[object] = [run.id, run.name, run.state, "yes" if run.is_finished else "no"]
         cells += [run.arguments.get(name) for name in table.arguments]
-        for metric in table.metrics:
+        for metric in metrics:
             own = run.metrics.get(metric.name)
             cells.append(own and ("NaN" if own.last is None else own.last))
             if metric.goal:

@@ -101,7 +101,8 @@ class Collector:
         self._first_versions: dict[str, ImageId] = {}
         self._lacks_volume = False
         places = [*self._own_places(root, paths), *self._volume_places()]
-        self._reading = Reading([*places, *batch_outputs(job, root.upper)], job.owner)
+        places += batch_outputs(job, root.upper)
+        self._reading = Reading(places, job.owner, job.program.score)
         self._checkpoint = root.upper.with_name("results")
         self._progress = ProgressReader(job.program.command, job.owner)
         self._reading.on_text = self._progress.read_file
@@ -165,7 +166,7 @@ class Collector:
         """Store the results for the host's next report. Return why that has failed, if it has."""
         parts = self._host.saving
         results = msgspec.structs.replace(self._reading.results, read_from=list(self._read_from))
-        if not (results.curves or results.notes or self._saved.curves or self._saved.notes):
+        if results.is_empty and self._saved.is_empty:
             # A cloud instance does not know the lab's schema, so the leader checks its attempts.
             is_known = parts.store.all_hosts_know(NO_RESULTS_SCHEMA)
             if results.is_whole and is_known and not is_guest(self._row.host_id):

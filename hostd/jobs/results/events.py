@@ -9,14 +9,15 @@ import struct
 from collections.abc import Iterator
 from typing import Final
 
-from hostd.jobs.results.names import NAME_CHARS_MAX
+from hostd.jobs.results.axes import note_epoch
+from hostd.jobs.results.names import EPOCH, NAME_CHARS_MAX, counter_rank
 from hostd.jobs.results.series import SeriesSet
 
 RECORD_BYTES_MAX: Final = 128 << 10
 """A larger record holds a picture or a graph, and is passed over unread."""
 _HEADER = struct.Struct("<QI")
 _CHECKSUM_BYTES: Final = 4
-_EVENT_STEP, _EVENT_SUMMARY = 2, 5
+_EVENT_TIME, _EVENT_STEP, _EVENT_SUMMARY = 1, 2, 5
 _TAG, _SIMPLE_VALUE, _TENSOR, _METADATA = 1, 2, 8, 9
 _TENSOR_TYPE, _TENSOR_CONTENT = 1, 4
 _TENSOR_FORMATS: Final[dict[object, tuple[str, int]]] = {1: ("<f", 5), 2: ("<d", 6)}
@@ -60,8 +61,13 @@ def _read_record(into: SeriesSet, record: bytes, expected: bytes) -> None:
         return
     if checksum(record) != int.from_bytes(expected, "little"):
         raise UnreadableError("it is damaged")
+    time = event.get(_EVENT_TIME)
+    into.now_s = struct.unpack("<d", time)[0] if isinstance(time, bytes) and len(time) == 8 else 0
+    position = float(step - (1 << 64) if step >> 63 else step)
     for name, value in scalars:
-        into.add(name, "step", float(step - (1 << 64) if step >> 63 else step), value)
+        into.add(name, "step", position, value)
+        if counter_rank(name) == EPOCH:
+            note_epoch(into.epoch_ends, position, value)
 
 
 def _scalar(known: SeriesSet, value: dict[int, int | bytes]) -> Iterator[tuple[str, float]]:

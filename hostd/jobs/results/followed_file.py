@@ -79,7 +79,7 @@ class FollowedFile(msgspec.Struct):
     def skip_to(self, fd: int, offset: int) -> None:
         """Leave out all before an offset, except for the header of a table."""
         if self.kind == "csv" and not self.table.columns:
-            start = FollowedFile(self.name, self.kind)
+            start = FollowedFile(self.name, self.kind, SeriesSet(score=self.series.score))
             if piece := start.next_piece(fd, min(offset, PIECE_BYTES // 16), is_complete=False):
                 start.parse(piece)
             self.table = Table(columns=start.table.columns, delimiter=start.table.delimiter)

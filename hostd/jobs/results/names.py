@@ -8,6 +8,7 @@ from functools import lru_cache
 from typing import Final, Literal
 
 NAME_CHARS_MAX: Final = 120
+NUMBER: Final = r"[-+]?(?:(?:\d+(?:\.\d*)?|\.\d+)(?:[eE][-+]?\d+)?|(?i:nan|inf(?:inity)?))"
 _WORD = re.compile(r"mAP|m?IoU|mAcc|[A-Z]+(?![a-z])|[A-Z]?[a-z]+")
 _LOWER_IS_BETTER = re.compile(
     r"loss|\b(?:nll|ppl|perplexity|bpc|bpb|bpd|xent|r?mse|mae|mape|wer|cer|fid|lpips"
@@ -131,6 +132,40 @@ def is_record(name: str) -> bool:
 def is_same_metric(first: str, second: str) -> bool:
     """Return whether two names mean the same quantity on the same data."""
     return split_of(first) == split_of(second) and quantity_of(first) == quantity_of(second)
+
+
+def split_goal(given: str) -> tuple[str, Literal["min", "max"] | None]:
+    """Return the name and the direction of ``NAME``, ``NAME:min`` or ``NAME:max``."""
+    text, _, ending = given.rpartition(":")
+    if text and ending in ("min", "max"):
+        return text, "min" if ending == "min" else "max"
+    return given, None
+
+
+@lru_cache(4_096)
+def key_of(name: str) -> str:
+    """Return what the spellings ``eval/loss``, ``eval_loss`` and ``Eval Loss`` have in common."""
+    return "_".join(re.findall(r"[^\W_]+", name.lower()))
+
+
+@lru_cache(4_096)
+def distance_to_score(name: str, score: str) -> int | None:
+    """Return how well a name fits the one that ``--score`` states, with 0 for the best, or None.
+
+    It fits if it differs only in its spelling, or in the data or directory that stands before it.
+    """
+    name = _ADDED.sub("", name)
+    key = key_of(score)
+    if not key or not key_of(name).endswith(key):
+        return None
+    head, _, rest = key_of(name).partition("_")
+    fits = (
+        name == score,
+        key_of(name) == key,
+        rest == key and head in _SPLITS,
+        any(key_of(name[at + 1 :]) == key for at, each in enumerate(name) if each == "/"),
+    )
+    return fits.index(True) if any(fits) else None
 
 
 def with_split(split: str, name: str) -> str:

@@ -18,10 +18,11 @@ T = TypeVar("T")
 
 
 def parse_lines(
-    printed: PrintedLines, series: SeriesSet, texts: Sequence[str]
+    printed: PrintedLines, series: SeriesSet, lines: Sequence[tuple[str, float]]
 ) -> tuple[PrintedLines, SeriesSet]:
-    """Add the points of some lines of a log."""
-    for text in texts:
+    """Add the points of some lines of a log, each of which comes with its Unix time."""
+    for text, at_s in lines:
+        series.now_s = at_s
         printed.read(series, text)
     return printed, series
 

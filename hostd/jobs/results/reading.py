@@ -20,17 +20,20 @@ import msgspec
 
 from hostd.errors import Error
 from hostd.jobs.results.followed_file import PIECE_BYTES, FollowedFile
+from hostd.jobs.results.names import split_goal
 from hostd.jobs.results.parsing import parse_lines, parse_piece
 from hostd.jobs.results.places import Place
 from hostd.jobs.results.printed import PrintedLines
 from hostd.jobs.results.series import SERIES_MAX, Point, SeriesSet
 from hostd.jobs.results.step_runner import StepRunner
-from hostd.jobs.results.stored import FILES, LOG, Results, StoredCurve, curve_of
+from hostd.jobs.results.stored import FILES, LOG, Results, StoredCurve, curve_of, pack_points
+from hostd.jobs.results.unread import UnreadLine
 from hostd.model import LogLine
 from hostd.model.job_results import SourceKind
 from hostd.runtime.logs.logread import Cursor
 
 FILES_MAX: Final = 300
+UNREAD_MAX: Final = 400
 SEARCH_S: Final = 0.01
 READ_S: Final = 0.3
 LAST_SEARCH_S: Final = 0.2
@@ -69,7 +72,8 @@ class _State(msgspec.Struct):
 class Reading:
     """The reader of one attempt."""
 
-    def __init__(self, places: Sequence[Place], owner: str = "") -> None:
+    def __init__(self, places: Sequence[Place], owner: str = "", score: str = "") -> None:
+        self._score = split_goal(score)[0]
         self.steps = StepRunner(owner)
         self.places = places
         self.results = Results()
@@ -96,7 +100,8 @@ class Reading:
         started_s = self.steps.processor_s()
         state = self.state
         state.of_log.room = self._room()
-        texts = [line.text for line in lines if line.stream != "system"]
+        state.of_log.score = self._score
+        texts = [(line.text, line.at_us / 1e6) for line in lines if line.stream != "system"]
         # If the pool loses a step, the same lines come again. Their points must not count twice.
         while state.lines_read < len(texts):
             is_small = self.steps.has_allowance()
@@ -206,6 +211,7 @@ class Reading:
         if source.file.is_rewritten(fd):
             name = source.file.name
             source.file = FollowedFile(name, place.kind_of(name) or source.file.kind)
+        source.file.series.score = self._score
         if not source.file.offset and (inherited := place.inherited_bytes(os.fsdecode(key[1]), fd)):
             source.file.skip_to(fd, inherited)
 
@@ -219,20 +225,29 @@ class Reading:
 
     def _publish(self) -> None:
         curves = {}
+        shown = {}
+        unread: list[tuple[str, UnreadLine]] = []
         notes = self.state.notes | {(e.access, e.problem) for e in self.places if e.problem}
         for found, source, kind, access in self._sources():
             if found.is_cut:
                 notes.add((access, f"{source} has more metrics than hostd keeps"))
+            unread += [(access, line) for lines in found.unread_lines.values() for line in lines]
+            epoch_ends = pack_points(found.epoch_ends)
             for name, series in found.by_name.items():
                 known = self._curves.get((source, name))
                 if known is None or known[0] is not series.last:
                     known = (series.last, curve_of(name, series, source, kind, access))
                 curves[source, name] = known
+                shown[source, name] = msgspec.structs.replace(known[1], epoch_ends=epoch_ends)
         for each in self.state.files.values():
             if problem := each.file.problem or each.file.table.unclear:
                 notes.add((each.access, left_out(each.shown, problem)))
         self._curves = curves
-        self.results = Results([curves[key][1] for key in sorted(curves)], sorted(notes))
+        self.results = Results(
+            [shown[key] for key in sorted(shown)],
+            sorted(notes),
+            unread=unread[:UNREAD_MAX] if curves or self._score else [],
+        )
 
 
 def _skip_to_end(file: FollowedFile, fd: int, size_bytes: int) -> bool:

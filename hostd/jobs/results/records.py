@@ -9,13 +9,13 @@ from itertools import islice
 from typing import Final
 
 from hostd.jobs.results import names
+from hostd.jobs.results.names import NUMBER
 from hostd.jobs.results.rows import Rows
 from hostd.jobs.results.series import SeriesSet
 
 FIELDS_MAX: Final = 500
 DEPTH_MAX: Final = 4
 SPLIT_KEYS: Final = ("split", "phase", "mode", "stage", "set", "subset")
-NUMBER: Final = r"[-+]?(?:(?:\d+(?:\.\d*)?|\.\d+)(?:[eE][-+]?\d+)?|(?i:nan|inf(?:inity)?))"
 _NUMBER = re.compile(NUMBER)
 _RESULTS = re.compile(r"(?i)result|metric|eval|score|summary|final|report|best")
 _SETTINGS = re.compile(r"(?i)config|args|param|setting|option|cfg|vocab|token|trainer_state")
@@ -45,19 +45,24 @@ def _numbers(record: Mapping[str, object], prefix: str, depth: int) -> Iterator[
             yield from _numbers(value, f"{name}/", depth - 1)
 
 
-def add_record(rows: Rows, into: SeriesSet, record: Mapping[str, object], split: str = "") -> None:
-    """Add the points of one object, unless it looks like data, settings or a server's log."""
+def add_record(rows: Rows, into: SeriesSet, record: Mapping[str, object], split: str = "") -> bool:
+    """Add the points of one object. Return False if it looks like data, settings or a log."""
     row = numbers_of(record)
-    metrics = sum(names.goal_of(name) is not None for name in row)
-    if any(isinstance(record.get(key), float) for key in ("epochs", "num_epochs", "max_epochs")):
-        return
-    if names.finest_counter(row) is None:
-        if metrics * 2 < len(record) or "id" in record:
-            return
-    elif not metrics and len(row) < len(record):
-        return
+    if not _is_report(record, row, into):
+        return False
     named = " ".join(str(record[key]) for key in SPLIT_KEYS if key in record)
     rows.add(into, row, split=names.split_of(named) or split)
+    return True
+
+
+def _is_report(record: Mapping[str, object], row: dict[str, float], into: SeriesSet) -> bool:
+    has_score = any(map(into.is_surely_score, row))
+    if any(isinstance(record.get(key), float) for key in ("epochs", "num_epochs", "max_epochs")):
+        return has_score
+    metrics = sum(map(into.is_metric, row))
+    if names.finest_counter(row) is None:
+        return (has_score or metrics * 2 >= len(record)) and "id" not in record
+    return bool(metrics) or len(row) >= len(record)
 
 
 def holds_settings(file_name: str) -> bool:
@@ -77,12 +82,12 @@ def add_document(into: SeriesSet, file_name: str, document: object) -> None:
     numbers = numbers_of(document)
     if len(numbers) < FIELDS_MAX:  # A larger one is a vocabulary, or has a value per sample.
         for name, value in numbers.items():
-            is_result = _RESULTS.search(file_name) or names.goal_of(name)
+            is_result = _RESULTS.search(file_name) or into.is_metric(name)
             if is_result and names.counter_rank(name) is None:
                 into.add(name, "", 0, value)
     for name, history in document.items():
         is_name = name.isprintable() and len(name) <= names.NAME_CHARS_MAX
-        if isinstance(history, list) and is_name and names.goal_of(name):
+        if isinstance(history, list) and is_name and into.is_metric(name):
             for number, entry in enumerate(history, 1):
                 if isinstance(entry, float):
                     into.add(name, "entry", number, entry)

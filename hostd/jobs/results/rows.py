@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from hostd.jobs.results import names
+from hostd.jobs.results import axes, names
 from hostd.jobs.results.passes import Pass
 from hostd.jobs.results.series import SeriesSet
 
@@ -96,7 +96,7 @@ class Rows(msgspec.Struct):
     ) -> None:
         """Add a point for each number that is no counter."""
         row = self._row(numbers, split, layout)
-        metrics = [name for name in row.values if names.goal_of(name)]
+        metrics = [name for name in row.values if into.is_metric(name)]
         is_training = not all(map(names.is_evaluation, metrics))
         if metrics and row.axis == "step":
             is_other_loop = is_training and self._is_shorter_loop(row, metrics)
@@ -111,6 +111,9 @@ class Rows(msgspec.Struct):
                 position = self._add_point(into, row, name, value)
         if is_training:
             self._note_training(row, position)
+            has_both = row.axis == "step" and not self.prefix
+            if has_both and position is not None and row.epoch is not None:
+                axes.note_epoch(into.epoch_ends, position, row.epoch)
 
     def open_passes(self) -> list[Pass]:
         """Return the passes that neither training nor their result has followed."""

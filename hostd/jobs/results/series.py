@@ -12,7 +12,9 @@ from typing import Final
 
 import msgspec
 
-from hostd.jobs.results import names
+from hostd.jobs.results import names, unread
+from hostd.jobs.results.axes import Mark, Times
+from hostd.jobs.results.unread import UnreadLine
 
 BUCKETS_MAX: Final = 200
 SERIES_MAX: Final = 200
@@ -53,6 +55,7 @@ class Series(msgspec.Struct):
     """``StoredCurve`` explains these five."""
     trained: int = 0
     """``SeriesSet.trained`` at the last point."""
+    times: Times = msgspec.field(default_factory=Times)
 
     def add(self, step: float, value: float, *, corrects: bool = False) -> None:
         """Add a point. With ``corrects``, it replaces the last one if that has the same step."""
@@ -115,6 +118,35 @@ class SeriesSet(msgspec.Struct):
     is_cut: bool = False
     trained: int = 0
     """How many points were of training metrics."""
+    score: str = ""
+    """The name that the job's ``--score`` states."""
+    now_s: float = 0
+    """The Unix time of the line or record that is being read, or 0 if the source has none."""
+    epoch_ends: list[Mark] = []
+    """Steps with their epochs, if the source reports both."""
+    unread_lines: dict[str, list[UnreadLine]] = {}
+
+    def is_score(self, name: str) -> bool:
+        """Return whether a name is that of the stated score."""
+        return bool(self.score) and names.distance_to_score(name, self.score) is not None
+
+    def is_surely_score(self, name: str) -> bool:
+        """Return whether a name is the stated score, and no common word such as ``reward``.
+
+        Such a word also ends other names, and heads a column in tables of single samples.
+        """
+        return self.is_score(name) and not (name.isalpha() and names.goal_of(name))
+
+    def is_metric(self, name: str) -> bool:
+        """Return whether a name is that of a well-known metric, or of the stated score."""
+        return names.goal_of(name) is not None or self.is_score(name)
+
+    def note_unread(self, name: str, number: str, text: str) -> None:
+        """Remember a line that gave no point, if the name before its number is a metric's."""
+        has_room = len(self.unread_lines) < unread.NAMES_MAX or name in self.unread_lines
+        # All spellings of the score share its name here, so that it needs only one more place.
+        if self.is_metric(name) and (has_room or self.is_score(name)):
+            unread.remember(self.unread_lines, name if has_room else self.score, number, text)
 
     def add(
         self, name: str, axis: str, step: float, value: float, *, corrects: bool = False
@@ -130,7 +162,7 @@ class SeriesSet(msgspec.Struct):
             if is_same_step and series.trained == self.trained and not corrects:
                 series.repeats += 1
             series.add(step, value, corrects=corrects)
-        elif self.room > (0 if names.goal_of(name) else RESERVED):
+        elif self.room > (0 if self.is_metric(name) else RESERVED):
             self.room -= 1
             series = self.by_name[name] = Series(axis, (0, step, value), (0, step, value))
         else:
@@ -139,6 +171,8 @@ class SeriesSet(msgspec.Struct):
         if names.goal_of(name) and not names.is_evaluation(name):
             self.trained += 1
         series.trained = self.trained
+        if self.now_s:
+            series.times.note(series.last[0], step, self.now_s)
         if series.nan_step is None and not math.isfinite(value):
             series.nan_step = step
 

@@ -18,6 +18,7 @@ from hostd.fs import FileSystem, ImageStore, Tree
 from hostd.fs.tree import blob_file, directory, small_file
 from hostd.ids import ImageId
 from hostd.jobs.results.series import SERIES_MAX, Series
+from hostd.jobs.results.unread import UnreadLine
 from hostd.model import ImageConfig
 from hostd.model.job_results import SourceKind
 from hostd.store.files.attempt_results import NO_RESULTS
@@ -59,11 +60,14 @@ class StoredCurve(msgspec.Struct, frozen=True, kw_only=True):
     """Its points are means of the batches that were reported, and not the trainer's results."""
     repeats: int = 0
     """So many points follow the one before them with neither a new step nor training in between."""
+    times: bytes = b""
+    """Some of its steps with their Unix times, packed like the points."""
+    epoch_ends: bytes = b""
+    """Some steps of its source with their epochs, packed like the points."""
 
     def points(self) -> list[tuple[float, float]]:
         """Return the step and the value of each point."""
-        whole = len(self.packed) - len(self.packed) % _POINT.size
-        return list(_POINT.iter_unpack(self.packed[:whole]))
+        return unpack_points(self.packed)
 
 
 class Results(msgspec.Struct, frozen=True):
@@ -75,6 +79,13 @@ class Results(msgspec.Struct, frozen=True):
     read_from: list[str] = []
     """``LOG`` and ``FILES`` if the host has read these to their end, and the names of the saved
     data that was read afterwards (``control/results/rereading.py``)."""
+    unread: list[tuple[str, UnreadLine]] = []
+    """Lines that name a metric and gave no point, each after the ``access`` of its source."""
+
+    @property
+    def is_empty(self) -> bool:
+        """Whether there is nothing to show."""
+        return not (self.curves or self.notes or self.unread)
 
     @property
     def is_whole(self) -> bool:
@@ -85,6 +96,11 @@ class Results(msgspec.Struct, frozen=True):
 def pack_points(points: Iterable[tuple[float, float]]) -> bytes:
     """Return steps and values as ``StoredCurve.packed`` has them."""
     return b"".join(_POINT.pack(*each) for each in points)
+
+
+def unpack_points(packed: bytes) -> list[tuple[float, float]]:
+    """Return the pairs that ``pack_points`` was given."""
+    return list(_POINT.iter_unpack(packed[: len(packed) - len(packed) % _POINT.size]))
 
 
 def curve_of(name: str, series: Series, source: str, kind: SourceKind, access: str) -> StoredCurve:
@@ -109,6 +125,7 @@ def curve_of(name: str, series: Series, source: str, kind: SourceKind, access: s
         is_partial=series.is_partial,
         is_estimate=series.is_estimate,
         repeats=series.repeats,
+        times=pack_points(series.times.marks),
     )
 
 

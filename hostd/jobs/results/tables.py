@@ -14,7 +14,8 @@ import msgspec
 
 from hostd.jobs.results import names
 from hostd.jobs.results.events import UnreadableError
-from hostd.jobs.results.records import FIELDS_MAX, NUMBER, SPLIT_KEYS
+from hostd.jobs.results.names import NUMBER
+from hostd.jobs.results.records import FIELDS_MAX, SPLIT_KEYS
 from hostd.jobs.results.rows import Rows
 from hostd.jobs.results.series import SeriesSet
 
@@ -39,7 +40,7 @@ class Table(msgspec.Struct):
         if not line.strip():
             return
         if not self.columns:
-            self._read_header(line)
+            self._read_header(into, line)
             return
         cells = _cells(line, self.delimiter)
         if cells == self.columns or not any(cells) or line.startswith("#"):
@@ -76,15 +77,16 @@ class Table(msgspec.Struct):
                 self.unclear = self.unclear or f"{cell[:40]!r} in column {name} is no clear number"
         return row
 
-    def _read_header(self, line: str) -> None:
+    def _read_header(self, into: SeriesSet, line: str) -> None:
         delimiter = max(",;\t|", key=lambda each: len(_cells(line, each)))
         columns = [each[: names.NAME_CHARS_MAX] for each in _cells(line.lstrip("# "), delimiter)]
         titles = list(filter(None, columns))
-        metrics = sum(names.goal_of(each) is not None for each in titles)
+        metrics = sum(map(into.is_metric, titles))
         if len(titles) == 1:
             is_header = bool(metrics) and " " not in titles[0]
         else:
             is_header = bool(names.finest_counter(titles)) or metrics * 2 > len(titles)
+            is_header |= any(map(into.is_surely_score, titles)) and "id" not in titles
         if is_header and len(columns) <= FIELDS_MAX:
             if len(set(titles)) < len(titles):
                 raise UnreadableError("two of its columns have the same name")

@@ -218,6 +218,7 @@ class CallDetails(TypedDict):
     owner: str
     origin: str
     app: str
+    is_request: bool
     callback: CallbackInfo | None
     attempts: list[AttemptInfo]
 
@@ -242,6 +243,7 @@ class CallInfo(TypedDict):
     owner: str
     origin: str
     app: str
+    is_request: bool
 
 class CallInputs(TypedDict):
     id: str
@@ -933,6 +935,7 @@ class JobDetails(TypedDict):
     network: Literal["host", "own"]
     rdma: bool
     is_warm: bool
+    stated_score: str
     values: dict[str, str]
     allow_submit: bool
     is_shared_by_name: bool
@@ -1193,11 +1196,14 @@ class MetricCurve(TypedDict):
     count: int
     steps: list[float]
     values: list[float]
+    rank: int | None
+    other_axes: dict[str, list[float]]
 
 class MetricInfo(TypedDict):
     name: str
     goal: Literal["max", "min"] | None
     has_curve: bool
+    is_score: bool
 
 class MetricsHistory(TypedDict):
     at_us: list[int]
@@ -1429,6 +1435,7 @@ class Ranking(TypedDict):
     goal: Literal["max", "min"]
     text: str
     warnings: list[str]
+    is_stated: bool
 
 class ReconnectOutcome(TypedDict):
     id: str
@@ -1481,6 +1488,8 @@ class RunMetric(TypedDict):
     best: float | None
     best_step: float | None
     curves: list[MetricCurve]
+    rank: int | None
+    other_ranks: list[MetricCurve]
 
 class RunScore(TypedDict):
     metric: str

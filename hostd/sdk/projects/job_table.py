@@ -20,7 +20,7 @@ OF_IMAGES = (*KEYS, "image")
 ALLOWED = (
     *OF_IMAGES,
     *("cpu", "memory", "gpus", "gpu-memory", "nodes", "spread", "ends-with", "time", "grace"),
-    *("signal", "retries", "resumable", "resume-args", "warm", "gitignore", "env"),
+    *("signal", "retries", "resumable", "resume-args", "warm", "score", "gitignore", "env"),
 )
 """An option that is added to jobs is refused here until somebody lists it."""
 

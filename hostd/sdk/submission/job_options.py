@@ -660,6 +660,12 @@ OPTIONS = (
         from_keyword=_sweep_texts,
     ),
     Option(
+        "score",
+        "NAME[:min|max]",
+        help="Rank the runs by the metric of this name, wherever they print or write it.",
+        read=partial(_not_empty, "--score"),
+    ),
+    Option(
         "dependency",
         "KIND:ID",
         help="Start only after other jobs, for example afterok:ID.",

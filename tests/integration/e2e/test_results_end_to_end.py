@@ -284,3 +284,24 @@ def test_jobs_comes_back_after_the_file_server_has_died_with_the_daemon(lab, des
     lab.host.start()
     wait_in(desk, "-e /jobs/rates/0/weights")
     assert "Read-only" in desk.run("touch /jobs/new").stderr
+
+
+def test_a_project_states_the_score_of_its_sweep(lab, tmp_path):
+    owner = User(lab.host, "ada", tmp_path / "project")
+    table = '[tool.hostd-job]\nproject = false\nscore = "energy:min"\n'
+    (owner.directory / "pyproject.toml").write_text(table)
+    (owner.directory / "run.sh").write_text('echo "epoch 1 val_acc 0.$1"; echo "final energy: $1"')
+    owner.finish("--name", "fold", "--each", "e=30,12", "run.sh", "{e}")
+    compared = owner.json("job", "compare", "fold")
+    owner.client.close()
+    assert [(run["rank"], run["score"]["value"]) for run in compared["items"]] == [(2, 30), (1, 12)]
+    assert (compared["ranking"]["metric"], compared["ranking"]["warnings"]) == ("energy", [])
+
+
+@pytest.mark.parametrize(
+    ("score", "error"), [("energy", "energy:min or energy:max"), ("a,b:max", "name of a metric")]
+)
+def test_a_score_that_cannot_rank_is_refused(lab, score, error):
+    done = lab.host.hostctl("submit", "--no-files", "--score", score, "true")
+    assert done.returncode != 0
+    assert error in done.stderr

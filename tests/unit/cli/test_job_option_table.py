@@ -46,6 +46,7 @@ EXAMPLES: dict[str, tuple[str | None, object]] = {
     "resume-args": ("--resume", ["--resume"]),
     "array": ("0-9", "0-9"),
     "each": ("lr=0.1,0.01", {"lr": [0.1, 0.01]}),
+    "score": ("energy:min", "energy:min"),
     "dependency": ("singleton", "singleton"),
     "input": ("prepare:/data", {"/data": Job("prepare")}),
     "schedule": ("@daily", "0 0 * * * UTC"),

@@ -35,7 +35,7 @@ def collector(tmp_path, logs, monkeypatch):
     (tmp_path / "upper/work").mkdir(parents=True)
     return Collector(
         HostResults(Mock(secure=AsyncMock()), logs, None),
-        SimpleNamespace(program=SimpleNamespace(mounts=(), command=()), owner=""),
+        SimpleNamespace(program=SimpleNamespace(mounts=(), score="", command=()), owner=""),
         SimpleNamespace(container_id=CONTAINER, host_id="h-1"),
         SimpleNamespace(upper=tmp_path / "upper", images=()),
         SimpleNamespace(directory="/work", output="/output", home="", dropped=()),
