@@ -9,7 +9,9 @@ import { clock, moment } from "./fmt.js";
  */
 
 const HEIGHT = 170;
-const NAMED_MAX = 3;
+/** Up to so many lines are named beside the title, and more in a legend below the plot. */
+const NAMED_MAX = 2;
+const LEGEND_MAX = 12;
 const POINTED_MAX = 5;
 /** Between two times on the axis, in seconds. */
 const STEPS_S = [1, 2, 5, 10, 15, 30, 60, 120, 300, 600, 1_200, 1_800, 3_600, 7_200, 14_400, 21_600, 43_200, 86_400, 172_800, 604_800, 2_592_000];
@@ -76,9 +78,9 @@ function Readout({ plot, lines, format }) {
   </div>` : null;
 }
 
-/** @param {{title: string, at: number[], lines: Line[], format: (value: number) => string, top?: number, steps?: string, note?: string, isLog?: boolean, height?: number, children?: any}} props
+/** @param {{title: string, badge?: string, at: number[], lines: Line[], format: (value: number) => string, top?: number, steps?: string, note?: string, isLog?: boolean, height?: number, children?: any}} props
  * at: microseconds since the epoch, unless `steps` names what it counts; top: the axis reaches at least so far */
-export function Chart({ title, at, lines, format, top = 1, steps, note, isLog = false, height = HEIGHT, children }) {
+export function Chart({ title, badge, at, lines, format, top = 1, steps, note, isLog = false, height = HEIGHT, children }) {
   const place = useRef(/** @type {HTMLElement | null} */ (null));
   const plot = useRef(/** @type {any} */ (null));
   const theme = useTheme();
@@ -93,7 +95,7 @@ export function Chart({ title, at, lines, format, top = 1, steps, note, isLog = 
       if (gone) return;
       const times = (/** @type {any} */ _, /** @type {number[]} */ ticks) => ticks.map((s) => (ticks[ticks.length - 1] - ticks[0] > 86_400 ? moment(s * 1e6).slice(5, 16) : clock(s * 1e6)));
       const axis = { stroke: colorOf(frame, "--muted"), grid: { stroke: colorOf(frame, "--line"), width: 1 }, ticks: { show: false }, font: "12px system-ui" };
-      const series = lines.map((line) => ({ label: line.name, stroke: colorOf(frame, line.color), fill: colorOf(frame, line.color).replace(/^rgb\((.*)\)$/, "rgba($1, 0.1)"), width: 1.5, points: { show: (/** @type {any} */ made) => made.data[0].length < 2 }, value: (/** @type {any} */ _, /** @type {number | null} */ value) => (value == null ? "–" : format(value)) }));
+      const series = lines.map((line) => ({ label: line.name, stroke: colorOf(frame, line.color), fill: lines.length > NAMED_MAX ? undefined : colorOf(frame, line.color).replace(/^rgb\((.*)\)$/, "rgba($1, 0.1)"), width: 1.5, points: { show: (/** @type {any} */ made) => made.data[0].length < 2 }, value: (/** @type {any} */ _, /** @type {number | null} */ value) => (value == null ? "–" : format(value)) }));
       const options = {
         width: frame.clientWidth, height, series: [{}, ...series], legend: { show: false }, cursor: { y: false },
         axes: [{ ...axis, values: times, space: 80, size: 30, incrs: STEPS_S }, { ...axis, size: 48, values: (/** @type {any} */ _, /** @type {number[]} */ ticks) => ticks.map(format) }],
@@ -107,13 +109,15 @@ export function Chart({ title, at, lines, format, top = 1, steps, note, isLog = 
   }, [theme, isLog, height, lines.map((line) => `${line.color} ${line.isDashed}`).join()]);
   useEffect(() => plot.current?.setData(data.current), [at.at(-1), at.length, steps && at]);
   const words = (/** @type {Line} */ line) => `${line.name} ${line.figure ?? format(line.values.at(-1) ?? 0)}`;
-  const named = lines.length > NAMED_MAX ? [] : lines;
+  const entries = lines.slice(0, LEGEND_MAX).map((line) => html`<span><i style=${{ background: `var(${line.color})` }}></i>${words(line)}</span>`);
+  const hasLegend = lines.length > NAMED_MAX;
   return html`<figure class=${height > HEIGHT ? "chart panel large" : "chart panel"}>
-    <figcaption><strong>${title}</strong> ${named.map((line) => html`<span><i style=${{ background: `var(${line.color})` }}></i>${words(line)}</span>`)}</figcaption>
+    <figcaption><strong>${title}</strong> ${badge ? html`<small class="badge">${badge}</small>` : null}${hasLegend ? null : html`<span class="named">${entries}</span>`}</figcaption>
     <div class="plot">
       <div ref=${place} role="img" aria-label=${`${title}: ${lines.map(words).join(", ")}`}></div>
       ${pointer && plot.current ? html`<${Readout} plot=${plot.current} lines=${lines} format=${format} />` : null}
     </div>
+    ${hasLegend ? html`<div class="legend">${entries}${lines.length > LEGEND_MAX ? html`<span>and ${lines.length - LEGEND_MAX} more</span>` : null}</div>` : null}
     ${children}
     ${note ? html`<small class="muted whole">${note}</small>` : null}
   </figure>`;

@@ -1,6 +1,5 @@
 // A job, or one task of an array: its results first, then its log, resources, attempts, tasks and files.
 import { html, useRef } from "../vendor/preact.js";
-import { Chart } from "../lib/chart.js";
 import { Warnings } from "../lib/conflicts.js";
 import { Diagnosis } from "../lib/diagnosis.js";
 import { Preview } from "../lib/files.js";
@@ -16,6 +15,7 @@ import { query, setQuery } from "../lib/router.js";
 import { List, Table } from "../lib/table.js";
 import { TensorBoard } from "../lib/tensorboard.js";
 import { expiryOf, JobResults, ResultActions } from "./results/of_job.js";
+import { Resources } from "./results/resources.js";
 
 const FILES_MAX = 2_000;
 const TASK_LINKS_MAX = 200;
@@ -33,7 +33,7 @@ export default function Job({ id }) {
   const run = useRef({ number: 0, hasEnded: false });
   if (job) run.current = { number: run.current.number + Number(run.current.hasEnded && !job.ended_at_us), hasEnded: !!job.ended_at_us };
   const commands = /** @type {Record<string, string>} */ ({ log: `hostctl logs -f ${id}`, diagnosis: `hostctl explain --stacks ${id}`, files: `hostctl job get ${id} --to .` });
-  const parts = /** @type {Record<string, any>} */ ({ curves: Curves, diagnosis: Diagnosis, attempts: Attempts, tasks: Tasks, files: Files, about: About });
+  const parts = /** @type {Record<string, any>} */ ({ curves: Resources, diagnosis: Diagnosis, attempts: Attempts, tasks: Tasks, files: Files, about: About });
   return html`<${Page} title=${job ? (index ? `${job.name}, task ${index}` : job.name) : id} badge=${job && html`<${State} state=${stateOfJob(job)} />`} crumbs=${[["Queue", "/queue"], ...(index ? [[job.name, `/jobs/${whole}?tab=tasks`]] : [])]}
     actions=${job && html`<${ResultActions} job=${job} record=${record} /><${TensorBoard} job=${job} /><${ChangeJob} key=${job.id} job=${job} /><${JobActions} job=${job} />`} command=${commands[tab] ?? `hostctl job show ${id}`}>
     <${Loaded} of=${shown}>${() => html`
@@ -78,39 +78,6 @@ function About({ job }) {
   ["Volumes", record?.volumes.map((/** @type {any} */ each) => `${each.name} in version ${each.version}`).join(", ")],
   ["Changes", record?.changes.flatMap((/** @type {any} */ each) => each.what).join("; ")], ["Kept", record?.is_kept ? "until its owner lets it expire" : ""],
 ]} /><h2>Command</h2><pre class="text whole">${commandLine(job.command)}</pre>`;
-}
-
-/** @param {any} attempt */
-const nameOf = (attempt) => (attempt.index == null ? `attempt ${attempt.number}` : `task ${attempt.index}, attempt ${attempt.number}`) + (attempt.rank == null ? "" : `, rank ${attempt.rank}`);
-
-/** @param {{job: any}} props */
-function Curves({ job }) {
-  const shown = useResource(`/jobs/${job.id}/curves`, job.ended_at_us ? "state" : "metrics");
-  return html`<${Loaded} of=${shown}>${(/** @type {any} */ { items }) => {
-    const one = items.find((/** @type {any} */ each) => each.container_id === query("attempt")) ?? items.at(-1);
-    if (!one) return html`<${Empty} title="No measurements">A job is measured every two seconds while it runs. Attempts has the CPU time and the most memory of shorter ones.<//>`;
-    return html`${items.length > 1 ? html`<div class="toolbar"><select aria-label="Attempt" onChange=${(/** @type {any} */ e) => setQuery({ attempt: e.target.value })}>
-        ${items.map((/** @type {any} */ each) => html`<option value=${each.container_id} selected=${each === one}>${nameOf(each)}</option>`)}</select></div>` : null}
-      <div class="charts" key=${one.container_id}>
-        <${Busy} title="CPU" at=${one.at_us} values=${one.cpu} unit=" cores" top=${job.cpu} color="--phase-start" /><${Memory} title="Memory" at=${one.at_us} values=${one.memory_bytes} />
-        ${one.gpu_pct.some((/** @type {any} */ value) => value != null) ? html`<${Busy} title="GPU" at=${one.at_us} values=${one.gpu_pct} unit=" %" top=${100} color="--phase-run" /><${Memory} title="GPU memory" at=${one.at_us} values=${one.gpu_memory_bytes} />`
-          : job.gpu.length ? html`<p class="muted">The driver did not tell how busy its GPUs were.</p>` : null}
-      </div>`;
-  }}<//>`;
-}
-
-/** @param {{title: string, at: number[], values: number[], unit: string, top: number, color: string}} props */
-function Busy({ title, at, values, unit, top, color }) {
-  const known = values.filter((value) => value != null);
-  const mean = known.reduce((sum, value) => sum + value, 0) / known.length;
-  return html`<${Chart} title=${title} at=${at} top=${top} format=${digits} lines=${[{ name: "mean", values, color, figure: `${digits(mean)}${unit}` }]} />`;
-}
-
-/** @param {{title: string, at: number[], values: number[]}} props */
-function Memory({ title, at, values }) {
-  const most = Math.max(...values);
-  const [unit, size] = most >= 2 ** 31 ? ["GiB", 2 ** 30] : ["MiB", 2 ** 20];
-  return html`<${Chart} key=${unit} title=${`${title}, ${unit}`} at=${at} format=${digits} lines=${[{ name: "at most", values: values.map((value) => value && value / size), color: "--phase-code", figure: bytes(most) }]} />`;
 }
 
 /** @param {{job: any}} props */

@@ -67,8 +67,8 @@ function Attention() {
     ...problems.map((each) => ["bad", `/apps/${each.app_id}`, each.function, each.text]),
     ...hosts.filter((/** @type {any} */ host) => !host.is_connected).map((/** @type {any} */ host) => ["bad", `/hosts/${host.id}`, host.name, "cannot be reached"]),
     ...hosts.filter((/** @type {any} */ { usage }) => usage && usage.disk_free_bytes < (1 - DISK_FULL) * usage.disk_bytes).map((/** @type {any} */ host) => ["wait", `/hosts/${host.id}?tab=store`, host.name, `has ${bytes(host.usage.disk_free_bytes)} of disk left`]),
-    // One host alone cannot be safe: that is a first step, no news.
-    ...checks.filter((/** @type {any} */ check) => check.status === "fail" || check.id === "condition" || (check.status === "warn" && hosts.length > 1)).map((/** @type {any} */ check) => [check.status === "fail" ? "bad" : "wait", `/admin?tab=${(!refusal("admin") && TAB_OF_CHECK.get(check.id)) || "members"}`, "The cluster", check.id === "condition" ? `reports that ${check.found}` : `${check.id}: ${check.found}`]),
+    // One host alone cannot be safe: that is a first step, no news. A member can do nothing about a warning.
+    ...checks.filter((/** @type {any} */ check) => check.status === "fail" || check.id === "condition" || (check.status === "warn" && hosts.length > 1 && !refusal("operator"))).map((/** @type {any} */ check) => [check.status === "fail" ? "bad" : "wait", `/admin?tab=${(!refusal("admin") && TAB_OF_CHECK.get(check.id)) || "members"}`, "The cluster", check.id === "condition" ? `reports that ${check.found}` : `${check.id}: ${check.found}`]),
     // A job that fails is its owner's business, and stands under "My work".
     ...failures(calls.filter((/** @type {any} */ call) => !isTold(call) && !isJob(call.id, call.function_id))),
   ];

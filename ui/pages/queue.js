@@ -1,6 +1,6 @@
 // The lab's queue: jobs that run, jobs that wait in their order, and the other work that waits.
 import { html } from "../vendor/preact.js";
-import { digits } from "../lib/fmt.js";
+import { count, digits } from "../lib/fmt.js";
 import { commandLine, coresOf, gpusOf, JobActions, span, startOf, stateOfJob, tasksOf } from "../lib/jobs.js";
 import { useResource } from "../lib/live.js";
 import { NewJob } from "../lib/new_job.js";
@@ -16,13 +16,16 @@ const [SHOWN, SHOWN_MORE] = [200, 1_000];
 /** A cell of two lines; what is cut can be read under the pointer. @param {any} first @param {any} second @param {string} [title] */
 const lines = (first, second, title) => html`<div class="two" title=${title}><div>${first}</div>${second ? html`<small>${second}</small>` : null}</div>`;
 
+/** These reasons say no more than the state of an ended job. */
+const REPEATS_STATE = /^(ended with exit status 0|was cancelled|succeeded in all [\d,]+ tasks)$/;
+
 /** @param {any} job */
 function why(job) {
-  // What it needs has a column of its own.
-  const first = job.remark || job.reason;
+  // What it needs has a column of its own, and so has the state.
+  const first = REPEATS_STATE.test(job.reason) ? "" : job.remark || job.reason;
   const start = startOf(job.start);
-  const second = [progressOf(job.progress), ...(job.warnings ?? []), start && `starts ${start}`, job.array && tasksOf(job)].filter(Boolean).join("; ");
-  return lines(first, second, [job.reason, second, job.start?.cause].filter(Boolean).join("\n"));
+  const second = [progressOf(job.progress), ...(job.warnings ?? []), start && `starts ${start}`, job.array && (job.state === "succeeded" ? count(job.tasks.succeeded, "task") : tasksOf(job))].filter(Boolean).join("; ");
+  return lines(first || second, first && second, [job.reason, second, job.start?.cause].filter(Boolean).join("\n"));
 }
 
 /** @param {any} job */

@@ -7,6 +7,7 @@ import pytest
 from playwright.sync_api import expect
 
 from tests.browser import act, violations
+from tests.cluster.lab import wait_for
 from tests.daemon_process import ROOT, DaemonProcess, shared_data_dir
 from tests.support.sweep import run_sweep
 
@@ -45,7 +46,7 @@ def test_a_chart_shows_the_value_under_the_pointer_in_each_view(tab, host):
     run = host.client().request("GET", "/api/v1/jobs/rates_1/results?curves=2")["items"][0]
     first = f"{run['metrics']['loss']['curves'][0]['values'][0]:.4g}"
     page = tab().open("/jobs/rates")
-    chart = page.locator(".results figure").first
+    chart = page.locator(".results figure", has_text="loss")
     page.get_by_role("button", name="Hide all curves").click()
     page.get_by_label("Draw rates_1").check()
     chart.get_by_role("button", name="Log scale").click()
@@ -123,3 +124,91 @@ def test_a_schedule_offers_a_run_in_place_of_a_release(tab, host):
     page.get_by_role("button", name="Run now").click()
     expect(page.get_by_text("A run of yearly is due")).to_be_visible()
     act(page, "Cancel")
+
+
+TRAINER = """
+for epoch in 1 2 3; do
+    for step in 50 100; do echo "epoch $epoch [$step/100] loss 0.$((9 - epoch))${RANK:-}"; done
+    [ "${RANK:-0}" = 1 ] || echo "epoch $epoch eval_accuracy 0.$epoch eval_loss 0.$((5 - epoch))"
+done
+echo "epoch 3 train_loss 0.7"; echo "epoch 3 train_loss 0.7"
+echo '{"eval_accuracy": 0.3}' >results.json
+"""
+
+
+def run_trainer(host, directory, name, *options):
+    (directory / "run.sh").write_text(TRAINER)
+    words = ("--wait", "--cpu", "0.1", "--name", name, *options)
+    done = host.hostctl("submit", *words, cwd=directory)
+    assert done.returncode == 0, done.stderr
+
+
+def test_a_run_leads_with_its_scores_curve_on_the_chosen_axis(tab, host, tmp_path):
+    run_trainer(host, tmp_path, "one", "run.sh")
+    page = tab().open("/jobs/one")
+    expect(page.locator("figcaption strong")).to_have_text(["eval_accuracy", "loss", "eval_loss"])
+    notes = page.locator(".results figure > small")
+    expect(notes).to_contain_text(["by epoch", "by step", "by epoch"])
+    for button, note in (("Step", "by step"), ("Epoch", "by epoch"), ("Time", "by seconds")):
+        page.get_by_role("group", name="Horizontal axis").get_by_role("button", name=button).click()
+        expect(notes).to_contain_text([note] * 3)
+
+
+def test_a_gang_has_all_its_ranks_in_each_chart(tab, host, tmp_path):
+    # Resources are measured every few seconds, so the job runs until both ranks have been.
+    (tmp_path / "run.sh").write_text(TRAINER + "sleep 600")
+    host.hostctl("submit", "--cpu", "0.1", "--name", "pair", "--nodes", "2", "run.sh", cwd=tmp_path)
+    path = f"/api/v1/jobs/{host.client().request('GET', '/api/v1/jobs/pair')['id']}/curves"
+    wait_for("both ranks", lambda: len(host.client().request("GET", path)["items"]) == 2)
+    page = tab().open("/jobs/pair?tab=curves")
+    loss = page.locator(".results figcaption").nth(1)
+    expect(loss).to_contain_text(re.compile(r"rank 0: 0.6\s*rank 1: 0.61"))
+    expect(page.locator(".ranking")).to_contain_text("of rank 0")
+    for resource in page.locator("main > .charts figcaption").all():
+        expect(resource).to_contain_text(re.compile("rank 0.*rank 1"))
+    expect(page.locator("main > .charts figcaption")).to_have_count(2)
+    assert "those of rank 0" in host.hostctl("job", "compare", "pair").stderr
+    host.hostctl("-y", "job", "cancel", "pair")
+
+
+def test_five_runs_have_a_legend_and_their_tie_has_no_bold_winner(tab, host, tmp_path):
+    run_trainer(host, tmp_path, "five", "--each", "a=1,2,3,4,5", "run.sh", "{a}")
+    results = tab().open("/jobs/five").get_by_role("region", name="Results")
+    legend = results.locator(".legend").first.locator("span")
+    expect(legend).to_have_text([f"a={number}: 0.3" for number in range(1, 6)])
+    expect(results).to_contain_text("tie with a score of 0.3")
+    expect(results.locator("td strong")).to_have_count(0)
+
+
+def test_arguments_that_most_runs_lack_share_a_column(tab, host, tmp_path):
+    for name in ("wd", "depth", "heads"):
+        run_trainer(host, tmp_path, name, "run.sh", f"--{name}", "2")
+    page = tab().open("/compare?jobs=wd,depth,heads")
+    expect(page.locator("th").nth(2)).to_have_text("Arguments")
+    expect(page.locator("th").nth(3)).to_have_text("last loss")
+
+
+def test_the_queue_does_not_explain_a_success_by_its_state(tab):
+    row = tab().open("/queue?all=1").locator("tr", has_text="rates")
+    expect(row.locator("td.grow")).to_have_text("4 tasks")
+
+
+@pytest.mark.parametrize(("role", "count"), [("user", 0), ("admin", 1)])
+def test_only_those_who_run_the_lab_see_its_warnings(tab, role, count):
+    def two_hosts(route):
+        hosts = route.fetch().json()
+        hosts["items"].append(hosts["items"][0] | {"id": "ho-2", "name": "second"})
+        route.fulfill(json=hosts)
+
+    checks = [
+        {"id": "safety", "status": "warn", "found": "no voter may die"},
+        {"id": "content", "status": "fail", "found": "a file is lost"},
+    ]
+    page = tab(role=role).page
+    page.route("**/api/v1/hosts", two_hosts)
+    page.route("**/api/v1/cluster/check", lambda route: route.fulfill(json={"items": checks}))
+    page.reload()
+    expect(page.get_by_text("of 2 hosts up")).to_be_visible()
+    expect(page.get_by_label("Needs attention")).to_contain_text("a file is lost")
+    expect(page.get_by_text("no voter may die")).to_have_count(count)
+    page.unroute_all(behavior="ignoreErrors")

@@ -12,7 +12,7 @@ const LARGE = 0.65;
 /**
  * @param {{
  *   title: string, steps: string, note: string, format: (value: number) => string,
- *   lines: {curve: Points, name: string, color: string}[],
+ *   badge: string, lines: {curve: Points, name: string, color: string}[],
  * }} props
  */
 export function MetricChart({ lines, note, ...chart }) {

@@ -9,7 +9,7 @@ import { commandLine, tellNotes } from "../../lib/jobs.js";
 import { notOpen, notYours, whose } from "../../lib/owners.js";
 import { Runs, useResults } from "./runs.js";
 
-const CHARTS = 2;
+const CHARTS = 3;
 const PICTURES = 6;
 const PICTURE = /\.(png|jpe?g|gif|webp)$/i;
 /** Listing a job's files is costly, and they are saved only now and then. */

@@ -10,6 +10,8 @@ import { colorAt, Curves, number } from "./curves.js";
 
 const METRICS_IN_TABLE = 3;
 const METRICS_MAX = 12;
+/** So many arguments stand before the metrics, and the others after them. */
+const ARGUMENTS_FIRST = 3;
 const WARNINGS_SHOWN = 5;
 const METHODS = { best: "best", mean: "recent mean of", last: "last" };
 
@@ -21,17 +23,22 @@ const METHODS = { best: "best", mean: "recent mean of", last: "last" };
  * }} Shown hidden: the runs whose curves are not drawn
  */
 
-/** @type {Column} */
-const SCORE = {
-  name: "Score",
-  right: true,
-  by: (run) => run.score?.value ?? NaN,
-  of({ score, rank }) {
-    if (!score) return "–";
-    const title = `the ${METHODS[score.method]} ${score.metric}, from ${score.source}`;
-    return html`<${rank === 1 ? "strong" : "span"} title=${title}>${number(score.value)}<//>`;
-  },
-};
+/** The best score is bold, unless runs tie. @param {api.ComparedRun[]} runs @returns {Column} */
+function scoreColumn(runs) {
+  const [first, second] = [1, 2].map((rank) => runs.find((run) => run.rank === rank)?.score);
+  const isTie = first && second && number(first.value) === number(second.value);
+  return {
+    name: "Score",
+    right: true,
+    by: (run) => run.score?.value ?? NaN,
+    of({ score, rank }) {
+      if (!score) return "–";
+      const title = `the ${METHODS[score.method]} ${score.metric}, from ${score.source}`;
+      const tag = rank === 1 && !isTie ? "strong" : "span";
+      return html`<${tag} title=${title}>${number(score.value)}<//>`;
+    },
+  };
+}
 
 /** Return the address of the jobs' table. @param {string[]} jobs @param {string} [ending] */
 export function resultsPath([first, ...others], ending = "") {
@@ -72,8 +79,8 @@ export function Runs({ table }) {
       ${warnings.slice(0, WARNINGS_SHOWN).map((text) => html`<p class="whole">${text}</p>`)}
       ${more > 0 && html`<p class="muted">hostctl job compare lists ${more} more.</p>`}
     </div>`}
-    <${Curves} table=${table} hidden=${hidden} />
     <${Ranking} table=${table} />
+    <${Curves} table=${table} hidden=${hidden} />
     <${Choices} table=${table} hidden=${hidden} setHidden=${setHidden} />
     ${!!table.groups?.length && html`<${Groups} table=${table} />`}
     <${isOne ? Values : RunTable} table=${table} hidden=${hidden} setHidden=${setHidden} />
@@ -84,14 +91,17 @@ export function Runs({ table }) {
 /** Say what the score is, and why it may mislead. @param {{table: api.RunComparison}} props */
 function Ranking({ table: { ranking, items } }) {
   if (!ranking) return null;
-  const { score } = items[0];
-  if (items.length === 1 && !score) return null;
+  const { score, metrics } = items[0];
+  const isOne = items.length === 1;
+  if (isOne && !score && !ranking.is_stated) return null;
+  const rank = score && metrics[score.metric]?.rank;
   return html`<div class="ranking">
-    <p class="whole">${items.length === 1 && score
-      ? html`Score: <strong>${number(score.value)}</strong>, the ${METHODS[score.method]}
-          ${" "}${score.metric}, from ${score.source}.`
-      : `Ranked by ${ranking.text}.`}</p>
-    ${ranking.warnings.map((text) => html`<p class="whole doubt">Warning: ${text}.</p>`)}
+    ${isOne && score && html`<p class="whole">Score: <strong>${number(score.value)}</strong>,
+      ${" "}the ${METHODS[score.method]} ${score.metric}, from ${score.source}
+      ${rank == null ? "" : ` of rank ${rank}`}.</p>`}
+    ${!isOne && html`<p class="whole">Ranked by ${ranking.text}.</p>`}
+    ${ranking.warnings.map((text) => html`<p class=${`whole ${isOne ? "muted" : "doubt"}`}>
+      ${isOne ? "Note" : "Warning"}: ${text}.</p>`)}
   </div>`;
 }
 
@@ -146,8 +156,12 @@ function Groups({ table: { groups = [] } }) {
 
 /** Show the metrics that have no chart. @param {{table: api.RunComparison}} props */
 function Values({ table }) {
-  const rows = Object.entries(table.items[0].metrics)
-    .filter(([, metric]) => !metric.curves?.length)
+  const { metrics } = table.items[0];
+  /** A file of final results often repeats the end of a curve. @param {string} name */
+  const isRepeat = (name) => name.startsWith("final/") &&
+    number(metrics[name].last) === number(metrics[name.replace("final/", "")]?.last);
+  const rows = Object.entries(metrics)
+    .filter(([name, metric]) => !metric.curves?.length && !isRepeat(name))
     .slice(0, METRICS_MAX)
     .map(([name, metric]) => [
       name,
@@ -186,15 +200,17 @@ function columnsOf({ table, hidden, setHidden }) {
     <a href=${`/jobs/${run.id}`} title=${run.id}>${run.name}</a>${run.is_finished ? "" : " *"}
     ${hasNamesakes && html`<small class="muted"> ${run.id.split("_")[0].slice(-6)}</small>`}
     ${run.is_being_read && html`<small class="muted"> (reading)</small>`}`;
+  const given = argumentColumns(table);
   /** @type {Column[]} */
   const columns = [
     { name: "Run", by: (run) => runs.indexOf(run), of: link },
-    ...(table.ranking ? [SCORE] : []),
-    ...table.arguments.map((name) => argumentColumn(name, runs)),
+    ...(table.ranking ? [scoreColumn(runs)] : []),
+    ...given.slice(0, ARGUMENTS_FIRST),
     ...metrics.flatMap((metric) => [
       metricColumn(metric, "last"),
       ...(metric.goal && metric.has_curve ? [metricColumn(metric, "best")] : []),
     ]),
+    ...given.slice(ARGUMENTS_FIRST),
     { name: "State", by: (run) => run.state, of: (run) => html`<${State} state=${run.state} />` },
     { name: "Time", right: true, by: (run) => run.run_s, of: (run) => span(run.run_s) },
     {
@@ -209,6 +225,30 @@ function columnsOf({ table, hidden, setHidden }) {
     columns.push({ name: "Cloud", right: true, by, of: (run) => dollars(by(run)) });
   }
   return columns;
+}
+
+/**
+ * Arguments that most runs lack share one column, in place of several that are mostly empty.
+ * @param {api.RunComparison} table @returns {Column[]}
+ */
+function argumentColumns({ arguments: names, items: runs }) {
+  /** @param {string} name */
+  const isRare = (name) =>
+    2 * runs.filter((run) => Object.hasOwn(run.arguments, name)).length <= runs.length;
+  const rare = names.filter(isRare);
+  if (rare.length < 2) return names.map((name) => argumentColumn(name, runs));
+  /** @param {api.ComparedRun} run */
+  const text = (run) => rare.filter((name) => Object.hasOwn(run.arguments, name))
+    .map((name) => `${name}=${run.arguments[name]}`).join(" ");
+  const usual = names.filter((name) => !rare.includes(name));
+  return [
+    ...usual.map((name) => argumentColumn(name, runs)),
+    {
+      name: usual.length ? "Other arguments" : "Arguments",
+      by: text,
+      of: (run) => html`<span class="arguments" title=${text(run)}>${text(run) || "–"}</span>`,
+    },
+  ];
 }
 
 /**
