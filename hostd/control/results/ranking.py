@@ -20,6 +20,8 @@ from hostd.model.job_results import Ranking, RunGroup, RunScore
 MARGINS: Final = {"min": 0.1, "max": 0.02}
 """Another held-out figure disagrees if a run beats the first one by this part of its value."""
 DISAGREEMENTS_MAX: Final = 2
+CONTENDERS_MAX: Final = 50
+"""The other figures of so many of the best runs are looked at."""
 NAMED_MAX: Final = 4
 _TRADED_OFF: Final = frozenset(("precision", "prec", "recall"))
 """One of these falls when the other rises, so they disagree in every sweep."""
@@ -66,7 +68,9 @@ def rank_runs(runs: Sequence[Run], asked: Wanted, *, is_averaged: bool = False) 
         scores = scores._replace(tie_breaks=[breaker.badness(at) for at in range(len(runs))])
     warnings = []
     if len(stated) > 1 and not asked.text:
-        warnings.append(f"the jobs state different scores, {_listed(stated)}, and the first counts")
+        warnings.append(
+            f"the jobs state different scores, {_listed(stated[:NAMED_MAX])}, and the first counts"
+        )
     if not is_averaged:
         warnings += _ties(runs, scores, breaker)
         if not wanted.is_stated:
@@ -102,7 +106,9 @@ def _other_figures(runs: Sequence[RunCurves], scores: Scores, metric: str) -> li
     """Return the other held-out figures, with the losses first."""
     found: dict[tuple[Data, frozenset[str]], _Figure] = {}
     own = (data_of(metric), names.quantity_of(metric))
-    known = {name for run in runs for name in run}
+    best = list(scores.ranks())[:CONTENDERS_MAX]
+    contenders = {at: score for at in best if (score := scores.of_runs[at])}
+    known = {name for at in contenders for name in runs[at]}
     # A curve goes before its final value, unless the score is a final value too.
     is_final = metric.startswith("final/")
     for name in sorted(known, key=lambda e: (e.startswith("final/") != is_final, e)):
@@ -113,9 +119,9 @@ def _other_figures(runs: Sequence[RunCurves], scores: Scores, metric: str) -> li
         if names.is_record(name) or is_of_batches(name) or key[1] & _TRADED_OFF:
             continue
         values = {
-            at: _value_at(run[name], score, run[score.metric][-1].axis)
-            for at, (run, score) in enumerate(zip(runs, scores.of_runs, strict=True))
-            if score is not None and name in run
+            at: _value_at(runs[at][name], score, runs[at][score.metric][-1].axis)
+            for at, score in contenders.items()
+            if name in runs[at]
         }
         found[key] = _Figure(name, goal, {k: v for k, v in values.items() if math.isfinite(v)})
     return sorted(
@@ -140,7 +146,7 @@ def _ties(runs: Sequence[Run], scores: Scores, breaker: _Figure | None) -> Itera
     if len(tied) < 2:
         return
     first, second = tied[:2]
-    text = f"{_listed([_label(runs, at) for at in tied])} tie with a score of {best}"
+    text = f"{_labels(runs, tied)} tie with a score of {best}"
     is_exact = values[first] == values[second]
     if is_exact and breaker is not None and breaker.badness(first) < breaker.badness(second):
         yield f"{text}; {_label(runs, first)} stands first for its better {breaker.name}"
@@ -188,9 +194,9 @@ def _unread_lines(runs: Sequence[Run], metric: str) -> Iterator[str]:
         own = (each for name, each in run.curves.items() if _is_about(name, metric))
         curves = [each.curve for attempts in own for each in attempts]
         if lines := [line for line in named if not _is_repeat(line, curves)]:
-            found[_label(runs, at)] = lines[-1]
+            found[at] = lines[-1]
     if found:
-        whose = f" of {_listed(list(found))}" if len(runs) > 1 else ""
+        whose = f" of {_labels(runs, list(found))}" if len(runs) > 1 else ""
         example = next(iter(found.values())).excerpt
         yield f'lines{whose} name {metric} and gave no point, such as "{example}"'
 
@@ -221,7 +227,12 @@ def _label(runs: Sequence[Run], at: int) -> str:
     return runs[at].id if has_namesake else runs[at].name
 
 
+def _labels(runs: Sequence[Run], indexes: Sequence[int]) -> str:
+    texts = [_label(runs, at) for at in indexes[:NAMED_MAX]]
+    if len(indexes) > NAMED_MAX:
+        texts[-1] = f"{len(indexes) - NAMED_MAX + 1} others"
+    return _listed(texts)
+
+
 def _listed(texts: Sequence[str]) -> str:
-    if len(texts) > NAMED_MAX:
-        texts = [*texts[: NAMED_MAX - 1], f"{len(texts) - NAMED_MAX + 1} others"]
     return " and ".join(filter(None, (", ".join(texts[:-1]), texts[-1])))

@@ -128,8 +128,8 @@ def test_a_schedule_offers_a_run_in_place_of_a_release(tab, host):
 
 TRAINER = """
 for epoch in 1 2 3; do
-    for step in 50 100; do echo "epoch $epoch [$step/100] loss 0.$((9 - epoch))${RANK:-}"; done
-    [ "${RANK:-0}" = 1 ] || echo "epoch $epoch eval_accuracy 0.$epoch eval_loss 0.$((5 - epoch))"
+    for step in 50 100; do echo "epoch $epoch [$step/100] loss 0.$((9 - epoch))${NODE_RANK:-}"; done
+    [ "${NODE_RANK:-0}" = 1 ] || echo "epoch $epoch eval_accuracy 0.$epoch eval_loss 0.$((5 - epoch))"
 done
 echo "epoch 3 train_loss 0.7"; echo "epoch 3 train_loss 0.7"
 echo '{"eval_accuracy": 0.3}' >results.json
