@@ -9,6 +9,7 @@ for a host says why on channel 2, with a terminal too.
 A client that opens a shell with ``resumable=1`` gets ``{"shell": id, "key": key}`` when it has
 started, and hostd's own lines on channel 3. If a daemon on the way is lost, that client connects
 with ``resume=1`` and sends a ``ShellResumption``. Other hosts reach the shell's host in that way.
+A command that borrows GPUs may first get ``{"ticket": text}``, which keeps its place in the queue.
 """
 
 from __future__ import annotations
@@ -129,6 +130,10 @@ class Client:
     def offer(self, shell_id: str, key: str) -> None:
         """Take what the client is told when its shell has started, if it can resume one."""
         self._offer = {"shell": shell_id, "key": key} if self.can_resume else None
+
+    async def give_ticket(self, ticket: str) -> None:
+        """Send what the client must show when it asks again after a break."""
+        await self._socket.send_json({"ticket": ticket})
 
     def tell_wait(self, reason: str) -> None:
         """Show why the command has not begun."""

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import shlex
-from collections.abc import Callable
 from typing import Any
 
 import click
@@ -133,19 +132,14 @@ def command(settings: Settings, /, place: str, text: str | None, **options: Any)
         return open_shell(settings, request)
 
 
-def open_shell(
-    settings: Settings, request: dict[str, object], on_started: Callable[[str], None] | None = None
-) -> int:
+def open_shell(settings: Settings, request: dict[str, object]) -> int:
     """Run a shell with this terminal, resume it after a break, and return its exit code."""
     from hostd.sdk.client import REOPEN_TIMEOUT_S
 
     connect = settings.client().websocket
     socket = connect("/api/v1/shell?resumable=1")
     return run_session(
-        socket,
-        request,
-        lambda: connect("/api/v1/shell?resume=1", timeout=REOPEN_TIMEOUT_S),
-        on_started,
+        socket, request, lambda: connect("/api/v1/shell?resume=1", timeout=REOPEN_TIMEOUT_S)
     )
 
 

@@ -53,13 +53,11 @@ def run_session(
     socket: WebSocket,
     request: dict[str, object],
     reconnect: Callable[[], WebSocket] | None = None,
-    on_started: Callable[[str], None] | None = None,
 ) -> int:
     """Run what the request asks for until it ends; its exit code.
 
     Args:
         reconnect: opens a connection on which a shell can be resumed.
-        on_started: gets the id of such a shell when it runs.
 
     Raises:
         Error: the server refused, or the connection broke.
@@ -71,7 +69,7 @@ def run_session(
         try:
             while True:
                 try:
-                    return _write_output(link, on_started)
+                    return _write_output(link)
                 except ConnectionError as error:
                     if link.is_interrupted:
                         raise KeyboardInterrupt from None
@@ -174,7 +172,7 @@ class _Link:
         write_all(2, memoryview(line.encode()))
 
 
-def _write_output(link: _Link, on_started: Callable[[str], None] | None) -> int:
+def _write_output(link: _Link) -> int:
     was_silent = False
     while True:
         message = _next(link.socket)
@@ -195,8 +193,6 @@ def _write_output(link: _Link, on_started: Callable[[str], None] | None) -> int:
             if "shell" not in (told := json.loads(bytes(data))):
                 return _exit_code(told)
             link.confirm(told)
-            if on_started is not None:
-                on_started(told["shell"])
 
 
 def _next(socket: WebSocket) -> tuple[int, memoryview] | None:

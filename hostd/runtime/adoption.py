@@ -40,6 +40,7 @@ class KeptContainer(msgspec.Struct, frozen=True, kw_only=True):
     """Has its environment, which the PID 1 of a template's copy has not."""
     is_on_host_network: bool = False
     gang_hosts: tuple[str, ...] = ()
+    pids_of: str = ""
 
 
 def namespace_of(kept: KeptContainer) -> NetworkNamespace:
@@ -103,5 +104,6 @@ def made_before(
         outlives=True,
         is_held=kept.is_held,
         has_joined=bool(kept.helper_pid),
+        pids_of=kept.pids_of,
     )
     return spec, made

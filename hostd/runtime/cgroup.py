@@ -348,6 +348,12 @@ class Cgroup:
                     pids |= {int(p) for p in Path(directory, "cgroup.procs").read_text().split()}
         return pids - {0}
 
+    def forbid_forks(self) -> None:
+        """Let no new process begin, so that none escapes ``kill`` where that goes by a list."""
+        if (path := self._paths.get("pids") or self._paths.get(UNIFIED)) is not None:
+            with contextlib.suppress(OSError):  # The group is gone.
+                write_bytes(path / "pids.max", b"0")
+
     def kill(self) -> int:
         """Send SIGKILL to everything in the groups; returns how many processes there were."""
         unified = self._paths.get(UNIFIED)

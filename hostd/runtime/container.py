@@ -5,6 +5,7 @@
 Every process of a container lives in its PID namespace: when PID 1 ends, the kernel ends all others
 before PID 1 can be reaped. So killing PID 1 (through its pidfd, which never means another process)
 kills everything, a fork bomb included, and afterwards only empty directories are left to remove.
+A container that shares another one's PID namespace is killed through its control groups instead.
 """
 
 from __future__ import annotations
@@ -40,7 +41,7 @@ from hostd.runtime.processes import describe
 from hostd.runtime.rules import timeouts
 from hostd.runtime.rules.ending import end_programs
 from hostd.runtime.shim import Shim
-from hostd.runtime.spawn import Process, Stdio
+from hostd.runtime.spawn import GROUP_POLL_S, Process, Stdio
 from hostd.runtime.spec import ContainerExit, ContainerSpec, Usage
 from hostd.runtime.streams import Pipes, Streams, set_size
 
@@ -102,6 +103,8 @@ class Container:
         """Why it is killed, if that is for its host's sake."""
         self.killed_at_s: float | None = None
         """When it was first killed, by the monotonic clock."""
+        self.pid_sharers: set[Container] = set()
+        """The running containers that share its PID namespace, and would be killed by its end."""
         self._host = host
         self._process = made.process
         self._helper = made.helper or made.process
@@ -226,6 +229,9 @@ class Container:
         """End every process of the container now."""
         self.killed_at_s = self.killed_at_s or time.monotonic()
         self._process.signal(signal.SIGKILL)
+        if self.spec.pids_of:
+            self._cgroup.forbid_forks()
+            self._cgroup.kill()
 
     async def stop(
         self,
@@ -433,6 +439,8 @@ class Container:
             self.kill()
             async with asyncio.timeout(KILL_TIMEOUT_S):
                 await self.wait()
+                while self.spec.pids_of and self._cgroup.kill():  # noqa: ASYNC110 - no event tells
+                    await asyncio.sleep(GROUP_POLL_S)
             if self.terminal is not None:
                 self.terminal.close()
             removed = await self._loop.run_in_executor(

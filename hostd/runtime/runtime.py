@@ -419,9 +419,15 @@ class Runtime:
             self._failed += 1
             self._ids.discard(spec.id)
             raise
-        self._containers[spec.id] = container
+        self._register(container)
         self._created += 1
         return container
+
+    def _register(self, container: Container) -> None:
+        self._containers[container.id] = container
+        if (owner := self._containers.get(container.spec.pids_of)) is not None:
+            owner.pid_sharers.add(container)
+            container.when_ended(lambda: owner.pid_sharers.discard(container))
 
     def keepsake(self, container: Container) -> KeptContainer:
         """What the next daemon must know of a container with ``ContainerSpec.outlives``."""
@@ -438,6 +444,7 @@ class Runtime:
             helper_pid=container.helper_pid if container.spec.joins else 0,
             is_on_host_network=namespace.is_host,
             gang_hosts=namespace.gang_hosts,
+            pids_of=container.spec.pids_of,
         )
 
     async def adopt(
@@ -481,7 +488,7 @@ class Runtime:
         container = Container(
             spec or found, made, host=host, on_deleted=self._forget, is_started=True
         )
-        self._containers[kept.id] = container
+        self._register(container)
         if self._is_paused:
             container.pause_output()
         return container
@@ -704,6 +711,7 @@ class Runtime:
             nodes=_make_nodes(bundle / NODES, spec) if spec.needs_device_nodes else None,
             sysfs=sysfs if spec.has_own_ids else None,
             files=tuple(files),
+            shared_init=self.container(spec.pids_of).pid if spec.pids_of else 0,
         )
         if spec.is_confined:
             spec = with_linked_sources(spec, bundle)
@@ -713,7 +721,7 @@ class Runtime:
                 points = (str(each.mount_point) for each in host.places.tree.hierarchies)
                 config["linux"]["readonlyPaths"] += points
             config["annotations"] = host.oci.crun.annotations(spec.profile)
-            if spec.joins is not None:
+            if spec.joins is not None or spec.pids_of:
                 config["mounts"].append(PROC_REMOUNT)
         small_files.write_bytes(bundle / "config.json", _as_json(config))
         return user

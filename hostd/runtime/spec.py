@@ -120,6 +120,8 @@ class ContainerSpec:
         network: ``bridge``: own address, internet through NAT; ``none``: a loopback device only;
             ``host``: the host's own, without any limit.
         network_of: the id of a running container whose network namespace it shares.
+        pids_of: the id of a running container whose PID namespace it shares, and its user namespace
+            if it has one. Its init is then not PID 1, so it is ended through its control groups.
         names: more lines of ``/etc/hosts``: names with their addresses.
         opened: IPv4 addresses in closed ranges that this container may reach all the same: the
             site's proxy and package mirrors for a build step. Never link-local ones.
@@ -171,6 +173,7 @@ class ContainerSpec:
     pids_max: int | None = None
     network: NetworkMode = "bridge"
     network_of: str = ""
+    pids_of: str = ""
     names: Mapping[str, str] = field(default_factory=dict)
     opened: Sequence[str] = ()
     isolation: Isolation = "oci"

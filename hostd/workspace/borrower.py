@@ -1,24 +1,33 @@
 """A command that borrows GPUs in a workspace: ``hostctl gpu run``.
 
 It is a shell with an allocation and a container of its own. That container has the workspace's
-root, mounts, ids and network namespace. So the GPUs are given, limited and taken back as for all
-other work, and no process can keep them after the command's end.
+root, mounts, ids, terminals, and its namespaces of processes and of the network. So the GPUs are
+given, limited and taken back as for all other work, and no process can keep them after the end.
+
+The shell's own command is a launcher, which gets the real one from hostctl with all its descriptors
+(``cli/workspaces/borrowed/``). A hostctl of 0.6.0 or older asks for the real command at once, and
+this host carries its streams.
 """
 
 from __future__ import annotations
 
+import asyncio
+import re
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
 
 from hostd.agent.attempt import HostParts
+from hostd.agent.entry.process import LastingCommand
 from hostd.agent.shells import SavedShell, Shell, ShellOrder
 from hostd.fs import RootFS
+from hostd.gpu_run_protocol import GPU_RUN_GRACE, GPU_RUN_TERMINAL, GPU_RUN_TICKET
 from hostd.model import ProcessRequest
 from hostd.model.allocations import HeldAllocation
 from hostd.runtime import Container, ContainerSpec
 from hostd.runtime.allocation import Setup
 from hostd.runtime.attachments import Attached
 from hostd.runtime.oci.threads import with_thread_counts
+from hostd.runtime.volumes.live_mount import copy_mounts
 from hostd.units import MIB
 from hostd.workspace.workspace import Workspace
 
@@ -47,6 +56,7 @@ class Borrower(Shell):
         super().__init__(parts, held, source)
         self.noun = "the command"
         self._find = find
+        self._is_signalled = asyncio.Event()
 
     async def make_spec(self, root: RootFS, attached: Attached) -> ContainerSpec:
         """Return the workspace's container with the command's own limits and variables."""
@@ -54,6 +64,8 @@ class Borrower(Shell):
         request, lender = self._source.request, self._lender
         # The client sends all its variables, also those that fit only the workspace's size.
         env, sized = {**lender.env, **request.env}, lender.sized_env
+        if GPU_RUN_TICKET in request.env:  # What the caller has unset stays so.
+            env = {**request.env, GPU_RUN_GRACE: str(self.grace_s)}
         if sized is None:
             sized = with_thread_counts({}, lender.cpu)
         return replace(
@@ -64,13 +76,43 @@ class Borrower(Shell):
             cpu=request.cpu,
             memory_limit_bytes=request.memory_mib and request.memory_mib * MIB,
             network_of=lender.id,
+            pids_of=lender.id,
         )
+
+    async def run(self, container: Container) -> None:
+        """Give the container the workspace's terminals and names, and start its init."""
+        paths = {"/dev/pts": "/dev/pts", "/etc/hosts": "/etc/hosts"}
+        # A command that uses the caller's terminal is in another session, so it has no /dev/tty.
+        if re.fullmatch(r"/dev/pts/[0-9]+", name := container.spec.env.get(GPU_RUN_TERMINAL, "")):
+            paths["/dev/tty"] = name
+        workspace = self._parts.allocations.runtime.container(self._lender.id)
+        await asyncio.to_thread(copy_mounts, workspace.pid, container.pid, paths)
+        await container.start()
+
+    @property
+    def _has_launcher(self) -> bool:
+        """Whether the command has its caller's descriptors, and so needs no client of this host."""
+        container = self.allocation.container
+        return container is not None and GPU_RUN_TICKET in container.spec.env
+
+    def _lose_client(self) -> None:
+        if not self._has_launcher:  # A launcher notices by itself when hostctl is gone.
+            super()._lose_client()
+
+    async def _follow(self, main: LastingCommand) -> None:
+        if self._has_launcher:
+            self.end_with_main(await main.wait())
+
+    async def _end_programs(self) -> None:
+        self._is_signalled.set()  # The signals go out before the workspace gets its turn.
+        await super()._end_programs()
 
     async def _open_container(self) -> Container:
         workspace = await self._find(self._source.workspace)
         await workspace.started.wait()
-        workspace.borrowers.add(self)
-        self.allocation.stack.callback(workspace.borrowers.discard, self)
+        workspace.borrowers[self] = self._is_signalled
+        self.allocation.stack.callback(workspace.borrowers.pop, self)
+        self.allocation.stack.callback(self._is_signalled.set)
         self._lender = await workspace.spec_for_borrower()
         self.allocation.borrow_root(workspace.allocation)
         if isinstance(self._source, SavedShell):

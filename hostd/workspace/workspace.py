@@ -73,6 +73,7 @@ LOOK_EVERY_S, WARNING_S = scaled(30.0), 600.0
 """How often idleness is checked, and how long before the stop the warning comes, at most."""
 PUBLISH_TIMEOUT_S = 10.0
 """How long a stop waits for the copy to reach other hosts; the host goes on with it later."""
+SIGNAL_BORROWERS_S = 1.0
 NOT_SAVED = "its latest files are not saved in the cluster"
 
 
@@ -134,8 +135,9 @@ class Workspace(InteractiveAttempt, Workload):
         self.title = f"workspace {order.request.name}"
         self.output = self.log
         self.logged_until_us = self.log.inherited_until_us
-        self.borrowers: set[InteractiveAttempt] = set()
-        """The commands that run on its files in containers of their own."""
+        self.borrowers: dict[InteractiveAttempt, asyncio.Event] = {}
+        """The commands that run on its files in containers of their own. The event of each is set
+        when its programs have got the signal to end, or when it has none."""
         self._kind = kind
         self._order = order
         self._home = kind.homes.of(order.id, order.moves)
@@ -511,6 +513,11 @@ class Workspace(InteractiveAttempt, Workload):
         """Give the borrowers the same grace period, while the network and the volumes work."""
         for borrower in self.borrowers:
             borrower.stop("cancelled", f"its {self.title} has stopped", within_s=self.grace_s)
+        # A command must get its signal before hostctl passes its own on, which is then dropped.
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(SIGNAL_BORROWERS_S):
+                for is_signalled in list(self.borrowers.values()):
+                    await is_signalled.wait()
         await super()._end_programs()
 
     async def _finish(self) -> str:

@@ -8,6 +8,7 @@ import signal
 import subprocess
 import sys
 import tempfile
+import termios
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from types import SimpleNamespace
@@ -89,6 +90,7 @@ class Workspace:
     def terminal(self, *words):
         """Yield the master of a terminal in which the command runs, and a reader of its output."""
         master, slave = pty.openpty()
+        termios.tcsetwinsize(master, (24, 200))
         command = [sys.executable, "-m", "hostd.cli", "exec", self.ask("start")["container_id"]]
         environ = self.who.daemon.environ | self.who.env
         client = subprocess.Popen(

@@ -84,19 +84,8 @@ _adding = threading.Lock()
 
 FOR_HOSTCTL = "for_hostctl"
 """Below it, from the first workspace on: ``bin/hostctl`` and the library that it needs."""
-HOSTCTL_MODULES = ("clock.py", "manual.py", "phase_names.py")
-_HOSTCTL = f"""\
-#!/bin/sh
-if ! command -v python3 >/dev/null; then
-    echo "hostctl needs python3, which this image lacks; install it in the workspace" >&2
-    exit 125
-fi
-exec python3 -c 'import sys
-lib = sys.argv.pop(1)
-sys.argv[0], sys.path[:1] = "hostctl", [lib + "/{FOR_HOSTCTL}", lib]
-from hostd.cli import main
-sys.exit(main())' "${{0%/{FOR_HOSTCTL}/bin/hostctl}}" "$@"
-"""
+HOSTCTL_MODULES = ("clock.py", "gpu_run_protocol.py", "manual.py", "phase_names.py")
+_HOSTCTL = Path(__file__).with_name("hostctl.sh")
 
 COMPILE_TIMEOUT_S = 30.0
 """Some thirty files; a fraction of a second when the machine is idle."""
@@ -179,7 +168,7 @@ def stage_for_hostctl(directory: Path) -> None:
             commands.with_name(name).chmod(0o644)
         _copy_manual(directory / "hostd/docs")
         (temporary / "bin").mkdir()
-        (temporary / "bin/hostctl").write_text(_HOSTCTL)
+        shutil.copyfile(_HOSTCTL, temporary / "bin/hostctl")
         for each in (commands, temporary):
             _make_readable(each)
             if python := _other_interpreter():

@@ -26,6 +26,7 @@ from hostd.api.terminal_session import FIRST_MESSAGE_TIMEOUT_S, Client, converse
 from hostd.control.hosts.host_client import HERE, host_session
 from hostd.control.work.shells import Placement, ShellClient, ShellControl
 from hostd.errors import ConflictError, ConnectionError, PermissionDeniedError
+from hostd.gpu_run_protocol import GPU_RUN_TICKET
 from hostd.ids import HostId
 from hostd.model import ExecRequest, ShellRequest
 from hostd.model.containers import ShellResumption, SignalRequest
@@ -139,6 +140,8 @@ class _ShellOpening:
         if wants_referral(self.request):
             # Once the other host knows the shell, it decides whether the client has left.
             described = replace(described, refer=self._refer, has_left=lambda: not self.is_referred)
+        else:
+            await self._give_ticket(wanted, client)
         requester = Requester(owner_of(self.request))
         opening = self.shells.open(wanted, requester, described, is_resumable=client.can_resume)
         async with opening as session:
@@ -148,6 +151,7 @@ class _ShellOpening:
     async def start_through_leader(
         self, wanted: ShellRequest, client: Client
     ) -> AsyncIterator[Session]:
+        await self._give_ticket(wanted, client)
         leader = HostId(self.request[LEADER_TO_ASK])
         asking = self.forwarder.client_for(self.request, leader)
         placing = placed_by_leader(
@@ -159,6 +163,12 @@ class _ShellOpening:
                 placed.host_id, start, self._described(client)
             ) as session:
                 yield session
+
+    async def _give_ticket(self, wanted: ShellRequest, client: Client) -> None:
+        """Give a ticket to a client that asks for one by an empty value."""
+        if wanted.workspace and wanted.env.get(GPU_RUN_TICKET) == "":
+            owner = owner_of(self.request)
+            await client.give_ticket(self.shells.queue_ticket(owner, wanted.workspace))
 
     def _refer(self, placement: Placement) -> Session:
         self.is_referred = True

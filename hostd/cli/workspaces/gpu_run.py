@@ -13,6 +13,9 @@ from hostd.cli.passing import pass_through
 from hostd.cli.settings import Settings
 from hostd.errors import InvalidError
 
+INIT = "/run/hostd/init"
+"""Every container has this file."""
+
 
 @click.command("run", cls=Command, context_settings={"allow_interspersed_args": False})
 @click.option(
@@ -38,13 +41,12 @@ from hostd.errors import InvalidError
 def command(settings: Settings, /, words: tuple[str, ...], **options: Any) -> int:
     """Inside a workspace, run a command with a GPU.
 
-    The command waits in the queue. It has the workspace's files and network, and this terminal,
-    directory and environment. The GPU is given back when it ends. Its exit code becomes that of
-    hostctl; 125 says that hostctl or hostd failed.
+    The command waits in the queue, and then runs as it would without "hostctl gpu run". When it
+    ends, the GPU is given back, and programs that it has left running are ended. Its exit status
+    becomes that of hostctl; 125 says that hostctl or hostd failed.
     """
     from hostd.cli.shell import open_shell, resource_fields
     from hostd.cli.terminal import terminal_request
-    from hostd.cli.workspaces.borrowing import StandIn
     from hostd.sdk.options import shared_gpus
 
     with pass_through(settings):
@@ -57,14 +59,16 @@ def command(settings: Settings, /, words: tuple[str, ...], **options: Any) -> in
         wishes = fields["gpu"]
         if not wishes:
             raise InvalidError(f"--gpus {options['gpus']} borrows nothing: run the command itself")
-        # Exported functions of bash have names that no other program can use.
-        env = {k: v for k, v in os.environ.items() if re.fullmatch(r"[A-Za-z_][A-Za-z0-9_]*", k)}
         request = {
             **fields,
             "gpu": shared_gpus(wishes, options["gpu_memory"], "--gpu-memory"),
             "workspace": workspace,
-            "args": list(words),
-            "workdir": os.getcwd(),
-            **terminal_request(env),
         }
-        return open_shell(settings, request, StandIn(settings.client()).on_started)
+        if os.path.exists(INIT) and os.uname().nodename == workspace:
+            from hostd.cli.workspaces.borrowed.stand_in import run_borrowed
+
+            return run_borrowed(settings.client(), request, words)
+        # Descriptors cannot be passed from outside the workspace, so the API carries the streams.
+        env = {k: v for k, v in os.environ.items() if re.fullmatch(r"[A-Za-z_][A-Za-z0-9_]*", k)}
+        request |= {"args": list(words), "workdir": os.getcwd(), **terminal_request(env)}
+        return open_shell(settings, request)

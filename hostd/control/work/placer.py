@@ -49,6 +49,8 @@ SANDBOX_WAIT_S = 3_600.0
 WORKSPACE_WAIT_S = 120.0
 WAIT_S = 3_000.0
 """In the queue, for a step or a shell; a client waits an hour for the next line of a build."""
+GPU_RUN_WAIT_S = 7 * 86_400.0
+"""The same for a command that borrows GPUs, which may wait behind long jobs."""
 NAME_CHARACTERS_MAX = 60
 _PREFIXES: dict[AllocationKind, str] = {"sandbox": "sb", "build": "bs", "shell": "ct"}
 
@@ -254,23 +256,35 @@ class Placer:
         )
 
     def gpu_run(
-        self, owner: str, wanted: ShellRequest, host_id: HostId, on_wait: Callable[[str], None]
+        self,
+        owner: str,
+        wanted: ShellRequest,
+        host_id: HostId,
+        on_wait: Callable[[str], None],
+        *,
+        since_us: int | None = None,
     ) -> AbstractAsyncContextManager[Placed]:
-        """For a command that borrows GPUs on the host of its workspace."""
+        """For a command that borrows GPUs on the host of its workspace.
+
+        Args:
+            since_us: when it first asked, if it asks again after a restart.
+        """
         ledger, gpu = self.allocator.ledger, tuple(wanted.gpu)
         request = AllocationRequest(
             id=new_id(GPU_RUN_PREFIX),
             kind="shell",
             owner=owner,
             name=f"gpu run in {wanted.workspace}",
-            submitted_at_us=self.clock.wall_us(),
+            submitted_at_us=since_us or self.clock.wall_us(),
             demand=Demand(cpu=wanted.cpu or 0.0, memory_mib=wanted.memory_mib or 0, gpu=gpu),
             constraints=Constraints(hosts=(host_id,)),
             cloud=NO_CLOUD,
             time_limit_s=wanted.time_s,
         )
         return self._wait_for(
-            request, WAIT_S, lambda reason: on_wait(reason + explain_gpu_wait(ledger, host_id, gpu))
+            request,
+            GPU_RUN_WAIT_S,
+            lambda reason: on_wait(reason + explain_gpu_wait(ledger, host_id, gpu)),
         )
 
     def gpu_waits(self, owner: str, workspace: str, host_id: HostId) -> list[str]:

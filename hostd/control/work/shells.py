@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import hmac
+import re
 from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext
 from dataclasses import dataclass, field
@@ -20,9 +21,10 @@ from hostd.allocations.single_attempts import SingleAttempts
 from hostd.compat.v0_2 import rowless_work
 from hostd.config import Config
 from hostd.control.apps.registration import Registration
-from hostd.control.work.placer import Placer
+from hostd.control.work.placer import GPU_RUN_WAIT_S, Placer
 from hostd.errors import ConflictError, Error, InvalidError, PermissionDeniedError
 from hostd.fs import ImageStore
+from hostd.gpu_run_protocol import GPU_RUN_TICKET
 from hostd.ids import HostId, ImageId
 from hostd.log import get_logger
 from hostd.model import ImageConfig, ShellRequest
@@ -104,11 +106,15 @@ class ShellControl:
                 hint="the administrator sets limits.job_hours_max",
             )
         has_row = self.store.all_hosts_know(SCHEMA)
-        placing = (
-            self.placer.shell(requester, wanted, order.image, client.on_wait, has_row=has_row)
-            if lender is None
-            else self.placer.gpu_run(requester.owner, wanted, lender.host_id, client.on_wait)
-        )
+        if lender is None:
+            placing = self.placer.shell(
+                requester, wanted, order.image, client.on_wait, has_row=has_row
+            )
+        else:
+            since_us = self._waits_since_us(requester.owner, wanted)
+            placing = self.placer.gpu_run(
+                requester.owner, wanted, lender.host_id, client.on_wait, since_us=since_us
+            )
         async with placing as placed, self._serving(placed.held.id, client):
             held = placed.held
             if has_row:
@@ -168,6 +174,21 @@ class ShellControl:
         """Yield the session of a shell that runs on this host."""
         with (await self.agent.wait_for(shell_id, Shell)).attached(position) as session:
             yield session
+
+    def queue_ticket(self, owner: str, workspace: str, at_us: int | None = None) -> str:
+        """Return the proof of when a command has begun to wait for GPUs. Any host can check it."""
+        text = str(at_us or self.placer.clock.wall_us())
+        return f"{text}.{self.sealer.sign('queue ticket', owner, workspace, text)}"
+
+    def _waits_since_us(self, owner: str, wanted: ShellRequest) -> int | None:
+        """Return the time of a request's ticket, unless that is absent, forged or too old."""
+        ticket = wanted.env.get(GPU_RUN_TICKET, "")
+        if (found := re.fullmatch(r"([0-9]{1,18})\.[0-9a-f]+", ticket)) is None:
+            return None
+        at_us = int(found[1])
+        is_ours = hmac.compare_digest(ticket, self.queue_ticket(owner, wanted.workspace, at_us))
+        is_recent = self.placer.clock.wall_us() - at_us < GPU_RUN_WAIT_S * 1e6
+        return at_us if is_ours and is_recent else None
 
     async def _workspace_of(self, owner: str, wanted: ShellRequest) -> WorkspaceRow:
         """Return the caller's running workspace that a request names."""

@@ -178,6 +178,8 @@ class Placement:
     """resolv.conf, hosts and the init, bound before the mounts of the spec."""
     nodes: Path | None = None
     """Has the spec's devices, named by their positions; None: the runtime makes them."""
+    shared_init: int = 0
+    """The host's pid of the init of the container that ``ContainerSpec.pids_of`` names."""
 
 
 def make_config(spec: ContainerSpec, placement: Placement, limits: HostLimits) -> dict[str, Any]:
@@ -200,7 +202,7 @@ def make_config(spec: ContainerSpec, placement: Placement, limits: HostLimits) -
             "cgroupsPath": placement.cgroup,
             "devices": [] if placement.nodes else [_device(node) for node in spec.devices],
             "resources": _resources(spec, limits),
-            "namespaces": _namespaces(spec, placement.netns),
+            "namespaces": _namespaces(spec, placement),
             **_id_mappings(spec, placement.user),
             **({"rootfsPropagation": "rslave"} if spec.follows else {}),
             "seccomp": oci_profile(spec.profile),
@@ -333,8 +335,10 @@ def _device(node: DeviceNode) -> dict[str, Any]:
     return {"path": node.path, "type": "c", **numbers, "fileMode": 0o666, "uid": 0, "gid": 0}
 
 
-def _namespaces(spec: ContainerSpec, netns: Path | None) -> list[dict[str, str]]:
-    paths = {"network": str(netns)} if netns is not None else {}
+def _namespaces(spec: ContainerSpec, placement: Placement) -> list[dict[str, str]]:
+    paths = {"network": str(placement.netns)} if placement.netns is not None else {}
+    if placement.shared_init:
+        paths |= {kind: f"/proc/{placement.shared_init}/ns/{kind}" for kind in ("user", "pid")}
     if spec.joins is not None:
         paths |= {"user": spec.joins.user, "pid": spec.joins.pid}
     kinds = ["network", "pid", "mount", "ipc", "uts", "cgroup"]

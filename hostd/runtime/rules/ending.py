@@ -25,6 +25,7 @@ FIRST_POLL_S, POLL_S = 0.001, 0.05
 FIRST_SHARE = 0.8
 """After this share of the grace period, every process gets the signal."""
 SSH_SERVER = b"\0-m\0hostd.ssh_server\0"
+GPU_RUN_LAUNCHER = b"/workspaces/borrowed/launcher.py\0"
 SHELLS = ("sh", "bash", "dash", "ash", "zsh", "fish")
 
 
@@ -146,7 +147,10 @@ async def _end_terminals_last(container: Container, grace_s: float, number: int)
         inside = {container.pid, *(each.pid for each in programs)}
         for each in programs:
             is_command = each.leads_terminal or each.parent not in inside or each.parent in later
-            if each.is_interactive_shell or each.ignores(number) or _is_ssh_server(each.pid):
+            if container.spec.pids_of and _runs(each.pid, GPU_RUN_LAUNCHER):
+                each.send(signal.SIGTERM)  # This only tells it that hostd ends its command.
+                later.add(each.pid)
+            elif each.is_interactive_shell or each.ignores(number) or _runs(each.pid, SSH_SERVER):
                 later.add(each.pid)
             elif is_command and each.pid in parents and each.dies_of(number):
                 # Its end would close its children's output, and it must not begin its next command.
@@ -155,7 +159,7 @@ async def _end_terminals_last(container: Container, grace_s: float, number: int)
         _terminate((each for each in programs if each.pid not in later), number)
         await _wait_until(lambda: container.others() <= later, FIRST_SHARE * grace_s)
         _terminate((each for each in programs_of(container) if each.pid in later), number)
-        await _wait_until(lambda: not container.others())
+        await _wait_until(lambda: not container.others() and not container.pid_sharers)
     container.signal(signal.SIGTERM)  # This ends an init that only waits.
     await container.wait()
 
@@ -166,9 +170,9 @@ def _terminate(programs: Iterable[Program], number: int = signal.SIGTERM) -> Non
         each.send(signal.SIGHUP if each.is_interactive_shell else heeded, signal.SIGCONT)
 
 
-def _is_ssh_server(pid: int) -> bool:
+def _runs(pid: int, words: bytes) -> bool:
     try:
-        return SSH_SERVER in Path(f"/proc/{pid}/cmdline").read_bytes()
+        return words in Path(f"/proc/{pid}/cmdline").read_bytes()
     except OSError:
         return False
 

@@ -14,12 +14,13 @@ import contextlib
 import os
 import subprocess
 import sys
+from collections.abc import Mapping
 from pathlib import Path, PurePosixPath
 
 from hostd.fs import RootFS, mounting
 from hostd.runtime import syscalls
 from hostd.runtime.oci import rootfs
-from hostd.runtime.volumes import swap_mount
+from hostd.runtime.volumes import copy_mount, swap_mount
 
 SWAP_TIMEOUT_S = 20.0
 _DIRECTORY = os.O_PATH | os.O_DIRECTORY
@@ -34,10 +35,19 @@ def set_propagation(root: RootFS, *, is_shared: bool) -> None:
 
 def change_inside(pid: int, source: Path, *, target: str, how: str) -> None:
     """Change a mount in the namespace of a process, as ``swap_mount`` describes. OSError."""
-    command = [sys.executable, "-I", "-S", swap_mount.__file__, str(pid), str(source)]
+    _run(swap_mount.__file__, str(pid), str(source), target.rstrip("/"), how)
+
+
+def copy_mounts(from_pid: int, to_pid: int, sources: Mapping[str, str]) -> None:
+    """Show paths of one process at the targets that map to them in another's namespace. OSError."""
+    pairs = [path for pair in sources.items() for path in pair]
+    _run(copy_mount.__file__, str(from_pid), str(to_pid), *pairs)
+
+
+def _run(program: str, *arguments: str) -> None:
     try:
         subprocess.run(
-            [*command, target.rstrip("/"), how],
+            [sys.executable, "-I", "-S", program, *arguments],
             check=True,
             stdin=subprocess.DEVNULL,
             capture_output=True,

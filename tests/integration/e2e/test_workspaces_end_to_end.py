@@ -98,9 +98,11 @@ def test_gpu_run_names_who_has_the_gpus_and_works_with_a_debugger_and_ctrl_c(lab
         terminal.type(b"q\n")
         terminal.expect("ended 1")
         # Without exec, dash loses a Ctrl-C that arrives while it starts the next program.
-        terminal.type(b"hostctl gpu run sh -c 'echo $((6 * 7)); exec sleep 600'; echo ended $?\n")
+        terminal.type(b"hostctl gpu run sh -c 'echo $((6 * 7)); exec sleep 600'\n")
         terminal.expect("42\r")
         terminal.type(b"\3")
+        terminal.expect("^C")
+        terminal.type(b"echo ended $?\n")
         terminal.expect("ended 130")
     assert holders(lab) == []
 

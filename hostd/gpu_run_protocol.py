@@ -1,0 +1,11 @@
+"""The variables in which ``hostctl gpu run`` and hostd tell each other about a command's launcher.
+
+They are no fields of the request, because a leader of an older release would refuse those.
+"""
+
+GPU_RUN_TICKET = "HOSTD_GPU_RUN_TICKET"
+"""Every request for a launcher has it. It keeps a place in the queue, or is empty at first."""
+GPU_RUN_TERMINAL = "HOSTD_GPU_RUN_TERMINAL"
+"""The caller's terminal, which the command shall have as /dev/tty."""
+GPU_RUN_GRACE = "HOSTD_GPU_RUN_GRACE_S"
+"""The host's grace period."""
