@@ -6,6 +6,7 @@ container's host. The handler then asks ``Entrance`` for the container, the sand
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass
 
 from aiohttp import web
@@ -61,6 +62,11 @@ class Entrance:
         if (workspace := self.agent.find(container.id, Workspace)) is not None:
             workspace.touch()
         return container
+
+    def traffic_counter(self, container: Container) -> Callable[[int], None]:
+        """Return what must be told of the bytes that this host carries for a container."""
+        workspace = self.agent.find(container.id, Workspace)
+        return (lambda _: None) if workspace is None else workspace.count_traffic
 
     async def sandbox(self, request: web.Request, ref: str) -> Sandbox:
         """Return a running sandbox of this host. The errors are those of ``container``."""

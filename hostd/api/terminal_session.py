@@ -110,6 +110,8 @@ class Client:
         )
         self.is_over = False
         """The connection has ended before the command did."""
+        self.count_traffic: Callable[[int], None] = lambda _: None
+        """Gets the size of each piece of input and output."""
         self._request = request
         self._is_interrupted = False
         self._offer: dict[str, str] | None = None
@@ -157,6 +159,7 @@ class Client:
             feeding = tasks.create_task(self._feed(session))
             while (piece := await session.read()) is not None:
                 stream, data = piece
+                self.count_traffic(len(data))
                 if stream == PLACED:
                     await self._socket.send_str(data.decode())
                 elif stream != STARTED:
@@ -172,7 +175,10 @@ class Client:
 
     async def _feed(self, session: Session) -> None:
         while True:
-            await _take(await self._messages.get(), session)
+            message = await self._messages.get()
+            if message.type is WSMsgType.BINARY:
+                self.count_traffic(len(message.data))
+            await _take(message, session)
 
 
 async def _take(message: WSMessage, session: Session) -> None:

@@ -12,6 +12,8 @@ LOADER, INTERPRETER = "hostd-ssh", "interpreter"
 LIBRARIES, MODULES = "lib", "modules"
 LATE_MODULES = ("array", "concurrent.futures.thread", "encodings.idna")
 """Python imports these at their first use, which would be in every connection."""
+OOM_MARGIN = 500
+"""The server's ``oom_score_adj`` is so much lower than that of the programs that it starts."""
 READY = b"\0"
 """The server sends this when it takes connections. Anything else says why it cannot."""
 SERVER_VARIABLES = {"LD_PRELOAD": "", "LD_AUDIT": "", "OPENSSL_CONF": "/dev/null", "LC_ALL": "C"}

@@ -11,7 +11,7 @@ import subprocess
 from collections.abc import Callable
 
 from hostd import libc
-from hostd.ssh_server import terminal
+from hostd.ssh_server import OOM_MARGIN, terminal
 from hostd.ssh_server.library import asyncssh
 from hostd.ssh_server.locales import with_usable_locales
 from hostd.ssh_server.login import NO_SHELL, login_variables, shell_arguments
@@ -89,9 +89,15 @@ class _Command:
                 stdout=stdio[1],
                 stderr=stdio[2],
                 start_new_session=True,
-                preexec_fn=terminal.take_terminal if self._has_terminal else None,
+                preexec_fn=self._prepare_child,
             )
         self._pidfd = libc.pidfd_open(self._process.pid)
+
+    def _prepare_child(self) -> None:
+        if self._has_terminal:
+            terminal.take_terminal()
+        with contextlib.suppress(OSError), open("/proc/self/oom_score_adj", "r+b", 0) as file:
+            file.write(b"%d" % min(int(file.read()) + OOM_MARGIN, 1000))
 
     async def run(self) -> None:
         """Carry its streams until it ends or the client leaves."""

@@ -13,8 +13,9 @@ from __future__ import annotations
 
 import asyncio
 import re
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from dataclasses import replace
+from typing import Any
 
 from hostd.agent.attempt import HostParts
 from hostd.agent.entry.process import LastingCommand
@@ -29,6 +30,7 @@ from hostd.runtime.attachments import Attached
 from hostd.runtime.oci.threads import with_thread_counts
 from hostd.runtime.volumes.live_mount import copy_mounts
 from hostd.units import MIB
+from hostd.workspace.memory_watch import show_own_memory, watch_memory
 from hostd.workspace.workspace import Workspace
 
 FindWorkspace = Callable[[str], Awaitable[Workspace]]
@@ -77,6 +79,7 @@ class Borrower(Shell):
             memory_limit_bytes=request.memory_mib and request.memory_mib * MIB,
             network_of=lender.id,
             pids_of=lender.id,
+            own_files=(),  # They would replace the workspace's.
         )
 
     async def run(self, container: Container) -> None:
@@ -87,7 +90,12 @@ class Borrower(Shell):
             paths["/dev/tty"] = name
         workspace = self._parts.allocations.runtime.container(self._lender.id)
         await asyncio.to_thread(copy_mounts, workspace.pid, container.pid, paths)
+        await asyncio.to_thread(show_own_memory, container)
         await container.start()
+
+    def _helpers(self) -> Sequence[Coroutine[Any, Any, None]]:
+        assert self.container is not None, self.id
+        return [watch_memory(self.container, self.notify, "hostctl gpu run --memory raises it")]
 
     @property
     def _has_launcher(self) -> bool:

@@ -21,11 +21,13 @@ from hostd.runtime.spec import IMPORT_DIRECTORY, LIB_TARGET
 SKELETON = (".bashrc", ".profile")
 SUDO_SETTINGS = "/etc/sudoers.d/00-hostd"
 KEPT_BY_SUDO = (
-    *("*_proxy", "*_PROXY", "APT_CONFIG", "XDG_CONFIG_DIRS", "PIP_*", "UV_*"),
+    *("*_proxy", "*_PROXY", "APT_CONFIG", "XDG_CONFIG_DIRS", "PIP_*", "UV_*", "HOSTD_*"),
     *CA_VARIABLES,
     *MORE_CA_VARIABLES,
 )
-"""People type ``sudo apt install``, which must find the site's mirror and proxy too."""
+"""People type ``sudo apt install``, which must find the site's mirror and proxy too, and hostctl
+must find its daemon."""
+HOSTCTL_DIRECTORY = f"{LIB_TARGET}/{FOR_HOSTCTL}/bin"
 
 
 def home_of(owner: str, request: WorkspaceRequest) -> str:
@@ -54,7 +56,7 @@ def variables(given: dict[str, str], request: WorkspaceRequest, token: str) -> d
         "LANG": "C.UTF-8",
         "HOSTD_ATTEMPT": "1",  # A job's script that resumes by it runs here as on a first start.
         **given,
-        "PATH": f"{path}:{LIB_TARGET}/{FOR_HOSTCTL}/bin",
+        "PATH": f"{path}:{HOSTCTL_DIRECTORY}",
         "PYTHONPATH": ":".join(filter(None, python_paths)),
         "HOSTD_WORKSPACE": request.name,
         "HOSTD_ENVIRONMENT": request.environment,
@@ -78,6 +80,7 @@ def furnish_root(root: Path, owner: Owner, *, home: str, path: str) -> str:
         profile += 'if [ -d "$HOME/.local/bin" ]; then PATH="$HOME/.local/bin:$PATH"; fi\n'
         rootfs.place(root_fd, LOGIN_SCRIPT, profile.encode(), owner=owner.uid)
         sudo = f'Defaults:root env_keep += "{" ".join(KEPT_BY_SUDO)}"\n'
+        sudo += f'Defaults:root secure_path = "{DEFAULT_PATH}:{HOSTCTL_DIRECTORY}"\n'
         rootfs.place(root_fd, SUDO_SETTINGS, sudo.encode(), owner=owner.uid)
     return shell
 

@@ -61,10 +61,11 @@ from hostd.units import MIB, spell_duration
 from hostd.workspace import furnishing
 from hostd.workspace.file_warnings import TerminalNotices, restart_warning
 from hostd.workspace.homes import Homes
-from hostd.workspace.idleness import Activity
+from hostd.workspace.idleness import Activity, newest_change_s, warn_terminals
 from hostd.workspace.jobs_mount import with_jobs
 from hostd.workspace.last_save import WorkspaceFiles, WorkspaceOrigin
 from hostd.workspace.lost_mounts import lost_mounts
+from hostd.workspace.memory_watch import show_own_memory, watch_memory
 from hostd.workspace.quota_watch import wait_for_excess
 from hostd.workspace.subordinate_ids import first_id_of, move_into_block
 from hostd.workspace.torn_files import take_notice
@@ -154,6 +155,11 @@ class Workspace(InteractiveAttempt, Workload):
         ).at_us or kind.parts.clock.wall_us()
         self._notices = TerminalNotices(kind.store, kind.parts.clock, order.id, since_us=since_us)
         self._used_at_s = time.monotonic()
+        self._carried_bytes = 0
+
+    def count_traffic(self, size_bytes: int) -> None:
+        """Note bytes that this host has carried to or from it, which its network does not show."""
+        self._carried_bytes += size_bytes
 
     def touch(self) -> None:
         """Note that somebody uses the workspace."""
@@ -227,6 +233,11 @@ class Workspace(InteractiveAttempt, Workload):
             outlives=True,
         )
         return await self._as_root(spec, attached)
+
+    async def run(self, container: Container) -> None:
+        """Start the container's init."""
+        await finish_in_thread(partial(show_own_memory, container))
+        await container.start()
 
     async def _as_root(self, spec: ContainerSpec, attached: Attached) -> ContainerSpec:
         """With host directories, the workspace's root is the owner's account on the host."""
@@ -434,7 +445,10 @@ class Workspace(InteractiveAttempt, Workload):
         assert self.container is not None, self.id
         if (pid := self.container.pid) is not None:
             watches += [each.follow(pid, self._standstill) for each in self._volumes()]
-        return [self._keep_saving(), self._notices.run(Activity(self.container).warn), *watches]
+        hint = f"hostctl workspace update {self._order.request.name} --memory SIZE raises it"
+        watches.append(watch_memory(self.container, self.notify, hint))
+        watches.append(self._notices.run(partial(warn_terminals, self.container)))
+        return [self._keep_saving(), *watches]
 
     async def _stop_over_quota(self) -> None:
         kind, owner, home = self._kind, self.allocation.held.owner, self._home.directory.name
@@ -443,8 +457,8 @@ class Workspace(InteractiveAttempt, Workload):
 
     async def _stop_when_idle(self) -> None:
         assert self.container is not None, self.id
-        activity, limit_s = Activity(self.container), self._order.request.idle_s
-        is_warned = False
+        activity = Activity(self.container, self._parts.config.container_socket)
+        limit_s, is_warned = self._order.request.idle_s, False
         while True:
             await asyncio.sleep(max(min(LOOK_EVERY_S, limit_s / 8 or LOOK_EVERY_S), 0.1))
             row = await self._kind.store.workspaces.get(self._order.id)
@@ -454,9 +468,12 @@ class Workspace(InteractiveAttempt, Workload):
             if not limit_s:
                 continue
             warning_s = min(WARNING_S, limit_s / 2)
-            if await asyncio.to_thread(activity.was_used) or self.borrowers:
+            if await asyncio.to_thread(activity.was_used, self._carried_bytes) or self.borrowers:
                 self.touch()
             idle_s = time.monotonic() - self._used_at_s
+            if idle_s >= (limit_s if is_warned else limit_s - warning_s):
+                await self._note_changed_files()  # This is too much work for every look.
+                idle_s = time.monotonic() - self._used_at_s
             if idle_s < limit_s - warning_s:
                 is_warned = False
             elif not is_warned:
@@ -466,9 +483,17 @@ class Workspace(InteractiveAttempt, Workload):
                     " press a key or run something; its files are kept"
                 )
                 self.say(text)
-                await asyncio.to_thread(activity.warn, text)
+                await asyncio.to_thread(warn_terminals, self.container, text)
             elif idle_s >= limit_s:
                 self.end(TIMED_OUT, f"it was idle for {spell_duration(limit_s)}", "timed_out")
+
+    async def _note_changed_files(self) -> None:
+        assert self.container is not None, self.id
+        tops = [self._home.path, *self._parts.allocations.uppers_of(self.allocation)]
+        clock = self._parts.clock
+        changed_at_s = await asyncio.to_thread(newest_change_s, self.container, tops, clock)
+        age_s = clock.wall_us() / 1e6 - changed_at_s
+        self._used_at_s = max(self._used_at_s, time.monotonic() - age_s)
 
     async def _keep_saving(self) -> None:
         told = ""

@@ -9,11 +9,11 @@ import { toast } from "./toast.js";
 import { WAIT_MS } from "./workspace_tools.js";
 
 /** The same recipe as that of `hostctl workspace create`, so that both get one image. A test compares them. */
-const PACKAGES = "ca-certificates curl git less nano openssh-client procps rsync sudo tmux vim-tiny";
+const PACKAGES = "ca-certificates curl git iputils-ping less man-db nano openssh-client procps rsync sudo tmux vim-tiny bash coreutils findutils git-man grep sed tar";
 export const DEFAULT_RECIPE = {
   steps: [
     { op: "from", image: "debian_slim" },
-    { op: "run", command: `apt-get update && DEBIAN_FRONTEND=noninteractive apt-get install -y --no-install-recommends ${PACKAGES} && rm -rf /var/lib/apt/lists/*` },
+    { op: "run", command: `echo 'path-include=/usr/share/man/*' > /etc/dpkg/dpkg.cfg.d/95man && apt-get update && DEBIAN_FRONTEND=noninteractive apt-get install -y --no-install-recommends --reinstall ${PACKAGES} && rm -rf /var/lib/apt/lists/*` },
   ],
 };
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+from collections.abc import Callable
 
 import msgspec
 from aiohttp import WSMsgType, web
@@ -125,7 +126,7 @@ async def connect_to_port(
             else "start its server, or check which port that listens on",
         ) from error
     reader, writer = await asyncio.open_connection(sock=connection, limit=CHUNK_BYTES)
-    return await carry(request, socket, reader, writer)
+    return await carry(request, socket, reader, writer, entrance.traffic_counter(container))
 
 
 @route(
@@ -150,7 +151,7 @@ async def connect_to_ssh(
         raise InvalidError(f"{request.path} is a WebSocket", hint="hostctl ssh connects to it")
     connection = await servers.connect(container)
     reader, writer = await asyncio.open_unix_connection(sock=connection, limit=CHUNK_BYTES)
-    return await carry(request, socket, reader, writer)
+    return await carry(request, socket, reader, writer, entrance.traffic_counter(container))
 
 
 async def carry(
@@ -158,13 +159,14 @@ async def carry(
     socket: web.WebSocketResponse,
     reader: asyncio.StreamReader,
     writer: asyncio.StreamWriter,
+    count: Callable[[int], None] = lambda _: None,
 ) -> web.StreamResponse:
-    """Join a WebSocket to a connection until both directions have ended."""
+    """Join a WebSocket to a connection until both directions have ended, and count the bytes."""
     with contextlib.closing(writer):
         await socket.prepare(request)
         async with asyncio.TaskGroup() as tasks:
-            sending = tasks.create_task(_send(reader, socket))
-            await _receive(socket, writer)
+            sending = tasks.create_task(_send(reader, socket, count))
+            await _receive(socket, writer, count)
             sending.cancel()
     return socket
 
@@ -179,18 +181,24 @@ async def _tell_alive(request: web.Request, container: Container) -> web.StreamR
     return response
 
 
-async def _send(reader: asyncio.StreamReader, socket: web.WebSocketResponse) -> None:
+async def _send(
+    reader: asyncio.StreamReader, socket: web.WebSocketResponse, count: Callable[[int], None]
+) -> None:
     with contextlib.suppress(OSError):
         while data := await reader.read(CHUNK_BYTES):
+            count(len(data))
             await socket.send_bytes(data)
     with contextlib.suppress(OSError):
         await socket.send_bytes(b"")
 
 
-async def _receive(socket: web.WebSocketResponse, writer: asyncio.StreamWriter) -> None:
+async def _receive(
+    socket: web.WebSocketResponse, writer: asyncio.StreamWriter, count: Callable[[int], None]
+) -> None:
     """Until the client closes, which it does when both directions have ended."""
     with contextlib.suppress(OSError):
         while (message := await socket.receive()).type is WSMsgType.BINARY and message.data:
+            count(len(message.data))
             writer.write(message.data)
             await writer.drain()
         with contextlib.suppress(OSError):  # What the server has sent may still be on its way.

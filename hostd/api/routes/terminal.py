@@ -48,8 +48,9 @@ async def exec_in_container(
     """Run a command in a container (WebSocket)."""
 
     @asynccontextmanager
-    async def start(record: ExecRequest, _: Client) -> AsyncIterator[Session]:
+    async def start(record: ExecRequest, client: Client) -> AsyncIterator[Session]:
         container = await entrance.container(request, ref)
+        client.count_traffic = entrance.traffic_counter(container)
         size = (record.rows, record.columns) if record.tty else None
         process = await container.exec(record.args, env=record.env, cwd=record.workdir, tty=size)
         process.linger()

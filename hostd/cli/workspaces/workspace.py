@@ -23,10 +23,16 @@ from hostd.sdk.api.request import Call
 WAIT_S = 900.0
 """How long a start, a stop or a move may take; the server has shorter limits of its own."""
 DEVELOPER_PACKAGES = (
-    *("ca-certificates", "curl", "git", "less", "nano", "openssh-client", "procps", "rsync"),
-    *("sudo", "tmux", "vim-tiny"),
+    "ca-certificates curl git iputils-ping less man-db nano openssh-client procps rsync sudo tmux"
+    " vim-tiny bash coreutils findutils git-man grep sed tar"
 )
-"""The default image of a workspace is Debian with Python and these."""
+DEVELOPER_SETUP = (
+    "echo 'path-include=/usr/share/man/*' > /etc/dpkg/dpkg.cfg.d/95man && apt-get update"
+    " && DEBIAN_FRONTEND=noninteractive apt-get install -y --no-install-recommends --reinstall"
+    f" {DEVELOPER_PACKAGES} && rm -rf /var/lib/apt/lists/*"
+)
+"""The default image of a workspace is Debian with Python after this command. The base image has no
+manual pages, so its everyday tools are installed again."""
 COLUMNS: ColumnsOf[WorkspaceInfo] = (
     ("NAME", lambda item: item["name"]),
     ("OWNER", lambda item: item["owner"]),
@@ -171,7 +177,7 @@ def create(settings: Settings, /, name: str, **options: Any) -> None:
         request["use_for_jobs"] = True
     if options["idle_timeout"] is not None:
         request["idle_s"] = options["idle_timeout"]
-    base = options["image"] or Image.debian_slim().apt_install(*DEVELOPER_PACKAGES)
+    base = options["image"] or Image.debian_slim().run_commands(DEVELOPER_SETUP)
     request |= {"name": name, "environment": environment_of(None)}
     project = WorkspaceProject(settings, options) if options["project"] else None
     if options["gitignore"] and project is None:

@@ -30,7 +30,10 @@ PROXIES = ("http_proxy", "https_proxy", "ftp_proxy", "all_proxy")
 NO_PROXY = "no_proxy"
 CA_VARIABLES = ("SSL_CERT_FILE", "REQUESTS_CA_BUNDLE", "CURL_CA_BUNDLE", "PIP_CERT")
 """Where OpenSSL and uv, requests, curl and pip look for trusted certificates."""
-MORE_CA_VARIABLES = ("GIT_SSL_CAINFO", "NODE_EXTRA_CA_CERTS", "AWS_CA_BUNDLE", "CARGO_HTTP_CAINFO")
+MORE_CA_VARIABLES = (
+    *("GIT_SSL_CAINFO", "NODE_EXTRA_CA_CERTS", "AWS_CA_BUNDLE", "CARGO_HTTP_CAINFO"),
+    *("CONDA_SSL_VERIFY", "MAMBA_SSL_VERIFY"),
+)
 CA_TARGET = "/run/hostd/site-ca.crt"
 _LOOPBACK = ("localhost", "127.0.0.1", "::1")
 _DEFAULT_PORTS = {"http": (80, 1080), "https": (443,)}

@@ -259,6 +259,10 @@ def process_object(
         "noNewPrivileges": profile != "build",
         "oomScoreAdj": OOM_SCORE,
     }
+    if profile == "shell":
+        # The kernel refuses to start a ping whose file asks for a capability outside this set.
+        # With noNewPrivileges, ping does not get it, and uses an unprivileged socket.
+        process["capabilities"]["bounding"] = [*capabilities, "CAP_NET_RAW"]
     if profile == "template":
         sets, own = process["capabilities"], list(TEMPLATE_CAPABILITIES)
         process["capabilities"] = {name: [*names, *own] for name, names in sets.items()}

@@ -3,6 +3,7 @@
 The kernel ends the process with the highest score: its memory in thousandths of all there is, plus
 its ``oom_score_adj``. With the container's request subtracted and its other processes added, the
 score of its largest process says how far the container is over. Nothing here ends anything.
+Within a container, the SSH server and the init come last, so that a person stays connected.
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ from pathlib import Path
 
 from hostd.runtime.cgroup import Cgroup
 from hostd.runtime.oci.bundle import OOM_SCORE
+from hostd.ssh_server import LOADER, OOM_MARGIN
 
 ADJUSTMENT_MIN, ADJUSTMENT_MAX = -800, 1_000
 """The daemon and its file server have -900."""
@@ -41,12 +43,26 @@ def rank(containers: Iterable[tuple[Cgroup, int]]) -> None:
                 others_bytes=max(others, 0),
                 total_bytes=total_bytes,
             )
-            wanted.append((pids, value))
+            spared = _spared(pids)
+            wanted.append(([pid for pid in pids if pid not in spared], value))
+            if spared:
+                wanted.append((spared, max(value - OOM_MARGIN, ADJUSTMENT_MIN)))
     # Without CAP_SYS_RESOURCE nobody can go below 0: then all go up, which keeps their order.
     raised = 0 if _may_lower() else -min([0, *(value for _, value in wanted)])
     for pids, value in wanted:
         for pid in pids:
             _adjust(pid, min(value + raised, ADJUSTMENT_MAX))
+
+
+def _spared(pids: list[int]) -> list[int]:
+    """Return the processes of a container's SSH server with its init, if it has such a server."""
+    names = {}
+    for pid in pids if len(pids) > 1 else ():
+        with contextlib.suppress(OSError):
+            names[pid] = Path(f"/proc/{pid}/comm").read_text(errors="replace").strip()
+    if LOADER not in names.values():
+        return []
+    return [pid for pid, name in names.items() if name in (LOADER, "init")]
 
 
 @functools.cache

@@ -3,6 +3,7 @@
 Each SOURCE in the mount namespace of FROM_PID appears at its TARGET in that of TO_PID. Like
 ``swap_mount.py``, this is a program of its own, whose exit status is the errno of what has failed.
 A container could uncover /proc/sys through a link, so a pair is left out if a path has one in it.
+What covers a file in /proc is a file of the host, and becomes read-only.
 """
 
 from __future__ import annotations
@@ -20,6 +21,8 @@ OPEN_TREE_CLONE, AT_EMPTY_PATH, AT_FDCWD = 1, 0x1000, -100
 MOVE_MOUNT_EMPTY_PATHS = 0x04 | 0x40
 RESOLVE_NO_SYMLINKS = 0x04
 CLONE_NEWNS = 0x20000
+REMOUNT_READ_ONLY = 1 | 2 | 4 | 8 | 32 | 4096
+"""MS_RDONLY, MS_NOSUID, MS_NODEV, MS_NOEXEC, MS_REMOUNT and MS_BIND."""
 
 
 def _open_without_links(path: str) -> int | None:
@@ -47,6 +50,9 @@ def main(from_pid: str, to_pid: str, *paths: str) -> None:
     for target, clone in clones.items():
         if (fd := _open_without_links(target)) is not None:
             libc.syscall(MOVE_MOUNT, clone, b"", fd, b"", MOVE_MOUNT_EMPTY_PATHS, what=target)
+            if target.startswith("/proc/"):
+                options = ctypes.c_ulong(REMOUNT_READ_ONLY)
+                libc.checked(libc.c.mount(None, os.fsencode(target), None, options, None), target)
 
 
 if __name__ == "__main__":

@@ -3,6 +3,7 @@
 import json
 import os
 import re
+import shlex
 import shutil
 import subprocess
 from contextlib import ExitStack, closing
@@ -268,6 +269,12 @@ def test_the_default_image_has_a_developers_tools_and_takes_more(lab, has_host_d
             "for p in git curl rsync tmux nano vi less ps ssh; do command -v $p || exit 1; done"
         )
         assert made.sh("sudo id -u 2>&1") == "0"
+        made.sh("ping -c 1 127.0.0.1 && man -w ls bash git-log rsync")
+        made.sh("sudo -i hostctl whoami && sudo hostctl whoami")
+        windows = "tmux new -d -s $0 'ls /dev/nvidia[0-9] | wc -l > n; mv n '$0"
+        windows += "; until test -e $0; do sleep 0.1; done; cat $0"
+        made.sh("tmux new -d -s outer sleep 600")
+        assert made.sh(f"hostctl gpu run sh -c {shlex.quote(windows)} inner") == "1"
         control = "Package: x\\nVersion: 1\\nArchitecture: all\\nMaintainer: x\\nDescription: x\\n"
         made.sh(f"mkdir -p p/DEBIAN p/opt; printf '{control}' > p/DEBIAN/control; touch p/opt/x")
         made.sh("dpkg-deb -b p /tmp/x.deb && sudo apt-get install -y /tmp/x.deb")

@@ -5,7 +5,7 @@ from playwright.sync_api import expect
 
 import hostd
 from hostd.api.webui import assets
-from hostd.cli.workspaces.workspace import DEVELOPER_PACKAGES
+from hostd.cli.workspaces.workspace import DEVELOPER_SETUP
 from hostd.sdk.recipe import build_request
 from hostd.sdk.upload import Contents
 from tests.browser import act
@@ -25,7 +25,7 @@ def test_a_workspace_is_created_used_stopped_deleted_and_restored(tab, host):
 
     page.route("**/api/v1/builds", build)
     act(page, "New workspace", Name="thesis", Memory="0.5")
-    of_hostctl = hostd.Image.debian_slim().apt_install(*DEVELOPER_PACKAGES)
+    of_hostctl = hostd.Image.debian_slim().run_commands(DEVELOPER_SETUP)
     assert builds == [build_request(of_hostctl, Contents(), host.client())["recipe"]]
     row = page.get_by_role("row").filter(has_text="thesis")
     expect(row).to_contain_text("running")
