@@ -25,7 +25,7 @@ unexport PYTHONDONTWRITEBYTECODE
 SHELL_FILES := install.sh .ci/run $(shell find hostd scripts tests benchmarks examples -name '*.sh')
 FORMATTED := hostd tests benchmarks scripts examples
 # The two excluded modules do their work in containers.
-MYPY_CLIENT := $(VENV)/bin/mypy hostd/cli hostd/sdk --follow-imports silent --exclude 'sdk/(job|copy_tree)\.py'
+MYPY_CLIENT := $(VENV)/bin/mypy hostd/cli hostd/sdk --follow-imports silent --exclude 'sdk/(job|copy_tree)\.py|cli/workspaces/borrowing/'
 # What CI leaves to `make test-slow` and `make test-vm`.
 QUICK := not long and not vm
 

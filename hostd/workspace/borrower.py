@@ -5,7 +5,7 @@ root, mounts, ids, terminals, and its namespaces of processes and of the network
 given, limited and taken back as for all other work, and no process can keep them after the end.
 
 The shell's own command is a launcher, which gets the real one from hostctl with all its descriptors
-(``cli/workspaces/borrowed/``). A hostctl of 0.6.0 or older asks for the real command at once, and
+(``cli/workspaces/borrowing/``). A hostctl of 0.6.0 or older asks for the real command at once, and
 this host carries its streams.
 """
 

@@ -2,7 +2,7 @@
 # hostctl in a workspace. Each variable here begins with HOSTD_, so that none of the caller's changes.
 
 # The shell and Python both change the signals and variables that they inherit. So this script notes
-# the caller's own for the command of "gpu run" (cli/workspaces/borrowed/caller.py).
+# the caller's own for the command of "gpu run" (cli/workspaces/borrowing/caller.py).
 HOSTD_ISOLATION=
 case " $* " in *" gpu run "* | *" gpus run "*)
     while read -r HOSTD_FIELD HOSTD_VALUE; do

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+import sys
 from typing import Any
 
 import click
@@ -64,8 +65,8 @@ def command(settings: Settings, /, words: tuple[str, ...], **options: Any) -> in
             "gpu": shared_gpus(wishes, options["gpu_memory"], "--gpu-memory"),
             "workspace": workspace,
         }
-        if os.path.exists(INIT) and os.uname().nodename == workspace:
-            from hostd.cli.workspaces.borrowed.stand_in import run_borrowed
+        if sys.platform == "linux" and os.path.exists(INIT) and os.uname().nodename == workspace:
+            from hostd.cli.workspaces.borrowing.stand_in import run_borrowed
 
             return run_borrowed(settings.client(), request, words)
         # Descriptors cannot be passed from outside the workspace, so the API carries the streams.

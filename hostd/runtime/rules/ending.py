@@ -25,7 +25,7 @@ FIRST_POLL_S, POLL_S = 0.001, 0.05
 FIRST_SHARE = 0.8
 """After this share of the grace period, every process gets the signal."""
 SSH_SERVER = b"\0-m\0hostd.ssh_server\0"
-GPU_RUN_LAUNCHER = b"/workspaces/borrowed/launcher.py\0"
+GPU_RUN_LAUNCHER = b"/workspaces/borrowing/launcher.py\0"
 SHELLS = ("sh", "bash", "dash", "ash", "zsh", "fish")
 
 

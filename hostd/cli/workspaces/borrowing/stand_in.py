@@ -17,10 +17,10 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
-from hostd.cli.workspaces.borrowed import caller, launcher
-from hostd.cli.workspaces.borrowed.grant import Grant
-from hostd.cli.workspaces.borrowed.launcher import Channel, wait_readable, watch_signals
-from hostd.cli.workspaces.borrowed.terminals import (
+from hostd.cli.workspaces.borrowing import caller, launcher
+from hostd.cli.workspaces.borrowing.grant import Grant
+from hostd.cli.workspaces.borrowing.launcher import Channel, wait_readable, watch_signals
+from hostd.cli.workspaces.borrowing.terminals import (
     CallersTerminal,
     RelayedTerminal,
     is_interactive_shell,

@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any
 
-from hostd.cli.workspaces.borrowed.launcher import CATCHABLE, parse_variables, read_proc
+from hostd.cli.workspaces.borrowing.launcher import CATCHABLE, parse_variables, read_proc
 
 NOTES = b"HOSTD_CALLER_"
 """In variables with this prefix, the script that starts hostctl notes what it has inherited."""

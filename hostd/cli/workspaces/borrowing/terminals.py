@@ -16,7 +16,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any
 
-from hostd.cli.workspaces.borrowed.launcher import read_proc
+from hostd.cli.workspaces.borrowing.launcher import read_proc
 from hostd.sdk.platform.console import write_all
 
 SHELLS = ("sh", "ash", "bash", "csh", "dash", "fish", "ksh", "nu", "tcsh", "xonsh", "zsh")
