@@ -61,7 +61,7 @@ class Assembly:
         scheduling = self.scheduling = Scheduling(state, host)
         work = self.work = Work(state, content, host, scheduling, survivors)
         web_leader = WebLeader(state.cluster, state.lifecycle, state.store, work.dispatcher)
-        self.web_client = WebClient(work.launcher.web, web_leader, state.host_id)
+        self.web_client = WebClient(work.launcher.web, web_leader, state.host_id, state.carrier)
         storage = content.storage
         self.keeper = storage.keeper
         storage.local.roots = [

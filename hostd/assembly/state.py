@@ -11,6 +11,7 @@ from collections.abc import Callable
 from contextlib import AsyncExitStack
 
 from hostd.backup.restoring import apply_restore, finish_restore
+from hostd.carrier.client import Carrier
 from hostd.clock import Clock
 from hostd.config import Config
 from hostd.control.access.identities import Identities
@@ -50,6 +51,8 @@ class State:
         self.stack = stack
         self.lifecycle = Lifecycle(clock.wall_us(), restart)
         self.data, self.run = config.data_dir, config.run_dir
+        self.carrier = Carrier()
+        stack.push_async_callback(self.carrier.close)
 
     async def open(self) -> None:
         """Lock the directories, open the store, and start to take part in the cluster.

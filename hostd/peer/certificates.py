@@ -18,7 +18,7 @@ from subprocess import PIPE
 
 import msgspec
 
-from hostd import libc
+from hostd.carrier.tls import choosing_by_name, context_of
 from hostd.clock import Clock
 from hostd.config import WebConfig
 from hostd.errors import ConnectionError, Error
@@ -47,19 +47,15 @@ class DomainCertificates:
         self._clock = clock
         self._loaded: dict[str, bytes] = {}
         self._contexts: dict[str, ssl.SSLContext] = {}
+        self.pems: dict[str, bytes] = {}
+        """The chain and the key of each of these contexts."""
         self._retry_at_us: dict[str, int] = {}
 
     # --- every host -------------------------------------------------------------------------------
 
     def context(self, default: ssl.SSLContext) -> ssl.SSLContext:
         """For the web port: chooses the certificate by the name that a client asks for (SNI)."""
-
-        def choose(connection: ssl.SSLObject, name: str | None, _: ssl.SSLContext) -> None:
-            connection.context = self._contexts.get((name or "").lower(), default)
-
-        context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-        context.sni_callback = choose
-        return context
+        return choosing_by_name(self._contexts, default)
 
     async def load(self) -> None:
         """Use the certificates that the state has now, for new connections."""
@@ -67,7 +63,9 @@ class DomainCertificates:
             if self._loaded.get(domain) != sealed and self._config.allows(domain):
                 self._loaded[domain] = sealed
                 try:
-                    self._contexts[domain] = _context_of(self._sealer.open(sealed)["pem"])
+                    pem = self._sealer.open(sealed)["pem"].encode()
+                    self._contexts[domain] = context_of(pem)
+                    self.pems[domain] = pem
                 except (Error, OSError) as error:
                     log.warning("a certificate cannot be used", domain=domain, why=str(error))
 
@@ -156,13 +154,3 @@ async def _run_order(**arguments: str) -> str:
     if process.returncode:
         raise ConnectionError(complaint.decode(errors="replace").strip()[-1_000:])
     return chain.decode()
-
-
-def _context_of(pem: str) -> ssl.SSLContext:
-    """``ssl`` reads keys from files only; this one never touches a disk."""
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    with open(libc.memfd_create("certificate"), "w") as file:
-        file.write(pem)
-        file.flush()
-        context.load_cert_chain(f"/proc/self/fd/{file.fileno()}")
-    return context

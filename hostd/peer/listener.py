@@ -25,6 +25,7 @@ from aiohttp.http import HttpProcessingError
 
 from hostd.log import get_logger
 from hostd.peer.pace import Pace, source_of
+from hostd.peer.secured import SecuredTransport, Securing
 
 log = get_logger(__name__)
 
@@ -69,6 +70,12 @@ def welcome(request: web.BaseRequest, *, is_signed_in: bool = True) -> None:
         visit.listener.acquit(visit)
 
 
+def stall_limit_of(request: web.BaseRequest) -> float | None:
+    """Return how long a request's client may take nothing of its answer; None: for ever."""
+    visit = _visit_of(request)
+    return None if visit is None else visit.patience_s or STALL_S
+
+
 def is_on_port(request: web.BaseRequest) -> bool:
     """Return whether a request has come through a ``Listener``, and its connection is open."""
     return _visit_of(request) is not None
@@ -106,6 +113,8 @@ class _Visit(asyncio.Protocol):
         self.source = source
         self.task: asyncio.Task[None] | None = None
         self.transport: asyncio.Transport | None = None
+        self.secured: SecuredTransport | None = None
+        """Stands for the transport if the carrier speaks the connection's TLS."""
         self.is_welcome = self.is_busy = False
         self.patience_s = 0.0
         self.cost = 0
@@ -126,6 +135,8 @@ class _Visit(asyncio.Protocol):
             transport.set_protocol(other)
             other.connection_made(transport)
             return
+        if self.secured is not None:
+            transport = self.secured.around(transport)
         self.transport = cast("asyncio.Transport", transport)
         self._http = self.listener.server()
         self._http.connection_made(transport)
@@ -158,6 +169,8 @@ class _Visit(asyncio.Protocol):
 
     def connection_lost(self, exc: Exception | None) -> None:
         self.listener.forget(self)
+        if self.secured is not None:
+            self.secured.release(STALL_S)
         if self.transport is not None:
             self._http.connection_lost(exc)
 
@@ -186,6 +199,16 @@ class _Visit(asyncio.Protocol):
             self.transport.abort()
         elif self.task is not None:
             self.task.cancel()
+
+    def expire(self) -> None:
+        """End a connection whose time is up."""
+        is_secured = self.secured is not None and self.transport is not None
+        if is_secured and self.is_idle and not self._unsent:
+            # The carrier may still be sending the end of the last answer to a slow client.
+            self.listener.forget(self)
+            cast("asyncio.Transport", self.transport).close()
+        else:
+            self.drop()
 
     def is_late(self, now_s: float) -> bool:
         """Whether the client has used up its time."""
@@ -222,8 +245,12 @@ class _Turns(asyncio.Lock):
 class Listener:
     """Serves an aiohttp server on a TCP port. Use it from the event loop."""
 
-    def __init__(self, server: web.Server, context: ssl.SSLContext | None) -> None:
+    def __init__(
+        self, server: web.Server, context: ssl.SSLContext | None, secure: Securing | None = None
+    ) -> None:
+        """With ``secure``, the context serves only the connections that the carrier refuses."""
         self.server = server
+        self._secure = secure
         self.addresses: list[tuple[str, int]] = []
         self._context = context
         self._base = PLAIN_BYTES if context is None else TLS_BYTES
@@ -363,7 +390,7 @@ class Listener:
         for listening in self._sockets:
             loop.add_reader(listening.fileno(), self._accept, listening)
         for visit in [each for each in tuple(self._visits) if each.is_late(now_s)]:
-            visit.drop()
+            visit.expire()
         if self._dropped:
             log.warning("too many connections", port=self.addresses[0][1], dropped=self._dropped)
             self._dropped = 0
@@ -411,9 +438,16 @@ class Listener:
             self._waiting.pop(visit, None)
             visit.since_s = loop.time()
             self.charge(visit, 0)
-            await loop.connect_accepted_socket(lambda: visit, connection, ssl=self._context)
+            context = self._context
+            if context is not None and self._secure is not None:
+                visit.secured = await SecuredTransport.of(connection, context, self._secure)
+            if visit.secured is not None:
+                connection, context = visit.secured.plain, None
+            await loop.connect_accepted_socket(lambda: visit, connection, ssl=context)
         except BaseException as error:
             self.forget(visit)
+            if visit.secured is not None:
+                visit.secured.release(0.0)
             connection.close()
             if not isinstance(error, OSError):  # ssl.SSLError is one.
                 raise

@@ -11,6 +11,7 @@ from __future__ import annotations
 import asyncio
 import datetime
 import ipaddress
+import re
 import socket
 import ssl
 import tempfile
@@ -20,6 +21,7 @@ from typing import TYPE_CHECKING
 import psutil
 from cryptography import x509
 
+from hostd.carrier.tls import context_of
 from hostd.errors import ConfigError, is_disk_full
 from hostd.log import get_logger
 from hostd.peer.joining import PKI
@@ -44,6 +46,7 @@ log = get_logger(__name__)
 CERTIFICATE, KEY = "api.crt", "api.key"
 LOOK_S = 60.0
 """How often a certificate is looked at: the site may have renewed it, or ours may be due."""
+_PRIVATE_KEY = re.compile(rb"(?s)-----BEGIN ([A-Z ]*PRIVATE KEY)-----.*?-----END \1-----")
 OPEN_THE_WEB = 'set web.listen = "0.0.0.0:7902" and restart hostd'
 
 
@@ -73,6 +76,8 @@ class PeopleTLS:
         self._pki = config.data_dir / PKI
         self._clock = clock
         self._context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        self.pem = b""
+        """The chain and the key of that context."""
         self._seen = 0.0
         self._names: list[str] = []
         """Those of our own certificate."""
@@ -180,6 +185,7 @@ class PeopleTLS:
         try:
             if (changed := certificate.stat().st_mtime) != self._seen:
                 self._context.load_cert_chain(certificate, key if key.name else None)
+                self.pem = _joined(certificate, key)
                 self._seen = changed
         except (OSError, ssl.SSLError) as error:
             raise ConfigError(
@@ -217,6 +223,17 @@ class PeopleTLS:
                 log.warning("the disk is full, so the API keeps its old certificate")
                 self._names = []  # The next look tries again.
         return certificate, key
+
+
+def _joined(certificate: Path, key: Path) -> bytes:
+    """Return a chain and its key as one PEM text; ``ssl.SSLError`` if they do not fit."""
+    chain = certificate.read_bytes()
+    if key.name:
+        # The key's file may hold a certificate too, which must not become a part of the chain.
+        keys = _PRIVATE_KEY.finditer(key.read_bytes())
+        chain = b"\n".join([*(each[0] for each in keys), chain])
+    context_of(chain)  # The site may have replaced one of the files since they were loaded.
+    return chain
 
 
 def own_names(cluster: Cluster, domain: str) -> list[str]:

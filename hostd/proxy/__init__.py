@@ -6,6 +6,7 @@ A caller chooses the server, and the headers that must not cross its border. Its
 needs ``auto_decompress=False``.
 """
 
+from hostd.proxy.handover import MovableConnection, Passage
 from hostd.proxy.headers import Headers, drop_cookies, end_to_end, scheme_of, seen_from
 from hostd.proxy.messages import BEGUN, body_of, cut_off, pass_answer
 from hostd.proxy.upstream import Upstream, is_websocket, new_session, unix_session
@@ -13,6 +14,8 @@ from hostd.proxy.upstream import Upstream, is_websocket, new_session, unix_sessi
 __all__ = [
     "BEGUN",
     "Headers",
+    "MovableConnection",
+    "Passage",
     "Upstream",
     "body_of",
     "cut_off",

@@ -5,6 +5,7 @@ from __future__ import annotations
 import aiohttp
 from aiohttp import HttpVersion11, web
 
+from hostd.proxy.handover import Passage
 from hostd.proxy.headers import Headers
 
 BEGUN = web.RequestKey("begun", bool)
@@ -25,9 +26,13 @@ async def body_of(request: web.BaseRequest) -> bytes | aiohttp.StreamReader | No
 
 
 async def pass_answer(
-    request: web.BaseRequest, answer: aiohttp.ClientResponse, headers: Headers
+    request: web.BaseRequest,
+    answer: aiohttp.ClientResponse,
+    headers: Headers,
+    *,
+    stall_s: float | None = None,
 ) -> web.StreamResponse:
-    """Send an answer to the client piece by piece, with these headers.
+    """Send an answer to the client piece by piece, with these headers. See ``Passage``.
 
     Raises:
         aiohttp.ClientError, OSError: one side broke off. The client's connection is closed then.
@@ -36,8 +41,7 @@ async def pass_answer(
     request[BEGUN] = True
     try:
         await response.prepare(request)
-        async for piece in answer.content.iter_any():
-            await response.write(piece)
+        await Passage(request, answer, response, stall_s=stall_s).run()
         await response.write_eof()
     except (aiohttp.ClientError, OSError):
         cut_off(request)

@@ -49,9 +49,9 @@ from hostd.functions.endpoints import Endpoint
 from hostd.ids import FunctionId
 from hostd.log import get_logger
 from hostd.model.served_models import MODELS_PATH, ROUTES_BESIDE_V1, ModelPrompt
-from hostd.peer.listener import welcome
+from hostd.peer.listener import stall_limit_of, welcome
 from hostd.peer.pace import FailedSignIns
-from hostd.proxy import body_of, cut_off
+from hostd.proxy import Passage, body_of, cut_off
 
 log = get_logger(__name__)
 
@@ -410,9 +410,8 @@ async def _pass_stream(
     try:
         await response.prepare(request)
         try:
-            async for piece in answer.content.iter_any():
-                await response.write(tokens.pass_stream(piece))
-            await response.write(tokens.pass_stream(b""))
+            stall_s = stall_limit_of(request)
+            await Passage(request, answer, response, through=tokens, stall_s=stall_s).run()
         except aiohttp.ClientPayloadError:
             error = {"message": "the model's engine ended in the middle of this answer"}
             event = msgspec.json.encode(

@@ -60,6 +60,16 @@ class TokenCount:
         """As the engine has said; for a stream that ended before it did, one for each event."""
         return self._events if self._output_tokens is None else self._output_tokens
 
+    def counts(self) -> tuple[int, int]:
+        """Return the input and output tokens so far."""
+        return self.input_tokens, self.output_tokens
+
+    def set_counts(self, input_tokens: int, output_tokens: int, /) -> None:
+        """Take over the counts of the copy that has read the rest of the stream."""
+        self.input_tokens = input_tokens
+        if output_tokens != self.output_tokens:
+            self._output_tokens = output_tokens
+
     def read_whole(self, text: bytes) -> bool:
         """Take the counts from an answer or an event, and return whether it has nothing else."""
         with contextlib.suppress(msgspec.DecodeError, UnicodeError, RecursionError):

@@ -26,10 +26,19 @@ from hostd.agent.functions.web_hub import WebHub
 from hostd.api.auth.sessions import COOKIE
 from hostd.api.forwarding import WEB_PING_S
 from hostd.api.gateway.web_leader import LeaderLostError, WebCall, WebLeader
+from hostd.carrier.client import Carrier
 from hostd.errors import ConnectionError, Error, from_problem, to_problem
 from hostd.ids import CallId, FunctionId, HostId, new_id
 from hostd.model import OutputStatus
-from hostd.proxy import Headers, Upstream, drop_cookies, end_to_end, new_session, seen_from
+from hostd.proxy import (
+    Headers,
+    MovableConnection,
+    Upstream,
+    drop_cookies,
+    end_to_end,
+    new_session,
+    seen_from,
+)
 
 AFFINITY_COOKIE = "hostd_affinity"
 """An app sets this cookie to name the session of a browser, which sends no header for that."""
@@ -46,8 +55,9 @@ FRAMING = frozenset({"content-length"})
 class ContainerConnector(aiohttp.BaseConnector):
     """Gives an HTTP client the connection that a container opened, by the key in the URL's host."""
 
-    def __init__(self) -> None:
+    def __init__(self, carrier: Carrier) -> None:
         super().__init__(force_close=True, limit=0)
+        self._carrier = carrier
         self._sockets: dict[str, socket.socket] = {}
 
     def add(self, key: str, connection: socket.socket) -> None:
@@ -61,7 +71,7 @@ class ContainerConnector(aiohttp.BaseConnector):
             raise aiohttp.ServerDisconnectedError("the container closed the connection")
         loop = asyncio.get_running_loop()
         _, protocol = await loop.connect_accepted_socket(
-            lambda: ResponseHandler(loop=loop), connection
+            lambda: MovableConnection(loop, self._carrier), connection
         )
         return protocol
 
@@ -69,11 +79,12 @@ class ContainerConnector(aiohttp.BaseConnector):
 class WebClient:
     """Sends requests into containers."""
 
-    def __init__(self, hub: WebHub, leader: WebLeader, host_id: HostId) -> None:
+    def __init__(self, hub: WebHub, leader: WebLeader, host_id: HostId, carrier: Carrier) -> None:
         self.hub = hub
+        self.carrier = carrier
         self.leader = leader
         self.host_id = host_id
-        self.connector = ContainerConnector()
+        self.connector = ContainerConnector(carrier)
         self.session = new_session(self.connector, connect_s=None)
 
     async def close(self) -> None:

@@ -12,6 +12,7 @@ a request waits PARKED_S for somebody who asks again.
 from __future__ import annotations
 
 import asyncio
+import socket
 import ssl
 from collections.abc import Coroutine
 from contextlib import suppress
@@ -43,14 +44,16 @@ from hostd.api.gateway.web_exchange import (
 from hostd.api.gateway.web_leader import LEADERS_MAX, LeaderLostError
 from hostd.api.gateway.web_relay import relayed_from
 from hostd.api.gateway.workspace_gate import WorkspaceGate
+from hostd.carrier.client import Identity, Secured
 from hostd.config import Config
 from hostd.control.access.identities import Identities
 from hostd.errors import ConfigError, Error
 from hostd.log import get_logger
 from hostd.peer import Cluster
 from hostd.peer.certificates import DomainCertificates
-from hostd.peer.listener import Listener, welcome
+from hostd.peer.listener import Listener, stall_limit_of, welcome
 from hostd.peer.people import PeopleTLS
+from hostd.peer.secured import Securing
 from hostd.proxy import body_of, is_websocket, pass_answer, scheme_of, seen_from
 
 log = get_logger(__name__)
@@ -141,8 +144,15 @@ class WebServer:
                 plain = self._config.web.acme_listen
                 self._listeners += [await _listen(self._challenges, "web.acme_listen", plain, None)]
         self._listeners += [
-            await _listen(self._runner, "web.listen", self._config.web.listen, context)
+            await _listen(
+                self._runner, "web.listen", self._config.web.listen, context, self._secure
+            )
         ]
+
+    async def _secure(self, connection: socket.socket) -> Secured | None:
+        """Let the carrier speak TLS with a client, so that it can take over long answers too."""
+        identity = Identity("web", {**self._certificates.pems, "": self._tls.pem})
+        return await self._client.carrier.secure(connection, identity)
 
     async def close(self) -> None:
         """Stop listening and end every request."""
@@ -297,10 +307,14 @@ class WebServer:
 
 
 async def _listen(
-    runner: web.ServerRunner, setting: str, address: str, context: ssl.SSLContext | None
+    runner: web.ServerRunner,
+    setting: str,
+    address: str,
+    context: ssl.SSLContext | None,
+    secure: Securing | None = None,
 ) -> Listener:
     assert runner.server is not None, "not set up"
-    listener = Listener(runner.server, context)
+    listener = Listener(runner.server, context, secure)
     try:
         await listener.start(address)
     except OSError as error:
@@ -356,7 +370,7 @@ async def _pass_on(request: web.BaseRequest, answer: aiohttp.ClientResponse) -> 
     if 0 < (answer.content_length or 0) <= SMALL_BYTES and request.method != "HEAD":
         body = await answer.read()
         return web.Response(status=answer.status, reason=answer.reason, headers=headers, body=body)
-    return await pass_answer(request, answer, headers)
+    return await pass_answer(request, answer, headers, stall_s=stall_limit_of(request))
 
 
 def _whole(small: SmallResponse) -> web.Response:
