@@ -18,6 +18,7 @@ from hostd.agent.functions.launcher import Launcher
 from hostd.agent.functions.remote_service import ContainerService
 from hostd.agent.functions.remote_web import RemoteWeb
 from hostd.agent.functions.survivors import Survivor, with_inputs
+from hostd.agent.functions.web_shortcut import Shortcuts
 from hostd.agent.held_ends import HeldEnds
 from hostd.agent.logs.access import LogAccess
 from hostd.agent.logs.holder import CopyHolder
@@ -169,11 +170,13 @@ class Work:
         """Let other hosts start and reach work on this one."""
         cluster = self._state.cluster
         self._state.stack.callback(self.container_service.close)
+        shortcuts = Shortcuts(cluster, self._state.carrier)
+        self._state.stack.push_async_callback(shortcuts.close)
         for register in (
             self.container_service.offer,
             self.claims.offer,
             self.step_places.offer,
-            RemoteWeb(self.launcher.web, cluster).offer,
+            RemoteWeb(self.launcher.web, cluster, shortcuts).offer,
             self.job_wakeups.offer,
             self.job_log_copies.offer,
             self._log_holder.offer,

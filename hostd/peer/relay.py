@@ -12,7 +12,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import socket
-from collections.abc import Callable, Coroutine, Mapping
+from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -121,7 +121,14 @@ async def _carry_to(channel: Channel, path: Path, target: str) -> None:
     await carry(channel, connection)
 
 
-async def carry(channel: Channel, connection: socket.socket, *, ends_both: bool = False) -> None:
+async def carry(
+    channel: Channel,
+    connection: socket.socket,
+    *,
+    ends_both: bool = False,
+    after_piece: Callable[[], Callable[[], Awaitable[None]] | None] = lambda: None,
+    receive_rest: Callable[[], Awaitable[None]] | None = None,
+) -> None:
     """Pass on bytes until both sides have ended, or the channel is lost; then close the connection.
 
     No asyncio stream: those forget what they have read when the other end closes in a hurry.
@@ -130,6 +137,8 @@ async def carry(channel: Channel, connection: socket.socket, *, ends_both: bool 
         channel: to the other host.
         connection: a socket that does not block.
         ends_both: once the other side has ended, writes to the socket fail too.
+        after_piece: may return a function that sends the socket's further bytes another way.
+        receive_rest: writes such bytes to the socket, once an empty message has announced them.
     """
     loop = asyncio.get_running_loop()
 
@@ -142,10 +151,16 @@ async def carry(channel: Channel, connection: socket.socket, *, ends_both: bool 
                 piece = b""
             if piece:
                 await channel.send(piece)
+                if (send_rest := after_piece()) is not None:
+                    await channel.send(b"")
+                    await send_rest()
+                    break
         channel.end()
 
     async def back() -> None:
         async for piece in channel:
+            if not piece and receive_rest is not None:
+                await receive_rest()
             # A socket that takes no more may still have something to say: the other way goes on.
             with contextlib.suppress(OSError):
                 await loop.sock_sendall(connection, piece)

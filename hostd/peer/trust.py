@@ -296,6 +296,8 @@ class Trust:
         """Use the certificate that is in the directory now, for new connections of all contexts."""
         path = self._directory / HOST_CERTIFICATE
         self._certificate = x509.load_pem_x509_certificate(path.read_bytes())
+        self.pem = path.read_bytes() + b"\n" + (self._directory / HOST_KEY).read_bytes()
+        """This host's certificate and key, for the carrier."""
         for context in self._contexts:
             context.load_cert_chain(path, self._directory / HOST_KEY)
 

@@ -145,8 +145,8 @@ def lab_with_guests(
         ]
         daemon = _daemon(guests[0].data_dir, guests[0].address)
         lab = GuestLab(hosts, {each.name: each for each in guests}, daemon)
-        stack.callback(_stop, hosts)
-        stack.callback(_stop, [daemon])
+        stack.callback(stop_together, hosts)
+        stack.callback(stop_together, [daemon])
         list(pool.map(DaemonProcess.start, (daemon, *hosts)))
         joined = {}
         for host in hosts[1:]:
@@ -159,7 +159,7 @@ def lab_with_guests(
         yield lab
 
 
-def _stop(hosts: list[DaemonProcess]) -> None:
+def stop_together(hosts: list[DaemonProcess]) -> None:
     """Together: a member that is left alone would wait for a majority."""
     with ThreadPoolExecutor(len(hosts)) as pool:
         list(pool.map(DaemonProcess.__exit__, (each for each in hosts if each.process)))

@@ -3,7 +3,8 @@
 The host that has the client's request expects the container that takes it up, under a key that
 names this host (``web_hub``). A container on another host connects to that host, which opens a
 channel to the named one, and both sides carry the bytes from then on. If the two are not connected,
-the channel goes to the leader, which passes it on.
+the channel goes to the leader, which passes it on. A long answer leaves the channel
+(``web_shortcut``).
 """
 
 from __future__ import annotations
@@ -12,6 +13,7 @@ import asyncio
 import socket
 
 from hostd.agent.functions.web_hub import WebHub, names_host
+from hostd.agent.functions.web_shortcut import GREETING, Shortcuts
 from hostd.errors import Error, NotFoundError
 from hostd.ids import HostId, is_guest
 from hostd.log import get_logger
@@ -32,14 +34,16 @@ def host_named_by(key: str, cluster: Cluster) -> HostId | None:
 class RemoteWeb:
     """Carries connections of containers to whoever expects them."""
 
-    def __init__(self, hub: WebHub, cluster: Cluster) -> None:
+    def __init__(self, hub: WebHub, cluster: Cluster, shortcuts: Shortcuts) -> None:
         self._hub = hub
+        self._shortcuts = shortcuts
         self._cluster = cluster
         hub.elsewhere = self._bring
 
     def offer(self, peers: Peers) -> None:
         """Let other hosts bring connections of their containers."""
         peers.serve(TAKE, self._take)
+        peers.takers[GREETING] = self._shortcuts.take
 
     async def _bring(self, key: str, connection: socket.socket) -> None:
         """Carry a connection of a container to the host that expects it, or else to the leader."""
@@ -59,7 +63,11 @@ class RemoteWeb:
         channel.send_nowait(key.encode())
         try:
             # Under a later leader, this is all that tells the app that its client has left.
-            await carry(channel, connection, ends_both=True)
+            if named is None or is_guest(cluster.host_id):
+                await carry(channel, connection, ends_both=True)
+            else:
+                with self._shortcuts.sending(named, key, connection) as after_piece:
+                    await carry(channel, connection, ends_both=True, after_piece=after_piece)
         finally:
             channel.reset()
 
@@ -77,4 +85,5 @@ class RemoteWeb:
         if not self._hub.hand_over(key, theirs):
             ours.close()
             raise NotFoundError("nobody waits for this web request any more")
-        await carry(channel, ours)
+        with self._shortcuts.receiving(key, ours) as receive_rest:
+            await carry(channel, ours, receive_rest=receive_rest)

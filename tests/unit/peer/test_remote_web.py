@@ -12,6 +12,8 @@ import pytest
 
 from hostd.agent.functions.remote_web import RemoteWeb
 from hostd.agent.functions.web_hub import WebHub
+from hostd.agent.functions.web_shortcut import Shortcuts
+from hostd.carrier.client import Carrier
 
 ENTRY, LEADER, HOME = "ho-00000000entry001", "ho-0000000leader002", "ho-000000000home003"
 
@@ -57,12 +59,13 @@ async def test_bytes_pass_in_both_directions_until_the_gateway_closes(way: list[
             peers: Any = SimpleNamespace(
                 connected={LEADER, way[0]} if host_id == HOME else set(hubs) - {host_id},
                 open=open_channel,
+                takers={},
                 serve=lambda _, service, host_id=host_id: services.update({host_id: service}),
             )
             cluster: Any = SimpleNamespace(
                 host_id=host_id, peers=peers, leads=host_id == LEADER, wait_leader=wait_leader
             )
-            RemoteWeb(hub, cluster).offer(peers)
+            RemoteWeb(hub, cluster, Shortcuts(cluster, Carrier())).offer(peers)
         key, coming = hubs[ENTRY].expect(ENTRY)
         container, accepted = socket.socketpair()
         container.setblocking(False)
