@@ -57,7 +57,8 @@ HEADER_BYTES_MAX = 64 * 1024
 """Of one line of an answer's head: a signed address can be longer than aiohttp's 8 KiB."""
 REDIRECTS = frozenset({301, 302, 303, 307, 308})
 _CONTENT_RANGE = re.compile(r"bytes (?:(\d+)-\d+|\*)/(?:(\d+)|\*)")
-_BUSY = frozenset({408, 429, 500, 502, 503, 504})
+_BUSY = frozenset({408, 429, 500, 502, 503, 504, *range(520, 525)})
+"""With 520 to 524, Cloudflare says that the server behind it has not answered properly."""
 _CLOSED = [ipaddress.IPv4Network(text) for text in CLOSED_IPV4]
 _BROKEN = (aiohttp.ClientError, asyncio.TimeoutError, OSError)
 _BROKEN_OR_REFUSED = (*_BROKEN, RegistryError)
@@ -255,6 +256,7 @@ class HTTPClient:
         opened: Callable[[aiohttp.ClientResponse], None] | None = None,
         authorize: Callable[[aiohttp.ClientResponse], Awaitable[bool]] | None = None,
         on_outage: Callable[[str], None] | None = None,
+        is_hashed: bool = False,
     ) -> AsyncGenerator[bytes, None]:
         """A body in pieces; a connection that breaks is made again and goes on where it was.
 
@@ -264,6 +266,7 @@ class HTTPClient:
                 sent: see ``content_coding``.
             authorize: is handed a refusal (401); whether ``headers`` are better ones now.
             on_outage: makes the download patient, and is told why it waits.
+            is_hashed: the caller checks the content, so another mirror's ETag or date is no matter.
 
         Raises:
             RegistryError: the server refuses, does not go on ATTEMPTS_MAX times, or goes on with
@@ -286,7 +289,7 @@ class HTTPClient:
                     if not offset:
                         first = answer
                     assert first is not None, "bytes came with an answer"
-                    if not _has_more(answer, first, offset, url):
+                    if not _has_more(answer, first, offset, url, is_hashed=is_hashed):
                         return
                     if opened is not None and not offset:
                         opened(answer)
@@ -367,7 +370,12 @@ def _origin(url: str) -> tuple[str, str | None, int]:
 
 
 def _has_more(
-    answer: aiohttp.ClientResponse, first: aiohttp.ClientResponse, offset: int, url: str
+    answer: aiohttp.ClientResponse,
+    first: aiohttp.ClientResponse,
+    offset: int,
+    url: str,
+    *,
+    is_hashed: bool,
 ) -> bool:
     """Whether there is a body to read behind an offset; False: the last one broke off at its end.
 
@@ -383,7 +391,7 @@ def _has_more(
         raise RegistryError(f"{_shown(url)} answers {answer.status}")
     if start > offset:
         raise RegistryError(f"{_shown(url)} goes on at byte {start} instead of {offset}")
-    if _is_another_file(answer, first):
+    if _is_another_file(answer, first) or (not is_hashed and _is_another_version(answer, first)):
         raise RegistryError(f"{_shown(url)} changed while it was downloaded", hint="try again")
     return True
 
@@ -400,9 +408,13 @@ def _span(answer: aiohttp.ClientResponse) -> tuple[int, int]:
 
 def _is_another_file(answer: aiohttp.ClientResponse, first: aiohttp.ClientResponse) -> bool:
     sizes = {_span(each)[1] for each in (answer, first)} - {-1}
+    return len(sizes) > 1 or coding_of(answer) != coding_of(first)
+
+
+def _is_another_version(answer: aiohttp.ClientResponse, first: aiohttp.ClientResponse) -> bool:
     name = "ETag" if "ETag" in first.headers else "Last-Modified"
     versions = {each.headers.get(name, "").removeprefix("W/") for each in (answer, first)} - {""}
-    return len(sizes) > 1 or len(versions) > 1 or coding_of(answer) != coding_of(first)
+    return len(versions) > 1
 
 
 async def _rest(answer: aiohttp.ClientResponse, offset: int) -> AsyncIterator[bytes]:

@@ -95,6 +95,7 @@ class Registry:
             opened=answers.append,
             authorize=self._auth.answer_challenge,
             on_outage=on_outage,
+            is_hashed=True,
         )
         # Some stores call a layer's own gzip an encoding: then it has the size that is wanted.
         with self._explaining_rate_limit():

@@ -136,10 +136,16 @@ async def plain(registry, request, data):
 
 async def dropped(registry, request, data):
     """Half of it, then the connection is gone."""
-    response = web.StreamResponse(headers={"Content-Length": str(len(data))})
+    response = web.StreamResponse(headers={"Content-Length": str(len(data)), "ETag": '"one"'})
     await response.prepare(request)
     await response.write(data[: len(data) // 2])
     request.transport.abort()
+    return response
+
+
+async def from_another_mirror(registry, request, data):
+    response = await plain(registry, request, data)
+    response.headers["ETag"] = '"another"'
     return response
 
 
@@ -210,7 +216,9 @@ async def test_layers_lie_on_each_other_and_configuration_comes_along(registry, 
     [
         [dropped],
         [dropped, without_ranges],
+        [dropped, from_another_mirror],
         [status(500), status(503)],
+        [status(522), dropped, status(520)],
         [status(429, **{"Retry-After": "1"})],
         [stalled],
     ],
