@@ -23,7 +23,8 @@ def serve() -> None:
     if os.environ.get("HOSTD_MODEL_ENGINE") == "vllm":
         options = share_options(command, read_memory())
         if options:
-            sys.stderr.write(f"note: vLLM gets {' '.join(options)}, because its GPU is in use\n")
+            why = "its GPU's memory is shared"
+            sys.stderr.write(f"note: vLLM gets {' '.join(options)}, because {why}\n")
             command += options
     subprocess.Popen(command, stdin=subprocess.DEVNULL)
 

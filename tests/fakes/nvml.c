@@ -91,7 +91,7 @@ nvmlReturn_t nvmlDeviceGetMemoryInfo(nvmlDevice_t device, nvmlMemory_t *to) {
 nvmlReturn_t nvmlDeviceGetMemoryInfo_v2(nvmlDevice_t device, nvmlMemory_v2_t *to) {
     if (to->version != (sizeof *to | 2 << 24)) return WRONG_VERSION;
     *to = (nvmlMemory_v2_t){to->version, 80ULL << 30, 1ULL << 30, 48ULL << 30, 31ULL << 30};
-    return 0;
+    return value(device, "status", 0);
 }
 nvmlReturn_t nvmlDeviceGetTemperature(nvmlDevice_t device, nvmlTemperatureSensors_t sensor, unsigned *to) { *to = 61; return 0; }
 nvmlReturn_t nvmlDeviceGetPowerUsage(nvmlDevice_t device, unsigned *to) { return UNSUPPORTED; }

@@ -48,6 +48,8 @@ LOOK_S: Final = 1.0
 SILENT_S: Final = 60.0
 """A driver that has not answered for so long hangs."""
 GONE: Final = "it is gone from the bus: the driver lists it no more"
+UNNAMED: Final = "Unknown"
+"""The kernel module's name for a GPU that is missing from its table, as a GB10 often is."""
 DESKTOP_MIB_MAX: Final = 2_048
 """Compositors, browsers and remote desktops hold a compute context beside their graphics context
 ("C+G" in nvidia-smi). A simulator that renders while it trains does too, but takes more memory."""
@@ -244,6 +246,7 @@ class GPUGuard:
             ]
             self._limit(each)
             self._limit_unified(each, readings)
+        self._limit_unified_together()
 
     def _follow_outsiders(self, gpu_id: str, reading: Reading, may_be_gone: set[int]) -> None:
         processes = []
@@ -353,6 +356,28 @@ class GPUGuard:
                 peak_bytes=used,
             )
 
+    def _limit_unified_together(self) -> None:
+        """End the container that is furthest over its request, if all together hold too much.
+
+        The kernel does that for the memory which it sees. Without this, the host would freeze.
+        """
+        running = [each for each in self._allocations.live.values() if _runs(each)]
+        on_gpus = sum(each.unified_bytes for each in running)
+        if not on_gpus or self._ends or on_gpus <= self._allocations.runtime.spare_bytes():
+            return
+        used = {
+            each: each.unified_bytes + each.container.cgroup.held_bytes()
+            for each in running
+            if each.container is not None
+        }
+        worst = max(used, key=lambda each: used[each] - each.held.memory_mib * MIB)
+        self._ends[worst] = OutOfMemoryError(
+            f"its host ran out of memory, which the GPU uses too; it held {used[worst] // MIB} MiB,"
+            f" {worst.unified_bytes // MIB} MiB of them through the GPU",
+            hint="ask for what it needs with --memory or memory=, and hostd keeps that free for it",
+            peak_bytes=used[worst],
+        )
+
     # --- orders ----------------------------------------------------------------------------------
 
     def offer(self, peers: Peers) -> None:
@@ -403,6 +428,7 @@ def _measured(gpu: GPU, reading: Reading, listed: Mapping[str, GPU]) -> GPU:
     distances = tuple(by_minor.get(minor, 0) for minor in range(max(by_minor, default=-1) + 1))
     return replace(
         gpu,
+        model=reading.name if gpu.model == UNNAMED and reading.name else gpu.model,
         memory_mib=reading.shareable_mib or 0,
         distances=distances,
         cuda_version=reading.cuda_version,

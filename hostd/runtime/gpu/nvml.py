@@ -47,6 +47,7 @@ INVESTIGATE: Final = "see nvidia-smi, dmesg and the log of hostd on its host"
 class Reading(msgspec.Struct, frozen=True, kw_only=True):
     """What the driver says of one GPU."""
 
+    name: str = ""
     use: GPUUse | None = None
     failure: str = ""
     trouble: str = ""

@@ -115,6 +115,7 @@ class Probe:
         ecc = pynvml.NVML_MEMORY_ERROR_TYPE_UNCORRECTED, pynvml.NVML_VOLATILE_ECC
         capability = optional(pynvml.nvmlDeviceGetCudaComputeCapability, device) or ()
         return {
+            "name": optional(pynvml.nvmlDeviceGetName, device) or "",
             "use": _use(device, total_bytes, used_bytes),
             "ecc_errors": optional(pynvml.nvmlDeviceGetTotalEccErrors, device, *ecc),
             "shareable_mib": usable_bytes >> 20 if is_shareable else 0,

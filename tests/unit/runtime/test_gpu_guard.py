@@ -7,6 +7,7 @@ from collections import deque
 from types import SimpleNamespace
 from typing import Any
 
+import msgspec
 import psutil
 import pytest
 
@@ -43,7 +44,8 @@ class Machine:
     wall_us = monotonic_us
 
     def restart(self, ignored=()) -> None:
-        self.table = Allocations(fs=UNUSED, runtime=UNUSED)
+        runtime = SimpleNamespace(spare_bytes=lambda: 10_000 * MIB)
+        self.table = Allocations(fs=UNUSED, runtime=runtime)
         self.table.gpus.devices[:] = [GPU(id="a", model="L4", minor=0)]
         self.guard = GPUGuard(self.table, self, HandUses(self, 0, UNUSED), self.file, ignored)
         self.guard.look()
@@ -106,6 +108,26 @@ def test_unified_memory_counts_towards_the_memory_limit(machine):
     assert machine.ends == {}
     machine.answer({1: 701}, shareable_mib=0)
     assert "took 1001 MiB of memory, 701 MiB of them through a GPU" in machine.ends["job"].text
+
+
+def test_unified_memory_counts_towards_what_all_containers_may_take_together(machine):
+    for key, pid, asked_mib in (("modest", 1, 7_000), ("greedy", 2, 0)):
+        made = machine.hold(key, pid, mib=1)
+        made.held = msgspec.structs.replace(made.held, memory_mib=asked_mib, gpu_memory_mib=0)
+        made.container.spec = SimpleNamespace(memory_limit_bytes=0)
+        made.container.cgroup.held_bytes = lambda: 0
+    machine.answer({1: 6_000, 2: 4_000}, shareable_mib=0)
+    assert machine.ends == {}
+    machine.answer({1: 6_000, 2: 4_001}, shareable_mib=0)
+    ((key, error),) = machine.ends.items()
+    assert (key, type(error)) == ("greedy", OutOfMemoryError)
+
+
+@pytest.mark.parametrize(("listed", "offered"), [("Unknown", "NVIDIA GB10"), ("L4", "L4")])
+def test_a_gpu_that_the_kernel_module_cannot_name_has_nvmls_name(machine, listed, offered):
+    machine.table.gpus.devices[:] = [GPU(id="a", model=listed, minor=0)]
+    machine.answer(name="NVIDIA GB10")
+    assert [each.model for each in machine.table.gpus.offered] == [offered]
 
 
 async def test_a_failure_lasts_over_a_restart_until_the_gpu_is_resumed(machine):

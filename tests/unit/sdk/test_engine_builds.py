@@ -86,6 +86,22 @@ def test_the_engine_asks_the_driver_what_is_free(tmp_path, monkeypatch):
     assert started.call_args.args[0] == ["vllm", "--gpu-memory-utilization", "0.59"]
 
 
+@pytest.mark.parametrize(
+    ("limit", "share"), [("max", "0.76"), (str(40 << 30), "0.36"), (str(2 << 30), "0.02")]
+)
+def test_vllm_on_a_gpu_without_own_memory_keeps_to_the_machine_and_to_its_limit(
+    tmp_path, monkeypatch, limit, share
+):
+    monkeypatch.setattr(vllm_memory, "NVML", str(build_nvml(tmp_path)))
+    (tmp_path / "GPU-1").write_text("status 3 0 0\n")
+    (tmp_path / "meminfo").write_text(f"MemTotal: {100 << 20} kB\nMemAvailable: {95 << 20} kB\n")
+    (tmp_path / "limit").write_text(limit)
+    monkeypatch.setattr(vllm_memory, "MEMINFO", tmp_path / "meminfo")
+    monkeypatch.setattr(vllm_memory, "LIMIT_FILES", [tmp_path / "limit"])
+    monkeypatch.setenv("NVIDIA_VISIBLE_DEVICES", "GPU-1")
+    assert vllm_memory.share_options(["vllm"], vllm_memory.read_memory())[1] == share
+
+
 def test_conda_solves_for_an_old_card_under_a_new_driver():
     builder = mock.Mock(_gpus=[NEW._asdict(), VOLTA._asdict()])
     assert _Builder._cuda_version(builder, mock.Mock()) == "12.9"
