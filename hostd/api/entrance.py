@@ -37,10 +37,16 @@ class Entrance:
     forwarder: Forwarder
 
     async def ask_its_host(self, request: web.Request, ref: str) -> web.StreamResponse | None:
-        """Let the host of a container or sandbox answer; None when that is this one."""
+        """Let the host of a container or sandbox answer; None when that is this one.
+
+        Raises:
+            ConflictError: a sandbox has ended and its host is away, so a client must not wait.
+        """
         if HERE in request.headers:
             return None
         found = await self.containers.locate(ref)
+        if found.id.startswith("sb-") and not self.forwarder.reaches(found.host_id):
+            await self.sandbox_control.check_not_ended(found.id)
         request[_LOCATED] = found.id
         path = request.path_qs.replace(ref, found.id, 1)
         return await self.forwarder.ask_host_of_work(request, found.host_id, path)

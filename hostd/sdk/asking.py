@@ -33,6 +33,8 @@ CONTAINER_AGAIN_S = 1_800.0
 """The same for a container's own host, which it outlives: the default of ``runtime.outlive_s``."""
 SANDBOX_AGAIN_S = 300.0
 """The same for a sandbox, whose host takes over hundreds of them before it answers again."""
+QUIET_S = 20.0
+"""A longer pause of a sandbox's call is reported."""
 RELOAD_WAIT_S = 600.0
 """A host lets the reload of a volume wait so long for the last commits of ended work."""
 PAUSE_S, PAUSE_S_MAX = 0.05, 1.0
@@ -118,11 +120,12 @@ def repeat_steps(
 
     Args:
         follows: the caller waits for work that goes on without a leader, so it waits for one too.
-        limit_s: how long a lost host is asked again, in place of ``AGAIN_S``.
+        limit_s: how long a lost host or leader is waited for, in place of ``AGAIN_S``.
     """
     lost = None  # Counted from then: a build or a wait may have taken long before it.
     failures = 0
     furthest = first = progress()
+    waits_for_leader = client.is_of_container or limit_s is not None
     while True:
         try:
             return (yield from act())
@@ -134,7 +137,7 @@ def repeat_steps(
             if lacks_leader(error) and follows and time.monotonic() < current_deadline_s():
                 warn_once(f"{error.text}; waiting for it")
                 lost = None
-            elif lacks_leader(error) and furthest == first and not client.is_of_container:
+            elif lacks_leader(error) and furthest == first and not waits_for_leader:
                 raise
             lost = lost or time.monotonic()
             again_s = (limit_s or AGAIN_S) if client.was_answered else 0.0
@@ -151,13 +154,16 @@ def sandbox_steps(
     act: Callable[[], Steps[T]],
     *,
     on_doubt: Callable[[], None] = lambda: None,
+    follows: bool = False,
 ) -> Steps[T]:
     """Do something with a sandbox, and pause while its daemon restarts or the leader changes.
 
     Args:
         act: must do no harm if it is repeated.
         on_doubt: is called after each attempt that has failed, but may have taken effect.
+        follows: as for ``repeat_steps``.
     """
+    failures_s: list[float] = []
 
     def attempt() -> Steps[T]:
         try:
@@ -165,9 +171,12 @@ def sandbox_steps(
         except (ConnectionError, DaemonStoppedError) as error:
             if not isinstance(error.__cause__, (ConnectionRefusedError, FileNotFoundError)):
                 on_doubt()
+            failures_s.append(time.monotonic())
+            if failures_s[-1] - failures_s[0] > QUIET_S:
+                warn_once(f"{error.text}; waiting for it")
             raise
 
-    return repeat_steps(client, attempt, follows=True, limit_s=SANDBOX_AGAIN_S)
+    return repeat_steps(client, attempt, follows=follows, limit_s=SANDBOX_AGAIN_S)
 
 
 def ask_sandbox_steps(
@@ -178,6 +187,7 @@ def ask_sandbox_steps(
     *,
     timeout: float = REQUEST_TIMEOUT_S,
     done_if: Callable[[Error], bool] = lambda _: False,
+    follows: bool = False,
 ) -> Steps[Any]:
     """Return the answer to a request about a sandbox, as ``sandbox_steps`` does.
 
@@ -192,6 +202,7 @@ def ask_sandbox_steps(
                 client,
                 lambda: client.answer_steps(method, path, body, timeout=timeout),
                 on_doubt=lambda: doubts.append(True),
+                follows=follows,
             )
         )
     except Error as error:

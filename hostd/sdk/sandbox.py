@@ -331,7 +331,7 @@ class Sandbox:
     def _ask(self, wait_s: int) -> Steps[int | None]:
         if self._returncode is None:
             info = yield from ask_sandbox_steps(
-                self._client, "GET", f"{self._path}?wait_s={wait_s}"
+                self._client, "GET", f"{self._path}?wait_s={wait_s}", follows=wait_s > 0
             )
             self._returncode = info["returncode"]
         return self._returncode

@@ -101,7 +101,7 @@ def _pieces(client: Client, path: str, after: int) -> Stream[bytes]:
             losses += 1
             if losses > LOSSES_MAX or is_final(error):
                 raise
-            yield from ask_sandbox_steps(client, "GET", path.rpartition("/")[0])
+            yield from ask_sandbox_steps(client, "GET", path.rpartition("/")[0], follows=True)
             continue
         return
 
@@ -350,7 +350,7 @@ class ContainerProcess(_Subscriptable):
     def _ask(self, wait_s: int) -> Steps[int | None]:
         if self._returncode is None:
             info = yield from ask_sandbox_steps(
-                self._client, "GET", f"{self._path}?wait_s={wait_s}"
+                self._client, "GET", f"{self._path}?wait_s={wait_s}", follows=wait_s > 0
             )
             self._returncode = info["returncode"]
         return self._returncode

@@ -18,7 +18,7 @@ import psutil
 import pytest
 
 from hostd.cli.terminal import TEXT
-from hostd.errors import Error, PermissionDeniedError
+from hostd.errors import ConflictError, Error, PermissionDeniedError
 from hostd.ids import new_id
 from hostd.sdk.client import Client
 from tests.cluster.guests import lab_with_guests
@@ -317,6 +317,10 @@ def test_a_host_that_was_declared_lost_ends_its_work_when_it_is_back(site):
             for work in works[1:]:
                 assert "its host was declared lost" in work.explained()
                 assert work.pids() == work.first_pids
+            # A program that drives the sandbox does not wait for that host.
+            with pytest.raises(ConflictError, match="its host was declared lost"):
+                site.ask("POST", f"/sandboxes/{works[1].id}/processes", {"args": ["true"]})
+            assert site.ask("POST", f"/sandboxes/{works[1].id}/terminate")["state"] == "stopped"
         for work in works:
             wait_for("the end of the first process", lambda w=work: not w.pids() & w.first_pids)
         assert wait_for("the end of the shell's client", works[2].exit_status) == 125

@@ -152,8 +152,9 @@ async def terminate_sandbox(
     """End a sandbox."""
     row = await row_of(store, ref)
     sandbox_id = row.id
-    if row.ended_at_us is None and not sandbox_control.is_reachable(row):
-        await sandbox_control.end_while_away(row)
+    if not sandbox_control.is_reachable(row):
+        if row.ended_at_us is None:
+            await sandbox_control.end_while_away(row)
     elif (answer := await entrance.ask_its_host(request, ref)) is not None:
         return answer
     sandbox = await sandbox_control.settled_here(row)

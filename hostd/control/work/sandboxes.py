@@ -104,12 +104,17 @@ class SandboxControl:
             row = await row_of(self.store, ref)
             sandbox = running_here(self.agent, row.id)
             if sandbox is None:
-                text = f"sandbox {row.id} has ended: {row.reason}"
-                raise ConflictError(text, returncode=row.returncode)
+                raise _has_ended(row)
         if sandbox.container is None:
             state = "is still starting" if sandbox.ending is None else "has ended"
             raise ConflictError(f"sandbox {sandbox.id} {state}")
         return sandbox
+
+    async def check_not_ended(self, sandbox_id: str) -> None:
+        """Raise ConflictError if the state has the end of a sandbox."""
+        row = await self.store.sandboxes.find(sandbox_id)
+        if row is not None and row.ended_at_us is not None:
+            raise _has_ended(row)
 
     def is_reachable(self, row: SandboxRow) -> bool:
         """Whether the host of a sandbox is this one, or connected."""
@@ -127,6 +132,10 @@ class SandboxControl:
         sandbox_id = (await row_of(self.store, ref)).id
         await self.store.propose(TagSandbox(at_us=self.clock.wall_us(), id=sandbox_id, tags=tags))
         return self.info_of(await row_of(self.store, sandbox_id))
+
+
+def _has_ended(row: SandboxRow) -> ConflictError:
+    return ConflictError(f"sandbox {row.id} has ended: {row.reason}", returncode=row.returncode)
 
 
 async def row_of(store: Store, sandbox_id: str) -> SandboxRow:
