@@ -91,6 +91,8 @@ the container must have ended."""
 
 EXIT_SERVER_GONE, EXIT_SERVER_UNHEALTHY = 86, 87
 """The exit statuses of a runner whose user's server has closed its port, or fails its health path."""
+EXIT_SERVER_STALLED = 88
+"""The exit status of a runner whose model's engine makes no progress."""
 
 ORDER = Struct(">I")
 """To a template (``forking.py``): a child's pid to collect; 0 with a socket: fork."""

@@ -95,6 +95,7 @@ def as_server_death(error: Error, exited: ContainerExit, *, who: str) -> Error:
     cause = {
         wire.EXIT_SERVER_GONE: "has stopped listening",
         wire.EXIT_SERVER_UNHEALTHY: "has failed its health_path",
+        wire.EXIT_SERVER_STALLED: "has made no progress with its open requests",
     }.get(exited.status)
     if cause is None:
         return error

@@ -7,6 +7,7 @@ import signal
 import socket
 import threading
 import time
+from collections.abc import Callable
 from contextlib import suppress
 
 from hostd.runner import context, wire
@@ -87,13 +88,10 @@ class Health:
         return status
 
     def watch(self) -> None:
-        """Watch the server from now on, in threads that leave all signals to the runner."""
-        mask = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
-        try:
-            for loop in (self._watch_port, self._probe) if self._path else (self._watch_port,):
-                threading.Thread(target=loop, name="hostd-health", daemon=True).start()
-        finally:
-            signal.pthread_sigmask(signal.SIG_SETMASK, mask)
+        """Watch the server from now on."""
+        start_thread(self._watch_port)
+        if self._path:
+            start_thread(self._probe)
 
     def _watch_port(self) -> None:
         open_s = time.monotonic()
@@ -102,7 +100,9 @@ class Health:
             if self._is_listening():
                 open_s = time.monotonic()
             elif time.monotonic() - open_s >= CLOSED_S:
-                _end(wire.EXIT_SERVER_GONE, f"nothing listens on port {self._port} any more")
+                end_container(
+                    wire.EXIT_SERVER_GONE, f"nothing listens on port {self._port} any more"
+                )
 
     def _is_listening(self) -> bool:
         """Try to bind the port first: unlike a connection, that shows in no server's log."""
@@ -123,7 +123,18 @@ class Health:
             # A closed port is for the other thread to judge.
             failures = 0 if status is None or is_busy or 200 <= status < 300 else failures + 1
             if failures >= PROBE_FAILURES:
-                _end(wire.EXIT_SERVER_UNHEALTHY, f"{self._describe(status or 0)} repeatedly")
+                end_container(
+                    wire.EXIT_SERVER_UNHEALTHY, f"{self._describe(status or 0)} repeatedly"
+                )
+
+
+def start_thread(target: Callable[[], None]) -> None:
+    """Run a function in a thread that leaves all signals to the runner."""
+    mask = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
+    try:
+        threading.Thread(target=target, name="hostd-health", daemon=True).start()
+    finally:
+        signal.pthread_sigmask(signal.SIG_SETMASK, mask)
 
 
 def _has_company() -> bool:
@@ -145,7 +156,7 @@ def _say(text: str) -> None:
         os.write(2, f"hostd: {text}\n".encode())
 
 
-def _end(status: int, reason: str) -> None:
+def end_container(status: int, reason: str) -> None:
     """End the container as a crash does. The daemon knows the cause by the exit status."""
     if not context.is_ending:  # An exit hook may have stopped the server.
         _say(f"{reason}, so this container ends")
