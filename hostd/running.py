@@ -339,7 +339,13 @@ def _leader_loops(daemon: Assembly) -> list[Loop]:
         FileAlerts(store, clock, state.history).run,
         gpu_watch.run,
         PaceAlerts(
-            state.config, store, clock, scheduling.monitor, work.jobs, gpu_watch.note_in_log
+            state.config,
+            store,
+            clock,
+            scheduling.monitor,
+            scheduling.allocator,
+            work.jobs,
+            gpu_watch.note_in_log,
         ).run,
         control.cuda_reader.run,
         work.single_attempts.run,

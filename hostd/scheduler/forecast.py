@@ -78,7 +78,8 @@ class Future:
         self._usual_ends: set[str] = set()
         """The draining containers whose end is expected from the usual time of their inputs."""
         for one in self._functions.values():
-            is_spare = one.stage is Stage.IDLE and not (one.holder and one.holder.kept)
+            is_kept = one.is_in_use or (one.holder and one.holder.kept)
+            is_spare = one.stage is Stage.IDLE and not is_kept
             if one.stage is Stage.DRAINING:
                 self._drain(one)
             elif one.stage is Stage.STOPPING or is_spare:

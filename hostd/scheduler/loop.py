@@ -44,6 +44,7 @@ from hostd.scheduler.fair_share import Standings, Usage
 from hostd.scheduler.forecast import Snapshot
 from hostd.scheduler.forecaster import Forecaster
 from hostd.scheduler.ledger import Allocation, Host, Ledger
+from hostd.scheduler.model_callers import ModelWait
 from hostd.scheduler.notes import notes_for, preemption_notes
 from hostd.scheduler.plan import History, Placement, Plan, Reclaim, Start, plan
 from hostd.scheduler.pools import Cloud
@@ -335,6 +336,16 @@ class Allocator:
             job_id, self.queue, self.ledger, self.rules, now_us=now_us, inputs=inputs
         )
 
+    def model_waits(self) -> dict[str, ModelWait]:
+        """Return the containers that wait for a served model which has no room for an engine."""
+        waits: dict[str, ModelWait] = {}
+        for request in filter(None, map(self.queue.get, self._plan.models)):
+            why = str(self._sentence(request, now_us=self._clock.wall_us()))
+            is_stuck = bool(self._plan.models[request.id])
+            text = why if is_stuck else f"it waits for {request.title}: {why}"
+            waits |= dict.fromkeys(request.callers, ModelWait(text, is_stuck))
+        return waits
+
     async def forecast(self, request_ids: Collection[str]) -> dict[str, StartRange]:
         """When those of the requests that wait are expected to start."""
         found = await self._forecaster.ranges([key for key in request_ids if self.queue.get(key)])
@@ -587,6 +598,8 @@ class Allocator:
         request = self.queue.get(request.id) or request
         if request.constraints.data_away:
             return reasons.Sentence(request.constraints.data_away)
+        if request.callers and (stuck := self._plan.models.get(request.id)):
+            return reasons.Sentence(stuck)
         fit = self._demand.fit
         cloud = self.cloud.sentence(request, self.rules, fit.threshold_in_words, now_us=now_us)
         cloud = "; ".join(filter(None, (fit.in_words(request), cloud)))

@@ -21,12 +21,13 @@ from hostd.scheduler.durations import Durations
 from hostd.scheduler.fair_share import Standings, Usage
 from hostd.scheduler.ledger import Account, Lease, Ledger, Placement
 from hostd.scheduler.locality import Wait
+from hostd.scheduler.model_callers import Callers
 from hostd.scheduler.preemption import Borrowed, Taker, jobs_that_give_way
 from hostd.scheduler.queue import GANG_SENIOR_US, SENIOR_US, Entry, Queue, Turns
 from hostd.scheduler.rank import Candidate
 from hostd.scheduler.reasons import Cause, Reason, reason_without_room, unit_of
 from hostd.scheduler.reclaim import Reclaimable, Stage, Victims
-from hostd.scheduler.request import AllocationRequest, Constraints, Shape, Tier
+from hostd.scheduler.request import AllocationRequest, Constraints, Demand, Shape, Tier
 from hostd.scheduler.reservation import Ends, Reservation, reserve
 from hostd.scheduler.resources import NOTHING, SANDBOXES, Resources
 from hostd.scheduler.rules import Caps, Rules
@@ -82,6 +83,9 @@ class Plan:
     """By the id of a request, else by its owner and shape, else by its shape."""
     awaiting_data: dict[str, list[HostId]] = field(default_factory=dict)
     """The requests that wait only for their volumes, with the hosts on which they have room."""
+    models: dict[str, str] = field(default_factory=dict)
+    """The requests of models that have callers and no room. If the callers hold that room and none
+    of them makes way, a sentence says so."""
     cloud: CloudPlan = field(default_factory=CloudPlan)
 
     def reason(self, request: AllocationRequest) -> Reason | None:
@@ -176,6 +180,7 @@ class _Pass:
         self._waiting_for_room = 0
         self._backfills = 0
         self._ended: set[str] = set()
+        self._served: set[tuple[str, Demand]] = set()
 
     @cached_property
     def _reclaimable(self) -> Sequence[Reclaimable]:
@@ -204,7 +209,14 @@ class _Pass:
 
     @cached_property
     def _victims(self) -> Victims:
-        return Victims(self._reclaimable, self._ledger, self.standings)
+        return Victims(self._reclaimable, self._ledger, self.standings, self._served)
+
+    @cached_property
+    def _permanent(self) -> set[str]:
+        return {each.id for each in self._list_reclaimable() if each.is_permanent}
+
+    def _callers(self, request: AllocationRequest) -> Callers:
+        return Callers(request, self._borrowed, self._rules, self._ended)
 
     def jumps_queue_beyond_share(self, entry: Entry) -> bool:
         """Whether this is a nested sandbox that must wait for its owner's turn after all.
@@ -262,6 +274,8 @@ class _Pass:
         wishes, rule = self._caps.allowed(request)
         if rule := rule or self._beyond_class(request, shape):
             self.plan.reasons[request.owner, shape] = Reason(Cause.RULE, rule=rule)
+            if request.callers:
+                self.plan.models[request.id] = self._make_room_in_cap(request, rule)
             return False
         if wishes != shape.gpu:
             shape = shape._replace(gpu=wishes)
@@ -280,6 +294,10 @@ class _Pass:
             )
             return reason.cause is not Cause.STARTS
         self._wait(request, entry.shape, bound)
+        if request.callers:
+            candidates = self._candidates(request, self._free, ())
+            stuck = self._callers(request).stuck(shape, candidates, self._permanent)
+            self.plan.models[request.id] = stuck
         return False
 
     def burst(self, demand: CloudDemand) -> CloudPlan:
@@ -306,6 +324,8 @@ class _Pass:
     ) -> Reason | None:
         """``_reclaim``, unless the same has failed in this pass."""
         shape, victims = attempt[0], self._victims
+        if request.callers:
+            return self._make_room_for_model(request, shape, bound)
         if (*attempt, request.owner) in self._no_victims:
             return None
         takers = self._borrowed.takers(request, shape, is_next=not bound)
@@ -318,6 +338,27 @@ class _Pass:
             return reason
         self._no_victims.add(whose)
         return None
+
+    def _make_room_for_model(
+        self, request: AllocationRequest, shape: Shape, bound: _Bound
+    ) -> Reason | None:
+        """``_reclaim`` for a model that running work waits for; that work makes way last."""
+        takers = self._borrowed.takers(request, shape, is_next=not bound)
+        candidates = self._candidates(request, self._free, ())
+        if last := self._callers(request).taker(shape, candidates, self._permanent):
+            takers.append(last)
+        return self._reclaim(request, shape, bound, takers)
+
+    def _make_room_in_cap(self, request: AllocationRequest, rule: str) -> str:
+        """Preempt a caller whose GPUs keep its model beyond a cap, or else say what is stuck."""
+        callers = self._callers(request)
+        if callers.is_cap_lifting(self._caps):
+            return ""
+        if (victim := callers.victim_for_cap(self._caps)) is None:
+            return callers.stuck_at_cap(self._caps, rule)
+        self._victims.use([victim])
+        self._end(victim, request)
+        return ""
 
     def may_backfill(self, entry: Entry) -> bool:
         """Whether a shorter request of a line that waits could start."""
@@ -484,6 +525,8 @@ class _Pass:
         cost = self._ledger.cost(shape) * request.count
         self.standings.add(owner, cost, is_scavenger=is_scavenger)
         self._caps.add(owner, shape.gpu, request.count)
+        if request.kind == "job":
+            self._served.add((owner, request.demand))
         if not is_scavenger:
             self._shares.add(owner, self._ledger.asked(shape), 1)
 

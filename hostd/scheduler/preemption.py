@@ -113,6 +113,10 @@ class Borrowed:
         """Return whether a job is spared while its owner is within the bound."""
         return sparing.has_much_to_lose(job, self._rules, self.now_us, self._inputs.get(job.id))
 
+    def loss(self, job: Allocation) -> float:
+        """Return the work that a preemption of a job would waste."""
+        return _loss(job, self.ledger, self._rules, self.now_us, self._inputs.get(job.id))
+
     def exceeds_bound(self, owner: str, kind: Kind, ending: Sequence[Allocation]) -> bool:
         """Return whether an owner has more such jobs than are spared, without those that end."""
         held = amount(self._at_stake.get(owner, {}), kind)
@@ -141,6 +145,11 @@ class Borrowed:
         return {each.id: each.stage for each in listed}
 
     @cached_property
+    def _models_in_use(self) -> set[str]:
+        listed = self._list_functions() if self._rules.preempts_functions else ()
+        return {each.id for each in listed if each.is_in_use}
+
+    @cached_property
     def _late(self) -> dict[str, frozenset[str]]:
         """For each request, the jobs that were let into its reservation and have overstayed."""
         found: dict[str, frozenset[str]] = {}
@@ -160,6 +169,7 @@ class Borrowed:
                     and self._rules.covers(each.request)
                     and not (each.is_scavenger or each.is_unused)
                     and self._stages.get(each.id) is not Stage.STOPPING
+                    and each.id not in self._models_in_use
                 ):
                     own.setdefault(each.held.owner, []).append(each)
             jobs = (each for running in own.values() for each in self._ranked(running))
@@ -184,8 +194,7 @@ class Borrowed:
         found = []
         for job in jobs:
             order = levels[job.priority] + (job.members > 1) + 2 * (job.gang == foremost.gang)
-            inputs = self._inputs.get(job.id)
-            loss = _loss(job, self.ledger, self._rules, self.now_us, inputs)
+            inputs, loss = self._inputs.get(job.id), self.loss(job)
             if inputs is not None and inputs.has_stream:
                 # Its room comes late. But once it is preempted, no other may end in its place.
                 order = -1 if inputs.is_preempted else order + 1
@@ -234,7 +243,7 @@ class Taker:
         job = ledger.allocations[each.id]
         if job.request is not None and job.request.id == self.request.id:
             return False  # Another caller has started this container of the same function.
-        if job.is_lending and self.request.tier is Tier.NESTED:
+        if job.id in self.request.callers or (job.is_lending and self.request.tier is Tier.NESTED):
             return False  # It may be waiting for this very request.
         may_be_spared = self.request.work_class != "urgent" and self.borrowed.has_much_to_lose(job)
         # That a job has outlived its estimate is no reason to waste a long run.

@@ -8,7 +8,7 @@ ended unless the whole request fits.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from enum import IntEnum
 from functools import reduce
@@ -19,7 +19,7 @@ from hostd.scheduler.fair_share import Standings
 from hostd.scheduler.feasible import fits, helps, helps_with_gpus
 from hostd.scheduler.ledger import Account, Ledger
 from hostd.scheduler.rank import Candidate
-from hostd.scheduler.request import AllocationRequest, Shape, Tier
+from hostd.scheduler.request import AllocationRequest, Demand, Shape, Tier
 from hostd.scheduler.resources import NOTHING, Resources
 from hostd.scheduler.running_inputs import RunningInputs
 
@@ -41,6 +41,15 @@ class Stage(IntEnum):
     """A function lists a container with this stage if nothing but a preemption may end it."""
 
 
+class ModelUse(NamedTuple):
+    """The work that uses a served model. The model's last engine does not make way for it."""
+
+    users: frozenset[str]
+    """These containers have asked the model, or are expected to."""
+    sweeps: Mapping[tuple[str, Demand], int]
+    """When a job of each owner and size has last asked. Older such jobs may be its sweep."""
+
+
 @dataclass(frozen=True, slots=True, kw_only=True, eq=False)
 class Holder:
     """A function whose containers may make way."""
@@ -53,6 +62,7 @@ class Holder:
     """Its ``min_containers``."""
     next_input_at_us: int | None
     """When its next input came, else the running one; its last container yields to older work."""
+    use: ModelUse | None = None
 
 
 class Reclaimable(NamedTuple):
@@ -77,6 +87,14 @@ class Reclaimable(NamedTuple):
     def is_new(self) -> bool:
         """Whether it must still be told to end."""
         return self.stage not in (Stage.STOPPING, Stage.DRAINING)
+
+    @property
+    def is_in_use(self) -> bool:
+        """Whether it is the last engine of a model that running work uses."""
+        holder = self.holder
+        if holder is None or holder.use is None or not self.is_new:
+            return False
+        return holder.ready == 1 and bool(holder.use.users)
 
     @property
     def is_permanent(self) -> bool:
@@ -114,8 +132,14 @@ class Victims:
     """The reclaimable containers of each host, as one pass uses them up."""
 
     def __init__(
-        self, reclaimable: Iterable[Reclaimable], ledger: Ledger, standings: Standings
+        self,
+        reclaimable: Iterable[Reclaimable],
+        ledger: Ledger,
+        standings: Standings,
+        served: Collection[tuple[str, Demand]],
     ) -> None:
+        """``served`` always holds the owner and size of each job that the pass has given room."""
+        self._served = served
         self._ledger = ledger
         self._standings = standings
         self._offer = Offer(reclaimable, ledger)
@@ -155,7 +179,13 @@ class Victims:
             slow: containers of functions for whose inputs it shall not wait.
         """
         account, free = candidate
-        there = [e for e in self._offer.by_host.get(account.host.id, ()) if e.id not in slow]
+        there = [
+            each
+            for each in self._offer.by_host.get(account.host.id, ())
+            # A model's caller would not finish, since it waits for this very request.
+            if each.id not in slow
+            and (each.id not in request.callers or each.stage is Stage.STOPPING)
+        ]
         if taker is not None:
             there = there + taker.offer.by_host.get(account.host.id, [])
         wanted = self._ledger.cost(shape) * request.count
@@ -222,8 +252,24 @@ class Victims:
         next_at_us = holder.next_input_at_us
         is_overtaken = next_at_us is not None and request.submitted_at_us < next_at_us
         keeps_one = each.stage is Stage.BUSY and not (is_overtaken and request.tier < Tier.FURTHER)
+        keeps_one = keeps_one or (holder.use is not None and self._is_needed(holder.use, request))
         taken = self._taken[holder] + sum(one.holder is holder and one.is_new for one in chosen)
         return holder.ready - taken > max(holder.kept, keeps_one)
+
+    def _is_needed(self, use: ModelUse, request: AllocationRequest) -> bool:
+        """Return whether a model would soon have to take its room back from a request."""
+        if request.tier is Tier.NESTED or request.work_class == "urgent":
+            return False
+        allocations = self._ledger.allocations
+        users = (allocations[key] for key in use.users if key in allocations)
+        if any(request.work_class == "scavenger" or not each.is_scavenger for each in users):
+            return True
+        sort = request.owner, request.demand
+        if request.kind != "job" or request.submitted_at_us > use.sweeps.get(sort, -1):
+            return False
+        # While the sweep has other room it goes on, so its further jobs can wait for that.
+        running = (each.request for each in allocations.values() if each.held.kind == "job")
+        return sort in self._served or any(e and (e.owner, e.demand) == sort for e in running)
 
     def _is_fair(
         self,

@@ -203,6 +203,10 @@ class AllocationRequest:
     """Of a HEIR: for how many of its copies jobs were preempted."""
     leaves_places: bool = False
     """A sandbox whose owner has colleagues leaves them a host's last places."""
+    callers: frozenset[str] = frozenset()
+    """These containers wait for the answers of a served model (``model_callers.py``)."""
+    model: str = ""
+    """The name of that model."""
 
     @property
     def shape(self) -> Shape:
@@ -243,7 +247,7 @@ class AllocationRequest:
     @property
     def title(self) -> str:
         """For people: ``alice's job "resnet"``."""
-        return title(self.owner, self.kind, self.name)
+        return f'model "{self.model}"' if self.model else title(self.owner, self.kind, self.name)
 
     def held(
         self, allocation_id: str, gpus: Sequence[str], ends_by_us: int | None

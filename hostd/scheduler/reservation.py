@@ -61,7 +61,7 @@ class Ends:
         self, reclaimable: Collection[Reclaimable], durations: Durations, now_us: int
     ) -> None:
         self._known: dict[str, float | None] = {
-            each.id: None if each.is_permanent else 0 for each in reclaimable
+            each.id: None if each.is_permanent else 0 for each in reclaimable if not each.is_in_use
         }
         self._durations = durations
         self._now_us = now_us

@@ -103,6 +103,11 @@ class Caps:
         more = max(map(self._size, wishes), default=0) * count
         self._held[owner] = self._held.get(owner, 0) + more
 
+    def without(self, freed: Mapping[str, float]) -> Caps:
+        """Return the caps as they would be if some owners held so many GPUs less."""
+        held = {owner: gpus - freed.get(owner, 0) for owner, gpus in self._held.items()}
+        return Caps(self._rules, held, self._size)
+
     def allowed(self, request: AllocationRequest) -> tuple[tuple[str, ...], str]:
         """The GPU wishes that the caps leave a request; if they leave none, why."""
         if request.kind == "job" and request.owner in self._rules.over_quota:

@@ -151,6 +151,7 @@ class _Present:
         self._job_controller = job_controller
         self._jobs = job_controller.current
         self.now_us = clock.wall_us()
+        self._model_waits = allocator.model_waits()
         self._running: dict[str, list[Running]] = {}
         for each in self._jobs.running.values() if self._jobs is not None else ():
             self._running.setdefault(each.job.id, []).append(each)
@@ -211,6 +212,8 @@ class _Present:
         remarks = [trouble] if trouble else []
         data = (self._allocator.data_of_running(each.row.container_id) for each in running)
         remarks += islice(filter(None, data), 1)
+        waits = (self._model_waits.get(each.row.container_id) for each in running)
+        remarks += islice((each.text for each in waits if each is not None), 1)
         is_whole_array = bool(job.terms.array) and found.position is None
         stalls = {} if trouble else self._stalls(running)
         stalled_s = min(stalls.values(), default=None)

@@ -1,6 +1,9 @@
 """Notifies owners of runs that will miss their limit or have stopped stepping: the leader's work.
 
-Both are guesses, so nothing is ended. The state knows what was sent, and a new leader repeats none.
+So are the owners of jobs that are stuck with the model that they call.
+
+These are guesses, so nothing is ended. The state knows what was sent, and a new leader repeats
+none.
 """
 
 from __future__ import annotations
@@ -15,11 +18,12 @@ from hostd.config import Config
 from hostd.control.jobs.job_pace import killed_text, late_text, quiet_text, task_paces
 from hostd.control.notify.notify_targets import targets_for
 from hostd.errors import Error
-from hostd.ids import HostId
+from hostd.ids import ContainerId, HostId
 from hostd.jobs.controller import JobController
 from hostd.jobs.job import Job
 from hostd.jobs.open_jobs import Running
 from hostd.log import get_logger
+from hostd.scheduler.loop import Allocator
 from hostd.scheduler.monitor import HostMonitor
 from hostd.store import Store
 from hostd.store.alerts import KEPT_US, RaiseAlert
@@ -50,6 +54,7 @@ class PaceAlerts:
     store: Store
     clock: Clock
     monitor: HostMonitor
+    allocator: Allocator
     job_controller: JobController
     note_in_log: Callable[[HostId, str, str], Awaitable[None]]
     _found_before: set[str] = field(default_factory=set)
@@ -73,6 +78,10 @@ class PaceAlerts:
         for running in jobs.running.values():
             by_job.setdefault(running.job, []).append(running)
         found = [each for job, own in by_job.items() for each in self._findings(job, own)]
+        for container_id, wait in self.allocator.model_waits().items():
+            if wait.is_stuck and (caller := jobs.running.get(ContainerId(container_id))):
+                key = f"model {caller.job.id} {caller.row.number}"
+                found.append(_Finding(key, "stuck", caller.row, wait.text))
         due = self._found_before - self._raised
         self._found_before = {each.key for each in found}
         self._raised &= self._found_before
