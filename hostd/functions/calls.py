@@ -215,6 +215,7 @@ class Call:
         "argument_bytes",
         "begun_us",
         "bytes_held",
+        "caller",
         "container_id",
         "created_at_us",
         "depth",
@@ -231,6 +232,7 @@ class Call:
         "is_durable",
         "is_last",
         "is_paused",
+        "is_probe",
         "is_tracked",
         "kind",
         "method",
@@ -238,6 +240,7 @@ class Call:
         "outcomes",
         "owner",
         "parent",
+        "person",
         "phases_us",
         "pool",
         "session",
@@ -273,6 +276,12 @@ class Call:
         """Durable or exclusive: attempts that may run long are recorded before they start."""
         self.session = ""
         """Of a web request; see ``affinity``."""
+        self.person = ""
+        """Who asks a served model. The calls of one person share a turn in the line."""
+        self.caller = ""
+        """The container of a job or function from which a served model is asked."""
+        self.is_probe = False
+        """hostd itself has made it; see ``models/probes.py``."""
         self.kind = kind
         self.pool = pool
         self.sink = sink

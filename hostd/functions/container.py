@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 from hostd.errors import Error
 from hostd.functions.allocation import Allocation, Phase
 from hostd.functions.calls import Input
+from hostd.functions.models.window import Window
 from hostd.functions.stacks import StackDump
 from hostd.ids import ContainerId
 from hostd.model import OutputStatus, RunnerInput
@@ -50,6 +51,7 @@ class Container:
         "start_timer",
         "states_us",
         "unsent",
+        "window",
     )
 
     def __init__(self, container_id: ContainerId, pool: Pool, *, now_us: int, wall_us: int) -> None:
@@ -69,6 +71,8 @@ class Container:
         """When the first one's turn began."""
         self.begun_us: dict[int, int] = {}
         """When each was begun, of a function whose inputs run side by side."""
+        self.window: Window | None = None
+        """How many requests it takes, if it is an engine of a served model."""
         self.idle_us = 0
         self.ready_us = 0
         self.launch_phases_us: dict[str, int] = {}

@@ -10,7 +10,8 @@ What a container may have at a time:
   values or use a container once never have more than one. Inputs that wait behind a slow one are
   taken back (``stuck``);
 - with ``inputs_max`` they run side by side. Containers are filled up to ``inputs_target`` first,
-  then idle ones are used, then all are filled to the maximum;
+  then idle ones are used, then all are filled to the maximum. The engines of a served model are
+  balanced instead (``models/balancer.py``);
 - with ``batch_size_max`` an idle container gets a batch, which is answered as a whole.
 
 Times are monotonic microseconds.
@@ -33,9 +34,12 @@ from hostd.functions.calls import Call, CallState, Input, InputPhase
 from hostd.functions.container import Container
 from hostd.functions.footprint import Footprint, Shortage
 from hostd.functions.line import Line
+from hostd.functions.models.balancer import Balancer
+from hostd.functions.models.users import Users
 from hostd.ids import ContainerId, HostId
 from hostd.model import FunctionDefinition, FunctionSpec, InputTimings
 from hostd.model.apps import JOB_MODULE
+from hostd.model.served_models import NAME_VARIABLE
 
 if TYPE_CHECKING:
     from hostd.scheduler.timers import Timer
@@ -118,6 +122,12 @@ class Pool:
         self.may_send_ahead = self.manner.may_send_ahead
         self.line = Line()
         self.affinity = Affinity()
+        self.model = spec.env.get(NAME_VARIABLE, "")
+        """The name of the model that it serves, if any."""
+        self.is_server = bool(server_methods(spec))
+        is_balanced = self.model and self.is_server and spec.inputs_max > 1
+        self.balancer = Balancer(self) if is_balanced else None
+        self.users = Users()
         self.containers: dict[ContainerId, Container] = {}
         self.idle: dict[ContainerId, Container] = {}
         """Ready ones without an input; the longest idle first."""
@@ -165,7 +175,6 @@ class Pool:
         self.earlier_calls: frozenset[str] = frozenset()
         """The origins of the calls that were open then."""
         self.web_methods = web_methods(spec)
-        self.is_server = bool(server_methods(spec))
         self.is_held_by = ""
         """What keeps it from asking for the containers that it should have, in words."""
         self.footprint = Footprint()
@@ -220,7 +229,7 @@ class Pool:
     def free_container(self) -> Container | None:
         """The container that should take the next input, if one can."""
         if self.is_shared:
-            return self._free_shared()
+            return self._free_shared() if self.balancer is None else self.balancer.free_engine()
         if self.idle and (not self.excess or self.may_begin):
             # The last key went in last: it was idle for the shortest time.
             return self.idle[next(reversed(self.idle))]
@@ -470,6 +479,8 @@ class Pool:
 
     def load(self, now_us: int) -> Load:
         """What the autoscaler looks at."""
+        if self.balancer is not None:
+            return self.balancer.load(now_us)
         age_us = now_us - self._heads_us / self.busy if self.busy else 0.0
         queued, running = self.queued, self.busy
         if self.is_shared:

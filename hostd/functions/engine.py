@@ -41,6 +41,7 @@ from hostd.functions.deadlines import KEPT_ANSWER_US, Deadlines, timeout_error
 from hostd.functions.dispatch import Pool
 from hostd.functions.failure_log import FailureLog
 from hostd.functions.fleet import Fleet
+from hostd.functions.models.probes import Probes
 from hostd.functions.nesting import Nesting
 from hostd.functions.ports import ContainerHandle, ContainerLauncher, LogWriter
 from hostd.functions.retrying import RetryPlacement, fill_batch
@@ -123,6 +124,7 @@ class Engine:
             self.fleet, clock, timers, calls=self.answers.calls, pump=self.pump
         )
         self._retries = RetryPlacement(clock, timers, pump=self.pump)
+        self._probes = Probes(clock, timers, self.answers, send=self._send, pump=self.pump)
         self.nesting = Nesting(self.fleet, take_back_waiting=self.take_back_waiting, pump=self.pump)
         self.attempts = Attempts(
             clock, find=self.answers.find_input, tell=self._tell, run_again=self._run_again
@@ -266,7 +268,7 @@ class Engine:
             container = pool.free_container()
             if container is None:
                 self.fleet.scale_soon(pool)
-                return
+                break
             if not pool.is_shared or not pool.manner.batch_max:
                 self._place(line.take(), container, now_us)
             elif pool.queued >= pool.manner.batch_max or now_us >= pool.batch_due_us():
@@ -276,6 +278,23 @@ class Engine:
             else:
                 self._linger(pool, pool.batch_due_us() - now_us)
                 return
+        if pool.balancer is not None:
+            self._exceed_windows(pool, now_us)
+
+    def _exceed_windows(self, pool: Pool, now_us: int) -> None:
+        """Send a model's full engines the first request of each person, and their probes."""
+        for serving in (pool.stand_in, pool):
+            if serving is None or (balancer := serving.balancer) is None:
+                continue
+            while (
+                pool.queued
+                and (engine := balancer.least_crowded())
+                and (entry := pool.line.take_of(balancer.is_first_of_person))
+            ):
+                self._place(entry, engine, now_us)
+            self._probes.send_due(balancer.with_room(), pool)
+            if serving is pool and balancer.note_backlog(now_us):
+                self.fleet.scale_soon(pool)
 
     def _place(
         self,
@@ -431,7 +450,7 @@ class Engine:
             self.listed_writers.answered(container)
         if container.children:
             self.nesting.look_at(container)
-        if has_run:
+        if has_run and not wanted.call.is_probe:
             _note_answer(container, timings, now_us)
         container.has_succeeded = pool.limits.single_use and status == "ok"
         is_done = pool.limits.single_use or (container.is_closed and not container.in_flight)

@@ -53,7 +53,7 @@ from hostd.peer.reports import EVERY_S as REPORT_EVERY_S
 from hostd.scheduler.loop import Allocator
 from hostd.scheduler.plan import Placement, Reclaim, Start
 from hostd.scheduler.ranks import form_gang
-from hostd.scheduler.reclaim import Reclaimable
+from hostd.scheduler.reclaim import ModelUse, Reclaimable
 from hostd.scheduler.timers import Timers
 
 log = get_logger(__name__)
@@ -62,6 +62,8 @@ GATHER_S = 0.005
 """Inputs that arrive together are counted together, once a pool has its first container."""
 RESCALE_S = 0.25
 """How often a pool is looked at again whose inputs wait while others run: those may prove slow."""
+KEPT_LOOK_US = 5_000_000
+"""How often an idle model is looked at that stays only because running jobs use it."""
 START_SLACK_S = 5.0
 """The launcher ends a start that takes too long and can say where it hung; this is the net."""
 
@@ -163,6 +165,7 @@ class Fleet:
             earlier = self.allocator.queue.get(pool.function.id)
             at_us = self._clock.wall_us() if earlier is None else earlier.submitted_at_us
             request = requests.next_request(pool, missing, at_us=at_us)
+            request = requests.for_callers(request, pool, self.allocator.ledger)
             self.allocator.submit(request, partial(self._granted, pool))
         else:
             self.allocator.withdraw(pool.function.id)
@@ -198,7 +201,10 @@ class Fleet:
     def reclaimable(self) -> Sequence[Reclaimable]:
         """The containers that may make way for other work."""
         wall_offset_us = self._clock.wall_us() - self._clock.monotonic_us()
-        return requests.reclaimable(self.containers.values(), wall_offset_us)
+        return requests.reclaimable(self.containers.values(), wall_offset_us, self._use_of)
+
+    def _use_of(self, pool: Pool) -> ModelUse | None:
+        return pool.users.use(self.allocator.ledger, self._clock.wall_us())
 
     def reclaim(self, order: Reclaim) -> None:
         """End one of them: at once if it is idle or preempted, else after its inputs."""
@@ -447,10 +453,12 @@ class Fleet:
         now_us = self._clock.monotonic_us()
         idle = list(pool.idle.values())
         desired = autoscaler.desired_containers(pool.load(now_us), pool.limits)
+        use = self._use_of(pool)
+        is_kept_for_jobs = not desired and use is not None and bool(use.users)
         count = autoscaler.containers_to_stop(
             [each.idle_us for each in idle],
             ready=pool.ready,
-            desired=desired,
+            desired=1 if is_kept_for_jobs else desired,
             limits=pool.limits,
             now_us=now_us,
         )
@@ -459,7 +467,8 @@ class Fleet:
         if pool.idle and pool.ready > desired:
             oldest_us = next(iter(pool.idle.values())).idle_us
             due_us = oldest_us + pool.limits.scaledown_window_us
-            self._watch_idle_for(pool, max(due_us - now_us, 10_000))
+            least_us = KEPT_LOOK_US if is_kept_for_jobs else 10_000
+            self._watch_idle_for(pool, max(due_us - now_us, least_us))
 
     def close_pool(self, pool: Pool, reason: str, *, spare: Collection[Container] = ()) -> None:
         """Start no more containers of this function and end those it has, except these."""

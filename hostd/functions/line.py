@@ -1,7 +1,8 @@
 """The inputs of one function that wait for a container, in the order they will run.
 
 Calls take turns, one input each, so a large map does not keep a later call waiting until its end.
-The inputs of one call run oldest first.
+The inputs of one call run oldest first. Each request to a served model is a call, so there people
+take turns instead.
 
 Inputs of nested calls go before all others, the deepest first. A container waits for each of them,
 and running the deepest first keeps the number of such containers small: a recursion is worked off
@@ -15,8 +16,8 @@ from collections.abc import Callable, Collection, Iterable, Iterator
 
 from hostd.functions.calls import Call, Input, InputPhase
 
-_Turns = OrderedDict[Call, deque[Input]]
-"""The waiting inputs of each call. The first call has the next turn."""
+_Turns = OrderedDict[Call | str, deque[Input]]
+"""The waiting inputs of each call or person. The first has the next turn."""
 
 
 class Line:
@@ -41,7 +42,7 @@ class Line:
         """Put an input back at the front: it waited its time already."""
         call = entry.call
         self._lane(entry).appendleft(entry)
-        self._by_depth[call.depth].move_to_end(call, last=False)
+        self._by_depth[call.depth].move_to_end(call.person or call, last=False)
 
     def _lane(self, entry: Input) -> deque[Input]:
         """Count an input as waiting, and return the waiting inputs of its call."""
@@ -52,9 +53,13 @@ class Line:
             self.nested += 1
             self._by_depth.setdefault(call.depth, OrderedDict())
         turns = self._by_depth[call.depth]
-        if (lane := turns.get(call)) is None:
-            lane = turns[call] = deque()
+        if (lane := turns.get(call.person or call)) is None:
+            lane = turns[call.person or call] = deque()
         return lane
+
+    def count_of(self, person: str) -> int:
+        """Return how many requests of a person wait."""
+        return len(self._by_depth[0].get(person, ()))
 
     def deepen(self, calls: Collection[Call], depth: int) -> None:
         """Let the waiting inputs of these calls go where those of calls at this depth go."""
@@ -76,11 +81,11 @@ class Line:
             depth = max(self._by_depth) if self.nested else 0
             turns = self._by_depth[depth]
             while turns:
-                call, lane = turns.popitem(last=False)
+                key, lane = turns.popitem(last=False)
                 while lane:
                     if (entry := lane.popleft()).phase is InputPhase.QUEUED:
                         if lane:
-                            turns[call] = lane
+                            turns[key] = lane
                         self.count -= 1
                         self.nested -= depth > 0
                         return entry
@@ -91,9 +96,9 @@ class Line:
         """Remove the first input of those calls that are wanted, if they have one. O(calls)."""
         for depth in sorted(self._by_depth, reverse=True):
             turns = self._by_depth[depth]
-            for call, lane in turns.items():
-                if is_wanted(call) and (entry := next(_waiting(lane), None)) is not None:
-                    turns.move_to_end(call)
+            for key, lane in turns.items():
+                if (entry := next(_waiting(lane), None)) is not None and is_wanted(entry.call):
+                    turns.move_to_end(key)
                     self.remove(entry)
                     return entry
         return None
@@ -101,10 +106,10 @@ class Line:
     def remove(self, entry: Input) -> None:
         """Take out an input that waits, wherever it is."""
         call = entry.call
-        turns = self._by_depth[call.depth]
-        turns[call].remove(entry)
-        if not turns[call]:
-            del turns[call]
+        turns, key = self._by_depth[call.depth], call.person or call
+        turns[key].remove(entry)
+        if not turns[key]:
+            del turns[key]
         self.count -= 1
         self.nested -= call.depth > 0
 
@@ -112,6 +117,9 @@ class Line:
         """Note that a waiting input is not to run."""
         assert entry.phase is InputPhase.QUEUED, entry.phase
         entry.phase = InputPhase.DROPPED
+        if entry.call.person:  # A person's inputs are counted by the length of their lane.
+            self.remove(entry)
+            return
         self.count -= 1
         if entry.call.depth:
             self.nested -= 1

@@ -49,4 +49,5 @@ def _move(engine: Engine, old: Pool, new: Pool) -> None:
         if call.pool is old:
             call.pool = new
     new.line, old.line = old.line, new.line
+    new.users = old.users
     old.successor = new

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
+from dataclasses import replace
 
 from hostd.agent.functions.survivors import streaming_methods
 from hostd.functions.allocation import Phase
@@ -14,8 +15,10 @@ from hostd.ids import HostId
 from hostd.model import FunctionDefinition, FunctionSpec, VolumeMount
 from hostd.model.allocations import AllocationKind
 from hostd.model.apps import JOB_MODULE
+from hostd.model.served_models import NAME_VARIABLE
 from hostd.scheduler.bound_to_lab import wish_of
-from hostd.scheduler.reclaim import Holder, Reclaimable, Stage
+from hostd.scheduler.ledger import Ledger
+from hostd.scheduler.reclaim import Holder, ModelUse, Reclaimable, Stage
 from hostd.scheduler.request import (
     AllocationRequest,
     Constraints,
@@ -38,7 +41,7 @@ def _weights_of(spec: FunctionSpec) -> tuple[VolumeUse, ...]:
 
     Other functions start too quickly to wait until the hosts have said what they have.
     """
-    if "HOSTD_MODEL_NAME" not in spec.env:
+    if NAME_VARIABLE not in spec.env:
         return ()
     mounts = (each for each in spec.mounts if isinstance(each, VolumeMount))
     return tuple(VolumeUse(each.volume_id, each.sub_path) for each in mounts)
@@ -102,6 +105,19 @@ def next_request(pool: Pool, copies: int, *, at_us: int) -> AllocationRequest:
     )
 
 
+def for_callers(request: AllocationRequest, pool: Pool, ledger: Ledger) -> AllocationRequest:
+    """Return the request of a model without an engine, as the work of the jobs that wait for it."""
+    has_stand_in = pool.stand_in is not None and pool.stand_in.ready > 0
+    if not pool.model or request.tier is not Tier.FIRST or has_stand_in:
+        return request
+    callers = frozenset(entry.call.caller for entry in pool.line) & ledger.allocations.keys()
+    if not callers:
+        return request
+    is_scavenging = all(ledger.allocations[key].is_scavenger for key in callers)
+    tier = Tier.FIRST if is_scavenging else Tier.NESTED
+    return replace(request, tier=tier, copies=1, model=pool.model, callers=frozenset(callers))
+
+
 def _came_at_us(entry: Input) -> int:
     """On the wall clock; neither a retry nor another leader changes it for a call's first input."""
     call = entry.call
@@ -148,11 +164,16 @@ def _running_inputs(container: Container, wall_offset_us: int) -> RunningInputs 
     )
 
 
-def reclaimable(containers: Iterable[Container], wall_offset_us: int) -> list[Reclaimable]:
+def reclaimable(
+    containers: Iterable[Container],
+    wall_offset_us: int,
+    use_of: Callable[[Pool], ModelUse | None],
+) -> list[Reclaimable]:
     """List the containers that have started, each with the way in which it can make room.
 
     Args:
         wall_offset_us: what must be added to a monotonic time for that of the wall clock.
+        use_of: tells which work uses a served model.
     """
     holders: dict[Pool, Holder] = {}
     seen: dict[Pool, int] = {}
@@ -181,6 +202,7 @@ def reclaimable(containers: Iterable[Container], wall_offset_us: int) -> list[Re
                 ready=pool.ready * pool.function.spec.size,
                 kept=pool.limits.min_containers * pool.function.spec.size,
                 next_input_at_us=_next_input_at_us(container),
+                use=use_of(pool),
             )
         ids = container.handle.ids if isinstance(container.handle, Ranks) else (container.id,)
         inputs = None if stage is Stage.STOPPING else _running_inputs(container, wall_offset_us)

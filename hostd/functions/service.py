@@ -344,6 +344,10 @@ class Scheduler:
         """How a function does now; NotFoundError."""
         return tuning.stats(self._variants.find(reference)[0])
 
+    def requests_waiting(self, reference: str, person: str) -> int:
+        """Return how many requests of a person wait for a served model; NotFoundError."""
+        return self._variants.find(reference)[0].line.count_of(person)
+
     def function_details(self, reference: str) -> FunctionDetails:
         """What a function needs and may have; NotFoundError."""
         return tuning.details(self._variants.find(reference)[0])
@@ -414,6 +418,8 @@ class Scheduler:
         origin: str = "",
         yielded: int = 0,
         session: str = "",
+        person: str = "",
+        asked_from: str = "",
         owner: str | None = None,
         stored_at_us: int | None = None,
     ) -> None:
@@ -425,6 +431,8 @@ class Scheduler:
             origin: the id of the call that this one goes on with, after a daemon was lost.
             yielded: how many values of that call's generator its caller has.
             session: calls of the same one prefer the same container.
+            person: who asks a served model. The model's owner still owns the call.
+            asked_from: the container from which that person asks.
             owner: None: that of its parent, else of the function's app.
             stored_at_us: of a durable call, when it was created; None: it is not durable.
 
@@ -455,7 +463,11 @@ class Scheduler:
             call_id, kind, pool, sink, at_us=at_us, now_us=now_us, parent=made_by, method=method
         )
         call.origin, call.session = origin or call_id, session
-        call.yielded_before = yielded
+        call.yielded_before, call.person = yielded, person
+        if asked_from and pool.users.note(
+            engine.fleet.allocator.ledger.allocations.get(asked_from), at_us
+        ):
+            call.caller = asked_from
         if stored_at_us is not None:
             call.is_durable = call.is_tracked = True
         if owner is not None and made_by is None:

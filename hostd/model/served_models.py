@@ -8,13 +8,17 @@ from msgspec import Meta
 
 from hostd.model.base import Name, Record, Reply
 
+NAME_VARIABLE: Final = "HOSTD_MODEL_NAME"
+"""A deployed web function serves the model that this variable of it names."""
 BY_ENVIRONMENT: Final = "/environments/"
 """Begins the base URL of the models of any environment but ``main``."""
 ROUTES_BESIDE_V1: Final = (
     *("/tokenize", "/detokenize", "/apply-template", "/infill", "/pooling", "/classify"),
     *("/score", "/rerank", "/v2/rerank", "/v2/embed"),
 )
-MODELS_PATH: Final = rf"(?:{BY_ENVIRONMENT}([\w.-]+))?(/v1(?:/.*)?|{'|'.join(ROUTES_BESIDE_V1)})"
+HEALTH, TOKENIZER_INFO = "/health", "/tokenizer_info"
+_BESIDE_V1: Final = "|".join((*ROUTES_BESIDE_V1, HEALTH, TOKENIZER_INFO))
+MODELS_PATH: Final = rf"(?:{BY_ENVIRONMENT}([\w.-]+))?(/v1(?:/.*)?|{_BESIDE_V1})"
 """Matches the paths of the web port that belong to models: their environment, and their route."""
 
 

@@ -27,8 +27,8 @@ from hostd.sdk.web import web_server
 
 VLLM, LLAMA_CPP, OWN = "vllm", "llama.cpp", "command"
 MODEL_ROOT = "/model"
-REQUESTS_AT_ONCE = 256
-"""The engine has its own queue, and batches what is in it."""
+REQUESTS_AT_ONCE = 288
+"""No engine gets more. That is 256 for a batch, and the rest for colleagues who pass it."""
 NAME = re.compile(r"[A-Za-z0-9][\w.:-]{0,95}(/\w[\w.:-]{0,95})?", re.ASCII)
 
 
