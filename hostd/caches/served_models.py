@@ -14,22 +14,27 @@ import aiohttp
 from aiohttp import web
 
 from hostd.model.served_models import MODELS_PATH
-from hostd.proxy import Upstream, end_to_end, unix_session
+from hostd.proxy import Upstream, callers, end_to_end, unix_session
 
 PREFIX: Final = "/.hostd"
 """No repository of the hub has a name that begins with a dot."""
 
 
-async def pass_to_models(request: web.Request, web_socket: Path) -> web.StreamResponse:
-    """Stream a request below ``PREFIX`` to this host's web server, and its answer back."""
+async def pass_to_models(request: web.Request, web_socket: Path, caller: str) -> web.StreamResponse:
+    """Stream a request below ``PREFIX`` to this host's web server, and its answer back.
+
+    ``caller`` is the container that it comes from, or empty if that is not known.
+    """
     path = request.rel_url.raw_path.removeprefix(PREFIX)
     if not re.fullmatch(MODELS_PATH, path, re.ASCII) or ".." in request.path.split("/"):
         return _error(404, f"the lab's models are at {PREFIX}/v1")
     headers = end_to_end(request.headers, ("host", "cookie", "x-forwarded-proto"))
     headers["X-Forwarded-For"] = request.remote or ""
+    headers[callers.HEADER] = callers.naming(caller)
+    target = request.raw_path.removeprefix(PREFIX)
     try:
         async with unix_session(web_socket) as session:
-            return await Upstream(session).pass_on(request, path, headers)
+            return await Upstream(session).pass_on(request, target, headers)
     except (aiohttp.ClientError, OSError):
         return _error(502, "this host cannot reach the lab's models")
 

@@ -256,7 +256,9 @@ class Caches:
                 self._runtime.shim.hold(HELD_AS, [listener.fileno()])
                 self._is_held = True
             if self._web_socket is not None and request.raw_path.startswith(f"{PREFIX}/"):
-                return await pass_to_models(request, self._web_socket)
+                senders = self._running_at(request.remote or "")
+                caller = senders[0].id if len(senders) == 1 else ""
+                return await pass_to_models(request, self._web_socket, caller)
             return await mirror.handle(request)
 
         application = web.Application(handler_args={"auto_decompress": False})

@@ -11,8 +11,10 @@ import asyncio
 import json
 import re
 import zlib
-from dataclasses import dataclass
+from contextlib import suppress
+from dataclasses import dataclass, replace
 from typing import Final
+from urllib.parse import urlencode
 
 import aiohttp
 import msgspec
@@ -22,19 +24,22 @@ from multidict import CIMultiDict
 from hostd.api.auth.open_access import OpenAccess
 from hostd.api.auth.proxy_auth import PROXY_TOKEN, Offer, Shown, check_proxy_auth
 from hostd.api.bodies.sizes import check_size
+from hostd.api.gateway.model_conversations import conversation_of
 from hostd.api.gateway.model_routes import (
     COMPLETIONS,
     FORMS,
     INFERENCE,
+    RESPONSES,
     engine_route,
     model_in_form,
+    reading_route,
 )
 from hostd.api.gateway.model_tokens import TokenCount
 from hostd.api.gateway.web_admission import Answered, WebAdmission
 from hostd.api.gateway.web_exchange import Exchange, SmallResponse, WebClient, session_of
 from hostd.api.gateway.web_leader import (
     LEADERS_MAX,
-    WAITING_MAX,
+    Asker,
     LeaderLostError,
     Question,
     WebLeader,
@@ -48,10 +53,16 @@ from hostd.errors import AuthError, Error, InvalidError, NotFoundError, Resource
 from hostd.functions.endpoints import Endpoint
 from hostd.ids import FunctionId
 from hostd.log import get_logger
-from hostd.model.served_models import MODELS_PATH, ROUTES_BESIDE_V1, ModelPrompt
+from hostd.model.served_models import (
+    HEALTH,
+    MODELS_PATH,
+    ROUTES_BESIDE_V1,
+    TOKENIZER_INFO,
+    ModelPrompt,
+)
 from hostd.peer.listener import stall_limit_of, welcome
 from hostd.peer.pace import FailedSignIns
-from hostd.proxy import Passage, body_of, cut_off
+from hostd.proxy import Passage, body_of, callers, cut_off
 
 log = get_logger(__name__)
 
@@ -113,11 +124,29 @@ class _Found(msgspec.Struct, frozen=True, tag="found"):
     reference: FunctionId
 
 
+class _Engine(msgspec.Struct, frozen=True):
+    model: str
+    container_id: str
+
+
+@dataclass(frozen=True)
+class _Sending:
+    """A request as its engine gets it."""
+
+    wanted: _Wanted
+    asker: Asker
+    body: bytes | None = None
+    """Without a body, the method is GET."""
+    session: str = ""
+    """The name of its conversation, or the id of the one container that shall get it."""
+    query: str = ""
+
+
 @dataclass
 class ModelGate:
     """Answers at that address, on the host that the client has reached.
 
-    The methods ``_admit`` and ``_choose`` run on the leader.
+    The methods ``_admit``, ``_choose`` and ``_engines`` run on the leader.
     """
 
     models: ServedModels
@@ -131,6 +160,8 @@ class ModelGate:
         self._access = OpenAccess(self.identities)
         self._admitting = Question("web.admit_model", _Visit, _Admitted | Answered, self._admit)
         self._choosing = Question("web.find_model", _Wanted, _Found | Answered, self._choose)
+        self._listing = Question("web.model_engines", _Wanted, list[_Engine], self._engines)
+        self.leader.offer(self._listing)
         self.leader.offer(self._admitting)
         self.leader.offer(self._choosing)
 
@@ -143,6 +174,8 @@ class ModelGate:
         found = _PATH.fullmatch(request.path)
         assert found is not None, request.path
         environment, path, listed = found[1] or "main", found[2], None
+        if request.method in ("GET", "HEAD") and path.removeprefix("/v1") == HEALTH:
+            return web.Response()  # As at an engine, this needs no key. It wakes no model.
         if request.method == "GET" and f"{path}/".startswith("/v1/models/"):
             listed = path.removeprefix("/v1/models").strip("/")
         try:
@@ -156,9 +189,12 @@ class ModelGate:
             if isinstance(admitted, Answered):
                 return admitted.response()
             with self._access.during(request, self.admission.claim(admitted.key)):
+                if request.method == "GET" and (route := reading_route(path)):
+                    return await self._look_up(request, client, admitted, route)
                 if request.method != "POST" or (route := engine_route(path)) is None:
+                    reading = f"/v1/models, {RESPONSES}ID, {TOKENIZER_INFO}, {HEALTH}"
                     routes = ", ".join(INFERENCE)
-                    text = f"this address has GET /v1/models and POST {routes}, and nothing else"
+                    text = f"this address has GET {reading} and POST {routes}, and nothing else"
                     raise _RefusedError(404, "unknown_url", text)
                 return await self._infer(request, client, admitted, route)
         except _RefusedError as refusal:
@@ -187,9 +223,17 @@ class ModelGate:
             endpoint = self._find(wanted.environment, model)
         except _RefusedError as refusal:
             return refusal.answered()
-        if endpoint.pool.queued >= WAITING_MAX:
-            return _too_many(model).answered()
         return _Found(model, endpoint.reference)
+
+    async def _engines(self, wanted: _Wanted) -> list[_Engine]:
+        """Return the running engines of a model, or of all models of an environment."""
+        return [
+            _Engine(name, container.id)
+            for (place, name), endpoint in self.models.all().items()
+            if place == wanted.environment and wanted.model in (None, name)
+            for container in endpoint.pool.containers.values()
+            if container.is_ready
+        ]
 
     async def _person_of(self, key: Shown) -> str:
         if pair := PROXY_TOKEN.fullmatch(key.token):
@@ -208,8 +252,9 @@ class ModelGate:
     def _only_model(self, environment: str, route: str) -> str:
         """Return the model for a request that names none, as those for a tokenizer often do."""
         names = [name for place, name in self.models.all() if place == environment]
-        if len(names) != 1 or route not in ROUTES_BESIDE_V1:
-            raise _RefusedError(400, "invalid_request", "the request needs the field model")
+        if len(names) != 1 or route not in (*ROUTES_BESIDE_V1, TOKENIZER_INFO):
+            what = "?model=NAME" if route == TOKENIZER_INFO else "the field model"
+            raise _RefusedError(400, "invalid_request", f"the request needs {what}")
         return names[0]
 
     def _list(self, environment: str, name: str) -> Answered:
@@ -228,14 +273,71 @@ class ModelGate:
         self, request: web.BaseRequest, client: WebClient, admitted: _Admitted, route: str
     ) -> web.StreamResponse:
         body, hides_usage = await _body_of(request), False
+        conversation = previous = ""
         if _is_form(request, route):
             named = model_in_form(body, request.headers["Content-Type"])
         else:
             named, body, hides_usage = _prepared(body, route)
+            conversation, previous = conversation_of(body, route)
         wanted = _Wanted(admitted.key.environment, named, route)
+        asker, session = _asker(request, admitted.person), session_of(request) or conversation
+        if previous and named and reading_route(stored := RESPONSES + previous):
+            earlier = _Sending(_Wanted(wanted.environment, named, stored), asker)
+            if len(engines := await self._running_engines(earlier.wanted)) > 1:
+                session = (await self._find_response(request, client, earlier, engines))[0]
+        sending = _Sending(wanted, asker, body, session)
         return await self._ask(
-            request, client, wanted, body, person=admitted.person, hides_usage=hides_usage
+            request, client, sending, person=admitted.person, hides_usage=hides_usage
         )
+
+    async def _look_up(
+        self, request: web.BaseRequest, client: WebClient, admitted: _Admitted, route: str
+    ) -> web.StreamResponse:
+        """Answer a GET. It generates nothing, so it does not count as usage."""
+        wanted = _Wanted(admitted.key.environment, request.query.get("model"), route)
+        query = urlencode([each for each in request.query.items() if each[0] != "model"])
+        sending = _Sending(wanted, _asker(request, admitted.person), query=query and f"?{query}")
+        if route == TOKENIZER_INFO:
+            return await self._fetch(request, client, sending)
+        engines = await self._running_engines(wanted)
+        if (answer := (await self._find_response(request, client, sending, engines))[1]) is None:
+            text = "no running engine has this response; an engine forgets them when it sleeps"
+            raise _RefusedError(404, "response_not_found", text)
+        return answer
+
+    async def _running_engines(self, wanted: _Wanted) -> list[_Engine]:
+        try:
+            return await self.leader.ask(self._listing, wanted)
+        except NotFoundError:  # A leader of an earlier release cannot tell.
+            return []
+
+    async def _find_response(
+        self, request: web.BaseRequest, client: WebClient, sending: _Sending, engines: list[_Engine]
+    ) -> tuple[str, web.Response | None]:
+        """Return the engine that has stored a response, and its answer. Only that engine knows."""
+        for engine in engines:
+            wanted = _Wanted(sending.wanted.environment, engine.model, sending.wanted.route)
+            there = replace(sending, wanted=wanted, session=engine.container_id)
+            with suppress(_RefusedError):
+                if (answer := await self._fetch(request, client, there)).status == 200:
+                    return engine.container_id, answer
+        return "", None
+
+    async def _fetch(
+        self, request: web.BaseRequest, client: WebClient, sending: _Sending
+    ) -> web.Response:
+        sent = await self._send(request, client, sending)
+        if isinstance(sent, Answered):
+            return sent.response()
+        model, exchange, answer = sent
+        try:
+            async with answer:
+                return await _pass_whole(answer, TokenCount(hides_usage=False))
+        except (aiohttp.ClientError, ConnectionError) as error:
+            raise _unanswered(model, await exchange.why() or error) from None
+        except BaseException:
+            exchange.end("the client has gone")
+            raise
 
     async def try_out(
         self, request: web.BaseRequest, client: WebClient, person: str, wanted: ModelPrompt
@@ -250,7 +352,8 @@ class ModelGate:
         asked = _Wanted(wanted.environment, wanted.model, "/v1/chat/completions")
         try:
             self._find(wanted.environment, wanted.model)
-            return await self._ask(request, client, asked, msgspec.json.encode(chat), person=person)
+            sending = _Sending(asked, _asker(request, person), msgspec.json.encode(chat))
+            return await self._ask(request, client, sending, person=person)
         except _RefusedError as refusal:
             if refusal.code == "model_not_found":
                 raise NotFoundError(str(refusal), hint="hostctl model list shows them") from None
@@ -260,13 +363,12 @@ class ModelGate:
         self,
         request: web.BaseRequest,
         client: WebClient,
-        wanted: _Wanted,
-        body: bytes,
+        sending: _Sending,
         *,
         person: str,
         hides_usage: bool = False,
     ) -> web.StreamResponse:
-        sent = await self._send(request, client, wanted, body)
+        sent = await self._send(request, client, sending)
         if isinstance(sent, Answered):
             return sent.response()
         model, exchange, answer = sent
@@ -292,14 +394,15 @@ class ModelGate:
                 )
 
     async def _send(
-        self, request: web.BaseRequest, client: WebClient, wanted: _Wanted, body: bytes
+        self, request: web.BaseRequest, client: WebClient, sending: _Sending
     ) -> tuple[str, Exchange, aiohttp.ClientResponse] | Answered:
         """Return the model's name, and the beginning of its engine's answer.
 
         An engine that is dying still accepts connections. Inference changes nothing, so a request
         whose connection broke before any answer is sent once more, which reaches the next engine.
         """
-        route = wanted.route
+        wanted, route = sending.wanted, sending.wanted.route
+        method = "GET" if sending.body is None else "POST"
         headers = CIMultiDict({"Content-Type": "application/json", "Host": "localhost"})
         passed = (*_PASSED_ON, "Content-Type") if _is_form(request, route) else _PASSED_ON
         headers.update({name: request.headers[name] for name in passed if name in request.headers})
@@ -309,16 +412,20 @@ class ModelGate:
             if isinstance(found, Answered):
                 return found
             model = found.model
-            exchange = Exchange(client, found.reference, session=session_of(request))
+            exchange = Exchange(
+                client, found.reference, session=sending.session, asker=sending.asker
+            )
             try:
-                answer = await exchange.request("POST", route, headers, body)
+                answer = await exchange.request(
+                    method, route + sending.query, headers, sending.body
+                )
             except BaseException as error:
                 exchange.end("the request was given up")
                 if isinstance(error, LeaderLostError) and leaders < LEADERS_MAX:
                     leaders += 1
                     continue
                 if isinstance(error, ResourceExhaustedError) and "waiting_max" in error.fields:
-                    raise _too_many(model) from None
+                    raise _too_many(model, error.fields["waiting_max"]) from None
                 if not isinstance(error, Error | aiohttp.ClientError | ConnectionError):
                     raise
                 if isinstance(error, Error) or not may_repeat:
@@ -335,8 +442,13 @@ def _as_json(document: object, status: int = 200) -> Answered:
     return Answered(status, json.dumps(document).encode(), headers)
 
 
-def _too_many(model: str) -> _RefusedError:
-    text = f"{WAITING_MAX:,} requests wait for model {model} already"
+def _asker(request: web.BaseRequest, person: str) -> Asker:
+    """Those whose keys name nobody take their turns together."""
+    return Asker(person or "/", callers.container_of(request))
+
+
+def _too_many(model: str, most: object) -> _RefusedError:
+    text = f"{most} of your requests wait for model {model} already"
     return _RefusedError(429, "rate_limit_exceeded", text)
 
 

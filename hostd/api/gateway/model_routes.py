@@ -6,7 +6,7 @@ import re
 from email.message import Message
 from typing import Final
 
-from hostd.model.served_models import ROUTES_BESIDE_V1
+from hostd.model.served_models import ROUTES_BESIDE_V1, TOKENIZER_INFO
 
 COMPLETIONS: Final = ("/v1/chat/completions", "/v1/completions")
 """Their streams tell the number of tokens only if they are asked to."""
@@ -20,6 +20,11 @@ INFERENCE: Final = (
     *ROUTES_BESIDE_V1,
 )
 """None of these changes an engine's state, so a request may also be sent twice."""
+RESPONSES: Final = "/v1/responses/"
+_READING: Final = re.compile(
+    rf"{TOKENIZER_INFO}|{RESPONSES}[\w-]{{1,200}}(/input_items)?", re.ASCII
+)
+"""These are the routes for ``GET``."""
 PARTS_MAX, HEAD_BYTES_MAX = 1_000, 4_096
 _NAMES_MODEL: Final = re.compile(rb'(?im)^content-disposition:.*;\s*name="?model"?\s*(;|$)')
 
@@ -30,6 +35,11 @@ def engine_route(path: str) -> str | None:
     A client whose base URL ends in ``/v1`` also finds the routes that engines have beside it.
     """
     return next((each for each in (path, path.removeprefix("/v1")) if each in INFERENCE), None)
+
+
+def reading_route(path: str) -> str | None:
+    """Return the engine's route for the path of a ``GET``, or None if it is closed."""
+    return next((e for e in (path, path.removeprefix("/v1")) if _READING.fullmatch(e)), None)
 
 
 def model_in_form(body: bytes, content_type: str) -> str | None:

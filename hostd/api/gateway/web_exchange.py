@@ -25,7 +25,7 @@ from multidict import CIMultiDict, MultiMapping
 from hostd.agent.functions.web_hub import WebHub
 from hostd.api.auth.sessions import COOKIE
 from hostd.api.forwarding import WEB_PING_S
-from hostd.api.gateway.web_leader import LeaderLostError, WebCall, WebLeader
+from hostd.api.gateway.web_leader import Asker, LeaderLostError, WebCall, WebLeader
 from hostd.carrier.client import Carrier
 from hostd.errors import ConnectionError, Error, from_problem, to_problem
 from hostd.ids import CallId, FunctionId, HostId, new_id
@@ -107,7 +107,13 @@ class Exchange:
     """A request that a function shall answer; the CallSink of its call."""
 
     def __init__(
-        self, client: WebClient, function_id: FunctionId, small: bytes = b"", *, session: str
+        self,
+        client: WebClient,
+        function_id: FunctionId,
+        small: bytes = b"",
+        *,
+        session: str,
+        asker: Asker | None = None,
     ) -> None:
         """Prepare a request.
 
@@ -116,12 +122,14 @@ class Exchange:
             function_id: answers it.
             small: the whole request, when it may go with the input.
             session: see ``session_of``.
+            asker: who asks, if the function is a served model.
         """
         self._client = client
         self._function_id = function_id
         self._key, self._coming = client.hub.expect(client.host_id)
         self._small = small
         self._session = session
+        self._asker = asker
         loop = asyncio.get_running_loop()
         self._ended: asyncio.Future[Error | None] = loop.create_future()
         self._begun: asyncio.Future[None] = loop.create_future()
@@ -152,7 +160,7 @@ class Exchange:
 
     def _call(self) -> None:
         payload = _arguments(self._key, self._small)
-        call = WebCall(self.call_id, self._function_id, payload, self._session)
+        call = WebCall(self.call_id, self._function_id, payload, self._session, self._asker)
         self._client.leader.call(call, self, self._lose_leader)
 
     def _lose_leader(self) -> None:

@@ -36,6 +36,8 @@ SCHEMA = 7
 CALL = "web.call"
 WAITING_MAX = 1_000
 """Requests of one function that wait for a container."""
+PERSON_WAITING_MAX = 4_000
+"""So many requests of each person may wait for a served model."""
 LEADERS_MAX = 4
 """So many leaders are asked for a container, if each is lost before it has found one."""
 ANSWER_TIMEOUT_S = 60.0
@@ -50,6 +52,14 @@ class LeaderLostError(ConnectionError):
     """The leader was lost before any container had seen a request, so it may be made again."""
 
 
+class Asker(msgspec.Struct, frozen=True):
+    """Who asks a served model."""
+
+    person: str
+    container_id: str = ""
+    """The request comes from this container, or from none that is known."""
+
+
 class WebCall(msgspec.Struct, frozen=True):
     """The call of a web request."""
 
@@ -57,6 +67,7 @@ class WebCall(msgspec.Struct, frozen=True):
     reference: FunctionId
     payload: bytes
     session: str
+    asker: Asker | None = None
 
 
 class _Output(msgspec.Struct, frozen=True, tag="output"):
@@ -211,8 +222,21 @@ class WebLeader:
         task.add_done_callback(close)
 
     def _open(self, call: WebCall, sink: CallSink) -> None:
-        scheduler = self._scheduler
-        scheduler.open_call(call.id, call.reference, "unary", sink, session=call.session)
+        scheduler, asker = self._scheduler, call.asker or Asker("")
+        if asker.person and (
+            scheduler.requests_waiting(call.reference, asker.person) >= PERSON_WAITING_MAX
+        ):
+            text = f"{PERSON_WAITING_MAX:,} of your requests wait already"
+            raise ResourceExhaustedError(text, waiting_max=PERSON_WAITING_MAX)
+        scheduler.open_call(
+            call.id,
+            call.reference,
+            "unary",
+            sink,
+            session=call.session,
+            person=asker.person,
+            asked_from=asker.container_id,
+        )
         try:
             scheduler.add_inputs(call.id, [call.payload], last=True)
         except Error as error:
@@ -242,7 +266,8 @@ class WebLeader:
         if not self._is_here:
             raise ConnectionError("the leader has changed")
         # Many requests may have been admitted before the first of their calls has arrived.
-        if self._scheduler.function_stats(call.reference).backlog >= WAITING_MAX:
+        backlog = self._scheduler.function_stats(call.reference).backlog
+        if call.asker is None and backlog >= WAITING_MAX:
             text = f"{WAITING_MAX} requests wait for this function already"
             raise ResourceExhaustedError(text, waiting_max=WAITING_MAX)
         reporter = _Reporter(channel)
