@@ -73,7 +73,7 @@ def rank_runs(runs: Sequence[Run], asked: Wanted, *, is_averaged: bool = False) 
         )
     if not is_averaged:
         warnings += _ties(runs, scores, breaker)
-        if not wanted.is_stated:
+        if not (wanted.is_stated and all(run.row.program.score for run in runs)):
             warnings += list(_disagreements(runs, scores, figures))[:DISAGREEMENTS_MAX]
     warnings += _unread_lines(runs, ranking.metric)
     ranking = replace(
@@ -119,7 +119,7 @@ def _other_figures(runs: Sequence[RunCurves], scores: Scores, metric: str) -> li
         if names.is_record(name) or is_of_batches(name) or key[1] & _TRADED_OFF:
             continue
         values = {
-            at: _value_at(runs[at][name], score, runs[at][score.metric][-1].axis)
+            at: _value_at(runs[at][name], score, runs[at][score.metric])
             for at, score in contenders.items()
             if name in runs[at]
         }
@@ -129,10 +129,17 @@ def _other_figures(runs: Sequence[RunCurves], scores: Scores, metric: str) -> li
     )
 
 
-def _value_at(curves: Sequence[StoredCurve], score: RunScore, axis: str) -> float:
+def _value_at(
+    curves: Sequence[StoredCurve], score: RunScore, scored: Sequence[StoredCurve]
+) -> float:
     """Return the value at the step of a run's score, or else the last one."""
     step = score.step
-    points = [point for each in curves if each.axis == axis for point in each.points()]
+    points = [point for each in curves for point in each.points()]
+    if curves[-1].axis != scored[-1].axis:
+        # Two curves with as many points are of the same evaluations, whatever they count.
+        steps = [at for each in scored for at, _ in each.points()]
+        is_paired = len(steps) == len(points) == sum(each.count for each in curves)
+        points = [(at, e[1]) for at, e in zip(steps, points, strict=True)] if is_paired else []
     if step is None or not points:
         return curves[-1].last[1]
     return min(reversed(points), key=lambda point: abs(point[0] - step))[1]

@@ -174,6 +174,15 @@ def test_a_held_out_figure_that_disagrees_at_the_best_step_is_named():
     assert "eval_loss disagrees: b has 1, and a, which stands first, has 2" in warnings
 
 
+def test_figures_on_different_axes_are_compared_at_the_same_evaluation():
+    def log(*rewards):
+        for number, reward in enumerate(rewards, 1):
+            yield f"Eval num_timesteps={500 * number}, episode_reward={reward:.2f} +/- 1.50"
+            yield from box(reward)
+
+    assert ranked(log(370, 141), log(359, 245)) == ([("a", 370), ("b", 359)], "")
+
+
 def test_a_stated_score_settles_a_disagreement():
     assert ranked(OVERFITS, STEADY, score="eval_token_acc")[1] == ""
 
