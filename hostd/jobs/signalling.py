@@ -1,8 +1,9 @@
 """Sends a job's signals to its programs, and past the launchers that would get in their way.
 
 torchrun hands SIGTERM and SIGINT on, and then waits for as long as a variable allows. Any other
-signal kills it. DeepSpeed's launcher kills its workers 30 seconds after any signal. Such a
-launcher gets no signal while it has workers, and ends by itself when they have ended.
+signal kills it. accelerate is torchrun when it has several workers. With a single one, it does not
+wait for that variable, and neither does DeepSpeed's launcher. Such a launcher gets no signal while
+it has workers, and ends by itself when they have ended.
 """
 
 from __future__ import annotations
@@ -10,10 +11,11 @@ from __future__ import annotations
 import os
 import signal
 import time
+from collections import Counter
 from pathlib import Path
 from typing import Final
 
-from hostd.launchers import DEEPSPEED, call_in_words
+from hostd.launchers import ACCELERATE, DEEPSPEED, call_in_words
 from hostd.runtime.container import Container
 from hostd.runtime.rules.ending import Program, programs_of
 
@@ -36,8 +38,8 @@ class Signalling:
             return
         container.signal(signal.SIGSTOP)
         programs = programs_of(container)
-        parents = {each.parent for each in programs}
-        self._spared = {e.pid for e in programs if e.pid in parents and _is_in_way(e, number)}
+        children = Counter(each.parent for each in programs)
+        self._spared = {e.pid for e in programs if _is_in_way(e, children[e.pid], number)}
         self._had_workers_at_s = time.monotonic()
         for each in programs:
             if each.pid not in self._spared:
@@ -57,11 +59,14 @@ class Signalling:
             self._spared = set()
 
 
-def _is_in_way(program: Program, number: int) -> bool:
+def _is_in_way(program: Program, children: int, number: int) -> bool:
+    if not children:
+        return False
     try:
         words = os.fsdecode(Path(f"/proc/{program.pid}/cmdline").read_bytes()).split("\0")
     except OSError:
         return False
     if (call := call_in_words(words)) is None:
         return False
-    return call.launcher == DEEPSPEED or number not in (signal.SIGTERM, signal.SIGINT)
+    is_impatient = call.launcher == DEEPSPEED or (call.launcher == ACCELERATE and children == 1)
+    return is_impatient or number not in (signal.SIGTERM, signal.SIGINT)

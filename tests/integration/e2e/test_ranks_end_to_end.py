@@ -162,7 +162,8 @@ def test_a_warning_signal_reaches_the_workers_and_spares_their_launcher(daemon, 
     assert "ready 300\nworker got SIGUSR1\nworker has saved" in job.log()
 
 
-def test_deepspeeds_workers_get_the_grace_period_and_an_idle_launcher_does_not(launched):
-    job = launched("deepspeed", "--grace=1h", "--env=LINGER_S=3600")
+@pytest.mark.parametrize("launcher", ["deepspeed", "accelerate-launch"])
+def test_workers_get_the_grace_period_and_an_idle_launcher_does_not(launched, launcher):
+    job = launched(launcher, "--grace=1h", "--env=LINGER_S=3600")
     assert job.cancel()["state"] == "cancelled"
     assert "worker got SIGTERM\nworker has saved" in job.log()
