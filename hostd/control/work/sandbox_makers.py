@@ -97,7 +97,7 @@ class SandboxMakers:
 
         # The open requests come first: one that gets its row meanwhile is then not missed.
         self._withdraw(lambda each: any(map(is_ended, each.makers)), reason)
-        if self._store.all_hosts_know(MAKERS_SCHEMA):
+        if self._store.schema >= MAKERS_SCHEMA:
             made = await self._store.sandboxes.made_by(app_ids)
             await self._stop(list({key for key, maker in made if is_ended(maker)}), reason)
 

@@ -95,7 +95,7 @@ class SandboxStarter:
 
     async def _made_for(self, request_id: str) -> JobAttemptRow | None:
         """Return the attempt that an earlier try of a request has written."""
-        if not (request_id and self.store.all_hosts_know(SCHEMA)):
+        if not request_id or self.store.schema < SCHEMA:
             return None
         answer = await self.store.answers.find(request_id, self.clock.wall_us())
         if answer is None:
