@@ -24,7 +24,7 @@ ROLES = {"ada": "user", "bob": "user", "olga": "operator"}
 
 
 @contextmanager
-def workspace_lab(tmp_path_factory, **more_settings):
+def workspace_lab(tmp_path_factory, *, make_daemon=None, **more_settings):
     top = Path(tempfile.mkdtemp(prefix="hostd-workspaces-"))
     for name, owner, group, mode in (
         ("", 0, 0, 0o755),
@@ -39,7 +39,8 @@ def workspace_lab(tmp_path_factory, **more_settings):
         (top / name).chmod(mode)
     (top / "home/bob/notes").write_text("private\n")
     settings = {"api.listen": f"127.0.0.1:{free_port()}", "runtime.host_directories": top / "home"}
-    daemon = DaemonProcess(shared_data_dir(), **settings | more_settings)
+    settings |= more_settings
+    daemon = make_daemon(settings) if make_daemon else DaemonProcess(shared_data_dir(), **settings)
     with ExitStack() as stack:
         stack.callback(shutil.rmtree, top)
         stack.callback(shutil.rmtree, daemon.data_dir / "workspaces", ignore_errors=True)

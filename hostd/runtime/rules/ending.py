@@ -148,7 +148,7 @@ async def _end_terminals_last(container: Container, grace_s: float, number: int)
         for each in programs:
             is_command = each.leads_terminal or each.parent not in inside or each.parent in later
             if container.spec.pids_of and _runs(each.pid, GPU_RUN_LAUNCHER):
-                each.send(signal.SIGTERM)  # This only tells it that hostd ends its command.
+                each.send(signal.SIGPWR)  # This only tells it that hostd ends its command.
                 later.add(each.pid)
             elif each.is_interactive_shell or each.ignores(number) or _runs(each.pid, SSH_SERVER):
                 later.add(each.pid)

@@ -54,6 +54,8 @@ for name in ("SEGV", "KILL", "INT"):
     "stop": f"""set -m; $RUN sh -c 'echo $$ > ready; exec sleep 600' & {READY}
         state() {{ until grep -q "State:.$1" /proc/$(cat ready)/status; do sleep 0.05; done; echo $1; }}
         {{ kill -STOP %1; state T; kill -CONT %1; state S; kill %1; wait -f $!; echo $?; }} 2> /dev/null""",
+    "killall python": """$RUN sh -c 'for name in $(grep -ls ^python /proc/*/comm); do
+        kill -9 $(echo $name | cut -d/ -f3); done; echo alive'""",
     "new session": "$RUN python -c 'import os; os.setsid(); print(os.getsid(0) == os.getpid())'; true",
 }
 

@@ -39,6 +39,8 @@ OWN_FAILURE, NOT_EXECUTABLE, NOT_FOUND = 125, 126, 127
 OWN_VARIABLES = b"HOSTD_GPU_RUN_"
 """The variables with this prefix are for hostd and the launcher, and the command gets none."""
 CATCHABLE = signal.valid_signals() - {signal.SIGKILL, signal.SIGSTOP}
+ENDING = signal.SIGPWR
+"""With this signal, hostd tells the launcher that it ends the container's programs."""
 _HEADER = struct.Struct("I")
 _FDS_PER_MESSAGE = 200
 
@@ -101,6 +103,12 @@ def parse_variables(environ: bytes) -> dict[bytes, bytes]:
     """Return the variables of a process's ``environ`` file."""
     pairs = (each.partition(b"=") for each in environ.split(b"\0"))
     return {name: value for name, separator, value in pairs if name and separator}
+
+
+def rename_process(name: str) -> None:
+    """Keep this process from ``pkill python``, which would end the command with it."""
+    with suppress(OSError), open("/proc/self/comm", "w", encoding="ascii") as file:
+        file.write(name)
 
 
 def watch_signals(numbers: set[signal.Signals]) -> int:
@@ -206,7 +214,7 @@ class Command:
         self._is_held = False
         """The launcher has stopped the command because hostctl is stopped."""
         self._group_signals: set[int] = set()
-        self._signals = watch_signals({signal.SIGCHLD, signal.SIGTERM})
+        self._signals = watch_signals({signal.SIGCHLD, signal.SIGTERM, ENDING})
         with suppress(PermissionError):  # It leads a session already.
             os.setsid()
         # The child must get no signal before it has the caller's handling of them.
@@ -214,7 +222,7 @@ class Command:
         if self._terminal is not None:
             fcntl.ioctl(self._terminal, termios.TIOCSCTTY, 0)
         self._start(order, fds[0], {n: fds[1 + at] for at, n in enumerate(order["numbers"])})
-        signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGCHLD, signal.SIGTERM})
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGCHLD, signal.SIGTERM, ENDING})
         for fd in fds:
             os.close(fd)
 
@@ -249,7 +257,7 @@ class Command:
         while True:
             ready = wait_readable([self._signals, link], LOOK_EVERY_S)
             with suppress(BlockingIOError):
-                self._is_ending |= signal.SIGTERM in os.read(self._signals, 4096)
+                self._is_ending |= ENDING in os.read(self._signals, 4096)
             pid, status = os.waitpid(self._pid, os.WNOHANG | os.WUNTRACED)
             if pid and not os.WIFSTOPPED(status):
                 return self._finish(os.waitstatus_to_exitcode(status))
@@ -298,7 +306,7 @@ class Command:
             if time.monotonic() - began_s >= (grace_s if is_saving else LEFTOVER_WAIT_S):
                 break
             if wait_readable([self._signals], 0.02):
-                self._is_ending |= signal.SIGTERM in os.read(self._signals, 4096)
+                self._is_ending |= ENDING in os.read(self._signals, 4096)
         self._channel.send("ended", code, len(left))
         return code if code >= 0 else 128 - code
 
@@ -315,6 +323,7 @@ def _leftovers() -> Iterator[list[bytes]]:
 
 def main(address: str) -> int:
     """Take the command from hostctl, and run it."""
+    rename_process("hostd-launcher")
     hard = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
     resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
     with socket.socket(socket.AF_UNIX) as connection:

@@ -49,6 +49,7 @@ def run_borrowed(client: Client, request: dict[str, Any], words: Sequence[str]) 
     numbers = caller.inherited_fds()
     for _ in {0, 1, 2}.difference(numbers):  # No socket may get the number of a closed stream.
         os.open(os.devnull, os.O_RDWR)
+    launcher.rename_process("hostctl")
     ignored, blocked = caller.inherited_signals()
     for number in {signal.SIGINT, signal.SIGTERM, signal.SIGHUP}.difference(ignored):
         signal.signal(number, signal.SIG_DFL)  # A shell ends its loop only if hostctl dies of it.
