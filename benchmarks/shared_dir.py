@@ -25,6 +25,7 @@ from pathlib import Path
 from statistics import median
 from time import perf_counter
 
+from hostd.ids import HostId
 from hostd.peer.trust import server_name_of
 from hostd.runtime import syscalls
 from hostd.runtime.volumes.live import relay_program
@@ -79,7 +80,7 @@ def mount_plain() -> Path:
 
 
 def mount_shared(pems: dict[str, list[str]]) -> Path:
-    server = serve("shared", {"ct-rank": server_name_of("ho-second")}, pems["ho-first"])
+    server = serve("shared", {"ct-rank": server_name_of(HostId("ho-second"))}, pems["ho-first"])
 
     def accept(port: socket.socket) -> None:
         """Stand in for the daemon, which only hands the connection to the relay."""
@@ -94,7 +95,7 @@ def mount_shared(pems: dict[str, list[str]]) -> Path:
     on_host("first", listen)
     client = NFSClient(RUN / "ct-rank")
     client.directory.mkdir()
-    address = ServerAddress(f"{SERVER}:{PORT}", server_name_of("ho-first"))
+    address = ServerAddress(f"{SERVER}:{PORT}", server_name_of(HostId("ho-first")))
     volume = server.directory.name
     on_host("second", partial(client.connect, volume, "ct-rank", address, pems["ho-second"]))
     client.mount()
