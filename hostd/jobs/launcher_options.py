@@ -59,6 +59,7 @@ class Steering:
     files: dict[str, str] = field(default_factory=dict)
     notes: list[str] = field(default_factory=list)
     """These are lines for the log."""
+    has_accelerate_script: bool = False
 
 
 def steer_container(spec: ContainerSpec, rank: int, gpus: int) -> tuple[ContainerSpec, Steering]:
@@ -77,6 +78,8 @@ def steer_container(spec: ContainerSpec, rank: int, gpus: int) -> tuple[Containe
         default = posixpath.normpath(posixpath.join(spec.cwd, default))
         is_in_mount = any(default.startswith(f"{each.target}/") for each in spec.mounts)
         steering = steer(list(spec.args), place, None if is_in_mount else default, read)
+        if default.startswith(f"{spec.cwd}/") and not steering.has_accelerate_script:
+            steering.files.pop(default, None)  # Its directories would be among the job's results.
         for path, text in steering.files.items():
             try:
                 rootfs.place(root_fd, path, text.encode(), owner=user.uid)
@@ -131,8 +134,9 @@ def _set_accelerate_up(
     if default is not None and not read(default):
         steering.files[default] = "".join(f"{name}: {value}\n" for name, value in settings.items())
     scripts = (read(e) for word in steering.command for e in word.split() if e.endswith(".sh"))
-    calls = (each for text in scripts for each in calls_in_shell(text))
-    if not any(e.launcher == ACCELERATE and "machine_rank" not in e.options for e in calls):
+    calls = [e for text in scripts for e in calls_in_shell(text) if e.launcher == ACCELERATE]
+    steering.has_accelerate_script = bool(calls)
+    if all("machine_rank" in each.options for each in calls):
         return
     if default in steering.files:
         chosen = ", ".join(f"{name} {value}" for name, value in settings.items())

@@ -126,6 +126,13 @@ def test_only_ranks_that_step_without_traffic_are_warned(gang):
     assert alone.cancel()["warnings"] == [warning]
 
 
+def test_the_launchers_files_are_not_among_a_gangs_results(daemon, tmp_path):
+    job = Job(daemon, tmp_path, "--nodes=2", "--no-files", "cat $HOSTD_HOSTFILE >hosts")
+    assert job.ended()["state"] == "succeeded"
+    listed = daemon.client().request("GET", f"/api/v1/jobs/{job.id}/files")["items"]
+    assert [each["path"] for each in listed] == ["hosts"]
+
+
 def test_stacks_point_out_the_rank_that_differs(daemon, tmp_path):
     (tmp_path / "train.py").write_text(
         "import os, time\ndef load(): print('ready'); time.sleep(600)\n"
