@@ -73,6 +73,11 @@ class ChunkedBody(Body):
         """Return the content of the chunks."""
         if self._line:
             data, self._line = self._line + data, b""
+        is_between_chunks = not (self._is_after_chunk or self._is_in_trailers)
+        if is_between_chunks and (found := _SIZE_LINE.match(data)):
+            piece = data[found.end() : -2]
+            if piece and len(piece) == int(found[1], 16) and data.endswith(b"\r\n"):
+                return piece  # A token usually arrives as one whole chunk.
         pieces, at, size = [], 0, len(data)
         while at < size and not self.is_whole:
             if self._left:

@@ -87,6 +87,10 @@ class TokenCount:
 
         Only the beginning of a line waits, which no client could use. An empty piece is the end.
         """
+        is_whole_lines = not self._rest and piece.endswith(b"\n")
+        if is_whole_lines and b'"usage"' not in piece and b"[DONE]" not in piece:
+            self._events += piece.startswith(b"data:") + piece.count(b"\ndata:")
+            return piece
         *lines, self._rest = (self._rest + piece).split(b"\n")
         passed = [line + b"\n" for line in lines if self._passes(line)]
         if not piece or len(self._rest) > LINE_BYTES_MAX:

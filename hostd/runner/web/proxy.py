@@ -2,10 +2,11 @@
 
 import asyncio
 import os
+import socket
 import time
 from contextlib import nullcontext
 
-from hostd.runner.web import SOCKET, health, http1
+from hostd.runner.web import SOCKET, health, relay
 
 
 class OwnServer:
@@ -34,9 +35,7 @@ class OwnServer:
         deadline = time.monotonic() + 3 * health.CLOSED_S
         while True:
             try:
-                return await asyncio.open_connection(
-                    "127.0.0.1", self._port, limit=http1.CHUNK_BYTES
-                )
+                return await relay.connect(socket.AF_INET, ("127.0.0.1", self._port))
             except ConnectionRefusedError:
                 if time.monotonic() > deadline:
                     raise
@@ -47,42 +46,8 @@ class OwnServer:
         if is_probe:
             send_part(await self._engine.measure())
             return
-        server = await self._connect()
-        connection = server[1].get_extra_info("socket")
-        try:
-            with self._engine.following(connection) if self._engine else nullcontext():
-                await self._carry(key, server)
-        finally:
-            server[1].close()
-
-    async def _carry(self, key, server):
-        """Pass bytes between the daemon and the server until one of them is done."""
-        daemon = await asyncio.open_unix_connection(SOCKET, limit=http1.CHUNK_BYTES)
-        daemon[1].write(key.encode())
-        loop = asyncio.get_running_loop()
-        ways = [
-            loop.create_task(_pass(daemon[0], server[1])),
-            loop.create_task(_pass(server[0], daemon[1], self._health)),
-        ]
-        try:
-            # The daemon closes when the response is whole, the server when it is done.
-            await asyncio.wait(ways, return_when=asyncio.FIRST_COMPLETED)
-        finally:
-            for way in ways:
-                way.cancel()
-            await asyncio.wait(ways)
-            daemon[1].close()
-
-
-async def _pass(reader, writer, of_server=None):
-    try:
-        while True:
-            data = await reader.read(http1.CHUNK_BYTES)
-            if not data:
-                return
-            if of_server is not None:
-                of_server.answered_s = time.monotonic()
-            writer.write(data)
-            await writer.drain()
-    except ConnectionError:
-        return
+        with await self._connect() as server:
+            following = self._engine.following(server) if self._engine else nullcontext()
+            with following, await relay.connect(socket.AF_UNIX, SOCKET) as daemon:
+                daemon.send(key.encode())
+                await relay.join(daemon, server, self._health)
