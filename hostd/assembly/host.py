@@ -186,6 +186,7 @@ class Host:
             fetcher=content.fetcher,
             certificates=partial(trusted_certificates, config.build, os.environ),
             web_socket=config.web_socket if config.web.listen else None,
+            carrier=state.carrier,
         )
         state.stack.callback(self.caches.close)
         await self.caches.start()

@@ -13,6 +13,7 @@ from typing import Final
 import aiohttp
 from aiohttp import web
 
+from hostd.carrier.client import Carrier
 from hostd.model.served_models import MODELS_PATH
 from hostd.proxy import Upstream, callers, end_to_end, unix_session
 
@@ -20,7 +21,9 @@ PREFIX: Final = "/.hostd"
 """No repository of the hub has a name that begins with a dot."""
 
 
-async def pass_to_models(request: web.Request, web_socket: Path, caller: str) -> web.StreamResponse:
+async def pass_to_models(
+    request: web.Request, web_socket: Path, caller: str, carrier: Carrier
+) -> web.StreamResponse:
     """Stream a request below ``PREFIX`` to this host's web server, and its answer back.
 
     ``caller`` is the container that it comes from, or empty if that is not known.
@@ -33,7 +36,7 @@ async def pass_to_models(request: web.Request, web_socket: Path, caller: str) ->
     headers[callers.HEADER] = callers.naming(caller)
     target = request.raw_path.removeprefix(PREFIX)
     try:
-        async with unix_session(web_socket) as session:
+        async with unix_session(web_socket, carrier) as session:
             return await Upstream(session).pass_on(request, target, headers)
     except (aiohttp.ClientError, OSError):
         return _error(502, "this host cannot reach the lab's models")

@@ -28,6 +28,7 @@ from hostd.caches.model_index import ModelIndex
 from hostd.caches.scopes import COMPILED, COMPILED_TARGET, MODELS, MODELS_TARGET, Scopes
 from hostd.caches.served_models import PREFIX, pass_to_models
 from hostd.caches.supply import Supply
+from hostd.carrier.client import Carrier
 from hostd.clock import scaled
 from hostd.config import CacheConfig
 from hostd.errors import Error
@@ -76,7 +77,9 @@ class Caches:
         fetcher: Fetcher,
         certificates: Callable[[], bytes],
         web_socket: Path | None,
+        carrier: Carrier,
     ) -> None:
+        self._carrier = carrier
         self._web_socket = None if is_guest(host_id) else web_socket
         self._config = config
         self._user_names = store.user_names
@@ -258,7 +261,7 @@ class Caches:
             if self._web_socket is not None and request.raw_path.startswith(f"{PREFIX}/"):
                 senders = self._running_at(request.remote or "")
                 caller = senders[0].id if len(senders) == 1 else ""
-                return await pass_to_models(request, self._web_socket, caller)
+                return await pass_to_models(request, self._web_socket, caller, self._carrier)
             return await mirror.handle(request)
 
         application = web.Application(handler_args={"auto_decompress": False})

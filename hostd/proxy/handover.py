@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import re
-from typing import Final
+from typing import Any, Final
 
 import aiohttp
 from aiohttp import web
@@ -75,6 +75,22 @@ class MovableConnection(ResponseHandler):
         super().resume_reading(resume_parser)
         if self._is_held:
             self.hold()
+
+
+class MovableUnixConnector(aiohttp.BaseConnector):
+    """Makes such connections to the server at a Unix socket."""
+
+    def __init__(self, path: str, carrier: Carrier) -> None:
+        super().__init__(force_close=True)
+        self._path = path
+        self._carrier = carrier
+
+    async def _create_connection(self, req: Any, traces: Any, timeout: Any) -> ResponseHandler:
+        loop = asyncio.get_running_loop()
+        _, protocol = await loop.create_unix_connection(
+            lambda: MovableConnection(loop, self._carrier), self._path
+        )
+        return protocol
 
 
 def _body_after(head: bytes) -> Body | None:
@@ -165,9 +181,10 @@ class Passage:
     def _sink(self) -> int | None:
         """Return the socket that takes the client's bytes as they are, if there is one."""
         transport = self._request.transport
-        # A connection to the API may be a link, which outlives its socket.
-        if transport is None or transport.is_closing() or isinstance(self._request, web.Request):
+        if transport is None or transport.is_closing():
             return None
+        if transport.get_extra_info("is_away") is not None:
+            return None  # This is a link to the API, which outlives its socket.
         plain = transport.get_extra_info("plain_socket")
         if plain is None and transport.get_extra_info("sslcontext") is None:
             plain = transport.get_extra_info("socket")

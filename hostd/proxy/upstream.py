@@ -13,6 +13,8 @@ from aiohttp.connector import Connection
 from multidict import MultiMapping
 from yarl import URL
 
+from hostd.carrier.client import Carrier
+from hostd.proxy.handover import MovableUnixConnector
 from hostd.proxy.headers import Headers, end_to_end, listed
 from hostd.proxy.messages import body_of, pass_answer
 from hostd.proxy.websocket import carry
@@ -73,8 +75,10 @@ def new_session(
     )
 
 
-def unix_session(path: object) -> aiohttp.ClientSession:
-    """Return such a client for the server at a Unix socket."""
+def unix_session(path: object, carrier: Carrier | None = None) -> aiohttp.ClientSession:
+    """Return such a client for the server at a Unix socket. A carrier gets its long answers."""
+    if carrier is not None:
+        return new_session(MovableUnixConnector(str(path), carrier))
     return new_session(aiohttp.UnixConnector(str(path), force_close=True))
 
 

@@ -13,6 +13,7 @@ from contextlib import closing, contextmanager
 
 import pytest
 
+from hostd.caches.service import MIRROR_PORT
 from tests.cluster.lab import wait_for
 from tests.support.token_lab import MODEL, ROUTE, carriers_of, question, token_lab, web_port
 
@@ -125,6 +126,28 @@ def test_a_stream_passes_no_daemon_and_its_end_reaches_both_sides(lab, link, end
             with pytest.raises(CUT):
                 response.read()
     link.close()
+    wait_for("the engine's notice", lambda: clients_left(lab) == left + 1)
+
+
+FROM_A_JOB = """
+import os, sys, urllib.request
+url, key = os.environ["HOSTD_MODELS_URL"] + "/chat/completions", "Bearer " + sys.argv[1]
+for line in urllib.request.urlopen(urllib.request.Request(url, sys.argv[2].encode(), {"Authorization": key})):
+    pass
+"""
+
+
+def test_the_carrier_also_writes_to_a_job_that_asks_a_model(lab):
+    command = ("python", "-c", FROM_A_JOB, lab.key, question(ENDLESS))
+    left = clients_left(lab)
+    done = lab.ada.run("-q", "submit", "--no-files", "--cpu", 0.1, "--name", "ask", "--", *command)
+    assert done.returncode == 0, done.stderr
+
+    def ports():
+        return [e.laddr.port for each in carriers_of(lab.near) for e in each.net_connections()]
+
+    wait_for("the job's connection", lambda: MIRROR_PORT in ports())
+    lab.ada.run("job", "cancel", "ask").check_returncode()
     wait_for("the engine's notice", lambda: clients_left(lab) == left + 1)
 
 
