@@ -51,18 +51,24 @@ class Callers:
         self._tasks = [e for e in running if e.request is not None and e.request.id in works]
         """The waiting containers, and the others of the same jobs and functions."""
 
-    def taker(
-        self, shape: Shape, candidates: Sequence[Candidate], permanent: Collection[str]
-    ) -> Taker | None:
-        """Return the model's right to preempt its callers, if it has that by now.
+    def wait_for_others(
+        self, shape: Shape, candidates: Sequence[Candidate], staying: Collection[str]
+    ) -> bool:
+        """Return whether a caller could make way, but other work gets a moment to end first.
 
         Args:
-            permanent: the containers that never end, because ``min_containers`` keeps them.
+            staying: the containers that are not expected to end.
         """
-        waited_us = self._borrowed.now_us - self._request.submitted_at_us
-        others = _useful(shape, candidates) - {each.id for each in self._tasks} - {*permanent}
-        if others and waited_us < WORTH_WAITING_S * 1e6:
-            return None
+        if self._borrowed.now_us - self._request.submitted_at_us >= WORTH_WAITING_S * 1e6:
+            return False
+        useful = _useful(shape, candidates)
+        others = useful - {each.id for each in self._tasks} - {*staying}
+        kinds = list(self._ledger.asked(shape))
+        victims = (e for e in self._preemptible() if e.id in useful and self._may_end(e, kinds, ()))
+        return bool(others) and any(victims)
+
+    def taker(self, shape: Shape) -> Taker:
+        """Return the model's right to preempt its callers."""
         offer = Offer(map(self._as_victim, self._preemptible()), self._ledger)
         wanted = self._ledger.asked(shape)
         return _CallersTaker(

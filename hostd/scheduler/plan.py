@@ -342,12 +342,23 @@ class _Pass:
     def _make_room_for_model(
         self, request: AllocationRequest, shape: Shape, bound: _Bound
     ) -> Reason | None:
-        """``_reclaim`` for a model that running work waits for; that work makes way last."""
+        """``_reclaim`` for a model that running work waits for; that work makes way late.
+
+        Two models that one sweep calls would swap at every request, so that is the last resort.
+        """
         takers = self._borrowed.takers(request, shape, is_next=not bound)
         candidates = self._candidates(request, self._free, ())
-        if last := self._callers(request).taker(shape, candidates, self._permanent):
-            takers.append(last)
-        return self._reclaim(request, shape, bound, takers)
+        callers = self._callers(request)
+        models = {each.id for each in self._list_reclaimable() if each.is_in_use}
+        if callers.wait_for_others(shape, candidates, self._permanent | models):
+            return self._reclaim(request, shape, bound, takers)
+        takers.append(callers.taker(shape))
+        if reason := self._reclaim(request, shape, bound, takers):
+            return reason
+        self._victims.swaps_models = True
+        reason = self._reclaim(request, shape, bound, takers)
+        self._victims.swaps_models = False
+        return reason
 
     def _make_room_in_cap(self, request: AllocationRequest, rule: str) -> str:
         """Preempt a caller whose GPUs keep its model beyond a cap, or else say what is stuck."""

@@ -140,6 +140,8 @@ class Victims:
     ) -> None:
         """``served`` always holds the owner and size of each job that the pass has given room."""
         self._served = served
+        self.swaps_models = False
+        """While this is set, a model that has callers may take the room of another one in use."""
         self._ledger = ledger
         self._standings = standings
         self._offer = Offer(reclaimable, ledger)
@@ -258,7 +260,8 @@ class Victims:
 
     def _is_needed(self, use: ModelUse, request: AllocationRequest) -> bool:
         """Return whether a model would soon have to take its room back from a request."""
-        if request.tier is Tier.NESTED or request.work_class == "urgent":
+        is_exempt = request.tier is Tier.NESTED or request.work_class == "urgent"
+        if self.swaps_models if request.callers else is_exempt:
             return False
         allocations = self._ledger.allocations
         users = (allocations[key] for key in use.users if key in allocations)

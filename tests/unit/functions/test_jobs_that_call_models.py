@@ -22,8 +22,11 @@ class Lab(ClusterOfOne):
         self.preempted = []
         self.allocator.on_preempt = lambda key, taker: self.preempted.append((key, taker.title))
         self.numbers = itertools.count(1)
-        self.model = self.function(
-            env={"HOSTD_MODEL_NAME": "judge"},
+        self.model = self.serve("judge", model_gpus)
+
+    def serve(self, name, model_gpus=1):
+        return self.function(
+            env={"HOSTD_MODEL_NAME": name},
             web=WebSpec(kind="server", port=8000),
             inputs_max=288,
             max_containers=1,
@@ -145,6 +148,16 @@ async def test_a_model_of_two_gpus_takes_two_tasks():
     assert len(lab.victims) == 2
     lab.end(lab.victims[1])
     assert (len(lab.launcher.containers), len(lab.jobs)) == (1, 2)
+
+
+@pytest.mark.parametrize(("tasks", "is_swapped"), [(2, False), (1, True)])
+async def test_two_models_of_one_sweep_swap_only_if_no_task_can_make_way(tasks, is_swapped):
+    lab = Lab(tasks + 1)
+    lab.submit("sweep", tasks)
+    lab.answer(*lab.jobs)
+    judge, lab.model = lab.launcher.last, lab.serve("writer")
+    lab.ask(*lab.jobs)
+    assert (judge.is_told_to_end, len(lab.victims)) == (is_swapped, 0 if is_swapped else 1)
 
 
 async def test_callers_wait_a_moment_for_other_work_before_one_makes_way():
