@@ -17,8 +17,15 @@ from tests.support.resume.journal import current_revision
 
 ROOT = Path(__file__).resolve().parent.parent
 RESULTS = ".test-data/benchmarks"
-LEFT_OUT = ("__main__", "peer_calls", "data_paths", "feedback_loop", "queue_replay")
-"""``peer_calls`` and ``data_paths`` are parts of others. The last two need the user's files."""
+LEFT_OUT = (
+    "__main__",
+    "peer_calls",
+    "data_paths",
+    "model_sharing",
+    "feedback_loop",
+    "queue_replay",
+)
+"""The last two need the user's files, and the others are parts of other benchmarks."""
 OPTIONS = {
     "absent_volume": ["--files 10000"],
     "against_release": ["--rounds 3 --starts 20"],

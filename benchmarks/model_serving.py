@@ -1,9 +1,10 @@
 """A model behind the lab's address, beside the same llama.cpp started by hand on the same weights.
 
-python -m benchmarks.model_serving [--starts 3] [--requests 40] [--tokens 48]
+python -m benchmarks.model_serving [--starts 3] [--requests 40] [--tokens 48] [--stand-in]
 
 The bare engine is conda-forge's build outside any container, so micromamba must be installed. The
-first run builds two images and converts the model.
+first run builds two images and converts the model. With ``--stand-in``, only the figures of
+``model_sharing`` are measured, which need neither.
 """
 
 from __future__ import annotations
@@ -23,6 +24,7 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
+from benchmarks import model_sharing
 from benchmarks.measure import ratio, report, timed
 from hostd.sdk.gpus.engine_builds import LLAMA_CPP_PACKAGE
 from tests.cluster.lab import wait_for
@@ -118,7 +120,12 @@ def main() -> None:
     parser.add_argument("--starts", type=int, default=3)
     parser.add_argument("--requests", type=int, default=40)
     parser.add_argument("--tokens", type=int, default=48)
+    parser.add_argument("--stand-in", action="store_true")
     options = parser.parse_args()
+    under_load = model_sharing.figures()
+    if options.stand_in:
+        report("model_serving", under_load)
+        return
     with ExitStack() as stack:
         program, web = llama_server(), free_port()
         ports = {"api.listen": f"127.0.0.1:{free_port()}", "web.listen": f"127.0.0.1:{web}"}
@@ -158,7 +165,7 @@ def main() -> None:
             "times": ratio(*rate),
         },
     }
-    report("model_serving", figures)
+    report("model_serving", figures | under_load)
 
 
 if __name__ == "__main__":
