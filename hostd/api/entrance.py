@@ -17,7 +17,7 @@ from hostd.api.auth.unix_identity import check_may_enter
 from hostd.api.forwarding import Forwarder
 from hostd.control.hosts.host_client import HERE
 from hostd.control.work.containers import Containers
-from hostd.control.work.sandboxes import SandboxControl
+from hostd.control.work.sandboxes import SandboxControl, running_here
 from hostd.runtime import Container, Runtime
 from hostd.sandbox import Sandbox
 from hostd.workspace.workspace import Workspace
@@ -44,6 +44,8 @@ class Entrance:
         """
         if HERE in request.headers:
             return None
+        if running_here(self.agent, ref) is not None:  # A command's requests need no query then.
+            return await self.forwarder.ask_host_of_work(request, "", request.path_qs)
         found = await self.containers.locate(ref)
         if found.id.startswith("sb-") and not self.forwarder.reaches(found.host_id):
             await self.sandbox_control.check_not_ended(found.id)
