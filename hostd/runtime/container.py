@@ -509,7 +509,7 @@ class Container:
             env={**self.spec.env, **env},
             cwd=cwd or self.spec.cwd,
             user=self.user,
-            profile=self.spec.profile,
+            profile=self.spec.rights,
             tty=tty,
             limits=self._host.limits,
             has_devices=bool(self.spec.devices),

@@ -634,7 +634,7 @@ class Runtime:
         master: int | None,
     ) -> Container:
         if host.oci.crun is not None:
-            host.oci.crun.learn(spec.profile, host.oci.root / spec.id)
+            host.oci.crun.learn(spec.rights, host.oci.root / spec.id)
         cgroup = host.places.tree.of_process(pid, self._names.cgroup)
         if not cgroup:  # It has ended already: a zombie is in no group.
             cgroup = host.places.tree.named(self._names.cgroup, spec.id)
@@ -724,7 +724,7 @@ class Runtime:
             if not host.limits.pure_v2:  # crun leaves the hierarchies of version 1 writable.
                 points = (str(each.mount_point) for each in host.places.tree.hierarchies)
                 config["linux"]["readonlyPaths"] += points
-            config["annotations"] = host.oci.crun.annotations(spec.profile)
+            config["annotations"] = host.oci.crun.annotations(spec.rights)
             if spec.joins is not None or spec.pids_of:
                 config["mounts"].append(PROC_REMOUNT)
         small_files.write_bytes(bundle / "config.json", _as_json(config))

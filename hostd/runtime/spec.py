@@ -132,7 +132,7 @@ class ContainerSpec:
             files with these owners (``fs``). 0: its ids are the host's.
         profile: chooses capabilities, the seccomp list and whether setuid works (``build``).
             ``login`` leaves a Unix user of the host the system calls that a login there has.
-            ``sandbox`` is only for a container with a user namespace or gVisor.
+        is_set_apart: it is a sandbox with a user namespace or gVisor, and gets more ``rights``.
         tty: rows and columns of a terminal; output then comes through ``Container.terminal``.
         init: run catatonit as PID 1, which collects zombies and forwards signals.
         stdin: what the program reads; None: nothing.
@@ -179,6 +179,7 @@ class ContainerSpec:
     isolation: Isolation = "oci"
     first_id: int = 0
     profile: Profile = "function"
+    is_set_apart: bool = False
     tty: tuple[int, int] | None = None
     init: bool = True
     stdin: bytes | None = None
@@ -188,6 +189,14 @@ class ContainerSpec:
     follows: bool = False
     joins: Joined | None = None
     has_joined: bool = False
+
+    @property
+    def rights(self) -> Profile:
+        """The profile that chooses its capabilities and its seccomp list.
+
+        ``profile`` is saved, and after a rollback hostd 0.6.0 could not read ``sandbox`` there.
+        """
+        return "sandbox" if self.is_set_apart else self.profile
 
     @property
     def is_of_template(self) -> bool:

@@ -156,8 +156,7 @@ class SandboxStart(Workload):
         # gVisor restores a snapshot only with the mounts and rights with which it was taken.
         if not request.memory_snapshots and self._origin is None:
             is_set_apart = sandbox.isolation == "gvisor" or root.first_id > 0
-            profile = "sandbox" if is_set_apart else spec.profile
-            spec = replace(spec, own_files=NAME_FILES, profile=profile)
+            spec = replace(spec, own_files=NAME_FILES, is_set_apart=is_set_apart)
         if self._pipes is not None:
             spec = replace(spec, args=request.args, init_cwd="", stdio=self._pipes.stdio)
         return spec
