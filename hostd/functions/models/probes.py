@@ -28,7 +28,7 @@ PAYLOAD: Final = pickle.dumps((("", b""), {"is_probe": True}), protocol=4)
 
 
 class Probes:
-    """Probes the engines whose windows are filled while requests wait."""
+    """Probes the engines whose full windows make requests wait, or go to a busier engine."""
 
     def __init__(
         self,
@@ -50,9 +50,11 @@ class Probes:
     def send_due(self, engines: Sequence[Container], pool: Pool) -> None:
         """Probe those of the engines that are due. They serve the line of ``pool``."""
         now_us = self._clock.monotonic_us()
+        most = max(map(load_of, engines), default=0)
         for engine in engines:
             window, load = window_of(engine), load_of(engine)
-            due_us = window.probe_due_us(load) if pool.queued or load > window.size else None
+            holds_back = pool.queued or load > window.size or load + 1 < most
+            due_us = window.probe_due_us(load) if holds_back else None
             if due_us is not None and due_us <= now_us:
                 self._probe(engine, pool, now_us)
             elif due_us is not None and engine.id not in self._awaited:

@@ -72,8 +72,12 @@ class Window:
 
     def note(self, probe: Probe, *, answer_us: float | None, now_us: int) -> None:
         """Learn from a probe. ``answer_us`` is the usual time of the model's answers."""
+        is_first = self._fastest_us is None
         has_queued = self._has_queued(probe)
         if has_queued is None:
+            if is_first and 2 * probe.ended > probe.ahead:
+                # Even this window may be too large to show a probe's own time.
+                self.size, self._is_shrinking = 1, True
             return
         before, self.is_full = self.size, has_queued
         if has_queued:

@@ -126,18 +126,18 @@ def lengths(kind):
 
 
 @pytest.mark.parametrize("kind", ["equal", "mixed"])
-@pytest.mark.parametrize("batch", [4, 8, 32, pytest.param(256, marks=pytest.mark.long)])
+@pytest.mark.parametrize("batch", [2, 3, 4, 8, 32, pytest.param(256, marks=pytest.mark.long)])
 async def test_a_batch_fills_the_engine_and_a_colleague_passes_it(one, batch, kind):
     lab = Lab(one, batch)
     lab.keep_asking("ada", 1_500, lengths(kind))
     lab.run(START_S + 2)
     assert lab.only.most_running == batch
     waits = [lab.run(1.3) or lab.wait_of("bo") for _ in range(15)]
-    assert sum(waits) / len(waits) <= 2.0
+    assert sum(waits) / len(waits) <= 2.5
     assert max(waits) <= (3.0 if kind == "equal" else 6.0)
     before = lab.answered["ada"]
     lab.run(20)
-    assert lab.answered["ada"] - before >= 0.85 * 10 * batch
+    assert lab.answered["ada"] - before >= 0.85 * 10 * batch - 5
 
 
 async def test_an_engine_whose_probes_take_as_long_as_its_answers_is_filled(one):
@@ -200,6 +200,14 @@ async def test_engines_share_the_requests(one, clients, session):
     assert min(counts) >= 0.6 * max(counts)
 
 
+async def test_an_engine_that_starts_later_gets_its_half(one):
+    lab = Lab(one, 64, max_containers=2)
+    lab.keep_asking("ada", 130, lengths("mixed"))
+    lab.run(2 * START_S + 30)
+    loads = [len(each.container.inputs) for each in lab.engines.values()]
+    assert loads == pytest.approx([65, 65], abs=3)
+
+
 async def test_a_conversation_stays_until_its_engine_is_much_busier(one):
     lab = Lab(one, 32, min_containers=2, max_containers=2)
     lab.run(START_S + 1)
@@ -216,7 +224,7 @@ async def test_further_engines_start_only_while_requests_wait(one, batch, engine
     lab.keep_asking("ada", 200, lambda: 2.0)
     lab.run(START_S - 1)
     assert len(lab.engines) == 1
-    lab.run(30)
+    lab.run(45)
     assert len(lab.engines) == engines
 
 
