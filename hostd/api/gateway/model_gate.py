@@ -8,9 +8,7 @@ inference are passed on; an engine's own endpoint is closed (``web_server``).
 from __future__ import annotations
 
 import asyncio
-import json
 import re
-import zlib
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Final
@@ -23,11 +21,16 @@ from multidict import CIMultiDict
 
 from hostd.api.auth.open_access import OpenAccess
 from hostd.api.auth.proxy_auth import PROXY_TOKEN, Offer, Shown, check_proxy_auth
-from hostd.api.bodies.sizes import check_size
+from hostd.api.gateway.model_bodies import (
+    BODY_BYTES_MAX,
+    is_form,
+    prepared,
+    read_limited,
+    whole_body,
+)
 from hostd.api.gateway.model_conversations import conversation_of
+from hostd.api.gateway.model_refusals import RefusedError, as_json, too_many, unanswered
 from hostd.api.gateway.model_routes import (
-    COMPLETIONS,
-    FORMS,
     INFERENCE,
     RESPONSES,
     engine_route,
@@ -45,14 +48,12 @@ from hostd.api.gateway.web_leader import (
     WebLeader,
 )
 from hostd.api.gateway.web_relay import relayed_from
-from hostd.api.problems import shortened
 from hostd.control.access.identities import Identities
 from hostd.control.apps.served_models import ServedModels
 from hostd.control.usage.model_usage import ModelUsage
-from hostd.errors import AuthError, Error, InvalidError, NotFoundError, ResourceExhaustedError
+from hostd.errors import AuthError, Error, NotFoundError, ResourceExhaustedError
 from hostd.functions.endpoints import Endpoint
 from hostd.ids import FunctionId
-from hostd.log import get_logger
 from hostd.model.served_models import (
     HEALTH,
     MODELS_PATH,
@@ -62,12 +63,8 @@ from hostd.model.served_models import (
 )
 from hostd.peer.listener import stall_limit_of, welcome
 from hostd.peer.pace import FailedSignIns
-from hostd.proxy import Passage, body_of, callers, cut_off
+from hostd.proxy import Passage, callers, cut_off
 
-log = get_logger(__name__)
-
-BODY_BYTES_MAX: Final = 64 << 20
-"""Of a request, and of an answer that is no stream; either may hold images or many vectors."""
 REPEAT_AFTER_S: Final = 0.25
 """For a dying engine's port to close after its connections have."""
 EVENTS: Final = "text/event-stream"
@@ -75,28 +72,6 @@ _PATH: Final = re.compile(MODELS_PATH, re.ASCII)
 _PASSED_ON: Final = ("anthropic-version", "anthropic-beta", "X-Request-Id")
 _HARMLESS_TYPE: Final = re.compile(r"application/(json|octet-stream)|audio/[a-z0-9.-]+")
 """No browser runs a script from an answer of these types."""
-_Fields = dict[str, msgspec.Raw]
-
-
-class _Asked(msgspec.Struct):
-    """What the gate reads of a request."""
-
-    model: str | None = None
-    stream: bool | None = None
-    stream_options: dict[str, object] | None = None
-
-
-class _RefusedError(Exception):
-    """Becomes an error in the form that OpenAI's and Anthropic's clients know."""
-
-    def __init__(self, status: int, code: str, message: str) -> None:
-        super().__init__(shortened(message))
-        self.status, self.code = status, code
-
-    def answered(self) -> Answered:
-        kind = "server_error" if self.status >= 500 else "invalid_request_error"
-        error = {"message": str(self), "type": kind, "param": None, "code": self.code}
-        return _as_json({"type": "error", "error": error}, self.status)
 
 
 class _Visit(msgspec.Struct, frozen=True):
@@ -181,7 +156,7 @@ class ModelGate:
         try:
             if relayed_from(request) not in (None, environment):
                 text = "code in containers reaches the models of its own environment"
-                raise _RefusedError(403, "permission_denied", text)
+                raise RefusedError(403, "permission_denied", text)
             offer = Offer.of(request, request.headers.get("X-Api-Key", ""))
             admitted = await self.leader.ask(self._admitting, _Visit(environment, offer, listed))
             if isinstance(admitted, _Admitted) or admitted.status != 401:
@@ -195,9 +170,9 @@ class ModelGate:
                     reading = f"/v1/models, {RESPONSES}ID, {TOKENIZER_INFO}, {HEALTH}"
                     routes = ", ".join(INFERENCE)
                     text = f"this address has GET {reading} and POST {routes}, and nothing else"
-                    raise _RefusedError(404, "unknown_url", text)
+                    raise RefusedError(404, "unknown_url", text)
                 return await self._infer(request, client, admitted, route)
-        except _RefusedError as refusal:
+        except RefusedError as refusal:
             return refusal.answered().response()
 
     async def _admit(self, visit: _Visit) -> _Admitted | Answered:
@@ -210,8 +185,8 @@ class ModelGate:
                 return self._list(visit.environment, visit.listed)
         except AuthError:
             text = "the API key is missing, wrong or revoked; hostctl model key makes one"
-            return _RefusedError(401, "invalid_api_key", text).answered()
-        except _RefusedError as refusal:
+            return RefusedError(401, "invalid_api_key", text).answered()
+        except RefusedError as refusal:
             return refusal.answered()
         return _Admitted(key, await self._person_of(key))
 
@@ -221,7 +196,7 @@ class ModelGate:
             if model is None:
                 model = self._only_model(wanted.environment, wanted.route)
             endpoint = self._find(wanted.environment, model)
-        except _RefusedError as refusal:
+        except RefusedError as refusal:
             return refusal.answered()
         return _Found(model, endpoint.reference)
 
@@ -246,7 +221,7 @@ class ModelGate:
         if (endpoint := models.get((environment, name))) is None:
             known = ", ".join(sorted(each for place, each in models if place == environment))
             text = f"no model {name!r:.200} is served here; there are: {known or 'none'}"
-            raise _RefusedError(404, "model_not_found", text)
+            raise RefusedError(404, "model_not_found", text)
         return endpoint
 
     def _only_model(self, environment: str, route: str) -> str:
@@ -254,7 +229,7 @@ class ModelGate:
         names = [name for place, name in self.models.all() if place == environment]
         if len(names) != 1 or route not in (*ROUTES_BESIDE_V1, TOKENIZER_INFO):
             what = "?model=NAME" if route == TOKENIZER_INFO else "the field model"
-            raise _RefusedError(400, "invalid_request", f"the request needs {what}")
+            raise RefusedError(400, "invalid_request", f"the request needs {what}")
         return names[0]
 
     def _list(self, environment: str, name: str) -> Answered:
@@ -264,20 +239,20 @@ class ModelGate:
             return {"id": info.id, "object": "model", "created": created, "owned_by": info.owner}
 
         if name:
-            return _as_json(described(self._find(environment, name)))
+            return as_json(described(self._find(environment, name)))
         models = sorted(self.models.all().items())
         data = [described(each) for (place, _), each in models if place == environment]
-        return _as_json({"object": "list", "data": data})
+        return as_json({"object": "list", "data": data})
 
     async def _infer(
         self, request: web.BaseRequest, client: WebClient, admitted: _Admitted, route: str
     ) -> web.StreamResponse:
-        body, hides_usage = await _body_of(request), False
+        body, hides_usage = await whole_body(request), False
         conversation = previous = ""
-        if _is_form(request, route):
+        if is_form(request, route):
             named = model_in_form(body, request.headers["Content-Type"])
         else:
-            named, body, hides_usage = _prepared(body, route)
+            named, body, hides_usage = prepared(body, route)
             conversation, previous = conversation_of(body, route)
         wanted = _Wanted(admitted.key.environment, named, route)
         asker, session = _asker(request, admitted.person), session_of(request) or conversation
@@ -302,7 +277,7 @@ class ModelGate:
         engines = await self._running_engines(wanted)
         if (answer := (await self._find_response(request, client, sending, engines))[1]) is None:
             text = "no running engine has this response; an engine forgets them when it sleeps"
-            raise _RefusedError(404, "response_not_found", text)
+            raise RefusedError(404, "response_not_found", text)
         return answer
 
     async def _running_engines(self, wanted: _Wanted) -> list[_Engine]:
@@ -318,7 +293,7 @@ class ModelGate:
         for engine in engines:
             wanted = _Wanted(sending.wanted.environment, engine.model, sending.wanted.route)
             there = replace(sending, wanted=wanted, session=engine.container_id)
-            with suppress(_RefusedError):
+            with suppress(RefusedError):
                 if (answer := await self._fetch(request, client, there)).status == 200:
                     return engine.container_id, answer
         return "", None
@@ -334,7 +309,7 @@ class ModelGate:
             async with answer:
                 return await _pass_whole(answer, TokenCount(hides_usage=False))
         except (aiohttp.ClientError, ConnectionError) as error:
-            raise _unanswered(model, await exchange.why() or error) from None
+            raise unanswered(model, await exchange.why() or error) from None
         except BaseException:
             exchange.end("the client has gone")
             raise
@@ -354,7 +329,7 @@ class ModelGate:
             self._find(wanted.environment, wanted.model)
             sending = _Sending(asked, _asker(request, person), msgspec.json.encode(chat))
             return await self._ask(request, client, sending, person=person)
-        except _RefusedError as refusal:
+        except RefusedError as refusal:
             if refusal.code == "model_not_found":
                 raise NotFoundError(str(refusal), hint="hostctl model list shows them") from None
             return refusal.answered().response()
@@ -380,7 +355,7 @@ class ModelGate:
                 return await _pass_whole(answer, tokens)
         except (aiohttp.ClientError, ConnectionError) as error:
             is_counted = False
-            raise _unanswered(model, await exchange.why() or error) from None
+            raise unanswered(model, await exchange.why() or error) from None
         except BaseException:
             exchange.end("the client has gone")
             raise
@@ -404,7 +379,7 @@ class ModelGate:
         wanted, route = sending.wanted, sending.wanted.route
         method = "GET" if sending.body is None else "POST"
         headers = CIMultiDict({"Content-Type": "application/json", "Host": "localhost"})
-        passed = (*_PASSED_ON, "Content-Type") if _is_form(request, route) else _PASSED_ON
+        passed = (*_PASSED_ON, "Content-Type") if is_form(request, route) else _PASSED_ON
         headers.update({name: request.headers[name] for name in passed if name in request.headers})
         may_repeat, leaders = True, 1
         while True:
@@ -425,11 +400,11 @@ class ModelGate:
                     leaders += 1
                     continue
                 if isinstance(error, ResourceExhaustedError) and "waiting_max" in error.fields:
-                    raise _too_many(model, error.fields["waiting_max"]) from None
+                    raise too_many(model, error.fields["waiting_max"]) from None
                 if not isinstance(error, Error | aiohttp.ClientError | ConnectionError):
                     raise
                 if isinstance(error, Error) or not may_repeat:
-                    raise _unanswered(model, error) from None
+                    raise unanswered(model, error) from None
                 may_repeat = False
                 await asyncio.sleep(REPEAT_AFTER_S)
             else:
@@ -437,76 +412,15 @@ class ModelGate:
                 return model, exchange, answer
 
 
-def _as_json(document: object, status: int = 200) -> Answered:
-    headers = {"Content-Type": "application/json; charset=utf-8"}
-    return Answered(status, json.dumps(document).encode(), headers)
-
-
 def _asker(request: web.BaseRequest, person: str) -> Asker:
     """Those whose keys name nobody take their turns together."""
     return Asker(person or "/", callers.container_of(request))
 
 
-def _too_many(model: str, most: object) -> _RefusedError:
-    text = f"{most} of your requests wait for model {model} already"
-    return _RefusedError(429, "rate_limit_exceeded", text)
-
-
-def _is_form(request: web.BaseRequest, route: str) -> bool:
-    return route in FORMS and request.content_type == "multipart/form-data"
-
-
-async def _body_of(request: web.BaseRequest) -> bytes:
-    sent = await body_of(request) or b""
-    body = sent if isinstance(sent, bytes) else await _read(sent)
-    if body and request.headers.get("Content-Encoding", "identity").lower() != "identity":
-        body = await asyncio.to_thread(_decompressed, body)
-    if body is None or len(body) > BODY_BYTES_MAX:
-        raise _RefusedError(
-            413, "request_too_large", f"a request has {BODY_BYTES_MAX >> 20} MiB at most"
-        )
-    return body
-
-
-def _decompressed(body: bytes) -> bytes:
-    """Return the content of a gzip or zlib stream, up to one byte beyond the limit."""
-    try:
-        return zlib.decompressobj(zlib.MAX_WBITS | 32).decompress(body, BODY_BYTES_MAX + 1)
-    except zlib.error:
-        text = "a compressed body must be valid gzip or deflate"
-        raise _RefusedError(400, "invalid_request", text) from None
-
-
-async def _read(content: aiohttp.StreamReader) -> bytes | None:
-    """Return all of a body, or None if it is too large."""
-    body = bytearray()
-    async for piece in content.iter_any():
-        body += piece
-        if len(body) > BODY_BYTES_MAX:
-            return None
-    return bytes(body)
-
-
-def _prepared(body: bytes, route: str) -> tuple[str | None, bytes, bool]:
-    """Return the model, the body for the engine, and whether only the gate wants the counts."""
-    try:
-        check_size(body, object)
-        asked = msgspec.json.decode(body, type=_Asked)
-        options = asked.stream_options or {}
-        if not asked.stream or route not in COMPLETIONS or options.get("include_usage"):
-            return asked.model, body, False
-        fields = msgspec.json.decode(body, type=_Fields)
-    except (InvalidError, msgspec.DecodeError, UnicodeError, RecursionError) as error:
-        text = f"the body must be a JSON object with a model: {error}"
-        raise _RefusedError(400, "invalid_request", text) from None
-    with_counts = {**fields, "stream_options": {**options, "include_usage": True}}
-    return asked.model, msgspec.json.encode(with_counts), True
-
-
 async def _pass_whole(answer: aiohttp.ClientResponse, tokens: TokenCount) -> web.Response:
-    if (body := await _read(answer.content)) is None:
+    if (body := await read_limited(answer.content)) is None:
         text = f"the answer is over {BODY_BYTES_MAX >> 20} MiB; ask for less at once"
-        raise _RefusedError(400, "answer_too_large", text)
+        raise RefusedError(400, "answer_too_large", text)
     tokens.read_whole(body)
     kind = answer.content_type if _HARMLESS_TYPE.fullmatch(answer.content_type) else "text/plain"
     headers = {e: answer.headers[e] for e in ("Retry-After", "X-Request-Id") if e in answer.headers}
@@ -533,11 +447,3 @@ async def _pass_stream(
     except (aiohttp.ClientError, ConnectionError):  # The client must not take a part for all.
         cut_off(request)
     return response
-
-
-def _unanswered(name: str, error: Exception) -> _RefusedError:
-    """Name only the kind of a failure: its text may hold what the model's owner alone may read."""
-    code = error.code if isinstance(error, Error) else "container_exited"
-    log.info("a model has not answered", model=name, why=str(error))
-    text = f"model {name} could not answer ({code}); hostctl model logs {name} says why"
-    return _RefusedError(503 if code == "daemon_stopped" else 502, code, text)
