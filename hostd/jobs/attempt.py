@@ -50,6 +50,7 @@ from hostd.jobs.earlier_attempts import (
     make_room_for_checkpoint,
     may_have_checkpoint,
     newer_files_notices,
+    newer_volumes_notices,
     shrunk_notices,
     wait_for_late_files,
 )
@@ -261,11 +262,17 @@ class JobAttempt(Attempt, Workload):
         layer.inputs.watch(inputs)
         self.allocation.saved_below = {e.root.upper: KEPT_AT for e in inputs.values()}
         saves = AttemptSaves(
-            self._jobs.saving, parts.pending, layer, self._job, self._row, self.say
+            self._jobs.saving,
+            parts.pending,
+            layer,
+            self._job,
+            self._row,
+            self.say,
+            parts.allocations.attachments,
         )
         results = Collector(self._jobs.results, self._job, self._row, root, paths)
         self.allocation.stack.callback(results.close)
-        self._unsent.begin(partial(saves.places, parts.allocations.attachments))
+        self._unsent.begin(saves.places)
         async with asyncio.TaskGroup() as tasks:
             has_ended = asyncio.Event()
             tasks.create_task(saves.run_until(has_ended))
@@ -493,6 +500,8 @@ class JobAttempt(Attempt, Workload):
         plain = self._parts.allocations.fs.plain_image
         if row.number > 1:
             for text in await wait_for_late_files(self._jobs.store, self._parts.pending, row):
+                self.say(text)
+            for text in await newer_volumes_notices(self._jobs.store, self._job, row):
                 self.say(text)
         if self._job.terms.nodes > 1:
             if row.number > 1 and not row.rank:

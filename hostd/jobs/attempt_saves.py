@@ -39,7 +39,9 @@ class AttemptSaves:
         job: JobRow,
         row: JobAttemptRow,
         say: Callable[[str], None],
+        attachments: Attachments | None,
     ) -> None:
+        self._attachments = attachments
         self._parts = parts
         self._pending = pending
         self.layer = layer
@@ -89,7 +91,12 @@ class AttemptSaves:
         """Save the running attempt as ``JobLayer.report`` does, and return why that has failed."""
         layer, problem = self.layer, ""
         try:
-            await layer.report(is_last=False, is_awaited=is_awaited, on_read=on_read)
+            await layer.report(
+                is_last=False,
+                is_awaited=is_awaited,
+                on_read=on_read,
+                before_report=self._commit_volumes,
+            )
         except (Error, OSError) as error:
             self._pending.note_failed(layer.subject, error)
             is_home = isinstance(error, Error) and error.fields.get("is_optional")
@@ -108,6 +115,11 @@ class AttemptSaves:
         await self._tell_replaced()
         return problem
 
+    async def _commit_volumes(self) -> None:
+        """Commit the volumes before a new checkpoint counts, since that may rely on their files."""
+        if self._attachments is not None:
+            await self._attachments.commit_drafts(self._row.container_id)
+
     async def finish(self) -> SaveState | None:
         """Make the last save, and return why it has failed. The host then keeps trying."""
         state = await self._pending.finish(self.layer, partial(self.layer.report, is_last=True))
@@ -116,9 +128,9 @@ class AttemptSaves:
         await self._tell_replaced()
         return state
 
-    async def places(self, attachments: Attachments | None) -> list[Place]:
+    async def places(self) -> list[Place]:
         """Return the attempt's writable layers, each with what the lab has of it."""
-        layer, program = self.layer, self._job.program
+        layer, program, attachments = self.layer, self._job.program, self._attachments
         found = [Place(layer.root.upper, layer.delivered, scope_of(layer.origin.paths))]
         written = (e for e in program.mounts if isinstance(e, VolumeMount) and not e.read_only)
         volume_ids = {each.volume_id for each in written} - {*program.input_volumes().values()}

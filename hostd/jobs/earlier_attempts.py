@@ -48,6 +48,23 @@ async def newer_files_notices(store: Store, job: JobRow, row: JobAttemptRow) -> 
     ]
 
 
+async def newer_volumes_notices(store: Store, job: JobRow, row: JobAttemptRow) -> list[str]:
+    """Return a warning if a lost attempt may have left its volumes newer than its directory."""
+    mounts = (each for each in job.program.mounts if isinstance(each, VolumeMount))
+    written = {each.volume_id for each in mounts if not each.read_only}
+    written -= set(job.program.input_volumes().values())
+    if row.rank or not written or await store.live_volumes.of_job(job.id) is not None:
+        return []
+    attempts = await store.jobs.attempts(job.id, row.position)
+    last = [each for each in attempts if each.number == row.number - 1]
+    if not any(each.outcome == "lost" and each.began_at_us for each in last):
+        return []
+    return [
+        "warning: the last attempt was lost, so the job's directory may be older than its volumes;"
+        " a checkpoint in a volume can count steps whose files the directory lacks"
+    ]
+
+
 async def make_room_for_checkpoint(
     parts: SavingParts,
     row: JobAttemptRow,

@@ -9,7 +9,7 @@ and outside the other two is the owner's alone, and so are the logins below the 
 from __future__ import annotations
 
 import os
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, replace
 
 from hostd.agent.reports import Reports
@@ -122,13 +122,19 @@ class JobLayer(LayerSource):
         return replace(super().needed(), blobs=blobs)
 
     async def report(
-        self, *, is_last: bool, is_awaited: bool = False, on_read: Callable[[], None] = lambda: None
+        self,
+        *,
+        is_last: bool,
+        is_awaited: bool = False,
+        on_read: Callable[[], None] = lambda: None,
+        before_report: Callable[[], Awaitable[None]] | None = None,
     ) -> None:
         """Save the files of an open attempt. The host's next report names them in the state.
 
         Args:
             is_awaited: also take a file that has just shrunk, and may be half rewritten.
             on_read: is called when the files are in this host's store, before they are replicated.
+            before_report: is awaited before the state learns of new files.
         """
         try:
             saver = await self._read(is_last=is_last, is_awaited=is_awaited)
@@ -139,6 +145,8 @@ class JobLayer(LayerSource):
         if (layer := saver.latest) is not None and layer != self._reported:
             after = None if self._reported in reports.layers else self._reported
             await self._parts.secure(layer, after=after, writer=self._id)
+            if before_report is not None:
+                await before_report()
             reports.files(self._id, layer, has_checkpoint=self._has_new_checkpoint)
             self._reported = layer
             self._has_new_checkpoint = False

@@ -474,6 +474,12 @@ class Attachments:
             if not volume.mount.read_only:
                 await volume.commit()
 
+    async def commit_drafts(self, container_id: str) -> None:
+        """Make the next background commits of a container at once. Each reports its own failure."""
+        for volume in self._held.get(container_id, _Held()).volumes:
+            if not volume.mount.read_only:
+                await volume.commit_draft(is_due=True)
+
     async def reload(self, container_id: str, volume_id: str) -> int:
         """Show code in a container the newest version.
 

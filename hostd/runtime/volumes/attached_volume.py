@@ -291,15 +291,16 @@ class AttachedVolume:
         if self._committed_at_s < written_at_s and not self._is_closing:
             await self._commit(is_draft=True, is_awaited=True)
 
-    async def commit_draft(self, *, written_at_s: float | None = None) -> str:
+    async def commit_draft(self, *, written_at_s: float | None = None, is_due: bool = False) -> str:
         """Commit in the background. If that fails, tell the container's owner and return why.
 
         Args:
             written_at_s: somebody waits for what was written before this time.
+            is_due: commit although the pause after the last reading has not ended.
         """
         try:
             if written_at_s is None:
-                await self._alone(self._draft)
+                await self._alone(partial(self._draft, is_due=is_due))
             else:
                 await self._alone(partial(self._awaited_draft, written_at_s))
         except (Error, OSError) as error:  # the next one, or the last, tries again
@@ -313,7 +314,7 @@ class AttachedVolume:
             return problem_of(error)
         return ""
 
-    async def _draft(self) -> None:
+    async def _draft(self, *, is_due: bool) -> None:
         """Check the quota by the files' sizes alone, which is quick, and commit if that is due."""
         writer, started = self._parts.writer, time.monotonic()
         try:
@@ -327,7 +328,7 @@ class AttachedVolume:
                     )
         finally:
             self.due_at = _after_pause(started)
-        if time.monotonic() >= self._reading_due_at:
+        if is_due or time.monotonic() >= self._reading_due_at:
             await self._commit(is_draft=True)
 
     async def _commit(self, *, is_draft: bool = False, is_awaited: bool = False) -> int:
