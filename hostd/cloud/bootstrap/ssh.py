@@ -151,14 +151,25 @@ def log_in_for_root(client: Client, login: Login, known: Path) -> tuple[str, str
 
 
 def _log_in(client: Client, login: Login, known: Path) -> None:
+    address = login.host, login.port
+    name = login.host if login.port == PORT else f"'[{login.host}]:{login.port}'"
+    forget = (
+        f"if the machine is new, remove its old key as root on {socket.gethostname()}:"
+        f" ssh-keygen -R {name}, and the same with -f {known}"
+    )
+    # paramiko asks ``_check_key`` only about machines that it does not know.
+    accepted = client.known_fingerprints(address)
+    if login.fingerprint is not None and accepted and login.fingerprint not in accepted:
+        raise AuthError(
+            f"{login.host} is known by the key {accepted[0]}, not {login.fingerprint}",
+            hint=f"check --host-key; {forget}",
+        )
     try:
-        client.log_in(login.user, (login.host, login.port), password=login.password)
+        client.log_in(login.user, address, password=login.password)
     except paramiko.BadHostKeyException as error:
-        name = login.host if login.port == PORT else f"'[{login.host}]:{login.port}'"
         raise AuthError(
             f"the key of {login.host} has changed to {fingerprint_of(error.key)}",
-            hint="somebody may stand between; if the machine is new, remove its old key as root on"
-            f" {socket.gethostname()}: ssh-keygen -R {name}, and the same with -f {known}",
+            hint=f"somebody may stand between; {forget}",
         ) from error
     except paramiko.AuthenticationException as error:
         raise _login_refusal(login, error) from error

@@ -30,6 +30,12 @@ def fingerprint_of(key: paramiko.PKey) -> str:
     return "SHA256:" + base64.b64encode(digest).decode().rstrip("=")
 
 
+def _name_of(address: tuple[str, int]) -> str:
+    """Return the name of a machine in a file of known hosts."""
+    host, port = address
+    return host if port == PORT else f"[{host}]:{port}"
+
+
 def marked(lines: Iterable[str], mark: str) -> list[str]:
     """Return what a script printed after a mark such as ``error`` or ``hint``, line by line."""
     return [line.removeprefix(f"{mark}: ") for line in lines if line.startswith(f"{mark}: ")]
@@ -56,10 +62,16 @@ class Client(paramiko.MissingHostKeyPolicy):  # type: ignore[misc]  # paramiko h
 
     def expect_key(self, address: tuple[str, int], host_key: str) -> None:
         """Know the machine by this key. Of its several keys, the machine is asked for this one."""
-        host, port = address
         key = paramiko.hostkeys.HostKeyEntry.from_line(f"machine {host_key}").key
-        name = host if port == PORT else f"[{host}]:{port}"
-        self._client.get_host_keys().add(name, key.get_name(), key)
+        self._client.get_host_keys().add(_name_of(address), key.get_name(), key)
+
+    def known_fingerprints(self, address: tuple[str, int]) -> list[str]:
+        """Return the fingerprints of the keys by which a machine is known already."""
+        keys = paramiko.HostKeys()
+        for path in (Path("~/.ssh/known_hosts").expanduser(), self._known):
+            if self._known is not None and path is not None and path.exists():
+                keys.load(str(path))
+        return [fingerprint_of(each) for each in (keys.lookup(_name_of(address)) or {}).values()]
 
     @property
     def host_key(self) -> str:

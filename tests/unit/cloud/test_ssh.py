@@ -276,6 +276,13 @@ def test_error_and_hint_of_the_installer_reach_the_caller(add) -> None:
     assert "ended before the command did" in refusal(ConnectionError, add, "kill 0")
 
 
+def test_a_wrong_host_key_is_refused_for_a_known_machine_too(machine, add, tmp_path):
+    add("true")
+    wrong = {"fingerprint": "SHA256:" + "A" * 43}
+    said = refusal(AuthError, run, machine, "true", tmp_path / "known", **wrong)
+    assert f"is known by the key {fingerprint_of(machine.key)}" in said
+
+
 def test_machines_that_speak_no_ssh_are_explained(tmp_path, monkeypatch) -> None:
     monkeypatch.setenv("HOME", str(tmp_path))
 
