@@ -490,6 +490,10 @@ class Cluster:
         """Whether nobody else has a vote or a copy of the state."""
         return self._store.cluster.membership.everyone == (self._store.identity,)
 
+    def has_removed(self, host_id: HostId) -> bool:
+        """Return whether the state names another host as removed."""
+        return host_id in self._removed
+
     @property
     def was_removed(self) -> bool:
         """Whether the others do not listen to this host any more."""

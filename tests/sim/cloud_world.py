@@ -304,6 +304,9 @@ class World:
                 job.left_s -= self.loop.time() - job.started_s
                 self._end(job, f"preempted: {reason}")
 
+    def has_removed(self, host_id):
+        return host_id in self.removed
+
     def is_saving(self, host_id):
         return host_id in self.saving
 

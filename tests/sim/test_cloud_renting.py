@@ -155,6 +155,18 @@ async def test_a_limit_that_is_raised_beyond_the_instances_end_gets_a_warning(wo
     assert note.startswith(f"instance {old.request.id} ends in 5")
 
 
+@story()
+async def test_an_instance_whose_host_an_admin_removes_is_terminated_at_once(world):
+    world.put(pool_of(max=1))
+    machine = await started(world, world.submit(HOUR, cloud="only"))
+    await world.remove_host(world.allocator.cloud.instances[0].host_id, "removed by request")
+
+    def is_gone():
+        return machine.request.id not in [each.id for each in world.allocator.cloud.instances]
+
+    assert await world.wait(300, is_gone)
+
+
 # --- the disk and the GPU ------------------------------------------------------------------------
 
 

@@ -95,6 +95,8 @@ class Leases:
         if now_us >= min(row.lease_until_us, row.stop_at_us or row.lease_until_us):
             reason = row.reason if row.stop_at_us else "its lease has run out"
             return partial(self._end, row, reason)
+        if self._parts.lab.has_removed(row.host_id):
+            return partial(self._end, row, "its host was removed")
         if cloud_answers and away_us >= (AWAY_EMPTY_US if row.idle_since_us else AWAY_BUSY_US):
             return partial(self._end, row, f"its host was away for {spell_duration(away_us / 1e6)}")
         if row.phase == "draining" and row.idle_since_us and away_us > EXPECTED_US and not is_busy:

@@ -38,6 +38,9 @@ class Lab(Protocol):
     async def preempt(self, host_id: HostId, reason: str, owner: str | None = None) -> None:
         """Have the jobs of a host go on elsewhere; with an owner, all of that one's work."""
 
+    def has_removed(self, host_id: HostId) -> bool:
+        """Return whether a host was removed from the cluster, so that it cannot come back."""
+
     def is_saving(self, host_id: HostId) -> bool:
         """Whether it still sends files of containers that have ended."""
 

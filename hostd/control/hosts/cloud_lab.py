@@ -166,6 +166,10 @@ class LeaderLab:
                 with contextlib.suppress(NotFoundError):
                     self.dispatcher.stop_container(container_id, reason)
 
+    def has_removed(self, host_id: HostId) -> bool:
+        """Go by this host's view of the state."""
+        return self.cluster.has_removed(host_id)
+
     def is_saving(self, host_id: HostId) -> bool:
         """By its last report."""
         report = self.monitor.reports.get(host_id)
