@@ -144,7 +144,10 @@ def check_possible(request: AllocationRequest, hosts: Collection[Host]) -> None:
     ]
     if not known:
         if all(host.capacity != NOTHING for host in named):
-            raise _no_such_host(constraints, hosts, f"which {requester} asks for")
+            asks = f"which {requester} asks for"
+            if request.cloud.cloud == "only":
+                asks += "; with --cloud only, the lab's own hosts do not count"
+            raise _no_such_host(constraints, hosts, asks)
         return
     if sum(_how_many(shape, host.capacity) for host in known) < request.count:
         raise _too_small(request, [host.capacity for host in known], requester)

@@ -83,6 +83,9 @@ def test_a_rented_machine_works_through_an_outage_a_reboot_and_an_upgrade_until_
         wait_guest(world, is_connected=True)
         refused = world.host.hostctl("submit", "--no-files", "--cloud", "only", "--", "true")
         assert "may not use" in refused.stderr
+        assert rented.add("--role", "guest", "--host-key", "SHA256:" + "A" * 43).returncode
+        events = [e for e in world.get("events")["items"] if "host-additions" in e["request"]]
+        assert sorted(each["outcome"] == "done" for each in events) == [False, True]
 
         # Adding it again changes whose work it takes, and nothing else.
         again = rented.add("--role", "guest", "--user", "")

@@ -31,6 +31,7 @@ LIMIT_DEFAULT = 100
 LIMIT_MAX = 10_000
 _OPENED = web.RequestKey("opened", str)
 _DETAIL = web.RequestKey("detail", str)
+_FAILURE = web.RequestKey("failure", str)
 SANDBOX_EXEC = V1 + "/sandboxes/{id}/processes"
 COMMAND_CHARS_MAX = 80
 OBJECT_PREFIXES = tuple(f"{each}-" for each in PREFIXES.values())
@@ -61,6 +62,7 @@ async def note_changes(
     try:
         response = await handler(request)
         made = _made(response)
+        outcome = request.get(_FAILURE, outcome)
         return response
     except Exception as error:
         outcome = problem_of(error).code
@@ -78,6 +80,11 @@ async def note_changes(
 def add_to_event(request: web.Request, text: str) -> None:
     """Append to the text of a request's event, which every user can read."""
     request[_DETAIL] = text
+
+
+def note_failure(request: web.Request, error: Error) -> None:
+    """Record a request as failed, although its answer has begun with a good status."""
+    request[_FAILURE] = error.code
 
 
 def _is_exec_of_code(request: web.Request, route: Route) -> bool:

@@ -8,6 +8,7 @@ from aiohttp import web
 
 from hostd.api.auth.admission import RequestId, identity_of
 from hostd.api.route import LINES, line_of, reply, route, start_lines
+from hostd.api.routes.events import add_to_event, note_failure
 from hostd.api.shared_views import shared_view
 from hostd.clock import Clock
 from hostd.config import Config
@@ -202,7 +203,9 @@ async def add_host(
         while (text := await lines.get()) is not None:
             await response.write(line_of(HostAdditionEvent(type="line", text=text)))
         event = HostAdditionEvent(type="done", host_id=await adding)
+        add_to_event(request, f": {event.host_id}")
     except Error as error:
+        note_failure(request, error)
         event = HostAdditionEvent(type="failed", text=error.text, problem=to_problem(error))
     finally:
         adding.cancel()

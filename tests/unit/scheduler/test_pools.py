@@ -1,6 +1,7 @@
 """Which sites a request may use, and which requests get instances."""
 
 import asyncio
+from dataclasses import replace
 
 import pytest
 
@@ -108,6 +109,10 @@ def test_what_only_a_pool_can_run_is_refused_only_if_it_may_not_go_there(lab):
         check(lab.request("r", gpu=["L4:4"]))
     with pytest.raises(NoCapacityError, match="the largest has 13.3 GiB"):
         check(lab.request("r", memory_mib=16_000))
+    in_lab = next(iter(lab.allocator.ledger.accounts))
+    elsewhere = lab.request("r", cloud=CloudWish("only"))
+    with pytest.raises(NoCapacityError, match="the lab's own hosts do not count"):
+        check(replace(elsewhere, constraints=elsewhere.constraints._replace(hosts=(in_lab,))))
     lab.allocator.set_cloud(Cloud())
     with pytest.raises(NoCapacityError, match="only in the cloud, but there is no pool"):
         check(lab.request("r", cloud=CloudWish("only")))
