@@ -9,8 +9,9 @@ import ssl
 import sys
 import termios
 import time
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 
+import psutil
 import pytest
 
 from hostd.caches.service import MIRROR_PORT
@@ -92,6 +93,12 @@ def bytes_waiting(link):
     return int.from_bytes(fcntl.ioctl(link.sock, termios.FIONREAD, bytes(4)), sys.byteorder)
 
 
+def has_ended(process):
+    with suppress(psutil.NoSuchProcess):
+        return process.status() == psutil.STATUS_ZOMBIE
+    return True
+
+
 def usage(lab):
     """Return the requests, input tokens and output tokens so far."""
     rows = lab.ada.run("usage", "--models", "--csv").stdout.splitlines()[1:]
@@ -154,3 +161,21 @@ def test_the_carrier_also_writes_to_a_job_that_asks_a_model(lab):
 def test_an_engine_that_dies_in_a_carried_stream_is_an_error_event(lab, link):
     assert b"event: error" in ask(link, lab.key, 150, "die").read()[-200:]
     assert ask(link, lab.key, 3).read().endswith(b"[DONE]\n\n")
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("link", ["far"], indirect=True)
+@pytest.mark.parametrize("end", ["stop", "kill9"])
+def test_a_carrier_and_its_streams_end_with_their_daemon(lab, link, end):
+    left = clients_left(lab)
+    with ask(link, lab.key, ENDLESS) as response:
+        wait_until_carried(lab, link, response)
+        (carrier,) = carriers_of(lab.far)
+        try:
+            getattr(lab.far, end)()
+            with pytest.raises(CUT):
+                response.read()
+            wait_for("its end", lambda: has_ended(carrier))
+            wait_for("the engine's notice", lambda: clients_left(lab) == left + 1)
+        finally:
+            lab.far.start()

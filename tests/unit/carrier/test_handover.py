@@ -6,6 +6,7 @@ The gateway's loop runs in a thread, so that a test can stop it and see what sti
 import asyncio
 import datetime
 import http.client
+import io
 import os
 import queue
 import signal
@@ -73,6 +74,8 @@ class Gateway:
 
     async def answer(self, request):
         welcome(request, is_signed_in=False)
+        if request.path == "/echo":
+            return await echo(request)
         ours, engine = socket.socketpair()
         engine.settimeout(LIMIT_S)
         tokens = TokenCount(hides_usage=True) if request.path == "/model" else None
@@ -135,6 +138,16 @@ class Gateway:
             yield
         finally:
             go_on.set()
+
+
+async def echo(request):
+    if request.method == "POST":
+        return web.Response(body=await request.content.read())
+    conversation = web.WebSocketResponse(max_msg_size=0)
+    await conversation.prepare(request)
+    await conversation.send_bytes(await conversation.receive_bytes())
+    await conversation.close(code=4001)
+    return conversation
 
 
 def pass_token(visit):
@@ -348,3 +361,25 @@ def test_a_handshake_that_fails_or_never_ends_is_dropped(gateway, monkeypatch, s
                 pass
     wait_for("an empty listener", lambda: not gateway.listener._visits)
     assert gateway.process.is_ready
+
+
+@pytest.mark.parametrize("gateway", ["tls"], indirect=True)
+def test_uploads_and_websockets_pass_the_carrier_s_tls_whole(gateway):
+    content = os.urandom(2**20) * 8
+    url = f"https://127.0.0.1:{gateway.listener.addresses[0][1]}/echo"
+
+    async def ask():
+        connector = aiohttp.TCPConnector(ssl=ssl.create_default_context(cadata=gateway.ca))
+        async with aiohttp.ClientSession(connector=connector) as session:
+            # The daemon's side closes while the carrier still has the end of this answer.
+            closing_at_once = {"Connection": "close"}
+            async with session.post(
+                url, data=io.BytesIO(content), headers=closing_at_once
+            ) as answer:
+                assert await answer.read() == content
+            async with session.ws_connect(url, max_msg_size=0) as conversation:
+                await conversation.send_bytes(content)
+                assert await conversation.receive_bytes() == content
+                assert (await conversation.receive()).data == 4001
+
+    gateway.call(ask())
