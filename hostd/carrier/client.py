@@ -214,7 +214,7 @@ class Carrier:
                 ending.add_done_callback(lambda _: process.free_slots.append(slot))
         return None if ended.outcome == "refused" else ended
 
-    async def secure(
+    def secure(
         self, connection: socket.socket, identity: Identity, server_name: str | None = None
     ) -> Secured | None:
         """Give a connection to the carrier, which speaks TLS on it; with a name, as the client.
@@ -222,10 +222,9 @@ class Carrier:
         Returns:
             None if the carrier cannot take it. The connection is still the caller's then.
         """
-        if not await self.wait_ready():
-            return None
         process = self._process
-        assert process is not None
+        if process is None or not process.is_ready:
+            return None
         try:
             for name, pem in identity.pems.items():
                 if process.pems.get((identity.port, name)) != pem:

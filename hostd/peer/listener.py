@@ -434,13 +434,16 @@ class Listener:
                 if self.takes(connection):
                     self.forget(visit)
                     return
+                if self._secure is not None:
+                    # Not yet as a stranger: a crowd that waits for our start has not stalled.
+                    await self._secure.carrier.wait_ready()
             await self._make_room(visit.source)
             self._waiting.pop(visit, None)
             visit.since_s = loop.time()
             self.charge(visit, 0)
             context = self._context
             if context is not None and self._secure is not None:
-                visit.secured = await SecuredTransport.of(connection, context, self._secure)
+                visit.secured = SecuredTransport.of(connection, context, self._secure)
             if visit.secured is not None:
                 connection, context = visit.secured.plain, None
             await loop.connect_accepted_socket(lambda: visit, connection, ssl=context)

@@ -5,13 +5,17 @@ from __future__ import annotations
 import asyncio
 import socket
 import ssl
-from collections.abc import Awaitable, Callable
-from typing import Any, cast
+from collections.abc import Callable
+from typing import Any, NamedTuple, cast
 
-from hostd.carrier.client import Secured
+from hostd.carrier.client import Carrier, Identity, Secured
 
-Securing = Callable[[socket.socket], Awaitable[Secured | None]]
-"""Gives a connection to the carrier, or returns None if that cannot take it."""
+
+class Securing(NamedTuple):
+    """Who speaks the TLS of a port, and with which certificates."""
+
+    carrier: Carrier
+    identity: Callable[[], Identity]
 
 
 class SecuredTransport:
@@ -24,7 +28,7 @@ class SecuredTransport:
         self._inner: asyncio.Transport
 
     @classmethod
-    async def of(
+    def of(
         cls, connection: socket.socket, context: ssl.SSLContext, secure: Securing
     ) -> SecuredTransport | None:
         """Give a connection away. It stays the caller's if the result is None."""
@@ -34,7 +38,7 @@ class SecuredTransport:
             "sockname": connection.getsockname(),
             "sslcontext": context,
         }
-        secured = await secure(connection)
+        secured = secure.carrier.secure(connection, secure.identity())
         return None if secured is None else cls(secured, details)
 
     def around(self, inner: asyncio.BaseTransport) -> asyncio.Transport:

@@ -161,7 +161,8 @@ class Shortcuts:
             trust = self._cluster.trust
             assert trust is not None, "a host that has peers has a certificate"
             identity = Identity("hosts", {"": trust.pem}, trust.ca_certificate)
-            if (secured := await self._carrier.secure(connection, identity, server_name)) is None:
+            await self._carrier.wait_ready()
+            if (secured := self._carrier.secure(connection, identity, server_name)) is None:
                 raise ConnectionRefusedError("the carrier does not run")
             undo.pop_all()
             return secured

@@ -12,7 +12,6 @@ a request waits PARKED_S for somebody who asks again.
 from __future__ import annotations
 
 import asyncio
-import socket
 import ssl
 from collections.abc import Coroutine
 from contextlib import suppress
@@ -44,7 +43,7 @@ from hostd.api.gateway.web_exchange import (
 from hostd.api.gateway.web_leader import LEADERS_MAX, LeaderLostError
 from hostd.api.gateway.web_relay import relayed_from
 from hostd.api.gateway.workspace_gate import WorkspaceGate
-from hostd.carrier.client import Identity, Secured
+from hostd.carrier.client import Identity
 from hostd.config import Config
 from hostd.control.access.identities import Identities
 from hostd.errors import ConfigError, Error
@@ -143,16 +142,12 @@ class WebServer:
                 await self._challenges.setup()
                 plain = self._config.web.acme_listen
                 self._listeners += [await _listen(self._challenges, "web.acme_listen", plain, None)]
-        self._listeners += [
-            await _listen(
-                self._runner, "web.listen", self._config.web.listen, context, self._secure
-            )
-        ]
+        # The carrier speaks TLS with the clients, so that it can take over their long answers.
+        secure, address = Securing(self._client.carrier, self._identity), self._config.web.listen
+        self._listeners += [await _listen(self._runner, "web.listen", address, context, secure)]
 
-    async def _secure(self, connection: socket.socket) -> Secured | None:
-        """Let the carrier speak TLS with a client, so that it can take over long answers too."""
-        identity = Identity("web", {**self._certificates.pems, "": self._tls.pem})
-        return await self._client.carrier.secure(connection, identity)
+    def _identity(self) -> Identity:
+        return Identity("web", {**self._certificates.pems, "": self._tls.pem})
 
     async def close(self) -> None:
         """Stop listening and end every request."""

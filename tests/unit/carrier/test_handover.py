@@ -31,6 +31,7 @@ from hostd.carrier.client import Carrier, Identity
 from hostd.carrier.tls import context_of
 from hostd.peer import listener
 from hostd.peer.listener import Listener, stall_limit_of, welcome
+from hostd.peer.secured import Securing
 from hostd.peer.trust import Trust
 from hostd.proxy import Passage, Upstream, cut_off, end_to_end, new_session
 from tests.cluster.lab import wait_for
@@ -61,7 +62,7 @@ class Gateway:
         self.listener = Listener(
             self.server,
             self.pem and context_of(self.pem),
-            lambda connection: self.carrier.secure(connection, Identity("web", {"": self.pem})),
+            Securing(self.carrier, lambda: Identity("web", {"": self.pem})),
         )
         await self.listener.start("127.0.0.1:0")
         assert await self.carrier.wait_ready() or await self.carrier.wait_ready()
@@ -383,3 +384,21 @@ def test_uploads_and_websockets_pass_the_carrier_s_tls_whole(gateway):
                 assert (await conversation.receive()).data == 4001
 
     gateway.call(ask())
+
+
+@pytest.mark.parametrize("gateway", ["tls"], indirect=True)
+def test_clients_that_wait_for_the_carrier_s_start_do_not_count_as_stalled(gateway, monkeypatch):
+    has_started, waiting = asyncio.Event(), []
+
+    async def start_slowly():
+        waiting.append(None)
+        await has_started.wait()
+
+    monkeypatch.setattr(gateway.carrier, "wait_ready", start_slowly)
+    with ThreadPoolExecutor() as pool:
+        connecting = pool.submit(gateway.connect)
+        wait_for("the client", lambda: waiting)
+        strangers = list(gateway.listener._strangers)
+        gateway.loop.call_soon_threadsafe(has_started.set)
+        pass_token(gateway.begin(link=connecting.result()))
+    assert strangers == []
