@@ -22,6 +22,7 @@ LEFT_OUT = (
     "peer_calls",
     "data_paths",
     "model_sharing",
+    "token_cost",
     "feedback_loop",
     "queue_replay",
 )

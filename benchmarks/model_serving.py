@@ -4,7 +4,7 @@ python -m benchmarks.model_serving [--starts 3] [--requests 40] [--tokens 48] [-
 
 The bare engine is conda-forge's build outside any container, so micromamba must be installed. The
 first run builds two images and converts the model. With ``--stand-in``, only the figures of
-``model_sharing`` are measured, which need neither.
+``model_sharing`` and ``token_cost`` are measured, which need neither. The latter needs nginx.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
-from benchmarks import model_sharing
+from benchmarks import model_sharing, token_cost
 from benchmarks.measure import ratio, report, timed
 from hostd.sdk.gpus.engine_builds import LLAMA_CPP_PACKAGE
 from tests.cluster.lab import wait_for
@@ -122,7 +122,7 @@ def main() -> None:
     parser.add_argument("--tokens", type=int, default=48)
     parser.add_argument("--stand-in", action="store_true")
     options = parser.parse_args()
-    under_load = model_sharing.figures()
+    under_load = model_sharing.figures() | {"streamed_token": token_cost.figures()}
     if options.stand_in:
         report("model_serving", under_load)
         return

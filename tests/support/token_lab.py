@@ -1,5 +1,6 @@
 """Two hosts that clients ask for streams of tokens. The stand-in engine runs on the first."""
 
+import asyncio
 import json
 import shutil
 import ssl
@@ -13,8 +14,8 @@ import psutil
 from hostd.carrier.client import PROGRAM
 from tests.cluster.guests import stop_together
 from tests.cluster.jobs import host_id_of
-from tests.cluster.lab import wait_for
-from tests.daemon_process import CACHE, DaemonProcess, free_port, shared_data_dir
+from tests.cluster.lab import give_base_image, wait_for
+from tests.daemon_process import CACHE, DaemonProcess, free_port
 from tests.fakes import token_engine
 from tests.model_lab import serve
 from tests.unix_accounts import Person, person
@@ -69,7 +70,10 @@ def token_lab(*, with_tls):
     with ExitStack() as stack:
         directory = Path(tempfile.mkdtemp(prefix="tokens-", dir=CACHE))
         stack.callback(shutil.rmtree, directory, ignore_errors=True)
-        near, far = daemon(shared_data_dir()), daemon(directory)
+        near, far = daemon(directory / "near"), daemon(directory / "far")
+        for each in (near, far):
+            each.data_dir.mkdir()
+        asyncio.run(give_base_image(near.data_dir))
         stack.callback(stop_together, [near, far])
         near.start()
         far.start()
