@@ -157,10 +157,10 @@ def with_driver(
     add_nodes(root, {**own, "nvidiactl": 7, "nvidia-uvm": 8})
     add_driver_library(root, version)
     script = """
-        mkdir "$0/whole" && mount -t proc none "$0/whole"  # User namespaces need one uncovered.
+        mkdir -p "$0/whole" && mount -t proc none "$0/whole"  # User namespaces need one uncovered.
         mount --bind "$0/proc/driver" /proc/driver
         ldconfig -X -C "$0/cache" "$0"/usr/lib/* && mount --bind "$0/cache" /etc/ld.so.cache
-        mkdir "$0/all" && mount -t tmpfs none "$0/all" && cp -ax /dev/. "$0/dev/." "$0/all"
+        mkdir -p "$0/all" && mount -t tmpfs none "$0/all" && cp -ax /dev/. "$0/dev/." "$0/all"
         mount --move "$0/all" /dev
         exec "$@"
     """

@@ -53,7 +53,7 @@ def command(settings: Settings, /, words: tuple[str, ...], **options: Any) -> in
     with pass_through(settings):
         if not (workspace := os.environ.get("HOSTD_WORKSPACE")):
             raise InvalidError(
-                "hostctl gpu run works only inside a workspace",
+                "hostctl gpu run works only inside a workspace, where HOSTD_WORKSPACE is set",
                 hint="enter one with hostctl ssh NAME, or run a job with hostctl submit --gpus 1",
             )
         fields = resource_fields({**options, "gpus": options["gpus"] or "1"})

@@ -34,6 +34,7 @@ LINES = {
         <(echo substituted) 3> three 9> lock 200< /dev/null <&-; cat three""",
     "settings": """umask 027; ulimit -Sn 300; ulimit -s 4000; ulimit -f 9000; trap '' USR2 PIPE
         nice -n 3 taskset -c 0 $RUN bash -c 'umask; ulimit -a | grep -v locked; nice; nproc'
+        ionice -c 3 chrt -b 0 $RUN sh -c 'ionice; chrt -p 0 | cut -d: -f2'
         env --block-signal=USR1 $RUN grep -E 'Sig(Ign|Blk)' /proc/self/status""",
     "variables": f"""f() {{ echo called; }}; export -f f; unset HOME LANG; export BYTES=$'\\xe9\\n'
         env a.b=1 PYTHONHOME=/none $RUN env -0 | sort -z | grep -azvE '^({"|".join(MEANT_VARIABLES)})=' | od -c""",
@@ -174,6 +175,12 @@ def test_a_waiting_command_keeps_its_place_through_restarts(lab, dev):
         big.ask("stop")
     wait_for("both have run", lambda: len(dev.run("cat order").stdout.split()) == 2)
     assert dev.sh("cat order").split() == ["first", "second"]
+
+
+def test_a_command_that_waits_for_another_of_its_pipeline_gets_a_hint(dev):
+    line = """$RUN --gpus 2 sh -c 'echo up > ready; until grep -qs hint: said; do sleep 0.1; done' |
+        { until test -s ready; do sleep 0.05; done; $RUN cat 2> said; }; cat said"""
+    assert "needs a GPU of its own" in bash(dev, line)[1]
 
 
 def test_tmux_gets_a_server_of_its_own(dev):

@@ -12,7 +12,12 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any
 
-from hostd.cli.workspaces.borrowing.launcher import CATCHABLE, parse_variables, read_proc
+from hostd.cli.workspaces.borrowing.launcher import (
+    CATCHABLE,
+    io_priority,
+    parse_variables,
+    read_proc,
+)
 
 NOTES = b"HOSTD_CALLER_"
 """In variables with this prefix, the script that starts hostctl notes what it has inherited."""
@@ -89,6 +94,8 @@ def inherited_settings() -> dict[str, Any]:
         "umask": umask,
         "limits": {kind: resource.getrlimit(kind) for kind in kinds},
         "niceness": os.getpriority(os.PRIO_PROCESS, 0),
+        "policy": os.sched_getscheduler(0),
+        "io_priority": io_priority(),
         "cores": os.sched_getaffinity(0),
         "uids": os.getresuid(),
         "gids": os.getresgid(),

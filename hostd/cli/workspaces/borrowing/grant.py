@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import stat
 import time
 from collections.abc import Callable
 from contextlib import suppress
@@ -19,6 +20,12 @@ if TYPE_CHECKING:
     from hostd.sdk.websocket import WebSocket
 
 BREAKS = (ConnectionError, DaemonStoppedError, BrokenPipeError, ConnectionResetError)
+OTHER_BORROWER = b'"gpu run in '
+"""The reason for a wait has these words if another ``gpu run`` has the GPUs."""
+PIPELINE_HINT = (
+    b"hint: each gpu run of a pipeline needs a GPU of its own at the same time;"
+    b" hostctl gpu run sh -c 'FIRST | SECOND' needs only one\n"
+)
 
 
 class Grant:
@@ -36,6 +43,7 @@ class Grant:
         self._shell: dict[str, Any] = {}
         self._read = {"stdout": 0, "stderr": 0}
         self._last_notice = b""
+        self._has_hinted = False
 
     def wait(self, new_command: Callable[[], list[str]]) -> None:
         """Wait in the queue until the launcher has started.
@@ -125,3 +133,14 @@ class Grant:
             return
         self._last_notice = text
         self.say(text)
+        if OTHER_BORROWER in text and not self._has_hinted and _is_in_pipeline():
+            self._has_hinted = True
+            self.say(PIPELINE_HINT)
+
+
+def _is_in_pipeline() -> bool:
+    for fd in (0, 1):
+        with suppress(OSError):  # The caller has closed it.
+            if stat.S_ISFIFO(os.fstat(fd).st_mode):
+                return True
+    return False

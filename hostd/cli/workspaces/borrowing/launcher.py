@@ -43,6 +43,9 @@ ENDING = signal.SIGPWR
 """With this signal, hostd tells the launcher that it ends the container's programs."""
 _HEADER = struct.Struct("I")
 _FDS_PER_MESSAGE = 200
+_IOPRIO_CALLS = {"x86_64": (251, 252), "aarch64": (30, 31)}
+"""The numbers of ioprio_set and ioprio_get, for which the C library has no functions."""
+_IOPRIO_WHO_PROCESS = 1
 
 
 class Channel:
@@ -111,6 +114,19 @@ def rename_process(name: str) -> None:
         file.write(name)
 
 
+def io_priority(new: int | None = None) -> int:
+    """Return this process's I/O class and level as ionice(1) sets them, after setting any new."""
+    try:
+        import ctypes
+    except ImportError:  # This Python was built without it.
+        return 0
+    set_call, get_call = _IOPRIO_CALLS[os.uname().machine]
+    call = ctypes.CDLL(None).syscall
+    if new is not None:
+        call(set_call, _IOPRIO_WHO_PROCESS, 0, new)
+    return int(call(get_call, _IOPRIO_WHO_PROCESS, 0))
+
+
 def watch_signals(numbers: set[signal.Signals]) -> int:
     """Catch signals, and return a pipe that yields one byte with the number of each."""
     reader, writer = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
@@ -159,6 +175,10 @@ def _take_settings(order: dict[str, Any]) -> None:
     os.umask(order["umask"])
     with suppress(PermissionError):  # The daemon's own priority is lower still.
         os.setpriority(os.PRIO_PROCESS, 0, order["niceness"])
+    if order["policy"] in (os.SCHED_BATCH, os.SCHED_IDLE):  # A container can have no other.
+        os.sched_setscheduler(0, order["policy"], os.sched_param(0))
+    if order["io_priority"] > 0:
+        io_priority(order["io_priority"])
     os.sched_setaffinity(0, order["cores"])
     for kind, limits in order["limits"].items():
         resource.setrlimit(kind, limits)
