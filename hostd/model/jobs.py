@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Annotated, Literal
 
-from msgspec import Meta, Struct
+from msgspec import UNSET, Meta, Struct, UnsetType
 from msgspec.structs import asdict, replace
 
 from hostd.model.allocations import StartRange, WorkClass
@@ -178,7 +178,7 @@ class NewJob(Record, frozen=True, kw_only=True):
     """All ranks and tasks have one live working directory."""
     is_warm: bool = False
     """A Python script is forked from a template that has run its leading imports."""
-    score: Annotated[str, Meta(max_length=124)] = ""
+    score: Annotated[str, Meta(max_length=124)] | UnsetType = UNSET
     """The metric that ranks its runs: ``NAME``, ``NAME:min`` or ``NAME:max``."""
     runs_entrypoint: bool = False
     """The command becomes the arguments of the image's ENTRYPOINT."""

@@ -324,7 +324,7 @@ class Jobs:
                 slurm=slurm,
                 workspace=wanted.workspace,
                 is_warm=wanted.is_warm,
-                score=_checked_score(self.store, wanted.score),
+                score=_checked_score(self.store, wanted.score or ""),
                 each=wanted.each,
                 git=wanted.git if self.store.all_hosts_know(job_actions.SCHEMA) else None,
             ),
