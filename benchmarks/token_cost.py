@@ -29,7 +29,6 @@ import aiohttp
 import psutil
 
 from benchmarks.measure import ratio, report, timed
-from hostd.peer.listener import CROWD
 from tests.cluster.lab import wait_for
 from tests.daemon_process import DaemonProcess, free_port
 from tests.fakes import token_engine
@@ -64,13 +63,10 @@ async def read_streams(
     url = f"{'https' if context else 'http'}://127.0.0.1:{port}{ROUTE}"
     connector = aiohttp.TCPConnector(limit=0, ssl=context or True)
     headers = {"Authorization": f"Bearer {key}"}
-    opening = asyncio.Semaphore(CROWD // 2)  # The listener slows down a crowd of handshakes.
     async with aiohttp.ClientSession(connector=connector, headers=headers) as session:
 
         async def read() -> None:
-            async with opening:
-                answer = await session.post(url, data=question(tokens))
-            async with answer:
+            async with session.post(url, data=question(tokens)) as answer:
                 text = await answer.read()
             assert text.count(b"data:") == tokens + 1, text[-300:]
 

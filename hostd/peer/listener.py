@@ -46,7 +46,8 @@ TURN_S = 0.05
 CROWD, HANDSHAKE_S = 64, 0.025
 """An address with so many strangers' connections gets a TLS handshake only this often."""
 STALLED_S, STALLED_HANDSHAKE_S, STALLED_FOR_S = 1.0, 1.0, 60.0
-"""If their requests are unfinished for so long: this often, for so long or until none waits.
+"""If their requests are unfinished for so long: this often, for so long or until none waits
+or one of them is welcome.
 
 A handshake holds the event loop for some milliseconds, which all other clients feel."""
 WAITING_MAX = 4_096
@@ -67,7 +68,7 @@ def welcome(request: web.BaseRequest, *, is_signed_in: bool = True) -> None:
     if (visit := _visit_of(request)) is not None:
         visit.patience_s = SIGNED_IN_S if is_signed_in else 0.0
         visit.is_welcome = True
-        visit.listener.acquit(visit)
+        visit.listener.pardon(visit)
 
 
 def stall_limit_of(request: web.BaseRequest) -> float | None:
@@ -332,6 +333,12 @@ class Listener:
             del self._strangers[visit.source][visit]
             if not self._strangers[visit.source]:
                 del self._strangers[visit.source]
+
+    def pardon(self, visit: _Visit) -> None:
+        """Acquit a welcome connection, which shows that a crowd at its address was only slow."""
+        if visit.cost and (turns := self._turns.get(visit.source)) is not None:
+            turns.slow_until_s = 0.0
+        self.acquit(visit)
 
     def forget(self, visit: _Visit) -> None:
         """A connection has ended, or is another protocol's."""

@@ -176,6 +176,20 @@ async def test_the_handshakes_of_a_crowd_wait_and_those_of_others_do_not(port, m
     assert (len(strangers["127.0.0.1"]), len(port.listener._waiting)) == (2, 2)
 
 
+async def test_a_crowd_that_was_only_slow_gets_its_handshakes_again(port, monkeypatch):
+    for name, value in {"CROWD": 2, "STALLED_S": -1}.items():
+        monkeypatch.setattr(listener, name, value)
+    crowd = [await port.dial(head("/user")[:-2]) for _ in range(2)]
+    await port.until(lambda: len(port.listener._strangers.get("127.0.0.1", ())) == 2)
+    port.listener._context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    turns = port.listener._turns["127.0.0.1"] = listener._Turns()
+    assert port.listener._pause_s("127.0.0.1", turns) == listener.STALLED_HANDSHAKE_S
+    for reader, writer in crowd:
+        writer.write(b"\r\n")
+        assert await answered(reader) == b"0\n"
+    assert port.listener._pause_s("127.0.0.1", turns) == 0
+
+
 async def test_connections_are_counted(port):
     port.listener._most = 3
     first, _ = await port.dial(HALF)
