@@ -23,6 +23,7 @@ LEFT_OUT = (
     "data_paths",
     "model_sharing",
     "token_cost",
+    "web_requests",
     "feedback_loop",
     "queue_replay",
 )

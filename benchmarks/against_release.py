@@ -1,7 +1,8 @@
 """The latencies of this checkout beside those of a release, or of another commit.
 
-Each side runs its own ``warm_call`` and ``cold_start``, and this checkout's ``work_starts``. The
-sides take turns, so that both meet the same load: in ``work_starts``, after every single start.
+Each side runs its own ``warm_call`` and ``cold_start``, and this checkout's ``work_starts`` and
+``web_requests``. The sides take turns, so that both meet the same load: in the last two, after
+every single measurement.
 Both run from a new directory with new data, and have this checkout's base image. Both use all that
 this machine's kernel offers, because the releases up to 0.4.0 cannot imitate an older one.
 """
@@ -22,6 +23,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
+from benchmarks import web_requests
 from benchmarks.measure import ratio, report
 from benchmarks.work_starts import WARM_UP
 from hostd.kernel import OWN_KERNEL, SWITCH_VARIABLE
@@ -42,6 +44,7 @@ STARTS = (
     "array_with_volume",
     "cached_build",
 )
+IN_TURNS = {"work_starts": STARTS, "web_requests": web_requests.NAMES}
 PATHS = ("feedback_loop", "--parts", "paths", "--hosts", "3", "--turns", "1")
 SETTLE_S = 0.1
 """A side cleans up after a start, which must not slow the other side's."""
@@ -53,11 +56,12 @@ def _kept():
 
 
 def prepare(tree: Path, commit: str) -> None:
-    """Unpack a commit, and give it this checkout's ``work_starts`` and base image."""
+    """Unpack a commit, and give it this checkout's base image and what is measured in turns."""
     files = subprocess.check_output(["git", "archive", commit], cwd=ROOT)
     tree.mkdir()
     subprocess.run(["tar", "-x", "-C", tree], input=files, check=True)
-    shutil.copy(ROOT / "benchmarks/work_starts.py", tree / "benchmarks")
+    for program in IN_TURNS:
+        shutil.copy(ROOT / f"benchmarks/{program}.py", tree / "benchmarks")
     _, image = copy_base_image(tree / "base")
     (tree / "base/id").write_text(image)
     with (tree / "tests/base_image.py").open("a") as module:
@@ -77,7 +81,7 @@ def environment(tree: Path) -> dict[str, str]:
 
 
 def starts_in_turns(
-    other: Path, own: Path, names: Sequence[str], count: int
+    other: Path, own: Path, program: str, names: Sequence[str], count: int
 ) -> dict[str, dict[str, float]]:
     """Run the daemons of both sides at once, and compare the medians of their starts."""
 
@@ -85,14 +89,14 @@ def starts_in_turns(
         assert side.stdout is not None
         time.sleep(SETTLE_S)
         print(name, file=side.stdin, flush=True)
-        return round(1_000 * float(side.stdout.readline()), 2)
+        return round(1_000 * float(side.stdout.readline()), 4)
 
     figures = {}
     with contextlib.ExitStack() as stack:
         sides = []
         for tree in (other, own):
             side = subprocess.Popen(
-                [sys.executable, "-m", "benchmarks.work_starts", "--in-turns"],
+                [sys.executable, "-m", f"benchmarks.{program}", "--in-turns"],
                 cwd=tree,
                 env=environment(tree),
                 stdin=subprocess.PIPE,
@@ -156,7 +160,8 @@ def main() -> None:
     parser.add_argument("--commit", default=RELEASE)
     parser.add_argument("--rounds", type=int, default=5, help="of the calls; 0 leaves them out")
     parser.add_argument("--starts", type=int, default=30)
-    parser.add_argument("--only", nargs="+", choices=STARTS, default=STARTS, help="these starts")
+    rows = [name for names in IN_TURNS.values() for name in names]
+    parser.add_argument("--only", nargs="+", choices=rows, default=rows, help="these rows")
     parser.add_argument("--path-megabytes", type=int, default=0, help="0 leaves the crossings out")
     options = parser.parse_args()
     CACHE.mkdir(parents=True, exist_ok=True)
@@ -164,7 +169,10 @@ def main() -> None:
         other, own = Path(top, "other"), Path(top, "own")
         prepare(other, options.commit)
         prepare(own, commit_of_checkout())
-        starts = starts_in_turns(other, own, options.only, options.starts)
+        starts: dict[str, dict[str, float]] = {}
+        for program, names in IN_TURNS.items():
+            if chosen := [name for name in options.only if name in names]:
+                starts |= starts_in_turns(other, own, program, chosen, options.starts)
         rounds = [(measure(other), measure(own)) for _ in range(options.rounds)]
         paths = crossings(other, own, options.path_megabytes) if options.path_megabytes else {}
     figures: dict[str, Any] = {"commit": options.commit, **starts, **paths}
