@@ -15,10 +15,12 @@ from dataclasses import dataclass
 from typing import Final
 
 from hostd import libc
+from hostd.carrier.joints import id_of
 from hostd.carrier.messages import (
     COUNTS_BYTES,
     HEARTBEAT,
     SLOTS,
+    STOPS,
     Carry,
     Certificate,
     Drop,
@@ -189,6 +191,7 @@ class Carrier:
         with ExitStack() as stack:
             slot = process.free_slots[-1]
             at = 2 * slot
+            process.counts[STOPS + slot] = 0
             if stream.filter is not None:
                 process.counts[at], process.counts[at + 1] = stream.filter.counts()
             try:
@@ -205,7 +208,8 @@ class Carrier:
             try:
                 ended = await asyncio.shield(ending)
             finally:
-                # A shutdown takes effect at once, whatever the carrier is doing.
+                # Both take effect at once, whatever the carrier is doing.
+                process.counts[STOPS + slot] = 1
                 for each in held if ended is None or ended.outcome == "cut" else ():
                     with suppress(OSError):
                         each.shutdown(socket.SHUT_RDWR)
@@ -235,7 +239,8 @@ class Carrier:
             return None
         plain.setblocking(False)
         number = next(self._numbers)
-        process.link.send(Secure(number, identity.port, server_name), (connection, theirs))
+        order = Secure(number, identity.port, server_name, id_of(plain.fileno()))
+        process.link.send(order, (connection, theirs))
         return Secured(plain, process.link, number)
 
 

@@ -11,13 +11,16 @@ from collections.abc import Callable, Sequence
 from typing import Final, Literal, NamedTuple
 
 from hostd.carrier.bodies import Body, Filter
+from hostd.carrier.joints import SocketId
 
 MESSAGE_BYTES_MAX: Final = 128 * 1024
 SLOTS: Final = 16_384
 """So many streams are carried at once. Each has a slot with two counts in the shared memory."""
 HEARTBEAT: Final = 2 * SLOTS
 """The index of the number that the carrier raises each second."""
-COUNTS_BYTES: Final = 8 * (HEARTBEAT + 1)
+STOPS: Final = HEARTBEAT + 1
+"""From this index on, each slot has a number that the daemon sets to end its stream."""
+COUNTS_BYTES: Final = 8 * (STOPS + SLOTS)
 
 
 class Stream(NamedTuple):
@@ -29,6 +32,8 @@ class Stream(NamedTuple):
     """Whether each piece is sent as a chunk. The daemon sends the last, empty chunk."""
     stall_s: float | None = None
     """How long the receiver may take nothing."""
+    sink_peer: SocketId | None = None
+    """The other end of the sink, if that may become the source of another stream."""
 
 
 class Carry(NamedTuple):
@@ -72,6 +77,8 @@ class Secure(NamedTuple):
     port: str
     server_name: str | None
     """With a name, this side is the client."""
+    peer: SocketId | None
+    """The daemon's end of the plain socket."""
 
 
 class Drop(NamedTuple):

@@ -13,6 +13,7 @@ from typing import Any, Final
 
 import uvloop
 
+from hostd.carrier.joints import Joints
 from hostd.carrier.messages import (
     HEARTBEAT,
     Carry,
@@ -36,7 +37,8 @@ class _Program:
     def __init__(self, counts: memoryview) -> None:
         self._counts = counts
         self._pumps: dict[int, Pump] = {}
-        self._connections = Connections()
+        self._joints = Joints()
+        self._connections = Connections(self._joints)
         self._is_over = asyncio.Event()
         self._link = Link(socket.socket(fileno=os.dup(0)), self._obey, self._is_over.set)
 
@@ -64,7 +66,8 @@ class _Program:
         elif isinstance(message, Secure):
             self._connections.secure(message, descriptors)
         elif isinstance(message, Carry):
-            self._pumps[message.slot] = Pump(message, descriptors, self._counts, self._report)
+            pump = Pump(message, descriptors, self._counts, self._joints, self._report)
+            self._pumps[message.slot] = pump
 
     def _report(self, ended: Ended) -> None:
         del self._pumps[ended.slot]

@@ -13,11 +13,13 @@ from functools import partial
 from typing import Final, cast
 
 from hostd import libc
+from hostd.carrier.joints import Joint, Joints
 from hostd.carrier.messages import Certificate, Drop, Secure
 
 BUFFER_BYTES: Final = 64 * 1024
 FLUSH_S: Final = 24 * 3_600.0
 """A closed connection may send its rest for so long. The daemon's ``Drop`` ends it far sooner."""
+_BUFFER: Final = memoryview(bytearray(256 * 1024))
 
 
 def context_of(pem: bytes, protocol: int = ssl.PROTOCOL_TLS_SERVER) -> ssl.SSLContext:
@@ -43,29 +45,17 @@ def choosing_by_name(
     return context
 
 
-class _Side(asyncio.Protocol):
+class _Side(asyncio.BaseProtocol):
     """One of the two transports of a connection. It writes what it gets to the other."""
 
     def __init__(self) -> None:
         self.other = self
         self.transport: asyncio.Transport | None = None
-        self.early = b""
-        """What has come for this side before its handshake has ended."""
         self.closed = asyncio.Event()
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast("asyncio.Transport", transport)
         self.transport.set_write_buffer_limits(BUFFER_BYTES)
-        if self.early:
-            self.transport.write(self.early)
-        if self.other.closed.is_set():
-            self.transport.close()
-
-    def data_received(self, data: bytes) -> None:
-        if (target := self.other.transport) is None:
-            self.other.early += data
-        elif not target.is_closing():
-            target.write(data)
 
     def pause_writing(self) -> None:
         if (source := self.other.transport) is not None and not source.is_closing():
@@ -81,10 +71,72 @@ class _Side(asyncio.Protocol):
             other.close()
 
 
+class _Inside(_Side, asyncio.Protocol):
+    """The plain socket."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.early = b""
+        """What has come before the handshake has ended."""
+
+    def data_received(self, data: bytes) -> None:
+        if (target := self.other.transport) is None:
+            self.early += data
+        elif not target.is_closing():
+            target.write(data)
+
+
+class _Outside(_Side, asyncio.BufferedProtocol):
+    """The TLS connection. Without a buffer of ours, each read would allocate a large one."""
+
+    def __init__(self, inside: _Inside, plain: socket.socket, up: Joint, down: Joint) -> None:
+        """``up`` leads from the daemon's end of the plain socket to here, and ``down`` back."""
+        super().__init__()
+        self.other, inside.other = inside, self
+        self._inside = inside
+        self._plain = plain.fileno()
+        self._up = up
+        self._down = down
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        super().connection_made(transport)
+        self._up.take = self._inside.data_received
+        if early := self._inside.early:
+            self._inside.data_received(early)
+        if self._inside.closed.is_set():
+            transport.close()
+
+    def get_buffer(self, sizehint: int) -> memoryview:
+        return _BUFFER
+
+    def buffer_updated(self, nbytes: int) -> None:
+        data, target = _BUFFER[:nbytes].tobytes(), self._inside.transport
+        if target is None or target.is_closing():
+            return
+        if target.get_write_buffer_size() or not self._down.offer(data, self._plain):
+            target.write(data)
+
+    def eof_received(self) -> None:
+        """Let the transport close."""
+
+    def pause_writing(self) -> None:
+        self._up.take = None
+        super().pause_writing()
+
+    def resume_writing(self) -> None:
+        self._up.take = self._inside.data_received
+        super().resume_writing()
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        self._up.take = None
+        super().connection_lost(exc)
+
+
 class Connections:
     """The certificates and the TLS connections of a carrier."""
 
-    def __init__(self) -> None:
+    def __init__(self, joints: Joints) -> None:
+        self._joints = joints
         self._certificates: dict[str, dict[str, ssl.SSLContext]] = {}
         self._servers: dict[str, ssl.SSLContext] = {}
         self._clients: dict[str, ssl.SSLContext] = {}
@@ -135,8 +187,9 @@ class Connections:
 
     async def _serve(self, order: Secure, outer: socket.socket, plain: socket.socket) -> None:
         loop = asyncio.get_running_loop()
-        inside, outside = _Side(), _Side()
-        inside.other, outside.other = outside, inside
+        up, down = self._joints.written_at(order.peer), self._joints.read_at(order.peer)
+        inside = _Inside()
+        outside = _Outside(inside, plain, up, down)
         if order.server_name is None:
             shake_hands = partial(loop.connect_accepted_socket, ssl=self._servers[order.port])
         else:

@@ -128,6 +128,7 @@ async def carry(
     ends_both: bool = False,
     after_piece: Callable[[], Callable[[], Awaitable[None]] | None] = lambda: None,
     receive_rest: Callable[[], Awaitable[None]] | None = None,
+    on_end: Callable[[], None] = lambda: None,
 ) -> None:
     """Pass on bytes until both sides have ended, or the channel is lost; then close the connection.
 
@@ -139,6 +140,7 @@ async def carry(
         ends_both: once the other side has ended, writes to the socket fail too.
         after_piece: may return a function that sends the socket's further bytes another way.
         receive_rest: writes such bytes to the socket, once an empty message has announced them.
+        on_end: is called when the socket has got all, just before it learns of the end.
     """
     loop = asyncio.get_running_loop()
 
@@ -164,6 +166,7 @@ async def carry(
             # A socket that takes no more may still have something to say: the other way goes on.
             with contextlib.suppress(OSError):
                 await loop.sock_sendall(connection, piece)
+        on_end()
         with contextlib.suppress(OSError):
             connection.shutdown(socket.SHUT_RDWR if ends_both else socket.SHUT_WR)
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import re
+from collections.abc import Callable
 from typing import Any, Final
 
 import aiohttp
@@ -28,8 +29,15 @@ _STATUS: Final = slice(len(b"HTTP/1.1 "), len(b"HTTP/1.1 200"))
 class MovableConnection(ResponseHandler):
     """A connection for one request to a server, whose answer may move to the carrier."""
 
-    def __init__(self, loop: asyncio.AbstractEventLoop, carrier: Carrier) -> None:
+    def __init__(
+        self,
+        loop: asyncio.AbstractEventLoop,
+        carrier: Carrier,
+        is_lost: Callable[[], bool] = lambda: False,
+    ) -> None:
+        """Once the connection has ended, ``is_lost`` says whether the server has not ended it."""
         super().__init__(loop)
+        self._is_lost = is_lost
         self.carrier = carrier
         self.body: Body | None = None
         """The framing as far as it has arrived, or None if the answer cannot move."""
@@ -46,6 +54,16 @@ class MovableConnection(ResponseHandler):
             except ValueError:
                 self.body = None
         super().data_received(data)
+
+    def connection_lost(self, exc: BaseException | None) -> None:
+        """Fail a body that only seems to have ended."""
+        if self.is_cut() and self._payload is not None and not self._payload.is_eof():
+            self._payload.set_exception(aiohttp.ClientPayloadError("the server was lost"))
+        super().connection_lost(exc)
+
+    def is_cut(self) -> bool:
+        """Return whether a body that ends with its connection was lost on the way instead."""
+        return self.body is not None and self.body.ends_at_close and self._is_lost()
 
     def _read_head(self, data: bytes) -> bytes:
         """Return what follows the head of the final answer."""
@@ -157,10 +175,10 @@ class Passage:
             assert server.transport is not None
             source = server.transport.get_extra_info("socket").fileno()
             if (ended := await server.carrier.carry(source, sink, stream)) is not None:
-                if ended.outcome == "broken":
-                    raise aiohttp.ClientPayloadError("the server broke off its answer")
                 if ended.outcome == "cut":
                     raise ConnectionResetError("the answer was cut off on its way to the client")
+                if ended.outcome == "broken" or server.is_cut():
+                    raise aiohttp.ClientPayloadError("the server broke off its answer")
                 await self._response.write(ended.tail)
                 return True
         server.let_go()

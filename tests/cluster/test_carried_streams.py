@@ -163,6 +163,17 @@ def test_an_engine_that_dies_in_a_carried_stream_is_an_error_event(lab, link):
     assert ask(link, lab.key, 3).read().endswith(b"[DONE]\n\n")
 
 
+@pytest.mark.parametrize("link", ["far"], indirect=True)
+def test_an_unframed_answer_that_is_lost_between_hosts_does_not_look_whole(lab, link):
+    for tokens in (3, 100):
+        text = ask(link, lab.key, tokens, "unframed").read()
+        assert (text.count(b"data:"), text[-8:]) == (tokens + 1, b"[DONE]\n\n")
+    with ask(link, lab.key, ENDLESS, "unframed") as response:
+        wait_until_carried(lab, link, response)
+        carriers_of(lab.near)[0].kill()
+        assert b"event: error" in response.read()[-200:]
+
+
 @pytest.mark.long
 @pytest.mark.parametrize("link", ["far"], indirect=True)
 @pytest.mark.parametrize("end", ["stop", "kill9"])

@@ -2,6 +2,7 @@
 
 At each step it sends one token to every open stream, in an event of the size that vLLM sends.
 A token's text is the time of its step. The prompt ``die`` ends the process after ``max_tokens``.
+The answer to ``unframed`` has no chunks, and ends with its connection.
 """
 
 import asyncio
@@ -16,7 +17,8 @@ EVENT = (
     b'"created":1700000000,"model":"lab/tokens","choices":[{"index":0,"delta":{"content":"%f"},'
     b'"logprobs":null,"finish_reason":null}]}\n\n'
 )
-HEAD = b"HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\nTransfer-Encoding: chunked\r\n\r\n"
+CHUNKED = b"Transfer-Encoding: chunked\r\n"
+HEAD = b"HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\n%b\r\n" % CHUNKED
 streams = {}
 
 
@@ -32,7 +34,8 @@ async def serve(reader, writer):
             return
         length = int(head.partition(b"content-length:")[2].split()[0])
         asked = json.loads(await reader.readexactly(length))
-        writer.write(HEAD)
+        asked["is_unframed"] = asked["messages"][-1]["content"] == "unframed"
+        writer.write(HEAD.replace(CHUNKED, b"") if asked["is_unframed"] else HEAD)
         streams[writer] = [asked["max_tokens"], asked]
         await reader.read()
     except (ConnectionError, asyncio.IncompleteReadError):
@@ -46,6 +49,10 @@ async def serve(reader, writer):
 def finish(writer, asked):
     if asked["messages"][-1]["content"] == "die":
         os._exit(1)
+    if asked["is_unframed"]:
+        writer.write(b"data: [DONE]\n\n")
+        writer.close()
+        return
     usage = {"prompt_tokens": PROMPT_TOKENS, "completion_tokens": asked["max_tokens"]}
     if asked.get("stream_options", {}).get("include_usage"):
         writer.write(chunk(b"data: %b\n\n" % json.dumps({"choices": [], "usage": usage}).encode()))
@@ -56,10 +63,11 @@ async def main():
     async with await asyncio.start_server(serve, "127.0.0.1", os.environ["PORT"], backlog=1_024):
         while True:
             await asyncio.sleep(STEP_S)
-            token = chunk(EVENT % time.time())
+            event = EVENT % time.time()
+            token = chunk(event)
             for writer, stream in list(streams.items()):
                 if stream[0]:
-                    writer.write(token)
+                    writer.write(event if stream[1]["is_unframed"] else token)
                     stream[0] -= 1
                 else:
                     finish(writer, streams.pop(writer)[1])

@@ -12,7 +12,7 @@ from __future__ import annotations
 import asyncio
 import socket
 
-from hostd.agent.functions.web_hub import WebHub, names_host
+from hostd.agent.functions.web_hub import FarConnection, WebHub, names_host
 from hostd.agent.functions.web_shortcut import GREETING, Shortcuts
 from hostd.errors import Error, NotFoundError
 from hostd.ids import HostId, is_guest
@@ -73,7 +73,8 @@ class RemoteWeb:
 
     async def _take(self, channel: Channel) -> None:
         key = (await channel.receive() or b"").decode()
-        ours, theirs = socket.socketpair()
+        ours, other_end = socket.socketpair()
+        theirs = FarConnection(fileno=other_end.detach())
         ours.setblocking(False)
         theirs.setblocking(False)
         if self._cluster.leads and not self._hub.expects(key) and host_named_by(key, self._cluster):
@@ -85,5 +86,9 @@ class RemoteWeb:
         if not self._hub.hand_over(key, theirs):
             ours.close()
             raise NotFoundError("nobody waits for this web request any more")
-        with self._shortcuts.receiving(key, ours) as receive_rest:
-            await carry(channel, ours, receive_rest=receive_rest)
+
+        def on_end() -> None:
+            theirs.has_ended = True
+
+        with self._shortcuts.receiving(key, ours, theirs) as receive_rest:
+            await carry(channel, ours, receive_rest=receive_rest, on_end=on_end)

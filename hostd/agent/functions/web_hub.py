@@ -28,6 +28,13 @@ KEY_TIMEOUT_S = 5.0
 BACKLOG = 1_000
 
 
+class FarConnection(socket.socket):
+    """Stands for the connection of a container on another host."""
+
+    has_ended = False
+    """Whether that host has sent all. Until then, an end of this socket is a loss on the way."""
+
+
 class WebHub:
     """Keys that are expected, and the connections that came for them. On the event loop."""
 

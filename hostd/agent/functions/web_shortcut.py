@@ -4,6 +4,7 @@
     container's host ◀─ ACCEPTED ── client's host
 
 The container's host then sends an empty message, and the answer goes on over the connection.
+It travels in chunks, so that the last one tells its end from the loss of the connection.
 The channel stays open for the request's body, and its loss still ends the request. An answer stays
 on the channel if the connection cannot be made, or if it comes from a guest, which may not dial.
 """
@@ -18,9 +19,11 @@ from contextlib import AsyncExitStack, ExitStack, contextmanager, suppress
 from typing import Final
 
 from hostd.agent.functions.web_hub import KEY_CHARS
-from hostd.carrier.bodies import Body
+from hostd.carrier.bodies import Body, ChunkedBody
 from hostd.carrier.client import Carrier, Identity, Secured
+from hostd.carrier.joints import id_of
 from hostd.carrier.messages import Stream
+from hostd.errors import Error
 from hostd.ids import HostId
 from hostd.log import get_logger
 from hostd.peer import Cluster
@@ -29,6 +32,7 @@ from hostd.peer.trust import server_name_of
 log = get_logger(__name__)
 
 GREETING, ACCEPTED = b"w", b"+"
+LAST_CHUNK: Final = b"0\r\n\r\n"
 PIECES_ON_CHANNEL: Final = 8
 """A shorter answer is not worth a TLS handshake."""
 SETUP_S: Final = 15.0
@@ -75,7 +79,7 @@ class Shortcuts:
                 dialling = asyncio.get_running_loop().create_task(self._dial(host_id, key))
             if dialling is None or not dialling.done() or (secured := dialling.result()) is None:
                 return None
-            return lambda: self._pass(source, secured.plain)
+            return lambda: self._send(source, secured.plain)
 
         try:
             yield after_piece
@@ -83,6 +87,14 @@ class Shortcuts:
             if dialling is not None:
                 dialling.cancel()
                 dialling.add_done_callback(_close_dialled)
+
+    async def _send(self, source: socket.socket, sink: socket.socket) -> None:
+        stream = Stream(Body(), is_chunked=True)
+        ended = await self._carrier.carry(source.fileno(), sink.fileno(), stream)
+        with suppress(OSError):
+            if ended is not None and ended.outcome == "whole":
+                await asyncio.get_running_loop().sock_sendall(sink, LAST_CHUNK)
+            sink.shutdown(socket.SHUT_WR)
 
     async def _dial(self, host_id: HostId, key: str) -> Secured | None:
         loop, peers = asyncio.get_running_loop(), self._cluster.peers
@@ -108,12 +120,21 @@ class Shortcuts:
     # --- the client's host ---
 
     @contextmanager
-    def receiving(self, key: str, sink: socket.socket) -> Iterator[Rest]:
-        """Expect a connection for a request. Call the result at the channel's empty message."""
+    def receiving(self, key: str, sink: socket.socket, sink_peer: socket.socket) -> Iterator[Rest]:
+        """Expect a connection for a request. Call the result at the channel's empty message.
+
+        The result raises ``Error`` unless the sink has got the whole rest.
+        """
+        stream = Stream(ChunkedBody(), sink_peer=id_of(sink_peer.fileno()))
 
         async def rest() -> None:
+            ended = None
             if (secured := self._expected[key]) is not None:
-                await self._pass(secured.plain, sink)
+                ended = await self._carrier.carry(secured.plain.fileno(), sink.fileno(), stream)
+            if ended is None or ended.outcome != "whole":
+                raise Error("an answer was cut off between two hosts")
+            with suppress(OSError):
+                await asyncio.get_running_loop().sock_sendall(sink, ended.tail)
 
         self._expected[key] = None
         try:
@@ -166,12 +187,6 @@ class Shortcuts:
                 raise ConnectionRefusedError("the carrier does not run")
             undo.pop_all()
             return secured
-
-    async def _pass(self, source: socket.socket, sink: socket.socket) -> None:
-        """Pass bytes on until the source ends. Any failure looks like that end to the gateway."""
-        await self._carrier.carry(source.fileno(), sink.fileno(), Stream(Body()))
-        with suppress(OSError):
-            sink.shutdown(socket.SHUT_WR)
 
 
 async def _connect(name: str, port: str) -> socket.socket:

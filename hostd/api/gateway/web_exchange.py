@@ -22,7 +22,7 @@ from aiohttp import web
 from aiohttp.client_proto import ResponseHandler
 from multidict import CIMultiDict, MultiMapping
 
-from hostd.agent.functions.web_hub import WebHub
+from hostd.agent.functions.web_hub import FarConnection, WebHub
 from hostd.api.auth.sessions import COOKIE
 from hostd.api.forwarding import WEB_PING_S
 from hostd.api.gateway.web_leader import Asker, LeaderLostError, WebCall, WebLeader
@@ -69,9 +69,13 @@ class ContainerConnector(aiohttp.BaseConnector):
         connection = self._sockets.pop(req.url.raw_host, None)
         if connection is None:  # aiohttp tries again what can be repeated; this connection is gone.
             raise aiohttp.ServerDisconnectedError("the container closed the connection")
+
+        def is_lost() -> bool:
+            return isinstance(connection, FarConnection) and not connection.has_ended
+
         loop = asyncio.get_running_loop()
         _, protocol = await loop.connect_accepted_socket(
-            lambda: MovableConnection(loop, self._carrier), connection
+            lambda: MovableConnection(loop, self._carrier, is_lost), connection
         )
         return protocol
 

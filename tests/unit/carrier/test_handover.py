@@ -24,6 +24,7 @@ import pytest
 import uvloop
 from aiohttp import web
 
+from hostd.agent.functions.web_hub import FarConnection
 from hostd.api.gateway.model_tokens import TokenCount
 from hostd.api.gateway.web_exchange import ContainerConnector
 from hostd.carrier import client as carrier_client
@@ -78,10 +79,12 @@ class Gateway:
         if request.path == "/echo":
             return await echo(request)
         ours, engine = socket.socketpair()
+        if request.path == "/far":
+            ours = FarConnection(fileno=ours.detach())
         engine.settimeout(LIMIT_S)
         tokens = TokenCount(hides_usage=True) if request.path == "/model" else None
         visit = SimpleNamespace(request=request, engine=engine, tokens=tokens, error=None)
-        visit.over = threading.Event()
+        visit.over, visit.connection = threading.Event(), ours
         self.visits.put(visit)
         self.connector.add("engine", ours)
         try:
@@ -278,6 +281,23 @@ def test_a_server_that_breaks_off_is_told_from_a_whole_answer(gateway, last):
     with pytest.raises(CUT):
         visit.response.read()
     assert isinstance(visit.error, aiohttp.ClientPayloadError)
+
+
+@pytest.mark.parametrize("moves", [True, False])
+@pytest.mark.parametrize("has_ended", [True, False])
+def test_an_unframed_answer_is_whole_only_if_its_host_says_so(
+    gateway, monkeypatch, moves, has_ended
+):
+    link = gateway.connect()
+    monkeypatch.setattr(gateway.carrier, "wake", lambda: moves)
+    visit = gateway.begin(b"", "/far", link, moves=moves)
+    visit.connection.has_ended = has_ended
+    visit.engine.close()
+    if has_ended:
+        assert visit.response.read() == b""
+    else:
+        with pytest.raises(CUT):
+            visit.response.read()
 
 
 def test_a_client_that_takes_nothing_is_given_up(gateway, monkeypatch):
