@@ -47,6 +47,7 @@ def _merged(old: StoredCurve, new: StoredCurve, *, is_lost: bool) -> StoredCurve
         new,
         count=max(new.count, old.count + len(later)),
         recent_mean=sum(recent) / len(recent) if has_gap else new.recent_mean,
+        parts=new.parts or old.parts,
         lowest=lowest,
         highest=highest,
         nan_step=min(nan_steps, default=None),

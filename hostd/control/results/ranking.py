@@ -5,13 +5,15 @@ from __future__ import annotations
 import math
 from collections.abc import Iterator, Sequence
 from decimal import Decimal
+from statistics import fmean
 from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
 from hostd.control.results.choosing import Data, Goal, RunCurves, Wanted, data_of, is_of_batches
+from hostd.control.results.metrics import current, split_part
 from hostd.control.results.run import Run
-from hostd.control.results.scores import Scores, score_runs
+from hostd.control.results.scores import Scores, score_runs, score_value
 from hostd.jobs.results import names
 from hostd.jobs.results.stored import StoredCurve
 from hostd.jobs.results.unread import UnreadLine
@@ -19,6 +21,8 @@ from hostd.model.job_results import Ranking, RunGroup, RunScore
 
 MARGINS: Final = {"min": 0.1, "max": 0.02}
 """Another held-out figure disagrees if a run beats the first one by this part of its value."""
+RANKS_MARGIN: Final = 0.1
+"""The ranks of a gang disagree if their held-out scores differ by this part of the larger one."""
 DISAGREEMENTS_MAX: Final = 2
 CONTENDERS_MAX: Final = 50
 """The other figures of so many of the best runs are looked at."""
@@ -71,6 +75,10 @@ def rank_runs(runs: Sequence[Run], asked: Wanted, *, is_averaged: bool = False) 
         warnings.append(
             f"the jobs state different scores, {_listed(stated[:NAMED_MAX])}, and the first counts"
         )
+    warnings += _mixed_parts(runs, curves, scores)
+    if wanted.is_stated:
+        warnings += _namesakes(curves, scores, wanted)
+    warnings += _ranks_that_disagree(runs, scores, ranking.goal, is_averaged=is_averaged)
     if not is_averaged:
         warnings += _ties(runs, scores, breaker)
         if not (wanted.is_stated and all(run.row.program.score for run in runs)):
@@ -176,6 +184,107 @@ def _disagreements(
                 f" {_label(runs, first)}, which stands first, has {each.values[first]:.4g};"
                 " choose with --metric, or state the score with submit --score"
             )
+
+
+def _mixed_parts(runs: Sequence[Run], curves: Sequence[RunCurves], scores: Scores) -> Iterator[str]:
+    """Warn if the curve of a score has the points of several folds or data sets."""
+    mixed = {
+        at: (score.metric, each.parts)
+        for at, score in enumerate(scores.of_runs)
+        if score
+        for each in curves[at][score.metric]
+        if each.parts
+    }
+    if not mixed:
+        return
+    at, (metric, parts) = next(iter(mixed.items()))
+    whose = f" of {_labels(runs, list(mixed))}" if len(runs) > 1 else ""
+    remedy = "print the figure that should rank under a name of its own, and state it with --score"
+    for name, own in curves[at].items():
+        is_mean = not {"mean", "avg", "average"}.isdisjoint(names.words_of(name))
+        if is_mean and _is_about(name, metric) and not own[-1].parts:
+            remedy = f"if {name} covers them all, choose it with --metric {name}"
+    yield (
+        f"{metric}{whose} mixes several folds, data sets or the like ({_listed(parts)}), so one"
+        f" of them may decide alone; {remedy}"
+    )
+
+
+def _namesakes(curves: Sequence[RunCurves], scores: Scores, wanted: Wanted) -> Iterator[str]:
+    """Warn if a stated score fits ``mnist/val_acc`` as well as ``svhn/val_acc``."""
+
+    def fit(name: str) -> tuple[int | None, Data, str]:
+        return names.distance_to_score(name, wanted.text), data_of(name), split_part(name)[0]
+
+    for run, score in zip(curves, scores.of_runs, strict=True):
+        if score is None or "/" not in score.metric:
+            continue
+        last = run[score.metric][-1].last[1]
+        for name, own in run.items():
+            is_other = name != score.metric and not name.startswith("final/")
+            if is_other and fit(name) == fit(score.metric) and own[-1].last[1] != last:
+                yield (
+                    f"--score {wanted.text} fits both {score.metric} and {name}, and only the"
+                    " first counts; choose one by its whole name with --metric"
+                )
+                return
+
+
+def _ranks_that_disagree(
+    runs: Sequence[Run], scores: Scores, goal: Goal, *, is_averaged: bool
+) -> Iterator[str]:
+    """Warn if the first run's ranks are far apart, or if the means over ranks prefer another."""
+    best = list(scores.ranks())[:CONTENDERS_MAX]
+    contenders = {at: score for at in best if (score := scores.of_runs[at])}
+    others = {at: _scores_of_ranks(runs[at], e.metric, goal) for at, e in contenders.items()}
+    if not any(others.values()):
+        return
+    sign = -1 if goal == "max" else 1
+    means = {at: sign * fmean([e.value, *others[at].values()]) for at, e in contenders.items()}
+    first, rival = best[0], min(means, key=means.__getitem__)
+    is_overturned = not is_averaged and not math.isclose(means[first], means[rival], rel_tol=1e-4)
+    suspects = best if is_averaged else [first, rival]
+    for at in (each for each in suspects if others[each]):
+        score = contenders[at]
+        _, rank = max((abs(value - score.value), rank) for rank, value in others[at].items())
+        value = others[at][rank]
+        data = data_of(score.metric)
+        is_held_out = data <= Data.TEST or (data == Data.UNMARKED and runs[at].row.program.score)
+        is_far = is_held_out and not math.isclose(value, score.value, rel_tol=RANKS_MARGIN)
+        if is_far or (is_overturned and value != score.value):
+            outcome = f", and by the mean of all ranks {_label(runs, rival)} is better"
+            yield (
+                f"the ranks of {_label(runs, at)} disagree on {score.metric}: rank"
+                f" {runs[at].curves[score.metric][-1].rank} counts with {score.value:.4g}, but"
+                f" rank {rank} has {value:.4g}{outcome if is_overturned else ''}; combine the"
+                " figure over all ranks before you report it"
+            )
+            return
+
+
+def _scores_of_ranks(run: Run, metric: str, goal: Goal) -> dict[int, float]:
+    """Return the scores that the other ranks of a gang's last attempt would give."""
+    found = {}
+    lowest = run.current_curves() if metric in run.other_ranks else {}
+    for rank, own in run.other_ranks.get(metric, {}).items():
+        if own[-1].attempt != run.curves[metric][-1].attempt:
+            continue
+        counted = [each.curve for each in current(own, is_resumable=run.row.terms.is_resumable)]
+        value = score_value({**lowest, metric: counted}, metric, goal)
+        if math.isfinite(value):
+            found[rank] = value
+    return found
+
+
+def incomplete_mean(groups: Sequence[RunGroup]) -> list[str]:
+    """Warn if the best mean lacks some of its runs, which may be just the bad ones."""
+    if len(groups) < 2 or groups[0].mean is None or groups[0].count == len(groups[0].runs):
+        return []
+    return [
+        f"the best mean covers only {groups[0].count} of its {len(groups[0].runs)} runs, because"
+        " the others have not succeeded with a score; wait for them or rerun them before you"
+        " trust it"
+    ]
 
 
 def close_means(groups: Sequence[RunGroup]) -> list[str]:

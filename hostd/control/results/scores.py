@@ -129,6 +129,11 @@ def _score_run(
     return (max if goal == "max" else min)(scores, key=lambda each: each.value, default=None)
 
 
+def score_value(run: RunCurves, name: str, goal: Goal) -> float:
+    """Return the score that one metric of a run gives, or NaN if it gives none."""
+    return _figure(run[name], _method(name, run, goal), goal)[1]
+
+
 def _other_spelling(run: RunCurves, name: str, wanted: Wanted) -> list[str]:
     key = (data_of(name), names.quantity_of(name))
     allowed = filter(wanted.matches, run) if wanted.is_stated else run
@@ -192,7 +197,7 @@ def _doubts(curve: StoredCurve, best: float) -> Iterator[str]:
             yield "is from an evaluation that has not ended"
     elif curve.axis == "entry" and _has_batches(curve):
         yield "is reported many times in a row without a count, so its points may be single batches"
-    elif curve.is_estimate or _has_batches(curve):
+    elif curve.is_estimate or (_has_batches(curve) and not curve.parts):
         yield "is the mean of the reported batches, because no result of a whole pass was found"
     elif curve.count >= SPIKE_POINTS_MIN and _is_spike(curve, best):
         yield "has its best value in a spike, which may be a single batch"
@@ -200,7 +205,7 @@ def _doubts(curve: StoredCurve, best: float) -> Iterator[str]:
         yield "has many points in each epoch, which may be single batches"
     elif curve.recent_mean is None and curve.axis == "step" and curve.kind in ("log", "text"):
         yield "was read before hostd 0.6.0, so its points may be single batches"
-    if curve.axis == "epoch" and curve.period:
+    if curve.axis == "epoch" and curve.period and not curve.parts:
         yield "covers several trainings within one run, such as folds, and the best of them counts"
 
 

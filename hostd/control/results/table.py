@@ -15,7 +15,7 @@ from hostd.control.results.choosing import Wanted
 from hostd.control.results.columns import inputs_of, resources_of
 from hostd.control.results.groups import groups_of
 from hostd.control.results.metrics import drawn_curve, metric_of, nan_warnings
-from hostd.control.results.ranking import close_means, rank_runs
+from hostd.control.results.ranking import close_means, incomplete_mean, rank_runs
 from hostd.control.results.run import Run, hours_of
 from hostd.control.results.scores import Scores
 from hostd.control.usage.accounting import as_text_cell
@@ -66,7 +66,8 @@ def table_of(runs: Sequence[Run], query: Query, notes: set[str], now_us: int) ->
     groups = groups_of(runs, scores, query.mean_over, notes) if query.mean_over else []
     ranking = scores.ranking
     if ranking is not None:
-        ranking = replace(ranking, warnings=[*close_means(groups), *ranking.warnings])
+        doubts = [*incomplete_mean(groups), *close_means(groups)]
+        ranking = replace(ranking, warnings=[*doubts, *ranking.warnings])
     return RunComparison(
         items=items,
         total=len(items),

@@ -16,6 +16,7 @@ import msgspec
 
 from hostd.jobs.results import names, records
 from hostd.jobs.results.names import NUMBER
+from hostd.jobs.results.parts import label_of_line
 from hostd.jobs.results.phrases import simplified
 from hostd.jobs.results.rows import Layout, Rows
 from hostd.jobs.results.series import SeriesSet
@@ -97,6 +98,8 @@ class _Line:
     doubtful: set[str] = field(default_factory=set)
     rest: str = ""
     """The text between the named numbers."""
+    before: str | None = None
+    """The part of that text that stands before the first metric."""
     split: str = ""
     means: dict[str, float] = field(default_factory=dict)
     has_figure: bool = False
@@ -138,6 +141,7 @@ class PrintedLines(msgspec.Struct):
                 if names_score:
                     self._note_unread(into, state[: 10 * LINE_CHARS_MAX])
                 continue
+            into.origin = into.origin.after_line(state)
             if group := _GROUP.fullmatch(state):
                 self.group = names.split_of(group[1])
                 self.section = ""
@@ -206,7 +210,8 @@ class PrintedLines(msgspec.Struct):
         is_headed = bool(total) and (bool(split) or _is_headed(line, clean))
         trained = self.rows.training.rows
         layout = Layout(total, is_bar, is_headed, line.means)
-        self.rows.add(into, row | counters, layout=layout)
+        label = label_of_line(line.before or "", line.rest, _FILLERS)
+        self.rows.add(into, row | counters, layout=layout, label=label)
         if self.rows.training.rows > trained:
             self.section = ""
         elif line.split:
@@ -403,6 +408,8 @@ def _add_value(into: SeriesSet, line: _Line, gap: str, name: str, value: float) 
         line.split = names.split_of(words[0]) or line.split
     if name in line.values:
         line.doubtful.add(name)
+    if line.before is None and into.is_metric(name):
+        line.before = line.rest
     line.values[name] = value
     return name
 

@@ -10,6 +10,7 @@ from typing import Final
 
 from hostd.jobs.results import names
 from hostd.jobs.results.names import NUMBER
+from hostd.jobs.results.parts import label_of_record
 from hostd.jobs.results.rows import Rows
 from hostd.jobs.results.series import SeriesSet
 
@@ -51,7 +52,7 @@ def add_record(rows: Rows, into: SeriesSet, record: Mapping[str, object], split:
     if not _is_report(record, row, into):
         return False
     named = " ".join(str(record[key]) for key in SPLIT_KEYS if key in record)
-    rows.add(into, row, split=names.split_of(named) or split)
+    rows.add(into, row, split=names.split_of(named) or split, label=label_of_record(record))
     return True
 
 

@@ -93,8 +93,10 @@ class Rows(msgspec.Struct):
         *,
         split: str = "",
         layout: Layout = PLAIN,
+        label: str | None = None,
     ) -> None:
-        """Add a point for each number that is no counter."""
+        """Add a point for each number that is no counter. ``Origin`` explains the label."""
+        into.origin = into.origin.of_row(numbers, label)
         row = self._row(numbers, split, layout)
         metrics = [name for name in row.values if into.is_metric(name)]
         is_training = not all(map(names.is_evaluation, metrics))

@@ -14,6 +14,7 @@ import msgspec
 
 from hostd.jobs.results import names, unread
 from hostd.jobs.results.axes import Mark, Times
+from hostd.jobs.results.parts import Origin, other_labels, other_repetitions
 from hostd.jobs.results.unread import UnreadLine
 
 BUCKETS_MAX: Final = 200
@@ -52,7 +53,10 @@ class Series(msgspec.Struct):
     is_partial: bool = False
     is_estimate: bool = False
     repeats: int = 0
-    """``StoredCurve`` explains these five."""
+    parts: tuple[str, ...] = ()
+    """``StoredCurve`` explains these six."""
+    origin: Origin = Origin()
+    """``SeriesSet.origin`` at the last point."""
     trained: int = 0
     """``SeriesSet.trained`` at the last point."""
     times: Times = msgspec.field(default_factory=Times)
@@ -125,6 +129,8 @@ class SeriesSet(msgspec.Struct):
     epoch_ends: list[Mark] = []
     """Steps with their epochs, if the source reports both."""
     unread_lines: dict[str, list[UnreadLine]] = {}
+    origin: Origin = Origin()
+    """The fold and the label of the row that is being read."""
 
     def is_score(self, name: str) -> bool:
         """Return whether a name is that of the stated score."""
@@ -161,6 +167,8 @@ class SeriesSet(msgspec.Struct):
             is_same_step = step == series.last[1] or (axis == "entry" and self.trained > 0)
             if is_same_step and series.trained == self.trained and not corrects:
                 series.repeats += 1
+            if series.origin != self.origin and not series.parts:
+                series.parts = self._parts(series, step, value, corrects=corrects)
             series.add(step, value, corrects=corrects)
         elif self.room > (0 if self.is_metric(name) else RESERVED):
             self.room -= 1
@@ -171,10 +179,26 @@ class SeriesSet(msgspec.Struct):
         if names.goal_of(name) and not names.is_evaluation(name):
             self.trained += 1
         series.trained = self.trained
+        series.origin = self.origin
         if self.now_s:
             series.times.note(series.last[0], step, self.now_s)
         if series.nan_step is None and not math.isfinite(value):
             series.nan_step = step
+
+    def _parts(
+        self, series: Series, step: float, value: float, *, corrects: bool
+    ) -> tuple[str, ...]:
+        """Return what the last and the next point of a series measure, if that differs."""
+        old, new = series.origin, self.origin
+        _, last_step, last_value = series.last
+        is_counted = series.axis != "entry"
+        if found := other_repetitions(old, new, has_advanced=is_counted and step > last_step):
+            return found
+        if is_counted:
+            is_same_evaluation = step == last_step and not corrects
+        else:
+            is_same_evaluation = bool(old.label and new.label) and series.trained == self.trained
+        return other_labels(old, new, (last_value, value)) if is_same_evaluation else ()
 
     def correct(self, name: str, value: float) -> None:
         """Replace the last value of a series."""

@@ -60,6 +60,8 @@ class StoredCurve(msgspec.Struct, frozen=True, kw_only=True):
     """Its points are means of the batches that were reported, and not the trainer's results."""
     repeats: int = 0
     """So many points follow the one before them with neither a new step nor training in between."""
+    parts: tuple[str, ...] = ()
+    """Two of the folds, data sets or the like whose points it mixes, if it does."""
     times: bytes = b""
     """Some of its steps with their Unix times, packed like the points."""
     epoch_ends: bytes = b""
@@ -125,6 +127,7 @@ def curve_of(name: str, series: Series, source: str, kind: SourceKind, access: s
         is_partial=series.is_partial,
         is_estimate=series.is_estimate,
         repeats=series.repeats,
+        parts=series.parts,
         times=pack_points(series.times.marks),
     )
 

@@ -15,6 +15,7 @@ import msgspec
 from hostd.jobs.results import names
 from hostd.jobs.results.events import UnreadableError
 from hostd.jobs.results.names import NUMBER
+from hostd.jobs.results.parts import label_of_record
 from hostd.jobs.results.records import FIELDS_MAX, SPLIT_KEYS
 from hostd.jobs.results.rows import Rows
 from hostd.jobs.results.series import SeriesSet
@@ -57,7 +58,8 @@ class Table(msgspec.Struct):
         if metric and "value" in row:
             row[metric[: names.NAME_CHARS_MAX]] = row.pop("value")
         split = names.split_of(" ".join(lowered.get(key, "") for key in SPLIT_KEYS))
-        self.rows.add(into, row, split=split)
+        texts = {name: cell for name, cell in record.items() if name not in row}
+        self.rows.add(into, row, split=split, label=label_of_record(texts))
 
     def _numbers(self, record: dict[str, str]) -> dict[str, float]:
         row = {}

@@ -3,14 +3,16 @@
 import struct
 from types import SimpleNamespace
 
+import msgspec
 import pytest
 
 from hostd.control.results.choosing import Wanted
 from hostd.control.results.metrics import AttemptCurve, by_name, continued, drawn_curve
-from hostd.control.results.ranking import close_means, rank_runs
+from hostd.control.results.ranking import close_means, incomplete_mean, rank_runs
 from hostd.control.results.run import Run
 from hostd.jobs.results.places import Place
 from hostd.jobs.results.reading import Reading
+from hostd.jobs.results.stored import StoredCurve
 from hostd.model import LogLine
 from hostd.model.jobs import JobProgram, JobTerms
 from hostd.runtime.logs.logread import Cursor
@@ -237,6 +239,140 @@ def test_a_line_that_names_the_score_and_gives_no_point_is_quoted(line):
 )
 def test_a_line_that_repeats_the_score_gives_no_warning(line):
     assert ranked(["epoch 1 val_acc 0.7"], [line, "epoch 1 val_acc 0.81234"])[1] == ""
+
+
+MIXES = "mixes several folds, data sets or the like"
+
+
+@pytest.mark.parametrize("score", ["", "val_acc"])
+@pytest.mark.parametrize(
+    ("template", "parts"),
+    [
+        ("Fold {n}: val_acc {v}", "fold 1 and fold 2"),
+        ("Fold {n} Epoch 1 val_acc 0.5\nFold {n} Epoch 2 val_acc {v}", "fold 1 and fold 2"),
+        ("== Fold {n}/5 ==\nEpoch 1/3 val_acc 0.5\nEpoch 2/3 val_acc {v}", "fold 1 and fold 2"),
+        ("Training on fold_{n}\nloss 0.4\nval_acc {v}", "fold 1 and fold 2"),
+        ("-- Seed {n} --\nepoch 1 val_acc {v}", "seed 1 and seed 2"),
+        ("Run: 0{n}, Epoch: 01, val_acc: {v}", "run 1 and run 2"),
+        ('{{"fold": {n}, "epoch": 1, "val_acc": {v}}}', "fold 1 and fold 2"),
+        ("epoch 1 [{data}] val_acc {v}", "mnist and svhn"),
+        ("[{data}] val_acc {v}", "mnist and svhn"),
+        ("epoch 1 loss 0.5\n{data}: epoch 1 val_acc {v}", "mnist and svhn"),
+        ("step 100 val_acc {v} dataset={data}", "mnist and svhn"),
+        ("epoch 1 dataloader {n}: val_acc {v}", "dataloader 1 and dataloader 2"),
+        ('{{"epoch": 1, "dataset": "{data}", "val_acc": {v}}}', "mnist and svhn"),
+    ],
+)
+def test_a_score_that_mixes_folds_or_data_sets_is_doubted(template, parts, score):
+    def log(*figures):
+        for n, (data, v) in enumerate(zip(("mnist", "svhn"), figures, strict=True), 1):
+            yield from template.format(n=n, data=data, v=v).split("\n")
+
+    warnings = ranked(log(0.95, 0.6), log(0.9, 0.85), score=score)[1]
+    assert f"val_acc of a and b {MIXES} ({parts})" in warnings
+
+
+@pytest.mark.parametrize(
+    ("column", "cells", "parts"),
+    [("fold", "01", ("fold 0", "fold 1")), ("dataset", "xy", ("x", "y")), ("note", "xy", ())],
+)
+def test_a_table_names_its_folds_or_data_sets(tmp_path, column, cells, parts):
+    (tmp_path / "m.csv").write_text(f"epoch,{column},val_acc\n1,{cells[0]},0.9\n1,{cells[1]},0.6\n")
+    reading = Reading([Place(root=tmp_path, top="/", access="files", earlier=lambda path: None)])
+    read(reading)
+    assert {each.name: each.parts for each in reading.results.curves}["val_acc"] == parts
+
+
+def test_the_remedy_for_folds_ranks_by_their_mean():
+    logs = [
+        [f"Fold 1: val_acc {x}", f"Fold 2: val_acc {y}", f"Mean val_acc: {(x + y) / 2:.2f}"]
+        for x, y in ((0.96, 0.6), (0.9, 0.8))
+    ]
+    assert ranked(*logs)[1].endswith("choose it with --metric Mean_val_acc")
+    expected = ([("b", 0.85), ("a", 0.78)], "")
+    assert ranked(*logs, metric="Mean_val_acc") == ranked(*logs, score="Mean_val_acc") == expected
+
+
+@pytest.mark.parametrize("score", ["", "val_acc"])
+@pytest.mark.parametrize(
+    "log",
+    [
+        "n_folds 5\nfold 2\nepoch 1 val_acc 0.7\nsaved out/fold_2/a.pt\nepoch 2 val_acc 0.9",
+        "epoch 1 seed 11 val_acc 0.7\nepoch 2 seed 12 val_acc 0.9",
+        "epoch 1 val_acc 0.7\nepoch 1 loss 0.5\nepoch 1 val_acc 0.9",
+        "[warmup] epoch 1 val_acc 0.7\n[main] epoch 2 val_acc 0.9",
+        "epoch 1 val_acc 0.9\nepoch 2 val_acc 0.7\nRestored the best model: epoch 2 val_acc 0.9",
+        "[trainer] epoch 1 val_acc 0.9012\n[logger] epoch 1 val_acc 0.90",
+        "No improvement: val_acc 0.7\nNew record, saving: val_acc 0.9",
+        "[rank0] epoch 1 val_acc 0.9\n[rank1] epoch 1 val_acc 0.9",
+    ],
+)
+def test_an_ordinary_log_mixes_nothing(log, score):
+    order, warnings = ranked(log.split("\n"), score=score)
+    assert order
+    assert MIXES not in warnings
+
+
+def test_a_stated_score_that_fits_two_data_sets_is_doubted():
+    log = ["epoch 1 mnist/val_acc 0.99 svhn/val_acc 0.7"]
+    assert "fits both svhn/val_acc and mnist/val_acc" in ranked(log, score="val_acc")[1]
+    assert ranked(log, score="mnist/val_acc")[1] == ""
+
+
+def test_a_curve_that_was_stored_without_parts_opens():
+    (curve,) = results_of(["epoch 1 val_acc 0.9"]).curves
+    fields = {k: v for k, v in msgspec.structs.asdict(curve).items() if k != "parts"}
+    assert msgspec.msgpack.decode(msgspec.msgpack.encode(fields), type=StoredCurve) == curve
+
+
+@pytest.mark.parametrize("score", ["", "val_acc"])
+@pytest.mark.parametrize(
+    "line",
+    [
+        "Epoch 1: loss 0.05 (train) 0.9 (val), acc 0.99 (train) 0.7 (val)",
+        "Epoch 1: acc: 0.99 (train), 0.7 (validation) lr 0.1",
+        "Epoch 1: acc 0.99 [train] | acc 0.7 [val]",
+        "Epoch 1: acc=0.7 (val) / 0.99 (train)",
+        "Epoch 1: acc 0.99 on train and 0.7 on the validation set",
+        "Epoch 1: [train] acc 0.99 [val] acc 0.7",
+        "Epoch 1: acc 0.99 [val] acc 0.7 [test] acc 0.6",
+    ],
+)
+def test_a_mark_of_the_data_belongs_to_its_own_number(line, score):
+    assert ranked([line], score=score) == ([("a", 0.7)], "")
+
+
+@pytest.mark.parametrize("is_stated", [False, True])
+@pytest.mark.parametrize(
+    ("name", "gangs", "expected"),
+    [
+        ("val_acc", [(0.9, 0.5), (0.85, 0.86)], "rank 0 counts with 0.9, but rank 1 has 0.5, and"),
+        ("val_acc", [(0.9, 0.86), (0.89, 0.9)], "by the mean of all ranks b is better"),
+        ("val_acc", [(0.9, 0.9), (0.89, 0.99)], "the ranks of b disagree"),
+        ("val_acc", [(0.9, 0.5)], "the ranks of a disagree on val_acc"),
+        ("val_acc", [(0.9, 0.88), (0.85, 0.86)], ""),
+        ("train_loss", [(0.1, 0.15), (0.5, 0.4)], ""),
+    ],
+)
+def test_ranks_that_disagree_are_named(name, gangs, expected, is_stated):
+    runs = []
+    for label, figures in zip("ab", gangs, strict=False):
+        first, second = (
+            [AttemptCurve(1, results_of([f"epoch 1 {name} {value}"]).curves[0], rank)]
+            for rank, value in enumerate(figures)
+        )
+        program = JobProgram(score=name if is_stated else "")
+        row = SimpleNamespace(name=label, terms=JobTerms(), program=program)
+        runs.append(Run(row, 0, "succeeded", [], {name: first}, {name: {1: second}}))
+    found = "".join(e for e in rank_runs(runs, Wanted()).ranking.warnings if "ranks" in e)
+    assert expected in found
+    assert bool(found) == bool(expected)
+
+
+@pytest.mark.parametrize(("counts", "is_doubted"), [((1, 3), True), ((3, 1), False)])
+def test_a_best_mean_that_lacks_runs_is_doubted(counts, is_doubted):
+    groups = [SimpleNamespace(mean=0.9, count=count, runs=["x", "y", "z"]) for count in counts]
+    assert ("only 1 of its 3 runs" in "".join(incomplete_mean(groups))) == is_doubted
 
 
 def axes_of(curves):
