@@ -120,6 +120,8 @@ def update(
         typed: the options that were given, by ``Option.key``.
     """
     if rerun and not typed:
+        if details(client, ref)["state"] == "running":  # An ended job needs no readable files.
+            yield from wait_while_stopping(client, ref, warn)
         return (yield from API(client).steps(routes.rerun_job(ref), retry=True, wait_s=WAIT_S))
     if "gitignore" in typed and "code" not in typed:
         raise InvalidError("--gitignore chooses among the files of --code", hint="add --code")

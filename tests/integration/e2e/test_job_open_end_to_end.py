@@ -113,10 +113,10 @@ def test_a_look_changes_nothing_and_a_job_that_has_not_ended_is_refused(project)
     held.cancel()
 
 
-@pytest.mark.parametrize("words", [("open",), ("rerun", "--command", "cat last")])
+@pytest.mark.parametrize("words", [("open",), ("rerun",), ("rerun", "--command", "cat last")])
 def test_open_and_rerun_wait_for_a_cancelled_job_that_still_saves(project, words):
     on_term = "until [ -e /tmp/go ]; do sleep 0.1; done; echo saved >last; exit"
-    script = f"trap '{on_term}' TERM; echo ready; sleep 600 & wait"
+    script = f"cat last 2>&- && exit; trap '{on_term}' TERM; echo ready; sleep 600 & wait"
     job = project.submit("--cpu", "0.1", "--grace", "10m", "sh", "-c", script)
     wait_for("it runs", lambda: any(each.text == "ready" for each in job.logs.tail()))
     job.cancel()
