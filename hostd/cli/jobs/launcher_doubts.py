@@ -31,6 +31,8 @@ _NEEDED = {
         " --main-port $MASTER_PORT --devices {each}"
     ),
 }
+_PORT_OPTIONS = ("master_port", "main_process_port", "main_port", "rdzv_endpoint")
+_RANDOM = r"(?:\bRANDOM\b|\bshuf\b|\$\$|\.bind\(|\brandint\()"
 
 
 def launcher_doubts(
@@ -44,12 +46,15 @@ def launcher_doubts(
     is_python = script is not None and script.path.endswith(".py")
     in_script = list(calls_in_shell(script.text)) if script and not (is_python or calls) else []
     has_count = "PET_NPROC_PER_NODE" in " ".join([*env, *command, script.text if script else ""])
+    shell_text = script.text if script and in_script else "\n".join(command)
     for call in (*calls, *in_script):
         if nodes > 1 and (option := keeps_ranks_apart(call, nodes)):
             yield (
                 f"with {option}, {call.launcher} does not join the {nodes} ranks into one training;"
                 " leave that option out"
             )
+        elif nodes > 1 and (doubt := _no_meeting(call, shell_text, nodes)):
+            yield doubt
         elif nodes > 1 and script and call in in_script and _is_beyond_reach(call, script.text):
             options = _NEEDED[call.launcher].format(processes=nodes * (gpus or 1), each=gpus or 1)
             yield (
@@ -60,6 +65,29 @@ def launcher_doubts(
             yield from _idle_gpus(call, nodes, gpus)
     if nodes > 1 and script and is_python:
         yield from _lightning(command, script, nodes)
+
+
+def _no_meeting(call: Call, shell_text: str, nodes: int) -> str:
+    """Return the warning for a launcher that looks for the others in another place in each rank."""
+    endpoint = call.options.get("rdzv_endpoint", "")
+    if re.fullmatch(r"(?:localhost|127\.0\.0\.1)(?::.*)?", endpoint):
+        return (
+            f"with --rdzv_endpoint {endpoint}, each of the {nodes} ranks meets only itself; leave"
+            " out the options --rdzv_* and --nnodes"
+        )
+    for option in _PORT_OPTIONS:
+        value = call.options.get(option, "")
+        # A default, as in PORT=${MASTER_PORT:-$RANDOM}, does not apply: hostd sets that variable.
+        is_set_at_random = any(
+            re.search(rf"(?m)^[^#\n]*\b{name}=(?!\"?\$\{{MASTER_PORT).*{_RANDOM}", shell_text)
+            for name in re.findall(r"\$\{?(\w+)", value)
+        )
+        if is_set_at_random or (re.search(_RANDOM, value) and "MASTER_PORT" not in value):
+            return (
+                f"each of the {nodes} ranks picks its own random --{option}, so {call.launcher}"
+                " would wait for the others in vain; use the $MASTER_PORT that hostd sets"
+            )
+    return ""
 
 
 def _is_beyond_reach(call: Call, text: str) -> bool:
