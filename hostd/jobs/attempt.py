@@ -288,7 +288,7 @@ class JobAttempt(Attempt, Workload):
             await self._release(end)
         await self._report_import_time(kept, end)
         await self.allocation.wait_evicted()
-        await results.read_rest(has_succeeded=end.outcome == "succeeded")
+        await self._read_rest(results, has_succeeded=end.outcome == "succeeded")
         unkept = await finish_in_thread(partial(describe_unkept, root.upper, paths))
         if inputs:  # Their layers end with the detachment.
             await finish_in_thread(layer.inputs.finish)
@@ -298,6 +298,11 @@ class JobAttempt(Attempt, Workload):
             self.say(problem)
         await self.allocation.wait_evicted()
         return self._with_losses(kept, end, unkept, uncommitted)
+
+    async def _read_rest(self, results: Collector, *, has_succeeded: bool) -> None:
+        await results.read_rest(has_succeeded=has_succeeded)
+        if self._rank is not None and has_succeeded:
+            await self._rank.check_success()
 
     def _mark_saved_directories(self, paths: SavedPaths) -> None:
         """Tell the guard of the disk which files are results."""
@@ -645,7 +650,8 @@ class JobAttempt(Attempt, Workload):
         await record_layer(allocation.root, self._origin(kept, allocation.root))
         self._keep()
         await self._overlay_warnings.watch(is_before_start=True)
-        self._as_rank(paths)
+        if rank := self._as_rank(paths):
+            rank.note_start(container.pid)
         await container.start()
         kept.began_at_us = parts.clock.wall_us()
         self._keep()
@@ -681,6 +687,8 @@ class JobAttempt(Attempt, Workload):
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(self._act(container, kept)):
                     await self._wake.wait()
+        if self._rank is not None:
+            self._rank.note_end()
         # A pipe that was opened after its end does not signal that, so it is read once more.
         container.when_output_drained(container.drain_output)
         exited = await container.wait()

@@ -123,6 +123,11 @@ def _name_exit(
     if status - 128 in set(signal.Signals):
         number = signal.Signals(status - 128)
         text += f": killed by {number.name} ({signal.strsignal(number)})"
+        if number.name == warning:
+            text += (
+                ", because the command has no handler for its --signal; a shell script outlives"
+                f" that signal if it begins with `trap : {warning.removeprefix('SIG')}`"
+            )
         return End("failed", f"{text}, after {error}" if error else text)
     if status and error:
         text += f": {error}"

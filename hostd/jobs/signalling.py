@@ -4,14 +4,19 @@ torchrun hands SIGTERM and SIGINT on, and then waits for as long as a variable a
 signal kills it. accelerate is torchrun when it has several workers. With a single one, it does not
 wait for that variable, and neither does DeepSpeed's launcher. Such a launcher gets no signal while
 it has workers, and ends by itself when they have ended.
+
+A program such as tee is spared too, if it reads the output of one that outlives the signal. Its
+death would break the pipe, and the other's next line of output would then end the saving.
 """
 
 from __future__ import annotations
 
+import contextlib
 import os
 import signal
 import time
 from collections import Counter
+from collections.abc import Collection, Sequence
 from pathlib import Path
 from typing import Final
 
@@ -41,8 +46,9 @@ class Signalling:
         children = Counter(each.parent for each in programs)
         self._spared = {e.pid for e in programs if _is_in_way(e, children[e.pid], number)}
         self._had_workers_at_s = time.monotonic()
+        spared = self._spared | _readers_of_survivors(programs, self._spared, number)
         for each in programs:
-            if each.pid not in self._spared:
+            if each.pid not in spared:
                 each.send(number)
 
     def end_idle_launchers(self, container: Container) -> None:
@@ -57,6 +63,29 @@ class Signalling:
                 if each.pid in self._spared:
                     each.send(signal.SIGTERM)
             self._spared = set()
+
+
+def _readers_of_survivors(
+    programs: Sequence[Program], launchers: Collection[int], number: int
+) -> set[int]:
+    """Return the later stages of pipelines that would die while an earlier one still writes."""
+    waiting = {each.pid: _pipes(each.pid, 0) for each in programs if each.dies_of(number)}
+    writers = {each.pid for each in programs if each.catches(number)} | set(launchers)
+    readers: set[int] = set()
+    while writers:
+        outputs = {pipe for pid in writers for pipe in _pipes(pid, 1, 2)}
+        writers = {pid for pid, inputs in waiting.items() if inputs & outputs} - readers
+        readers |= writers
+    return readers
+
+
+def _pipes(pid: int, *descriptors: int) -> set[str]:
+    """Return the names of the pipes that a process has open as these descriptors."""
+    names = set()
+    for each in descriptors:
+        with contextlib.suppress(OSError):  # It has closed the descriptor, or has ended.
+            names.add(str(Path(f"/proc/{pid}/fd/{each}").readlink()))
+    return {each for each in names if each.startswith("pipe:")}
 
 
 def _is_in_way(program: Program, children: int, number: int) -> bool:

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import contextlib
 from pathlib import Path
-from typing import Final
+from typing import BinaryIO, Final
 
 from hostd.clock import scaled
 from hostd.runtime.network.gang_network import INTERFACE
@@ -13,22 +14,44 @@ ALONE_S: Final = scaled(30.0)
 STEPS_MIN: Final = 2
 JOINED_STEPS: Final = 3
 """A rank that has had traffic between so many pairs of steps has joined the others for good."""
+STRAY_PACKETS_MAX: Final = 8
+"""The kernel sends a few packets by itself. A connection that carries any data takes more."""
 WARNING: Final = (
     "the ranks count steps but exchange no data, so each of them trains alone; to train one model,"
     " start the program with a launcher such as torchrun, and let it use torch.distributed"
 )
 
 
-def packets_of(pid: int) -> int | None:
-    """Return how many packets a process's rank has sent and received in the gang's network."""
-    try:
-        lines = Path(f"/proc/{pid}/net/dev").read_text().splitlines()
-    except OSError:
+class Traffic:
+    """Counts the packets of a rank in the gang's network, also after its processes have ended.
+
+    The open file keeps the rank's network namespace alive, so close it at the rank's end.
+    """
+
+    def __init__(self, pid: int) -> None:
+        self._file: BinaryIO | None = None
+        with contextlib.suppress(OSError):  # The process has ended.
+            self._file = Path(f"/proc/{pid}/net/dev").open("rb", buffering=0)  # noqa: SIM115
+
+    def packets(self) -> int | None:
+        """Return how many packets the rank has sent and received, if that is known."""
+        if self._file is None:
+            return None
+        try:
+            self._file.seek(0)
+            lines = self._file.read().decode(errors="replace").splitlines()
+        except OSError:
+            return None
+        for name, _, counters in (each.partition(":") for each in lines):
+            if name.strip() == INTERFACE:
+                return int(counters.split()[1]) + int(counters.split()[9])
         return None
-    for name, _, counters in (each.partition(":") for each in lines):
-        if name.strip() == INTERFACE:
-            return int(counters.split()[1]) + int(counters.split()[9])
-    return None
+
+    def close(self) -> None:
+        """Stop counting. This may be repeated."""
+        if self._file is not None:
+            self._file.close()
+            self._file = None
 
 
 class Exchange:
@@ -51,6 +74,11 @@ class Exchange:
             self._joined_steps += self._packets is not None
             self._quiet_steps, self._quiet_since_s = 0, now_s
         self._progress, self._packets, self._stepped_at_s = progress, packets, now_s
+
+    @property
+    def has_stepped(self) -> bool:
+        """Whether any progress was noted."""
+        return self._packets is not None
 
     def is_alone(self, *, has_ended: bool) -> bool:
         """Return whether its latest steps came without any traffic."""

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 from hostd.errors import ConflictError, Error
 from hostd.ids import ContainerId, now_us
 from hostd.jobs.attempt_saves import AttemptSaves
-from hostd.jobs.gangs.exchange import WARNING, Exchange, packets_of
+from hostd.jobs.gangs.exchange import STRAY_PACKETS_MAX, WARNING, Exchange, Traffic
 from hostd.jobs.gangs.left_behind import LeftBehind
 from hostd.jobs.gangs.moments import GangSaves, RankSaves
 from hostd.jobs.gangs.requests import Answer, Request
@@ -52,6 +52,9 @@ class Rank:
         self._gang_saves = GangSaves(jobs.store, jobs.ranks, row, row.gang, say)
         self._saves: RankSaves | None = None
         self._exchange = Exchange()
+        self._traffic: Traffic | None = None
+        self._packets_at_start: int | None = None
+        self._was_silent = False
         self._is_alone = self._has_warned_of_files = False
         self._left_behind = LeftBehind(
             jobs.saving,
@@ -70,6 +73,36 @@ class Rank:
                 log.warning("a gang is not warned of renamed directories", why=str(error))
         jobs.ranks.ranks[row.container_id] = self._answer
         allocation.stack.callback(jobs.ranks.ranks.pop, row.container_id, None)
+
+    def note_start(self, pid: int) -> None:
+        """Count the rank's traffic from here on. Its command has yet to start."""
+        self._packets_at_start = self._count_traffic(pid).packets()
+
+    def _count_traffic(self, pid: int) -> Traffic:
+        if self._traffic is None:
+            self._traffic = Traffic(pid)
+            self._allocation.stack.callback(self._traffic.close)
+        return self._traffic
+
+    def note_end(self) -> None:
+        """Count the traffic for the last time. The rank's processes have ended."""
+        if self._traffic is not None:
+            first, last = self._packets_at_start, self._traffic.packets()
+            self._traffic.close()
+            if first is not None and last is not None:
+                self._was_silent = last - first <= STRAY_PACKETS_MAX
+
+    async def check_success(self) -> None:
+        """Warn if the rank has steps or metrics, but never had traffic. All its results are read.
+
+        This finds the runs that were too short for ``run_until``, or have reported only at the end.
+        """
+        has_reported = self._exchange.has_stepped or self._points()
+        if self._was_silent and has_reported and self._jobs.store.all_hosts_know(SCHEMA):
+            try:
+                await self._set_alone(is_alone=True)
+            except (Error, OSError) as error:
+                log.warning("a rank is not checked", id=self._row.container_id, why=str(error))
 
     async def run_until(self, has_ended: asyncio.Event, saves: AttemptSaves) -> None:
         """Save and check from time to time, and check once more when the rank has ended."""
@@ -104,12 +137,21 @@ class Rank:
 
     async def _check_exchange(self, *, has_ended: bool) -> None:
         container = self._allocation.container
-        progress = self._jobs.results.progress.get(self._row.container_id)
-        if progress is not None and container is not None and container.is_running:
-            packets = await asyncio.to_thread(packets_of, container.pid)
+        progress, points = self._jobs.results.progress.get(self._row.container_id), self._points()
+        if (progress or points) and container is not None and container.is_running:
+            packets = self._count_traffic(container.pid).packets()
             if packets is not None:
-                self._exchange.note((progress.text, progress.fraction), packets, time.monotonic())
-        is_alone = self._exchange.is_alone(has_ended=has_ended)
+                # A file's fraction follows its points one reading later, and is no further step.
+                text, fraction = (progress.text, progress.fraction) if progress else ("", None)
+                self._exchange.note((text, points or fraction), packets, time.monotonic())
+        await self._set_alone(is_alone=self._exchange.is_alone(has_ended=has_ended))
+
+    def _points(self) -> int:
+        """Return how many values of metrics were read from the rank's log and files."""
+        reading = self._jobs.results.running.get(self._row.container_id)
+        return sum(each.count for each in reading.results.curves) if reading else 0
+
+    async def _set_alone(self, *, is_alone: bool) -> None:
         if is_alone != self._is_alone:
             count = await self._report(self._row.container_id, "alone", is_withdrawn=not is_alone)
             self._is_alone = is_alone

@@ -47,6 +47,10 @@ class Program:
         """Return whether a signal has no effect on it."""
         return bool(self.ignored >> (number - 1) & 1)
 
+    def catches(self, number: int) -> bool:
+        """Return whether it has a handler for a signal."""
+        return bool(self.caught >> (number - 1) & 1)
+
     def dies_of(self, number: int) -> bool:
         """Return whether a signal ends it at once."""
         return not (self.ignored | self.caught) >> (number - 1) & 1

@@ -126,6 +126,34 @@ def test_only_ranks_that_step_without_traffic_are_warned(gang):
     assert alone.cancel()["warnings"] == [warning]
 
 
+IN_A_FILE = "print(f'step {step} loss 0.5', file=open('train.log', 'a'), flush=True)"
+
+
+@pytest.mark.long
+def test_running_ranks_whose_steps_are_only_in_a_file_are_warned(gang):
+    job = gang(f"for step in range(1, 900): {IN_A_FILE}; time.sleep(0.5)")
+    [warning] = wait_for("the warning", lambda: job.shown()["warnings"])
+    assert "each of them trains alone" in warning
+    job.cancel()
+
+
+@pytest.mark.parametrize(
+    ("code", "is_warned"),
+    [
+        ("for step in range(9): print({'loss': 0.5, 'epoch': step})", True),
+        (f"for step in range(9): {IN_A_FILE}", True),
+        ("print('all shards are converted')", False),
+        (f"{BARRIER}for step in range(9): {IN_A_FILE}; barrier()", False),
+    ],
+    ids=["in the log", "in a file", "no metrics", "together"],
+)
+def test_a_short_run_with_metrics_and_no_traffic_is_warned(daemon, tmp_path, code, is_warned):
+    (tmp_path / "train.py").write_text(code)
+    ended = Job(daemon, tmp_path, "--nodes=2", "train.py").ended()
+    assert ended["state"] == "succeeded"
+    assert ["trains alone" in each for each in ended["warnings"]] == [True] * is_warned
+
+
 def test_the_launchers_files_are_not_among_a_gangs_results(daemon, tmp_path):
     job = Job(daemon, tmp_path, "--nodes=2", "--no-files", "cat $HOSTD_HOSTFILE >hosts")
     assert job.ended()["state"] == "succeeded"
@@ -167,6 +195,36 @@ def test_a_warning_signal_reaches_the_workers_and_spares_their_launcher(daemon, 
     assert daemon.hostctl("job", "update", job.id, "--time=601s").returncode == 0
     assert job.ended()["state"] == "succeeded"
     assert "ready 300\nworker got SIGUSR1\nworker has saved" in job.log()
+
+
+@pytest.fixture
+def piped(daemon, tmp_path):
+    def submit(first_line, *options):
+        (tmp_path / "worker.py").write_text(WORKER)
+        pipeline = "python3 worker.py exit 2>&1 | cat | tee train.log"
+        (tmp_path / "run.sh").write_text(f"#!/bin/sh\n{first_line}\n{pipeline}\necho finished\n")
+        job = Job(daemon, tmp_path, *options, "run.sh")
+        wait_for("the worker", lambda: "ready" in job.log())
+        return job
+
+    return submit
+
+
+@pytest.mark.parametrize(("first_line", "state"), [("", "failed"), ("trap : USR1", "succeeded")])
+def test_a_warning_signal_spares_the_readers_of_a_pipe(daemon, piped, first_line, state):
+    job = piped(first_line, "--time=1h", "--signal=USR1@600")
+    assert daemon.hostctl("job", "update", job.id, "--time=601s").returncode == 0
+    ended = job.ended()
+    assert "worker got SIGUSR1\nworker has saved" in job.log()
+    assert ended["state"] == state
+    assert ("trap : USR1" in ended["reason"]) == (state == "failed")
+
+
+def test_a_cancel_spares_the_readers_of_a_pipe_but_not_the_script(piped):
+    job = piped("", "--grace=1h")
+    assert job.cancel()["state"] == "cancelled"
+    assert "worker got SIGTERM\nworker has saved" in job.log()
+    assert "finished" not in job.log()
 
 
 @pytest.mark.parametrize("launcher", ["deepspeed", "accelerate-launch"])
