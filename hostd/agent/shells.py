@@ -21,6 +21,7 @@ from hostd.agent.entry.session import NOTICE, STARTED
 from hostd.agent.saved_state import SavedContainer
 from hostd.errors import ConflictError, TimeoutError
 from hostd.fs import RootFS
+from hostd.gpu_run_protocol import CLIENT_GONE
 from hostd.ids import ImageId
 from hostd.model import ImageConfig, ProcessRequest, ShellRequest
 from hostd.model.allocations import HeldAllocation
@@ -144,7 +145,7 @@ class Shell(InteractiveAttempt, Workload):
         if self._is_resumable and (self.started.is_set() or self._saved is not None):
             self._expect_client(IRREPLACEABLE_WAIT_S)
         else:
-            self.end(TERMINATED, "its client has gone", "cancelled")
+            self.end(TERMINATED, CLIENT_GONE, "cancelled")
 
     async def _open_container(self) -> Container:
         if isinstance(self._source, SavedShell):

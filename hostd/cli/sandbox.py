@@ -366,6 +366,13 @@ def _stop_matching(settings: Settings, filters: dict[str, Any]) -> None:
         click.echo(f"note: {plain(text)}; --user NAME chooses those", err=True)
     elif not found:
         click.echo("no running sandbox matches", err=True)
+    queue = settings.request("GET", "/api/v1/waiting")["items"]
+    if waiting := [e["id"] for e in queue if e["kind"] == "sandbox" and _is_of(e, owner)]:
+        click.echo(
+            f"note: {len(waiting)} more sandboxes wait in the queue, and will start; end the"
+            f" program that creates them, or stop each, as in hostctl stop {waiting[0]}",
+            err=True,
+        )
 
 
 def _is_of(record: dict[str, Any], owner: str) -> bool:

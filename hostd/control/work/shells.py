@@ -24,7 +24,7 @@ from hostd.control.apps.registration import Registration
 from hostd.control.work.placer import GPU_RUN_WAIT_S, Placer
 from hostd.errors import ConflictError, Error, InvalidError, PermissionDeniedError
 from hostd.fs import ImageStore
-from hostd.gpu_run_protocol import GPU_RUN_TICKET
+from hostd.gpu_run_protocol import CLIENT_GONE, GPU_RUN_TICKET
 from hostd.ids import HostId, ImageId
 from hostd.log import get_logger
 from hostd.model import ImageConfig, ShellRequest
@@ -36,8 +36,6 @@ from hostd.store.files.workspaces import WorkspaceRow
 from hostd.store.work.attempt_orders import SCHEMA
 
 log = get_logger(__name__)
-
-CLIENT_GONE = "its client has gone"
 
 
 class Placement(msgspec.Struct, frozen=True):

@@ -1,7 +1,9 @@
 """Each shell line runs in a workspace twice: with ``hostctl gpu run`` as ``$RUN``, and with ``env``."""
 
 import shlex
+from pathlib import Path
 
+import psutil
 import pytest
 
 from tests.cluster.lab import wait_for
@@ -181,6 +183,37 @@ def test_a_command_that_waits_for_another_of_its_pipeline_gets_a_hint(dev):
     line = """$RUN --gpus 2 sh -c 'echo up > ready; until grep -qs hint: said; do sleep 0.1; done' |
         { until test -s ready; do sleep 0.05; done; $RUN cat 2> said; }; cat said"""
     assert "needs a GPU of its own" in bash(dev, line)[1]
+
+
+def test_a_command_that_starts_while_the_daemon_is_down_waits_for_it(lab, dev):
+    go = "until test -e /dev/shm/go; do sleep 0.1; done"
+    dev.sh(f"setsid sh -c '{go}; {BORROW} touch ran; touch over' > said 2>&1 < /dev/null &")
+    [shell] = (e for e in psutil.process_iter(["cmdline"]) if go in str(e.info["cmdline"]))
+    root, directory = Path(f"/proc/{shell.pid}/root"), Path(f"/proc/{shell.pid}/cwd")
+    lab.host.kill9()
+    try:
+        (root / "dev/shm/go").touch()
+        wait_for("it says so", lambda: "does not answer" in (directory / "said").read_text())
+    finally:
+        lab.host.start()
+    wait_for("its end", lambda: not dev.run("test -e over").returncode)
+    assert not dev.run("test -e ran").returncode
+
+
+@pytest.mark.long
+def test_a_command_that_is_suspended_when_its_turn_comes_runs_when_it_goes_on(lab, dev):
+    hold = (
+        "for p in $(grep -la 'touch.[l]ater' /proc/*/cmdline | cut -d/ -f3); do kill -{} $p; done"
+    )
+    with created(lab, lab.bob, "holder", "--gpus", "2") as holder:
+        dev.sh(f"setsid {BORROW} touch later > waits 2>&1 < /dev/null &")
+        wait_for("it waits", lambda: "in the queue" in dev.sh("cat waits"))
+        dev.sh(hold.format("STOP"))
+        holder.ask("stop")
+    wait_for("its turn", lambda: not dev.info()["gpu_waits"] and holders(lab))
+    wait_for("the GPU is back", lambda: not holders(lab), deadline_s=180)
+    dev.sh(hold.format("CONT"))
+    wait_for("it has run", lambda: not dev.run("test -e later").returncode)
 
 
 def test_tmux_gets_a_server_of_its_own(dev):

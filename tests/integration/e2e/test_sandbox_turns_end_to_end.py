@@ -73,6 +73,15 @@ def test_a_sandbox_says_why_it_waits_and_its_time_counts_from_its_start(lab, cap
     assert ended_us - freed_us >= 1_000_000
 
 
+def test_stopping_ones_sandboxes_names_those_that_still_wait(lab):
+    create(lab.bo, cpu=CORES)
+    lab.pool.submit(create, lab.ada, cpu=1)
+    [entry] = wait_for("it waits", lambda: waiting(lab.daemon))
+    assert f"hostctl stop {entry['id']}" in lab.ada.run("sandbox", "stop", "--mine").stderr
+    lab.ada.run("stop", entry["id"])
+    assert waiting(lab.daemon) == []
+
+
 def test_a_wait_goes_on_through_two_crashes_of_the_daemon_and_makes_one_sandbox(lab):
     first = create(lab.bo, cpu=CORES)
     second = lab.pool.submit(create, lab.ada, cpu=1)

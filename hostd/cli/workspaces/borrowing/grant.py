@@ -23,7 +23,7 @@ BREAKS = (ConnectionError, DaemonStoppedError, BrokenPipeError, ConnectionResetE
 OTHER_BORROWER = b'"gpu run in '
 """The reason for a wait has these words if another ``gpu run`` has the GPUs."""
 PIPELINE_HINT = (
-    b"hint: each gpu run of a pipeline needs a GPU of its own at the same time;"
+    b"hint: if that gpu run is in the same pipeline, each needs a GPU of its own;"
     b" hostctl gpu run sh -c 'FIRST | SECOND' needs only one\n"
 )
 
@@ -55,12 +55,11 @@ class Grant:
         Raises:
             Error: hostd has refused the request, or has stayed away for too long.
         """
-        broke_at_s, is_first = None, True
+        broke_at_s = None
         while True:
             try:
                 env = {**self._request["env"], GPU_RUN_TICKET: self._ticket}
                 self._open("resumable=1", {**self._request, "args": new_command(), "env": env})
-                is_first = False
                 while "shell" not in (told := self._next()):
                     if "exit_code" in told:
                         raise ConflictError("the command's container ended before it began")
@@ -69,8 +68,10 @@ class Grant:
                     else:
                         broke_at_s = None
             except BREAKS:
+                if broke_at_s is None and not self._ticket:
+                    self.say(b"hostd does not answer, so the command waits for up to 5 minutes\n")
                 broke_at_s = broke_at_s or time.monotonic()
-                if is_first or time.monotonic() > broke_at_s + RESUME_S:
+                if time.monotonic() > broke_at_s + RESUME_S:
                     raise
                 time.sleep(PAUSE_S)
             else:
