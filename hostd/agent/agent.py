@@ -164,8 +164,10 @@ class Agent:
             attempt.interrupt(STOPPED, within_s=min(grace_s, self._longest_grace_s()))
         with contextlib.suppress(builtins.TimeoutError):
             async with asyncio.timeout(DRAIN_TIMEOUT_S):
-                while self._attempts:
-                    await next(iter(self._attempts.values())).gone.wait()
+                # An attempt may stay listed for a moment after it has gone. A wait for that one
+                # would return without yielding, and this loop would never let it be removed.
+                while left := [e for e in self._attempts.values() if not e.gone.is_set()]:
+                    await left[0].gone.wait()
         if is_guest(self._host_id):  # Its disk goes with it, so no later daemon can save them.
             await self._parts.pending.wait(lambda _: True, SAVE_S)
 

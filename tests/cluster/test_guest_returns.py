@@ -49,3 +49,15 @@ def test_the_files_of_a_job_that_finished_on_a_lost_guest_arrive_at_its_return(t
         late = wait_for("the late files", lambda: fetched("first", "--attempt", "1"))
         assert late == {"model": "finished\n"}
         assert fetched("last") == {"other": "again\n"}
+
+
+def test_a_guest_that_is_stopped_saves_its_job_and_ends(tmp_path):
+    with lab_with_guests("real") as lab:
+        script = "trap 'echo saved >model; exit' TERM; echo waits; sleep 999 & wait"
+        words = "-o", "id", "--no-files", "--label", "place=real", "--", "sh", "-c", script
+        job = lab.hostctl("submit", *words).strip()
+        wait_for("its line", lambda: "waits" in lab.hostctl("logs", job))
+        assert lab.daemon.stop() == 0
+        wait_for("its end", lambda: lab.ask("GET", f"/jobs/{job}")["attempts"][0]["ended_at_us"])
+        lab.hostctl("job", "get", job, "--to", str(tmp_path))
+        assert [each.read_text() for each in tmp_path.rglob("model")] == ["saved\n"]
