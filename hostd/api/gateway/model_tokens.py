@@ -9,6 +9,7 @@ import msgspec
 
 LINE_BYTES_MAX: Final = 16 << 20
 """A longer line of a stream is passed on unread."""
+CHOICES_MAX: Final = 10_000
 _Count = Annotated[int, msgspec.Meta(ge=0, le=1 << 32)]
 
 
@@ -33,9 +34,13 @@ class _Response(msgspec.Struct):
     usage: _Usage | None = None
 
 
+class _Choice(msgspec.Struct):
+    index: object = 0
+
+
 class _Answer(msgspec.Struct):
     usage: _Usage | None = None
-    choices: list[msgspec.Raw] | None = None
+    choices: list[_Choice] | None = None
     response: _Response | None = None
     message: _Response | str | None = None
     """The first event of a stream of the Messages API counts the input here."""
@@ -54,6 +59,10 @@ class TokenCount:
         self._events = 0
         self._hides_usage = hides_usage
         self._rest = b""
+        self._of_choices: dict[str, tuple[int, int]] = {}
+        """The last counts that came with each choice."""
+        self._totals: tuple[int, int] | None = None
+        """The sum of the events that have only counts."""
 
     @property
     def output_tokens(self) -> int:
@@ -77,10 +86,26 @@ class TokenCount:
             if isinstance(answer.message, _Response) and answer.message.usage:
                 self.input_tokens = answer.message.usage.all_input_tokens
             if usage := answer.usage or (answer.response and answer.response.usage):
-                self.input_tokens = usage.all_input_tokens or self.input_tokens
-                self._output_tokens = usage.completion_tokens or usage.output_tokens or 0
+                inputs, self._output_tokens = self._summed(usage, answer.choices)
+                self.input_tokens = inputs or self.input_tokens
                 return answer.choices == []
         return False
+
+    def _summed(self, usage: _Usage, choices: list[_Choice] | None) -> tuple[int, int]:
+        """Return the counts of all choices. llama.cpp reports each by itself, and vLLM a total."""
+        inputs, outputs = (
+            usage.all_input_tokens,
+            usage.completion_tokens or usage.output_tokens or 0,
+        )
+        if choices is None:
+            return inputs, outputs
+        if not choices:
+            before = self._totals or (0, 0)
+            self._totals = before[0] + inputs, before[1] + outputs
+        elif len(self._of_choices) < CHOICES_MAX:
+            self._of_choices[f"{choices[0].index!s:.20}"] = inputs, outputs
+        parts = self._of_choices.values()
+        return self._totals or (sum(each[0] for each in parts), sum(each[1] for each in parts))
 
     def pass_stream(self, piece: bytes) -> bytes:
         """Return what goes to the client now of a stream of server-sent events.

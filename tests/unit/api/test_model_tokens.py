@@ -1,5 +1,7 @@
 """Tokens are counted from a stream however it is cut into pieces."""
 
+import json
+
 import pytest
 
 from hostd.api.gateway.model_tokens import TokenCount
@@ -47,3 +49,20 @@ def test_a_stream_of_the_messages_api_counts_its_input_in_the_first_event():
     )
     assert count.pass_stream(stream) == stream
     assert (count.input_tokens, count.output_tokens) == (95, 7)
+
+
+@pytest.mark.parametrize(
+    "events",
+    [
+        pytest.param([(0, 4, 5), (1, 4, 5), (2, 4, 5)], id="with the end of each choice"),
+        pytest.param([(None, 4, 5)] * 3, id="after each choice"),
+        pytest.param([(0, 4, 1), (1, 4, 1), (0, 4, 2), (None, 12, 15)], id="running, then in all"),
+    ],
+)
+def test_a_stream_with_several_choices_counts_them_all(events):
+    count = TokenCount(hides_usage=False)
+    for index, inputs, outputs in events:
+        usage = {"prompt_tokens": inputs, "completion_tokens": outputs}
+        event = {"choices": [] if index is None else [{"index": index}], "usage": usage}
+        count.pass_stream(f"data: {json.dumps(event)}\n\n".encode())
+    assert count.counts() == (12, 15)
