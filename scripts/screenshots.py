@@ -31,6 +31,8 @@ ROOT = Path(__file__).resolve().parent.parent
 BYTES_MAX = 60_000
 IN_DARK = 6
 README_WIDTH = 1360
+LARGER = {"job": {"height": 960}, "curves": {"height": 960}, "queue": {"width": README_WIDTH}}
+"""These pages need more room to show their subject."""
 WORK_S = 20
 """The charts of the overview show the last minutes: something must have happened in them."""
 
@@ -238,6 +240,7 @@ def take(browser: Browser, host: DaemonProcess, folder: Path, width: int) -> Non
             if scheme == "dark" and number >= IN_DARK:
                 break
             page = (member if name in ("overview", "welcome") else tab).open(address)
+            page.set_viewport_size(size | LARGER.get(name, {}))
             page.wait_for_timeout(1_500)  # Charts are drawn after their data came.
             path = folder / f"{name}-{scheme}.png"
             picture = picture_for_readme(page) if name == "sweep" else page.screenshot()
