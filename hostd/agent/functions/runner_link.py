@@ -168,6 +168,8 @@ class RunnerLink(asyncio.BufferedProtocol):
         self._decoder = FrameDecoder()
         self._transport: asyncio.Transport | None = None
         self._is_closed = False
+        self._has_ended = False
+        """An input that still arrives stays unanswered, and so is lost with the container."""
         self._expects = wire.HELLO if held is None else wire.BACK
         self.inputs: dict[int, HeldInput] = {each.token: each for each in held or ()}
         """Those without a last answer."""
@@ -263,6 +265,7 @@ class RunnerLink(asyncio.BufferedProtocol):
             if self._lasts and self._waiting is None:
                 self._write(wire.LEAVE, 0, ())
             self._transport.write_eof()
+            self._has_ended = True
 
     def abort(self) -> None:
         """Drop the connection; ``link_closed`` follows."""
@@ -283,7 +286,7 @@ class RunnerLink(asyncio.BufferedProtocol):
 
     def _transport_write(self, frame: list[bytes]) -> None:
         # Not bounded by a pause: INPUTS_MAX is the bound.
-        if self._transport is not None and not self._is_closed:
+        if self._transport is not None and not (self._is_closed or self._has_ended):
             for part in frame:
                 self._transport.write(part)
 

@@ -234,6 +234,15 @@ async def test_end_of_the_stream_is_no_violation(peer: Peer) -> None:
     assert peer.told.story[-1] == ("closed", None)
 
 
+async def test_input_that_crosses_the_end_of_a_container_is_not_sent(peer):
+    await peer.ready()
+    peer.link.end()
+    peer.link.send_input(RunnerInput(7, b"too late"))
+    async with asyncio.timeout(WAIT_S):
+        assert b"too late" not in await peer.reader.read()
+    assert peer.link.has_input(7)
+
+
 async def test_nothing_is_told_after_a_violation(peer: Peer) -> None:
     await peer.ready()
     peer.link.send_input(RunnerInput(1, b""))
