@@ -41,6 +41,7 @@ from hostd.control.hosts.hosts import Hosts
 from hostd.control.hosts.membership import Membership
 from hostd.control.hosts.upgrades import ClusterUpgrades
 from hostd.control.images.build_history import BuildHistory
+from hostd.control.images.build_targets import BuildTargets
 from hostd.control.images.image_expiry import ImageExpiry
 from hostd.control.images.images import ImageCatalog
 from hostd.control.jobs.build_logs import BuildLogs
@@ -311,6 +312,7 @@ class Control:
         self.job_files = JobFiles(store, content.images, content.fs, self.live_requests)
         self.home_copies = HomeCopies(state.host_id, state.cluster, work.homes)
         self.cuda_reader = CUDAReader(scheduling.allocator, content.images, content.fs)
+        self.build_targets = BuildTargets(scheduling.allocator, scheduling.monitor, work.placer)
         self.jobs = Jobs(
             config,
             store,
@@ -327,6 +329,7 @@ class Control:
             SharedDirectories(store, content.images, content.fs, content.copies, self.live_places),
             WorkspaceJobs(store, content.images, content.fs, self.home_copies),
             self.cuda_reader,
+            work.builder.image_architectures,
             JobRecipes(store, state.sealer, content.copies),
             self.sandbox_makers.end_of_jobs,
         )
@@ -436,6 +439,7 @@ class Control:
             self.jobs,
             self.job_updates,
             self.build_logs,
+            self.build_targets,
         )
         self.shared_jobs = SharedJobs(store, clock)
         self.job_rights = JobRights(store, self.host_directories)

@@ -465,6 +465,9 @@ class Work:
             run_dir=state.run,
         )
         self.builder.executor.attachments.wait_lib = self.launcher.wait_lib
+        architectures = self.builder.image_architectures
+        architectures.on_read = scheduling.allocator.set_architecture
+        scheduling.allocator.architecture_fit.on_unread = architectures.ask
         self.builder.on_ended = state.history.record_build
         self.container_service.run_step = self.builder.dispatcher.run_for_leader
 

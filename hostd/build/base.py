@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import asyncio
 import os
-import platform
 import shlex
 import shutil
 from collections.abc import Callable, Sequence
@@ -21,6 +20,7 @@ from pathlib import Path
 
 from blake3 import blake3
 
+from hostd import architectures
 from hostd.build import aptsources
 from hostd.build import site as site_settings
 from hostd.build.aptsources import AptSource
@@ -151,14 +151,19 @@ def read_site(config: BuildConfig) -> Site:
     return site_settings.gather(config, suite=SUITE, environ=os.environ, home=Path.home())
 
 
-def recipe_key() -> str:
-    """The key of the base image.
+def recipe_key(architecture: str = "") -> str:
+    """The key of the base image for an architecture, by default this machine's.
 
     Where it comes from is no part of it: the first one that a cluster has is that of all its hosts,
     whatever their mirrors and bundles are.
     """
-    what = ["hostd base", str(VERSION), SUITE, platform.machine(), *PACKAGES]
+    what = ["hostd base", str(VERSION), SUITE, architecture or architectures.own(), *PACKAGES]
     return blake3("\0".join(what).encode()).hexdigest()
+
+
+def recipe_keys() -> list[str]:
+    """Return the keys of the base images of all architectures."""
+    return [recipe_key(each) for each in architectures.OF_HOSTS]
 
 
 def obstacle(config: BuildConfig) -> Error | None:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import time
 from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from typing import Protocol
@@ -16,7 +17,9 @@ import msgspec
 from hostd.agent.functions.remote_launcher import run_step
 from hostd.build.attachments import Granted
 from hostd.build.executor import Executor
-from hostd.build.order import StepOrder
+from hostd.build.image_architectures import ImageArchitectures
+from hostd.build.order import BaseOrder, StepOrder
+from hostd.build.resolution import Bases
 from hostd.build.steps import PlannedStep, RunWork
 from hostd.errors import ConnectionError, NoCapacityError
 from hostd.fs import FileSystem, ImageStore, Tree
@@ -43,6 +46,7 @@ class StepPlacer(Protocol):
         needs_leader: bool,
         avoid: Collection[HostId],
         on_wait: Callable[[str], None],
+        architecture: str,
     ) -> contextlib.AbstractAsyncContextManager[Placed]:
         """An allocation that lasts as long as the block."""
 
@@ -52,6 +56,8 @@ class Dispatcher:
     """Both ends of a step: the leader's ``run``, and the service of the host that runs it."""
 
     executor: Executor
+    bases: Bases
+    image_architectures: ImageArchitectures
     placer: StepPlacer
     images: ImageStore
     fs: FileSystem
@@ -77,6 +83,7 @@ class Dispatcher:
         work = step.work
         assert isinstance(work, RunWork), step.text
         lost: dict[HostId, ConnectionError] = {}
+        architecture = await self.image_architectures.of(parent)
         for _ in range(ATTEMPTS_MAX):
             placing = self.placer.step(
                 requester,
@@ -86,6 +93,7 @@ class Dispatcher:
                 needs_leader=_needs_leader(work),
                 avoid=lost,
                 on_wait=note,
+                architecture=architecture,
             )
             try:
                 async with placing as placed:
@@ -109,13 +117,43 @@ class Dispatcher:
         _, last = lost.popitem()
         raise ConnectionError(f"{step.text} lost its host: {last.text}", hint="build again")
 
+    async def make_base(
+        self,
+        architecture: str,
+        requester: Requester,
+        output: OutputSink,
+        note: Callable[[str], None],
+    ) -> Tree:
+        """Have a host of another architecture make the files of the base image."""
+        async with self.placer.step(
+            requester,
+            name="FROM debian_slim",
+            image=ImageId(""),
+            gpu=(),
+            needs_leader=False,
+            avoid=(),
+            on_wait=note,
+            architecture=architecture,
+        ) as placed:
+            assert placed.peers is not None, "this host has another architecture"
+            note(f"running on host {placed.host_name}")
+            order = msgspec.msgpack.encode(BaseOrder(makes_base=True))
+            image = await run_step(placed.peers, placed.host_id, order, output)
+        await self.fs.complete_image(image)
+        return await asyncio.to_thread(self.images.tree, image)
+
     async def run_for_leader(self, encoded: bytes, output: OutputSink) -> ImageId:
         """Run a step that the leader has sent, and return the image of its files."""
-        order = msgspec.msgpack.decode(encoded, type=StepOrder)
         await self.swept.wait()
-        if order.volumes:
-            await self.store.barrier()  # They may be brand new.
-        tree = await self.executor.run(order, output, None)
+        if msgspec.msgpack.decode(encoded, type=BaseOrder).makes_base:
+            tree = await self.bases.debian_tree(
+                lambda text: output.line("stdout", text.encode(), time.time_ns() // 1_000)
+            )
+        else:
+            order = msgspec.msgpack.decode(encoded, type=StepOrder)
+            if order.volumes:
+                await self.store.barrier()  # They may be brand new.
+            tree = await self.executor.run(order, output, None)
         return await asyncio.to_thread(self.images.save, tree, ImageConfig())
 
 

@@ -18,6 +18,7 @@ from functools import partial
 
 import msgspec
 
+from hostd import architectures
 from hostd.build import oci, tar
 from hostd.build.http import HTTPClient
 from hostd.build.importing import Imported, read_images
@@ -57,7 +58,7 @@ class _Layer:
 class Exchange:
     """Imports, exports and pushes; one instance, on the event loop."""
 
-    def __init__(
+    def __init__(  # noqa: PLR0913 - it wires all these parts
         self,
         *,
         cas: CAS,
@@ -68,9 +69,11 @@ class Exchange:
         puller: Puller,
         clock: Clock,
         secure: Callable[[ImageId], Awaitable[None]],
+        architecture_of: Callable[[ImageId], Awaitable[str]],
     ) -> None:
         """``secure`` returns when enough hosts have an image."""
         self._secure = secure
+        self._architecture_of = architecture_of
         self._cas = cas
         self._fs = fs
         self._store = store
@@ -90,6 +93,7 @@ class Exchange:
         name: str | None,
         is_files: bool = False,
         owner: str = "",
+        architecture: str = "",
     ) -> list[ImageId]:
         """Take in an archive of images or of files.
 
@@ -97,12 +101,13 @@ class Exchange:
             name: for the image, beside the names that the archive gives; the first one's, if there
                 are several.
             is_files: it is the files of one image, whatever they are called.
+            architecture: as for ``read_images``.
 
         Raises:
             InvalidError: it is none, or is damaged.
             StorageFullError: no space is left.
         """
-        work = partial(read_images, cas=self._cas, is_files=is_files)
+        work = partial(read_images, cas=self._cas, is_files=is_files, architecture=architecture)
         found = await consume(pieces, work, self._threads)
         await asyncio.to_thread(self._cas.sync)
         images = []
@@ -136,11 +141,22 @@ class Exchange:
         """An image as an archive that docker, podman and skopeo take."""
         parts, reader = await self._split(row), BlockingReader(self._fs.reader)
         layers = [await asyncio.to_thread(self._measured, part.tree, reader) for part in parts]
+        config = await self._config(row, [layer.digest for layer in layers])
         async with contextlib.aclosing(
-            produce(lambda: self._archived(row, layers, reader), self._threads)
+            produce(lambda: self._archived(row, config, layers, reader), self._threads)
         ) as pieces:
             async for piece in pieces:
                 yield piece
+
+    async def _config(self, row: ImageRow, diff_ids: Sequence[str]) -> bytes:
+        at = datetime.datetime.fromtimestamp(row.created_at_us // 10**6, datetime.UTC)
+        return oci.to_oci(
+            row.config,
+            diff_ids=diff_ids,
+            history=row.history,
+            created=at.strftime("%Y-%m-%dT%H:%M:%SZ"),
+            architecture=await self._architecture_of(row.id) or architectures.own(),
+        )
 
     def _measured(self, tree: Tree, reader: BlockingReader) -> _Layer:
         total = Sum()
@@ -149,9 +165,8 @@ class Exchange:
         return _Layer(tree, total.digest, total.size)
 
     def _archived(
-        self, row: ImageRow, layers: Sequence[_Layer], reader: BlockingReader
+        self, row: ImageRow, config: bytes, layers: Sequence[_Layer], reader: BlockingReader
     ) -> Iterator[bytes]:
-        config = _config(row, [layer.digest for layer in layers])
         described = [
             oci.Descriptor(media_type=oci.OCI_LAYER, digest=layer.digest, size=layer.size)
             for layer in layers
@@ -181,7 +196,7 @@ class Exchange:
         async with HTTPClient(await self._bases.site()) as client:
             registry = Registry(client, reference, chosen)
             sent = [await self._send(registry, part, request.compression, line) for part in parts]
-            config = _config(row, [each.diff_id for each in sent])
+            config = await self._config(row, [each.diff_id for each in sent])
             await registry.put_blob(config)
             manifest = _manifest(config, [each.layer for each in sent])
             digest = await registry.put_manifest(manifest, oci.OCI_MANIFEST)
@@ -258,12 +273,6 @@ class _Sent:
 
 
 # --- documents ------------------------------------------------------------------------------------
-
-
-def _config(row: ImageRow, diff_ids: Sequence[str]) -> bytes:
-    at = datetime.datetime.fromtimestamp(row.created_at_us // 10**6, datetime.UTC)
-    created = at.strftime("%Y-%m-%dT%H:%M:%SZ")
-    return oci.to_oci(row.config, diff_ids=diff_ids, history=row.history, created=created)
 
 
 def _manifest(config: bytes, layers: Sequence[oci.Descriptor]) -> bytes:

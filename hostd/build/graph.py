@@ -20,6 +20,15 @@ from hostd.log import get_logger
 log = get_logger(__name__)
 
 
+class OtherArchitecture(Exception):
+    """The recipe starts from an image that exists only for another architecture."""
+
+    def __init__(self, image: str, architecture: str) -> None:
+        super().__init__(image, architecture)
+        self.image = image
+        self.architecture = architecture
+
+
 async def make_image(shop: Shop) -> ImageId:
     """Build what a request asks for, or find that everything is there.
 
@@ -27,7 +36,7 @@ async def make_image(shop: Shop) -> ImageId:
         hostd.errors.Error: whatever keeps the image from being made.
     """
     try:
-        plan = await asyncio.to_thread(parse_recipe, shop.request.recipe)
+        plan = await asyncio.to_thread(parse_recipe, shop.request.recipe, shop.architecture)
         try:
             return await _Graph(shop, plan).make()
         except BlobError as error:
@@ -48,9 +57,11 @@ class _Graph:
         self._shop = shop
         self._plan = plan
         self._stages: dict[int | str, Stage] = {}
+        self._bases: list[tuple[str, FoundBase]] = []
 
     async def make(self) -> ImageId:
         target = await self._stage(self._plan.target)
+        self._check_architectures(target)
         try:
             async with asyncio.TaskGroup() as group:
                 for stage in self._stages.values():
@@ -61,6 +72,24 @@ class _Graph:
         image = await target.wait_image()
         await self._shop.layers.record(image, target.history)
         return image
+
+    def _check_architectures(self, target: Stage) -> None:
+        shop = self._shop
+        for name, base in self._bases:
+            if base.architecture in shop.refused_architectures:
+                if base is target.root:
+                    raise OtherArchitecture(name, base.architecture)
+                shop.has_foreign_files = True
+            elif base is not target.root and base.architecture not in ("", shop.architecture):
+                text = f"warning: {name} is for {base.architecture}, so programs that are copied"
+                text += f" from it will not run in this image, which is for {shop.architecture}"
+                shop.events.line(text, step=0, stream="stderr")
+
+    async def _find(self, wanted: BaseRequest) -> FoundBase:
+        shop = self._shop
+        base = await shop.bases.find(wanted, shop.request, shop.requester, shop.architecture)
+        self._bases.append((wanted.image, base))
+        return base
 
     async def _stage(self, number: int) -> Stage:
         """Plan a stage and, before it, whatever it needs."""
@@ -73,7 +102,7 @@ class _Graph:
             base = await self._stage(wanted)
             text = f"FROM {base.name}"
         else:
-            base = await self._shop.bases.find(wanted, self._shop.request, self._shop.requester)
+            base = await self._find(wanted)
             text = f"FROM {wanted.image}"
         steps = await asyncio.to_thread(self._plan.steps, base.config, number)
         name = self._plan.name(number)
@@ -90,7 +119,7 @@ class _Graph:
         known = self._stages.get(source.origin)
         if known is None:
             request = BaseRequest(image=source.origin, position=source.position)
-            base = await self._shop.bases.find(request, self._shop.request, self._shop.requester)
+            base = await self._find(request)
             known = self._stages[source.origin] = Stage(
                 self._shop,
                 name=source.origin,

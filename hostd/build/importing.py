@@ -16,6 +16,7 @@ from typing import Any
 
 import msgspec
 
+from hostd import architectures
 from hostd.build import oci, tar
 from hostd.build.compression import Pieces, decompressed
 from hostd.build.oci import Descriptor
@@ -57,11 +58,14 @@ class _Entry(msgspec.Struct, frozen=True, rename="pascal"):
     repo_tags: tuple[str, ...] | None = None
 
 
-def read_images(pieces: Iterator[bytes], cas: CAS, *, is_files: bool = False) -> list[Imported]:
+def read_images(
+    pieces: Iterator[bytes], cas: CAS, *, is_files: bool = False, architecture: str = ""
+) -> list[Imported]:
     """The images of an archive. Blobs are on disk after the next ``CAS.sync``.
 
     Args:
         is_files: it is the files of one image, whatever they are called.
+        architecture: is chosen among the images of an index; by default, this machine's.
 
     Raises:
         InvalidError: it is no archive, or is damaged, cut off or contradicts itself.
@@ -80,7 +84,7 @@ def read_images(pieces: Iterator[bytes], cas: CAS, *, is_files: bool = False) ->
         tree = merge_layer(Tree(), found.tree)
         config = ImageConfig(env={"PATH": DEFAULT_PATH}, cmd=("/bin/sh",))
         return [Imported(tree=tree, config=config, history=("IMPORT files",))]
-    archive = _Archive()
+    archive = _Archive(architecture or architectures.own())
     reader = tar.Reader(plain)
     for number, member in enumerate(reader):
         if number == MEMBERS_MAX:
@@ -106,6 +110,7 @@ def _drain(source: Pieces) -> None:
 class _Archive:
     """What was met in an archive of images, by name."""
 
+    architecture: str
     texts: dict[str, bytes] = field(default_factory=dict)
     layers: dict[str, Tree] = field(default_factory=dict)
     diff_ids: dict[str, str] = field(default_factory=dict)
@@ -156,11 +161,11 @@ class _Archive:
         return found
 
     def _manifests(self, listed: tuple[Descriptor, ...]) -> Iterator[Descriptor]:
-        """The images of an index; an index in it stands for this machine's."""
+        """The images of an index; an index in it stands for that of the wanted architecture."""
         for each in listed:
             if each.media_type in (oci.OCI_INDEX, oci.DOCKER_INDEX):
                 below = oci.decode_manifest(self._text(_blob(each.digest)))
-                chosen = oci.choose(below.manifests)
+                chosen = oci.choose(below.manifests, self.architecture)
                 yield msgspec.structs.replace(chosen, annotations=each.annotations)
             else:
                 yield each

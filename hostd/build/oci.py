@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import platform
 import re
 from collections.abc import Iterable, Sequence
 from typing import Any, TypeVar
 
 import msgspec
 
+from hostd.architectures import oci_name
 from hostd.errors import InvalidError
 from hostd.model import Healthcheck, ImageConfig
 
@@ -26,7 +26,6 @@ LAYERS_MAX = 1_000
 
 _T = TypeVar("_T")
 _PORTS = re.compile(r"(\d{1,5})(?:-(\d{1,5}))?(?:/(\w+))?")
-_ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64", "armv7l": "arm", "i686": "386"}
 
 
 class Platform(msgspec.Struct, frozen=True):
@@ -136,25 +135,20 @@ def _decode(data: bytes, kind: type[_T], what: str) -> _T:
         raise InvalidError(f"the image's {what} cannot be read: {error}") from error
 
 
-def own_architecture() -> str:
-    """Of this machine, as images name it."""
-    return _ARCHITECTURES.get(platform.machine(), platform.machine())
-
-
-def platform_warning(found: Config) -> str:
+def platform_warning(found: Config, architecture: str) -> str:
     """What to say of an image for other machines, or nothing. Its files may still be of use."""
-    own = f"linux/{own_architecture()}"
-    theirs = f"{found.os or 'linux'}/{found.architecture or own_architecture()}"
+    own = f"linux/{oci_name(architecture)}"
+    theirs = f"{found.os or 'linux'}/{found.architecture or oci_name(architecture)}"
     return "" if theirs == own else f"it is made for {theirs}; its programs may not run on {own}"
 
 
-def choose(manifests: Sequence[Descriptor]) -> Descriptor:
-    """The image of an index that runs on this machine.
+def choose(manifests: Sequence[Descriptor], architecture: str) -> Descriptor:
+    """The image of an index that runs on machines of this architecture.
 
     Raises:
         InvalidError: there is none.
     """
-    own = own_architecture()
+    own = oci_name(architecture)
     images = [each for each in manifests if each.media_type not in (OCI_INDEX, DOCKER_INDEX)]
     for each in images:
         at = each.platform
@@ -207,7 +201,12 @@ def history_of(found: Config) -> tuple[str, ...]:
 
 
 def to_oci(
-    config: ImageConfig, *, diff_ids: Sequence[str], history: Sequence[str], created: str
+    config: ImageConfig,
+    *,
+    diff_ids: Sequence[str],
+    history: Sequence[str],
+    created: str,
+    architecture: str,
 ) -> bytes:
     """The configuration of one of our images as others read it; the same each time.
 
@@ -248,7 +247,7 @@ def to_oci(
     )
     document = Config(
         created=created,
-        architecture=own_architecture(),
+        architecture=oci_name(architecture),
         os="linux",
         config=container,
         rootfs=_RootFS("layers", tuple(diff_ids)),

@@ -36,3 +36,9 @@ class StepOrder(msgspec.Struct, frozen=True, kw_only=True):
     shares_packages: bool
     empties_caches_for: str = ""
     """The id of the build, if its cache mounts begin empty."""
+
+
+class BaseOrder(msgspec.Struct, frozen=True, kw_only=True):
+    """Asks a host for the base image of its architecture. A ``StepOrder`` reads as a false one."""
+
+    makes_base: bool = False

@@ -9,11 +9,11 @@ last counts.
 from __future__ import annotations
 
 import difflib
-import platform
 import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
+from hostd import architectures
 from hostd.build.dockerfile import Instruction, Script
 from hostd.build.expansion import ExpansionError, Word, expand
 from hostd.errors import DockerfileError
@@ -67,7 +67,9 @@ class Stages:
         return number
 
 
-def stages_of(script: Script, build_args: Mapping[str, str], target: str = "") -> list[StageText]:
+def stages_of(
+    script: Script, build_args: Mapping[str, str], target: str = "", architecture: str = ""
+) -> list[StageText]:
     """The stages of a Dockerfile, in order; there is at least one.
 
     Raises:
@@ -75,7 +77,8 @@ def stages_of(script: Script, build_args: Mapping[str, str], target: str = "") -
     """
     instructions = script.instructions
     starts = [at for at, each in enumerate(instructions) if each.keyword == "FROM"]
-    automatic = {**platform_arguments(), "TARGETSTAGE": target or _last_name(instructions, starts)}
+    automatic = platform_arguments(architecture)
+    automatic["TARGETSTAGE"] = target or _last_name(instructions, starts)
     automatic |= {name: build_args[name] for name in automatic if name in build_args}
     arguments = _outer_arguments(instructions, starts, build_args, script.escape, automatic)
     stages: list[StageText] = []
@@ -136,10 +139,9 @@ def target_of(stages: Sequence[StageText], target: str) -> int:
     )
 
 
-def platform_arguments() -> dict[str, str]:
-    """BuildKit's automatic arguments, for this machine."""
-    machine = platform.machine()
-    architecture = _ARCHITECTURES.get(machine, machine)
+def platform_arguments(architecture: str = "") -> dict[str, str]:
+    """BuildKit's automatic arguments. Steps run on the architecture that they build for."""
+    architecture = architectures.oci_name(architecture or architectures.own())
     values = {"PLATFORM": f"linux/{architecture}", "OS": "linux", "ARCH": architecture}
     values |= {"VARIANT": "", "OSVERSION": ""}
     return {
@@ -167,20 +169,21 @@ def _base(instruction: Instruction, arguments: Mapping[str, str], escape: str) -
     return words[0], name
 
 
-def check_platform(stage: StageText, escape: str) -> None:
+def check_platform(stage: StageText, escape: str, architecture: str) -> None:
     """Refuse a stage whose FROM asks for another platform; only one that is built needs this.
 
     Names are read as containerd reads them: ``linux/x86_64``, ``amd64`` and ``linux/amd64/v2`` are
-    all this machine's, or none is.
+    all the same.
     """
     if stage.instruction.flag("platform") is None:
         return
     wanted = flag_value(stage.instruction, "platform", stage.arguments, escape)
-    own = platform_arguments()
+    own = platform_arguments(architecture)
     parts = [_ARCHITECTURES.get(part, part) for part in wanted.lower().split("/")]
     if parts[:2] != ["linux", own["TARGETARCH"]] and parts not in (["linux"], [own["TARGETARCH"]]):
         raise stage.instruction.problem(
-            f"platform is {wanted}, this host builds for {own['TARGETPLATFORM']} only"
+            f"platform is {wanted}, but the hosts that can take this work have"
+            f" {own['TARGETPLATFORM']} only"
         )
 
 

@@ -17,6 +17,7 @@ from pathlib import Path
 
 from blake3 import blake3
 
+from hostd.architectures import of_oci_name
 from hostd.build import oci
 from hostd.build.finished_layers import FinishedLayers
 from hostd.build.http import HTTPClient
@@ -58,6 +59,8 @@ class RemoteImage:
     history: tuple[str, ...]
     credentials: Credentials | None
     warning: str
+    architecture: str
+    """As its configuration states it."""
 
     @property
     def key(self) -> str:
@@ -74,7 +77,7 @@ class Puller:
         self.threads = ThreadPoolExecutor(UNPACKERS_MAX, thread_name_prefix="unpack")
 
     async def describe(
-        self, reference: Reference, site: Site, credentials: Credentials | None
+        self, reference: Reference, site: Site, credentials: Credentials | None, architecture: str
     ) -> RemoteImage:
         """Ask the registry what an image is.
 
@@ -84,13 +87,13 @@ class Puller:
         async with HTTPClient(site) as client:
             registry = Registry(client, reference, credentials)
             try:
-                manifest, digest = await registry.image()
+                manifest, digest = await registry.image(architecture)
             except (NotFoundError, AuthError):  # Some do not say which repositories they lack.
                 if not reference.official_path:
                     raise
                 reference = replace(reference, path=reference.official_path)
                 registry = Registry(client, reference, credentials)
-                manifest, digest = await registry.image()
+                manifest, digest = await registry.image(architecture)
             assert manifest.config is not None, "Registry.image gives images only"
             config = oci.decode_config(await registry.small_blob(manifest.config))
         return RemoteImage(
@@ -100,7 +103,8 @@ class Puller:
             config=oci.from_oci(config),
             history=oci.history_of(config),
             credentials=credentials,
-            warning=oci.platform_warning(config),
+            warning=oci.platform_warning(config, architecture),
+            architecture=of_oci_name(config.architecture),
         )
 
     async def find(self, image: RemoteImage) -> ImageId | None:

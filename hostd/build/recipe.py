@@ -77,8 +77,9 @@ class Plan:
     of the SDK that follow a Dockerfile belong to its target.
     """
 
-    def __init__(self, recipe: Recipe) -> None:
+    def __init__(self, recipe: Recipe, architecture: str = "") -> None:
         self._recipe = recipe
+        self._architecture = architecture
         self._stages: Sequence[outline.StageText] = ()
         self._escape = "\\"
         self._contexts: dict[int, Context] = {}
@@ -90,7 +91,7 @@ class Plan:
         if isinstance(first, Dockerfile):
             script = dockerfile.parse(first.text)
             self._escape = script.escape
-            self._stages = outline.stages_of(script, first.build_args, first.target)
+            self._stages = outline.stages_of(script, first.build_args, first.target, architecture)
             self.target = outline.target_of(self._stages, first.target)
         elif not isinstance(first, From):
             raise InvalidError("a recipe begins with from or dockerfile")
@@ -101,7 +102,7 @@ class Plan:
         if isinstance(first, From):
             return BaseRequest(image=first.image, python_version=first.python_version)
         text = self._stages[self.target if stage is None else stage]
-        outline.check_platform(text, self._escape)
+        outline.check_platform(text, self._escape, self._architecture)
         if isinstance(text.base, int):
             return text.base
         return BaseRequest(image=text.base, position=text.instruction.line.position(0))
@@ -130,13 +131,13 @@ class Plan:
                 evaluation.warn_unused(planner, first.build_args, self._all_declared())
         if number == self.target:
             for step in self._recipe.steps[1:]:
-                _plan_step(step, planner)
+                _plan_step(step, planner, self._architecture)
         if len(planner.steps) > STEPS_MAX:
             raise InvalidError(f"more than {STEPS_MAX} steps")
         return planner.steps
 
     def _plan_stage(self, step: Dockerfile, text: outline.StageText, planner: Planner) -> None:
-        outline.check_platform(text, self._escape)
+        outline.check_platform(text, self._escape, self._architecture)
         # Of stages with one name, the nearest before this one.
         ordered = [*self._stages[text.number :], *self._stages[: text.number]]
         earlier = {each.name: each.number for each in ordered if each.name}
@@ -196,7 +197,7 @@ def _takes_context(trigger: Instruction) -> bool:
     return any(flag.name == "mount" for flag in trigger.flags)
 
 
-def parse_recipe(recipe: Recipe) -> Plan:
+def parse_recipe(recipe: Recipe, architecture: str = "") -> Plan:
     """Read a recipe as far as it can be read without its base.
 
     Raises:
@@ -205,15 +206,15 @@ def parse_recipe(recipe: Recipe) -> Plan:
     """
     if any(isinstance(step, SetUpProject) for step in recipe.steps[:-1]):
         raise InvalidError("project must be the last step of a recipe")
-    return Plan(recipe)
+    return Plan(recipe, architecture)
 
 
-def _plan_step(step: Step, planner: Planner) -> None:
+def _plan_step(step: Step, planner: Planner, architecture: str) -> None:
     match step:
         case From():
             raise InvalidError("from stands in the middle of a recipe")
         case Dockerfile():
-            _plan_commands(step, planner)
+            _plan_commands(step, planner, architecture)
         case Run():
             _plan_run(step, planner)
         case Call():
@@ -266,7 +267,7 @@ def _json(args: Sequence[str]) -> str:
     return msgspec.json.encode(list(args)).decode()
 
 
-def _plan_commands(step: Dockerfile, planner: Planner) -> None:
+def _plan_commands(step: Dockerfile, planner: Planner, architecture: str) -> None:
     """``dockerfile_commands``: instructions without FROM, on what there is."""
     script = dockerfile.parse(step.text)
     scope = evaluation.plan_instructions(
@@ -274,7 +275,7 @@ def _plan_commands(step: Dockerfile, planner: Planner) -> None:
         planner,
         context=Context(step.context, _times_of(step)),
         build_args=step.build_args,
-        outer=outline.platform_arguments(),
+        outer=outline.platform_arguments(architecture),
         escape=script.escape,
         stages=outline.Stages({}, 0),
     )

@@ -58,11 +58,11 @@ class Registry:
             raise RegistryError(f"{self.reference} sent a manifest that hashes to {digest}")
         return oci.decode_manifest(data), digest
 
-    async def image(self) -> tuple[Manifest, str]:
-        """The manifest of the image that runs on this machine, and its digest."""
+    async def image(self, architecture: str) -> tuple[Manifest, str]:
+        """The manifest of the image that runs on such machines, and its digest."""
         found, digest = await self.manifest(self.reference.version)
         if found.manifests:
-            chosen = oci.choose(found.manifests)
+            chosen = oci.choose(found.manifests, architecture)
             found, digest = await self.manifest(chosen.digest)
         if found.config is None:
             raise InvalidError(f"{self.reference} is an index of indexes")

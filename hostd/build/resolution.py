@@ -9,11 +9,15 @@ from __future__ import annotations
 
 import asyncio
 import re
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, replace
 from pathlib import Path
 
+from blake3 import blake3
+
+from hostd import architectures
 from hostd.build import base, reach
+from hostd.build.image_architectures import ImageArchitectures
 from hostd.build.layers import Layers
 from hostd.build.lines import problem
 from hostd.build.ownership import find_image, refuse_shortened_id
@@ -32,12 +36,12 @@ from hostd.errors import (
     NotFoundError,
     RegistryError,
 )
-from hostd.fs import CAS
+from hostd.fs import CAS, Tree
 from hostd.ids import ImageId, new_id
 from hostd.log import get_logger
 from hostd.model import BuildRequest, ImageConfig
 from hostd.runtime.placed import Requester
-from hostd.store import NameImage, Store
+from hostd.store import ImageRow, NameImage, Store
 
 log = get_logger(__name__)
 
@@ -63,6 +67,10 @@ class FoundBase:
     """What a registry has, and may have to be brought."""
     name: str = ""
     """Under which a remote image is known afterwards."""
+    named: ImageId | None = None
+    """That name belongs to this image, which is the same one for another architecture."""
+    architecture: str = ""
+    """Of its programs; it is empty if there are none."""
 
     @property
     def is_empty(self) -> bool:
@@ -83,6 +91,7 @@ class Bases:
         clock: Clock,
         scratch: Path,
         puller: Puller,
+        image_architectures: ImageArchitectures,
     ) -> None:
         self._cas = cas
         self._store = store
@@ -91,6 +100,7 @@ class Bases:
         self._clock = clock
         self._scratch = scratch
         self._puller = puller
+        self._image_architectures = image_architectures
         self._site: Site | None = None
         self._site_read_at_us = 0
         self._reading = asyncio.Lock()
@@ -125,12 +135,15 @@ class Bases:
     def _read_site(self) -> Site:
         return base.read_site(self._config)
 
-    async def find(self, request: BaseRequest, build: BuildRequest, who: Requester) -> FoundBase:
+    async def find(
+        self, request: BaseRequest, build: BuildRequest, who: Requester, architecture: str
+    ) -> FoundBase:
         """What a recipe starts from, as far as it is known without making anything.
 
         Args:
             build: what it is wanted for; it may have credentials for registries.
             who: a name means the images of this person first.
+            architecture: is chosen where the base exists for several.
 
         Raises:
             AuthError, RegistryError: the registry that it lies in does not say what it is.
@@ -139,15 +152,19 @@ class Bases:
         if who.parent:
             refuse_shortened_id(request.image)
         try:
-            return await self._find(request, build, who.owner)
+            return await self._find(request, build, who.owner, architecture)
         except (InvalidError, NotFoundError, RegistryError) as error:
             raise _placed(error, request) from error
 
-    async def _find(self, request: BaseRequest, build: BuildRequest, who: str) -> FoundBase:
+    async def _find(
+        self, request: BaseRequest, build: BuildRequest, who: str, architecture: str
+    ) -> FoundBase:
         history = (f"FROM {request.image}",)
         if request.image in base.NAMES:
             base.check_python(request.python_version)
-            return FoundBase(config=base.CONFIG, history=history, is_debian=True)
+            return FoundBase(
+                config=base.CONFIG, history=history, is_debian=True, architecture=architecture
+            )
         if request.python_version is not None:
             raise InvalidError("python_version is for debian_slim only")
         if request.image == SCRATCH:
@@ -155,21 +172,74 @@ class Bases:
         spellings = () if self._config.registry else tuple(hub_spellings(request.image))
         row = await find_image(self._store, request.image, who, spellings)
         if row is None:
-            return await self._find_remote(request.image, build, is_here=False)
+            return await self._find_remote(request.image, build, architecture, is_here=False)
         if build.pull:
             try:
-                return await self._find_remote(request.image, build, is_here=True)
+                return await self._find_remote(request.image, build, architecture, is_here=True)
             except (AuthError, NotFoundError):
                 # A name of one word that Docker Hub lacks is a local one.
                 if "/" in request.image or self._config.registry:
                     raise
-        return FoundBase(config=row.config, history=row.history or history, image=row.id)
+        found = await self._of_row(row, history)
+        if found.architecture in ("", architecture) or _ID.fullmatch(request.image):
+            return found
+        return await self._find_sibling(request.image, found, build, architecture) or found
+
+    async def _of_row(self, row: ImageRow, history: tuple[str, ...]) -> FoundBase:
+        return FoundBase(
+            config=row.config,
+            history=row.history or history,
+            image=row.id,
+            architecture=await self._image_architectures.of(row.id),
+        )
+
+    async def _find_sibling(
+        self, name: str, named: FoundBase, build: BuildRequest, architecture: str
+    ) -> FoundBase | None:
+        """Return a registry's image for another architecture than the one that has its name here.
+
+        A name that somebody has given to an image of their own has nothing to do with a registry.
+        """
+        assert named.image is not None, name
+        try:
+            known = await self._layers.find(self._pulled_key(name, named.image, architecture))
+            if known is not None and (row := await self._store.images.find(known)) is not None:
+                return await self._of_row(row, named.history)
+            if not await self._is_pulled(name, named, build):
+                return None
+        except (InvalidError, NotFoundError, AuthError, RegistryError):
+            return None
+        try:
+            found = await self._find_remote(name, build, architecture, is_here=True)
+        except InvalidError:  # The registry has none for this architecture.
+            return None
+        return replace(found, named=named.image) if found.architecture == architecture else None
+
+    async def _is_pulled(self, name: str, named: FoundBase, build: BuildRequest) -> bool:
+        assert named.image is not None, name
+        if await self._layers.find(self._pulled_key(name, named.image)) is not None:
+            return True
+        if (await self._store.image_owners.makers(named.image)).get(named.image):
+            return False
+        # Releases before 0.7.0 have left no mark, but the tag may still lead to this very image.
+        remote = (await self._find_remote(name, build, named.architecture, is_here=True)).remote
+        return remote is not None and await self._puller.find(remote) == named.image
+
+    def _pulled_key(self, name: str, named: ImageId, architecture: str = "") -> str:
+        """Return the key that marks a name as pulled, or else the key of one of its siblings.
+
+        It holds the named image, so the siblings are pulled again when the name has moved.
+        """
+        text = f"hostd pulled {self.reference(name)} {named} {architecture}"
+        return blake3(text.encode()).hexdigest()
 
     def reference(self, name: str) -> Reference:
         """Where this site has an image of a registry; InvalidError when the name is none."""
         return parse_reference(name, default=self._config.registry, places=self._config.registries)
 
-    async def _find_remote(self, name: str, build: BuildRequest, *, is_here: bool) -> FoundBase:
+    async def _find_remote(
+        self, name: str, build: BuildRequest, architecture: str, *, is_here: bool
+    ) -> FoundBase:
         if _ID.fullmatch(name):
             raise NotFoundError(f"image {name} is not here")
         try:
@@ -184,7 +254,7 @@ class Bases:
             given[reference.registry] = given[""]
         chosen = await credentials_for(reference, given)
         try:
-            remote = await self._puller.describe(reference, await self.site(), chosen)
+            remote = await self._puller.describe(reference, await self.site(), chosen, architecture)
         except (AuthError, NotFoundError, RegistryError) as error:
             if is_here or not is_bare or self._config.registry:
                 raise
@@ -196,7 +266,13 @@ class Bases:
                 f" hostctl image import - --name {name}",
             ) from error
         history = remote.history or (f"FROM {name}",)
-        return FoundBase(config=remote.config, history=history, remote=remote, name=name)
+        return FoundBase(
+            config=remote.config,
+            history=history,
+            remote=remote,
+            name=name,
+            architecture=remote.architecture,
+        )
 
     async def find_made(self, base: FoundBase) -> ImageId | None:
         """The base's image, if it is there already."""
@@ -205,10 +281,15 @@ class Bases:
             if found is not None:  # Under another tag, or this one has moved back.
                 await self._give_name(found, base)
             return found
-        return await self.find_debian() if base.is_debian else base.image
+        return await self.find_debian(base.architecture) if base.is_debian else base.image
 
-    async def make(self, base: FoundBase, line: Callable[[str], None]) -> ImageId:
+    async def make(
+        self, base: FoundBase, line: Callable[[str], None], elsewhere: Callable[[], Awaitable[Tree]]
+    ) -> ImageId:
         """Make a base that is not there.
+
+        Args:
+            elsewhere: gets the files of Debian from a host of the base's architecture.
 
         Raises:
             ImageBuildError: it could not be made.
@@ -216,7 +297,9 @@ class Bases:
         """
         if base.remote is None:
             assert base.is_debian, "every other base is there when it is found"
-            return await self.make_debian(line)
+            if base.architecture == architectures.own():
+                return await self.make_debian(line)
+            return await self._make_debian(base.architecture, elsewhere)
         async with self._layers.making(base.remote.key):
             found = await self._puller.find(base.remote)
             if found is None:
@@ -226,31 +309,43 @@ class Bases:
 
     async def _give_name(self, image: ImageId, base: FoundBase) -> None:
         await self._layers.record(image, base.history)
+        if base.named is not None:
+            key = self._pulled_key(base.name, base.named, base.architecture)
+            await self._layers.note(image, [key])
+            return
+        await self._layers.note(image, [self._pulled_key(base.name, image)])
         at_us = self._clock.wall_us()
         await self._store.propose(NameImage(name=base.name, image_id=image, at_us=at_us))
 
-    async def find_debian(self) -> ImageId | None:
+    async def find_debian(self, architecture: str) -> ImageId | None:
         """The base image of Debian, if the cluster has it."""
-        return await self._layers.find(base.recipe_key())
+        return await self._layers.find(base.recipe_key(architecture))
 
     async def make_debian(self, line: Callable[[str], None]) -> ImageId:
-        """Make the base image, or wait for another build that makes it.
+        """Make the base image for this host, or wait for another build that makes it.
 
         Raises:
             ImageBuildError: it could not be made.
         """
-        site = await self.site()
-        key = base.recipe_key()
+        return await self._make_debian(architectures.own(), lambda: self.debian_tree(line))
+
+    async def _make_debian(
+        self, architecture: str, get_tree: Callable[[], Awaitable[Tree]]
+    ) -> ImageId:
+        key = base.recipe_key(architecture)
         async with self._layers.making(key):
             found = await self._layers.find(key)
-            if found is not None:
-                return found
-            scratch = self._scratch / new_id("base")
-            fallback = base.official_image_of(self._config)
-            tree = await base.get_tree(
-                site, scratch=scratch, cas=self._cas, line=line, fallback=fallback
-            )
-            return await self._layers.save(tree, base.CONFIG, [key])
+            return found or await self._layers.save(await get_tree(), base.CONFIG, [key])
+
+    async def debian_tree(self, line: Callable[[str], None]) -> Tree:
+        """Return the files of the base image for this host. Their blobs are stored."""
+        return await base.get_tree(
+            await self.site(),
+            scratch=self._scratch / new_id("base"),
+            cas=self._cas,
+            line=line,
+            fallback=base.official_image_of(self._config),
+        )
 
 
 def _placed(error: Error, request: BaseRequest) -> Error:

@@ -19,6 +19,7 @@ from collections import OrderedDict
 from collections.abc import AsyncGenerator, Awaitable, Callable, Collection
 from dataclasses import replace
 from enum import Enum
+from functools import partial
 from pathlib import Path
 
 from msgspec import UNSET
@@ -32,6 +33,7 @@ from hostd.build.eventlog import EventLog
 from hostd.build.exchange import Exchange
 from hostd.build.executor import Executor
 from hostd.build.graph import make_image
+from hostd.build.image_architectures import ImageArchitectures
 from hostd.build.layers import Layers
 from hostd.build.ownership import Claim, record_claim
 from hostd.build.projects import Reports
@@ -42,6 +44,7 @@ from hostd.build.repositories import Repositories
 from hostd.build.resolution import Bases
 from hostd.build.stage import Shop, not_cached, step_of
 from hostd.build.summary import Summary
+from hostd.build.targets import Targets, choose
 from hostd.clock import Clock
 from hostd.config import BuildConfig
 from hostd.errors import (
@@ -99,6 +102,8 @@ class Build:
         self.work = work
         self.report: ProjectReport | None = None
         self.image_id: ImageId | None = None
+        self.architecture = ""
+        """It is empty in a lab that has only one."""
         self.summary = Summary(self.id, owner, clock.wall_us())
         self.log = EventLog(clock, self.summary.add)
         self.agents = Agents(self.log, self.id)
@@ -207,6 +212,7 @@ class Builder:
             bring=fs.have_index,
             fetch=fs.have_blobs,
         )
+        self.image_architectures = ImageArchitectures(images, fs)
         self._puller = Puller(cas=cas, layers=self._layers)
         self._bases = Bases(
             cas=cas,
@@ -216,6 +222,7 @@ class Builder:
             clock=clock,
             scratch=self._scratch,
             puller=self._puller,
+            image_architectures=self.image_architectures,
         )
         self.exchange = Exchange(
             cas=cas,
@@ -226,6 +233,7 @@ class Builder:
             puller=self._puller,
             clock=clock,
             secure=self._secure,
+            architecture_of=self.image_architectures.of,
         )
         self._caches = Caches(data_dir / "build-cache")
         self.executor = Executor(
@@ -243,6 +251,8 @@ class Builder:
         """Set when builds can begin."""
         self.dispatcher = Dispatcher(
             executor=self.executor,
+            bases=self._bases,
+            image_architectures=self.image_architectures,
             placer=placer,
             images=images,
             fs=fs,
@@ -263,6 +273,7 @@ class Builder:
         async with asyncio.TaskGroup() as group:
             self._group = group
             group.create_task(self._caches.keep_synced(), name="sync of build caches")
+            group.create_task(self.image_architectures.run(), name="architectures of images")
             self.begun.set()
             try:
                 while True:
@@ -284,6 +295,7 @@ class Builder:
         has_own_names: bool = False,
         is_unlisted: bool = False,
         mode: Mode = Mode.REPLICATED,
+        targets: Targets | None = None,
     ) -> Build:
         """Begin a build, or join the identical one that runs; failures are events of its log.
 
@@ -291,6 +303,7 @@ class Builder:
             has_own_names: a name in the recipe may mean another image to other people.
             is_unlisted: the image is of a project, so other members' lists leave it out.
             mode: a build that gives its image a name always waits for the copies.
+            targets: by default, the image is for this host's architecture.
 
         Raises:
             ConflictError: the builder does not run (any more).
@@ -302,8 +315,10 @@ class Builder:
             key += f" of {who.owner}"
         if mode is Mode.LOCAL and request.name:
             mode = Mode.REPLICATED
-        key += f" {mode.value}"
-        build = self._begin(key, lambda build: self._make(build, request, who, mode), who.owner)
+        targets = targets or Targets()
+        key += f" {mode.value} {targets.able} {targets.is_binding and len(targets.known) > 1}"
+        work = partial(self._make, request=request, requester=who, mode=mode, targets=targets)
+        build = self._begin(key, work, who.owner)
         claim = Claim(
             who.owner,
             since_us=build.summary.info.created_at_us,
@@ -444,7 +459,13 @@ class Builder:
         if not self._running:
             self._layers.handed_out.clear()
         if problem is None:
-            build.log.add("done", image_id=build.image_id, build_id=build.id, report=build.report)
+            build.log.add(
+                "done",
+                image_id=build.image_id,
+                build_id=build.id,
+                report=build.report,
+                architecture=build.architecture,
+            )
         else:
             told = to_problem(problem)
             build.log.add("failed", text=problem.text, problem=told, build_id=build.id)
@@ -492,7 +513,12 @@ class Builder:
         return await self.replication.availability(image) is not Availability.WHOLE
 
     async def _make(
-        self, build: Build, request: BuildRequest, requester: Requester, mode: Mode
+        self,
+        build: Build,
+        request: BuildRequest,
+        requester: Requester,
+        mode: Mode,
+        targets: Targets,
     ) -> ImageId:
         build.recipe = request.recipe
         shop = Shop(
@@ -513,9 +539,14 @@ class Builder:
             repositories=self._repositories,
             reports=self._reports,
             places=self._places,
+            architecture=targets.able[0],
             is_lookup=mode is Mode.LOOKUP,
         )
+        if len(targets.known) > 1:
+            build.architecture = shop.architecture = await choose(shop, targets, self._clock)
+            shop.announcement = f"this image is for {shop.architecture} hosts"
         image = await self._replicated(build, shop, mode)
+        await self.image_architectures.of(image)  # The scheduler can then place its work at once.
         if isinstance(last := request.recipe.steps[-1], SetUpProject):
             wants_times = last.times_ns is not UNSET
             build.report = await self._reports.of_image(image, wants_times=wants_times)

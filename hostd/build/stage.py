@@ -16,6 +16,7 @@ import contextlib
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from functools import partial
 
 from hostd.build.attachments import Granted
 from hostd.build.binding import bound, match_tree
@@ -94,6 +95,14 @@ class Shop:
     repositories: Repositories
     reports: Reports
     places: asyncio.Semaphore
+    architecture: str
+    """The image is made for such processors."""
+    refused_architectures: frozenset[str] = frozenset()
+    """The build ends with ``OtherArchitecture`` if it starts from an image for one of these."""
+    has_foreign_files: bool = False
+    """Another of its stages starts from an image for one of those."""
+    announcement: str = ""
+    """This line precedes the first work of the build."""
     is_lookup: bool = False
     """The build ends with the field ``needs_build`` before it runs a command or makes a base."""
     damaged: ImageId | None = None
@@ -105,6 +114,9 @@ class Shop:
         """Wait until this build may run a command or make a base image; nothing else waits."""
         if self.is_lookup:
             raise not_cached()
+        if self.announcement:
+            self.events.line(self.announcement, step=0, stream="stderr")
+            self.announcement = ""
         async with self._taking:
             if not self._has_place:
                 if self.places.locked():
@@ -168,6 +180,11 @@ class Stage:
         return (*self._base.history, *(step.text for step in self._steps))
 
     @property
+    def root(self) -> FoundBase:
+        """The image that it starts from, itself or through other stages."""
+        return self._base.root if isinstance(self._base, Stage) else self._base
+
+    @property
     def files_key(self) -> str:
         """The key of its last layer; known when it is done."""
         return self._keys[-1]
@@ -217,7 +234,15 @@ class Stage:
         else:
             await self._shop.take_place()
             with self._step(0, self._base_text) as output:
-                found = await self._shop.bases.make(base, output.text)
+                shop = self._shop
+                elsewhere = partial(
+                    shop.dispatcher.make_base,
+                    base.architecture,
+                    shop.requester,
+                    output,
+                    output.text,
+                )
+                found = await shop.bases.make(base, output.text, elsewhere)
         self._keys = [base_key(found)]
         return found
 

@@ -25,6 +25,7 @@ COLUMNS: Columns = (
     ("STATE", lambda item: _state(item)),
     ("ADDRESS", lambda item: item["address"] or "-"),
     (">AGE", lambda item: age(item["joined_at_us"])),
+    ("ARCH", lambda item: _architecture(item)),
     ("GPUS", lambda item: _gpus(item) or "-"),
     ("DRIVER", lambda item: _of_gpus(item, "driver_version")),
     ("CUDA", lambda item: _of_gpus(item, "cuda_version")),
@@ -36,6 +37,10 @@ def _state(host: Item) -> str:
     if conditions := host.get("conditions"):
         return f"{host['state']}, but {conditions[0]['text']}"
     return str(host["state"]) if host["is_connected"] else f"{host['state']}, unreachable"
+
+
+def _architecture(host: Item) -> str:
+    return str((host["usage"] or {}).get("architecture") or "-")
 
 
 def _gpus(host: Item) -> str:
@@ -99,6 +104,7 @@ def show_host(settings: Settings, host: str) -> None:
         ("address", record["address"] or "-"),
         ("hostd", record["version"] or "-"),
         ("joined", moment(record["joined_at_us"])),
+        ("architecture", _architecture(record)),
         ("gpus", _gpus(record) or "-"),
         ("driver", _of_gpus(record, "driver_version")),
         ("CUDA", _of_gpus(record, "cuda_version")),

@@ -95,6 +95,7 @@ def show_image(settings: Settings, image: str) -> None:
         ("owner", ", ".join(record.get("owners", ())) or "everybody"),
         ("used by", ", ".join(record.get("used_by", ())) or "-"),
         ("made of", record.get("title") or "-"),
+        ("architecture", record.get("architecture") or "-"),
         ("files", f"{record['entries']:,}"),
         ("size", size(record["size_bytes"])),
         ("created", moment(record["created_at_us"])),

@@ -20,6 +20,7 @@ from hostd.sdk.image import SOURCE_ROOT
 from hostd.sdk.options import gpu_wishes, shared_gpus
 from hostd.sdk.projects.options import CREDENTIAL_KEYS, KEYS
 from hostd.sdk.submission import job_options
+from hostd.sdk.work_needs import WorkNeeds
 
 LIB_ROOT = "/run/hostd/lib"
 """Where every container has the SDK."""
@@ -106,11 +107,12 @@ def command(settings: Settings, /, place: str, text: str | None, **options: Any)
     with pass_through(settings):
         asked, named = resource_fields(options), named_fields(settings, options)
         script = SHELL if text is None else text
+        needs = {**asked, **named}
         if options["project"]:
-            (image_id, source, fields), start = _of_project(settings, place, options)
+            (image_id, source, fields), start = _of_project(settings, place, options, needs)
             script = f"cd {shlex.quote(start)} || exit\n{script}"
         else:
-            image_id, source, fields = _environment(settings, place, options)
+            image_id, source, fields = _environment(settings, place, options, needs)
         fields.update(asked)
         fields.update({key: [*fields.get(key, []), *more] for key, more in named.items() if more})
         fields["gpu"] = shared_gpus(fields.get("gpu") or [], options["gpu_memory"], "--gpu-memory")
@@ -178,28 +180,44 @@ def named_fields(settings: Settings, options: dict[str, Any]) -> dict[str, Any]:
     return resolved(named_objects(client, None, secrets, volumes, directories), client)
 
 
-def _of_project(settings: Settings, place: str, options: dict[str, Any]) -> tuple[Place, str]:
+def _of_project(
+    settings: Settings, place: str, options: dict[str, Any], needs: dict[str, Any]
+) -> tuple[Place, str]:
     """Return the image and the files that a job of this project has, and where it starts."""
     from hostd.cli.projects.local import LocalProject
 
     if "::" in place or place.endswith(".py"):
         raise InvalidError("--project cannot be given with a function, which has its own image")
     project = LocalProject(settings, {**options, "image": place or None})
-    return (project.build(None), project.upload(), {}), project.start_directory()
+    image_id = project.build(None, WorkNeeds("shell", needs))
+    return (image_id, project.upload(), {}), project.start_directory()
 
 
-def _environment(settings: Settings, place: str, options: dict[str, Any]) -> Place:
+def _environment(
+    settings: Settings, place: str, options: dict[str, Any], needs: dict[str, Any]
+) -> Place:
     if options["gitignore"]:
         raise InvalidError("--gitignore chooses among the files of --project", hint="add --project")
     if "::" in place or place.endswith(".py"):
-        return _of_function(settings, place, options)
+        return _of_function(settings, place, options, needs)
     image_id = str(settings.request("GET", image_path(place))["id"]) if place else None
-    if image_id is None or any(options[key] for key in (*KEYS, *CREDENTIAL_KEYS)):
-        image_id = built_image(settings, image_id, options)
+    work = WorkNeeds("shell", needs)
+    if place and work.record and not place.startswith("im-") and _has_mixed_hosts(settings):
+        # A registry's name may stand for another image on the hosts that the shell needs.
+        image_id = built_image(settings, place, options, work)
+    elif image_id is None or any(options[key] for key in (*KEYS, *CREDENTIAL_KEYS)):
+        image_id = built_image(settings, image_id, options, work)
     return image_id, [], {}
 
 
-def _of_function(settings: Settings, place: str, options: dict[str, Any]) -> Place:
+def _has_mixed_hosts(settings: Settings) -> bool:
+    usages = (each["usage"] for each in settings.request("GET", "/api/v1/hosts")["items"])
+    return len({each.get("architecture") for each in usages if each}) > 1
+
+
+def _of_function(
+    settings: Settings, place: str, options: dict[str, Any], needs: dict[str, Any]
+) -> Place:
     from hostd.cli.loading import find, load
     from hostd.sdk.attached import resolved
     from hostd.sdk.context import environment_of
@@ -213,7 +231,8 @@ def _of_function(settings: Settings, place: str, options: dict[str, Any]) -> Pla
     target = find(module, name)
     if not isinstance(target, Function):
         raise InvalidError(f"{target.name} is a local entrypoint: it has no container")
-    image_id = built_image(settings, ImageChoice().of(target), options)
+    work = WorkNeeds("shell", {"gpu": target.fields.get("gpu"), **needs})
+    image_id = built_image(settings, ImageChoice().of(target), options, work)
     contents = Contents()
     source = contents.describe(of_function(target))
     contents.upload(settings.client(), PlainOutput())

@@ -239,6 +239,8 @@ class HostUsage(Reply, frozen=True, kw_only=True):
     disk_bytes: int
     disk_free_bytes: int
     gpus: list[GPU]
+    architecture: str = ""
+    """Its processor, as ``uname -m`` names it."""
     gpu_use: dict[str, GPUUse] = {}
     """GPU to what it does."""
 

@@ -10,6 +10,7 @@ from msgspec import Meta
 from hostd.model.apps import GPUWish
 from hostd.model.base import EnvMap, Name, Record, Reply
 from hostd.model.files import FileTimes, SourceFile
+from hostd.model.gangs import NODES_MAX
 from hostd.model.objects import Mount
 from hostd.model.projects import ProjectReport, SetUpProject
 
@@ -163,6 +164,23 @@ class Recipe(Record, frozen=True, kw_only=True):
     steps: Annotated[list[Step], Meta(min_length=1, max_length=500)]
 
 
+class WorkNeeds(Record, frozen=True, kw_only=True):
+    """What the work asks for that an image is built for. The fields are as in its own request."""
+
+    kind: Literal["function", "job", "sandbox", "shell", "workspace"] = "job"
+    gpu: Annotated[list[GPUWish], Meta(max_length=20)] = []
+    cpu: float = 0.0
+    memory_mib: int = 0
+    hosts: Annotated[list[str], Meta(max_length=100)] = []
+    labels: dict[str, str] = {}
+    cloud: str = "auto"
+    regions: Annotated[list[str], Meta(max_length=100)] = []
+    nodes: Annotated[int, Meta(ge=1, le=NODES_MAX)] = 1
+    spread: bool = False
+    mounts: Annotated[list[Mount], Meta(max_length=1_000)] = []
+    has_tunnels: bool = False
+
+
 class BuildRequest(Record, frozen=True, kw_only=True):
     """Build an image; the reply is a stream of BuildEvent lines (application/x-ndjson)."""
 
@@ -183,6 +201,8 @@ class BuildRequest(Record, frozen=True, kw_only=True):
     """For ``RUN --mount=type=secret,id=…``: in no key, no log and no layer. Base64 of the bytes."""
     ssh: list[str] = []
     """Ids of SSH agents that the client answers for (``RUN --mount=type=ssh``)."""
+    work: WorkNeeds | msgspec.UnsetType = msgspec.UNSET
+    """The image is made for the architecture of hosts that can take this work."""
 
 
 class PushRequest(Record, frozen=True, kw_only=True):
@@ -221,6 +241,8 @@ class BuildEvent(Reply, frozen=True, kw_only=True):
     """Of the last event, and of ``agent`` events: where the answer goes."""
     report: ProjectReport | None = None
     """The ``done`` event has this if the recipe's last step sets a project up."""
+    architecture: str = ""
+    """The ``done`` event has this in a lab with several, where other work may get another image."""
 
 
 class AgentAnswer(Record, frozen=True, kw_only=True):
@@ -303,6 +325,8 @@ class ImageInfo(Reply, frozen=True, kw_only=True):
     """Those who have made it or named it. An image without any belongs to everybody."""
     used_by: list[str] = []
     """Those who have built or run it, or have it in a workspace or in an open or kept job."""
+    architecture: str = ""
+    """Its programs run on such processors. Lists leave it empty, and so does an image of data."""
 
 
 class ImageNameCheck(Reply, frozen=True, kw_only=True):

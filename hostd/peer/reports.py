@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 import msgspec
 import psutil
 
+from hostd import architectures
 from hostd.config import LimitsConfig
 from hostd.model import GPU, GPUUse
 from hostd.model.allocations import ExitedAttempt, HeldAllocation
@@ -100,6 +101,10 @@ class HostReport(msgspec.Struct, frozen=True, array_like=True):
     """How many processes these containers have lost for lack of memory, while they ran on."""
     volume_waits: Mapping[str, str] = {}
     """The containers that wait for other writers' commits, each with a sentence about its wait."""
+    architecture: str = ""
+    """Releases before 0.7.0 do not say."""
+    emulates: tuple[str, ...] = ()
+    """The other architectures whose programs run there."""
 
 
 class Reporter:
@@ -145,6 +150,7 @@ class Reporter:
             "build_steps": limits.build_steps_max,
             "shells": limits.shells_max,
         }
+        self._emulates = architectures.emulated()
         self._images = images
         self._data_dir = data_dir
         self._gpu_use = gpu_use
@@ -199,6 +205,8 @@ class Reporter:
             job_progress=self.job_progress() if with_allocations else {},
             job_oom_kills=self.job_oom_kills() if with_allocations else {},
             volume_waits=self.volume_waits() if with_allocations else {},
+            architecture=architectures.own(),
+            emulates=self._emulates,
         )
 
     def offer(self, peers: Peers) -> None:

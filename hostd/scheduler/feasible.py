@@ -32,6 +32,7 @@ def matches(constraints: Constraints, host: Host) -> bool:
         return False
     return (
         constraints.only_host in (None, host.id)
+        and (not constraints.architecture or host.architecture in (constraints.architecture, ""))
         and host.id not in constraints.unfit
         and host.id not in constraints.exhausted
         and host.id not in constraints.passed_over

@@ -82,6 +82,9 @@ class Host:
     """Its disks and mounts that stall or fail."""
     former_names: tuple[str, ...] = ()
     """Work that asks for one of these still runs here."""
+    architecture: str = ""
+    """Of its processor. A host that has not said is assumed to run any image."""
+    emulates: tuple[str, ...] = ()
 
     @property
     def usable(self) -> Resources:

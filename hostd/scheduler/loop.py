@@ -36,7 +36,7 @@ from hostd.errors import (
 from hostd.ids import HostId, is_guest
 from hostd.model.allocations import HeldAllocation, StartRange, WaitingRequest, gpu_memory_of
 from hostd.model.staging import Presence
-from hostd.scheduler import feasible, gpu_names, live_volumes, locality, reasons
+from hostd.scheduler import architecture_fit, feasible, gpu_names, live_volumes, locality, reasons
 from hostd.scheduler.burst import CloudDemand, CloudPlan
 from hostd.scheduler.cloud_demand import DemandWatch
 from hostd.scheduler.cuda_fit import CUDAFit
@@ -125,7 +125,7 @@ class Allocator:
         """Changed through ``set_cloud``."""
         self.live_volumes: Mapping[str, LiveTie] = {}
         """Changed through ``set_live_volumes``."""
-        self.cuda_fit = CUDAFit()
+        self.cuda_fit, self.architecture_fit = CUDAFit(), architecture_fit.ArchitectureFit()
         self.queue = Queue()
         self.ledger = Ledger()
         self.history = History()
@@ -199,6 +199,23 @@ class Allocator:
                     self.queue.put(self._placed(request))
                     self._changed()
 
+    def set_architecture(self, image: str, architecture: str | None) -> None:
+        """Take the architecture of an image. None has it read again if work still waits for it."""
+        if architecture is None or self.architecture_fit.remember(image, architecture):
+            for request in [each for each in self.queue if each.image == image]:
+                self.queue.put(self._placed(request))
+                self._changed()
+
+    def architectures_for(self, request: AllocationRequest) -> list[str]:
+        """Return for which architectures a request's image may be built, the preferred first."""
+        if len(native := self.architecture_fit.native) < 2:
+            return list(native)
+        request = self._fitted(replace(request, image=""))
+        try:
+            return architecture_fit.able(request, self.possible_hosts(request))
+        except NoCapacityError:
+            return []
+
     def cuda_notes(self, request: AllocationRequest) -> list[str]:
         """Return what the owner of a new request should know about the CUDA of its image."""
         request = gpu_names.renamed(request, self.rules.gpu_names)
@@ -211,8 +228,8 @@ class Allocator:
 
     def _note_hosts(self) -> None:
         was_mixed = self.cuda_fit.is_mixed
-        self.cuda_fit.note_hosts(list(self._machines()))
-        if was_mixed or self.cuda_fit.is_mixed:
+        self.cuda_fit.note_hosts(machines := list(self._machines()))
+        if self.architecture_fit.note_hosts(machines) or was_mixed or self.cuda_fit.is_mixed:
             self._place_anew()
 
     # --- the cloud -------------------------------------------------------------------------------
@@ -224,7 +241,9 @@ class Allocator:
         before = self.cloud
         self.cloud = cloud = replace(cloud, rented=rented)
         self._forecaster.is_stale |= len(before.instances) != len(cloud.instances)
-        if self._demand.fit.note(cloud, self._clock.wall_us()) or before.terms != cloud.terms:
+        if is_changed := before.terms != cloud.terms:
+            self.architecture_fit.note_hosts(list(self._machines()))
+        if self._demand.fit.note(cloud, self._clock.wall_us()) or is_changed:
             self._place_anew()
         for host in tuple(self._guests.values()):
             self.set_host(host)
@@ -237,9 +256,11 @@ class Allocator:
 
     def _placed(self, request: AllocationRequest) -> AllocationRequest:
         why = self._why_away(request) if self._why_away is not None else ""
+        why = why or self.architecture_fit.why_unread(request)
         return self._fitted(request.with_data_away("")).with_data_away(why)
 
     def _fitted(self, request: AllocationRequest) -> AllocationRequest:
+        request = self.architecture_fit.fitted(request)
         if request.volume_ids:
             request = live_volumes.tied(request, self.live_volumes)
         request = self.cloud.placed(gpu_names.renamed(request, self.rules.gpu_names), self.rules)
@@ -301,7 +322,8 @@ class Allocator:
             )
         request = gpu_names.renamed(request, self.rules.gpu_names)
         live_volumes.refuse_cloud(request, self.live_volumes)
-        feasible.check_possible(request, self.possible_hosts(request))
+        feasible.check_possible(request, hosts := self.possible_hosts(request))
+        architecture_fit.check_possible(request := self.architecture_fit.fitted(request), hosts)
         check_caps(request, self.rules, self.ledger.size)
         request = live_volumes.tied(request, self.live_volumes)
         if (ties := request.constraints.live) and not any(each.is_away for each in ties):
@@ -612,7 +634,8 @@ class Allocator:
         if away := [each for each in request.constraints.live if each.is_away]:
             return reasons.Sentence(live_volumes.in_words(away))
         cuda = self.cuda_fit.in_words(request, self._machines())
-        data = "; ".join(filter(None, (self._live_in_words(request), data, cuda)))
+        processor = architecture_fit.in_words(request, self._machines())
+        data = "; ".join(filter(None, (self._live_in_words(request), data, cuda, processor)))
         return reasons.sentence(request, reason, now_us=now_us, cloud=cloud, data=data)
 
     # --- allocations -----------------------------------------------------------------------------
@@ -708,7 +731,7 @@ class Allocator:
         known = self.ledger.accounts.get(host.id)
         before = known.host if known is not None else None
         self.ledger.set_host(host)
-        if before is None or (before.capacity, before.labels) != (host.capacity, host.labels):
+        if before is None or _equipment(before) != _equipment(host):
             self._note_hosts()
         if before is None or self._matters(before, host):
             self._changed()
@@ -849,3 +872,7 @@ class Allocator:
         self.ledger.check()
         assert self._on_start.keys() == {each.id for each in self.queue}
         assert self._reported.keys() <= self.ledger.allocations.keys()
+
+
+def _equipment(host: Host) -> tuple[object, ...]:
+    return host.capacity, host.labels, host.architecture, host.emulates

@@ -287,6 +287,8 @@ class HostMonitor:
             conditions=self._cluster.conditions.get(host_id, ()),
             is_reachable=not absence,
             is_leader=is_here,
+            architecture=report.architecture if report is not None else "",
+            emulates=report.emulates if report is not None else (),
             disk_mib=report.disk_bytes // MIB if report is not None else 0,
             disk_free_mib=_room_bytes(report) // MIB if report is not None else 0,
             is_disk_full=has_unsent_files or (report is not None and _is_disk_full(report)),

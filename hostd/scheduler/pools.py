@@ -86,6 +86,7 @@ def machine_of(
         id=HostId(f"{pool.name}/{offer.type}/{offer.zone}"),
         name=name,
         site=pool.name,
+        architecture=offer.architecture,
         capacity=slots._replace(
             cpu=float(offer.cpu),
             memory_mib=int(offer.memory_mib * MEMORY_SEEN * memory_share),

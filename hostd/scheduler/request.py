@@ -102,6 +102,8 @@ class Constraints(NamedTuple):
     their last places for the sandboxes of other people."""
     passed_over: tuple[HostId, ...] = ()
     """These instances are not worth its while (``instance_fit.py``)."""
+    architecture: str = ""
+    """Its image runs only on such processors. The allocator works it out."""
 
 
 class Software(NamedTuple):

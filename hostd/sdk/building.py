@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import closing, suppress
+from functools import partial
 from typing import TYPE_CHECKING, Literal
 
 from hostd.errors import (
@@ -22,6 +23,7 @@ if TYPE_CHECKING:
     from hostd.sdk.image import Image
     from hostd.sdk.output import Observer
     from hostd.sdk.waiting import Steps
+    from hostd.sdk.work_needs import WorkNeeds
 
 TAIL_LINES = 20
 """Output of a failed step that its error shows."""
@@ -38,6 +40,7 @@ def build_steps(  # noqa: PLR0913 - the options of one request
     agents: Agents | None = None,
     is_unlisted: bool = False,
     mode: Literal["local", "lookup"] | None = None,
+    work: WorkNeeds | None = None,
 ) -> Steps[str]:
     """Send a BuildRequest whose files are uploaded already, and return the id of the image.
 
@@ -51,6 +54,7 @@ def build_steps(  # noqa: PLR0913 - the options of one request
         agents: of SSH, that the steps may use.
         is_unlisted: the image is of a project, so other members' lists leave it out.
         mode: ``local`` does not wait for the copies of a new image, and ``lookup`` builds none.
+        work: the image is made for the processors of hosts that can take it.
 
     Raises:
         ImageBuildError: a step failed; the text has the last lines of its output.
@@ -62,17 +66,21 @@ def build_steps(  # noqa: PLR0913 - the options of one request
 
     def send(wanted: dict[str, object]) -> Steps[str]:
         # Steps that were finished are cached: a build goes on where a lost host had left it.
-        return repeat_steps(client, lambda: _follow(client, path, wanted, observer, place, agents))
+        act = partial(_follow, client, path, wanted, observer, place, agents=agents, work=work)
+        return repeat_steps(client, act)
 
     def run(wanted: dict[str, object]) -> Steps[str]:
+        if work is not None and work.record:
+            wanted = {**wanted, "work": work.record}
         try:
             return (yield from send(wanted))
         except InvalidError as error:
             from hostd.sdk.api import older
 
-            if older.unknown_field(error) != "times_ns":
+            if older.unknown_field(error) not in ("times_ns", "work"):
                 raise
         older.drop_file_times(wanted)
+        wanted.pop("work", None)
         return (yield from send(wanted))
 
     try:
@@ -95,7 +103,12 @@ def build_whole(client: Client, image: Image, *, verbose: bool, name: str | None
 
 
 def build_whole_steps(
-    client: Client, image: Image, *, verbose: bool, name: str | None = None
+    client: Client,
+    image: Image,
+    *,
+    verbose: bool,
+    name: str | None = None,
+    work: WorkNeeds | None = None,
 ) -> Steps[str]:
     """``build_whole`` as steps (``waiting.py``)."""
     from hostd.sdk.image import Image
@@ -109,7 +122,7 @@ def build_whole_steps(
     contents.upload(client, observer)
     if name is not None:
         request["name"] = name
-    image._built_id = image_id = yield from build_steps(client, request, observer, whole)
+    image._built_id = image_id = yield from build_steps(client, request, observer, whole, work=work)
     return image_id
 
 
@@ -124,7 +137,7 @@ def follow(
     agents: Agents | None = None,
 ) -> str:
     """The same for any request that a build's log answers."""
-    return finish(_follow(client, path, request, observer, (image, images), agents))
+    return finish(_follow(client, path, request, observer, (image, images), agents=agents))
 
 
 def _follow(
@@ -133,7 +146,9 @@ def _follow(
     request: dict[str, object],
     observer: Observer,
     place: tuple[int, int],
+    *,
     agents: Agents | None,
+    work: WorkNeeds | None = None,
 ) -> Steps[str]:
     tail: list[str] = []
     with closing(client.line_steps("POST", path, request)) as events:
@@ -150,6 +165,8 @@ def _follow(
             elif kind == "line":
                 tail = [*tail[1 - TAIL_LINES :], event.get("text", "")]
             elif kind == "done":
+                if work is not None:
+                    work.can_matter = bool(event.get("architecture"))
                 # The connection can serve the next request only if its answer was read to the end.
                 with suppress(Error):
                     yield from consume(events, lambda _: None)

@@ -70,6 +70,7 @@ from hostd.sdk.twin import (
     both_waiting,
 )
 from hostd.sdk.waiting import finish
+from hostd.sdk.work_needs import WorkNeeds
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
@@ -211,7 +212,8 @@ class Sandbox:
         request.update(attached_fields("Sandbox.create", secrets, volumes or {}))
         request = resolved(request, client, environment)
         image = image or Image.debian_slim()
-        build = functools.partial(build_whole_steps, client, image, verbose=verbose)
+        work = WorkNeeds("sandbox", request)
+        build = functools.partial(build_whole_steps, client, image, verbose=verbose, work=work)
         request["image_id"] = image_id = yield from sandbox_steps(client, build)
         request["args"] = command_in(client, image, image_id, _words(args))
         record = yield from create_steps(client, BASE, request, _running_app_id(app))

@@ -29,6 +29,7 @@ from hostd.sdk.source import Entry, of_function
 from hostd.sdk.steady import SteadyStream
 from hostd.sdk.upload import Contents
 from hostd.sdk.waiting import finish
+from hostd.sdk.work_needs import WorkNeeds
 
 if TYPE_CHECKING:
     from types import TracebackType
@@ -224,31 +225,36 @@ class Session:
         )
 
     def _build_images(self, *, waits_for_copies: bool) -> Steps[dict[int, str]]:
-        """The id of every image in use, by the identity of its Image object."""
+        """The id of each function's image, by the identity of the function."""
         images = {id(image): image for image in map(self._images.of, self._functions)}
         requests = {
             key: build_request(image, self._contents, self.client, self._environment)
             for key, image in images.items()
         }
         self._contents.upload(self.client, self._observer)
-        built: dict[str, str] = {}
-        found = {}
-        for key, request in requests.items():
-            text = json.dumps(request, sort_keys=True)
-            if text not in built:
-                built[text] = yield from build_steps(
+        texts = {key: json.dumps(request, sort_keys=True) for key, request in requests.items()}
+        built: dict[tuple[str, str], str] = {}
+        found, needs_matter = {}, False
+        for function in self._functions:
+            image, work = self._images.of(function), WorkNeeds("function", function.fields)
+            text, needs = texts[id(image)], json.dumps(work.record, sort_keys=True)
+            if (text, needs if needs_matter else "") not in built:
+                image_id = yield from build_steps(
                     self.client,
-                    request,
+                    requests[id(image)],
                     self._observer,
-                    images[key],
+                    image,
                     image=len(built) + 1,
-                    images=len(requests),
+                    images=max(len(requests), len(built) + 1),
                     mode=None if waits_for_copies else "local",
+                    work=work,
                 )
-                warn_if_unused(self.client, images[key], built[text])
-            found[key] = built[text]
-            if not images[key].attached:
-                images[key]._built_id = built[text]
+                needs_matter = needs_matter or work.can_matter
+                built[text, needs if needs_matter else ""] = image_id
+                warn_if_unused(self.client, image, image_id)
+            found[id(function)] = built[text, needs if needs_matter else ""]
+            if not image.attached:
+                image._built_id = found[id(function)]
         return found
 
     def _spec(
@@ -259,7 +265,7 @@ class Session:
         spec: dict[str, object] = {
             **resolved(function.fields, self.client, self._environment),
             "name": function.name,
-            "image_id": image_ids[id(self._images.of(function))],
+            "image_id": image_ids[id(function)],
             "is_generator": function.is_generator,
         }
         entries: list[Entry] = of_function(function)

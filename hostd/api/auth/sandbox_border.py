@@ -152,7 +152,7 @@ async def _check_plain(store: Store, function: FunctionDefinition, wanted: Build
     and the values of secrets are in none.
     """
     steps = wanted.recipe.steps
-    if wanted != BuildRequest(recipe=wanted.recipe) or any(
+    if wanted != BuildRequest(recipe=wanted.recipe, work=wanted.work) or any(
         isinstance(step, Dockerfile | Call | SetUpProject)
         or (isinstance(step, Run) and (step.force or step.secrets or step.mounts))
         for step in steps

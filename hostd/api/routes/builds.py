@@ -20,6 +20,7 @@ from hostd.build import Build, Builder
 from hostd.build.service import Mode
 from hostd.control.hosts.host_client import HERE
 from hostd.control.images.build_history import BuildHistory
+from hostd.control.images.build_targets import BuildTargets
 from hostd.control.images.builds import for_older_hosts, of_code, with_own_cache, with_secrets
 from hostd.control.lifecycle import Lifecycle
 from hostd.errors import InvalidError
@@ -51,6 +52,7 @@ async def build_image(
     lifecycle: Lifecycle,
     attachments: Attachments,
     builder: Builder,
+    build_targets: BuildTargets,
     request: web.Request,
     wanted: BuildRequest,
 ) -> web.StreamResponse:
@@ -70,12 +72,14 @@ async def build_image(
     if wanted.name:
         warn_of_replacement(request, names, wanted.name)
     is_unlisted = request.query.get("unlisted") == "1"
+    targets = await build_targets.of_work(wanted.work or None, requester.owner)
     build = builder.build(
         wanted,
         requester,
         has_own_names=bool(names.own),
         is_unlisted=is_unlisted,
         mode=_mode_of(store, request),
+        targets=targets,
     )
     if store.all_hosts_know(6):  # An older leader would give its further steps no places.
         # Most requests find their image in the cache. They lose nothing by asking the next leader,

@@ -25,6 +25,7 @@ from hostd.api.routes.builds import follow
 from hostd.api.upload_relay import UploadRelay
 from hostd.build import Builder
 from hostd.build.overlap import IMAGES_MAX, overlap
+from hostd.control.images.build_targets import BuildTargets
 from hostd.control.images.image_expiry import ImageExpiry
 from hostd.control.images.image_names import ImageNames
 from hostd.control.images.images import ImageCatalog, image_info, image_row
@@ -76,12 +77,12 @@ async def list_images(
 
 @route("GET /images/{ref}", containers=image_user)
 async def show_image(
-    store: Store, image_store: ImageStore, request: web.Request, ref: str
+    store: Store, image_store: ImageStore, builder: Builder, request: web.Request, ref: str
 ) -> ImageInfo:
     """Show an image by id or name."""
-    info = await asyncio.to_thread(
-        image_info, await requested_image(store, request, ref), image_store
-    )
+    row = await requested_image(store, request, ref)
+    info = await asyncio.to_thread(image_info, row, image_store)
+    info = replace(info, architecture=await builder.image_architectures.of(row.id))
     infos = await _with_owners(store, await image_names_for(request), [info])
     return (await as_visible(request, image_store, infos))[0]
 
@@ -130,7 +131,12 @@ async def prune_images(image_expiry: ImageExpiry, wanted: PruneRequest) -> Prune
 
 @route("POST /images/import", grows=True, reply=ImageInfo, many=True, event="imported images")
 async def import_image(
-    lifecycle: Lifecycle, store: Store, builder: Builder, relay: UploadRelay, request: web.Request
+    lifecycle: Lifecycle,
+    store: Store,
+    builder: Builder,
+    build_targets: BuildTargets,
+    relay: UploadRelay,
+    request: web.Request,
 ) -> web.StreamResponse:
     """Import images from an archive.
 
@@ -145,7 +151,10 @@ async def import_image(
         pieces = request.content.iter_chunked(PIECE_BYTES)
         before = await image_names_for(request)
         owner = owner_of(request)
-        images = await builder.exchange.read(pieces, name=name, is_files=is_files, owner=owner)
+        preferred = (await build_targets.of_work(None, owner)).able[0]
+        images = await builder.exchange.read(
+            pieces, name=name, is_files=is_files, owner=owner, architecture=preferred
+        )
         infos = [image_info(await image_row(store, image)) for image in images]
         infos = await _with_owners(store, await image_names_for(request), infos)
         for info in infos:  # An archive brings names of its own.

@@ -13,6 +13,7 @@ import shutil
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
+from hostd import architectures
 from hostd.build import aptsources
 from hostd.build import site as site_settings
 from hostd.build.aptsources import AptSource
@@ -68,7 +69,7 @@ async def _download_layers(image: Reference, site: Site, scratch: Path) -> list[
     try:
         async with HTTPClient(site) as client:
             registry = Registry(client, image, await credentials_for(image, {}))
-            manifest, _ = await registry.image()
+            manifest, _ = await registry.image(architectures.own())
             for number, layer in enumerate(manifest.layers):
                 files.append(scratch / f"layer-{number}")
                 with files[-1].open("wb") as file:

@@ -14,6 +14,7 @@ from hostd.cli.units import plain
 
 if TYPE_CHECKING:
     from hostd.sdk.image import Image
+    from hostd.sdk.work_needs import WorkNeeds
 
 Command = TypeVar("Command", bound=Callable[..., Any])
 
@@ -42,7 +43,7 @@ def tell(settings: Settings, kind: str, text: str) -> None:
         print(plain(f"{kind}: {text}"), file=sys.stderr)
 
 
-def built(settings: Settings, image: Image) -> str:
+def built(settings: Settings, image: Image, work: WorkNeeds | None = None) -> str:
     """Build an image of an ``Environment`` while showing the progress, and return its id."""
     from hostd.cli.progress import progress
     from hostd.sdk.projects.building import build
@@ -50,16 +51,21 @@ def built(settings: Settings, image: Image) -> str:
 
     shown, warnings = progress(settings), list[str]()
     with shown.shown():
-        image_id = finish(build(settings.client(), image, shown, warnings.append))
+        image_id = finish(build(settings.client(), image, shown, warnings.append, work=work))
     for text in warnings:
         tell(settings, "warning", text)
     return image_id
 
 
-def built_image(settings: Settings, base: Image | str | None, options: dict[str, Any]) -> str:
+def built_image(
+    settings: Settings,
+    base: Image | str | None,
+    options: dict[str, Any],
+    work: WorkNeeds | None = None,
+) -> str:
     """Build the image for work that gets no files, and return its id."""
     from hostd.sdk.projects.environment import Environment
 
     options = {"image": base if isinstance(base, str) else None, **options}
     environment = Environment(options, None, partial(tell, settings, "warning"))
-    return built(settings, environment.image(base, None))
+    return built(settings, environment.image(base, None), work)

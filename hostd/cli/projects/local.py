@@ -13,6 +13,7 @@ from hostd.sdk.projects.environment import Environment
 from hostd.sdk.projects.job_table import OF_IMAGES, with_defaults
 from hostd.sdk.submission.job_directory import DIRECTORY, JobFiles
 from hostd.sdk.upload import Contents
+from hostd.sdk.work_needs import WorkNeeds
 
 
 class LocalProject:
@@ -32,14 +33,14 @@ class LocalProject:
         self._files = JobFiles((), warn, self._environment.root)
         self._files.add_directory(gitignore=options["gitignore"])
 
-    def build(self, default: Image | str | None) -> str:
+    def build(self, default: Image | str | None, work: WorkNeeds | None = None) -> str:
         """Build the image, and return its id."""
         image = self._environment.image(self._options["image"] or default, self._files, self.remote)
         for note in (*self._notes, *self._environment.notes):
             tell(self._settings, "note", note)
         if not self._options["gitignore"] and (hint := self._files.git_hint()):
             tell(self._settings, "hint", hint)
-        return built(self._settings, image)
+        return built(self._settings, image, work)
 
     def upload(self) -> list[dict[str, object]]:
         """Send the files, and return them as the ``source`` of a request."""

@@ -19,6 +19,7 @@ from hostd.errors import AlreadyExistsError, Error, InvalidError
 from hostd.sdk.api import routes
 from hostd.sdk.api.replies import WorkspaceInfo
 from hostd.sdk.api.request import Call
+from hostd.sdk.work_needs import WorkNeeds
 
 WAIT_S = 900.0
 """How long a start, a stop or a move may take; the server has shorter limits of its own."""
@@ -182,7 +183,10 @@ def create(settings: Settings, /, name: str, **options: Any) -> None:
     project = WorkspaceProject(settings, options) if options["project"] else None
     if options["gitignore"] and project is None:
         raise InvalidError("--gitignore chooses among the files of --project", hint="add --project")
-    request["image_id"] = project.build(base) if project else built_image(settings, base, options)
+    work = WorkNeeds("workspace", request)
+    request["image_id"] = (
+        project.build(base, work) if project else built_image(settings, base, options, work)
+    )
     if options["image"]:
         from hostd.sdk.image_entrypoint import warn_for_workspace
 

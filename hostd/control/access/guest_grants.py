@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
+from hostd.architectures import OF_HOSTS
 from hostd.clock import Clock, scaled
 from hostd.errors import Error
 from hostd.ids import ContainerId, HostId, is_guest
@@ -167,6 +168,8 @@ class GuestGrants:
             desktop_cpu=0,
             desktop_memory_mib=0,
             outside_memory_bytes=0,
+            architecture=report.architecture if report.architecture in OF_HOSTS else "",
+            emulates=(),
             conditions=(),  # Their texts would reach the admins' alerts.
             limits={**{key: max(most, 0) for key, most in report.limits.items()}, "build_steps": 0},
             allocations=[each.held for each in grants.values() if not each.has_ended],

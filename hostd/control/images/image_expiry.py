@@ -117,8 +117,9 @@ class ImageExpiry:
         needed = await self.store.mentions.images_in_use()
         for root in (AppRoots(self.dispatcher), self.fs):
             needed |= (await root.needed()).images
-        debian = cache.image_of(base.recipe_key())  # Making it again takes minutes and a network.
-        return {*needed, *self.builder.images_in_use(), *filter(None, [debian])}
+        # Making a base image again takes minutes and a network.
+        debians = filter(None, map(cache.image_of, base.recipe_keys()))
+        return {*needed, *self.builder.images_in_use(), *debians}
 
     async def _unused(self, cache: BuildCache, before_us: int) -> set[ImageId]:
         recorded = {row.id for row in await self.store.images.all()}

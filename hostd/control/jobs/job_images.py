@@ -21,6 +21,7 @@ from hostd.build import Build, Builder
 from hostd.build.replication import Availability
 from hostd.build.service import ABANDONED_S
 from hostd.clock import Clock, scaled
+from hostd.control.images.build_targets import BuildTargets
 from hostd.control.images.image_names import ImageNames
 from hostd.control.jobs.build_logs import BuildLog, BuildLogs
 from hostd.control.jobs.job_recipes import StoredRecipe
@@ -43,6 +44,7 @@ from hostd.ids import ImageId
 from hostd.jobs.controller import JobController
 from hostd.jobs.job import Job
 from hostd.jobs.open_jobs import ImageWait, OpenJobs
+from hostd.jobs.waiting import request_for
 from hostd.log import get_logger
 from hostd.model.job_builds import JobBuildEvent
 from hostd.runtime.attachments import Attachments
@@ -98,6 +100,7 @@ class JobImages:
     jobs: Jobs
     job_updates: JobUpdates
     build_logs: BuildLogs
+    build_targets: BuildTargets
     _searches: WeakValueDictionary[ImageId, _Search] = field(default_factory=WeakValueDictionary)
 
     async def run(self) -> None:
@@ -258,6 +261,7 @@ class JobImages:
             recipe=stored.recipe,
             owner=owner,
             has_own_names=bool(names.own),
+            targets=await self.build_targets.of_request(request_for(work.job)),
             log=work.log,
             on_step=on_step,
         )

@@ -11,6 +11,7 @@ from dataclasses import dataclass
 
 from msgspec.structs import replace
 
+from hostd.build.image_architectures import ImageArchitectures
 from hostd.clock import Clock
 from hostd.config import Config
 from hostd.control.apps.registration import Registration
@@ -91,6 +92,7 @@ class Jobs:
     shared_directories: SharedDirectories
     workspaces: WorkspaceJobs
     cuda_reader: CUDAReader
+    image_architectures: ImageArchitectures
     recipes: JobRecipes
     end_sandboxes: Callable[[Sequence[str], int | None, str], Awaitable[None]]
     """Ends the sandboxes that jobs, or one task of them, have made; it is told who asks."""
@@ -176,6 +178,10 @@ class Jobs:
             await self.job_layers.check_program(layers[-1], wanted)
         terms = replace(command.terms, image_id=layers[-1])
         command = replace(command, program=program, layers=layers, terms=terms)
+        if await self.image_architectures.of(layers[-1]) and (
+            self.allocator.architecture_fit.needed_by(layers[-1])
+        ):
+            self.check_possible(_request(command))
         notes += await self.cuda_notes(terms, program, layers)
         if place is not None:
             now_us = self.clock.wall_us()

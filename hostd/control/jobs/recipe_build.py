@@ -15,6 +15,7 @@ from msgspec.structs import replace
 
 from hostd.build import Build, Builder
 from hostd.build.service import Mode
+from hostd.build.targets import Targets
 from hostd.control.images.builds import with_own_cache, with_secrets
 from hostd.control.jobs.build_logs import BuildLog
 from hostd.errors import Error, ImageBuildError, InvalidError, from_problem
@@ -37,6 +38,7 @@ class RecipeBuild:
     recipe: JobRecipe
     owner: str
     has_own_names: bool
+    targets: Targets
     log: BuildLog
     on_step: Callable[[Build], None]
     """This is called whenever one of the builds begins a step."""
@@ -117,6 +119,7 @@ class RecipeBuild:
             has_own_names=self.has_own_names,
             is_unlisted=self.recipe.is_unlisted,
             mode=Mode.LOCAL,
+            targets=self.targets,
         )
         async with aclosing(build.events()) as events:
             async for event in events:

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from hostd.build.progress import STALL_S
 from hostd.clock import Clock
 from hostd.control.work.gpu_wait import explain_gpu_wait
-from hostd.errors import VersionMismatchError
+from hostd.errors import NoCapacityError, VersionMismatchError
 from hostd.ids import HostId, ImageId, is_guest, new_id
 from hostd.model import HostMount, SandboxRequest, ShellRequest
 from hostd.model.allocations import AllocationKind
@@ -127,7 +127,7 @@ class Placer:
         memory_mib, cpu = max(sizes, default=(memory_mib, cpu))
         return Demand(cpu=cpu, memory_mib=memory_mib, gpu=gpu)
 
-    def step(
+    def step(  # noqa: PLR0913 - the fields of a request
         self,
         requester: Requester,
         *,
@@ -138,18 +138,21 @@ class Placer:
         avoid: Collection[HostId],
         on_wait: Callable[[str], None],
         builder: HostId | None = None,
+        architecture: str = "",
     ) -> AbstractAsyncContextManager[Placed]:
         """For a RUN step on its parent ``image``, on a host that is not among ``avoid``.
 
         Args:
             builder: a former leader that runs the build. ``needs_leader`` then means that host.
+            architecture: of the parent, or of the base image that a step without one makes.
         """
         builder = builder or self.cluster.host_id
         avoid = {*avoid, *self._older_than(4)}  # They do not take steps on the containers' channel.
+        avoid |= self._unable_to_build(architecture, image, builder if needs_leader else None)
         constraints = self._anywhere("build", gpu, needs_leader=needs_leader, avoid=avoid)
         if needs_leader:
             constraints = Constraints(only_host=builder)
-        self.allocator.ledger.note_images(builder, [image])  # The build has it.
+        self.allocator.ledger.note_images(builder, [image] if image else [])  # The build has it.
         return self._allocate(
             "build",
             requester,
@@ -161,6 +164,32 @@ class Placer:
             time_limit_s=STALL_S,  # The queue plans with this, though a busy step may run on.
             on_wait=on_wait,
         )
+
+    def _unable_to_build(
+        self, architecture: str, image: ImageId, only_host: HostId | None
+    ) -> set[HostId]:
+        """Return the hosts of other architectures. Raises NoCapacityError if no host is left."""
+        if image:
+            self.allocator.set_architecture(image, architecture)
+            architecture = self.allocator.architecture_fit.needed_by(image)
+        if not architecture:
+            return set()
+        lab = [each for each in self._hosts() if not is_guest(each.id)]
+        suitable = (architecture, "") if image else (architecture,)
+        able = {each.id for each in lab if each.architecture in suitable}
+        if not able:
+            raise NoCapacityError(
+                f"the lab has no host with {architecture} on which this image could be built",
+                hint="cloud instances and rented machines build nothing; use a registry's"
+                f" finished image for {architecture}, without further commands",
+            )
+        if only_host not in (None, *able):
+            raise NoCapacityError(
+                "a step with an SSH agent or a host's directory runs on the leader, which cannot"
+                f" run an image for {architecture}",
+                hint="let a host of that architecture lead: hostctl cluster transfer-leader",
+            )
+        return {each.id for each in lab} - able
 
     def shell(
         self,
@@ -229,6 +258,7 @@ class Placer:
         hosts, labels = tuple(wanted.hosts), tuple(sorted(wanted.labels.items()))
         volume_ids, live = volume_ids_of(wanted.mounts), self.allocator.live_volumes
         is_tied = any(each in live and not live[each].is_shared for each in volume_ids)
+        needed = self.allocator.architecture_fit.needed_by(wanted.image_id)
         if host_id:
             hosts, labels = (host_id,), ()
         elif not (hosts or labels or demand.gpu or is_tied):
@@ -236,6 +266,7 @@ class Placer:
                 each.id
                 for each in self._hosts()
                 if each.capacity.gpus
+                and needed in ("", each.architecture)
                 and not (each.closed or is_guest(each.id))
                 and each.capacity.cpu >= demand.cpu
                 and each.capacity.memory_mib >= demand.memory_mib

@@ -36,6 +36,7 @@ class StepRequest(msgspec.Struct, frozen=True, kw_only=True):
     gpu: tuple[str, ...]
     needs_builder: bool
     avoid: list[HostId]
+    architecture: str = ""
 
 
 class StepGrant(msgspec.Struct, frozen=True):
@@ -69,6 +70,7 @@ class StepPlaces:
         needs_leader: bool,
         avoid: Collection[HostId],
         on_wait: Callable[[str], None],
+        architecture: str = "",
     ) -> AsyncIterator[Placed]:
         """Yield an allocation. A step that waits enters the queue of each new leader."""
         wanted = StepRequest(
@@ -79,6 +81,7 @@ class StepPlaces:
             gpu=gpu,
             needs_builder=needs_leader,
             avoid=list(avoid),
+            architecture=architecture,
         )
         loop = asyncio.get_running_loop()
         until_s = loop.time() + WAIT_S
@@ -120,6 +123,7 @@ class StepPlaces:
             avoid=wanted.avoid,
             on_wait=on_wait,
             builder=builder,
+            architecture=wanted.architecture,
         )
 
     @asynccontextmanager

@@ -178,6 +178,7 @@ class BuildEvent(TypedDict):
     agent: str
     build_id: str
     report: ProjectReport | None
+    architecture: str
 
 class BuildInfo(TypedDict):
     id: str
@@ -779,6 +780,7 @@ class HostUsage(TypedDict):
     disk_bytes: int
     disk_free_bytes: int
     gpus: list[GPU]
+    architecture: str
     gpu_use: dict[str, GPUUse]
 
 class Identity(TypedDict):
@@ -826,6 +828,7 @@ class ImageInfo(TypedDict):
     title: str
     owners: list[str]
     used_by: list[str]
+    architecture: str
 
 class ImageNameCheck(TypedDict):
     id: str

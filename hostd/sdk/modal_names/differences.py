@@ -35,7 +35,7 @@ IGNORED = {
     "scaling down and rolling deployments wait for all requests": "App.server(exit_grace_period)",
     "a build step may use the whole host": "Image.run_function(cpu,memory)",
     "the step always gets the function's source": "Image.run_function(include_source)",
-    "images have the architecture of the hosts": """
+    "an image gets the architecture of the hosts that can take its work": """
         Image.debian_slim(platform) Image.micromamba(platform) Image.from_registry(platform)
         Image.from_dockerfile(platform) Image.from_scratch(platform)""",
     "a registry's credentials go into `secret=`, and those of commands into `run_commands`": """

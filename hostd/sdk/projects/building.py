@@ -41,6 +41,7 @@ if TYPE_CHECKING:
     from hostd.sdk.projects.steps import Sources
     from hostd.sdk.submission.job_script import Warn
     from hostd.sdk.waiting import Steps
+    from hostd.sdk.work_needs import WorkNeeds
 
 HINT_LINES = 200
 """Installers print the cause of a failure well before their last line."""
@@ -62,7 +63,13 @@ def for_older_cluster(image: Image) -> Image:
 
 
 def build(
-    client: Client, image: Image, observer: Observer, warn: Warn, environment: str | None = None
+    client: Client,
+    image: Image,
+    observer: Observer,
+    warn: Warn,
+    environment: str | None = None,
+    *,
+    work: WorkNeeds | None = None,
 ) -> Steps[str]:
     """Build an image, and return its id.
 
@@ -70,7 +77,7 @@ def build(
         VersionMismatchError: the cluster is too old for one of its steps.
         Error: as ``build_steps``.
     """
-    builder = _Builder(client, observer, warn, environment)
+    builder = _Builder(client, observer, warn, environment, work=work)
     try:
         return (yield from builder.build(image))
     except ImageBuildError as error:
@@ -96,10 +103,16 @@ class Unbuilt(NamedTuple):
 
 
 def look_up(
-    client: Client, image: Image, observer: Observer, warn: Warn, environment: str | None = None
+    client: Client,
+    image: Image,
+    observer: Observer,
+    warn: Warn,
+    environment: str | None = None,
+    *,
+    work: WorkNeeds | None = None,
 ) -> Steps[str | Unbuilt]:
     """Return the id of an image that is cached and has its copies, or else how to build it."""
-    builder = _Builder(client, observer, warn, environment, is_lookup=True)
+    builder = _Builder(client, observer, warn, environment, work=work, is_lookup=True)
     try:
         return (yield from builder.build(image))
     except Error as error:
@@ -173,11 +186,12 @@ class _Builder:
         warn: Warn,
         environment: str | None,
         *,
+        work: WorkNeeds | None,
         is_lookup: bool = False,
     ) -> None:
         self._client, self._observer = client, observer
         self._warn, self._environment = warn, environment
-        self._is_lookup = is_lookup
+        self._work, self._is_lookup = work, is_lookup
         self._watcher = Watcher(observer)
         self._asked: dict[str, Any] = {}
         """The request of the latest part."""
@@ -209,7 +223,12 @@ class _Builder:
             return image_id
         return (
             yield from build_steps(
-                self._client, request, self._observer, rest, is_unlisted=is_of_project
+                self._client,
+                request,
+                self._observer,
+                rest,
+                is_unlisted=is_of_project,
+                work=self._work,
             )
         )
 
@@ -353,6 +372,7 @@ class _Builder:
             agents=agents,
             is_unlisted=is_unlisted,
             mode="lookup" if self._is_lookup else None,
+            work=self._work,
         )
 
     def _uploaded(self, step: ProjectStep) -> tuple[list[dict[str, object]], dict[str, int]]:

@@ -66,6 +66,7 @@ def submit(
     from hostd.sdk.projects.building import build, look_up
     from hostd.sdk.submission.job_git import git_state
     from hostd.sdk.submission.job_source import JobSource
+    from hostd.sdk.work_needs import WorkNeeds
 
     attached = _attached(client, job)
     request = _request(job, resolved(attached, client, job.options["environment"]))
@@ -77,7 +78,8 @@ def submit(
         unbuilt = None
         if not job.options["workspace"]:
             find = look_up if checked[0]["takes_recipe"] else build
-            found = yield from find(client, job.image, observer, job.warn, environment)
+            work = WorkNeeds("job", request)
+            found = yield from find(client, job.image, observer, job.warn, environment, work=work)
             if isinstance(found, str):
                 request["image_id"] = found
             else:

@@ -143,7 +143,9 @@ def update(
         if "code" in typed and job["workspace"]:
             body["takes_workspace"] = True
         if typed.keys() & {"image", "pip", "requirements", "apt"}:
-            body["image_id"] = yield from _image(client, job, typed, observer, warn)
+            body["image_id"] = yield from _image(
+                client, job, typed, observer, warn, {**job, **body}
+            )
     if rerun:
         yield from wait_while_stopping(client, ref, warn)
     # It is sent once: a repeated request would add the time of --time +1h again.
@@ -151,14 +153,21 @@ def update(
 
 
 def _image(
-    client: Client, job: JobDetails, typed: Mapping[str, Any], observer: Observer, warn: Warn
+    client: Client,
+    job: JobDetails,
+    typed: Mapping[str, Any],
+    observer: Observer,
+    warn: Warn,
+    changed: Mapping[str, Any],
 ) -> Steps[str]:
     from hostd.sdk.projects.building import build
     from hostd.sdk.projects.environment import Environment
+    from hostd.sdk.work_needs import WorkNeeds
 
     base = typed.get("image") or job["image_id"]
     image = Environment({**typed, "image": base}, None, warn).image(base, None)
-    return (yield from build(client, image, observer, warn, job["environment"]))
+    work = WorkNeeds("job", {key: changed.get(key) for key in ("gpu", "hosts", "labels", "cloud")})
+    return (yield from build(client, image, observer, warn, job["environment"], work=work))
 
 
 def _code(

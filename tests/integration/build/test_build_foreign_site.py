@@ -48,7 +48,7 @@ async def foreign(tmp_path, monkeypatch):
 
     async with open_workshop(tmp_path / "data", BuildConfig()) as workshop:
         # The base image of this machine stands for the one that this site would have made.
-        monkeypatch.setattr(Bases, "find_debian", lambda self: _ready(workshop.base))
+        monkeypatch.setattr(Bases, "find_debian", lambda self, _architecture: _ready(workshop.base))
         monkeypatch.setattr(Bases, "_read_site", read)
         yield workshop, index
 

@@ -55,7 +55,7 @@ def agent_with_attempt(prefix, end):
 @pytest.mark.parametrize(("prefix", "grace_s"), [("h", 40), (GUEST_PREFIX, 10)])
 async def test_shutdown_of_an_instance_leaves_20_of_gces_30_seconds_to_save(prefix, grace_s):
     made, attempt = agent_with_attempt(prefix, instance.MachineEnd())
-    attempt.gone = SimpleNamespace(wait=AsyncMock(side_effect=made._attempts.clear))
+    attempt.gone = SimpleNamespace(is_set=bool, wait=AsyncMock(side_effect=made._attempts.clear))
     await made.drain()
     assert attempt == [grace_s]
 

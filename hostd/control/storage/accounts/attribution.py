@@ -157,7 +157,7 @@ class Attribution:
         """Return container images and cached build steps, each with the person who built it."""
         cache = await asyncio.to_thread(BuildCache, await self._store.images.layers())
         claims, owners = defaultdict[Label, dict[str, int]](dict), cache.owners()
-        if debian := cache.image_of(base.recipe_key()):
+        for debian in filter(None, map(cache.image_of, base.recipe_keys())):
             claims[Label("base image")][debian] = 0
         for row in reversed(await self._store.images.all()):
             if row.names or not cache.is_built(row.id):
