@@ -21,7 +21,8 @@ def _memory(item: Item) -> str:
     if item.get("asked_mib"):
         used, total = item["memory_used_bytes"] or 0, item["asked_mib"] * 2**20
         return f"{used / 2**30:.1f} of {total / 2**30:.3g} GiB, shared"
-    return f"{used / 2**30:.1f} of {total / 2**30:.0f} GiB"
+    whose = " of the host" if item.get("is_unified") else ""
+    return f"{used / 2**30:.1f} of {total / 2**30:.0f} GiB{whose}"
 
 
 def _holder(item: Item) -> str:

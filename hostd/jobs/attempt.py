@@ -711,7 +711,8 @@ class JobAttempt(Attempt, Workload):
         end = self._ended(named.outcome, named.reason, is_plain=named.is_plain)
         status = exited.status if named.status is None else named.status
         end = replace(end, cpu_s=exited.cpu_s, system_s=exited.system_s)
-        return replace(end, exit_status=status, peak_bytes=exited.peak_bytes)
+        peak_bytes = max(exited.peak_bytes, self.allocation.unified_peak_bytes)
+        return replace(end, exit_status=status, peak_bytes=peak_bytes)
 
     async def _has_read_lost_image(self) -> bool:
         """Return whether a read has failed, since the start, on a lost file of the job's image."""
@@ -732,7 +733,8 @@ class JobAttempt(Attempt, Workload):
             return end
         uses = await self._parts.allocations.gpus.hand_uses_on(held.gpus)
         # A small use that fits beside a job with --gpu-memory has taken nothing from it.
-        uses = [e for e in uses if e.is_crowding or not (e.memory_mib and held.gpu_memory_mib)]
+        part_mib = self.allocation.gpu_part_mib
+        uses = [e for e in uses if e.is_crowding or not (e.memory_mib and part_mib)]
         if not uses:
             return end
         return end._replace(reason=causes.with_hand_uses(end.reason, uses), is_plain=False)

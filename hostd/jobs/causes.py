@@ -122,7 +122,7 @@ def _gpu_memory(found: re.Match[str], job: JobRow) -> str:
         return "the job shares its GPU: use a smaller batch, more --gpu-memory, or --gpus 1"
     return (
         "use a smaller batch, or a GPU with more memory (hostctl gpu, --gpus TYPE);"
-        " --memory does not give GPU memory"
+        " --memory does not give GPU memory, unless the GPU uses its host's, as a GB10 does"
     )
 
 

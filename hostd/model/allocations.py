@@ -42,7 +42,9 @@ class HeldAllocation(Reply, frozen=True, kw_only=True):
     gpus: tuple[str, ...] = ()
     """Their ids."""
     gpu_memory_mib: int = 0
-    """Of each of them, which it shares with others; 0: it has them for itself."""
+    """What it has asked for of each of them. ``GPU.part_mib`` says whether it shares them."""
+    is_rank: bool = False
+    """It belongs to a gang."""
     ends_by_us: int | None = None
     """Wall clock at which its time limit ends it; None: it has none."""
 

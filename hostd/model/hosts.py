@@ -7,7 +7,7 @@ from typing import Annotated, Literal
 
 from msgspec import Meta
 
-from hostd.model.allocations import AllocationKind
+from hostd.model.allocations import AllocationKind, HeldAllocation
 from hostd.model.base import Record, Reply
 from hostd.model.health import ConditionInfo
 
@@ -95,6 +95,16 @@ class GPU(Reply, frozen=True, kw_only=True, cache_hash=True):
     """Its architecture as CUDA numbers it, such as ``9.0``; empty if that is not known."""
     is_simulated: bool = False
     """The driver's device nodes are dummies such as /dev/null, so no hardware is behind it."""
+    is_unified: bool = False
+    """It has no memory of its own and uses its host's, as the GB10 of a DGX Spark does."""
+
+    def part_mib(self, held: HeldAllocation) -> int:
+        """Return how much of its memory is kept for one of its holders; 0 stands for all of it.
+
+        The ranks of a gang do not share by ``memory_mib``, because NCCL refuses two on one GPU.
+        """
+        is_shared_by_memory = self.is_unified and self.memory_mib and not held.is_rank
+        return held.gpu_memory_mib or (held.memory_mib if is_shared_by_memory else 0)
 
     def fraction(self, memory_mib: int) -> float:
         """What so much of its memory counts as; 0 MiB stand for all of it."""

@@ -235,7 +235,7 @@ class Allocations:
 
         def is_taken(gpu_id: str) -> bool:
             older = itertools.takewhile(lambda each: each.id != held.id, self._table.values())
-            parts = [each.gpu_memory_mib for each in (*older, held) if gpu_id in each.gpus]
+            parts = [self.gpus.part_mib(each) for each in (*older, held) if gpu_id in each.gpus]
             return len(parts) > 1 and (0 in parts or sum(parts) > sizes.get(gpu_id, 0))
 
         try:
@@ -247,7 +247,7 @@ class Allocations:
             raise ResourceExhaustedError(
                 f"the GPUs that were chosen for {held.id} are still in use", hint="try again"
             ) from None
-        self.gpus.refuse_withheld(wanted, is_part=bool(held.gpu_memory_mib))
+        self.gpus.refuse_withheld(wanted, is_part=bool(self.gpus.part_mib(held)))
 
 
 class Allocation:
@@ -257,6 +257,10 @@ class Allocation:
     """Returns the tokens of the inputs that a function's container has."""
     answered_at_s = -math.inf
     """When such a container has last ended an input, on the monotonic clock."""
+    unified_bytes = 0
+    """The host's memory that it holds through a GPU, which its cgroup does not count."""
+    unified_peak_bytes = 0
+    """The most that it has held through such a GPU and in its cgroup together."""
 
     def __init__(self, host: Allocations, held: HeldAllocation) -> None:
         self.id = held.id
@@ -277,8 +281,6 @@ class Allocation:
         """What it does with its GPUs; see ``gpu_guard``."""
         self.gpus_lost = 0.0
         """The part of ``gpu_count`` that counts for people who use its GPUs by hand."""
-        self.unified_bytes = 0
-        """The host's memory that it holds through a GPU, which its cgroup does not count."""
         self.ended_at_us: int | None = None
         """Its processes ended then, under an earlier daemon. It costs nothing after that."""
         self.disk_mib = 0
@@ -308,8 +310,21 @@ class Allocation:
     @property
     def gpu_count(self) -> float:
         """A shared GPU counts by its fraction."""
-        held, known = self.held, {gpu.id: gpu for gpu in self._host.gpus.offered}
-        return sum(known[e].fraction(held.gpu_memory_mib) if e in known else 1 for e in held.gpus)
+        held = self.held
+        known = {gpu.id: gpu.fraction(gpu.part_mib(held)) for gpu in self._host.gpus.offered}
+        return sum(known.get(each, 1) for each in held.gpus)
+
+    @property
+    def gpu_part_mib(self) -> int:
+        """How much of each of its GPUs is kept for it; 0 if it has them for itself."""
+        return self._host.gpus.part_mib(self.held)
+
+    @property
+    def requested_mib(self) -> int:
+        """The host's memory that is kept for it, including what it asked for on unified GPUs."""
+        held = self.held
+        unified = sum(gpu.is_unified for gpu in self._host.gpus.offered if gpu.id in held.gpus)
+        return held.memory_mib + unified * held.gpu_memory_mib
 
     @property
     def has_exited(self) -> bool:
@@ -410,7 +425,7 @@ class Allocation:
             its = [each for each in gpus.devices if each.id in held.gpus]
             spec = with_own_profile(spec, its, self._host.runtime.run_dir / "gpu-profiles")
         if held.gpus:
-            spec = gpus.equip(spec, held.gpus, held.gpu_memory_mib)
+            spec = gpus.equip(spec, held.gpus, self.gpu_part_mib)
         elif setup.lends_root:
             spec = gpus.with_driver_only(spec)
         added = spec.env.keys() - own.keys() - {"LD_LIBRARY_PATH"}

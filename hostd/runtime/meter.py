@@ -182,7 +182,7 @@ class Meter:
     def _sample_gpus(self, entry: _Entry) -> tuple[float | None, int | None]:
         latest, allocation = self._gpu_use(), entry.allocation
         uses: Sequence[GPUUse | GPUHold] = allocation.gpu_holds
-        if not (allocation.held.gpu_memory_mib or allocation.gpus_lost):
+        if not (allocation.gpu_part_mib or allocation.gpus_lost):
             uses = [latest[gpu] for gpu in allocation.held.gpus if gpu in latest]
         if not uses:
             return None, None

@@ -654,9 +654,13 @@ class Runtime:
         """Return the memory that all containers hold, without the cache of files."""
         return self._first_cgroup.held_by_all_containers() if self._first_cgroup else 0
 
+    def limit_bytes(self) -> int:
+        """Return how much memory the containers together may take."""
+        return containers_limit_bytes(self._config)
+
     def spare_bytes(self) -> int:
         """Return how much more memory the containers together may take."""
-        return containers_limit_bytes(self._config) - self.held_bytes()
+        return self.limit_bytes() - self.held_bytes()
 
     def _keep_memory_for_system(self, cgroup: Cgroup) -> None:
         """Limit the group of all containers, which exists only once the first has been made."""

@@ -201,7 +201,9 @@ class Burst:
     def _usual_gpu_gib(self) -> float:
         """The median memory of the lab's cards, on which work that names no GPU was written."""
         lab = (each.host for each in self._ledger.accounts.values() if not each.host.site)
-        sizes = [size for host in lab for size in map(memory_gib_of, host.capacity.gpus) if size]
+        # A GPU that uses its host's memory says nothing about the size of the work.
+        cards = (gpu for host in lab for gpu in host.capacity.gpus if not gpu.is_unified)
+        sizes = [size for size in map(memory_gib_of, cards) if size]
         return statistics.median_low(sizes) if sizes else 0
 
     def _launchable(self, state: PoolState, user: str, room_mib: int = 0) -> list[Machine]:

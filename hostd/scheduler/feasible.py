@@ -22,6 +22,7 @@ from hostd.scheduler.request import (
     Shape,
 )
 from hostd.scheduler.resources import NOTHING, Resources
+from hostd.scheduler.unified_memory import available_gpus, need_on, taken_with
 from hostd.units import spell_memory
 
 
@@ -82,22 +83,21 @@ def fits(shape: Shape, free: Resources) -> bool:
     """Whether one container of this shape has room there."""
     if shape.gpu and not (free.gpus or free.parts):
         return False
-    return shape.need.fits(free) and not (shape.gpu and lacks_gpus(shape, free))
+    if not shape.need.fits(free):
+        return False
+    return not shape.gpu or (not lacks_gpus(shape, free) and need_on(shape, free).fits(free))
 
 
 def lacks_gpus(shape: Shape, free: Resources) -> bool:
     """Whether it wishes for GPUs that are not there."""
-    return bool(shape.gpu) and not choose_first(shape.gpu, free.gpus, free.parts)
+    return bool(shape.gpu) and not choose_first(shape.gpu, available_gpus(shape, free), free.parts)
 
 
 def share(shape: Shape, free: Resources) -> Resources:
     """What one container takes where it fits: its need, and the GPUs that it gets."""
     if not shape.gpu:
         return shape.need
-    gpus = choose_first(shape.gpu, free.gpus, free.parts)
-    if mib := gpu_memory_of(shape.gpu):
-        return shape.need.with_gpu_memory((gpu, mib) for gpu in gpus)
-    return shape.need._replace(gpus=gpus)
+    return taken_with(shape, choose_first(shape.gpu, available_gpus(shape, free), free.parts))
 
 
 def helps_with_gpus(shape: Shape, free: Resources, part: Resources) -> bool:
@@ -110,9 +110,9 @@ def helps_with_gpus(shape: Shape, free: Resources, part: Resources) -> bool:
 
 def helps(shape: Shape, free: Resources, part: Resources) -> bool:
     """Whether a part, once it is free too, adds to what a container of this shape lacks."""
-    need = shape.need
     if shape.gpu and helps_with_gpus(shape, free, part):
         return True
+    need = need_on(shape, free)
     return bool(
         (need.cpu and need.cpu > free.cpu and part.cpu)
         or (need.memory_mib and need.memory_mib > free.memory_mib and part.memory_mib)
@@ -214,6 +214,16 @@ def _too_small(
             available=most,
             available_text=spell_memory(most),
             hint="ask for less memory",
+        )
+    least = min(need_on(request.shape, e).memory_mib for e in equipped if demand.cpu <= e.cpu)
+    if least > most:
+        return shortage(
+            f"memory={least} MiB",
+            resource="memory",
+            requested=least,
+            available=most,
+            available_text=spell_memory(most),
+            hint="ask for less: the GPU uses host memory, so --memory and --gpu-memory add up",
         )
     most = sum(_how_many(request.shape, host) for host in hosts)
     return shortage(

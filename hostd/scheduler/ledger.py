@@ -24,6 +24,7 @@ from hostd.scheduler.resources import (
     amounts_of,
     one_container,
 )
+from hostd.scheduler.unified_memory import certain_share, with_gpu_memory
 
 IMAGES_MAX = 1_000
 """Remembered for each host."""
@@ -247,7 +248,9 @@ class Account:
         if held.gpus:
             usable = self.host.usable
             gpus = (gpu for gpu in usable.devices if gpu.id in held.gpus)
-            share = share.with_gpu_memory((g, held.gpu_memory_mib or g.memory_mib) for g in gpus)
+            own = (gpu for gpu in self.host.capacity.gpus if gpu.id in held.gpus)
+            share = with_gpu_memory(share, own, held.gpu_memory_mib)
+            share = share.with_gpu_memory((g, g.part_mib(held) or g.memory_mib) for g in gpus)
             if usable.parts:  # Its end would not free what is used by hand.
                 share = share.with_gpu_memory((share.gpu_memory() & usable.gpu_memory()).items())
         self.allocations[held.id], self.shares[held.id] = allocation, share
@@ -257,8 +260,8 @@ class Account:
     def remove(self, allocation_id: str) -> None:
         """Count an allocation no more."""
         allocation, share = self.allocations.pop(allocation_id), self.shares.pop(allocation_id)
-        if allocation.is_lending:
-            self.lent = self.lent.minus(share)
+        if allocation.is_lending:  # It has not lent the memory that it asked for on its GPUs.
+            self.lent = self.lent.minus(share._replace(memory_mib=allocation.held.memory_mib))
         self.free = self.free.plus(share)
         if share.devices:
             # A container of an earlier leader may have been reported with the same GPU.
@@ -268,10 +271,10 @@ class Account:
 
     def gpus_of(self, held: HeldAllocation) -> float:
         """The GPUs that an allocation counts as: a shared one by its fraction."""
-        if not held.gpu_memory_mib:
+        if not (held.gpus and (held.gpu_memory_mib or self.host.capacity.has_unified_gpu)):
             return len(held.gpus)
-        known = {gpu.id: gpu for gpu in self.host.capacity.gpus}
-        return sum(known[e].fraction(held.gpu_memory_mib) if e in known else 1 for e in held.gpus)
+        known = {gpu.id: gpu.fraction(gpu.part_mib(held)) for gpu in self.host.capacity.gpus}
+        return sum(known.get(each, 1) for each in held.gpus)
 
 
 class Ledger:
@@ -322,9 +325,11 @@ class Ledger:
         if (found := self._asked.get(shape)) is None:
             found = {}
             kinds = [wish.partition(":")[0] for wish in shape.gpu]
-            if models := frozenset(m for m in self.all_gpus if any(is_kind(m, k) for k in kinds)):
+            models = frozenset(m for m in self.all_gpus if any(is_kind(m, k) for k in kinds))
+            certain = certain_share(shape, self.lab) if models else None
+            if models and certain is None:
                 found[models] = self.size(shape.gpu[0]) * shape.members
-            add_to(found, amounts_of(shape.need), shape.members)
+            add_to(found, amounts_of(certain or shape.need), shape.members)
             if len(self._asked) >= SHAPES_MAX:
                 self._asked.clear()
             self._asked[shape] = found

@@ -27,6 +27,7 @@ from hostd.scheduler.gpus import choose, count_of
 from hostd.scheduler.ledger import Account
 from hostd.scheduler.request import Shape
 from hostd.scheduler.resources import Resources
+from hostd.scheduler.unified_memory import available_gpus, need_on
 
 IMAGE_BONUS = 0.5
 """Of a core's load per core: fetching an image takes about as long as waiting for half a core."""
@@ -59,6 +60,8 @@ def best(
         for each in candidates
         if need.fits(each[1]) and (each[1].starts > 0 or not need.starts)
     ]
+    if shape.gpu and gpu_memory_of(shape.gpu):
+        fitting = [each for each in fitting if need_on(shape, each[1]).fits(each[1])]
     if any(each[0].host.is_disk_full or each[0].host.is_disk_short for each in fitting):
         worst = max(map(_disk_shortage, fitting))
         others = [each for each in fitting if _disk_shortage(each) < worst]
@@ -76,9 +79,20 @@ def _disk_shortage(candidate: Candidate) -> tuple[bool, bool]:
 
 def _fullest(shape: Shape, fitting: Sequence[Candidate]) -> Candidate | None:
     for wish in shape.gpu:
-        if equipped := [each for each in fitting if choose(wish, each[1].gpus, each[1].parts)]:
+        if equipped := _equipped(shape, wish, fitting):
             return min(_tightest(wish, equipped), key=_emptiness)
     return None if shape.gpu else min(fitting, key=_emptiness)
+
+
+def _equipped(shape: Shape, wish: str, fitting: Sequence[Candidate]) -> list[Candidate]:
+    """Keep the hosts that can fulfil a wish. It shares by ``--memory`` only if no GPU is free."""
+    return [
+        each
+        for each in fitting
+        if (each[1].gpus or each[1].parts) and choose(wish, each[1].gpus, each[1].parts)
+    ] or [
+        each for each in fitting if each[1].parts and choose(wish, available_gpus(shape, each[1]))
+    ]
 
 
 def _tightest(wish: str, equipped: list[Candidate]) -> list[Candidate]:
@@ -131,11 +145,7 @@ def _least_loaded(
     shape: Shape, image: str, fitting: list[Candidate], distances: Mapping[HostId, int] | None
 ) -> Candidate | None:
     for wish in shape.gpu:
-        if equipped := [
-            each
-            for each in fitting
-            if (each[1].gpus or each[1].parts) and choose(wish, each[1].gpus, each[1].parts)
-        ]:
+        if equipped := _equipped(shape, wish, fitting):
             return min(
                 _best_connected(wish, _tightest(wish, _nearest(equipped, distances))),
                 key=lambda each: (len(each[1].gpus), _cost(each, image), each[0].host.id),

@@ -14,6 +14,7 @@ from hostd.scheduler.rank import Candidate
 from hostd.scheduler.request import SLOTS, AllocationRequest, Shape, title
 from hostd.scheduler.reservation import Reservation
 from hostd.scheduler.resources import CONTAINERS, CPU, MEMORY, NOTHING, SANDBOXES, Kind, Resources
+from hostd.scheduler.unified_memory import need_on, part_by_memory
 from hostd.units import DAY, HOUR, MINUTE, SECOND, spell_duration, spell_memory
 
 CLOSED_NAMED_MAX = 3
@@ -205,7 +206,13 @@ def _lack(request: AllocationRequest, reason: Reason) -> Sentence:
     assert host is not None
     capacity, slot = host.capacity, SLOTS[request.kind]
     short, out = [], ""
-    if demand.gpu:
+    shape = request.shape
+    # A GPU that uses the host's memory is no obstacle of its own while it is shared.
+    is_shared = capacity.has_unified_gpu and (gpu_memory_of(demand.gpu) or part_by_memory(shape))
+    memory_mib = need_on(shape, capacity).memory_mib
+    lacks_memory = memory_mib > free.memory_mib and memory_mib
+    is_gpu_enough = not feasible.lacks_gpus(shape, free) or (lacks_memory and free.parts)
+    if demand.gpu and not (is_shared and is_gpu_enough):
         kinds = [wish.partition(":")[0] for wish in demand.gpu]
         fitting = [gpu for gpu in capacity.gpus if any(is_kind(gpu.model, each) for each in kinds)]
         text = f"{sum(gpu in free.gpus for gpu in fitting)} of {len(fitting)} GPUs"
@@ -213,9 +220,11 @@ def _lack(request: AllocationRequest, reason: Reason) -> Sentence:
             text += f" and at most {spell_memory(max(parts))} of a shared one"
         short.append(text)
         out = _not_given_out(host, {gpu.id for gpu in fitting})
+        if capacity.has_unified_gpu and free.parts and not is_shared and request.count == 1:
+            out += "; with --memory, it could share the GPU"
     if demand.cpu > free.cpu and demand.cpu:
         short.append(f"{max(free.cpu, 0):g} of {_cores(capacity.cpu)}")
-    if demand.memory_mib > free.memory_mib and demand.memory_mib:
+    if lacks_memory:
         short.append(" of ".join(map(spell_memory, (max(free.memory_mib, 0), capacity.memory_mib))))
         if host.taken_memory_mib:
             out += f"; programs outside hostd hold {spell_memory(host.taken_memory_mib)} of that"

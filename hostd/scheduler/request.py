@@ -264,6 +264,7 @@ class AllocationRequest:
             memory_mib=self.demand.memory_mib,
             gpus=tuple(gpus),
             gpu_memory_mib=gpu_memory_of(self.demand.gpu),
+            is_rank=self.count > 1,
             ends_by_us=ends_by_us,
         )
 

@@ -15,6 +15,7 @@ from hostd.scheduler.rank import Candidate
 from hostd.scheduler.reclaim import Reclaimable
 from hostd.scheduler.request import AllocationRequest, Shape, Tier
 from hostd.scheduler.resources import NOTHING, Resources
+from hostd.scheduler.unified_memory import need_on
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -142,7 +143,7 @@ def _outlook(
         return None
     at_us, left, ended = 0.0, free.minus(taken), list[Allocation]()
     if not fits(shape, left):
-        lacks_only_gpus = shape.need.fits(left)
+        lacks_only_gpus = need_on(shape, capacity).fits(left)
         useful = (
             key for key, part in account.shares.items() if part.devices or not lacks_only_gpus
         )

@@ -70,6 +70,11 @@ class Resources(NamedTuple):
         """The GPUs of which it has anything."""
         return self.gpus + tuple(gpu for gpu, _ in self.parts) if self.parts else self.gpus
 
+    @property
+    def has_unified_gpu(self) -> bool:
+        """Whether one of these GPUs uses the host's memory."""
+        return any(gpu.is_unified for gpu in self.devices)
+
     def _added(self, other: Resources, sign: int, gpus: tuple[GPU, ...]) -> Resources:
         return Resources(
             round(self.cpu + sign * other.cpu, CPU_DIGITS) if other.cpu else self.cpu,

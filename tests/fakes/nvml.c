@@ -2,6 +2,7 @@
 
    A GPU has 80 GiB and is half busy, unless the file DIRECTORY/<its id> has lines of a word and three numbers:
    status, ecc, mode, busy, mig, capability (90) or recovery, with the value; compute or graphics, with a pid, its MiB and its percent;
+   unified, with 1, for a GB10, which has its own name and no memory to report, but lists that of each process;
    switch, socket or nvlink, with a number that the GPUs on one PCIe switch, processor or NVLink have in common.
    DIRECTORY/library has such lines for the library itself: status, of its initialization; cuda (12080); crash; and wide, with which
    version 3 of the process lists has 32 bytes an entry, as in the first drivers of series 535.
@@ -54,6 +55,7 @@ static unsigned lines(nvmlDevice_t device, const char *wanted) {
 static u64 value(nvmlDevice_t device, const char *word, u64 usual) { return lines(device, word) ? found[0][0] : usual; }
 
 static u64 of_library(const char *word) { return value((nvmlDevice_t)"library", word, 0); }
+static nvmlReturn_t memory_status(nvmlDevice_t device) { return value(device, "status", value(device, "unified", 0) ? UNSUPPORTED : 0); }
 static int shares(nvmlDevice_t one, nvmlDevice_t other, const char *word) { return value(one, word, -1) == value(other, word, -2); }
 
 static nvmlReturn_t processes(nvmlDevice_t device, const char *word, unsigned *count, void *to, int is_wide) {
@@ -86,12 +88,16 @@ nvmlReturn_t nvmlDeviceGetUtilizationRates(nvmlDevice_t device, nvmlUtilization_
 nvmlReturn_t nvmlDeviceGetMemoryInfo(nvmlDevice_t device, nvmlMemory_t *to) {
     if (of_library("crash")) _exit(139);
     *to = (nvmlMemory_t){80ULL << 30, 48ULL << 30, 32ULL << 30};
-    return value(device, "status", 0);
+    return memory_status(device);
 }
 nvmlReturn_t nvmlDeviceGetMemoryInfo_v2(nvmlDevice_t device, nvmlMemory_v2_t *to) {
     if (to->version != (sizeof *to | 2 << 24)) return WRONG_VERSION;
     *to = (nvmlMemory_v2_t){to->version, 80ULL << 30, 1ULL << 30, 48ULL << 30, 31ULL << 30};
-    return value(device, "status", 0);
+    return memory_status(device);
+}
+nvmlReturn_t nvmlDeviceGetName(nvmlDevice_t device, char *to, unsigned size) {
+    snprintf(to, size, value(device, "unified", 0) ? "NVIDIA GB10" : "NVIDIA H100 80GB HBM3");
+    return 0;
 }
 nvmlReturn_t nvmlDeviceGetTemperature(nvmlDevice_t device, nvmlTemperatureSensors_t sensor, unsigned *to) { *to = 61; return 0; }
 nvmlReturn_t nvmlDeviceGetPowerUsage(nvmlDevice_t device, unsigned *to) { return UNSUPPORTED; }

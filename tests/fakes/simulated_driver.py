@@ -19,6 +19,9 @@ def take(mib: int, percent: int) -> str:
 class SimulatedDriver:
     """Tells NVML of the processes that are named ``gpu MIB PERCENT``, while it is entered."""
 
+    MODEL = "NVIDIA H100 80GB HBM3"
+    """The name that the kernel module gives each GPU."""
+
     def __init__(
         self, directory: Path, count: int, *, version: str = "570.10", first: int = 0
     ) -> None:
@@ -26,9 +29,7 @@ class SimulatedDriver:
         self.directory = build_nvml(directory).parent
         self.facts: dict[str, dict[str, int]] = {gpu_uuid(first + n): {} for n in range(count)}
         """More for ``set_gpu``."""
-        driver = with_driver(
-            directory / "driver", ["NVIDIA H100 80GB HBM3"] * count, version, first
-        )
+        driver = with_driver(directory / "driver", [self.MODEL] * count, version, first)
         self.prefix = [*driver, "env", f"LD_LIBRARY_PATH={directory}"]
         """Of the daemon's command."""
         self._build_libcuda()
@@ -69,6 +70,24 @@ class SimulatedDriver:
                 own = [numbers for numbers, variables in found if gpu_id in variables]
                 busy = max((percent for *_, percent in own), default=0)
                 set_gpu(self.directory, gpu_id, compute=own, busy=busy, **facts)
+
+
+class SimulatedSpark(SimulatedDriver):
+    """The GB10 of a DGX Spark, as NVIDIA's own sources describe it. No memory is really taken.
+
+    The known issues in the DGX Spark User Guide say that it reports the memory of each process,
+    but no total. The kernel module (open-gpu-kernel-modules) answers "Unknown" for a board that is
+    missing from its table, and allocates its pages without charging them to a control group.
+    """
+
+    MODEL = "Unknown"
+
+    def __init__(self, directory: Path, *, first: int = 0) -> None:
+        super().__init__(directory, 1, version="580.95", first=first)
+        set_gpu(self.directory, "library", cuda=13000)
+        for gpu_id, facts in self.facts.items():
+            facts.update(unified=1, capability=121)
+            set_gpu(self.directory, gpu_id, busy=0, **facts)
 
 
 def _processes() -> Iterator[tuple[tuple[int, ...], str]]:

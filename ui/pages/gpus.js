@@ -86,7 +86,7 @@ function tile(gpu) {
       <div class="muted" title=${gpu.until_us && `${length(gpu.until_us - now)} left at most`}>${gpu.until_us ? `until ${brief(gpu.until_us)} at most` : "no time limit"}</div>${unused(gpu.holders[0])}` : null}
     ${byHand.map(handUse)}
     ${use ? html`<${Meter} share=${use.busy_pct / 100} calm />
-      <div title=${`busy, and used of ${bytes(use.memory_bytes)}`}>${`${Math.round(use.busy_pct)} %, ${bytes(use.memory_used_bytes)}`}</div>
+      <div title=${`busy, and used of ${gpu.is_unified ? "the host's " : ""}${bytes(use.memory_bytes)}`}>${`${Math.round(use.busy_pct)} %, ${bytes(use.memory_used_bytes)}`}</div>
       <div class="muted">${`${Math.round(use.temperature_c)} °C${use.power_w ? `, ${Math.round(use.power_w)} W` : ""}`}</div>` : null}
   </div>`;
 }

@@ -67,6 +67,7 @@ def held_by(
         memory_mib=spec.memory_mib or 0,
         gpus=tuple(gpus),
         gpu_memory_mib=gpu_memory_of(spec.gpu),
+        is_rank=spec.size > 1,
     )
 
 

@@ -153,7 +153,7 @@ class Launcher:
             await asyncio.sleep(RANK_EVERY_S)
             running = [
                 # The kernel does not see unified memory, so that uses up the request.
-                (each.container.cgroup, each.held.memory_mib - (each.unified_bytes >> 20))
+                (each.container.cgroup, each.requested_mib - (each.unified_bytes >> 20))
                 for each in self._shop.allocations.live.values()
                 if each.container is not None and each.container.is_running
             ]

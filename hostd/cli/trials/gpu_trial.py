@@ -83,7 +83,8 @@ class _Trial(Trial):
         if any(one["memory_mib"] for each in self._own for one in each.get("holders", ())):
             yield self.say("skip", "sharing is not tried beside others who share", "try later")
         elif any(each.get("memory_mib", 0) >= 3 * PART_MIB for each in free):
-            yield from self.attempt(self._shared(), FIX)
+            is_unified = any(each.get("is_unified") for each in free)
+            yield from self.attempt(self._shared("memory" if is_unified else "gpu_memory"), FIX)
 
     def _state(self, gpu: GPUInfo) -> Finding:
         which = f"GPU {gpu['minor']} ({gpu['model']}, {card_of(gpu).in_words()})"
@@ -99,7 +100,12 @@ class _Trial(Trial):
             return self.say("skip", f"{which} is not tried: {why}", "try later")
         if not gpu.get("memory_mib"):
             fix = "the host needs hostd 0.2.0, libnvidia-ml.so.1, and nvidia-smi -c DEFAULT"
+            if gpu["use"] and not gpu["use"]["memory_bytes"]:
+                fix = "it uses its host's memory, and sharing that needs hostd 0.7.0 on the host"
             return self.say("warn", f"{which} can only be given whole", fix)
+        if gpu.get("is_unified"):
+            shared = f"{gpu['memory_mib']} MiB of its host's memory can be shared by --memory"
+            return self.say("ok", f"{which} is healthy; {shared}")
         return self.say("ok", f"{which} is healthy; {gpu['memory_mib']} MiB can be shared")
 
     def _submit(self, count: int, taken_mib: int, **options: Any) -> Waiting[Job]:
@@ -147,10 +153,11 @@ class _Trial(Trial):
             yield from self._until(job, lambda: len(self._seen(job)) == len(gpus), otherwise)
             yield self.say("ok", "its memory and load are seen")
 
-    def _shared(self) -> Steps:
-        modest = yield from self._submit(1, TAKEN_MIB, gpu_memory=PART_MIB)
+    def _shared(self, option: str) -> Steps:
+        part = {"gpu": 1, option: PART_MIB}
+        modest = yield from self._submit(1, TAKEN_MIB, **part)
         yield from self._computing(modest)
-        greedy = yield from self._submit(1, PART_MIB + TAKEN_MIB, gpu_memory=PART_MIB)
+        greedy = yield from self._submit(1, PART_MIB + TAKEN_MIB, **part)
         otherwise = "a job that takes more of a GPU than it asked for is not ended"
         yield from self._until(
             greedy, lambda: greedy.info()["outcome"] == "out_of_memory", otherwise

@@ -64,6 +64,7 @@ class GPUViews:
         containers = {each.id: each for each in self.dispatcher.containers(False)}
         holders: dict[tuple[str, str], list[GPUHolder]] = {}
         allocations = [each for each in ledger.allocations.values() if each.held.gpus]
+        held = {each.id: each.held for each in allocations}
         attempts = await self._attempts([e.held.id for e in allocations if e.held.kind == "job"])
         for each in allocations:
             holder = self._holder(each, containers.get(each.id), attempts.get(each.held.id))
@@ -79,6 +80,7 @@ class GPUViews:
             # A host that is away has its GPUs still, and its jobs hold them.
             for gpu in account.host.capacity.gpus if account is not None else ():
                 own = sorted(holders.get((row.id, gpu.id), ()), key=lambda each: each.since_us or 0)
+                own = [replace(e, memory_mib=gpu.part_mib(held[e.container_id])) for e in own]
                 info = GPUInfo(
                     id=gpu.id,
                     model=gpu.model,
@@ -89,6 +91,7 @@ class GPUViews:
                     driver_version=gpu.driver_version,
                     compute_capability=gpu.compute_capability,
                     is_simulated=gpu.is_simulated,
+                    is_unified=gpu.is_unified,
                     host_id=row.id,
                     host=row.name,
                     use=usage.gpu_use.get(gpu.id) if usage is not None else None,
@@ -123,7 +126,6 @@ class GPUViews:
             # A new leader knows no start of what the hosts report.
             since_us=allocation.started_at_us or made_at_us(held.id, self.clock.wall_us()),
             until_us=held.ends_by_us,
-            memory_mib=held.gpu_memory_mib,
         )
         if container is not None:
             call_id = container.call_id if held.kind == "job" else None

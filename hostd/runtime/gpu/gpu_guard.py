@@ -132,7 +132,8 @@ class GPUGuard:
         self._judge_xids(readings)
         for gpu_id in readings.keys() & listed.keys():
             if readings[gpu_id].shareable_mib is not None:
-                self._known[gpu_id] = _measured(listed[gpu_id], readings[gpu_id], listed)
+                measured = _measured(listed[gpu_id], readings[gpu_id], listed)
+                self._known[gpu_id] = self._within_common_limit(measured)
             self._health.judge(self._known[gpu_id], readings[gpu_id])
         is_silent = now_s - (self._meter.asking_since_s or now_s) > SILENT_S
         if is_silent or readings is not self._readings:
@@ -154,6 +155,13 @@ class GPUGuard:
         is_held = any(each.gpus for each in self._allocations.held())
         outage = self._gpus.driver_outage
         self._meter.is_paused = outage is not None and outage.fix == REBOOT and not is_held
+
+    def _within_common_limit(self, gpu: GPU) -> GPU:
+        """Offer no more of the host's memory through a GPU than all containers may take."""
+        if not gpu.is_unified:
+            return gpu
+        limit_mib = self._allocations.runtime.limit_bytes() // MIB
+        return replace(gpu, memory_mib=min(gpu.memory_mib, limit_mib))
 
     def _judge_xids(self, readings: Mapping[str, Reading]) -> None:
         live = self._allocations.live
@@ -271,7 +279,7 @@ class GPUGuard:
             each.gpus_lost = 0.0
         found = []
         for gpu in self._known.values():
-            own = {e: gpu.fraction(e.held.gpu_memory_mib) for e in holders if gpu.id in e.held.gpus}
+            own = {e: gpu.fraction(gpu.part_mib(e.held)) for e in holders if gpu.id in e.held.gpus}
             held = sum(own.values())
             uses = self._hand_uses.on(gpu, held)
             found += uses
@@ -305,7 +313,7 @@ class GPUGuard:
         own = {pid for pid, key in self._owners.items() if key == allocation.id}
         busy_pct: float = min(sum(reading.busy.get(pid, 0) for pid in own), 100)
         is_unknown = own & reading.memory.keys() and not reading.busy
-        may_be_own = not allocation.held.gpu_memory_mib or is_unknown or self._foreign(reading)
+        may_be_own = not allocation.gpu_part_mib or is_unknown or self._foreign(reading)
         if may_be_own and self._hand_pids.isdisjoint(reading.busy):
             busy_pct = max(busy_pct, reading.use.busy_pct)
         used_s = self._used_s[allocation.id, gpu_id] = now_s if busy_pct else used_s
@@ -336,18 +344,18 @@ class GPUGuard:
 
         That is the host's memory, but the kernel charges none of it to the container's cgroup.
         """
-        unified = {
-            key
-            for key, each in readings.items()
-            if each.use and not (each.use.memory_bytes or each.shareable_mib)
-        }
+        unified = {key for key, each in readings.items() if each.is_unified}
         allocation.unified_bytes = on_gpu = sum(
             each.memory_used_bytes for each in allocation.gpu_holds if each.gpu_id in unified
         )
         container = allocation.container
-        if not on_gpu or container is None or not (limit := container.spec.memory_limit_bytes):
+        if not on_gpu or container is None:
             return
-        if (used := on_gpu + container.cgroup.held_bytes()) > limit:
+        used = on_gpu + container.cgroup.held_bytes()
+        allocation.unified_peak_bytes = max(allocation.unified_peak_bytes, used)
+        # With --gpu-memory, each of the two amounts has a limit of its own.
+        limit = 0 if allocation.held.gpu_memory_mib else container.spec.memory_limit_bytes
+        if limit and used > limit:
             self._ends[allocation] = OutOfMemoryError(
                 f"it took {-(-used // MIB)} MiB of memory, {on_gpu // MIB} MiB of them through a"
                 f" GPU that uses the host's memory, and its limit is {limit // MIB} MiB",
@@ -370,7 +378,7 @@ class GPUGuard:
             for each in running
             if each.container is not None
         }
-        worst = max(used, key=lambda each: used[each] - each.held.memory_mib * MIB)
+        worst = max(used, key=lambda each: used[each] - each.requested_mib * MIB)
         self._ends[worst] = OutOfMemoryError(
             f"its host ran out of memory, which the GPU uses too; it held {used[worst] // MIB} MiB,"
             f" {worst.unified_bytes // MIB} MiB of them through the GPU",
@@ -430,6 +438,7 @@ def _measured(gpu: GPU, reading: Reading, listed: Mapping[str, GPU]) -> GPU:
         gpu,
         model=reading.name if gpu.model == UNNAMED and reading.name else gpu.model,
         memory_mib=reading.shareable_mib or 0,
+        is_unified=reading.is_unified,
         distances=distances,
         cuda_version=reading.cuda_version,
         compute_capability=reading.compute_capability,

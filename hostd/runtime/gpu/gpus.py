@@ -137,6 +137,11 @@ class HostGPUs:
         failed = {key: each for key, each in self.own_outages.items() if each.has_failed}
         return {**self.own_outages, **{gpu.id: outage for gpu in self.devices}, **failed}
 
+    def part_mib(self, held: HeldAllocation) -> int:
+        """Return how much of each of its GPUs is kept for a holder; 0 stands for all of it."""
+        parts = (gpu.part_mib(held) for gpu in self.offered if gpu.id in held.gpus)
+        return max(parts, default=held.gpu_memory_mib)
+
     def refuse_withheld(self, ids: Collection[str], *, is_part: bool = False) -> None:
         """Refuse GPUs that went out of use before the leader heard of it.
 

@@ -60,6 +60,8 @@ class Reading(msgspec.Struct, frozen=True, kw_only=True):
     """That could not be corrected."""
     shareable_mib: int | None = None
     """0: it takes one process only, or does not tell what each takes."""
+    is_unified: bool = False
+    """It uses the host's memory. ``use`` then has the host's total and its processes' sum."""
     memory: Mapping[int, int] = {}
     """The bytes of each process."""
     computing: frozenset[int] = frozenset()

@@ -16,6 +16,7 @@ from __future__ import annotations
 
 import contextlib
 import json
+import os
 import socket
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Final
@@ -100,6 +101,7 @@ class Probe:
 
     def _read(self, gpu_id: str, address: str) -> Fields:
         device = self._open(gpu_id, address)
+        is_unified = False
         try:
             memory = pynvml.nvmlDeviceGetMemoryInfo(device)
             total_bytes, used_bytes = memory.total, memory.used
@@ -107,10 +109,16 @@ class Probe:
             if error.value not in UNAVAILABLE:
                 raise
             total_bytes = used_bytes = 0
+            # NVIDIA's DGX Spark User Guide, "Known Issues", says that integrated GPUs answer so.
+            is_unified = error.value == pynvml.NVML_ERROR_NOT_SUPPORTED
+        computing, drawing = _processes(device, "Compute"), _processes(device, "Graphics")
+        by_process = {**(drawing or {}), **(computing or {})}
+        if is_unified:
+            total_bytes = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
+            used_bytes = sum(by_process.values())
         split = optional(pynvml.nvmlDeviceGetMemoryInfo, device, pynvml.nvmlMemory_v2)
         usable_bytes = max(total_bytes - (split.reserved if split is not None else 0), 0)
         mode = optional(pynvml.nvmlDeviceGetComputeMode, device) or pynvml.NVML_COMPUTEMODE_DEFAULT
-        computing, drawing = _processes(device, "Compute"), _processes(device, "Graphics")
         is_shareable = computing is not None and mode == pynvml.NVML_COMPUTEMODE_DEFAULT
         ecc = pynvml.NVML_MEMORY_ERROR_TYPE_UNCORRECTED, pynvml.NVML_VOLATILE_ECC
         capability = optional(pynvml.nvmlDeviceGetCudaComputeCapability, device) or ()
@@ -119,7 +127,8 @@ class Probe:
             "use": _use(device, total_bytes, used_bytes),
             "ecc_errors": optional(pynvml.nvmlDeviceGetTotalEccErrors, device, *ecc),
             "shareable_mib": usable_bytes >> 20 if is_shareable else 0,
-            "memory": {**(drawing or {}), **(computing or {})},
+            "is_unified": is_unified,
+            "memory": by_process,
             "computing": list(computing or ()),
             "drawing": list(drawing or ()),
             "cuda_version": self._cuda_version,

@@ -603,6 +603,7 @@ class GPU(TypedDict):
     driver_version: str
     compute_capability: str
     is_simulated: bool
+    is_unified: bool
 
 class GPUHandUse(TypedDict):
     gpu_id: str
@@ -641,6 +642,7 @@ class GPUInfo(TypedDict):
     driver_version: str
     compute_capability: str
     is_simulated: bool
+    is_unified: bool
     host_id: str
     host: str
     container_id: str

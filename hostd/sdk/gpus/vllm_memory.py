@@ -85,6 +85,9 @@ def _of_machine() -> Memory:
     for path in LIMIT_FILES:
         with contextlib.suppress(OSError, ValueError):  # Without a limit, it says "max".
             free = min(free, int(Path(path).read_text()))
+    # An engine's --memory is a request, which sets no limit. Others may have the rest of the GPU.
+    if requested_mib := os.environ.get("HOSTD_GPU_MEMORY_MIB"):
+        free = min(free, int(requested_mib) << 20)
     # A share that is too small makes vLLM say so. Without any, it would take its default.
     free = max(free - ENGINE_BYTES, SPARE_BYTES + total // 50)
     return Memory(free, total - free)

@@ -65,6 +65,7 @@ class JobRow(NamedTuple):
             memory_mib=terms.memory_mib or 0,
             gpus=attempt.gpus,
             gpu_memory_mib=gpu_memory_of(terms.gpu),
+            is_rank=terms.nodes > 1,
             ends_by_us=since_us + round(terms.time_s * 1e6),
         )
 

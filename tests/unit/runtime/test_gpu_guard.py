@@ -44,7 +44,7 @@ class Machine:
     wall_us = monotonic_us
 
     def restart(self, ignored=()) -> None:
-        runtime = SimpleNamespace(spare_bytes=lambda: 10_000 * MIB)
+        runtime = SimpleNamespace(spare_bytes=lambda: 10_000 * MIB, limit_bytes=lambda: 900 * MIB)
         self.table = Allocations(fs=UNUSED, runtime=runtime)
         self.table.gpus.devices[:] = [GPU(id="a", model="L4", minor=0)]
         self.guard = GPUGuard(self.table, self, HandUses(self, 0, UNUSED), self.file, ignored)
@@ -104,10 +104,25 @@ def test_unified_memory_counts_towards_the_memory_limit(machine):
     container.cgroup.held_bytes = lambda: 300 * MIB
     machine.answer({1: 900})
     assert machine.ends == {}, "a GPU with memory of its own"
-    machine.answer({1: 700}, shareable_mib=0)
+    machine.answer({1: 700}, is_unified=True)
     assert machine.ends == {}
-    machine.answer({1: 701}, shareable_mib=0)
+    machine.answer({1: 701}, is_unified=True)
     assert "took 1001 MiB of memory, 701 MiB of them through a GPU" in machine.ends["job"].text
+
+
+def test_gpu_memory_on_a_unified_gpu_comes_on_top_of_the_memory_limit(machine):
+    container = machine.hold("job", 1, mib=800).container
+    container.spec = SimpleNamespace(memory_limit_bytes=400 * MIB)
+    container.cgroup.held_bytes = lambda: 300 * MIB
+    machine.answer({1: 800}, is_unified=True)
+    assert machine.ends == {}
+    machine.answer({1: 801}, is_unified=True)
+    assert "had asked for 800 MiB" in machine.ends["job"].text
+
+
+def test_a_unified_gpu_offers_what_all_containers_may_take(machine):
+    machine.answer(is_unified=True)
+    assert [(e.is_unified, e.memory_mib) for e in machine.table.gpus.offered] == [(True, 900)]
 
 
 def test_unified_memory_counts_towards_what_all_containers_may_take_together(machine):
@@ -116,9 +131,9 @@ def test_unified_memory_counts_towards_what_all_containers_may_take_together(mac
         made.held = msgspec.structs.replace(made.held, memory_mib=asked_mib, gpu_memory_mib=0)
         made.container.spec = SimpleNamespace(memory_limit_bytes=0)
         made.container.cgroup.held_bytes = lambda: 0
-    machine.answer({1: 6_000, 2: 4_000}, shareable_mib=0)
+    machine.answer({1: 6_000, 2: 4_000}, is_unified=True)
     assert machine.ends == {}
-    machine.answer({1: 6_000, 2: 4_001}, shareable_mib=0)
+    machine.answer({1: 6_000, 2: 4_001}, is_unified=True)
     ((key, error),) = machine.ends.items()
     assert (key, type(error)) == ("greedy", OutOfMemoryError)
 

@@ -87,13 +87,20 @@ def test_the_engine_asks_the_driver_what_is_free(tmp_path, monkeypatch):
 
 
 @pytest.mark.parametrize(
-    ("limit", "share"), [("max", "0.76"), (str(40 << 30), "0.36"), (str(2 << 30), "0.02")]
+    ("limit", "requested_mib", "share"),
+    [
+        ("max", "", "0.76"),
+        (str(40 << 30), "", "0.36"),
+        (str(2 << 30), "", "0.02"),
+        ("max", str(20 << 10), "0.16"),
+    ],
 )
 def test_vllm_on_a_gpu_without_own_memory_keeps_to_the_machine_and_to_its_limit(
-    tmp_path, monkeypatch, limit, share
+    tmp_path, monkeypatch, limit, requested_mib, share
 ):
     monkeypatch.setattr(vllm_memory, "NVML", str(build_nvml(tmp_path)))
-    (tmp_path / "GPU-1").write_text("status 3 0 0\n")
+    (tmp_path / "GPU-1").write_text("unified 1 0 0\n")
+    monkeypatch.setenv("HOSTD_GPU_MEMORY_MIB", requested_mib)
     (tmp_path / "meminfo").write_text(f"MemTotal: {100 << 20} kB\nMemAvailable: {95 << 20} kB\n")
     (tmp_path / "limit").write_text(limit)
     monkeypatch.setattr(vllm_memory, "MEMINFO", tmp_path / "meminfo")
