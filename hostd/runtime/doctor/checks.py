@@ -39,9 +39,9 @@ from hostd.runtime.doctor.selftest import run_container, try_links
 from hostd.runtime.gpu.gpus import check_gpus
 from hostd.runtime.network.resolver import read_resolver
 from hostd.runtime.network.site_network import check_site_network
-from hostd.runtime.oci import gvisor_release
+from hostd.runtime.oci import advisories, gvisor_release
 from hostd.runtime.oci.account_spec import why_not_confined
-from hostd.runtime.oci.oci import find_program, find_programs, is_fixed_runc, version_numbers
+from hostd.runtime.oci.oci import find_program, find_programs, version_numbers
 from hostd.runtime.saving.set_aside import check_unsaved
 from hostd.runtime.volumes.host_directories import allowed_directories
 from hostd.runtime.volumes.late_mounts import missing_mounts
@@ -274,16 +274,15 @@ def check_oci(config: Config) -> DoctorCheck:
     """The OCI runtime and its known holes."""
     program = find_programs(config.runtime.oci)[0]
     found = f"{program.name} {program.version} at {program.path}"
-    if program.name == "runc" and not is_fixed_runc(program.version):
-        return _say(
-            "oci_runtime",
-            "warn",
-            found,
-            why="lacks the fixes of November 2025 (CVE-2025-31133, -52565, -52881) and of"
-            " CVE-2026-41579; hostd's profile blunts them, a hostile image may still escape",
-            fix="install runc 1.3.6, 1.4.3, 1.5.0 or newer",
-        )
-    return _say("oci_runtime", "ok", found)
+    if not (lacking := advisories.open_in(program)):
+        return _say("oci_runtime", "ok", found)
+    why = "; ".join(f"it lacks the fix of {each.names}, {each.effect}" for each in lacking)
+    if all(each.is_blocked for each in lacking):
+        holes = " and ".join(each.names for each in lacking)
+        found = f"{program.name} {program.version} (hostd blocks its {holes}) at {program.path}"
+        return _say("oci_runtime", "info", found, why=why)
+    fix = f"install {program.name} {lacking[-1].releases} or newer"
+    return _say("oci_runtime", "warn", found, why=why, fix=fix)
 
 
 def check_host_directories(config: Config) -> DoctorCheck:

@@ -16,7 +16,6 @@ from hostd.runtime.doctor.checks import is_static
 from hostd.runtime.oci.oci import (
     find_program,
     find_programs,
-    is_fixed_runc,
     parse_version,
     read_log,
 )
@@ -43,21 +42,6 @@ def test_version_is_read_from_the_programs_own_words(text, name, version):
 def test_missing_runtime_is_a_configuration_error():
     with pytest.raises(ConfigError, match=r"runtime\.oci is 'no-such-runtime'"):
         find_program("no-such-runtime")
-
-
-@pytest.mark.parametrize(
-    "version", ["1.3.6", "1.3.7", "1.4.3", "1.5.0", "1.6.1", "2.0.0", "1.5.0+ds1"]
-)
-def test_fixed_releases_of_runc(version):
-    assert is_fixed_runc(version)
-
-
-@pytest.mark.parametrize(
-    "version",
-    ["1.1.5+ds1-1+deb12u1", "1.3.5", "1.4.2", "1.2.99", "1.5.0-rc.1", "1.4.3~rc1", "unknown"],
-)
-def test_releases_of_runc_with_known_holes(version):
-    assert not is_fixed_runc(version)
 
 
 def test_only_errors_of_a_log_are_told(tmp_path):
