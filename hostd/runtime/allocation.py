@@ -38,7 +38,7 @@ from hostd.log import get_logger
 from hostd.model import Mount
 from hostd.model.allocations import HeldAllocation
 from hostd.model.conflicts import VolumeAuthor
-from hostd.model.gangs import Gang
+from hostd.model.gangs import RDMA, Gang
 from hostd.model.hosts import GPUHold
 from hostd.runtime.adoption import KeptContainer
 from hostd.runtime.attachments import Attached, Attachments, DirectoryAccess
@@ -46,7 +46,7 @@ from hostd.runtime.container import Container
 from hostd.runtime.finishing import finish, finish_in_thread
 from hostd.runtime.gpu.gpu_files import with_own_profile
 from hostd.runtime.gpu.gpus import HostGPUs
-from hostd.runtime.host_access import with_access
+from hostd.runtime.host_access import NO_PROVIDERS, has_rdma_providers, with_access
 from hostd.runtime.logs.lines import SYSTEM
 from hostd.runtime.network.gang_meeting import meeting_of
 from hostd.runtime.network.refusals import Listener, Refusals
@@ -386,6 +386,8 @@ class Allocation:
                 )
             if setup.needs:
                 spec = with_access(spec, setup.needs, host.runtime.config)
+            if RDMA in setup.needs and not await finish_in_thread(lambda: has_rdma_providers(spec)):
+                workload.notify(NO_PROVIDERS)
             self.spec = await self._equip(setup, spec, workload)
             if setup.mounts and host.attachments is not None:
                 self.spec = await host.attachments.give_to_user(self.id, self.spec)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import posixpath
 import socket
 import stat
 from collections.abc import Collection
@@ -12,11 +13,20 @@ from pathlib import Path
 from hostd.config import RuntimeConfig
 from hostd.errors import PermissionDeniedError
 from hostd.model.gangs import HOST_NETWORK, RDMA
+from hostd.runtime import syscalls
+from hostd.runtime.oci import rootfs
 from hostd.runtime.spec import ContainerSpec, DeviceNode
 
 RDMA_TARGET = "/dev/infiniband"
 RDMA_NODES = ("uverbs*", "rdma_cm")
 """Not ``umad`` and ``issm``, with which a container could manage the fabric."""
+PROVIDERS_DIRECTORY = "etc/libibverbs.d"
+"""Below the prefix of libibverbs, it has a file that names each driver to load (rdma-core)."""
+PROVIDER_VARIABLES = ("RDMAV_DRIVERS", "IBV_DRIVERS")
+NO_PROVIDERS = (
+    "warning: the image has no RDMA providers, which are the drivers for the cards, and without"
+    " them NCCL uses TCP; install ibverbs-providers in it, for example with --apt"
+)
 
 
 def rdma_devices(config: RuntimeConfig) -> list[DeviceNode]:
@@ -58,3 +68,26 @@ def with_access(
     if HOST_NETWORK in needs:
         spec = replace(spec, network="host", hostname=spec.hostname or socket.gethostname())
     return replace(spec, devices=[*spec.devices, *rdma_devices(config)]) if RDMA in needs else spec
+
+
+def has_rdma_providers(spec: ContainerSpec) -> bool:
+    """Return whether libibverbs would find a driver in a container's root. This blocks."""
+    if any(spec.env.get(name) for name in PROVIDER_VARIABLES):
+        return True
+    # An environment of conda has its own libibverbs, whose prefix is the one of its programs.
+    on_path = (posixpath.dirname(each.rstrip("/")) for each in spec.env.get("PATH", "").split(":"))
+    with rootfs.opened(spec.rootfs) as root_fd:
+        return any(_has_driver_file(root_fd, each) for each in {"/", "/usr/local", *on_path})
+
+
+def _has_driver_file(root_fd: int, prefix: str) -> bool:
+    path = posixpath.join(prefix, PROVIDERS_DIRECTORY)
+    try:
+        directory = syscalls.open_in_root(root_fd, path, os.O_RDONLY | os.O_DIRECTORY)
+    except OSError:
+        return False
+    try:
+        with os.scandir(directory) as entries:
+            return any(each.name.endswith(".driver") for each in entries)
+    finally:
+        os.close(directory)

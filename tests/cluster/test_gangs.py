@@ -258,5 +258,6 @@ else:
     assert done.returncode == 0, done.stderr
     assert texts(job, 0)[0] in (lab.address(1), lab.address(2))
     assert texts(job, 1) == ["rdma_cm uverbs0 b'\\x00'"]
+    assert "the image has no RDMA providers" in done.stdout + done.stderr
     with pytest.raises(Error, match="no room for 3"):
         submit(lab, "true", network="host")
