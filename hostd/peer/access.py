@@ -108,6 +108,7 @@ SERVICES: Mapping[str, Caller] = {
     "upgrade.change": _LAB,
     "upgrade.install": _LAB,
     "upgrade.tell": _LAB,
+    "web.model_engines": _LAB,
     "upload.admit": _LAB,
     "upload.room": _LAB,
     "volume.commits": _LAB,

@@ -117,13 +117,12 @@ class MixedLab(Lab):
         return {each["usage"]["architecture"]: each for each in two}
 
     def lead(self, architecture):
-        wanted = self.hosts_by_architecture()[architecture]
-        if not wanted["is_leader"]:
-            host = self.spark if architecture == "aarch64" else self.tower
-            members = host.client().request("GET", "/api/v1/cluster/members")["items"]
-            member = next(each["id"] for each in members if each["is_here"])
-            self.run("cluster", "transfer-leader", member)
-        wait_for("it leads", lambda: self.hosts_by_architecture()[architecture]["is_leader"])
+        wanted = self.spark if architecture == "aarch64" else self.tower
+        for member in self.tower.client().request("GET", "/api/v1/cluster/members")["items"]:
+            leading = self.tower.client().request("GET", "/api/v1/cluster/leader")["member"]
+            if self.leader() is not wanted and member["id"] != leading:
+                self.run("cluster", "transfer-leader", member["id"])
+        assert self.leader() is wanted
         wait_for("both have reported", lambda: len(self.hosts_by_architecture()) == 2)
 
     def push(self, name, *architectures, version=""):
@@ -191,7 +190,7 @@ def test_a_job_waits_for_the_only_host_of_its_image_also_under_a_new_leader(lab)
     why = f"its image is for x86_64, so it cannot run on {lab.names['aarch64']} (aarch64)"
     wait_for("the reason", lambda: why in " ".join(lab.run("explain", job).stdout.split()))
     lab.run("stop", busy)
-    lab.run("wait", job)
+    lab.run("attach", job)
     attempts = json.loads(lab.run("job", "show", job, "--json").stdout)["attempts"]
     assert [each["host"] for each in attempts] == [lab.names["x86_64"]]
 
