@@ -157,7 +157,7 @@ class StateHost:
         # The guards ask every kind of work, so apps and builds must be able to say "none".
         parts.dispatcher = Scheduler(launcher=None, clock=self.clock, allocator=parts.allocator)
         parts.builder = SimpleNamespace(
-            open_builds=list, running=list, replication=Replication(None)
+            image_architectures=None, open_builds=list, running=list, replication=Replication(None)
         )
         parts.commit_waits = CommitWaits(store, lambda _: asyncio.sleep(0, []), int)
         parts.job_results = Parts(saving=parts)

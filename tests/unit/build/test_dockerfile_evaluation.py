@@ -267,7 +267,7 @@ def test_mounts_of_all_kinds():
         ("RUN x", 1, 1, "RUN stands before FROM"),
         ("FROM a b", 1, 1, "FROM requires either one or three arguments"),
         ("FROM $NO", 1, 1, "base name ($NO) should not be blank"),
-        ("FROM --platform=linux/mips x", 1, 1, "this host builds for"),
+        ("FROM --platform=linux/mips x", 1, 1, "can take this work have"),
         ("FROM x AS 1", 1, 1, "invalid name for build stage: '1'"),
         ("FROM x\nCOPY --from=0 a b", 2, 6, "invalid stage index 0"),
         ("FROM x AS a\nCOPY --from=a a b", 2, 6, "does not stand before this one"),

@@ -12,6 +12,7 @@ from types import SimpleNamespace
 import pytest
 from aiohttp import web
 
+from hostd import architectures
 from hostd.build import finished_layers, http, pulling, registry_auth
 from hostd.build.http import HTTPClient, is_reachable_for_steps
 from hostd.build.layers import Layers
@@ -199,7 +200,7 @@ async def puller(tmp_path):
 
 
 async def pull(puller, registry, credentials=None, lines=None):
-    found = await puller.describe(registry.reference, Site(), credentials)
+    found = await puller.describe(registry.reference, Site(), credentials, architectures.own())
     image = await puller.pull(found, Site(), (lines if lines is not None else []).append)
     return puller.images.tree(image), puller.images.manifest(image).config
 
@@ -226,7 +227,7 @@ async def test_layers_lie_on_each_other_and_configuration_comes_along(registry, 
 async def test_faults_are_survived(registry, puller, faults):
     data = b"".join(hashlib.sha256(b"%d" % n).digest() for n in range(20_000))
     registry.add(layer(big=data))
-    found = await puller.describe(registry.reference, Site(), None)
+    found = await puller.describe(registry.reference, Site(), None, architectures.own())
     registry.faults = list(faults)
     image = await puller.pull(found, Site(), [].append)
     assert puller.images.cas.read(puller.images.tree(image).lookup(b"/big").digest) == data
@@ -236,7 +237,7 @@ async def test_faults_are_survived(registry, puller, faults):
 async def test_broken_download_goes_on_where_it_was(registry, puller):
     data = hashlib.shake_256(b"x").digest(500_000)
     manifest = registry.add(layer(big=data))
-    found = await puller.describe(registry.reference, Site(), None)
+    found = await puller.describe(registry.reference, Site(), None, architectures.own())
     registry.faults, registry.ranges = [dropped], []
     await puller.pull(found, Site(), [].append)
     (span,) = registry.ranges
@@ -248,7 +249,7 @@ async def test_rate_limit_tells_an_anonymous_user_to_log_in(registry, puller, pa
     registry.add(layer(a=b"1"))
     registry.limited = part
     with pytest.raises(RegistryError, match="429 .too many requests") as limited:
-        await puller.describe(registry.reference, Site(), None)
+        await puller.describe(registry.reference, Site(), None, architectures.own())
     assert f"docker login {registry.reference.registry}," in limited.value.hint
     hub = rate_limit_hint(parse_reference("python:3.12"), None)
     assert hub.startswith("Docker Hub limits anonymous")
@@ -258,7 +259,7 @@ async def test_rate_limit_tells_an_anonymous_user_to_log_in(registry, puller, pa
 async def test_rate_limit_of_an_account_does_not_tell_it_to_log_in(registry, puller):
     registry.user, registry.limited = "ada:secret", "/token"
     with pytest.raises(RegistryError) as limited:
-        await puller.describe(registry.reference, Site(), ("ada", "secret"))
+        await puller.describe(registry.reference, Site(), ("ada", "secret"), architectures.own())
     assert "your account: try again later" in limited.value.hint
     assert "login" not in limited.value.hint
 
@@ -266,7 +267,7 @@ async def test_rate_limit_of_an_account_does_not_tell_it_to_log_in(registry, pul
 async def test_registry_that_never_answers_is_given_up(registry, puller, monkeypatch):
     monkeypatch.setattr(http, "OUTAGE_S", 0)
     registry.add(layer(a=b"1"))
-    found = await puller.describe(registry.reference, Site(), None)
+    found = await puller.describe(registry.reference, Site(), None, architectures.own())
     registry.faults = [status(500)] * 10
     with pytest.raises(RegistryError, match="it answers 500"):
         await puller.pull(found, Site(), [].append)
@@ -275,7 +276,7 @@ async def test_registry_that_never_answers_is_given_up(registry, puller, monkeyp
 @pytest.mark.parametrize("part", ["/blobs/", "/token"])
 async def test_a_pull_outlasts_an_outage_and_goes_on_within_its_layer(registry, puller, part):
     registry.add(layer(big=hashlib.shake_256(b"x").digest(500_000)))
-    found = await puller.describe(registry.reference, Site(), None)
+    found = await puller.describe(registry.reference, Site(), None, architectures.own())
     lines = []
 
     async def goes_down(registry, request, data):
@@ -362,7 +363,7 @@ async def test_index_gives_the_image_of_this_machine(registry):
     ]
     registry.manifests["v1"] = json.dumps({"schemaVersion": 2, "manifests": entries}).encode()
     async with HTTPClient(Site()) as client:
-        found, digest = await Registry(client, registry.reference, None).image()
+        found, digest = await Registry(client, registry.reference, None).image(architectures.own())
     assert (found.config.digest, digest) == (manifest["config"]["digest"], own)
 
 
@@ -397,7 +398,7 @@ async def test_a_token_is_renewed_before_it_expires(registry, monkeypatch):
         remote, counts = Registry(client, registry.reference, None), []
         for now_s in (0, 400, 590):
             monkeypatch.setattr(registry_auth, "time", SimpleNamespace(monotonic=now_s.__float__))
-            await remote.image()
+            await remote.image(architectures.own())
             counts.append(len(registry.tokens))
     assert counts == [1, 1, 2]
 
@@ -428,7 +429,10 @@ async def test_a_failed_pull_keeps_its_finished_layers(
 
 async def test_a_cancelled_pull_keeps_a_layer_that_has_overtaken_another(registry, puller):
     registry.add(slow := layer(a=b"1"), fast := layer(a=b"2"))
-    found, arrived = await puller.describe(registry.reference, Site(), None), asyncio.Event()
+    found, arrived = (
+        await puller.describe(registry.reference, Site(), None, architectures.own()),
+        asyncio.Event(),
+    )
 
     async def only_fast(registry, request, data):
         return await (stalled if data == slow else plain)(registry, request, data)
