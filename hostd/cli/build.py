@@ -13,6 +13,7 @@ from hostd.cli.output import print_record
 from hostd.cli.progress import progress
 from hostd.cli.settings import Settings
 from hostd.errors import InvalidError
+from hostd.sdk.work_needs import WorkNeeds
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -76,7 +77,9 @@ def command(  # noqa: PLR0913 - one for each option
     from hostd.sdk.agents import Agents
 
     if os.path.isdir(source):
-        named = [("", _of_directory(source, dockerfile, build_args, target))]
+        named: list[tuple[str, Image, WorkNeeds | None]] = [
+            ("", _of_directory(source, dockerfile, build_args, target), None)
+        ]
     else:
         if dockerfile or build_args or target:
             raise InvalidError(
@@ -90,7 +93,7 @@ def command(  # noqa: PLR0913 - one for each option
     more = {"force": no_cache, "secrets": _secrets(secrets), "ssh": list(own.sockets)}
     shown = progress(settings)
     with shown.shown():
-        for number, (function, image) in enumerate(named, 1):
+        for number, (function, image, work) in enumerate(named, 1):
             image_id = build_image(
                 settings,
                 shown,
@@ -100,12 +103,13 @@ def command(  # noqa: PLR0913 - one for each option
                 agents=own,
                 number=number,
                 count=len(named),
+                work=work,
             )
             record = {"id": image_id, "name": name, "function": function or None}
             print_record(settings, record, [(image_id, function)])
 
 
-def build_image(
+def build_image(  # noqa: PLR0913 - the options of one request
     settings: Settings,
     shown: Progress,
     image: Image,
@@ -115,6 +119,7 @@ def build_image(
     agents: Agents | None = None,
     number: int = 1,
     count: int = 1,
+    work: WorkNeeds | None = None,
 ) -> str:
     """Upload what an image needs and build it; its id. ``more``: fields of the BuildRequest."""
     from hostd.sdk.building import build_steps
@@ -128,7 +133,9 @@ def build_image(
         request["name"] = name
     contents.upload(client, shown)
     return finish(
-        build_steps(client, request, shown, image, image=number, images=count, agents=agents)
+        build_steps(
+            client, request, shown, image, image=number, images=count, agents=agents, work=work
+        )
     )
 
 
@@ -183,8 +190,8 @@ def _pairs(build_args: tuple[str, ...]) -> dict[str, str]:
     return pairs
 
 
-def _of_file(source: str) -> list[tuple[str, Image]]:
-    """Names of functions and their images, each image once."""
+def _of_file(source: str) -> list[tuple[str, Image, WorkNeeds | None]]:
+    """Names of functions and their images, each image once, with the needs of its first one."""
     from hostd.cli.loading import apps_of, find, load
     from hostd.sdk.function import Function
 
@@ -198,9 +205,10 @@ def _of_file(source: str) -> list[tuple[str, Image]]:
         functions = [f for app in apps_of(module) for f in app.registered_functions.values()]
     from hostd.sdk.pythons.image_choice import ImageChoice
 
-    images: dict[int, tuple[list[str], Image]] = {}
+    images: dict[int, tuple[list[str], Image, WorkNeeds]] = {}
     choice = ImageChoice()
     for function in functions:
         image = choice.of(function)
-        images.setdefault(id(image), ([], image))[0].append(function.name)
-    return [(", ".join(names), image) for names, image in images.values()]
+        work = WorkNeeds("function", function.fields)
+        images.setdefault(id(image), ([], image, work))[0].append(function.name)
+    return [(", ".join(names), image, work) for names, image, work in images.values()]

@@ -166,7 +166,7 @@ def _started(
         *_server(idle * 3600),
         app=APP,
         name=name,
-        image=_image(settings, image),
+        image=_image(settings, image, limits["gpu"]),
         env={"JUPYTER_TOKEN": secrets.token_urlsafe(24)},
         volumes={NOTEBOOKS: kept},
         client=client,
@@ -193,16 +193,20 @@ def _server(idle_s: float) -> list[str]:
     ]
 
 
-def _image(settings: Settings, ref: str | None) -> Image:
+def _image(settings: Settings, ref: str | None, gpu: str | None) -> Image:
     from hostd.cli.build import build_image
     from hostd.cli.progress import progress
     from hostd.sdk.image import Image
+    from hostd.sdk.options import gpu_wishes
     from hostd.sdk.tools import install_command
+    from hostd.sdk.work_needs import WorkNeeds
 
     base = Image.debian_slim() if ref is None else Image.from_name(ref)
-    shown = progress(settings)
+    shown, work = progress(settings), WorkNeeds("sandbox", {"gpu": gpu_wishes("--gpus", gpu or [])})
     with shown.shown():
-        built = build_image(settings, shown, base.run_commands(install_command("jupyter")))
+        built = build_image(
+            settings, shown, base.run_commands(install_command("jupyter")), work=work
+        )
     return Image.from_id(built)
 
 

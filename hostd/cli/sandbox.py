@@ -146,7 +146,6 @@ def create(settings: Settings, /, **options: Any) -> None:
         timeout_s = job_options.time_limit_s(options["time"])
     words = options["words"]
     request: dict[str, object] = {
-        "image_id": _image(settings, options["image"]),
         "args": list(words[1:] if words[:1] == ("--",) else words),
         "app": options["app"],
         "environment": environment_of(None),
@@ -172,6 +171,7 @@ def create(settings: Settings, /, **options: Any) -> None:
         "cidr_allowlist": check_networks("--allow", options["allow"]) or None,
     }
     request |= {name: value for name, value in optional.items() if value is not None}
+    request["image_id"] = _image(settings, options["image"], request)
     _start(settings, BASE, request)
 
 
@@ -186,16 +186,17 @@ def _start(settings: Settings, path: str, request: dict[str, object]) -> None:
     print_record(settings, record, [*lines, *(("port", _tunnel(t)) for t in record["tunnels"])])
 
 
-def _image(settings: Settings, ref: str | None) -> str:
+def _image(settings: Settings, ref: str | None, request: dict[str, object]) -> str:
     if ref is not None:
         return str(settings.request("GET", image_path(ref))["id"])
     from hostd.cli.build import build_image
     from hostd.cli.progress import progress
     from hostd.sdk.image import Image
+    from hostd.sdk.work_needs import WorkNeeds
 
-    shown = progress(settings)
+    shown, work = progress(settings), WorkNeeds("sandbox", request)
     with shown.shown():
-        return build_image(settings, shown, Image.debian_slim())
+        return build_image(settings, shown, Image.debian_slim(), work=work)
 
 
 def _filters(function: F) -> F:

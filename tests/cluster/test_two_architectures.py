@@ -253,5 +253,7 @@ def main():
     print(here.remote(), there.remote())
 """)
     assert "x86_64 aarch64" in lab.run("run", "app.py").stdout
+    built = lab.run("-q", "build", "app.py::there").stdout.split()[0]
+    assert json.loads(lab.run("image", "show", built, "--json").stdout)["architecture"] == "aarch64"
     lab.run("workspace", "create", "dev", "--image", "debian_slim", *lab.on_arm)
     assert lab.run("ssh", "dev", "--", WHICH).stdout == "aarch64\n"

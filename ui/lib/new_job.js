@@ -24,8 +24,9 @@ export function NewJob() {
     const chosen = images.find((image) => image.names[0] === values.image);
     if (values.image && !chosen) throw new Error(`the image ${values.image} has been deleted`);
     setBuilding(!chosen);
-    const id = chosen?.id ?? (await defaultImage(PLAIN_DEBIAN).finally(() => setBuilding(false)));
-    const wanted = { name: values.name, image_id: id, command, gpu: gpus ? [`ANY:${gpus}`] : [] };
+    const gpu = gpus ? [`ANY:${gpus}`] : [];
+    const id = chosen?.id ?? (await defaultImage(PLAIN_DEBIAN, { gpu }).finally(() => setBuilding(false)));
+    const wanted = { name: values.name, image_id: id, command, gpu };
     /** @type {api.JobDetails} */
     const job = await request("POST", "/jobs", wanted);
     tellNotes(job);

@@ -17,9 +17,9 @@ export const DEFAULT_RECIPE = {
   ],
 };
 
-/** Build the default image, and return its id. */
-export async function defaultImage(recipe = DEFAULT_RECIPE) {
-  const body = JSON.stringify({ recipe });
+/** Build the default image for the hosts that can take some work, and return its id. @param {object} work */
+export async function defaultImage(recipe = DEFAULT_RECIPE, work = { kind: "workspace" }) {
+  const body = JSON.stringify({ recipe, work });
   const answer = await fetch("/api/v1/builds", { method: "POST", headers: { "Content-Type": "application/json" }, body, signal: AbortSignal.timeout(WAIT_MS) });
   if (!answer.ok) throw new APIError(await problemOf(answer));
   const last = JSON.parse((await answer.text()).trim().split("\n").at(-1) || "{}");

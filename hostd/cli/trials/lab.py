@@ -50,8 +50,8 @@ class Lab:
             raise InvalidError("--device cuda needs a GPU, and no host has one", hint="hostctl gpu")
         is_real = any(not each["is_simulated"] for each in self.gpus)
         self.device = options.device or ("cuda" if is_real else "cpu")
-        self.images: dict[Build, str] = {}
-        """The images with PyTorch that have been built."""
+        self.images: dict[tuple[Build, str], str] = {}
+        """The images with PyTorch that have been built, for each architecture of hosts."""
         self.timer = Timer()
         """Each step gets a new one."""
 

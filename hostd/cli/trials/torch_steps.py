@@ -36,15 +36,28 @@ import hostd
 
 app = hostd.App("doctor")
 
-@app.function(image=hostd.Image.debian_slim().run_commands({line!r}))
+@app.function(image=hostd.Image.debian_slim().run_commands({line!r}), hosts={hosts!r})
 def torch():
     pass
 """
 
 
-def _builds(lab: Lab) -> list[Build]:
-    builds = [lab.torch_build([each]) for each in lab.gpus] or [lab.torch_build([])]
-    return [] if lab.options.image else list(dict.fromkeys(filter(None, builds)))
+def _architecture(lab: Lab, host: HostInfo) -> str:
+    """Return a host's architecture. One that has not reported is taken to be like the first."""
+    reported = (each["usage"]["architecture"] for each in (host, *lab.all_hosts) if each["usage"])
+    return next(filter(None, reported), "")
+
+
+def _builds(lab: Lab) -> list[tuple[Build, str]]:
+    """Return the builds of PyTorch that the lab needs, each with the architecture of its hosts."""
+    of_hosts = {each["id"]: _architecture(lab, each) for each in lab.all_hosts}
+    wanted = [(lab.torch_build([each]), of_hosts[each["host_id"]]) for each in lab.gpus]
+    if lab.device == "cpu":
+        wanted += [
+            (lab.torch_build([]), _architecture(lab, each)) for each in lab.hosts or lab.all_hosts
+        ]
+    found = dict.fromkeys((build, architecture) for build, architecture in wanted if build)
+    return [] if lab.options.image else list(found)
 
 
 def _is_default(build: Build) -> bool:
@@ -53,7 +66,7 @@ def _is_default(build: Build) -> bool:
 
 def downloads(lab: Lab) -> Iterator[str]:
     """Yield what the installation downloads."""
-    for build in _builds(lab):
+    for build, _ in _builds(lab):
         source = "the lab's package index" + (
             "" if _is_default(build) else f" or {cuda.TORCH_INDEX}"
         )
@@ -68,29 +81,31 @@ def install(lab: Lab) -> Steps:
     elif not _builds(lab):
         fix = f"install {cuda.newer_driver(cuda.CURRENT_CUDA)}"
         yield trial.say("fail", f"PyTorch {cuda.TORCH_VERSION} runs on none of the GPUs", fix)
-    for build in _builds(lab):
+    for build, architecture in _builds(lab):
         fix = "let the hosts reach the package index, by their pip.conf or a proxy, or give --image"
-        yield from trial.attempt(_install(lab, trial, build), fix)
+        yield from trial.attempt(_install(lab, trial, build, architecture), fix)
 
 
-def _install(lab: Lab, trial: Trial, build: Build) -> Steps:
+def _install(lab: Lab, trial: Trial, build: Build, architecture: str) -> Steps:
     line = f"pip install numpy torch=={build.version}"
     if not _is_default(build):  # The lab's own index may have it, and be all that a host reaches.
         package, *index = cuda.torch_arguments(build)
         line = f"pip install numpy {package} || pip install numpy {package} {' '.join(index)}"
-    yield from trial.hostctl("build", "doctor.py", files={"doctor.py": _APP.format(line=line)})
-    lab.images[build] = re.findall(r"\bim-\w+", "\n".join(trial.log))[-1]
-    yield trial.say("ok", f"{build.title} is in the image {lab.images[build]}")
+    hosts = [each["id"] for each in lab.all_hosts if _architecture(lab, each) == architecture]
+    app = _APP.format(line=line, hosts=hosts)
+    yield from trial.hostctl("build", "doctor.py", files={"doctor.py": app})
+    image = lab.images[build, architecture] = re.findall(r"\bim-\w+", "\n".join(trial.log))[-1]
+    yield trial.say("ok", f"{build.title} is in the image {image}")
 
 
-def _image(lab: Lab, gpus: list[GPUInfo]) -> str:
+def _image(lab: Lab, gpus: list[GPUInfo], architecture: str) -> str:
     if lab.options.image:
         return lab.options.image
     if (build := lab.torch_build(gpus)) is None:
         raise SkippedError(f"no build of PyTorch {cuda.TORCH_VERSION} runs on all these GPUs")
-    if build not in lab.images:
+    if (build, architecture) not in lab.images:
         raise SkippedError(f"the step install has not made an image with {build.title}")
-    return lab.images[build]
+    return lab.images[build, architecture]
 
 
 def gpu_groups(lab: Lab) -> list[tuple[HostInfo, list[GPUInfo]]]:
@@ -108,7 +123,11 @@ def gpu_groups(lab: Lab) -> list[tuple[HostInfo, list[GPUInfo]]]:
 def placement(lab: Lab, host: HostInfo, gpus: list[GPUInfo]) -> dict[str, Any]:
     """Return the options of a job that runs PyTorch on these GPUs of a host."""
     wish = f"{kind_of(gpus[0]['model'])}:{len(gpus)}" if gpus else None
-    return {"hosts": [host["id"]], "gpu": wish, "image": _image(lab, gpus)}
+    return {
+        "hosts": [host["id"]],
+        "gpu": wish,
+        "image": _image(lab, gpus, _architecture(lab, host)),
+    }
 
 
 def train(lab: Lab) -> Steps:
@@ -166,24 +185,28 @@ def _between_cards(lab: Lab, trial: Trial, host: HostInfo, gpus: list[GPUInfo]) 
 
 
 def reduce_between_hosts(lab: Lab) -> Steps:
-    """Run an all-reduce between one GPU of each host."""
-    trial = lab.trial()
-    yield from trial.attempt(_between_hosts(lab, trial), OPEN_THE_PORT, FIXES)
+    """Run an all-reduce between one GPU of each host. A gang has only one architecture."""
+    for architecture in dict.fromkeys(_architecture(lab, each) for each in lab.hosts) or ("",):
+        trial = lab.trial()
+        yield from trial.attempt(_between_hosts(lab, trial, architecture), OPEN_THE_PORT, FIXES)
 
 
-def _between_hosts(lab: Lab, trial: Trial) -> Steps:
-    groups = gpu_groups(lab)
+def _between_hosts(lab: Lab, trial: Trial, architecture: str) -> Steps:
+    hosts = [each for each in lab.hosts if _architecture(lab, each) == architecture]
+    groups = [(host, gpus) for host, gpus in gpu_groups(lab) if host in hosts]
     names = {host["id"]: host["name"] for host, _ in groups}
     gpus = [each for _, own in groups for each in own]
     if lab.device == "cpu" and len(names) < 2:
-        names, gpus = {each["id"]: each["name"] for each in lab.hosts}, []
+        names, gpus = {each["id"]: each["name"] for each in hosts}, []
     if len(names) < 2:
+        kind = f" {architecture}" if len(hosts) < len(lab.hosts) else ""
         raise SkippedError(
-            f"it needs two hosts{' with a free GPU' if lab.device == 'cuda' else ''}"
+            f"it needs two{kind} hosts{' with a free GPU' if lab.device == 'cuda' else ''}"
         )
     place = {"nodes": len(names), "spread": True, "hosts": list(names), "gpu": 1 if gpus else None}
     between = ", ".join(names.values())
-    yield from _reduce(lab, trial, between, len(names), image=_image(lab, gpus), **place)
+    image = _image(lab, gpus, architecture)
+    yield from _reduce(lab, trial, between, len(names), image=image, **place)
 
 
 def _reduce(lab: Lab, trial: Trial, between: str, count: int, **place: Any) -> Steps:
