@@ -111,7 +111,7 @@ def api_parts(daemon: Assembly) -> Parts:
             forwarder,
         ),
         SshServers(SshKit(state.config.run_dir / KITS / "ssh")),
-        StackReader(state.config.run_dir / KITS / "stacks"),
+        StackReader(host.runtime),
         StartAnswers(
             state.store,
             addresses,

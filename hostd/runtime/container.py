@@ -375,11 +375,12 @@ class Container:
         finally:
             await asyncio.shield(in_thread(self._cgroup.thaw))
 
-    def first_process(self, pipes: Pipes, lasts_as: str) -> ExecProcess:
+    def first_process(self, pipes: Pipes, lasts_as: str = "") -> ExecProcess:
         """PID 1 as if ``exec`` had started it; the container was created with these pipes."""
-        LastingProcess.announce(self._host.shim, lasts_as, *pipes.our_ends)
+        if lasts_as:
+            LastingProcess.announce(self._host.shim, lasts_as, *pipes.our_ends)
         made = ExecProcess(self._process, pipes.streams(self._process.exited()))
-        return LastingProcess.begun(made, self._host.shim, lasts_as)
+        return LastingProcess.begun(made, self._host.shim, lasts_as) if lasts_as else made
 
     @contextlib.asynccontextmanager
     async def paused(self) -> AsyncIterator[None]:

@@ -28,7 +28,7 @@ HOST_FILES = ("/etc/hosts", "/etc/hostname")
 NAME_FILES = (*HOST_FILES, "/etc/resolv.conf")
 """As a mount, the last one follows the host's name servers."""
 
-Profile = Literal["function", "build", "shell", "template", "login", "sandbox"]
+Profile = Literal["function", "build", "shell", "template", "login", "sandbox", "tracer"]
 Isolation = Literal["oci", "gvisor"]
 NetworkMode = Literal["bridge", "none", "host"]
 
@@ -132,6 +132,7 @@ class ContainerSpec:
             files with these owners (``fs``). 0: its ids are the host's.
         profile: chooses capabilities, the seccomp list and whether setuid works (``build``).
             ``login`` leaves a Unix user of the host the system calls that a login there has.
+            ``tracer`` may read the memory of all processes in its PID namespace.
         is_set_apart: it is a sandbox with a user namespace or gVisor, and gets more ``rights``.
         tty: rows and columns of a terminal; output then comes through ``Container.terminal``.
         init: run catatonit as PID 1, which collects zombies and forwards signals.

@@ -1,7 +1,10 @@
 """Takes the Python stacks of a container with the host's copy of py-spy.
 
-py-spy parses the memory of other people's programs. So it runs as a command of the container like
-any other, with that user, those capabilities and those limits, and its output is not trusted.
+Under Yama only a process with CAP_SYS_PTRACE may read another that is not its descendant. A user
+controls every path and variable of their container, so no command in it may have that capability.
+py-spy therefore runs in a container of its own, which shares only the PID namespace, and has no
+other program and no network. It parses the memory of other people's programs, so it runs as the
+user of the process that it reads, and its output is not trusted.
 """
 
 from __future__ import annotations
@@ -9,21 +12,27 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import re
+import secrets
 import shutil
 import sysconfig
+import tempfile
 import time
+from collections.abc import Iterator
+from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
 import msgspec
 
-from hostd.agent.entry.kit import Kit
 from hostd.errors import ConflictError, ContainerStartError
 from hostd.model import ContainerProcess
 from hostd.model.job_progress import ContainerStacks, ProcessStacks, ThreadStack
-from hostd.runtime import Container
+from hostd.runtime import Container, Runtime
+from hostd.runtime.spec import BindMount, ContainerSpec, Silence
+from hostd.runtime.streams import Pipes
+from hostd.runtime.sweep import KITS
 
-TARGET: Final = "/run/hostd/stacks"
+TARGET: Final = "/py-spy"
 PROCESSES_MAX: Final = 32
 FRAMES_MAX: Final = 100
 OUTPUT_BYTES_MAX: Final = 2 << 20
@@ -31,10 +40,11 @@ DUMP_TIMEOUT_S: Final = 20.0
 ALL_DUMPS_S: Final = 30.0
 TRIES: Final = 3
 """The program is not paused, so its stack can change while it is read."""
-NEEDED_BYTES: Final = 48 << 20
+MEMORY_BYTES_MAX: Final = 256 << 20
+"""py-spy usually needs less than 48 MiB."""
 YAMA: Final = Path("/proc/sys/kernel/yama/ptrace_scope")
-_VARIABLES: Final = {"LD_PRELOAD": "", "LD_AUDIT": "", "RUST_LOG": "off", "RUST_BACKTRACE": "0"}
-_REFUSED: Final = "the kernel does not let the container's user read this process"
+YAMA_FORBIDS_ALL: Final = "3"
+_REFUSED: Final = "the kernel does not let py-spy read this process"
 _PYTHON = re.compile(r"python[\d.]*[dmt]?(?: \(deleted\))?")
 
 
@@ -54,8 +64,8 @@ class _Thread(msgspec.Struct):
 class StackReader:
     """Reads stacks in the containers of this host, in each with one py-spy at a time."""
 
-    def __init__(self, directory: Path) -> None:
-        self._kit = Kit(directory, TARGET, _copy_py_spy)
+    def __init__(self, runtime: Runtime) -> None:
+        self._runtime = runtime
         self._busy: set[str] = set()
 
     async def read(self, container: Container) -> ContainerStacks:
@@ -88,15 +98,9 @@ class StackReader:
         if not pythons:
             notes = ["no Python process runs in it"]
             return ContainerStacks(container_id=container.id, processes=[], notes=notes)
-        if container.cgroup.spare_bytes() < NEEDED_BYTES:
-            raise ConflictError(
-                f"{container.id} is so close to its memory limit that py-spy might get it killed",
-                hint=f"stacks are read only while {NEEDED_BYTES >> 20} MiB of its memory are free",
-            )
-        await asyncio.to_thread(self._kit.mount_in, container.pid)
         until_s = time.monotonic() + ALL_DUMPS_S
         found = [
-            await _stacks_of(container, each)
+            await _stacks_of(self._runtime, container, each)
             for each in pythons[:PROCESSES_MAX]
             if time.monotonic() < until_s
         ]
@@ -109,26 +113,19 @@ class StackReader:
 
 
 def refusal_note() -> str:
-    """Say why the kernel may have refused, and what the owner or an administrator can do."""
-    scope = "0"
+    """Say why the kernel may have refused."""
     with contextlib.suppress(OSError):
-        scope = YAMA.read_text().strip()
-    if scope == "0":
-        return "a process cannot be read after it has changed its user or made itself undumpable"
-    text = f"its host has kernel.yama.ptrace_scope={scope}, and stacks need the value 0"
-    if scope == "1":
-        text += "; a program can also allow it itself, as the guide when-a-run-goes-wrong shows"
-    return text
+        if YAMA.read_text().strip() == YAMA_FORBIDS_ALL:
+            return "its host has kernel.yama.ptrace_scope=3, which lets no process read another"
+    return "a security policy of its host may have refused it; the host's kernel log tells"
 
 
-def _copy_py_spy(directory_fd: int) -> None:
+def _find_py_spy() -> Path:
     """pip puts the program beside Python, and a bundle has it in the daemon's PATH."""
-    source = shutil.which("py-spy", path=sysconfig.get_path("scripts")) or shutil.which("py-spy")
-    if source is None:
+    found = shutil.which("py-spy", path=sysconfig.get_path("scripts")) or shutil.which("py-spy")
+    if found is None:
         raise ConflictError("this host lacks py-spy", hint="hostd's installer brings it")
-    target = Path(f"/proc/self/fd/{directory_fd}/py-spy")
-    shutil.copyfile(source, target)
-    target.chmod(0o755)
+    return Path(found)
 
 
 def _pythons(container: Container) -> list[ContainerProcess]:
@@ -143,13 +140,15 @@ def _pythons(container: Container) -> list[ContainerProcess]:
     return sorted(found, key=lambda each: each.pid)
 
 
-async def _stacks_of(container: Container, process: ContainerProcess) -> ProcessStacks:
+async def _stacks_of(
+    runtime: Runtime, container: Container, process: ContainerProcess
+) -> ProcessStacks:
     command = process.command[:300]
     problem = f"py-spy did not answer in {DUMP_TIMEOUT_S:g} s"
     with contextlib.suppress(TimeoutError):
         async with asyncio.timeout(DUMP_TIMEOUT_S):
             for _ in range(TRIES):
-                output, errors = await _dump(container, process.pid)
+                output, errors = await _dump(runtime, container, process)
                 with contextlib.suppress(ValueError, msgspec.DecodeError, RecursionError):
                     threads = [_shown(e) for e in msgspec.json.decode(output, type=list[_Thread])]
                     threads.sort(key=lambda each: each.name != "MainThread")
@@ -161,19 +160,58 @@ async def _stacks_of(container: Container, process: ContainerProcess) -> Process
     return ProcessStacks(pid=process.pid, command=command, problem=problem)
 
 
-async def _dump(container: Container, pid: int) -> tuple[bytes, str]:
-    command = [f"{TARGET}/py-spy", "dump", "--nonblocking", "--json", "--pid", str(pid)]
-    process = await container.exec(command, env=_VARIABLES, cwd="/")
-    streams = {"stdout": bytearray(), "stderr": bytearray()}
-    try:
-        while (piece := await process.read()) is not None:
+@contextlib.contextmanager
+def _empty_root(runtime: Runtime) -> Iterator[Path]:
+    """Yield a new directory, in a place that the next daemon sweeps if this one is killed."""
+    parent = runtime.run_dir / KITS
+    parent.mkdir(mode=0o700, exist_ok=True)
+    with tempfile.TemporaryDirectory(prefix="stacks-", dir=parent) as name:
+        Path(name).chmod(0o755)
+        yield Path(name)
+
+
+def _tracer_spec(container: Container, process: ContainerProcess, root: Path) -> ContainerSpec:
+    """Return py-spy's container. Its ids are those that the process has on the host."""
+    lines = Path(f"/proc/{process.host_pid}/status").read_text(errors="replace").split("\n")
+    status = {name: value.split() for name, _, value in (each.partition(":") for each in lines)}
+    return ContainerSpec(
+        id=f"stacks-{secrets.token_hex(8)}",
+        rootfs=root,
+        args=[TARGET, "dump", "--nonblocking", "--json", "--pid", str(process.pid)],
+        user=f"{status['Uid'][-1]}:{status['Gid'][-1]}",  # The last ids are those for files.
+        groups=[int(each) for each in status["Groups"]],
+        mounts=[BindMount(source=_find_py_spy(), target=TARGET)],
+        memory_limit_bytes=MEMORY_BYTES_MAX,
+        network="none",
+        pids_of=container.id,
+        profile="tracer",
+        init=False,
+    )
+
+
+async def _dump(
+    runtime: Runtime, container: Container, process: ContainerProcess
+) -> tuple[bytes, str]:
+    """Run py-spy once, and return its output and its errors."""
+    async with contextlib.AsyncExitStack() as cleanup:
+        root = cleanup.enter_context(_empty_root(runtime))
+        try:
+            spec = _tracer_spec(container, process, root)
+        except (FileNotFoundError, ProcessLookupError):
+            return b"", "the process has ended"
+        with contextlib.closing(Pipes()) as pipes:
+            tracer = await runtime.create(replace(spec, stdio=pipes.stdio), Silence())
+            cleanup.push_async_callback(lambda: asyncio.shield(tracer.delete()))
+            py_spy = tracer.first_process(pipes)
+            cleanup.push_async_callback(py_spy.close)
+        await tracer.start()
+        said = {"stdout": bytearray(), "stderr": bytearray()}
+        while (piece := await py_spy.read()) is not None:
             name, data = piece
-            streams[name] += data
-            if len(streams[name]) > OUTPUT_BYTES_MAX:
+            said[name] += data
+            if len(said[name]) > OUTPUT_BYTES_MAX:
                 return b"", "the stacks are too large"
-    finally:
-        await process.close()
-    return bytes(streams["stdout"]), streams["stderr"].decode(errors="replace")
+        return bytes(said["stdout"]), said["stderr"].decode(errors="replace")
 
 
 def _shown(thread: _Thread) -> ThreadStack:

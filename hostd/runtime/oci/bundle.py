@@ -49,6 +49,13 @@ SANDBOX_CAPABILITIES = (*BUILD_CAPABILITIES, "CAP_SETPCAP")
 TEMPLATE_CAPABILITIES = ("CAP_SETPCAP", "CAP_SYS_CHROOT", "CAP_SYS_ADMIN")
 """What a template has besides, in its own user namespace: for ``setns``, and to drop them. Never
 CAP_SYS_PTRACE or CAP_NET_ADMIN: its root is the host's uid 0."""
+
+TRACER_CAPABILITIES = ("CAP_SYS_PTRACE",)
+"""What a tracer has besides. No program of a user may run with it, since it could take over the
+OCI runtime's processes while they enter the PID namespace, and so leave the container."""
+
+_FURTHER_CAPABILITIES = {"template": TEMPLATE_CAPABILITIES, "tracer": TRACER_CAPABILITIES}
+"""A profile has these whoever its user is."""
 _CAPABILITIES = {"build": BUILD_CAPABILITIES, "sandbox": SANDBOX_CAPABILITIES}
 ALL_IDS = 2**32 - 1
 
@@ -263,8 +270,8 @@ def process_object(
         # The kernel refuses to start a ping whose file asks for a capability outside this set.
         # With noNewPrivileges, ping does not get it, and uses an unprivileged socket.
         process["capabilities"]["bounding"] = [*capabilities, "CAP_NET_RAW"]
-    if profile == "template":
-        sets, own = process["capabilities"], list(TEMPLATE_CAPABILITIES)
+    if profile in _FURTHER_CAPABILITIES:
+        sets, own = process["capabilities"], list(_FURTHER_CAPABILITIES[profile])
         process["capabilities"] = {name: [*names, *own] for name, names in sets.items()}
         if user.uid != 0:
             process["capabilities"] |= {"inheritable": own, "ambient": own}

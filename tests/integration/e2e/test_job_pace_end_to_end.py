@@ -10,10 +10,8 @@ from tests.fakes.webhook import webhook
 
 SETTINGS = {"limits.job_stall_s": "3", "api.callback_networks": "127.0.0.0/8"}
 
-# The first line lets py-spy read the program on hosts with Yama, as the guide shows.
 TRAINER = """\
-import ctypes; ctypes.CDLL(None).prctl(0x59616D61, ctypes.c_long(-1), 0, 0, 0)
-import os, time
+import os, time, hostd  # A warm job needs an installed package.
 def wait_for_rank():
     while True: sum(range(100_000)); time.sleep(0.01)
 for step in range(1, 100_001):
@@ -56,6 +54,30 @@ def test_a_slow_run_shows_its_steps_its_stack_and_a_limit_that_fits(hostctl):
     assert "limit of 10m" not in hostctl("job", "show", job)
 
 
+CAP_SYS_PTRACE = 19
+SHOW_CAPABILITIES = "cat /proc/[0-9]*/status /proc/self/status 2>/dev/null | grep ^Cap"
+
+
+@pytest.mark.parametrize("options", [(), ("--warm",)], ids=["plain", "forked"])
+def test_neither_a_job_nor_its_commands_get_the_right_that_reads_its_stacks(hostctl, options):
+    job = hostctl("submit", "--cpu", "0.2", *options, "python", "train.py")
+    wait_for("its first step", lambda: "step 1/" in hostctl("logs", job))
+    assert ("python" in hostctl("exec", job, "--", "readlink", "/proc/1/exe")) == bool(options)
+    assert "<module> (train.py:" in hostctl("explain", "--stacks", job)
+
+    lines = hostctl("exec", job, "--", "sh", "-c", SHOW_CAPABILITIES).splitlines()
+
+    assert len(lines) >= 3 * 5, "the init, the job and the command have five sets each"
+    assert [each for each in lines if int(each.split()[1], 16) >> CAP_SYS_PTRACE & 1] == []
+
+
+def test_a_process_that_has_changed_its_user_shows_its_stack(hostctl):
+    code = "import os, time; os.setuid(1000); print('changed', flush=True); time.sleep(600)"
+    job = hostctl("submit", "--cpu", "0.2", "python", "-c", code)
+    wait_for("its change", lambda: "changed" in hostctl("logs", job))
+    assert "<module> (<string>:1)" in hostctl("explain", "--stacks", job)
+
+
 KILLED_IN_PIPE = "python -c 'b\"x\" * 2**30' | cat"
 
 
@@ -92,7 +114,7 @@ def test_the_owner_is_notified_once_of_each_and_the_job_goes_on(daemon, hostctl)
         assert f"hostctl job update {job} --time" in posts[0]["text"]
         hostctl("exec", job, "--", "touch", "/tmp/hang")
         wait_for("the second message", lambda: posts[1:])
-        assert "wait_for_rank (train.py:4)" in hostctl("explain", "--stacks", job)
+        assert "wait_for_rank (train.py:3)" in hostctl("explain", "--stacks", job)
         wait_for("a line in the log", lambda: "stopped stepping" in hostctl("logs", job))
         assert json.loads(hostctl("job", "show", "--json", job))["state"] == "running"
         assert [each["event"] for each in posts] == ["late", "stuck"]

@@ -215,6 +215,18 @@ def test_a_running_job_is_entered_and_read_only_with_its_owners_rights(lab):
         lab.olga.ask("POST", f"/jobs/{job_id}/cancel")
 
 
+def test_the_owner_reads_the_stacks_of_a_job_with_a_host_directory(lab):
+    command = ["python3", "-c", "import time; time.sleep(600)"]
+    wanted = {"name": "sleeps", "image_id": lab.image, "command": command, "cpu": 0.1}
+    wanted["mounts"] = [{"kind": "host", "path": "/h", "host_path": str(lab.home)}]
+    job_id = lab.ada.ask("POST", "/jobs", wanted)["id"]
+    try:
+        frame = "<module> (<string>:1)"
+        wait_for("its stack", lambda: frame in lab.ada.run("explain", "--stacks", job_id).stdout)
+    finally:
+        lab.ada.ask("POST", f"/jobs/{job_id}/cancel")
+
+
 def test_an_operator_stops_such_work_and_gives_it_no_code(lab, deployed):
     box = sandbox(lab, lab.ada)
     with pytest.raises(PermissionDeniedError, match="has the rights of ada"):

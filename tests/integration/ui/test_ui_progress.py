@@ -9,9 +9,7 @@ from tests.gpu_lab import Users, give_gpus
 
 pytestmark = pytest.mark.long
 
-# The first line lets py-spy read the program on hosts with Yama.
 TRAINER = """\
-import ctypes; ctypes.CDLL(None).prctl(0x59616D61, ctypes.c_long(-1), 0, 0, 0)
 import time
 for step in range(30_000, 100_000):
     print(f"step {step}/100000")

@@ -69,5 +69,5 @@ def test_a_busy_gpu_is_fine_unless_the_steps_have_stopped():
 
 def test_a_refusal_names_the_kernels_setting(tmp_path, monkeypatch):
     monkeypatch.setattr(stacks, "YAMA", tmp_path / "scope")
-    stacks.YAMA.write_text("1\n")
-    assert "kernel.yama.ptrace_scope=1" in stacks.refusal_note()
+    stacks.YAMA.write_text("3\n")
+    assert "kernel.yama.ptrace_scope=3" in stacks.refusal_note()
