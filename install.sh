@@ -53,6 +53,7 @@ TEXT
 UNIT=/etc/systemd/system/hostd.service
 DROP_IN=$UNIT.d/10-mounts.conf
 NEEDRESTART=/etc/needrestart/conf.d/hostd.conf
+APPARMOR=/sys/kernel/security/apparmor
 SERVICE_POLICY=/usr/sbin/policy-rc.d
 PODMANS_INIT=/usr/libexec/podman/catatonit # Rocky and Alma have catatonit only there
 TEST_TOOLS=/opt/hostd-tests
@@ -1095,6 +1096,7 @@ uninstall() {
         run systemctl disable --now --quiet hostd.service || warn "the service could not be stopped"
     fi
     sweep "$RUN_DIR"
+    unload_apparmor_profile
     [ "$keep_data" = 1 ] || name_data_that_stays
     unmount_all "$data_dir" inside
     for link in "$LINK_DIR/hostd" "$LINK_DIR/hostctl" "$SUDO_LINK_DIR/hostd" "$SUDO_LINK_DIR/hostctl"; do
@@ -1119,6 +1121,12 @@ uninstall() {
     if getent group "$GROUP" >/dev/null; then run groupdel "$GROUP" || warn "the group $GROUP stays"; fi
     [ "$has_systemd" = 0 ] || run systemctl daemon-reload
     say "hostd is removed; system packages stay"
+}
+
+# hostd/runtime/oci/apparmor.py loads it.
+unload_apparmor_profile() {
+    grep -qs '^hostd-container (' "$APPARMOR/profiles" || return 0
+    run sh -c "printf hostd-container >$APPARMOR/.remove" || warn "the AppArmor profile hostd-container stays until the next boot"
 }
 
 # Prints the stores on added disks (fs.directories). hostd/fs/disks/roster.py writes their list.

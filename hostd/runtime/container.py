@@ -32,7 +32,8 @@ from hostd.runtime import sweep
 from hostd.runtime.cgroup import Cgroup
 from hostd.runtime.exec_process import KILL_TIMEOUT_S, ExecProcess, LastingProcess, read_pid
 from hostd.runtime.logs.output import ContainerOutput
-from hostd.runtime.oci.bundle import HostLimits, process_object
+from hostd.runtime.oci.apparmor import AppArmor
+from hostd.runtime.oci.bundle import HostLimits, add_apparmor_profile, process_object
 from hostd.runtime.oci.oci import InnerProcess, OCIRuntime
 from hostd.runtime.oci.pty import console_socket
 from hostd.runtime.oci.rootfs import User, check_cwd
@@ -66,6 +67,7 @@ class Host:
     limits: HostLimits
     executor: Executor
     shim: Shim
+    apparmor: AppArmor | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -275,12 +277,21 @@ class Container:
             ConflictError: the container does not run.
             ContainerStartError: the program cannot be executed.
         """
+        apparmor_profile = await self._apparmor_profile()
         if not self._started or not self.is_running:
             raise ConflictError(f"container {self.id} does not run")
         check_cwd(cwd or self.spec.cwd)
         path = self._exec_path(lasts_as or str(next(self._exec_serial)))
         mark = timeouts.mark_of(lasts_as) if is_marked else None
-        self._write_process(path, args, env=env or {}, cwd=cwd, tty=tty, mark=mark)
+        self._write_process(
+            path,
+            args,
+            env=env or {},
+            cwd=cwd,
+            tty=tty,
+            apparmor_profile=apparmor_profile,
+            mark=mark,
+        )
         shim = self._host.shim
         execute = functools.partial(
             self._host.oci.execute,
@@ -351,8 +362,11 @@ class Container:
 
         The program must end by itself when the other end of the socket is closed.
         """
+        apparmor_profile = await self._apparmor_profile()
         path = self._exec_path(str(next(self._exec_serial)))
-        self._write_process(path, args, env=env, cwd="/", tty=None)
+        self._write_process(
+            path, args, env=env, cwd="/", tty=None, apparmor_profile=apparmor_profile
+        )
         stdio = Stdio(connection.fileno(), connection.fileno(), connection.fileno())
         try:
             pid = await self._host.oci.execute(self.id, path, stdio=stdio, console=None)
@@ -495,6 +509,10 @@ class Container:
 
         self._output.ended.add_done_callback(finish)
 
+    async def _apparmor_profile(self) -> str:
+        apparmor = self._host.apparmor
+        return await asyncio.to_thread(apparmor.loaded_profile) if apparmor else ""
+
     def _write_process(
         self,
         path: Path,
@@ -503,6 +521,7 @@ class Container:
         env: Mapping[str, str],
         cwd: str | None,
         tty: tuple[int, int] | None,
+        apparmor_profile: str,
         mark: int | None = None,
     ) -> None:
         process = process_object(
@@ -515,6 +534,7 @@ class Container:
             limits=self._host.limits,
             has_devices=bool(self.spec.devices),
         )
+        add_apparmor_profile(process, self.spec, apparmor_profile)
         if mark is not None:
             timeouts.add_mark(process, mark, has_gvisor=self._has_gvisor)
         path.write_text(json.dumps(process))

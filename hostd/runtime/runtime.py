@@ -53,6 +53,7 @@ from hostd.runtime.network.resolver import RESOLV_CONF
 from hostd.runtime.network.site_network import SiteNetwork
 from hostd.runtime.oci import linker_cache, login_path, rootfs
 from hostd.runtime.oci.account_spec import why_not_confined, with_linked_sources
+from hostd.runtime.oci.apparmor import AppArmor
 from hostd.runtime.oci.bundle import (
     INIT_TARGET,
     HostLimits,
@@ -240,6 +241,7 @@ class Runtime:
             await self._network.start([namespace_of(each) for each in live])
             self._orphans.begin()
             await self._choose_program(host)
+            await self._try_apparmor()
         except BaseException:
             await self.close()
             raise
@@ -287,6 +289,7 @@ class Runtime:
             ),
             executor=self._executor,
             shim=self.shim,
+            apparmor=AppArmor.of_this_host(),
         )
         return host, live
 
@@ -303,6 +306,16 @@ class Runtime:
             host.oci.close()
             oci = OCIRuntime(fallback, root=host.places.states, tree=host.places.tree)
             self._host = host = replace(host, oci=oci)
+
+    async def _try_apparmor(self) -> None:
+        """Give up the AppArmor profile if containers run only without it."""
+        host = self._ready()
+        if host.apparmor is None or (problem := await self._trial()) in (None, TRIAL_TOO_SLOW):
+            return
+        self._host = replace(host, apparmor=None)
+        if await self._trial() is None:
+            host.apparmor.give_up(str(problem))
+        self._host = host
 
     async def has_gvisor(self) -> bool:
         """Whether containers can have gVisor between them and this host; found out by trying."""
@@ -720,6 +733,7 @@ class Runtime:
             sysfs=sysfs if spec.has_own_ids else None,
             files=tuple(files),
             shared_init=self.container(spec.pids_of).pid if spec.pids_of else 0,
+            apparmor_profile=host.apparmor.loaded_profile() if host.apparmor else "",
         )
         if spec.is_confined:
             spec = with_linked_sources(spec, bundle)

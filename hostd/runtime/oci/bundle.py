@@ -187,6 +187,8 @@ class Placement:
     """Has the spec's devices, named by their positions; None: the runtime makes them."""
     shared_init: int = 0
     """The host's pid of the init of the container that ``ContainerSpec.pids_of`` names."""
+    apparmor_profile: str = ""
+    """The name of a loaded profile, if the host has one."""
 
 
 def make_config(spec: ContainerSpec, placement: Placement, limits: HostLimits) -> dict[str, Any]:
@@ -194,9 +196,11 @@ def make_config(spec: ContainerSpec, placement: Placement, limits: HostLimits) -
     # The kernel lets a user namespace mount proc and sysfs only where no part of them is covered.
     # File permissions protect those parts from every user but root, as they do on the host.
     is_covered = spec.profile != "login" or placement.user.uid == 0
+    process = make_process(spec, placement.user, limits)
+    add_apparmor_profile(process, spec, placement.apparmor_profile)
     return {
         "ociVersion": "1.0.2",
-        "process": make_process(spec, placement.user, limits),
+        "process": process,
         "root": {"path": str(spec.rootfs), "readonly": False},
         "hostname": spec.node_name,
         "mounts": [
@@ -280,6 +284,14 @@ def process_object(
     if tty is not None:
         process["consoleSize"] = {"height": tty[0], "width": tty[1]}
     return process
+
+
+def add_apparmor_profile(process: dict[str, Any], spec: ContainerSpec, name: str) -> None:
+    """Give a ``process`` object the host's profile. runc does not pass it on to ``exec``."""
+    # A login has the host's own programs, so their profiles apply to it as they do on the host.
+    # The programs under gVisor are not processes of the host's kernel.
+    if name and spec.profile != "login" and spec.isolation == "oci":
+        process["apparmorProfile"] = name
 
 
 def environment(env: Mapping[str, str], user: User, *, tty: bool) -> list[str]:

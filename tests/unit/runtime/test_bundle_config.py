@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import json
+from dataclasses import replace
 from pathlib import Path
+from typing import get_args
 
 from hostd.runtime.oci.bundle import (
     BUILD_CAPABILITIES,
@@ -15,7 +17,7 @@ from hostd.runtime.oci.bundle import (
     mount_targets,
 )
 from hostd.runtime.oci.rootfs import User
-from hostd.runtime.spec import BindMount, ContainerSpec
+from hostd.runtime.spec import BindMount, ContainerSpec, Profile
 
 LIMITS = HostLimits(nofile_hard=20_000, swap_accounting=False)
 PLACEMENT = Placement(cgroup="/hostd-x/c1", user=User(), netns=Path("/run/x/netns/n1"))
@@ -145,3 +147,28 @@ def test_mount_targets_name_what_a_start_makes():
     made = set(mount_targets(ContainerSpec(id="x", rootfs=Path("/r"), args=["a"], mounts=[mount])))
 
     assert {"/etc/resolv.conf", "/etc/hosts", "/run/hostd/init", "/proc", "/mine"} <= made
+
+
+def test_only_a_tracer_may_read_other_processes():
+    for user in (User(), User(uid=1000, gid=1000)):
+        sets = {
+            profile: config(replace(PLACEMENT, user=user), profile=profile)["process"][
+                "capabilities"
+            ]
+            for profile in get_args(Profile)
+        }
+        assert [name for name in sets if "CAP_SYS_PTRACE" in str(sets[name])] == ["tracer"]
+        assert "CAP_SYS_PTRACE" in sets["tracer"]["effective"]
+
+
+def test_all_containers_but_logins_and_gvisors_get_the_apparmor_profile():
+    placement = replace(PLACEMENT, apparmor_profile="ours")
+    processes = {each: config(placement, profile=each)["process"] for each in get_args(Profile)}
+
+    assert [each for each in processes if "apparmorProfile" not in processes[each]] == ["login"]
+    assert processes["function"]["apparmorProfile"] == "ours"
+    assert "apparmorProfile" not in config(placement, isolation="gvisor")["process"]
+
+
+def test_a_host_without_apparmor_names_no_profile():
+    assert "apparmorProfile" not in config()["process"]
