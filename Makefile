@@ -102,7 +102,7 @@ test-cluster: $(TEST_READY) ## Tests with daemons in network namespaces
 test-slow: $(SLOW_READY) ## Long tests: the nemesis, repeated passes of the UI, comparisons with other tools
 	$(STRICT) $(RESUMABLE_SIDE_BY_SIDE) -m "long and not vm" $(ARGS)
 
-test-vm: $(SLOW_READY) ## The piped install.sh, an upgrade, the tutorial, and live volumes between two hosts, in virtual machines
+test-vm: $(SLOW_READY) ## The piped install.sh, an upgrade, the tutorial, an Arm host, and live volumes between two hosts, in virtual machines
 	$(STRICT) $(RESUMABLE) -m vm --timeout=0 -s
 
 test-release: ## Every suite of a release. It goes on where it stopped; ARGS=--pending lists what is left

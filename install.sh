@@ -213,7 +213,10 @@ absolute() {
 
 check_machine() {
     [ "$(uname -s)" = Linux ] || die 3 "this is $(uname -s), hostd runs on Linux" "a laptop needs only the client: hostctl token create on a host prints the line that installs it"
-    [ "$(uname -m)" = x86_64 ] || warn "hostd is untested on $(uname -m); it is tested only on x86_64"
+    case $(uname -m) in
+    x86_64 | aarch64) ;;
+    *) warn "hostd is untested on $(uname -m); it is tested only on x86_64 and aarch64" ;;
+    esac
     kernel=$(uname -r)
     major=${kernel%%.*}
     minor=${kernel#*.}
@@ -351,7 +354,7 @@ optional_packages() {
     [ "$for_tests" != demo ] || return 0
     echo chromium-headless-shell fonts-dejavu-core docker-registry skopeo umoci buildah podman runsc openssh-client rsync busybox-static pebble curl procps e2fsprogs iptables etcd-server etcd-client
     have npm || echo npm
-    [ "$for_tests" != slow ] || echo sudo tmux ufw firewalld qemu-system-x86 qemu-utils prometheus wine wine64 slirp4netns
+    [ "$for_tests" != slow ] || echo sudo tmux ufw firewalld qemu-system-x86 qemu-system-arm qemu-utils prometheus wine wine64 slirp4netns
 }
 
 is_installed() {

@@ -48,7 +48,7 @@ def lab_machine(release, *, subnet="10.0.2", commit="HEAD"):
                 machine.run(LOOP_DEVICES)
                 _copy_site_settings(root)
                 machine.run("update-ca-certificates")
-                _clone(commit, machine.top / CLONE.lstrip("/"))
+                clone(commit, machine.top / CLONE.lstrip("/"))
                 yield machine
             finally:
                 uplink.kill()
@@ -67,7 +67,8 @@ def _copy_site_settings(root):
     (root / "etc/pip.conf").write_text(pip)
 
 
-def _clone(commit, target):
+def clone(commit, target):
+    """Make a clone of this checkout at a commit, which needs no other repository."""
     revision = subprocess.check_output(["git", "rev-parse", commit], cwd=ROOT, text=True).strip()
     # This checkout may borrow its objects from a repository that the machine cannot see.
     options = ("-q", "--no-checkout", "--no-hardlinks", "--dissociate")

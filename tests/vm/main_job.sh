@@ -5,14 +5,6 @@
 
 LIMIT_S=600
 
-# expect TEXT COMMAND...: the command must succeed, and print these words.
-expect() {
-    wanted=$1
-    shift
-    said=$("$@") || fail "$* ended with $?: $said"
-    [ "$(echo "$said" | xargs)" = "$wanted" ] || fail "$* said '$said', not '$wanted'"
-}
-
 # Polling with hostctl would take half of a slow guest's processor from the starting daemon.
 runs_version() {
     curl -fsS -m 60 --unix-socket "${HOSTD_SOCKET:-/run/hostd/hostd.sock}" http://hostd/api/v1/status | grep -q "\"version\": *\"$1\""

@@ -27,6 +27,14 @@ within() {
     done
 }
 
+# expect TEXT COMMAND...: the command must succeed, and print these words.
+expect() {
+    wanted=$1
+    shift
+    said=$("$@") || fail "$* ended with $?: $said"
+    [ "$(echo "$said" | xargs)" = "$wanted" ] || fail "$* said '$said', not '$wanted'"
+}
+
 says() { hostctl logs "$job" | grep -q "$1"; }
 
 install_hostd() {

@@ -1,4 +1,7 @@
-"""From ``curl install.sh | sh`` to a job on stock Debian 11, 12 and 13, each with its own kernel."""
+"""From ``curl install.sh | sh`` to a job on stock Debian 11, 12 and 13, each with its own kernel.
+
+A Debian 13 for Arm is installed from a clone, which has what is committed.
+"""
 
 import shutil
 from pathlib import Path
@@ -7,8 +10,8 @@ import pytest
 
 from tests.bundle import URL, write_bundle
 from tests.daemon_process import ROOT
-from tests.support import main_job
-from tests.vm import guest
+from tests.support import lab_machines, main_job
+from tests.vm import arm_files, guest
 
 pytestmark = [pytest.mark.root, pytest.mark.vm]
 
@@ -18,6 +21,13 @@ SITE_STEPS = [
     *("service restarted", "firewall restarted", "host stayed closed"),
     *("nfs", "memory limits", "process limit", "freezing", "device rules", "forked containers"),
     *("late mounts", "function after the reboot", "enter keeps the data", "removed"),
+]
+ARM_STEPS = [
+    *("installed", "job", "function", "ssh", "sandbox", "forked containers", "build"),
+    *("images in EROFS", "volume", "doctor"),
+    *("stacks and profiles with crun", "stacks and profiles of a forked job"),
+    *("the profile comes back", "stacks and profiles with runc"),
+    *("jobs run without the parser", "removed"),
 ]
 WRITE_INSTALLER = """
 import pathlib, sys
@@ -64,4 +74,22 @@ def test_the_piped_installer_gives_a_working_host(release, linux, parts, tmp_pat
     else:
         assert main_job.steps_in(output) == ["installed", *later_steps]
     assert output.startswith(f"Linux {linux}.")
+    assert status == 0
+
+
+def test_a_clone_gives_a_working_arm_host_under_yama_and_apparmor(tmp_path):
+    share = tmp_path / "share"
+    shutil.copytree(arm_files.python_packages(), share / "packages")
+    shutil.copy(arm_files.base_image(), share)
+    lab_machines.clone("HEAD", share / "clone")
+    shutil.copy(HERE / "arm.sh", share / "scenario.sh")
+    for name in ("steps.sh", "host.sh", "security_modules.sh", "limits.py"):
+        shutil.copy(HERE / name, share)
+
+    status, output = guest.run(13, tmp_path, is_arm=True)
+    for name in ("packages", "clone"):
+        shutil.rmtree(share / name)
+
+    assert main_job.steps_in(output) == ARM_STEPS
+    assert "warning: " not in output.partition("ok: installed")[0]
     assert status == 0
