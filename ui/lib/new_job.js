@@ -25,7 +25,8 @@ export function NewJob() {
     if (values.image && !chosen) throw new Error(`the image ${values.image} has been deleted`);
     setBuilding(!chosen);
     const gpu = gpus ? [`ANY:${gpus}`] : [];
-    const id = chosen?.id ?? (await defaultImage(PLAIN_DEBIAN, { gpu }).finally(() => setBuilding(false)));
+    const build = () => defaultImage(PLAIN_DEBIAN, { gpu }).finally(() => setBuilding(false));
+    const id = chosen?.id ?? (await build());
     const wanted = { name: values.name, image_id: id, command, gpu };
     /** @type {api.JobDetails} */
     const job = await request("POST", "/jobs", wanted);
