@@ -43,6 +43,8 @@ class Command(msgspec.Struct, frozen=True, kw_only=True):
     """Whether stdout and stderr are kept."""
     counts_input: bool = False
     """The daemon that has started it keeps a ``SentInput``."""
+    is_timed_out: bool = False
+    """A daemon has begun to kill it at its deadline."""
 
 
 def memory_file(data: bytes, at: int = 0) -> int:
@@ -121,6 +123,11 @@ class Journal:
             os.pwrite(self.fd, rest, ring)
         self._ends[stream] += len(data)
         self._mark(0)
+
+    def note_timeout(self) -> None:
+        """Tell the next daemon why the command is killed, in case this one does not see its end."""
+        self.command = msgspec.structs.replace(self.command, is_timed_out=True)
+        os.pwrite(self.fd, msgspec.msgpack.encode(self.command), _COMMAND_AT)
 
     def end_of(self, stream: int) -> int:
         """Return how many bytes a stream has had."""

@@ -179,11 +179,14 @@ class LastingCommand:
                 limit.reschedule(loop.time() + KILL_TIMEOUT_S)
 
         def on_deadline() -> None:
-            if not process.has_exited:
+            if self._killing is None and not process.has_exited:
+                running.journal.note_timeout()
                 self._killing = loop.create_task(kill(), name=f"kill {self.id}")
 
         if running.deadline_s is not None:
             timer = loop.call_later(time_left_s(running.deadline_s), on_deadline)
+        if running.journal.command.is_timed_out:  # An earlier daemon may have killed only a part.
+            self._killing = loop.create_task(kill(), name=f"kill {self.id}")
         try:
             async with limit:
                 for spool in self.spools:  # An earlier daemon may have filled a ring.

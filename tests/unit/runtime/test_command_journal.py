@@ -1,12 +1,16 @@
 """A command's journal loses no output of a pipe, wherever the daemon is killed."""
 
+import asyncio
 import os
 import signal
 import tty
+from unittest import mock
 
 import pytest
 
 from hostd.agent.entry.journal import BYTES_MAX, Command, Journal, Ring
+from hostd.agent.entry.process import TIMED_OUT, LastingCommand, Running
+from hostd.agent.entry.spool import Spool
 
 CALLS = ("lseek", "pwrite", "splice", "read", "pread")
 
@@ -78,3 +82,35 @@ def test_output_of_a_terminal_is_kept_or_its_loss_is_known(journal, after_calls)
     os.close(output)
 
     assert Ring(found, 0).read(0, 100) in ([b"xy", b"y"] if found.was_reading else [b"xy"])
+
+
+def command_of(journal, kill, *, has_exited):
+    async def read(_take):
+        return None if has_exited else await asyncio.Event().wait()
+
+    process = mock.AsyncMock(pid=7, has_exited=has_exited, read=read, linger=mock.Mock())
+    process.wait.return_value = 128 + signal.SIGKILL
+    spools = [Spool(Ring(journal, stream), None) for stream in (0, 1)]
+    running = Running(journal, process, journal.command.deadline_s, mock.Mock(), kill)
+    return LastingCommand(journal.command, spools, running)
+
+
+@pytest.mark.parametrize(("by_timeout", "returncode"), [(True, TIMED_OUT), (False, 137)])
+async def test_the_next_daemon_knows_whether_a_timeout_has_killed_a_command(by_timeout, returncode):
+    first = Journal.new(Command(id="pr-1", args=["sleep"], deadline_s=0.0))
+    if by_timeout:
+        killed = asyncio.Event()
+        earlier = command_of(
+            first, mock.AsyncMock(side_effect=lambda _: killed.set()), has_exited=False
+        )
+        task = asyncio.create_task(earlier.live(lingers=False))
+        await asyncio.wait_for(killed.wait(), 30)
+    kill = mock.AsyncMock()
+    adopted = command_of(Journal(os.dup(first.fd)), kill, has_exited=True)
+    await adopted.live(lingers=False)
+    if by_timeout:
+        task.cancel()
+        await asyncio.wait([task])
+    else:
+        first.close()
+    assert (adopted.returncode, kill.await_count) == (returncode, by_timeout)
