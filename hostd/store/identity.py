@@ -30,8 +30,9 @@ class Issuer:
         self._clock = clock
         # 255 bits are below the order of the curve.
         scalar = (int(sealer.sign("identity key"), 16) >> 1) + 1
-        self._key = ec.derive_private_key(scalar, ec.SECP256R1())
-        self._public = jwt.algorithms.ECAlgorithm.to_jwk(self._key.public_key(), as_dict=True)
+        private = ec.derive_private_key(scalar, ec.SECP256R1())
+        self._key = jwt.Key.load(private, "ES256")
+        self._public = jwt.algorithms.ECAlgorithm.to_jwk(private.public_key(), as_dict=True)
         self._key_id = hashlib.sha256(self._public["x"].encode()).hexdigest()[:16]
 
     def set_url(self, url: str) -> None:

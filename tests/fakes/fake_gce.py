@@ -232,7 +232,7 @@ class FakeGCE(FakeCloud):
         try:
             claims = jwt.decode(
                 form["assertion"],
-                private_key()[1],
+                jwt.Key.load(private_key()[1], "RS256"),
                 ["RS256"],
                 audience=account.token_uri,
                 issuer=account.email,

@@ -48,7 +48,8 @@ class TokenServer(ThreadingHTTPServer):
         now = int(time.time())
         claims = {"iss": ISSUER, "aud": SERVICE, "nbf": now, "exp": now + LIFE_S, "access": access}
         chain = [base64.b64encode(self._certificate.public_bytes(serialization.Encoding.DER))]
-        return jwt.encode(claims, self._key, "ES256", {"x5c": [each.decode() for each in chain]})
+        key = jwt.Key.load(self._key, "ES256")
+        return jwt.encode(claims, key, "ES256", {"x5c": [each.decode() for each in chain]})
 
 
 class _Handler(BaseHTTPRequestHandler):

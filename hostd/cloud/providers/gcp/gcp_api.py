@@ -117,9 +117,8 @@ class Api:
         claims = {"iss": account.email, "scope": SCOPE, "aud": account.token_uri}
         claims_of_time = {"iat": now_s, "exp": now_s + TOKEN_S}
         try:
-            signed = await asyncio.to_thread(
-                jwt.encode, claims | claims_of_time, account.private_key, "RS256"
-            )
+            key = await asyncio.to_thread(jwt.Key.load, account.private_key, "RS256")
+            signed = await asyncio.to_thread(jwt.encode, claims | claims_of_time, key, "RS256")
         except (jwt.PyJWTError, ValueError, TypeError, AttributeError):
             raise CloudError(
                 "setup",
