@@ -65,7 +65,7 @@ from hostd.fs.saving.layer_record import LayerRecord
 from hostd.fs.saving.linking import separate, unlink_blobs
 from hostd.fs.saving.overlay import STUBS, stubs_of
 from hostd.fs.saving.removing import remove_tree
-from hostd.fs.shifted import FIRST_ID, Shift
+from hostd.fs.shifted import FIRST_ID, VIEWS_PREFIX, Shift
 from hostd.fs.streaming.reader import ContentReader
 from hostd.fs.supervisor import ServerOptions, Supervisor, SupervisorStatistics
 from hostd.fs.survivors import Survivor
@@ -423,7 +423,8 @@ class FileSystem:
         for name in names:
             mounting.sweep(self._run_dir / name, spare=spare)
             # Only empty directories go: were a mount left, nothing below it may be deleted.
-            for path in list((self._run_dir / name).glob("*")):
+            top = self._run_dir / name
+            for path in [*top.glob(f"{VIEWS_PREFIX}*/*"), *top.glob("*")]:
                 with contextlib.suppress(OSError):
                     path.rmdir()
 

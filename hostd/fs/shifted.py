@@ -25,6 +25,11 @@ from typing import Final
 from hostd import libc
 from hostd.fs import mounting
 
+VIEWS_PREFIX: Final = "+"
+"""While a root is being mounted, its views lie in a directory with this prefix and the root's name.
+
+A daemon that is killed meanwhile leaves that directory behind, and the next one removes it.
+"""
 FIRST_ID: Final = 0x7000_0000
 """Above what systemd gives to its containers and /etc/subuid to people (systemd's UIDS-GIDS.md)."""
 IDS: Final = 65_536
@@ -162,7 +167,7 @@ class Shift:
             OSError: the kernel refuses.
         """
         assert layers.upper is not None
-        place = target.with_name(f"+{target.name}")
+        place = target.with_name(f"{VIEWS_PREFIX}{target.name}")
         with self.views(place, [layers.upper.parent, *layers.lower]) as (own, *lower):
             views = replace(layers, lower=lower, upper=own / "upper", work=own / "work")
             mounting.mount_overlay(target, views, metacopy=metacopy)

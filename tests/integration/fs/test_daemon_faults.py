@@ -263,3 +263,29 @@ async def test_server_without_a_daemon_ends_when_nobody_uses_its_roots(
         assert not await asyncio.to_thread(desertion.clear, host.run_dir)
     assert await asyncio.to_thread(desertion.clear, host.run_dir)
     await ended(pid)
+
+
+DAEMON_THAT_DIES_IN_A_SHIFTED_MOUNT = DAEMON.replace(
+    "    for number in range(3):\n",
+    """    from hostd.fs import mounting
+    await fs.mount_rootfs("first", [image], is_shifted=True)
+    mounting.mount_overlay = lambda *_, **__: os.kill(os.getpid(), signal.SIGKILL)
+    await fs.mount_rootfs("box", [image], is_shifted=True)
+    for number in range(3):
+""",
+)
+
+
+async def test_a_shifted_root_is_made_again_after_the_daemon_died_while_mounting_it(host, source):
+    image = host.save(source)
+    process = await asyncio.create_subprocess_exec(
+        sys.executable, "-c", DAEMON_THAT_DIES_IN_A_SHIFTED_MOUNT, host.run_dir.parent, "erofs",
+        image, cwd=Path(__file__).parents[3],
+    )  # fmt: skip
+    assert await process.wait() == -signal.SIGKILL
+    assert any(point.startswith("rootfs/+box/") for point in host.mounts())
+    async with host.running("erofs") as fs:
+        assert list((host.run_dir / "rootfs").iterdir()) == []
+        root = await fs.mount_rootfs("box", [image], is_shifted=True)
+        assert root.first_id
+        assert (root.path / "big").read_bytes() == (source / "big").read_bytes()
