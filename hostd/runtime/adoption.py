@@ -41,6 +41,8 @@ class KeptContainer(msgspec.Struct, frozen=True, kw_only=True):
     is_on_host_network: bool = False
     gang_hosts: tuple[str, ...] = ()
     pids_of: str = ""
+    memory_limit_bytes: int | None = None
+    """The daemon itself holds the memory of a unified GPU to this limit (``gpu_guard``)."""
 
 
 def namespace_of(kept: KeptContainer) -> NetworkNamespace:
@@ -105,5 +107,6 @@ def made_before(
         is_held=kept.is_held,
         has_joined=bool(kept.helper_pid),
         pids_of=kept.pids_of,
+        memory_limit_bytes=kept.memory_limit_bytes,
     )
     return spec, made

@@ -458,6 +458,7 @@ class Runtime:
             is_on_host_network=namespace.is_host,
             gang_hosts=namespace.gang_hosts,
             pids_of=container.spec.pids_of,
+            memory_limit_bytes=container.spec.memory_limit_bytes,
         )
 
     async def adopt(

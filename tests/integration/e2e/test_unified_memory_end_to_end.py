@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterator
+from contextlib import ExitStack
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -11,7 +13,7 @@ import pytest
 import hostd
 from hostd.errors import OutOfMemoryError
 from tests.cluster.lab import wait_for
-from tests.daemon_process import DaemonProcess, shared_data_dir
+from tests.daemon_process import ROOT, DaemonProcess, shared_data_dir
 from tests.fakes.simulated_driver import SimulatedSpark, take
 
 MIB = 2**20
@@ -26,7 +28,11 @@ def daemon(tmp_path_factory: pytest.TempPathFactory) -> Iterator[DaemonProcess]:
     ):
         made.prefix = driver.prefix
         patch.setenv("HOSTD_SOCKET", str(made.socket))
-        with made:
+        with ExitStack() as mounts, made:
+            # The next daemon runs in the same mount namespace, as on a real machine.
+            machine = mounts.enter_context(Path(f"/proc/{made.process.pid}/ns/mnt").open())
+            same = f"--mount=/proc/{os.getpid()}/fd/{machine.fileno()}"
+            made.prefix = ["nsenter", same, f"--wdns={ROOT}", *driver.prefix[-2:]]
             yield made
 
 
@@ -102,3 +108,15 @@ def test_doctor_proves_that_it_is_shared(daemon: DaemonProcess) -> None:
     assert done.returncode == 0, done
     assert "of its host's memory can be shared by --memory" in done.stdout
     assert "two jobs share a GPU; the one that took too much was ended" in done.stdout
+
+
+def test_a_jobs_limit_holds_after_the_daemon_was_killed(daemon: DaemonProcess) -> None:
+    line = f"echo ready; until [ -e /tmp/go ]; do sleep 0.1; done; {take(513, 9)}; sleep 600 & wait"
+    job = hostd.Job.submit("sh", "-c", line, cpu=0.1, grace=0, no_files=True, gpu=1, memory="512M")
+    wait_for("it runs", lambda: "ready" in daemon.hostctl("logs", job.object_id).stdout)
+    daemon.kill9()
+    daemon.start()
+    daemon.hostctl("exec", job.object_id, "--", "touch", "/tmp/go", check=True)
+    end = job.wait(120)
+    assert (end["outcome"], len(end["attempts"])) == ("out_of_memory", 1)
+    assert "its limit is 512 MiB" in end["reason"]
