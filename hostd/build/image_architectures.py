@@ -7,6 +7,7 @@ statement about it, and a registry's statement can be wrong.
 from __future__ import annotations
 
 import asyncio
+import itertools
 import os
 import posixpath
 import stat
@@ -29,6 +30,8 @@ READ_TIMEOUT_S = 20.0
 """An index may have to come from another host."""
 AWAY_PAUSE_S = 3.0
 IMAGES_MAX = 100_000
+EXECUTABLES_MAX = 16
+"""So many of its executable files decide about an image that has no shell and names no command."""
 _PROGRAMS = ("/bin/sh", "python3", "env")
 _LOADERS = {
     "/lib64/ld-linux-x86-64.so.2": architectures.X86_64,
@@ -97,11 +100,23 @@ class ImageArchitectures:
             is_absent = node.digest is not None and not self._images.cas.has(node.digest)
             if is_absent and len(of_loaders) == 1:
                 break  # The index tells enough, so no other host need be asked.
-            parts = self._fs.reader.file(node, 0, architectures.ELF_HEADER_BYTES)
-            async with aclosing(parts):
-                if found := architectures.of_program(b"".join([each async for each in parts])):
-                    return found
-        return of_loaders.pop() if len(of_loaders) == 1 else ""
+            if found := await self._of_file(node):
+                return found
+        candidates = of_loaders
+        if not candidates:
+            executables = await asyncio.to_thread(self._executables, image)
+            candidates = {await self._of_file(each) for each in executables} - {""}
+        return candidates.pop() if len(candidates) == 1 else ""
+
+    async def _of_file(self, node: Node) -> str:
+        parts = self._fs.reader.file(node, 0, architectures.ELF_HEADER_BYTES)
+        async with aclosing(parts):
+            return architectures.of_program(b"".join([each async for each in parts]))
+
+    def _executables(self, image: ImageId) -> list[Node]:
+        nodes = (node for _, node in view_of(self._images, image).tree.walk())
+        found = (each for each in nodes if stat.S_ISREG(each.mode) and each.mode & 0o111)
+        return list(itertools.islice(found, EXECUTABLES_MAX))
 
     def _look(self, image: ImageId) -> tuple[list[Node], set[str]]:
         """Return the programs that work may start, and the architectures of its dynamic loaders."""

@@ -41,6 +41,12 @@ def store(tmp_path):
         ({"/bin/sh": "#!/bin/bash\n" * 5, "/usr/bin/python3": program(183)}, "aarch64"),
         ({"/app/server": program(183)}, "aarch64"),
         ({ARM_LOADER: "alone"}, "aarch64"),
+        (
+            {"/a.sh": small_file(b"#!/p\n", 0o755), "/p": program(62).replace(mode=0o100755)},
+            "x86_64",
+        ),
+        ({"/sample.o": program(62)}, ""),
+        ({f"/{each}": program(each).replace(mode=0o100755) for each in (62, 183)}, ""),
         ({ARM_LOADER: "one", X86_LOADER: "of two"}, ""),
         ({"/bin/sh": symlink(b"sh"), "/data.csv": "1,2"}, ""),
         ({"/bin/sh": small_file(b"\x7fELF")}, ""),
