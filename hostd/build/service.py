@@ -316,7 +316,8 @@ class Builder:
         if mode is Mode.LOCAL and request.name:
             mode = Mode.REPLICATED
         targets = targets or Targets()
-        key += f" {mode.value} {targets.able} {targets.is_binding and len(targets.known) > 1}"
+        usable = targets.usable if len(targets.known) > 1 else ()
+        key += f" {mode.value} {targets.able} {sorted(usable)}"
         work = partial(self._make, request=request, requester=who, mode=mode, targets=targets)
         build = self._begin(key, work, who.owner)
         claim = Claim(

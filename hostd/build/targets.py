@@ -23,8 +23,8 @@ class Targets:
     """Hosts of these can take the work that the image is for. The first is preferred."""
     known: frozenset[str] = frozenset()
     """All architectures of the lab and its pools."""
-    is_binding: bool = False
-    """The work is known, so an image for any other architecture is of no use."""
+    usable: frozenset[str] = frozenset()
+    """If the work is known, only images for these are of use. Cordoned and rented hosts count."""
 
 
 async def choose(shop: Shop, targets: Targets, clock: Clock) -> str:
@@ -65,10 +65,10 @@ async def choose(shop: Shop, targets: Targets, clock: Clock) -> str:
             standings[each] = False, True
     if standings or other is None:
         return max(standings, key=standings.__getitem__, default=able[0])
-    if targets.is_binding and other.architecture not in able:
+    if targets.usable and other.architecture not in targets.usable:
         raise NoCapacityError(
             f"image {other.image} is for {other.architecture}, but only hosts with"
-            f" {' or '.join(able)} can take this work",
+            f" {' or '.join(sorted(targets.usable))} can take this work",
             hint="start from debian_slim or from a registry's image that exists for both, or ask"
             " for other hosts; hostctl host list shows their architectures",
         )

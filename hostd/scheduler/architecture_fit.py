@@ -97,11 +97,12 @@ def check_possible(request: AllocationRequest, hosts: Collection[Host]) -> None:
         )
 
 
-def able(request: AllocationRequest, hosts: Iterable[Host]) -> list[str]:
+def able(request: AllocationRequest, hosts: Iterable[Host], *, with_all: bool = False) -> list[str]:
     """Return the architectures whose hosts could take a request, the preferred one first.
 
-    The lab's hosts go before rented ones, and open hosts before closed ones. Of the rest, the
-    architecture with the most cores comes first, so the order does not depend on who leads.
+    Rented hosts count only if the lab has none, and closed hosts only if no open one suits, unless
+    ``with_all`` is set. The architecture with the most cores comes first, so the order does not
+    depend on who leads.
     """
     shape = request.shape
     suitable = defaultdict[str, list[Host]](list)
@@ -122,7 +123,8 @@ def able(request: AllocationRequest, hosts: Iterable[Host]) -> list[str]:
         return name in buildable, cores, name == X86_64
 
     best = max(standings.values(), default=None)
-    return sorted((name for name in standings if standings[name] == best), key=rank, reverse=True)
+    chosen = (name for name in standings if with_all or standings[name] == best)
+    return sorted(chosen, key=rank, reverse=True)
 
 
 def _is_possible(request: AllocationRequest, hosts: Collection[Host]) -> bool:

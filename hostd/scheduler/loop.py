@@ -206,13 +206,13 @@ class Allocator:
                 self.queue.put(self._placed(request))
                 self._changed()
 
-    def architectures_for(self, request: AllocationRequest) -> list[str]:
+    def architectures_for(self, request: AllocationRequest, *, with_all: bool = False) -> list[str]:
         """Return for which architectures a request's image may be built, the preferred first."""
         if len(native := self.architecture_fit.native) < 2:
             return list(native)
         request = self._fitted(replace(request, image=""))
         try:
-            return architecture_fit.able(request, self.possible_hosts(request))
+            return architecture_fit.able(request, self.possible_hosts(request), with_all=with_all)
         except NoCapacityError:
             return []
 

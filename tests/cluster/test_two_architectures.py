@@ -223,6 +223,17 @@ def test_somebodys_own_image_is_never_replaced_by_a_registrys_of_that_name(lab):
     assert lab.job("--image", "mine") == "x86_64"
 
 
+def test_a_job_waits_while_the_only_host_of_its_image_is_cordoned(lab):
+    (lab.work / "later.tar").write_bytes(files_of("x86_64", "-later"))
+    lab.run("image", "import", "later.tar", "--name", "later")
+    lab.run("host", "cordon", lab.names["x86_64"])
+    try:
+        done = lab.run("-q", "submit", "--no-files", "--image", "later", "--", "sh", "-c", WHICH)
+    finally:
+        lab.run("host", "uncordon", lab.names["x86_64"])
+    assert "x86_64-later" in lab.run("attach", done.stdout.split()[0]).stdout
+
+
 def test_a_dockerfile_chooses_its_platform_and_the_archive_states_it(lab):
     (lab.work / "arm").mkdir()
     (lab.work / "arm/Dockerfile").write_text(

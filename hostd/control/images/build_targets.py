@@ -46,7 +46,8 @@ class BuildTargets:
         allocator = self.allocator
         known = allocator.architecture_fit.native
         if able := allocator.architectures_for(request):
-            return Targets(tuple(able), known, is_binding)
+            usable = allocator.architectures_for(request, with_all=True) if is_binding else ()
+            return Targets(tuple(able), known, frozenset(usable))
         able = allocator.architectures_for(self._request(WorkNeeds(), request.owner))
         return Targets(tuple(able), known) if able else Targets()
 
