@@ -69,11 +69,12 @@ def test_the_mount_points_of_the_caches_cost_a_job_no_files_in_its_writable_laye
     with DaemonProcess(shared_data_dir(), **{"runtime.inherit_site": "false"}) as host:
         job = host.hostctl("-q", "submit", "--no-files", "sh", "-c", script).stdout.strip()
         wait_for("the job runs", lambda: "ready" in host.hostctl("logs", job).stdout)
-        written = [list(each.iterdir()) for each in host.data_dir.glob("rootfs/ct-*/upper")]
+        (upper,) = host.data_dir.glob("rootfs/ct-*/upper")
+        written = {str(each.relative_to(upper)) for each in upper.rglob("*")}
         seen = host.hostctl("logs", job).stdout.split()
         host.hostctl("job", "cancel", job, check=True)
     assert {"models", "compiled"} <= set(seen)
-    assert written == [[]]
+    assert written == {"etc", "etc/hosts", "etc/hostname"}  # The job may edit these two files.
 
 
 def test_the_daemon_reaches_the_hub_through_the_site_s_proxy():

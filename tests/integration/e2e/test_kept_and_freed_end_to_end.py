@@ -21,6 +21,7 @@ import hostd
 from hostd.fs import mounting
 from hostd.fs.saving.linking import NOTED_AT_ONCE
 from hostd.runtime.disk_guard import reserve_of
+from hostd.runtime.saving.pending import UNDER_WAY
 from hostd.sdk.building import build_whole
 from tests.cluster.lab import give_base_image, wait_for
 from tests.daemon_process import CACHE, DaemonProcess
@@ -201,7 +202,14 @@ def leave_room(daemon, size):
 def assert_whole(daemon, job, directory, place):
     """The job's files come back as it wrote them."""
     words = ("job", "get", job, "--to") if directory == "." else ("volume", "get", "kept", "/")
-    assert daemon.hostctl(*words, str(place)).returncode == 0
+
+    def get():
+        # A power cut can bring back a layer that was saved, and the daemon then saves it again.
+        done = daemon.hostctl(*words, str(place))
+        assert done.returncode == 0 or UNDER_WAY in done.stderr, done.stderr
+        return done.returncode == 0
+
+    wait_for("the download is complete", get)
     # A job that outlasts a background commit on a full disk has a notice in its log.
     lines = [line for line in log_of(daemon, job) if not line.startswith("volume kept: ")]
     for name, sha256, _ in map(str.split, lines):
