@@ -228,7 +228,8 @@ def test_a_job_waits_while_the_only_host_of_its_image_is_cordoned(lab):
     lab.run("image", "import", "later.tar", "--name", "later")
     lab.run("host", "cordon", lab.names["x86_64"])
     try:
-        done = lab.run("-q", "submit", "--no-files", "--image", "later", "--", "sh", "-c", WHICH)
+        options = "--no-files", "--cpu", 0.1, "--image", "later"
+        done = lab.run("-q", "submit", *options, "--", "sh", "-c", WHICH)
     finally:
         lab.run("host", "uncordon", lab.names["x86_64"])
     assert "x86_64-later" in lab.run("attach", done.stdout.split()[0]).stdout
