@@ -42,6 +42,7 @@ _NOISE = re.compile(
     r"|Traceback \(|During handling|The above exception|Execution halted|Set the environment var"
     r"|.*(?:Warning: |\bWARN(?:ING)?\b|\bINFO\b|\bDEBUG\b|\d%\||\dit/s|\ds/it)"
     r"|.*torch\.distributed\.elastic\.\S+: |Root Cause|Failures:|\[\d+\]:$|\S+ FAILED$"
+    r"|frame #\d+: |Exception raised from "
 )
 _FIRST_CAUSE = re.compile(
     r"OpenEncodeSessionEx failed|ERR_NVGPUCTRPERM|^No permission to enable .* event"
@@ -74,8 +75,11 @@ _SIGNALS = {key: each for each in signal.Signals for key in (each.name, str(each
 CLOSING_LINES_MAX = 10
 """So many lines may follow a crash: the rest of its message, and the last words of a script."""
 _TRACEBACK = re.compile(r"Traceback \(most recent call last\)|^(?:Syntax|Indentation|Tab)Error: ")
-_HARMLESS = re.compile(r"Exception ignored |--- Logging error ---|Error in atexit")
-"""Python goes on after the traceback that follows such a line."""
+_HARMLESS = re.compile(
+    r"Exception ignored |--- Logging error ---|Error in atexit|Error waiting on exit barrier"
+)
+"""The program goes on after the traceback that follows such a line. The last one is torchrun's,
+when all its workers have succeeded and the first rank has exited a moment before the others."""
 _CHAINED = re.compile(r"During handling of|The above exception")
 _CRASH = re.compile(
     r"(?:^|: line \d+: +\d+ |^ +\d+ )"

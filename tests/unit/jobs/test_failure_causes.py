@@ -269,9 +269,18 @@ def test_a_job_from_a_workspace_is_sent_there_for_its_packages(reason):
     assert "--" not in hint.replace("--code", "")
 
 
+TORCH_FRAMES = (
+    "Exception raised from check at Stream.cpp:12 (most recent call first):\n"
+    "frame #0: c10::Error::Error(c10::SourceLocation) + 0xac (0x7f07 in libc10.so)\n"
+    + "frame #1: <unknown function> + 0x73 (0x7f08 in libtorch_cpu.so)\n" * 30
+)
+AGENT = "E0105 11:37:57.903000 558 torch/distributed/elastic/agent/server/api.py:1008] "
+
+
 @pytest.mark.parametrize(
     ("output", "quoted"),
     [
+        (raised("RuntimeError: bad stream") + TORCH_FRAMES, "train.py:7: RuntimeError: bad stream"),
         (raised("RuntimeError: shapes"), "train.py:7: RuntimeError: shapes"),
         (raised("ValueError: NaN at step 5", ">") + ">done", "NaN at step 5"),
         (raised("Diverged") + "wandb: loss 0.1\n" * 40 + "Epoch 1:  5%| 1/20", "Diverged"),
@@ -296,6 +305,8 @@ def test_a_crash_at_the_end_of_the_output_is_found(output, quoted):
         raised("OSError: retrying") + ">epoch 2 loss 0.1\n>done",
         raised("OSError: retrying") + "INFO copied a file\n" * 12,
         "Exception ignored in: <function __del__>\n" + raised("OSError"),
+        f"{TORCH_FRAMES}\n{AGENT}Error waiting on exit barrier. Elapsed: 0.01 seconds\n"
+        + raised("torch.distributed.DistNetworkError: Failed to recv", AGENT),
         "ERROR: pip's dependency resolver\n>test error: low\n>Killed 3 workers",
         "",
     ],
