@@ -3,6 +3,7 @@
 import contextlib
 import hashlib
 import os
+import re
 import time
 from concurrent.futures import ThreadPoolExecutor
 
@@ -243,7 +244,9 @@ def test_work_waits_for_a_silent_bucket_and_admins_are_told():
             metrics = b"".join(host.client().chunks("GET", "/metrics")).decode()
             assert f'hostd_content_holder_away{{holder="bucket {ADDRESS}"}} 1' in metrics
             assert "hostd_content_lost_bytes 0" in metrics
-            wait_for("the alert", lambda: "is away" in str(lab.api("GET", "/events")))
+            # It says that the host cannot use the bucket if the count still waits for its listing.
+            warned = rf"copies: [^']*(bucket {ADDRESS} is away|cannot use {ADDRESS})"
+            wait_for("the alert", lambda: re.search(warned, str(lab.api("GET", "/events"))))
             queued = submit_reader(lab, "small")
             wait_for("the reason", lambda: ADDRESS in lab.try_ctl("explain", queued).stdout)
         for job in (running, queued):
