@@ -17,7 +17,9 @@ from __future__ import annotations
 
 import ctypes
 import os
+import shutil
 import signal
+import subprocess
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -26,10 +28,11 @@ import pytest
 from hypothesis import settings
 
 from hostd import kernel, libc
+from hostd.fs.reclaim.local_store import WORKING_SHARE
 from hostd.runtime import syscalls
 from hostd.runtime.orphans import OrphanReaper
 from tests import base_image
-from tests.daemon_process import DaemonProcess, shared_data_dir
+from tests.daemon_process import CACHE, DaemonProcess, shared_data_dir
 from tests.etcd import EtcdMember
 from tests.support import forked_daemons, suites, system_directories
 from tests.support.seeds import product_digest
@@ -63,6 +66,8 @@ LEAK_WAIT_S = 20.0
 LASTING_HELPERS = ("multiprocessing.resource_tracker", "hostd.pool.worker", forked_daemons.SERVER)
 """These programs start on demand, and serve all later tests of the worker."""
 PR_GET_CHILD_SUBREAPER = 37
+SPARE_DISK_BYTES = 5 << 30
+"""This is about what the tests hold at one time, with the reserve of a host."""
 SYSTEM_PATHS = ("/", "/etc", "/etc/passwd", "/usr", "/bin/sh")
 """Tests run as root and make links to these paths, so a chmod that follows one breaks other tests.
 /dev/null is not among them, because the daemons of earlier releases change its owner."""
@@ -115,6 +120,18 @@ def _add_marks(items: list[pytest.Item]) -> None:
             item.add_marker(pytest.mark.skip(reason=f"{ALLOWED_SKIP} there is no NVIDIA device"))
 
 
+def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, exitstatus: int) -> None:
+    """Name a disk that is nearly full, because it fails tests that have nothing to do with it."""
+    if exitstatus == pytest.ExitCode.TESTS_FAILED and CACHE.exists():
+        disk = shutil.disk_usage(CACHE)
+        if disk.free < disk.total // WORKING_SHARE + SPARE_DISK_BYTES:
+            terminalreporter.write_line(
+                f"The disk of {CACHE} has only {disk.free >> 30} GiB free, so hosts may have"
+                " refused copies. Free some space before you look for another cause.",
+                red=True,
+            )
+
+
 def pytest_unconfigure() -> None:
     forked_daemons.stop_servers()
 
@@ -146,6 +163,20 @@ def _strict(report: object) -> object:
             report.outcome = "failed"
             report.longrepr = f"skipped although HOSTD_TEST_STRICT is set: {reason}"
     return report
+
+
+@pytest.fixture(scope="module", autouse=True)
+def _frees_disk(request: pytest.FixtureRequest) -> Iterator[None]:
+    """Delete each ``tmp_path`` of a module that has passed, once its fixtures have ended.
+
+    pytest would keep those of three runs, and hosts take no copies on a disk that is nearly full.
+    """
+    base = request.getfixturevalue("tmp_path_factory").getbasetemp()
+    before, failures = set(base.glob("test_*")), request.session.testsfailed
+    yield
+    made = set(base.glob("test_*")) - before
+    if made and request.session.testsfailed == failures and not _mounts(request):
+        subprocess.run(["rm", "-rf", "--", *made], capture_output=True, check=False)
 
 
 @pytest.fixture(scope="module", autouse=True)

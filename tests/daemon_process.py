@@ -47,6 +47,8 @@ READY_TIMEOUT_S = 180.0
 STOP_TIMEOUT_S = 60.0
 """systemd gives the installed service the same time (``TimeoutStopSec`` in install.sh)."""
 KEEP_FREE_BYTES = 1 << 30
+SHARED_BYTES_MAX = 2 << 30
+"""A worker's store also keeps the data of all earlier tests, so it starts anew at this size."""
 
 
 class DaemonProcess:
@@ -239,6 +241,7 @@ def _keep_images(data_dir: Path) -> None:
             layers = dict(kept.execute("SELECT key, image_id FROM layers").fetchall())
     key, base = _base_image()
     has_base = layers.get(key) == base and (data_dir / "images" / f"{base}.json").exists()
+    has_base = has_base and _bytes_below(data_dir / "cas") < SHARED_BYTES_MAX
     for path in data_dir.iterdir():
         if path.is_dir() and not (has_base and path.name in ("cas", "images", "build-cache")):
             shutil.rmtree(path)
@@ -251,6 +254,11 @@ def _keep_images(data_dir: Path) -> None:
             subprocess.run(["cp", "-a", linked / "cas", linked / "images", data_dir], check=True)
     with ThreadPoolExecutor(1) as pool:  # This thread may have an event loop.
         pool.submit(asyncio.run, record_layers(data_dir, layers)).result()
+
+
+def _bytes_below(directory: Path) -> int:
+    used = subprocess.run(["du", "-sk", directory], capture_output=True, text=True, check=True)
+    return int(used.stdout.split()[0]) << 10
 
 
 @cache
