@@ -272,8 +272,7 @@ def test_a_job_from_a_workspace_is_sent_there_for_its_packages(reason):
 TORCH_FRAMES = (
     "Exception raised from check at Stream.cpp:12 (most recent call first):\n"
     "frame #0: c10::Error::Error(c10::SourceLocation) + 0xac (0x7f07 in libc10.so)\n"
-    + "frame #1: <unknown function> + 0x73 (0x7f08 in libtorch_cpu.so)\n" * 30
-)
+) + "frame #1: <unknown function> + 0x73 (0x7f08 in libtorch_cpu.so)\n" * 30
 AGENT = "E0105 11:37:57.903000 558 torch/distributed/elastic/agent/server/api.py:1008] "
 
 
