@@ -30,7 +30,7 @@ def in_clone(machine, script, *, user="root"):
 
 
 def check_demo(machine, *, user):
-    said = in_clone(machine, "make demo", user=user)
+    said = in_clone(machine, "make demo 2>&1", user=user)
     assert "best: alpha=" in said
     assert re.findall(r"(?m)^fit_\d +([\d.]+)", said) == ["0.5", "0.1", "0.01"]
     assert "make demo KEEP=1" in said
