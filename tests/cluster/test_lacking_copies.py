@@ -55,10 +55,12 @@ def test_a_lack_of_copies_and_a_lost_file_are_shown_everywhere():
 def test_the_last_copy_is_given_up_only_by_force_and_a_host_that_leaves_hands_it_over():
     with SmallLab(3, settings={"peer.replicas": 1}) as lab:
         shards, third = put_shards(lab), lab.id(3)
-        lab.ctl("cas", "gc")  # The host that took the upload passes its copies on to their owners.
+        # The host that took the upload has the only copy until the repair has moved it.
+        wait_for("the moves", lambda: not lab.api("GET", "/cluster/copies?fresh=1")["moving_bytes"])
+        assert any(3 in lab.holders(each) for each in shards.values())
         for content in shards.values():
             for spare in lab.holders(content)[:-1]:
-                lab.blob_path(spare, content).unlink()
+                lab.blob_path(spare, content).unlink(missing_ok=True)
         assert "has the last copy of" in lab.try_ctl("-y", "host", "remove", third).stderr
         lab.host(3).stop()
         refused = lab.try_ctl("-y", "host", "remove", third)
