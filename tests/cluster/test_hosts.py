@@ -315,7 +315,10 @@ def test_map_goes_on_when_the_leader_is_killed(lab, use):
             lambda: sum(each["inputs_done"] for each in containers(leader)) > count // 10,
         )
         leader.kill9()
-        thread.join(90)
+        while thread.is_alive():  # A busy machine may be slow, but the map must not stand still.
+            done = len(results)
+            wait_for("more results", lambda done=done: len(results) > done or not thread.is_alive())
+            thread.join(1)
         assert results == [n * n for n in range(count)]
     label = others[1].hostctl("host", "label", "--yes", host_id_of(others[0]), "after=loss")
     assert label.returncode == 0, label.stderr
