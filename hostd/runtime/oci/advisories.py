@@ -1,6 +1,7 @@
 """The known security holes of runc and crun that concern hostd, from their own change logs.
 
-Holes in what hostd never uses are left out, such as krun and ``crun exec -u``.
+Holes in what hostd never uses are left out, such as krun and ``crun exec -u``. So are crun's
+CVE-2026-88264 and -88265, which need the image's own /dev, because every container gets a new one.
 """
 
 from __future__ import annotations
