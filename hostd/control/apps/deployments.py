@@ -187,10 +187,26 @@ class Deployments:
         return None, {}
 
     async def _settled(self, specs: list[FunctionSpec]) -> list[FunctionSpec]:
-        """Name files as the store does: what a client calls them is forgotten after some days."""
-        names = {file.digest for spec in specs for file in spec.source if file.digest is not None}
-        names.update(spec.serialized for spec in specs if spec.serialized is not None)
+        """Name files as the store does: what a client calls them is forgotten after some days.
+
+        Raises:
+            NotFoundError: the last host with a file has gone since the functions were resolved.
+        """
+        names = {
+            file.digest: f"file {file.path}"
+            for spec in specs
+            for file in spec.source
+            if file.digest is not None
+        }
+        for spec in specs:
+            if spec.serialized is not None:
+                names[spec.serialized] = f"the serialized function {spec.name}"
         blobs = await self.uploads.digests_of(names)
+        if absent := names.keys() - blobs.keys():
+            raise NotFoundError(
+                f"no host that answers has {names[min(absent)]}",
+                hint="deploy again to upload it anew; hostctl host list shows the absent hosts",
+            )
         sources: dict[int, list[SourceFile]] = {}
         settled = []
         for spec in specs:

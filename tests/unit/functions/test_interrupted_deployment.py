@@ -1,4 +1,4 @@
-"""A deployment whose request is cancelled between its write and the scheduler."""
+"""A deployment whose request is cancelled halfway, or whose files go away meanwhile."""
 
 from __future__ import annotations
 
@@ -11,35 +11,32 @@ from hostd.clock import SystemClock
 from hostd.control.apps.apps import Apps
 from hostd.control.apps.custom_domains import CustomDomains
 from hostd.control.apps.deployments import Deployments
+from hostd.errors import NotFoundError
 from hostd.ids import new_id
-from hostd.model import DeployRequest, FunctionSpec
+from hostd.model import DeployRequest, FunctionSpec, SourceFile
 from hostd.store import Store
 from tests.state_host import with_parts
 
+UPLOAD = "sha256:" + "5" * 64
 
-@pytest.mark.parametrize("healer", ["the repeated request", "the leader's loop"])
-async def test_the_written_version_runs_in_the_end(one, tmp_path, monkeypatch, healer):
+
+def version(name, **content):
+    spec = FunctionSpec(name=name, image_id="im-" + "a" * 26, module="m", qualname=name, **content)
+    return DeployRequest(name="app", functions=[spec])
+
+
+@pytest.fixture
+async def deployments(one, tmp_path):
+    """Every function is resolved, and afterwards no host answers that it has an upload."""
+
     async def define(app_id, request, **_):
         return one.definitions(app_id, {spec.name: new_id("fu") for spec in request.functions})
-
-    def version(name):
-        spec = FunctionSpec(name=name, image_id="im-" + "a" * 26, module="m", qualname=name)
-        return DeployRequest(name="app", functions=[spec])
-
-    async def write_then_cancel(*arguments):
-        await Store.propose_once(store, *arguments)
-        raise asyncio.CancelledError
-
-    def running():
-        app = one.scheduler.app(app_id)
-        return app.owner, [each.name for each in app.functions]
-
-    store = await Store.open(tmp_path / "state.db", clock=SystemClock(), ballast_bytes=0)
 
     async def no_digests(_names):
         return {}
 
-    deployments = with_parts(
+    store = await Store.open(tmp_path / "state.db", clock=SystemClock(), ballast_bytes=0)
+    yield with_parts(
         Deployments,
         store=store,
         clock=SystemClock(),
@@ -50,17 +47,45 @@ async def test_the_written_version_runs_in_the_end(one, tmp_path, monkeypatch, h
         custom_domains=with_parts(CustomDomains),
         schedules=SimpleNamespace(look=bool),
     )
-    try:
-        app_id = (await deployments.deploy("1", version("first"), "ada")).app.id
-        with monkeypatch.context() as patch, pytest.raises(asyncio.CancelledError):
-            patch.setattr(store, "propose_once", write_then_cancel)
-            await deployments.deploy("2", version("second"), "bob")
-        assert running() == ("ada", ["first"])
-        if healer == "the leader's loop":
-            await deployments.restore()
-        else:
-            again = await deployments.deploy("2", version("second"), "bob")
-            assert (again.version, again.is_changed) == (2, True)
-        assert running() == ("bob", ["second"])
-    finally:
-        await store.close()
+    await store.close()
+
+
+@pytest.mark.parametrize("healer", ["the repeated request", "the leader's loop"])
+async def test_the_written_version_runs_in_the_end(one, deployments, monkeypatch, healer):
+    async def write_then_cancel(*arguments):
+        await Store.propose_once(deployments.store, *arguments)
+        raise asyncio.CancelledError
+
+    def running():
+        app = one.scheduler.app(app_id)
+        return app.owner, [each.name for each in app.functions]
+
+    app_id = (await deployments.deploy("1", version("first"), "ada")).app.id
+    with monkeypatch.context() as patch, pytest.raises(asyncio.CancelledError):
+        patch.setattr(deployments.store, "propose_once", write_then_cancel)
+        await deployments.deploy("2", version("second"), "bob")
+    assert running() == ("ada", ["first"])
+    if healer == "the leader's loop":
+        await deployments.restore()
+    else:
+        again = await deployments.deploy("2", version("second"), "bob")
+        assert (again.version, again.is_changed) == (2, True)
+    assert running() == ("bob", ["second"])
+
+
+@pytest.mark.parametrize(
+    ("content", "named"),
+    [
+        ({"source": [SourceFile(path="/root/m.py", digest=UPLOAD)]}, "file /root/m.py"),
+        ({"serialized": UPLOAD}, "the serialized function second"),
+    ],
+)
+async def test_the_old_version_runs_on_when_the_last_holder_of_a_file_has_just_gone(
+    one, deployments, content, named
+):
+    app_id = (await deployments.deploy("1", version("first"), "ada")).app.id
+    with pytest.raises(NotFoundError, match=f"^no host that answers has {named}$") as refusal:
+        await deployments.deploy("2", version("second", **content), "ada")
+    assert "deploy again" in refusal.value.hint
+    assert [each.name for each in one.scheduler.app(app_id).functions] == ["first"]
+    assert (await deployments.store.apps.get(app_id)).version == 1
