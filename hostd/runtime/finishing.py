@@ -14,10 +14,10 @@ async def finish_in_thread(step: Callable[[], T]) -> T:
     return await finish(asyncio.get_running_loop().run_in_executor(None, step))
 
 
-async def finish(work: asyncio.Future[T]) -> T:
-    """Return the result of work. A cancellation is raised only after the work has ended."""
+async def finish(work: asyncio.Future[T], *, patience_s: float | None = None) -> T:
+    """Return the result of work. A cancellation waits for the work, at most for ``patience_s``."""
     try:
         return await asyncio.shield(work)
     except asyncio.CancelledError:
-        await asyncio.wait({work})
+        await asyncio.wait({work}, timeout=patience_s)
         raise

@@ -42,6 +42,7 @@ from hostd.runtime import small_files, sweep, syscalls
 from hostd.runtime.adoption import KeptContainer, is_alive, made_before, namespace_of
 from hostd.runtime.cgroup import Cgroup, CgroupTree, leave_visible_root
 from hostd.runtime.container import Container, Host, Made
+from hostd.runtime.finishing import finish
 from hostd.runtime.host_share import check_desktop, containers_limit_bytes
 from hostd.runtime.logs.output import ContainerOutput
 from hostd.runtime.naming import Names
@@ -97,6 +98,9 @@ GVISOR = "runsc"
 GVISOR_NETWORKS = ("sandbox", "host")
 """gVisor's own network stack, or where that does not work that of the container's namespace."""
 
+PREPARATION_PATIENCE_S = 5.0
+"""A cancelled creation waits so long for the thread that writes its bundle, before it removes the
+bundle. That thread reads the container's root, which can hang."""
 SYSFS = "sys"
 """In a bundle: where the sysfs for a container with a user namespace is mounted."""
 
@@ -558,7 +562,8 @@ class Runtime:
     ) -> Container:
         loop = asyncio.get_running_loop()
         prepare = partial(self._prepare_container, spec, host, namespace)
-        user = await loop.run_in_executor(self._executor, prepare)
+        preparing = loop.run_in_executor(self._executor, prepare)
+        user = await finish(preparing, patience_s=PREPARATION_PATIENCE_S)
         bundle = host.places.bundles / spec.id
         with contextlib.ExitStack() as mounted:  # The container gets its own copy of each mount.
             if spec.needs_device_nodes:

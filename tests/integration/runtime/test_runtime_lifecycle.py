@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import os
 import signal
+import threading
 import time
 
 import pytest
@@ -232,6 +233,29 @@ async def test_cancelled_creation_leaves_nothing(ward):
 
     for container in list(ward.runtime._containers.values()):
         await container.delete()  # One may have been made in time.
+
+
+async def test_creation_that_is_cancelled_before_its_bundle_exists_leaves_none(ward, monkeypatch):
+    prepare, begun, ended = ward.runtime._prepare_container, threading.Event(), threading.Event()
+    bundles = []
+
+    def prepare_late(spec, host, namespace):
+        bundles.append(host.places.bundles / spec.id)
+        begun.set()
+        time.sleep(0.5)
+        try:
+            return prepare(spec, host, namespace)
+        finally:
+            ended.set()
+
+    monkeypatch.setattr(ward.runtime, "_prepare_container", prepare_late)
+    creating = asyncio.create_task(ward.runtime.create(ward.spec("sleep", "60"), None))
+    assert await asyncio.to_thread(begun.wait, 30)
+    creating.cancel()
+    with pytest.raises(asyncio.CancelledError):
+        await creating
+    assert await asyncio.to_thread(ended.wait, 30)
+    assert not bundles[0].exists()
 
 
 async def test_close_ends_all_containers(ward):
