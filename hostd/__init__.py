@@ -58,7 +58,7 @@ if TYPE_CHECKING:
     from hostd.sdk.web import web_server as web_server
     from hostd.sdk.web import wsgi_app as wsgi_app
 
-__version__ = "0.7.0"
+__version__ = "0.8.0"
 
 _HOMES = {
     "App": "hostd.sdk.app",
