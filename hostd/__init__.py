@@ -6,8 +6,6 @@ the daemon and in containers alike.
 
 from __future__ import annotations
 
-import sys as _sys
-
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from hostd import exception as exception
@@ -111,17 +109,6 @@ _HOMES = {
 _LATER = ["interact"]
 
 if not TYPE_CHECKING:
-
-    class _MovedModules:
-        """Finds modules by their released paths. It comes last, so other imports never reach it."""
-
-        @staticmethod
-        def find_spec(name: str, path: object = None, target: object = None) -> object:
-            if not name.startswith("hostd.") or name.count(".") < 2:
-                return None
-            return __import__("hostd.moved_modules", None, None, ["spec_of"]).spec_of(name)
-
-    _sys.meta_path.append(_MovedModules)
 
     def __getattr__(name: str) -> object:
         """Load a name of the SDK, or its module of exceptions, on first use."""

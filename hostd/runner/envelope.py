@@ -86,7 +86,7 @@ def holds_long_bytes(value: "Any") -> bool:
 
 
 def loads(pickle: "bytes | memoryview", buffers: "list[memoryview] | None" = None) -> "Any":
-    """Open a pickle, also one whose standard classes have other names in the sender's Python."""
+    """Open a pickle, also one whose classes had other names where it was made."""
     try:
         return _loads(pickle, buffers=buffers)
     except (ImportError, AttributeError, NotImplementedError) as error:

@@ -45,7 +45,6 @@ MODULES = (
     "names.py",
     "launchers.py",
     "project_inputs.py",
-    "moved_modules.py",
 )
 PACKAGES = ("sdk", "runner", "slurm")
 LIBRARIES = ("cloudpickle",)

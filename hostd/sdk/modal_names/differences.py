@@ -289,7 +289,3 @@ def absent_names(submodule: str) -> list[str]:
     """The refused names of a module."""
     parts = [name.rpartition(".") for name, keyword, _ in entries(REFUSED) if not keyword]
     return [name for place, _, name in parts if place == submodule and name != "*"]
-
-
-# Pickles name the released path, so that clients of earlier releases can open them.
-UnknownKeywordError.__module__ = "hostd.sdk.differences"

@@ -7,7 +7,3 @@ from hostd import errors
 
 class NotFoundError(errors.NotFoundError, errors.ConflictError):
     """A sandbox has ended. Libraries tell that from other failures by the name of this class."""
-
-
-# Pickles name the released path, so that clients of earlier releases can open them.
-NotFoundError.__module__ = "hostd.sdk.modal_errors"

@@ -142,8 +142,3 @@ def run_app(
         environment_name=environment_name,
         interactive=interactive,
     )
-
-
-# Pickles name the released path, so that clients of earlier releases can open them.
-ClusterInfo.__module__ = "hostd.sdk.modal_experimental"
-AppInfo.__module__ = "hostd.sdk.modal_experimental"

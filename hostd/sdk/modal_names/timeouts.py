@@ -41,9 +41,3 @@ def for_caller(error: errors.Error, *, is_polled: bool = False) -> errors.Error:
     else:  # Its container was not ready in time.
         kind = errors.FunctionTimeoutError
     return kind(error.text, hint=error.hint, **error.fields)
-
-
-# Pickles name the released path, so that clients of earlier releases can open them.
-FunctionTimeoutError.__module__ = "hostd.sdk.timeouts"
-OutputExpiredError.__module__ = "hostd.sdk.timeouts"
-SandboxTimeoutError.__module__ = "hostd.sdk.timeouts"

@@ -102,7 +102,3 @@ def _verifying(wrap: Callable[..., Any]) -> Callable[..., Any]:
 def _named(host: object) -> Tunnel | None:
     name = host.decode("ascii", "replace") if isinstance(host, bytes) else host
     return _tunnels.get(name) if isinstance(name, str) else None
-
-
-# Pickles name the released path, so that clients of earlier releases can open them.
-TunnelHost.__module__ = "hostd.sdk.tunnel_names"

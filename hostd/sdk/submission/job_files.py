@@ -165,8 +165,3 @@ def download_listed(
             gone = fetch_files(client, route, wanted, target, observer or default_observer())
         target.skipped.update(dict.fromkeys(gone, "the job has deleted it meanwhile"))
         return target.finish()
-
-
-# Pickles name the released path, so that clients of earlier releases can open them.
-JobFile.__module__ = "hostd.sdk.job_files"
-_SavedFiles.__module__ = "hostd.sdk.job_files"

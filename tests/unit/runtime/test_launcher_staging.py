@@ -72,7 +72,6 @@ def test_nothing_of_the_daemon_is_there(lib: Path) -> None:
         "gpu_kinds.py",
         "names.py",
         "project_inputs.py",
-        "moved_modules.py",
         "runner",
         "sdk",
         "slurm",

@@ -14,7 +14,10 @@ from tests.releases import unpack_release
 LIST = """
 import json, os, sys
 from hostd.sdk import source
-from hostd.sdk.job_directory import JobFiles
+try:
+    from hostd.sdk.submission.job_directory import JobFiles
+except ImportError:  # The release has it here.
+    from hostd.sdk.job_directory import JobFiles
 for top in sys.argv[1:]:
     os.chdir(top)
     said = []
