@@ -25,7 +25,8 @@ from pathlib import Path
 from typing import Any, NamedTuple, get_type_hints
 
 from hostd import units
-from hostd.errors import ConfigError
+from hostd.errors import ConfigError, InvalidError
+from hostd.runner.text_decoding import decode
 
 DEFAULT_PATH = Path("/etc/hostd/hostd.toml")
 PORT_MAX = 65_535
@@ -323,9 +324,9 @@ def _from_file(path: Path | None) -> dict[str, Any]:
         return {}
     chosen = path or DEFAULT_PATH
     try:
-        document = tomllib.loads(chosen.read_text(encoding="utf-8-sig"))
-    except UnicodeDecodeError as error:
-        raise ConfigError(f"{chosen} is not UTF-8", hint="save it as UTF-8") from error
+        document = tomllib.loads(decode(chosen.read_bytes(), str(chosen)))
+    except InvalidError as error:
+        raise ConfigError(error.text, hint=error.hint) from error
     except OSError as error:
         raise ConfigError(f"{chosen} cannot be read: {error.strerror}") from error
     except tomllib.TOMLDecodeError as error:

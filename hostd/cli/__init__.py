@@ -183,18 +183,8 @@ ALIASES = {
 }
 
 
-def _restart_in_utf8() -> None:
-    """Under a locale that knows only ASCII, all other names and arguments would be unreadable."""
-    import os
-
-    if started := getattr(sys, "orig_argv", None):  # Python 3.9 does not tell.
-        os.execv(sys.executable, [sys.executable, "-Xutf8", *started[1:]])  # noqa: S606
-
-
 def main() -> int:
     """Entry point of ``hostctl``."""
-    if sys.getfilesystemencoding() == "ascii" and not sys.flags.utf8_mode:
-        _restart_in_utf8()
     gc.disable()  # Imports make no garbage, and looking for it takes a twentieth of a command.
     from hostd.cli.group import run_command_line
 

@@ -16,7 +16,8 @@ from hostd.cli.group import Command
 from hostd.cli.settings import Settings, in_environment
 from hostd.cli.user_code import UserCodeError
 from hostd.errors import InvalidError, RemoteError, from_problem
-from hostd.sdk.text_files import decode, read_stdin, wide_encoding, with_lf
+from hostd.runner.text_decoding import decode, encoding_of
+from hostd.sdk.text_files import read_stdin, with_lf
 
 WAIT_S = 50
 """Of one request; the host allows 55."""
@@ -104,11 +105,11 @@ def _path(settings: Settings, ref: str) -> str:
 def _values(file: BufferedReader) -> Iterator[Any]:
     """The JSON lines of ``--map``: those of a file once all are good, of a pipe as they come."""
     name = str(file.name)
-    is_whole = file.seekable() or wide_encoding(file.peek(4)) is not None
+    is_whole = file.seekable() or encoding_of(file.peek(4)) != "utf-8"
     if is_whole:
         texts = iter(with_lf(decode(file.read(), name)).split("\n"))
     else:
-        texts = (decode(line, name) for line in file)
+        texts = (decode(line, name, first_line=number) for number, line in enumerate(file, 1))
 
     def parsed(number: int, text: str) -> Any:
         try:

@@ -14,6 +14,7 @@ from hostd.cli.group import CommandGroup
 from hostd.cli.output import Columns, ColumnsOf, print_list, print_notes, print_record
 from hostd.cli.settings import Settings, is_terminal
 from hostd.sdk.api import older, routes
+from hostd.sdk.text_files import read_stdin
 
 if TYPE_CHECKING:
     from hostd.sdk.api.replies import LabSetting
@@ -109,7 +110,7 @@ def _confirm_deletion(settings: Settings, key: str, value: str | None) -> None:
 def _read_value(key: str) -> str:
     if sys.stdin.isatty():
         return str(click.prompt(key, hide_input=True, err=True))
-    if not (value := sys.stdin.read().rstrip("\r\n")):
+    if not (value := read_stdin().rstrip("\r\n")):
         raise click.UsageError(f"standard input has no value for {key}")
     return value
 

@@ -81,16 +81,7 @@ export async function look(name, path, signal) {
   const isWide = marks && data[0] === 0xff && data[1] === 0xfe;
   if (!isWide && data.subarray(0, 8_000).includes(0)) return { note, text: hex(data.subarray(0, 4_096)) };
   if (!marks) return { note, text: new TextDecoder().decode(data) };
-  return { note, table: tableOf(isWide ? new TextDecoder("utf-16le").decode(data) : spreadsheetText(data), marks, ROWS_MAX) };
-}
-
-/** Spreadsheets on Windows save their own code page unless they are told otherwise. @param {Uint8Array} data */
-function spreadsheetText(data) {
-  try {
-    return new TextDecoder("utf-8", { fatal: true }).decode(data, { stream: true }); // The last character may be cut.
-  } catch {
-    return new TextDecoder("windows-1252").decode(data);
-  }
+  return { note, table: tableOf(new TextDecoder(isWide ? "utf-16le" : "utf-8").decode(data), marks, ROWS_MAX) };
 }
 
 /** @param {Response} response @param {number} most */

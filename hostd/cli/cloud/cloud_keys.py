@@ -9,6 +9,8 @@ from pathlib import Path
 from typing import NamedTuple
 
 from hostd.errors import InvalidError
+from hostd.runner.text_decoding import decode
+from hostd.sdk.text_files import with_lf
 
 FILE_BYTES_MAX = 2**20
 _LASTING = (
@@ -42,8 +44,8 @@ def find(provider: str, *, profile: str | None, key_file: str | None) -> Found:
 
 
 def _read(path: str) -> str:
-    with Path(path).expanduser().open(encoding="utf-8-sig", errors="replace") as file:
-        return file.read(FILE_BYTES_MAX)
+    with Path(path).expanduser().open("rb") as file:
+        return with_lf(decode(file.read(FILE_BYTES_MAX), path))
 
 
 def _section(variable: str, default: str, name: str) -> dict[str, str]:
@@ -103,7 +105,7 @@ def _gcp(path: str | None) -> Found:
         key = json.loads(_read(path))
     except OSError as error:
         raise InvalidError(f"{path} cannot be read: {error.strerror}") from None
-    except ValueError:
+    except (ValueError, InvalidError):  # Google also offers keys in the binary format P12.
         key = None
     names = {"email": "client_email", "private_key": "private_key", "token_uri": "token_uri"}
     if not (isinstance(key, dict) and all(isinstance(key.get(n), str) for n in names.values())):

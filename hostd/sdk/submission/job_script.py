@@ -9,7 +9,8 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import NamedTuple
 
 from hostd.errors import InvalidError
-from hostd.sdk.text_files import decode, read_bytes, wide_encoding, with_lf
+from hostd.runner.text_decoding import HINT, decode, encoding_of
+from hostd.sdk.text_files import read_bytes, with_lf
 
 SHELL_SUFFIXES = (".sh", ".bash", ".sbatch", ".slurm")
 SUFFIXES = (".py", *SHELL_SUFFIXES)
@@ -99,13 +100,13 @@ def _head(path: str) -> bytes:
 
 
 def has_shebang(head: bytes) -> bool:
-    """Whether content begins with ``#!``, in any encoding."""
-    return head[:12].decode(wide_encoding(head) or "utf-8-sig", "replace").startswith("#!")
+    """Whether content begins with ``#!``, with or without a byte order mark."""
+    return head.startswith((b"#!", "\ufeff#!".encode(encoding_of(head))))
 
 
 def _is_foreign(head: bytes) -> bool:
     """Whether the first line shows a script that was saved for Windows."""
-    is_marked = wide_encoding(head) is not None or head.startswith(b"\xef\xbb\xbf")
+    is_marked = head.startswith("\ufeff".encode(encoding_of(head)))
     return is_marked or head.partition(b"\n")[0].endswith(b"\r")
 
 
@@ -143,6 +144,8 @@ def directives(
         where = f"{script.path}, line {number}"
         if number in quoted:
             warn(f"{where}: this #HOSTD line is not read, it is inside a string or here-document")
+        elif "\ufffd" in text:  # The script has an archive inside, or declares another encoding.
+            raise InvalidError(f"{where}: not UTF-8", hint=HINT)
         else:
             yield where, _words(text, where)
 

@@ -170,7 +170,7 @@ def test_a_schedule_is_run_and_paused_by_its_owner_alone(tab, users):
 
 
 def test_a_failed_job_says_why_and_is_changed_and_resubmitted(tab, users):
-    script = 'printf \'name;L\\344nge\\n"a;""b""\\nc";0,5\\n\' > t.csv; python3 -c "import $0"'
+    script = 'printf \'name;L\\303\\244nge\\n"a;""b""\\nc";0,5\\n\' > t.csv; python3 -c "import $0"'
     job = users.hostctl("bob", "submit", "--no-files", "--cpu=0.01", "sh", "-c", script, "yaml")
     page = tab(user="bob").open(f"/jobs/{job.strip()}?tab=files")
     expect(page.locator(".explain")).to_contain_text("No module named 'yaml'")

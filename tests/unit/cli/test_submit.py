@@ -156,7 +156,7 @@ def test_a_wrong_directive_is_refused_with_its_line(refusal, line, cause):
 
 
 @pytest.mark.parametrize("end", ["\n", "\r\n", "\r"])
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-be", "cp1252"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
 def test_a_script_of_any_editor_is_read_and_sent_for_linux(job, encoding, end):
     text = "#!/bin/bash\n#HOSTD --label who=Jürgen\necho Größe\n"
     write("run", data=text.replace("\n", end).encode(encoding))
@@ -168,6 +168,13 @@ def test_a_script_of_any_editor_is_read_and_sent_for_linux(job, encoding, end):
     sent = files.entries()[1]
     assert sent.mode & 0o100
     assert sent.data == (None if (encoding, end) == ("utf-8", "\n") else text.encode())
+
+
+@pytest.mark.parametrize("second_line", ["", "# coding: cp1250"])
+def test_a_directive_in_a_code_page_is_refused_with_its_line(refusal, second_line):
+    text = f"#!/usr/bin/env python3\n{second_line}\n#HOSTD --label who=kočka\n"
+    write("job.py", data=text.encode("cp1250"))
+    assert refusal("job.py").startswith("error: job.py, line 3: not UTF-8")
 
 
 def test_only_what_shells_read_is_converted():

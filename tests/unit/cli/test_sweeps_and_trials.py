@@ -35,6 +35,13 @@ def test_a_file_is_combined_with_a_list():
     }
 
 
+def test_a_file_in_a_code_page_is_refused_with_its_line():
+    Path("prompts.csv").write_bytes("prompt\r\nkočka na střeše\r\n".encode("cp1250"))
+    with pytest.raises(InvalidError, match="prompts.csv, line 2: not UTF-8") as refusal:
+        sweep_of(["prompts.csv"])
+    assert refusal.value.hint == "save it as UTF-8"
+
+
 @pytest.mark.parametrize(
     ("texts", "content", "error"),
     [

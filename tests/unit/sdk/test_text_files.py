@@ -6,17 +6,15 @@ import pytest
 
 from hostd.cli.call import _values
 from hostd.errors import InvalidError
+from hostd.runner.text_decoding import decode
 from hostd.sdk import contexts, dotenv
 from hostd.sdk.dockerignore import FilePatternMatcher
 from hostd.sdk.projects import requirements
-from hostd.sdk.text_files import decode
 
 
 @pytest.mark.parametrize("end", ["\n", "\r\n", "\r"])
-@pytest.mark.parametrize(
-    "encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-16-be", "utf-32", "cp1252"]
-)
-def test_each_reader_gets_the_same_text(tmp_path, capsys, encoding, end):
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-32"])
+def test_each_reader_gets_the_same_text(tmp_path, encoding, end):
     path = tmp_path / "file"
 
     def saved(text):
@@ -24,7 +22,6 @@ def test_each_reader_gets_the_same_text(tmp_path, capsys, encoding, end):
         return str(path)
 
     assert dotenv.read(saved('A=é€\nB="x\ny"\n')) == {"A": "é€", "B": "x\ny"}
-    assert ("Windows-1252" in capsys.readouterr().err) == (encoding == "cp1252")
     assert contexts._text(saved('context = "é"\n')) == 'context = "é"\n'
     assert FilePatternMatcher.from_file(saved("ab\né\n"))(type(path)("é"))
     assert requirements.entries(saved("six # é\n"), "/r")[0].data == "six # é\n".encode()
@@ -35,14 +32,21 @@ def test_each_reader_gets_the_same_text(tmp_path, capsys, encoding, end):
 @pytest.mark.parametrize(
     ("data", "cause"),
     [
-        (b"A=1\n" + "B=2\n".encode("utf-16"), "f, line 2: a NUL byte"),
+        (b"A=1\n" + "B=2\n".encode("utf-16"), "f, line 2: not UTF-8"),
         ("A=é\n".encode() + "B=é\n".encode("cp1252"), "f, line 2: not UTF-8"),
-        ("A=1".encode("utf-16")[:-1], "f is damaged UTF-16"),
+        ("A=1".encode("utf-16")[:-1], "f, line 1: not UTF-16"),
+        ("A=1\rB=é\r".encode("cp1252"), "f, line 2: not UTF-8"),
+        ("A=1\n".encode("utf-16-le"), "f, line 1: a NUL byte"),
     ],
 )
-def test_mixed_and_damaged_files_are_refused(data, cause):
+def test_unmarked_mixed_and_damaged_files_are_refused(data, cause):
     with pytest.raises(InvalidError, match=cause):
         decode(data, "f")
+
+
+def test_a_later_part_of_a_file_has_the_encoding_of_its_beginning():
+    head = "\ufeffloss\n".encode("utf-16-be")
+    assert decode("é\n".encode("utf-16-be"), "f", head=head) == "é\n"
 
 
 def test_map_checks_a_whole_file_first_and_takes_a_pipe_line_by_line(tmp_path):
