@@ -21,6 +21,7 @@ from hostd.control.settings.follower import SettingsFollower
 from hostd.errors import ConfigError
 from hostd.ids import HostId, is_guest, new_id
 from hostd.log import get_logger
+from hostd.migrations import migrate_directory
 from hostd.peer import Cluster, apply_leaving, apply_pending
 from hostd.peer.certificates import DomainCertificates
 from hostd.peer.directories import kept_secret, lock_directory
@@ -66,6 +67,7 @@ class State:
         self._place_state()
         self._make_room_for_start()
         apply_restore(data)
+        migrate_directory(data)
         if apply_leaving(data):
             log.info("this host left its cluster")
         if (joined := apply_pending(data)) is not None:

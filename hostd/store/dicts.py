@@ -36,16 +36,11 @@ CREATE INDEX dict_entries_by_blob ON dict_entries (blob) WHERE blob IS NOT NULL;
 CREATE TRIGGER dict_entries_go AFTER DELETE ON objects WHEN old.kind = 'dict' BEGIN
     DELETE FROM dict_entries WHERE dict_id = old.id;
 END;
-"""
 
-LENGTHS = """
 CREATE TABLE dict_lengths (
     dict_id  TEXT PRIMARY KEY,         -- objects.id
     entries  INTEGER NOT NULL          -- its rows in dict_entries; a dict without any has no row
 ) STRICT, WITHOUT ROWID;
-INSERT INTO dict_lengths SELECT dict_id, count(*)
-    FROM (SELECT dict_id FROM dict_entries LIMIT iif(EXISTS (SELECT 1 FROM dict_lengths), 0, -1))
-    GROUP BY dict_id;
 CREATE TRIGGER dict_lengths_grow AFTER INSERT ON dict_entries BEGIN
     INSERT INTO dict_lengths VALUES (new.dict_id, 1)
         ON CONFLICT (dict_id) DO UPDATE SET entries = entries + 1;
@@ -55,7 +50,6 @@ CREATE TRIGGER dict_lengths_shrink AFTER DELETE ON dict_entries BEGIN
     DELETE FROM dict_lengths WHERE dict_id = old.dict_id AND entries = 0;
 END;
 """
-"""Run whenever a state is opened; it counts the entries of one that hostd 0.1.0 wrote."""
 
 # --- commands -------------------------------------------------------------------------------------
 
@@ -167,7 +161,6 @@ DOMAIN = Domain(
     },
 )
 
-LENGTHS_DOMAIN = Domain(tables=LENGTHS, commands={}, since=3)
 
 # --- queries --------------------------------------------------------------------------------------
 

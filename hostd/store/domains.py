@@ -91,7 +91,6 @@ from hostd.store.work import (
     jobs,
     purged_tasks,
     rank_findings,
-    system_times,
 )
 
 DOMAINS: tuple[Domain, ...] = (
@@ -134,7 +133,6 @@ DOMAINS: tuple[Domain, ...] = (
     rented.DOMAIN,
     former_workers.DOMAIN,
     lineage.DOMAIN,
-    dicts.LENGTHS_DOMAIN,
     deleted_volumes.DOMAIN,
     unix_accounts.DOMAIN,
     job_logs.DOMAIN,
@@ -175,13 +173,15 @@ DOMAINS: tuple[Domain, ...] = (
     purged_tasks.DOMAIN,
     attempt_results.DOMAIN,
     call_retries.DOMAIN,
-    system_times.DOMAIN,
     sandboxes.MAKERS_DOMAIN,
     gang_files.DOMAIN,
     rank_findings.DOMAIN,
     history_limit.DOMAIN,
     once.domain(lambda db, index, data: apply(db, index, decode(data))),
 )
+
+TABLES = "\n".join(domain.tables for domain in DOMAINS)
+"""SQL that makes the tables of all domains in a new file."""
 
 SINCE = {kind: domain.since for domain in DOMAINS for kind in domain.commands}
 """The first schema version that knows each command."""
@@ -194,11 +194,6 @@ assert len(_APPLY) == sum(len(domain.commands) for domain in DOMAINS), "a comman
 _encoder = msgspec.json.Encoder()
 # Any: the union is made from the list above, which type checkers cannot follow.
 _decoder: msgspec.json.Decoder[Any] = msgspec.json.Decoder(Union[tuple(_APPLY)])
-
-
-def tables_new_in(version: int) -> str:
-    """SQL that makes the tables of the domains that came with this schema version."""
-    return "\n".join(domain.tables for domain in DOMAINS if domain.since == version)
 
 
 def encode(command: Change) -> bytes:

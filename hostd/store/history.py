@@ -54,15 +54,22 @@ PRUNE_EVERY = 2_000
 """Records between two looks at the limits."""
 READ_TIMEOUT_S = 5.0
 
-_TABLES = """
+_STATE = "json_extract(CAST(record AS TEXT), '$.state')"
+_IS_REQUEST = "(json_extract(CAST(record AS TEXT), '$.is_request') IS 1)"
+_TABLES = f"""
 CREATE TABLE calls (
     id             TEXT PRIMARY KEY,  -- fc-…
     at_us          INTEGER NOT NULL,  -- when it was created
     app_id         TEXT NOT NULL,     -- ap-…
-    record         BLOB NOT NULL      -- JSON of model.CallInfo, as it was when the call ended
+    record         BLOB NOT NULL,     -- JSON of model.CallInfo, as it was when the call ended
+    parent         TEXT               -- the call whose code waited for it; NULL: none
 ) STRICT;
 CREATE INDEX calls_by_time ON calls (at_us);
 CREATE INDEX calls_by_app ON calls (app_id, at_us);
+CREATE INDEX calls_by_parent ON calls (parent) WHERE parent IS NOT NULL;
+CREATE INDEX calls_by_state ON calls ({_STATE}, at_us);
+CREATE INDEX calls_by_app_and_state ON calls (app_id, {_STATE}, at_us);
+CREATE INDEX calls_by_budget ON calls ({_IS_REQUEST}, at_us);
 CREATE TABLE containers (
     id             TEXT PRIMARY KEY,  -- ct-…
     at_us          INTEGER NOT NULL,  -- when it was started
@@ -71,8 +78,6 @@ CREATE TABLE containers (
 ) STRICT;
 CREATE INDEX containers_by_time ON containers (at_us);
 CREATE INDEX containers_by_app ON containers (app_id, at_us);
-"""
-_EVENTS = """
 CREATE TABLE events (
     id             TEXT PRIMARY KEY,  -- ev-…
     at_us          INTEGER NOT NULL,  -- when it was asked for
@@ -80,23 +85,22 @@ CREATE TABLE events (
     record         BLOB NOT NULL      -- JSON of model.EventInfo
 ) STRICT;
 CREATE INDEX events_by_time ON events (at_us);
-"""
-_PARENTS = f"""
-ALTER TABLE calls ADD COLUMN parent TEXT;  -- the call whose code waited for it; NULL: none
-CREATE INDEX calls_by_parent ON calls (parent) WHERE parent IS NOT NULL;
-PRAGMA user_version = {HISTORY_VERSION};
-"""
-_MIGRATIONS = {0: _TABLES + _EVENTS + _PARENTS, 1: _EVENTS + _PARENTS, 2: _PARENTS}
-"""Version of a file to what brings it to the newest."""
-_ADDED = """
-CREATE TABLE IF NOT EXISTS {name} (
+CREATE INDEX events_by_budget ON events (app_id, at_us);
+CREATE TABLE apps (
+    id             TEXT PRIMARY KEY,  -- ap-…
+    at_us          INTEGER NOT NULL,  -- when it was created
+    record         BLOB NOT NULL      -- JSON of model.AppInfo
+) STRICT;
+CREATE INDEX apps_by_time ON apps (at_us);
+CREATE TABLE builds (
     id             TEXT PRIMARY KEY,
     at_us          INTEGER NOT NULL,  -- when it was created
-    record         BLOB NOT NULL      -- JSON of model.AppInfo or model.builds.BuildInfo
+    record         BLOB NOT NULL      -- JSON of model.builds.BuildInfo
 ) STRICT;
-CREATE INDEX IF NOT EXISTS {name}_by_time ON {name} (at_us);
+CREATE INDEX builds_by_time ON builds (at_us);
+PRAGMA user_version = {HISTORY_VERSION};
 """
-"""For ``apps`` and ``builds``. They raise no version, so that hostd 0.1.0 still opens the file."""
+"""Makes a new file. Any change needs a step in ``hostd/migrations/``."""
 _PUT = {
     AppInfo: "INSERT OR REPLACE INTO apps VALUES (?, ?, ?)",
     BuildInfo: "INSERT OR REPLACE INTO builds VALUES (?, ?, ?)",
@@ -119,20 +123,6 @@ _LATEST = {
     ContainerInfo: "SELECT record FROM containers ORDER BY at_us DESC, id DESC LIMIT ?",
     EventInfo: "SELECT record FROM events ORDER BY at_us DESC, id DESC LIMIT ?",
 }
-_STATE = "json_extract(CAST(record AS TEXT), '$.state')"
-_DROP_OPEN_CALLS = f"DELETE FROM calls WHERE {_STATE} IN ('queued', 'running')"  # noqa: S608
-"""Releases before 0.5.0 have adopted such records around elections, and never updated them."""
-_BY_STATE = f"""
-CREATE INDEX IF NOT EXISTS calls_by_state ON calls ({_STATE}, at_us);
-CREATE INDEX IF NOT EXISTS calls_by_app_and_state ON calls (app_id, {_STATE}, at_us);
-"""
-"""They raise no version either."""
-_IS_REQUEST = "(json_extract(CAST(record AS TEXT), '$.is_request') IS 1)"
-_BY_BUDGET = f"""
-CREATE INDEX IF NOT EXISTS calls_by_budget ON calls ({_IS_REQUEST}, at_us);
-CREATE INDEX IF NOT EXISTS events_by_budget ON events (app_id, at_us);
-"""
-"""Nor do these, so an earlier release opens the file, and keeps one budget for each table."""
 _SANDBOX = "sandbox"
 _SANDBOX_REQUEST = re.compile(r"\w+ /api/v1/(?:memory-snapshots/[^/]+/)?sandboxes(?:/|$)")
 _EVENTS_OF_BUDGET = (
@@ -264,7 +254,6 @@ class History:
             for record in records:
                 insert = _PUT[type(record)].replace("OR REPLACE", "OR IGNORE")
                 db.execute(insert, _row(record))
-            db.execute(_DROP_OPEN_CALLS)
             db.execute("COMMIT")
         finally:
             db.close()
@@ -472,10 +461,8 @@ def _connect(path: Path) -> sqlite3.Connection:
                 f"{path.name} has version {version}, this hostd knows up to {HISTORY_VERSION}",
                 hint=f"install the newer hostd again, or move {path} away",
             )
-        if version < HISTORY_VERSION:
-            db.executescript(f"BEGIN IMMEDIATE; {_MIGRATIONS[version]} COMMIT;")
-        db.executescript(_ADDED.format(name="apps") + _ADDED.format(name="builds") + _BY_STATE)
-        db.executescript(_BY_BUDGET)
+        if version == 0:
+            db.executescript(f"BEGIN IMMEDIATE; {_TABLES} COMMIT;")
     except BaseException:
         db.close()
         raise

@@ -53,7 +53,6 @@ CREATE TABLE uploads (
     size_bytes  INTEGER NOT NULL,      -- its length
     at_us       INTEGER NOT NULL       -- when it was uploaded last
 ) STRICT;
-CREATE INDEX uploads_by_digest ON uploads (digest);
 """
 
 # --- commands -------------------------------------------------------------------------------------

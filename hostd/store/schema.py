@@ -1,34 +1,26 @@
-"""The state database: its log, and how an old file is migrated. Other tables: see ``domains.py``.
+"""The state database: its log, and how a file is opened. Other tables: see ``domains.py``.
 
 The state database (``<data_dir>/state.db``) holds two things in one file, so that one transaction
 moves both and a power cut cannot separate them: the log of commands and the state they made. Every
 table is STRICT. Times are microseconds since the Unix epoch and come from inside the commands.
 
-``SCHEMA_VERSION`` history:
-    1  the first
-    2  memory_snapshots
-    3  the domains with ``since=3``. A file gets their tables when it is opened, and the number when
-       all hosts know it (``versions.RaiseSchema``): until then the version before can read it.
-    4  the domains with ``since=4``, in the same way
-    5  the domains with ``since=5``, in the same way
-    6  the domains with ``since=6``, in the same way
-    7  the domains with ``since=7``, in the same way
-    8  the domains with ``since=8``, in the same way
+Any change of a table needs a new ``SCHEMA_VERSION`` and a step in ``hostd/migrations/``.
 """
 
 from __future__ import annotations
 
-import re
 import sqlite3
 
 import msgspec
 
 from hostd.errors import VersionMismatchError
+from hostd.migrations import migrate_state
 from hostd.store import domains
 from hostd.store.raft import Membership
 from hostd.store.versions import version_of
 
-SCHEMA_VERSION = 8
+SCHEMA_VERSION = 9
+"""Keep the form of this line: a running daemon reads it from the wheel that it will install."""
 
 TABLES = """
 CREATE TABLE log (
@@ -50,24 +42,16 @@ CREATE TABLE meta (
     members     TEXT NOT NULL,         -- JSON of raft.Membership as of applied
     members_at  INTEGER NOT NULL,      -- log_index of the entry that set it; 0: the founder's
     base_term   INTEGER NOT NULL,      -- term of the entry before the first one in log
-    epoch       INTEGER NOT NULL       -- grows when a lost majority is given up (recovery.py)
+    epoch       INTEGER NOT NULL,      -- grows when a lost majority is given up (recovery.py)
+    migrated_at INTEGER NOT NULL DEFAULT 0,  -- applied, as of the last migration; 0: there was none
+    switch      TEXT NOT NULL DEFAULT '',    -- the switch to another release; empty: there is none
+    lab_bundle  TEXT NOT NULL DEFAULT ''     -- the bundle of the lab's release; empty: unknown
 ) STRICT;
 """
 
 ETCD_LOG = "CREATE TABLE etcd_log (name TEXT NOT NULL) STRICT"
 """One row, and only in a state whose log is in etcd: what its keys there begin with."""
 DROP_ETCD_LOG = "DROP TABLE IF EXISTS etcd_log"
-
-MIGRATIONS: dict[int, str] = {0: TABLES + domains.tables_new_in(1), 1: domains.tables_new_in(2)}
-"""Version of a file to the statements that bring it to the next version."""
-ADDED_TABLES = re.sub(
-    r"CREATE (TABLE|TRIGGER|(UNIQUE )?INDEX) ",
-    r"\g<0>IF NOT EXISTS ",
-    "".join(map(domains.tables_new_in, range(3, SCHEMA_VERSION + 1))),
-)
-"""Statements that add the tables of schema 3 and later to a file, which may have them already."""
-DROPPED_INDEXES = "DROP INDEX IF EXISTS uploads_by_digest;"
-"""Each uploaded file would cost a random page of this index, and no frequent query reads it."""
 
 
 def etcd_log_of(db: sqlite3.Connection) -> str:
@@ -78,7 +62,7 @@ def etcd_log_of(db: sqlite3.Connection) -> str:
 
 
 def migrate(db: sqlite3.Connection, *, identity: str, joins: bool = False) -> None:
-    """Give the open database all tables of ``SCHEMA_VERSION``; one transaction per version.
+    """Give a new database its tables, or migrate an older one, in one transaction.
 
     Args:
         db: the write connection, in autocommit mode.
@@ -95,15 +79,13 @@ def migrate(db: sqlite3.Connection, *, identity: str, joins: bool = False) -> No
             hint="install the hostd version that wrote it, or a newer one; to go back instead,"
             " restore the rollback copy (docs/admin/upgrades.md)",
         )
-    while version in MIGRATIONS:
-        statements = (
-            f"BEGIN IMMEDIATE; {MIGRATIONS[version]} PRAGMA user_version = {version + 1}; COMMIT;"
-        )
-        db.executescript(statements)
-        version += 1
-    db.executescript(f"BEGIN; {ADDED_TABLES} {DROPPED_INDEXES} COMMIT;")
+    if version == 0:
+        tables = TABLES + domains.TABLES
+        db.executescript(f"BEGIN; {tables} PRAGMA user_version = {SCHEMA_VERSION}; COMMIT;")
+    elif version < SCHEMA_VERSION:
+        migrate_state(db)
     members = Membership() if joins else Membership(voters=(identity,))
     db.execute(
-        "INSERT OR IGNORE INTO meta VALUES (1, 0, zeroblob(16), ?, 0, '', ?, 0, 0, 0)",
+        "INSERT OR IGNORE INTO meta VALUES (1, 0, zeroblob(16), ?, 0, '', ?, 0, 0, 0, 0, '', '')",
         (identity, msgspec.json.encode(members).decode()),
     )

@@ -121,7 +121,6 @@ from hostd.store.work.job_records import JobRecords
 from hostd.store.work.job_volumes import JobVolumes
 from hostd.store.work.job_workspaces import JobWorkspaces
 from hostd.store.work.rank_findings import RankFindings
-from hostd.store.work.system_times import SystemTimes
 
 log = get_logger(__name__)
 
@@ -218,7 +217,6 @@ class Store:
         self.served_weights = ServedWeights(reader)
         self.job_import_times = JobImportTimes(reader)
         self.histories = Histories(reader)
-        self.system_times = SystemTimes(reader)
         self.conflicts = Conflicts(reader)
         self.live_volumes = LiveVolumes(reader)
         self.storage_layout = StorageLayout(reader)

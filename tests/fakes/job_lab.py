@@ -39,7 +39,7 @@ class JobLab:
         self.hosts = UnlikeHosts(*hosts)
         self.clock, self.allocator = self.hosts.clock, self.hosts.allocator
         self.db = sqlite3.connect(":memory:")
-        self.db.executescript(schema.MIGRATIONS[0] + schema.MIGRATIONS[1] + schema.ADDED_TABLES)
+        schema.migrate(self.db, identity="lab")
         self.records = JobRecords(self)
         self.actions = job_actions.JobActions(self)
         self.has_old_host = False

@@ -88,7 +88,6 @@ class SlurmViews:
         numbers = {row.id: row.number for row in await records.by_ids(targets)}
         actions = await self.store.job_actions.of(started)
         listing = _Listing(infos, tasks, attempts, actions, known_nodes(self.cluster), numbers)
-        listing.system_s = await self.store.system_times.of([e.container_id for e in attempts])
         made = await asyncio.to_thread(
             lambda: [task for row in rows for task in listing.of(row, chosen.get(row.id, {None}))]
         )
@@ -153,8 +152,6 @@ class _Listing:
     ) -> None:
         self._infos = {info.id: info for info in infos}
         self._nodes, self._numbers = nodes, numbers
-        self.system_s: Mapping[str, float] = {}
-        """The seconds that attempts have spent in the kernel, by their containers."""
         self._tasks: dict[str, list[TaskRow]] = defaultdict(list)
         self._ranks: dict[tuple[str, int], list[JobAttemptRow]] = defaultdict(list)
         self._actions: dict[str, list[JobAction]] = defaultdict(list)
@@ -245,8 +242,8 @@ class _Listing:
                 peak_bytes=max(each.peak_bytes for each in ranks),
                 cpu_s=sum(each.cpu_s for each in ranks),
             )
-            if all(each.container_id in self.system_s for each in ranks):
-                own = replace(own, system_s=sum(self.system_s[e.container_id] for e in ranks))
+            if all(each.system_s is not None for each in ranks):
+                own = replace(own, system_s=sum(each.system_s or 0.0 for each in ranks))
         if task.state == "running":
             is_stopped = any(each.stop for each in ranks)
             return replace(own, state="COMPLETING" if is_stopped else "RUNNING")

@@ -113,6 +113,7 @@ class JobAttemptRow(msgspec.Struct, frozen=True, array_like=True):
     peak_bytes: int = 0
     cpu_s: float = 0.0
     is_settled: bool = False
+    system_s: float | None = None
     time_s: float | None = None
     """The present time limit of its task. It is no column, and only ``open_on`` gives it."""
 

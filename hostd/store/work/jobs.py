@@ -25,7 +25,6 @@ from hostd.store.files.gang_files import record_gang_successes, record_rank_ends
 from hostd.store.files.volume_writers import end_attempts, fence_attempts, list_attempts
 from hostd.store.work.job_import_times import ImportTime, record_import_times
 from hostd.store.work.job_volumes import MountedVersion, record_versions
-from hostd.store.work.system_times import record_system_times
 
 CAME_BACK = "the host came back with this attempt still there, which was ended then"
 """The reason of an end that is added to that of an attempt which the leader has given up."""
@@ -103,7 +102,8 @@ CREATE TABLE job_attempts (
     exit_status    INTEGER,
     peak_bytes     INTEGER NOT NULL DEFAULT 0,
     cpu_s          REAL NOT NULL DEFAULT 0,
-    is_settled     INTEGER NOT NULL DEFAULT 0
+    is_settled     INTEGER NOT NULL DEFAULT 0,
+    system_s       REAL                              -- cpu_s in the kernel; NULL: unknown
 ) STRICT;
 CREATE INDEX job_attempts_of_task ON job_attempts (job_id, position, number);
 CREATE INDEX job_attempts_unsettled ON job_attempts (host_id) WHERE NOT is_settled;
@@ -178,9 +178,9 @@ class AttemptEnd(msgspec.Struct, frozen=True, array_like=True):
     peak_bytes: int = 0
     cpu_s: float = 0.0
     system_s: float | None = None
-    """The part of ``cpu_s`` in the kernel. Releases before 0.7.0 pass over it."""
+    """The part of ``cpu_s`` in the kernel."""
     lacks_files: bool = False
-    """Some of its last files are not saved. Releases before 0.7.0 pass over it."""
+    """Some of its last files are not saved."""
 
 
 class AddJob(Change, frozen=True, kw_only=True):
@@ -321,11 +321,10 @@ def _end(db: sqlite3.Connection, ends: tuple[AttemptEnd, ...], at_us: int) -> No
     record_ends(db, [each.container_id for each in ends if each.outcome != "succeeded"])
     complete = [(e.container_id, e.outcome != "lost" and not e.lacks_files) for e in ends]
     record_rank_ends(db, complete, at_us)
-    record_system_times(db, [(e.container_id, e.system_s) for e in ends if e.system_s is not None])
     db.executemany(
         "UPDATE job_attempts SET ended_at_us = ?2, outcome = ?3, reason = ?4, exit_status = ?5,"  # noqa: S608
-        f" peak_bytes = ?6, cpu_s = ?7 WHERE {_OPEN}",
-        (astuple(each)[:7] for each in ends),
+        f" peak_bytes = ?6, cpu_s = ?7, system_s = ?8 WHERE {_OPEN}",
+        (astuple(each)[:8] for each in ends),
     )
 
 

@@ -50,17 +50,6 @@ def test_newer_schema_is_refused(tmp_path: Path) -> None:
         opened(path)
 
 
-def test_file_of_the_first_schema_is_migrated_with_its_content(tmp_path: Path) -> None:
-    path = tmp_path / "state.db"
-    filled(path)
-    edit(path, "DROP TABLE memory_snapshots")
-    edit(path, "PRAGMA user_version = 1")
-    opened(path).close()
-    with closing(sqlite3.connect(path)) as db:
-        sql = "SELECT (SELECT count(*) FROM layers), count(*) FROM memory_snapshots"
-        assert db.execute(sql).fetchone() == (10, 0)
-
-
 def test_every_table_is_strict(tmp_path: Path) -> None:
     disk = opened(tmp_path / "state.db")
     rows = disk._open_db().execute("PRAGMA table_list").fetchall()
