@@ -283,7 +283,6 @@ async def _restore_cloud(daemon: Assembly) -> None:
         work.dispatcher,
         work.jobs,
         work.single_attempts,
-        work.job_log_copies,
         control.cloud_credentials,
         daemon.host.volumes,
     )

@@ -181,7 +181,7 @@ class StateHost:
         parts.copies = parts.copies or parts.storage.copies
         self.control = Control(parts, parts, parts, parts, parts, None, None, None)
         areas = dict.fromkeys(("state", "content", "host", "scheduling", "work"), parts)
-        web_client = Parts(leader=WebLeader(cluster, lifecycle, store, parts.dispatcher))
+        web_client = Parts(leader=WebLeader(cluster, lifecycle, parts.dispatcher))
         self._runner = web.AppRunner(
             application(api_parts(Parts(control=self.control, web_client=web_client, **areas))),
             handler_cancellation=True,

@@ -131,7 +131,7 @@ class Answering:
     ) -> web.StreamResponse | None:
         """Return a leader's answer, or None if the next leader has to be asked."""
         if leader != self.cluster.host_id:
-            if route.asks_leader and self._carries(request) and self.store.all_hosts_know(6):
+            if route.asks_leader and self._carries(request):
                 request[LEADER_TO_ASK] = leader
                 return await handler(request)
             if route.sends_files and not self.cluster.is_guest:

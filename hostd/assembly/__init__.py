@@ -60,7 +60,7 @@ class Assembly:
         await host.start(survivors.mounts, survivors.live, survivors.gpus())
         scheduling = self.scheduling = Scheduling(state, host)
         work = self.work = Work(state, content, host, scheduling, survivors)
-        web_leader = WebLeader(state.cluster, state.lifecycle, state.store, work.dispatcher)
+        web_leader = WebLeader(state.cluster, state.lifecycle, work.dispatcher)
         self.web_client = WebClient(work.launcher.web, web_leader, state.host_id, state.carrier)
         storage = content.storage
         self.keeper = storage.keeper

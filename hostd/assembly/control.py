@@ -275,7 +275,7 @@ class Control:
     def _wire_images(self, state: State, content: Content, work: Work) -> None:
         """Wire builds and images."""
         store, clock, cluster = state.store, state.clock, state.cluster
-        self.build_history = BuildHistory(clock, cluster, state.history, work.builder)
+        self.build_history = BuildHistory(clock, state.history, work.builder)
         self.image_expiry = ImageExpiry(
             partial(state.settings.retention_days, "limits.image_days"),
             store,
@@ -330,7 +330,7 @@ class Control:
             WorkspaceJobs(store, content.images, content.fs, self.home_copies),
             self.cuda_reader,
             work.builder.image_architectures,
-            JobRecipes(store, state.sealer, content.copies),
+            JobRecipes(state.sealer, content.copies),
             self.sandbox_makers.end_of_jobs,
         )
         self.build_logs = BuildLogs(work.jobs)
@@ -361,10 +361,8 @@ class Control:
             clock,
             scheduling.monitor,
             work.placer,
-            work.guests,
             work.single_attempts,
             work.agent,
-            work.sandboxes,
             self.sandbox_makers,
         )
         self.shells = ShellControl(
@@ -375,7 +373,6 @@ class Control:
             placer=work.placer,
             attempts=work.single_attempts,
             agent=work.agent,
-            parts=work.host_parts,
             images=content.images,
             registration=self.registration,
         )
@@ -395,7 +392,6 @@ class Control:
             work.log_access,
             content.cas,
             content.fetcher,
-            work.job_log_copies,
             work.jobs,
         )
         self.log_reader = LogReader(

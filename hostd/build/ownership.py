@@ -10,7 +10,7 @@ from hostd.errors import PermissionDeniedError
 from hostd.ids import ImageId
 from hostd.names import meanings
 from hostd.store import ImageRow, NameImage, Store
-from hostd.store.access.image_owners import SCHEMA, NameOwnImage, OwnImage
+from hostd.store.access.image_owners import NameOwnImage, OwnImage
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,7 +28,7 @@ class Claim:
 
 async def record_claim(store: Store, image: ImageId, claim: Claim, now_us: int) -> None:
     """Record the owner and the names. Raises NotFoundError if the image to name is gone."""
-    owner = claim.owner if store.all_hosts_know(SCHEMA) else ""
+    owner = claim.owner
     if owner and claim.is_maker and await _changes_owners(store, image, claim):
         await store.propose(
             OwnImage(at_us=now_us, image_id=image, owner=owner, is_unlisted=claim.is_unlisted)

@@ -1,8 +1,6 @@
 """The leader's record of attempts in the replicated state: reads it, writes it, answers from it.
 
-Rows go through the journal of durable calls, behind the results of the same turn. While a host of
-hostd 0.1.0 is in the cluster the store takes none: they stay in memory, serve this leader, and are
-written when the upgrade is complete.
+Rows go through the journal of durable calls, behind the results of the same turn.
 """
 
 from __future__ import annotations
@@ -29,7 +27,6 @@ from hostd.log import get_logger
 from hostd.model import AttemptInfo
 from hostd.runtime.patience import Patience
 from hostd.store import Store
-from hostd.store.files import fences, volume_writers
 from hostd.store.files.fences import Fence, Writer
 from hostd.store.files.volume_writers import WriterChange
 from hostd.store.work.attempts import AttemptRow, EndAttempts, HostPatienceRow
@@ -40,12 +37,8 @@ if TYPE_CHECKING:
 
 log = get_logger(__name__)
 
-SCHEMA = 3
-"""The version of the state that has attempts."""
 POLL_INTERVAL_S = 1.0
 ORPHANS_EVERY_POLLS = 60
-UNWRITTEN_MAX = 50_000
-"""Rows that wait for the end of an upgrade; beyond it the oldest that have ended are dropped."""
 INPUTS_SHOWN_MAX = 10
 """Of a map: so many of the first inputs, and as many that had trouble."""
 LAST_WORDS_S = 2.0
@@ -88,8 +81,6 @@ class AttemptRecords:
         self._fences_due: list[Fence] = []
         self._writers_due: list[Writer] = []
         self._changes_due: list[WriterChange] = []
-        self._has_list = False
-        """The state has the list of volumes' writers."""
         self._callbacks: list[Callable[[], None]] = []
         self._is_writing = False
         self._is_flush_due = False
@@ -115,7 +106,6 @@ class AttemptRecords:
         self._attempts.start(self, rows, self._cluster.hosts.keys() - self._hosts.keys())
         self._scheduler.writers.start(writers, self._put_writer, self._needs_writers)
         self._scheduler.listed_writers.write = self._put_change
-        self._has_list = self._store.schema >= volume_writers.SCHEMA
         await self._claims.begin(self._heard)
         self._reconcile_writers()
 
@@ -172,11 +162,10 @@ class AttemptRecords:
 
     async def declare_lost(self, host_id: HostId, reason: str) -> None:
         """Wait no longer for the work of a host that is not connected."""
-        if self._store.all_hosts_know(SCHEMA):
-            at_us = self._clock.wall_us()
-            await self._store.propose(
-                EndAttempts(at_us=at_us, host_id=host_id, outcome="lost", reason=reason)
-            )
+        at_us = self._clock.wall_us()
+        await self._store.propose(
+            EndAttempts(at_us=at_us, host_id=host_id, outcome="lost", reason=reason)
+        )
         self._declared_lost[host_id] = reason
         self._attempts.heard(host_id)
         self._reconcile()
@@ -224,12 +213,9 @@ class AttemptRecords:
 
     def _reconcile_writers(self) -> None:
         self._scheduler.writers.reconcile(self._claims.connected(), self.is_removed)
-        if not self._has_list and self._store.schema >= volume_writers.SCHEMA:
-            self._has_list = True
-            self._scheduler.listed_writers.list_again()
 
     def _needs_writers(self) -> bool:
-        return self._store.schema >= fences.SCHEMA and len(self._cluster.hosts) > 1
+        return len(self._cluster.hosts) > 1
 
     def name_of(self, host_id: HostId) -> str:
         """A host's name; with its id if that name is not its alone."""
@@ -288,9 +274,8 @@ class AttemptRecords:
         self._flush_soon()
 
     def _put_change(self, change: WriterChange) -> None:
-        if self._has_list:
-            self._changes_due.append(change)
-            self._flush_soon()
+        self._changes_due.append(change)
+        self._flush_soon()
 
     def when_written(self, then: Callable[[], None]) -> None:
         """As ``attempts.Recorder.when_written``."""
@@ -314,31 +299,22 @@ class AttemptRecords:
         if self._changes_due:
             self._journal.batch().volume_writers.extend(self._changes_due)
             self._changes_due = []
-        if self._store.all_hosts_know(SCHEMA):
-            due, self._due = self._due, {}
-            for row in due.values():
-                batch = self._journal.batch()
-                batch.attempts.append(row)
-                batch.afterwards.append(partial(self._written, row))
-        elif len(self._due) > UNWRITTEN_MAX:
-            ended = [token for token, row in self._due.items() if row.ended_at_us]
-            for token in ended[: UNWRITTEN_MAX // 2]:
-                del self._due[token], self._unwritten[token]
+        due, self._due = self._due, {}
+        for row in due.values():
+            batch = self._journal.batch()
+            batch.attempts.append(row)
+            batch.afterwards.append(partial(self._written, row))
         if self._callbacks:
             self._journal.batch().afterwards.extend(self._callbacks)
             self._callbacks = []
 
     def _written(self, row: AttemptRow) -> None:
-        if self._unwritten.get(row.token) is not row:
-            return
-        if self._store.all_hosts_know(SCHEMA):
+        if self._unwritten.get(row.token) is row:
             del self._unwritten[row.token]
-        else:
-            self._due[row.token] = row  # An older host came meanwhile: the journal left it out.
 
     def _flush_hosts(self) -> None:
         """After the attempts that they run: a host's row says that these are on record."""
-        if self._is_writing and self._hosts_due and self._store.all_hosts_know(SCHEMA):
+        if self._is_writing and self._hosts_due:
             self._journal.batch().hosts.extend(self._hosts[each] for each in self._hosts_due)
             self._hosts_due.clear()
 

@@ -243,7 +243,7 @@ class DurableCalls:
             NewCall(
                 call_id, function.app_id, function_id, function.spec.name,
                 kind, key, parent, Callback(url, tuple(function.spec.secrets)) if url else None,
-                self._store.storable_owner(owner),
+                owner,
             )
         )  # fmt: skip
         batch.inputs.append(NewInputs(call_id, 0, tuple(map(Payload, payloads)), last))

@@ -13,13 +13,12 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Callable
-from contextlib import suppress
 from typing import Protocol
 
 import msgspec
 
 from hostd.clock import Clock
-from hostd.errors import ConnectionError, Error, InternalError, VersionMismatchError
+from hostd.errors import ConnectionError, Error, InternalError
 from hostd.ids import CallId, Digest
 from hostd.log import get_logger
 from hostd.store import Store
@@ -68,7 +67,7 @@ class Batch:
         self.writers: list[Writer] = []
         self.volume_writers: list[WriterChange] = []
         self.hosts: list[HostPatienceRow] = []
-        """Attempts, fences, writers and hosts go into a second command, which 0.1.0 lacks."""
+        """Attempts, fences, writers and hosts go into a second command."""
         self.at_us = 0
         """Wall clock of the command: when its calls were created."""
         self.size = 0
@@ -155,17 +154,16 @@ class Journal:
             known = await self._store.propose(await self._command(batch))
         if has_records:
             attempts, hosts = tuple(batch.attempts), tuple(batch.hosts)
-            with suppress(VersionMismatchError):  # Results must not wait for an upgrade.
-                await self._store.propose(
-                    RecordAttempts(
-                        at_us=batch.at_us,
-                        attempts=attempts,
-                        hosts=hosts,
-                        fences=tuple(batch.fences),
-                        writers=tuple(batch.writers),
-                        volume_writers=tuple(batch.volume_writers),
-                    )
+            await self._store.propose(
+                RecordAttempts(
+                    at_us=batch.at_us,
+                    attempts=attempts,
+                    hosts=hosts,
+                    fences=tuple(batch.fences),
+                    writers=tuple(batch.writers),
+                    volume_writers=tuple(batch.volume_writers),
                 )
+            )
         return known
 
     async def _command(self, batch: Batch) -> ChangeCalls:

@@ -53,11 +53,6 @@ class ListedWriters:
         """Return the ids of all listed containers, with the ranks of gangs."""
         return {key for each in self._listed.values() for key, _ in places_of(each)}
 
-    def list_again(self) -> None:
-        """List all containers, because the state has only just got the list."""
-        for container in self._listed.values():
-            self.follow(container)
-
     def stopped(self, container: Container) -> None:
         """Fence a container that is being told to end."""
         self._note(container, "stop")

@@ -77,21 +77,3 @@ class JobBuildEvent(Reply, frozen=True, kw_only=True):
     problem: dict[str, object] | None = None
     notes: list[str] = []
     """The last line has what the job's owner should know about its image."""
-
-
-def without_times(recipe: JobRecipe) -> JobRecipe:
-    """Return a recipe as a host of 0.6.0 can read it, which knows no field ``times_ns``."""
-
-    def plain(steps: list[Step]) -> list[Step]:
-        return [
-            replace(step, times_ns=UNSET) if hasattr(step, "times_ns") else step for step in steps
-        ]
-
-    parts = []
-    for part in recipe.parts:
-        request = replace(part.request, recipe=Recipe(steps=plain(part.request.recipe.steps)))
-        other = part.shortcut
-        if other is not None:
-            other = replace(other, steps=plain(other.steps), fallback=plain(other.fallback))
-        parts.append(replace(part, request=request, shortcut=other))
-    return replace(recipe, parts=parts, times_ns=UNSET)

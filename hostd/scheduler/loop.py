@@ -31,10 +31,9 @@ from hostd.errors import (
     Error,
     NoCapacityError,
     ResourceExhaustedError,
-    VersionMismatchError,
 )
 from hostd.ids import HostId, is_guest
-from hostd.model.allocations import HeldAllocation, StartRange, WaitingRequest, gpu_memory_of
+from hostd.model.allocations import HeldAllocation, StartRange, WaitingRequest
 from hostd.model.staging import Presence
 from hostd.scheduler import architecture_fit, feasible, gpu_names, live_volumes, locality, reasons
 from hostd.scheduler.burst import CloudDemand, CloudPlan
@@ -117,8 +116,6 @@ class Allocator:
         """The same for a container of ``set_unused``."""
         self.on_volumes: Callable[[Sequence[VolumeUse]], None] = lambda _volumes: None
         """This is told the volumes of a request before the next pass."""
-        self.is_upgraded: Callable[[], bool] = lambda: True
-        """No host has version 0.1.0, which cannot read a wish for a part of a GPU."""
         self.gpu_memory_gib: dict[str, float] = {}
         """By model, as drivers have said: it is still known while their hosts are away."""
         self.cloud = Cloud()
@@ -315,11 +312,6 @@ class Allocator:
 
     def check_possible(self, request: AllocationRequest) -> None:
         """Refuse what no host or cap ever allows: NoCapacityError, ResourceExhaustedError."""
-        if gpu_memory_of(request.demand.gpu) and not self.is_upgraded():
-            raise VersionMismatchError(
-                "hostd 0.2.0 is needed on all hosts to share a GPU by memory",
-                hint="the administrator runs hostctl upgrade apply",
-            )
         request = gpu_names.renamed(request, self.rules.gpu_names)
         live_volumes.refuse_cloud(request, self.live_volumes)
         feasible.check_possible(request, hosts := self.possible_hosts(request))

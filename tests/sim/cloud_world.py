@@ -173,7 +173,7 @@ class World:
         self.guests, self.removed, self.saving = {}, set(), set()
         self.jobs, self.events, self.bugs = {}, [], []
         self.alerts, self.sent, self.volumes = [], Counter(), {}
-        self.link_bytes_per_s, self.schema = 12.5e6, 8
+        self.link_bytes_per_s = 12.5e6
         self.findings = ()
         self.leader = self.allocator = None
         self.is_lab_gone = False
@@ -258,9 +258,6 @@ class World:
 
     async def barrier(self):
         pass
-
-    def all_hosts_know(self, version):
-        return version <= self.schema
 
     def operate(self, kind, **fields):
         """An administrator's command."""

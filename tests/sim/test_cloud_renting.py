@@ -244,17 +244,3 @@ async def test_traffic_beyond_a_users_budget_ends_that_users_work(world):
     world.sent[machine.host_id] = 60 * GB
     assert await world.wait(90, lambda: job.ends)
     assert job.ends[0][1] == "preempted: ada's budget used up in pool p"
-
-
-@story()
-async def test_with_an_older_host_the_state_gets_no_field_that_it_could_not_read(world):
-    world.schema = 7
-    world.put(pool_of(types=("small",)))
-    machine = await started(world, world.submit(HOUR, cloud="only"))
-    world.sent[machine.host_id] = 100 * GB
-    await world.wait(60)
-    assert world.launches()[0].sent_to_lab_bytes == 100 * GB
-    stored = "".join(world.db.iterdump())
-    assert not any(
-        each in stored for each in ("link_bytes", "traffic_dollars", "egress", "follows")
-    )

@@ -23,7 +23,6 @@ from hostd.functions import Scheduler
 from hostd.ids import ImageId
 from hostd.model import Value
 from hostd.store import Store
-from hostd.store.access import uploaders
 
 SHOWN_MAX = 20_000
 CONFIRMED_MAX = 100_000
@@ -89,7 +88,7 @@ class ContentAccess:
         Args:
             can_be_sent: the client has the bytes, so a long search for small files is not worth it.
         """
-        if is_admin(request) or not self.store.all_hosts_know(uploaders.SCHEMA):
+        if is_admin(request):
             return set()
         blobs = {each for each in names if each.startswith("blake3:") and each not in self._shown}
         # Operators may read all that was uploaded, but not the homes, which have only BLAKE3 names.

@@ -139,8 +139,6 @@ async def _has_image_rights(store: Store, request: web.Request, caller: Containe
     job = await store.jobs.get(attempt.job_id)
     if job is None or not (job := job.of_task(attempt.position)).program.allow_submit:
         return False
-    if not store.all_hosts_know(8):  # An older host would give a step its owner's cache mounts.
-        return False
     await auth_parts(request).job_rights.role_of(job.owner, job.terms, job.program)
     return True
 

@@ -96,11 +96,8 @@ async def check_may_enter(request: web.Request, container_id: str) -> None:
                 f"container {container_id} is a private workspace",
                 hint="only its owner and admins may enter it",
             )
-    is_untold = HERE in request.headers and CODE_OF not in request.headers
-    # A leader of 0.2.0 does not tell whose code asks, and has applied owners' rules.
-    if not (is_untold and caller_of(request) and not parts.store.all_hosts_know(4)):
-        mounter = parts.attachments.mounter_of(container_id)
-        check_account_owner(request, mounter, f"container {container_id}")
+    mounter = parts.attachments.mounter_of(container_id)
+    check_account_owner(request, mounter, f"container {container_id}")
     if container_id.startswith("sb-"):
         return
     records = parts.store.jobs

@@ -45,7 +45,7 @@ async def identity_as(request: web.Request, user: UnixUser) -> Identity:
     store = auth_parts(request).store
     if not request.path.startswith(f"{V1}/slurm/"):
         raise PermissionDeniedError("this socket is for Slurm's commands only")
-    if not store.policy.slurm and store.all_hosts_know(3):
+    if not store.policy.slurm:
         await store.barrier()  # It may just have been turned on through another host.
     if not store.policy.slurm:
         raise PermissionDeniedError(

@@ -16,7 +16,6 @@ from hostd.control.hosts.host_client import HERE
 from hostd.control.storage.accounts.upload_admission import Request, UploadAdmission
 from hostd.errors import NotFoundError
 from hostd.ids import HostId
-from hostd.peer.storage.placement import ANY_HOLDER_SCHEMA
 from hostd.store import Store
 
 _UPLOADS: Final = {("POST", f"{V1}/blobs"), ("PUT", V1 + "/blobs/{digest}")}
@@ -44,7 +43,7 @@ async def admit_upload(
         async with admission.quotas.admitting(author_of(request), size):
             return await handler(request)
     leader, cluster = HostId(request[LEADER_TO_ASK]), forwarder.cluster
-    if not store.all_hosts_know(ANY_HOLDER_SCHEMA) or cluster.host_id in cluster.unwell_hosts():
+    if cluster.host_id in cluster.unwell_hosts():
         return await forwarder.forward(request, leader)
     wanted = Request(caller_of(request) or identity_of(request), size)
     async with AsyncExitStack() as stack:

@@ -29,10 +29,7 @@ from hostd.ids import CallId, FunctionId, HostId
 from hostd.model import OutputStatus
 from hostd.peer import Channel, Cluster, Peers
 from hostd.peer.cluster import LEADER_WAIT_S
-from hostd.store import Store
 
-SCHEMA = 7
-"""Until all hosts know it, they pass their web requests on to the leader as a whole."""
 CALL = "web.call"
 WAITING_MAX = 1_000
 """Requests of one function that wait for a container."""
@@ -111,26 +108,13 @@ class Question(Generic[Q, A]):
 class WebLeader:
     """Both ends of the questions and calls."""
 
-    def __init__(
-        self, cluster: Cluster, lifecycle: Lifecycle, store: Store, scheduler: Scheduler
-    ) -> None:
+    def __init__(self, cluster: Cluster, lifecycle: Lifecycle, scheduler: Scheduler) -> None:
         self._cluster = cluster
         self._lifecycle = lifecycle
-        self._store = store
         self._scheduler = scheduler
         self._followed: dict[CallId, asyncio.Task[None]] = {}
         """The calls that this host has made on another one."""
         cluster.offer(lambda peers: peers.serve(CALL, self._serve_call))
-
-    @property
-    def may_carry(self) -> bool:
-        """Whether this host carries its clients' requests itself."""
-        return self._cluster.leads or self.do_all_carry
-
-    @property
-    def do_all_carry(self) -> bool:
-        """Whether this is a host of a lab whose hosts all do."""
-        return not self._cluster.is_guest and self._store.all_hosts_know(SCHEMA)
 
     @property
     def _is_here(self) -> bool:

@@ -190,12 +190,10 @@ class WebServer:
             if relayed_from(request) is not None:  # The next leader would not know whose it is.
                 return _plain(503, "the leader has changed")
             welcome(request, is_signed_in=False)
-        if not self._client.leader.may_carry:
-            leader = await cluster.wait_leader()
-            if leader != cluster.host_id:
-                return await self._forwarder.forward(request, leader, target="web")
+        if cluster.is_guest:
+            return await self._forwarder.forward(request, await cluster.wait_leader(), target="web")
         # A parked response stays on the host that the client has reached first.
-        home = host_named_by(again, cluster) if again and self._client.leader.do_all_carry else None
+        home = host_named_by(again, cluster) if again else None
         if home is not None and relayed_from(request) is None:
             welcome(request, is_signed_in=False)
             return await self._forwarder.forward(request, home, target="web")

@@ -21,7 +21,7 @@ from hostd.build.service import Mode
 from hostd.control.hosts.host_client import HERE
 from hostd.control.images.build_history import BuildHistory
 from hostd.control.images.build_targets import BuildTargets
-from hostd.control.images.builds import for_older_hosts, of_code, with_own_cache, with_secrets
+from hostd.control.images.builds import of_code, with_own_cache, with_secrets
 from hostd.control.lifecycle import Lifecycle
 from hostd.errors import InvalidError
 from hostd.ids import BuildId
@@ -63,8 +63,6 @@ async def build_image(
     if caller_of(request) is not None:
         wanted = of_code(wanted, owner_of(request))
     requester = Requester(owner_of(request), parent=caller_of(request) or "")
-    if not store.all_hosts_know(6):
-        wanted = for_older_hosts(wanted)
     wanted = with_own_cache(await with_secrets(attachments, wanted), requester.owner)
     names = await image_names_for(request, with_makers=bool(wanted.name))
     for ref in _bases_of(wanted):
@@ -78,20 +76,19 @@ async def build_image(
         requester,
         has_own_names=bool(names.own),
         is_unlisted=is_unlisted,
-        mode=_mode_of(store, request),
+        mode=_mode_of(request),
         targets=targets,
     )
-    if store.all_hosts_know(6):  # An older leader would give its further steps no places.
-        # Most requests find their image in the cache. They lose nothing by asking the next leader,
-        # while here they might wait for the hung disk that has cost this host the lead.
-        outlast_lead_if(lifecycle, request, lambda: build.summary.is_news)
+    # Most requests find their image in the cache. They lose nothing by asking the next leader,
+    # while here they might wait for the hung disk that has cost this host the lead.
+    outlast_lead_if(lifecycle, request, lambda: build.summary.is_news)
     return await follow(request, build)
 
 
-def _mode_of(store: Store, request: web.Request) -> Mode:
+def _mode_of(request: web.Request) -> Mode:
     if request.query.get("lookup") == "1":
         return Mode.LOOKUP
-    is_local = request.query.get("local") == "1" and store.all_hosts_know(7)
+    is_local = request.query.get("local") == "1"
     return Mode.LOCAL if is_local else Mode.REPLICATED
 
 
@@ -104,12 +101,10 @@ def _bases_of(wanted: BuildRequest) -> list[str]:
 
 
 @route("GET /builds", query=(("limit", "how many, 1,000 at most"),))
-async def list_builds(
-    store: Store, build_history: BuildHistory, request: web.Request
-) -> list[BuildInfo]:
+async def list_builds(build_history: BuildHistory, request: web.Request) -> list[BuildInfo]:
     """List builds that ran a step or failed, newest first."""
     limit = number_of(request, "limit", LIMIT_DEFAULT, LIMIT_MAX)
-    return await build_history.list_builds(limit=limit, with_running=store.all_hosts_know(6))
+    return await build_history.list_builds(limit=limit)
 
 
 @route("GET /builds/{id}")

@@ -97,7 +97,7 @@ async def submit_job(
     if wanted.schedule is not None:
         schedules.look()
     if is_dry and caller_of(request) is None:  # Code in containers has its own rules for builds.
-        job = replace(job, takes_recipe=jobs.recipes.are_known)
+        job = replace(job, takes_recipe=True)
     return reply(job, status=200 if is_dry else 201)
 
 

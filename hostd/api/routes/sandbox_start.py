@@ -87,10 +87,9 @@ class StartAnswers:
             raise PermissionDeniedError(
                 "only the leader chooses the host of a sandbox", hint=f"leave the header {HERE} out"
             )
-        if (attempt := request.query.get("attempt")) is not None:
-            return await self.claim(request, await self.agent.wait_for(attempt, Sandbox))
-        await self.store.barrier()  # What the request names may be brand new.
-        return None
+        if (attempt := request.query.get("attempt")) is None:
+            raise InvalidError("the leader's request names no attempt of a sandbox")
+        return await self.claim(request, await self.agent.wait_for(attempt, Sandbox))
 
     async def start(
         self,
@@ -101,9 +100,6 @@ class StartAnswers:
     ) -> web.StreamResponse:
         """Have the sandbox placed, and answer when it runs."""
         order, starter = SandboxOrder(wanted, image, snapshot), self.sandbox_starter
-        if HERE in request.headers:  # From a leader that could not write an attempt.
-            told, gpus = request.query.get("allocation"), request.query.getall("gpu", [])
-            return await self.claim(request, await starter.as_asked(order, told, gpus))
         creation = await _creation_of(self.store, self.dispatcher, request, wanted)
         return await starter.start(order, creation, _Answers(self, request))
 

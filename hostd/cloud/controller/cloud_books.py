@@ -10,12 +10,11 @@ import msgspec
 
 from hostd.clock import Clock
 from hostd.errors import ConflictError
-from hostd.model.cloud import BudgetUse, Offer, Phase, Pool, egress_price_of
+from hostd.model.cloud import BudgetUse, Phase, Pool, egress_price_of
 from hostd.store.change import Change
 from hostd.store.cloud.cloud_records import CloudRecords, LaunchRow, PoolRow
 from hostd.store.cloud.cloud_spending import DAY_US, HOUR_US, Period, periods
 from hostd.store.cloud.cloud_state import (
-    NEWER_SCHEMA,
     ChangeLaunch,
     ChangePool,
     PayLaunch,
@@ -35,9 +34,6 @@ class State(Protocol):
 
     async def barrier(self) -> None:
         """As ``Store.barrier``."""
-
-    def all_hosts_know(self, version: int) -> bool:
-        """As ``Store.all_hosts_know``."""
 
 
 class Books:
@@ -135,10 +131,7 @@ class Books:
         return paid
 
     async def pay_traffic(self, row: LaunchRow, sent_bytes: int, parts: dict[str, float]) -> None:
-        """See ``PayTraffic``. While a host is too old for it, the bytes are only counted."""
-        if not self._store.all_hosts_know(NEWER_SCHEMA):
-            await self.change(row.id, sent_to_lab_bytes=sent_bytes)
-            return
+        """See ``PayTraffic``."""
         at_us, price = self._clock.wall_us(), egress_price_of(self.pools[row.pool].pool)
         await self.write(
             PayTraffic(at_us=at_us, id=row.id, sent_bytes=sent_bytes, price=price, parts=parts)
@@ -148,15 +141,9 @@ class Books:
         """Record a measured rate. A lower one counts half, since the link may have been busy."""
         before = self.pools[name].link_bytes_per_s or 0
         rate = max(bytes_per_s, (before + bytes_per_s) / 2)
-        if rate != before and self._store.all_hosts_know(NEWER_SCHEMA):
+        if rate != before:
             at_us = self._clock.wall_us()
             await self.write(ChangePool(at_us=at_us, name=name, link_bytes_per_s=rate))
-
-    def storable(self, offers: tuple[Offer, ...]) -> tuple[Offer, ...]:
-        """Return the offers without the fields that a host of the lab could not read."""
-        if self._store.all_hosts_know(NEWER_SCHEMA):
-            return offers
-        return tuple(msgspec.structs.replace(e, local_disk_gib=msgspec.UNSET) for e in offers)
 
     def of_pool(self, name: str) -> list[LaunchRow]:
         """Its launches, oldest first."""

@@ -255,7 +255,7 @@ class Controller:
         """Ask a pool's cloud for its prices and images."""
         if (row := self.books.pools.get(name)) is None:
             return
-        offers = self.books.storable(await (await self.parts.lab.provider(row.pool)).offers())
+        offers = await (await self.parts.lab.provider(row.pool)).offers()
         if self.books.pools.get(name, row).pool == row.pool and offers != row.offers:
             at_us = self.parts.clock.wall_us()
             await self.books.write(ChangePool(at_us=at_us, name=name, offers=offers))

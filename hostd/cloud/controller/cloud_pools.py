@@ -13,7 +13,7 @@ from hostd.cloud.controller import cloud_views
 from hostd.cloud.controller.cloud_access import CloudCredentials
 from hostd.cloud.controller.cloud_controller import Controller, Leading
 from hostd.cloud.controller.cloud_leases import NOTICE_US
-from hostd.errors import ConflictError, NoCapacityError, NotFoundError, VersionMismatchError
+from hostd.errors import ConflictError, NoCapacityError, NotFoundError
 from hostd.model import DoctorCheck
 from hostd.model.cloud import Costs, LaunchInfo, Offer, Pool, PoolInfo, Purpose
 from hostd.scheduler.loop import Allocator
@@ -24,7 +24,6 @@ from hostd.store.change import Change
 from hostd.store.cloud.cloud_records import LaunchRow, PoolRow
 from hostd.store.cloud.cloud_state import ChangePool, DropPool, PutPool
 
-SCHEMA = 3
 RESTORED_S = 30.0
 _OF_OFFERS = ("credentials", "zones", "types", "is_spot", "image", "disk_gib", "subnets")
 
@@ -70,7 +69,7 @@ class CloudPools:
         if before and all(getattr(before.pool, key) == getattr(pool, key) for key in _OF_OFFERS):
             offers = before.offers  # A budget can be lowered while the cloud does not answer.
         else:
-            offers = controller.books.storable(await self._offers(controller, pool))
+            offers = await self._offers(controller, pool)
         at_us = self.clock.wall_us()
         return await self._changed(
             controller, PutPool(at_us=at_us, pool=pool, offers=offers, is_new=is_new)
@@ -135,17 +134,8 @@ class CloudPools:
         controller.changed()
 
     async def list_pools(self, cloud: str = "auto", regions: Sequence[str] = ()) -> list[PoolInfo]:
-        """By name: all, or those that a ``cloud=`` and ``region=`` mean.
-
-        Raises:
-            VersionMismatchError: a host is too old for pools, and for those keywords.
-        """
+        """By name: all, or those that a ``cloud=`` and ``region=`` mean."""
         controller, records = await self._controller(), self.store.cloud
-        if not self.store.all_hosts_know(SCHEMA):
-            raise VersionMismatchError(
-                "cloud pools need hostd 0.2.0 on all hosts",
-                hint="the administrator finishes the upgrade: hostctl upgrade status",
-            )
         wish = CloudWish(cloud, tuple(regions))
         rows = [each for each in controller.books.pools.values() if is_meant(each.pool, wish)]
         return [await cloud_views.pool_info(controller, records, each) for each in rows]

@@ -27,7 +27,6 @@ from hostd.model.cloud_setup import Credentials, PoolChange, PoolRequest, PoolSe
 from hostd.model.shares import ShareInfo
 from hostd.peer import Cluster
 from hostd.store import Store
-from hostd.store.cloud.cloud_state import NEWER_SCHEMA
 
 _OF_FIREWALL = frozenset(("firewall", "lab_addresses", "ssh_port", "peer_port", "subnets"))
 _OF_CLOUD = _OF_FIREWALL | {"credentials", "zones", "types", "is_spot", "image", "disk_gib"}
@@ -64,7 +63,6 @@ class PoolEditor:
         Raises:
             InvalidError: the settings, the credentials or the account would not let it launch.
             AlreadyExistsError: the name is taken.
-            ConflictError: a host is too old for pools.
         """
         fields = _given(wanted)
         if "max" not in fields:
@@ -73,25 +71,13 @@ class PoolEditor:
             )
         if (credentials := fields.pop("credentials", None)) is None:
             raise InvalidError("a pool needs credentials")
-        self._check_known(fields)
         pool = cloud_limits.checked(Pool(**{"types": (), **fields}))
-        if not self.store.all_hosts_know(3):
-            raise ConflictError(
-                "a host is away or runs a version of hostd that knows no pools",
-                hint="hostctl upgrade status",
-            )
         await self._check_free(pool.name)
         pool, findings = await self._prepare(pool, credentials, opens_firewall=True)
         findings += await self._strangers(pool.users)
         await self._check_free(pool.name)
         info = await self.cloud_pools.put_pool(pool, is_new=True)
         return PoolSetup(name=pool.name, info=info, findings=findings)
-
-    def _check_known(self, fields: dict[str, Any]) -> None:
-        if "egress_price" in fields and not self.store.all_hosts_know(NEWER_SCHEMA):
-            raise ConflictError(
-                "--egress-price needs hostd 0.7.0 on all hosts", hint="hostctl upgrade status"
-            )
 
     async def _check_free(self, name: str) -> None:
         for info in await self.cloud_pools.list_pools():
@@ -107,7 +93,6 @@ class PoolEditor:
             NotFoundError: there is no such pool.
         """
         fields, info = _given(wanted), await self.cloud_pools.show_pool(name)
-        self._check_known(fields)
         asks_cloud = bool(fields.keys() & _OF_CLOUD)
         credentials, is_paused = fields.pop("credentials", None), fields.pop("is_paused", None)
         before, findings = info.pool, list[Finding]()
@@ -201,7 +186,7 @@ class PoolEditor:
         return replace(
             pool,
             lab_addresses=await lab_addresses(self.cluster, pool),
-            follows_lab_address=self.store.all_hosts_know(NEWER_SCHEMA) or msgspec.UNSET,
+            follows_lab_address=True,
         )
 
     async def check(self, name: str) -> list[Finding]:

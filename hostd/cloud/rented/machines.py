@@ -18,7 +18,7 @@ from hostd.cloud.bootstrap import instance
 from hostd.cloud.bootstrap.user_data import new_pair
 from hostd.cloud.controller.instance_boot import welcome_for
 from hostd.config import Config
-from hostd.errors import ConflictError, Error, TimeoutError, VersionMismatchError
+from hostd.errors import ConflictError, Error, TimeoutError
 from hostd.ids import GUEST_PREFIX, HostId, new_id
 from hostd.log import get_logger
 from hostd.model import HostAddition
@@ -28,7 +28,7 @@ from hostd.peer.host_names import free_name
 from hostd.peer.joining import PORT, advertised_address
 from hostd.store import HostRow, LabelHost, Sealer, Store
 from hostd.store.cloud.guests import AdmitGuest
-from hostd.store.cloud.rented import SCHEMA, DropRental, RecordRental, Rental
+from hostd.store.cloud.rented import DropRental, RecordRental, Rental
 
 if TYPE_CHECKING:
     from hostd.cloud.rented.steps import Facts, Steps
@@ -147,16 +147,10 @@ class RentedMachines:
         """Make a guest of a machine, or bring the record of one that is a guest up to date.
 
         Raises:
-            VersionMismatchError: a host of the lab is too old.
             AuthError: the machine's key is unknown, or it refuses the login, sudo or a tunnel.
             ConflictError: it cannot run containers, or hostd serves somebody else there.
             ConnectionError: it cannot be reached, or was lost.
         """
-        if not self._store.all_hosts_know(SCHEMA):
-            raise VersionMismatchError(
-                "adding a guest needs hostd 0.7.0 on all hosts",
-                hint="finish the upgrade first: hostctl upgrade status",
-            )
         await _load("steps")
         from hostd.cloud.bootstrap.ssh import Login  # noqa: PLC0415
         from hostd.cloud.rented.steps import logged_in  # noqa: PLC0415

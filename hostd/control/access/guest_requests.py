@@ -34,7 +34,6 @@ from hostd.store.files import conflicts
 from hostd.store.files.attempt_files import SaveLateFiles
 from hostd.store.files.volume_writers import ChangeWriters, WriterChange
 from hostd.store.lab.accounting import RecordReadings
-from hostd.store.work import job_volumes
 from hostd.store.work.attempt_orders import NoteIsolation, Order
 from hostd.store.work.job_volumes import MountedVersion
 from hostd.store.work.jobs import ReportJobAttempts
@@ -173,9 +172,7 @@ class _Guest:
             import_times=tuple(
                 each
                 for each in command.import_times
-                if each.container_id in rows
-                and 0 < each.import_us <= each.run_us < 2**63
-                and self._store.all_hosts_know(job_volumes.SCHEMA)
+                if each.container_id in rows and 0 < each.import_us <= each.run_us < 2**63
             ),
             ends=tuple(
                 replace(
@@ -198,7 +195,7 @@ class _Guest:
 
     async def _own_versions(self, told: Sequence[MountedVersion]) -> tuple[MountedVersion, ...]:
         """Return those of volumes that the containers were given."""
-        if not (told and self._store.all_hosts_know(job_volumes.SCHEMA)):
+        if not told:
             return ()
         grants = await self._leader.guests.of(self._id, {each.container_id for each in told})
         given = {
@@ -325,7 +322,7 @@ class _Guest:
         await self._take(command.image_id)
         manifest = self._leader.images.manifest(command.image_id)
         record: conflicts.CommitRecord | msgspec.UnsetType = msgspec.UNSET
-        if command.record is not msgspec.UNSET and self._store.all_hosts_know(conflicts.SCHEMA):
+        if command.record is not msgspec.UNSET:
             record = await self._checked(command.record, grant)
         return replace(
             command, entries=manifest.entries, size_bytes=manifest.size_bytes, record=record

@@ -43,7 +43,7 @@ async def giving_names(
                 hint="give a new person another name; if the same person is back,"
                 f" an admin runs hostctl user add {name} --inherit",
             )
-    if fresh and store.all_hosts_know(user_names.SCHEMA):
+    if fresh:
         await store.propose(user_names.ResetUserNames(at_us=clock.wall_us(), names=tuple(fresh)))
     without_account = [name for name in fresh if links.get(name) in (name, "")]
     yield without_account
@@ -53,8 +53,7 @@ async def giving_names(
 
 async def note_departure(store: Store, clock: Clock, name: str, account: str) -> None:
     """Record the Unix account of a user who is about to be deleted, so that no namesake gets it."""
-    if store.all_hosts_know(4):
-        await store.propose(LinkUnixAccount(at_us=clock.wall_us(), user_name=name, account=account))
+    await store.propose(LinkUnixAccount(at_us=clock.wall_us(), user_name=name, account=account))
 
 
 def is_host_admin(name: str) -> bool:

@@ -8,7 +8,7 @@ import msgspec
 
 from hostd.clock import Clock
 from hostd.control.access.identities import Identities
-from hostd.errors import AuthError, VersionMismatchError
+from hostd.errors import AuthError
 from hostd.model import Identity, Role, may
 from hostd.store import Store
 from hostd.store.access import workspace_ties
@@ -95,7 +95,7 @@ async def derive(store: Store, clock: Clock, who: Identity, credential: str, rol
     """
     await tie_to_workspace(store, clock, who.workspace, credential)
     standing = Standing.of(who, role)
-    if standing.is_lasting or not store.all_hosts_know(3):
+    if standing.is_lasting:
         return
     command = Derive(
         at_us=clock.wall_us(),
@@ -105,15 +105,6 @@ async def derive(store: Store, clock: Clock, who: Identity, credential: str, rol
     )
     if not await store.propose(command):
         raise AuthError(f"the access of {who.name} has ended")
-
-
-def check_can_tie(store: Store, run: str) -> None:
-    """Refuse what must end with a workspace's run, while older hosts could not record that."""
-    if run and not store.all_hosts_know(workspace_ties.SCHEMA):
-        raise VersionMismatchError(
-            "a workspace can make tokens and start workspaces only when all hosts have hostd 0.4.0",
-            hint="do it outside of the workspace, or wait for the upgrade: hostctl upgrade status",
-        )
 
 
 async def tie_to_workspace(store: Store, clock: Clock, run: str, made_id: str) -> None:

@@ -12,7 +12,6 @@ from hostd.control.access.new_names import giving_names, note_departure
 from hostd.control.access.renewal import limit_of
 from hostd.control.access.standing import (
     Standing,
-    check_can_tie,
     derive,
     end_within,
     untie_from_workspace,
@@ -20,7 +19,7 @@ from hostd.control.access.standing import (
 from hostd.control.hosts.host_directories import HostDirectories
 from hostd.control.objects.repeats import repeatable
 from hostd.control.work.guards import WorkGuards
-from hostd.errors import ConflictError, InvalidError, NotFoundError, PermissionDeniedError
+from hostd.errors import InvalidError, NotFoundError, PermissionDeniedError
 from hostd.ids import new_id
 from hostd.model import (
     DoctorCheck,
@@ -184,9 +183,6 @@ class Users:
             )
         if wanted.is_renewed and not wanted.valid_s:
             raise InvalidError("a token that never expires needs no renewal")
-        if wanted.is_renewed and not self.store.all_hosts_know(4):
-            raise ConflictError("tokens are renewed only when every host has hostd 0.3.0 or newer")
-        check_can_tie(self.store, who.workspace)
         token, token_id = new_token(), new_id("tk")
         now_us = self.clock.wall_us()
         expires_at_us = end_within(
@@ -247,7 +243,6 @@ class Users:
         """Make a token for the web endpoints of some environments."""
         for environment in wanted.environments:
             await self.store.apps.check_environment(environment)
-        check_can_tie(self.store, who.workspace)
         key, secret = new_id("wk"), "ws-" + secrets.token_urlsafe(32)
         await self.store.propose(
             AddProxyToken(

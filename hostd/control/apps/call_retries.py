@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 from hostd.control.apps.calls import Calls
 from hostd.control.apps.deployments import CALLS_ARE_DONE, Deployments
-from hostd.errors import ConflictError, NotFoundError, OutputExpiredError, VersionMismatchError
+from hostd.errors import ConflictError, NotFoundError, OutputExpiredError
 from hostd.functions import Scheduler
 from hostd.functions.durable import DurableCalls
 from hostd.functions.variants import Reference
@@ -16,7 +16,6 @@ from hostd.model.calls import RetriedCall
 from hostd.store import Store
 from hostd.store.apps import AppRow
 from hostd.store.calls import CallRow
-from hostd.store.work.call_retries import SCHEMA
 
 
 @dataclass(frozen=True)
@@ -73,11 +72,6 @@ class CallRetries:
         self, call: CallRow, ended_app: tuple[AppRow, DeployRequest] | None
     ) -> tuple[AppId, FunctionId]:
         """Return where the call will run. The caller has checked the right to start the app."""
-        if not self.store.all_hosts_know(SCHEMA):
-            raise VersionMismatchError(
-                "a call can be retried only when all hosts run hostd 0.6.0 or later",
-                hint="hostctl hosts list shows their versions",
-            )
         app_id, function_id = call.app_id, call.function_id
         if ended_app is not None:
             app_id, function_id = await self._start_again(call, *ended_app)

@@ -167,7 +167,7 @@ class Deployments:
                 tag=request.tag,
                 commit_info=request.commit_info,
                 strategy=request.strategy,
-                owner=self.store.storable_owner(owner),
+                owner=owner,
             )
             published = await self.store.propose_once(with_weights(command, weights), request_id)
             assert isinstance(published, Published)

@@ -18,7 +18,7 @@ from hostd.model import DeployRequest, FunctionSpec, VolumeMount
 from hostd.runtime.volumes.live.requests import LiveRequests
 from hostd.store import Store
 from hostd.store.apps import PublishApp
-from hostd.store.files.served_weights import SCHEMA, PublishModel
+from hostd.store.files.served_weights import PublishModel
 from hostd.store.work.job_replays import VolumeCopy
 
 ENGINE_MODULE = "hostd.sdk.model_engine"
@@ -50,7 +50,7 @@ async def bind_weights(
         NotFoundError: the volume is gone, or the version to which a rollback would return.
     """
     mount = _weights_of(request.functions[0]) if len(request.functions) == 1 else None
-    if mount is None or not store.all_hosts_know(SCHEMA):
+    if mount is None:
         return request, None
     (spec,), volume = request.functions, await required(store, mount.volume_id, "volume")
     if (version := served_version(spec)) is None:

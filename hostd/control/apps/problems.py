@@ -12,7 +12,6 @@ from hostd.control.notify.notify_targets import targets_for
 from hostd.errors import Error
 from hostd.functions import Scheduler
 from hostd.ids import AppId, new_id
-from hostd.jobs.controller import SCHEMA
 from hostd.log import get_logger
 from hostd.model import EventInfo
 from hostd.model.problems import AppProblem
@@ -71,8 +70,7 @@ class AppProblems:
         while True:
             await asyncio.sleep(LOOK_S)
             try:
-                if self.store.all_hosts_know(SCHEMA):
-                    told = await self._alert(told)
+                told = await self._alert(told)
             except Error as error:
                 log.warning("problems of apps are not told yet", why=str(error))
 

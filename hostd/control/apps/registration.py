@@ -5,7 +5,6 @@ from __future__ import annotations
 import dataclasses
 from dataclasses import dataclass
 
-from msgspec import UNSET
 from msgspec.structs import replace
 
 from hostd.agent.functions.function_spec import API_TARGET, IO_TARGET, OUTPUT_TARGET
@@ -34,8 +33,6 @@ from hostd.runtime.oci.bundle import INIT_TARGET
 from hostd.runtime.rules.packages import SITE_DIR
 from hostd.runtime.spec import LIB_TARGET
 from hostd.store import Store
-
-SCALEDOWN_S_OF_0_1 = 1_200
 
 
 @dataclass(frozen=True)
@@ -117,22 +114,6 @@ class Registration:
     async def _define(
         self, app_id: AppId, environment: str, spec: FunctionSpec, layers: tuple[ImageId, ...]
     ) -> FunctionDefinition:
-        if spec.scaledown_window_s > SCALEDOWN_S_OF_0_1 and not self.store.all_hosts_know(3):
-            raise InvalidError(
-                f"function {spec.name} has scaledown_window={spec.scaledown_window_s:g}, and hosts"
-                f" with hostd 0.1.0 take {SCALEDOWN_S_OF_0_1} at most",
-                hint="upgrade all hosts first",
-            )
-        if spec.allow_submit is not UNSET and not self.store.all_hosts_know(5):
-            raise InvalidError(
-                f"function {spec.name} has allow_submit, which needs hostd 0.4.0 on all hosts",
-                hint="upgrade all hosts first",
-            )
-        if spec.nodes is not UNSET and not self.store.all_hosts_know(3):
-            raise InvalidError(
-                f"function {spec.name} is clustered, which hosts with hostd 0.1.0 do not know",
-                hint="upgrade all hosts first",
-            )
         serialized = None
         if spec.serialized is not None:
             serialized = (await self.uploads.digests_of([spec.serialized])).get(spec.serialized)

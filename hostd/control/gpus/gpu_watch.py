@@ -40,7 +40,6 @@ log = get_logger(__name__)
 ORDER_TIMEOUT_S = 10.0
 QUIET_US = 86_400 * 1_000_000
 """An owner gets one notification in so long about work of one name."""
-SCHEMA = 3
 SUSPECTS_MAX = 256
 """Of one failure; a guest may report any number."""
 
@@ -167,7 +166,7 @@ class GPUWatch:
     async def _alert_admins(self) -> None:
         current = gpu_alerts.problems(self._allocator, self._monitor)
         self._alerted.intersection_update(current)
-        for problem in current if self._store.all_hosts_know(SCHEMA) else ():
+        for problem in current:
             if problem not in self._alerted:
                 await gpu_alerts.notify_admins(self._store, self._clock, problem)
                 self._alerted.add(problem)
@@ -300,7 +299,7 @@ class GPUWatch:
         else:
             await self.note_in_log(allocation.host_id, key, text)
         self._told.add((key, what))
-        if what == "idle" and self._store.all_hosts_know(SCHEMA):
+        if what == "idle":
             await self._notify(allocation, text)
 
     async def _notify(self, allocation: Allocation, text: str) -> None:

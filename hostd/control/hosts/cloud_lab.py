@@ -7,7 +7,6 @@ import contextlib
 import os
 from dataclasses import dataclass, field
 
-from hostd.allocations.log_copies import LogCopies
 from hostd.allocations.single_attempts import SingleAttempts
 from hostd.clock import Clock
 from hostd.cloud.bootstrap.boot import Boot
@@ -82,7 +81,6 @@ class LeaderLab:
     dispatcher: Scheduler
     job_controller: JobController
     single_attempts: SingleAttempts
-    job_log_copies: LogCopies
     cloud_credentials: CloudCredentials
     volumes: VolumeWriter
     _providers: dict[str, tuple[Pool, Provider]] = field(default_factory=dict)
@@ -177,7 +175,7 @@ class LeaderLab:
 
     async def is_settled(self, host_id: HostId) -> bool:
         """See ``settling.py``."""
-        return await is_settled(self.cluster, self.job_log_copies, host_id)
+        return await is_settled(self.cluster, host_id)
 
     def sent_to_lab_bytes(self, host_id: HostId) -> int:
         """Since its daemon started."""

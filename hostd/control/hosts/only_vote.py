@@ -38,7 +38,7 @@ class OnlyVote:
     async def give(self, *, is_stopping: bool) -> bool:
         """Make another host the only voter if one is fit for it, and return whether one was."""
         view = self.store.cluster
-        if view.membership.voters != (view.member,) or not self.store.all_hosts_know(6):
+        if view.membership.voters != (view.member,):
             return False
         # Two drained hosts would hand it back and forth.
         unfit = ("leaving",) if is_stopping else EMPTIED

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from hostd.allocations.log_copies import LogCopies
 from hostd.errors import Error
 from hostd.peer import Cluster
 from hostd.peer.reports import REPORT, Ask, HostReport
@@ -17,15 +16,12 @@ if TYPE_CHECKING:
     from hostd.ids import HostId
 
 
-async def is_settled(cluster: Cluster, job_log_copies: LogCopies, host_id: HostId) -> bool:
-    """Whether a host says that it runs and saves nothing; then its jobs' logs are fetched too."""
+async def is_settled(cluster: Cluster, host_id: HostId) -> bool:
+    """Whether a host says that it runs and saves nothing."""
     if (peers := cluster.peers) is None:
         return False
     try:
         report = await peers.request(host_id, REPORT, Ask(with_allocations=True), HostReport)
     except Error:
         return False
-    if report.allocations or report.saving:
-        return False
-    await job_log_copies.catch_up_host(host_id)
-    return True
+    return not (report.allocations or report.saving)

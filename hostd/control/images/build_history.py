@@ -12,7 +12,6 @@ from hostd.functions.lookup import whole_id
 from hostd.ids import HostId
 from hostd.model import Explanation
 from hostd.model.builds import BuildInfo
-from hostd.peer import Cluster
 from hostd.store import History
 from hostd.units import spell_microseconds as span
 
@@ -22,7 +21,6 @@ class BuildHistory:
     """Shows running and past builds."""
 
     clock: Clock
-    cluster: Cluster
     history: History
     builder: Builder
     elsewhere: dict[HostId, list[BuildInfo]] = field(default_factory=dict)
@@ -37,11 +35,9 @@ class BuildHistory:
         hosts = {each.id: key for key, builds in self.elsewhere.items() for each in builds}
         return hosts.get(build_id)
 
-    async def list_builds(self, *, limit: int, with_running: bool = True) -> list[BuildInfo]:
+    async def list_builds(self, *, limit: int) -> list[BuildInfo]:
         """Those that run, then those that have ended; newest first."""
         ended = await self.history.builds(limit=limit)
-        if not self.cluster.leads and not with_running:  # An older leader would store them all.
-            return ended
         known = {each.id for each in ended}
         running = [each for each in self.running() if each.id not in known]
         return [*reversed(running), *ended][:limit]

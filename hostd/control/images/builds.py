@@ -8,7 +8,7 @@ from collections.abc import Mapping
 import msgspec
 
 from hostd.dockerconfig import split_registry
-from hostd.errors import InvalidError, VersionMismatchError
+from hostd.errors import InvalidError
 from hostd.model import BuildRequest, Call, From, HostMount, Recipe, Run
 from hostd.model.projects import SetUpProject
 from hostd.runtime.attachments import Attachments
@@ -50,26 +50,6 @@ def of_code(wanted: BuildRequest, owner: str) -> BuildRequest:
         for step in wanted.recipe.steps
     ]
     return msgspec.structs.replace(wanted, recipe=Recipe(steps=steps), shares_packages=False)
-
-
-def for_older_hosts(wanted: BuildRequest) -> BuildRequest:
-    """Return a request that a host of 0.4.0 can run, which offers no nvcc and hides no secret.
-
-    Raises:
-        VersionMismatchError: a project's step has credentials.
-    """
-    *before, last = wanted.recipe.steps
-    if not isinstance(last, SetUpProject):
-        return wanted
-    if last.secrets or last.secret_env or last.known_hosts is not None:
-        raise VersionMismatchError(
-            "--build-ssh and --build-secret need hostd 0.5.0 on every host",
-            hint="the administrator runs hostctl upgrade apply",
-        )
-    # Its result must not be cached as one that was compiled for the lab's GPUs.
-    plan = msgspec.structs.replace(last.plan, cuda_architectures=[])
-    steps = [*before, msgspec.structs.replace(last, plan=plan)]
-    return msgspec.structs.replace(wanted, recipe=Recipe(steps=steps))
 
 
 async def _with_step_secrets(attachments: Attachments, wanted: BuildRequest) -> BuildRequest:

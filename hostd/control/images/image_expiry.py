@@ -65,10 +65,7 @@ class ImageExpiry:
         now_us, days = self.clock.wall_us(), await self.kept_days() or 0
         cache = await self._read_cache()
         if cache.begins_us is None:
-            if self.store.all_hosts_know(4):  # An older leader records no uses.
-                await self.store.propose(
-                    RecordLayer(at_us=now_us, key=BEGINS_KEY, image_id=NO_IMAGE)
-                )
+            await self.store.propose(RecordLayer(at_us=now_us, key=BEGINS_KEY, image_id=NO_IMAGE))
         elif unused := await self._expired(cache, days):
             await self._delete(cache, unused)
             log.info("unused images and build steps deleted", count=len(unused), days=days)

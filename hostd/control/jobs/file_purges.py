@@ -9,7 +9,7 @@ from typing import Final
 from hostd.clock import Clock, scaled
 from hostd.control.jobs.job_files import leased_in
 from hostd.control.jobs.job_views import Found
-from hostd.control.jobs.jobs import refuse_call, require_0_6
+from hostd.control.jobs.jobs import refuse_call
 from hostd.control.results.rereading import Rereader
 from hostd.control.storage.leases import Leases
 from hostd.control.storage.saves import unsaved_of_job, unsaved_text
@@ -42,7 +42,6 @@ class FilePurges:
             ConflictError: it is open or kept, or its files are still needed or being saved.
         """
         row, position = found
-        require_0_6(self.store, "deleting the files of a job or task")
         refuse_call(found, "purge --files")
         if row.terms.is_as_user:
             raise ConflictError(

@@ -7,7 +7,6 @@ from collections.abc import Sequence
 from hostd.jobs.gangs import exchange, left_behind
 from hostd.model.jobs import JobInfo
 from hostd.store import Store
-from hostd.store.work.rank_findings import SCHEMA
 
 _LEFT_BEHIND = (
     "one rank has renamed or deleted a directory in which another has files, and the log names it;"
@@ -18,7 +17,7 @@ _LEFT_BEHIND = (
 async def gang_warnings(store: Store, jobs: Sequence[JobInfo]) -> dict[str, list[str]]:
     """Return the warnings of those jobs and tasks that have any, by their ids."""
     gangs = {job.id: job for job in jobs if (job.nodes or 0) > 1}
-    if not gangs or not store.all_hosts_know(SCHEMA):
+    if not gangs:
         return {}
     job_ids = {each.partition("_")[0] for each in gangs}
     found: list[tuple[str, int, str]] = []

@@ -11,7 +11,6 @@ from dataclasses import dataclass
 from hostd.clock import Clock
 from hostd.control.jobs.job_origins import JobOrigins, shown_path
 from hostd.control.jobs.job_views import Found
-from hostd.control.jobs.jobs import require_0_3
 from hostd.errors import NotFoundError
 from hostd.fs import FileSystem, ImageStore, Node
 from hostd.fs.versions.patching import view_of
@@ -49,7 +48,6 @@ class JobCurves:
         Raises:
             NotFoundError: none has left an event file, and none can still save one.
         """
-        require_0_3(self.store, "TensorBoard")
         found = await self.files_of(jobs, may_use)
         of_hostd = [each.row for each in jobs if not each.row.terms.is_as_user]
         if not found.items and all(row.status.ended_at_us for row in of_hostd):

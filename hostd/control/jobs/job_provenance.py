@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from hostd.clock import Clock
 from hostd.config import Config
 from hostd.control.jobs.job_views import Found, refuse_unbuilt
-from hostd.control.jobs.jobs import Jobs, check_program, refuse_call, require_0_3
+from hostd.control.jobs.jobs import Jobs, check_program, refuse_call
 from hostd.control.pipelines.submission import refuse_template
 from hostd.errors import BlobError, ConflictError, Error, NotFoundError
 from hostd.fs import FileSystem, ImageStore
@@ -232,7 +232,6 @@ class Provenance:
 
     async def keep(self, found: Found, *, is_kept: bool) -> None:
         """Protect a whole job from expiry, or end that."""
-        require_0_3(self.store, "keeping a job")
         if is_kept and not found.row.status.ended_at_us:
             refuse_unbuilt(found, "hostctl job keep")
         if is_kept and found.row.layers:
@@ -258,7 +257,6 @@ class Provenance:
             NotFoundError: names all that is gone.
         """
         refuse_call(found, "replay")
-        require_0_3(self.store, "replaying a job")
         refuse_template(found, "replay")
         refuse_unbuilt(found, "a replay")
         check_program(program.command, program.env)

@@ -11,15 +11,14 @@ from dataclasses import dataclass
 
 import msgspec
 
-from hostd.errors import InvalidError, VersionMismatchError
+from hostd.errors import InvalidError
 from hostd.ids import Digest
-from hostd.model.job_builds import JobRecipe, without_times
+from hostd.model.job_builds import JobRecipe
 from hostd.model.jobs import NewJob
 from hostd.model.projects import SetUpProject
 from hostd.peer.storage.copies import Copies
-from hostd.store import Sealer, Store
+from hostd.store import Sealer
 
-SCHEMA = 7
 _PURPOSE = b"hostd job recipe 1"
 
 
@@ -37,22 +36,11 @@ class StoredRecipe(msgspec.Struct, frozen=True, kw_only=True):
 class JobRecipes:
     """Checks, stores and reads recipes."""
 
-    store: Store
     sealer: Sealer
     copies: Copies
 
-    @property
-    def are_known(self) -> bool:
-        """Whether every host that may lead would build the image of a queued job."""
-        return self.store.all_hosts_know(SCHEMA)
-
     def check(self, wanted: NewJob, recipe: JobRecipe) -> None:
         """Refuse a recipe that no leader could carry out for this job."""
-        if not self.are_known:
-            raise VersionMismatchError(
-                "a job with a recipe needs hostd 0.6.0 on all hosts",
-                hint="build its image first, and give image_id",
-            )
         if wanted.image_id or wanted.workspace or wanted.unchanged:
             raise InvalidError("a job with a recipe has no image_id, workspace or unchanged files")
         for number, part in enumerate(recipe.parts, 1):
@@ -73,10 +61,6 @@ class JobRecipes:
         fields = {name: getattr(wanted, name) for name in NewJob.__struct_fields__}
         job = msgspec.structs.replace(NewJob(**fields), recipe=None)
         stored = StoredRecipe(recipe=recipe, job=job, checks_program=checks_program)
-        if not self.store.all_hosts_know(8):
-            stored = msgspec.structs.replace(
-                stored, recipe=without_times(recipe), recipe_with_times=recipe
-            )
 
         def sealed() -> bytes:
             return self.sealer.seal_bytes(msgspec.json.encode(stored), _PURPOSE)

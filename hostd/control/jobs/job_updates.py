@@ -13,14 +13,10 @@ from hostd.clock import Clock
 from hostd.control.jobs.job_views import Found, refuse_unbuilt
 from hostd.control.jobs.job_workspaces import JobWorkspaces, check_volumes_exist
 from hostd.control.jobs.jobs import (
-    SCHEMA_0_6,
     Jobs,
     check_arguments,
     check_program,
     refuse_call,
-    require_0_3,
-    require_0_5,
-    require_0_6,
 )
 from hostd.control.pipelines.inputs import outdated_inputs
 from hostd.control.work.slurm_site import site_of
@@ -100,13 +96,11 @@ class JobUpdates:
                 f"the code of {found.title} lies in its shared directory, among its results",
                 hint=f"edit it there with hostctl job open {found.id}, or submit the job again",
             )
-        require_0_3(self.store, "changing a job")
         if not (_given(wanted) or wanted.rerun):
             raise InvalidError("the request changes nothing", hint="give time_s, for example")
-        if found.position is not None and changed_fields(wanted):
-            require_0_6(self.store, "changing the options of a single task")
-            if wanted.command is not None:  # The image's ENTRYPOINT may still be put before it.
-                refuse_unbuilt(found, "changing the command of a single task")
+        if found.position is not None and wanted.command is not None:
+            # The image's ENTRYPOINT may still be put before it.
+            refuse_unbuilt(found, "changing the command of a single task")
         # The client may run in one of those workspaces, and end with it.
         return await asyncio.shield(self._alone(found, wanted, who))
 
@@ -179,8 +173,7 @@ class JobUpdates:
         position = found.position
         has_new_code = revision.layers != found.row.layers
         needs_container = _given(wanted) - WHILE_RUNNING or has_new_code
-        is_for_task = not has_new_code and self.store.all_hosts_know(SCHEMA_0_6)
-        concerned = position if is_for_task else None
+        concerned = None if has_new_code else position
 
         def revise(jobs: OpenJobs, job: Job) -> None:
             if needs_container and any(jobs.attempts_of(job, concerned)):
@@ -278,7 +271,7 @@ class JobUpdates:
     def _changed(self, found: Found, wanted: JobUpdate) -> JobRow:
         """Return the whole job with the new options, which are checked for each task."""
         row, position = found
-        if (wanted.command or wanted.env) and self.store.all_hosts_know(SCHEMA_0_6):
+        if wanted.command or wanted.env:
             program = replace(row.program, placeholders=placeholders_of(row.program))
             row = row._replace(program=program)
         if position is None:
@@ -332,7 +325,6 @@ class JobUpdates:
                 option="time",
             )
         if wanted.is_resumable is not None or wanted.resume_args is not None:
-            require_0_5(self.store, "changing how a job resumes")
             terms = replace(terms, is_resumable=bool(wanted.is_resumable or wanted.resume_args))
         if wanted.gpu is not None:
             terms = replace(terms, gpu=tuple(wanted.gpu))

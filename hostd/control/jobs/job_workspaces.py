@@ -18,7 +18,7 @@ from msgspec.structs import replace
 from hostd.agent.functions.function_spec import OUTPUT_TARGET
 from hostd.clock import Clock
 from hostd.control.jobs.job_views import Found, refuse_unbuilt
-from hostd.control.jobs.jobs import refuse_call, require_0_3, require_0_5
+from hostd.control.jobs.jobs import refuse_call
 from hostd.control.storage.saves import FIX, lacks_last_files, unsaved_of_job, unsaved_text
 from hostd.control.work.placer import Placer
 from hostd.control.work.workspaces import WorkspaceControl
@@ -85,7 +85,6 @@ class JobWorkspaces:
 
     async def open(self, found: Found, who: Identity) -> WorkspaceInfo:
         """Create the workspace of an ended task without starting it, or return the one it has."""
-        require_0_3(self.store, "opening a job")
         position, attempts = await self._ended_task(found)
         row = found.row
         for _, workspace in await self.of(found, who.name):
@@ -131,8 +130,6 @@ class JobWorkspaces:
         refuse_call(found, "open")
         refuse_unbuilt(found, "hostctl job open")
         row = found.row
-        if row.program.workspace:
-            require_0_5(self.store, "opening a job from a workspace")
         if row.terms.is_as_user:
             raise ConflictError(
                 f"{found.title} came from sbatch, so its files are in {row.program.directory}",

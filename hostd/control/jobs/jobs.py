@@ -26,7 +26,6 @@ from hostd.control.pipelines.submission import (
     refuse_template,
     with_pipeline,
 )
-from hostd.control.storage.accounts.accounts import require_0_4
 from hostd.control.work.homes.jobs import WorkspaceJobs
 from hostd.control.work.shared_directory import SharedDirectories
 from hostd.errors import (
@@ -35,7 +34,6 @@ from hostd.errors import (
     NoCapacityError,
     NotFoundError,
     QuotaExceededError,
-    VersionMismatchError,
 )
 from hostd.fs import ImageStore
 from hostd.functions.durable import DurableCalls
@@ -59,13 +57,10 @@ from hostd.store import Store
 from hostd.store.files.live_volumes import Place
 from hostd.store.files.purging import PurgeJob
 from hostd.store.files.workspaces import WorkspaceRow
-from hostd.store.work import job_actions
 from hostd.store.work.job_records import JobRow
 from hostd.store.work.jobs import AddJob, JobStatus
 from hostd.units import memory_text, spell_limit
 
-SCHEMA_0_5 = 6
-SCHEMA_0_6 = 7
 CANCEL_WAIT_S = 1.0
 """For a running job to end, so that the answer mostly tells its last state."""
 CANCELLED_AT_ONCE = 500
@@ -222,7 +217,6 @@ class Jobs:
         """Return a job with the array that its ``--each`` needs."""
         if wanted.each is None:
             return wanted
-        require_0_5(self.store, "--each")
         if slurm is not None and slurm.user is not None:
             raise InvalidError("--each is not for a job of sbatch", hint="use hostctl submit")
         return replace(wanted, array=array_of(wanted.each, wanted.array))
@@ -267,10 +261,6 @@ class Jobs:
         tasks = len(parse_array(wanted.array).indexes)
         check_program([*wanted.command, *wanted.resume_args], wanted.env)
         is_resumable = self._is_resumable(wanted, slurm)
-        if wanted.begin_at_us:
-            require_0_3(self.store, "--begin")
-        if wanted.is_warm:
-            require_0_3(self.store, "--warm")
         if wanted.nodes is None and (wanted.spread or wanted.ends_with != "all"):
             raise InvalidError(
                 "--spread and --ends-with are for a gang",
@@ -330,9 +320,9 @@ class Jobs:
                 slurm=slurm,
                 workspace=wanted.workspace,
                 is_warm=wanted.is_warm,
-                score=_checked_score(self.store, wanted.score or ""),
+                score=_checked_score(wanted.score or ""),
                 each=wanted.each,
-                git=wanted.git if self.store.all_hosts_know(job_actions.SCHEMA) else None,
+                git=wanted.git,
             ),
             layers=(),
             numbers=tasks if slurm else 1,
@@ -349,15 +339,12 @@ class Jobs:
 
     def _is_resumable(self, wanted: NewJob, slurm: SlurmJob | None) -> bool:
         if not (wanted.is_resumable or wanted.resume_args):
-            # During an upgrade, a script with --requeue is accepted as an ordinary job.
-            is_asked = slurm is not None and slurm.wishes.asks_for_requeue()
-            return is_asked and self.store.all_hosts_know(SCHEMA_0_5)
+            return slurm is not None and slurm.wishes.asks_for_requeue()
         if slurm is not None and not slurm.wishes.requeues:
             raise InvalidError(
                 "a job with --no-requeue is not started again, so it cannot be resumable",
                 hint="leave out --no-requeue",
             )
-        require_0_5(self.store, "--resume-args" if wanted.resume_args else "--resumable")
         return True
 
     def time_limit_s(self, time_s: float | None, text: str = "") -> float:
@@ -409,7 +396,6 @@ class Jobs:
 
     async def purge(self, job_id: str) -> None:
         """Let a job expire now. Raises ConflictError while it is open, kept or waited for."""
-        require_0_4(self.store, "purging a job")
         if job_id in (await self.job_controller.ready()).dependencies.target_ids:
             raise ConflictError(
                 f"a queued job depends on job {job_id}", hint="cancel that one first"
@@ -601,7 +587,7 @@ def check_arguments(program: JobProgram) -> None:
     check_sweep(program)
 
 
-def _checked_score(store: Store, given: str) -> str:
+def _checked_score(given: str) -> str:
     """Refuse a ``--score`` that could not rank runs."""
     if not given:
         return ""
@@ -618,39 +604,7 @@ def _checked_score(store: Store, given: str) -> str:
             hint=f"write {name}:min or {name}:max",
             option="score",
         )
-    if not store.all_hosts_know(8):
-        raise VersionMismatchError(
-            "--score needs hostd 0.7.0 on all hosts",
-            hint="the administrator finishes the upgrade: hostctl upgrade status",
-        )
     return given
-
-
-def require_0_3(store: Store, what: str) -> None:
-    """Refuse something that hosts of an earlier release would not follow."""
-    if not store.all_hosts_know(job_actions.SCHEMA):
-        raise VersionMismatchError(
-            f"{what} needs hostd 0.3.0 on all hosts",
-            hint="the administrator finishes the upgrade: hostctl upgrade status",
-        )
-
-
-def require_0_5(store: Store, what: str) -> None:
-    """Raise VersionMismatchError while a host has an earlier release."""
-    if not store.all_hosts_know(SCHEMA_0_5):
-        raise VersionMismatchError(
-            f"{what} needs hostd 0.5.0 on all hosts",
-            hint="the administrator finishes the upgrade: hostctl upgrade status",
-        )
-
-
-def require_0_6(store: Store, what: str) -> None:
-    """Raise VersionMismatchError while a host has an earlier release."""
-    if not store.all_hosts_know(SCHEMA_0_6):
-        raise VersionMismatchError(
-            f"{what} needs hostd 0.6.0 on all hosts",
-            hint="the administrator finishes the upgrade: hostctl upgrade status",
-        )
 
 
 def refuse_call(found: Found, verb: str) -> None:

@@ -32,7 +32,6 @@ from hostd.store.work.job_records import JobAttemptRow
 
 log = get_logger(__name__)
 
-SCHEMA: Final = 7
 CHECK_EVERY_S: Final = scaled(5.0)
 WARM_UP_S_MAX: Final = 600.0
 WARM_UP_SHARE: Final = 0.03
@@ -72,7 +71,7 @@ class PaceAlerts:
     async def check(self) -> None:
         """Raise the alerts that are due."""
         jobs = self.job_controller.current
-        if jobs is None or not self.store.all_hosts_know(SCHEMA):
+        if jobs is None:
             return
         by_job: dict[Job, list[Running]] = {}
         for running in jobs.running.values():

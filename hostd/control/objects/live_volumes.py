@@ -12,7 +12,6 @@ from hostd.clock import Clock, scaled
 from hostd.control.objects.live_places import NAMED_MAX, LivePlaces
 from hostd.control.objects.objects import required
 from hostd.control.objects.volume_users import VolumeUsers
-from hostd.control.storage.accounts.accounts import require_0_4
 from hostd.errors import ConflictError, Error, InvalidError
 from hostd.ids import HostId
 from hostd.log import get_logger
@@ -84,7 +83,6 @@ class LiveVolumeControl:
 
     async def set_kind(self, volume_id: str, wanted: LiveSettings | None) -> None:
         """Make a volume live or versioned, with all its files. No work may have it mounted."""
-        require_0_4(self.store, "a live volume")
         volume = await required(self.store, volume_id, "volume")
         row = await self.store.live_volumes.get(volume_id)
         if row is not None and row.job_id:

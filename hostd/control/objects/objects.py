@@ -20,7 +20,6 @@ from hostd.errors import (
     ConflictError,
     InvalidError,
     NotFoundError,
-    VersionMismatchError,
 )
 from hostd.ids import new_id
 from hostd.model import ObjectInfo, ObjectKind, ObjectRequest
@@ -106,12 +105,7 @@ class Objects:
                 raise missing(wanted.kind, wanted.name or "", wanted.environment)
             if wanted.kind == "secret":
                 raise InvalidError("a secret is made with its content: PUT /api/v1/secrets")
-            owner = self.store.storable_owner(owner) if wanted.kind == "volume" else ""
-            if wanted.is_private and not self.store.all_hosts_know(3):
-                raise VersionMismatchError(
-                    "some host has a version of hostd that knows no private volumes",
-                    hint="finish the upgrade: hostctl upgrade status",
-                )
+            owner = owner if wanted.kind == "volume" else ""
             if wanted.is_private and not owner:
                 raise InvalidError(f"this {wanted.kind} would have no owner: it cannot be private")
             if wanted.is_protected:
@@ -140,11 +134,6 @@ class Objects:
         if kind != "volume":
             raise InvalidError(
                 f"only volumes can be shared for reading only, and {name} is a {kind}"
-            )
-        if not self.store.all_hosts_know(4):
-            raise VersionMismatchError(
-                "some host has a version of hostd that cannot share a volume for reading only",
-                hint="finish the upgrade: hostctl upgrade status",
             )
         if not owner:
             raise InvalidError(
@@ -200,7 +189,7 @@ class Objects:
             info = replace(info, notes=[*info.notes, outdated])
         now_us = self.clock.wall_us()
         command: Change = DeleteObject(at_us=now_us, id=info.id)
-        if is_kept and self.store.all_hosts_know(3):
+        if is_kept:
             command = DeleteVolume(at_us=now_us, id=row.id, owner=row.owner_name)
             info = replace(info, kept_until_us=now_us + KEPT_US)
         await self.store.propose_once(command, request_id, info)

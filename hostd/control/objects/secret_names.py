@@ -11,9 +11,6 @@ from hostd.model import SecretPut
 from hostd.names import meant_among
 from hostd.store import ObjectRow, Store
 
-SCHEMA = 6
-"""Earlier releases would show the suffix of a namesake, and could not find it by its name."""
-
 
 async def find_secret(store: Store, ref: str, environment: str, who: str) -> ObjectRow | None:
     """Return the secret that ``NAME`` or ``OWNER/NAME`` means to a person."""
@@ -55,8 +52,6 @@ async def check_name_free(
             hint = "choose another name"
         elif not (is_private or other.is_private):
             hint = "only one secret of a name can be shared: keep yours private, or rename it"
-        elif not store.all_hosts_know(SCHEMA):
-            hint = "choose another name until all hosts have hostd 0.5.0"
         else:
             continue
         whose = other.owner_name or "everybody"

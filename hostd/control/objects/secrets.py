@@ -54,7 +54,6 @@ class Secrets:
         store = self.store
         known = await secret_to_write(store, wanted, owner)
         row = await store.secrets.named(known.stored_name, known.environment) if known else None
-        owner = store.storable_owner(owner)
         env = wanted.env
         if wanted.mode == "update":
             if row is None:

@@ -25,7 +25,7 @@ from hostd.peer import Cluster
 from hostd.peer.storage.arriving_copies import ArrivingCopies
 from hostd.peer.storage.copies import Copies
 from hostd.peer.storage.uploaded_copies import UploadedCopies
-from hostd.store import RecordUploads, Store, Upload
+from hostd.store import Store, Upload
 from hostd.store.access import uploaders
 
 _SHA256 = re.compile(r"sha256:[0-9a-f]{64}")
@@ -129,13 +129,10 @@ class Uploads:
 
     async def _record(self, owner: str, uploads: tuple[Upload, ...]) -> None:
         at_us = self.clock.wall_us()
-        if self.store.all_hosts_know(uploaders.SCHEMA):
-            key = await self.store.user_names.cache_key(owner)
-            await self.store.propose(
-                uploaders.RecordUploadsOf(uploader=key, uploads=uploads, at_us=at_us)
-            )
-        else:
-            await self.store.propose(RecordUploads(uploads=uploads, at_us=at_us))
+        key = await self.store.user_names.cache_key(owner)
+        await self.store.propose(
+            uploaders.RecordUploadsOf(uploader=key, uploads=uploads, at_us=at_us)
+        )
 
     async def with_entries(
         self, files: Sequence[SourceFile], make: Callable[[list[SourceEntry], Described], T]

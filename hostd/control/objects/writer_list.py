@@ -19,7 +19,7 @@ from hostd.log import get_logger
 from hostd.runtime.volumes.writers.host_commits import CommitsQuestion
 from hostd.runtime.volumes.writers.lab_commits import LabCommits
 from hostd.store import Store
-from hostd.store.files.volume_writers import SCHEMA, ChangeWriters, WriterChange, WriterRow
+from hostd.store.files.volume_writers import ChangeWriters, WriterChange, WriterRow
 
 if TYPE_CHECKING:
     from hostd.peer import Cluster
@@ -49,8 +49,6 @@ class WriterList:
         has_listed_attempts = False
         for look in count(1):
             await asyncio.sleep(LOOK_S)
-            if self.store.schema < SCHEMA:
-                continue
             try:
                 if not has_listed_attempts:
                     await self._list_attempts()

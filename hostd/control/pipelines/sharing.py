@@ -9,7 +9,6 @@ from msgspec.structs import replace
 
 from hostd.clock import Clock
 from hostd.control.jobs.job_views import Found
-from hostd.control.storage.accounts.accounts import require_0_4
 from hostd.errors import ConflictError, InvalidError, PermissionDeniedError
 from hostd.model import BucketMount, Mount, VolumeMount
 from hostd.model.job_provenance import JobReaderList, JobReplay, JobSharing
@@ -30,7 +29,6 @@ class SharedJobs:
 
     async def share(self, found: Found, wanted: JobSharing) -> JobReaderList:
         """Change who may read a job, and return its readers with what a replay of theirs lacks."""
-        require_0_4(self.store, "sharing a job")
         row = found.row
         if found.position is not None:
             raise InvalidError("an array is only shared whole", hint=f"hostctl job share {row.id}")

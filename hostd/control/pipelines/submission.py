@@ -8,7 +8,6 @@ from collections.abc import Sequence
 from msgspec.structs import asdict, replace
 
 from hostd.control.jobs.job_views import Found, resolve_job
-from hostd.control.storage.accounts.accounts import require_0_4
 from hostd.errors import ConflictError, InvalidError, NotFoundError, PermissionDeniedError
 from hostd.functions import calendar
 from hostd.ids import new_id
@@ -43,7 +42,6 @@ async def with_pipeline(store: Store, job: AddJob, wanted: NewJob) -> AddJob:
         return job
     if not (given or wanted.submitted_by):
         return job
-    require_0_4(store, ", ".join(given) or "a job that code submits")
     program = replace(
         job.program,
         allow_submit=wanted.allow_submit,

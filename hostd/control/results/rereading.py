@@ -29,7 +29,6 @@ from hostd.jobs.saving import SavingParts
 from hostd.log import get_logger
 from hostd.runtime.finishing import finish_in_thread
 from hostd.runtime.logs.logread import Cursor
-from hostd.store.files.attempt_results import SCHEMA
 from hostd.store.work.job_logs import SavedLog
 from hostd.store.work.job_records import JobAttemptRow, JobRow
 from hostd.store.work.jobs import ReportJobAttempts
@@ -85,7 +84,7 @@ class Rereader:
     ) -> Rereading | None:
         """Have an attempt's stored results finished. Return None if nothing is left to read."""
         has_run = attempt.began_at_us and attempt.ended_at_us
-        if results.is_whole or not has_run or not self._store.all_hosts_know(SCHEMA):
+        if results.is_whole or not has_run:
             return None
         work = self._open.get(attempt.container_id) or await self._find(job, attempt)
         if set(work.sources()) <= set(results.read_from):

@@ -16,7 +16,7 @@ from hostd.ids import is_guest
 from hostd.log import get_logger
 from hostd.model import DoctorCheck
 from hostd.store import Sealer, Store
-from hostd.store.lab.settings import SCHEMA, HostReport, Override, ReportHostSettings
+from hostd.store.lab.settings import HostReport, Override, ReportHostSettings
 
 log = get_logger(__name__)
 
@@ -82,7 +82,7 @@ class SettingsFollower:
             await asyncio.sleep(CHECK_EVERY_S)
 
     async def _send_report(self) -> None:
-        if self._is_alone or not self._store.all_hosts_know(SCHEMA):
+        if self._is_alone:
             return
         at_us = self._clock.wall_us()
         command = ReportHostSettings(at_us=at_us, host_id=self._host_id, report=self._report)

@@ -15,13 +15,13 @@ from hostd.control.settings.follower import SettingsFollower
 from hostd.control.settings.lab_view import LabView
 from hostd.control.settings.retention import Retention
 from hostd.control.usage.shares import Shares
-from hostd.errors import ConflictError, InvalidError, VersionMismatchError
+from hostd.errors import ConflictError, InvalidError
 from hostd.model.lab_settings import LabSetting, SettingEffect
 from hostd.model.policy import PolicyChange
 from hostd.setting_descriptions import plain_description
 from hostd.store import Sealer, Store
 from hostd.store.access.policy import FUNCTION_PREEMPTION, SetPolicy
-from hostd.store.lab.settings import SCHEMA, SetLabSetting
+from hostd.store.lab.settings import SetLabSetting
 
 _BOOLEANS = ("true", "false")
 
@@ -106,16 +106,11 @@ class LabSettings:
         """Turn switches on or off. The queue follows at once."""
         switches = asdict(wanted)
         if (for_functions := switches.pop(FUNCTION_PREEMPTION)) is not None:
-            if not self.store.all_hosts_know(7):
-                raise VersionMismatchError(
-                    f"{FUNCTION_PREEMPTION} cannot be set until all hosts run hostd 0.6.0 or later",
-                    hint="finish the upgrade: hostctl upgrade status",
-                )
             await self._record(FUNCTION_PREEMPTION, "on" if for_functions else "off", admin)
         await self.store.propose(SetPolicy(at_us=self.clock.wall_us(), **switches))
         await self.shares.load_rules()
         for key, is_on in switches.items():
-            if is_on is not None and self.store.all_hosts_know(SCHEMA):
+            if is_on is not None:
                 await self._record(key, None, admin)
 
     async def change(self, key: str, text: str | None, admin: str) -> LabSetting:
@@ -124,7 +119,6 @@ class LabSettings:
         Raises:
             InvalidError: the key is not the lab's, or the value is wrong.
             ConflictError: the change would cut the lab off from its content.
-            VersionMismatchError: a host runs a release that would ignore the setting.
         """
         effect = await self.effect_of(key, text)
         if key in SWITCHES and text is not None:
@@ -139,11 +133,6 @@ class LabSettings:
 
     async def _change_setting(self, key: str, text: str | None, admin: str) -> None:
         catalog.require_lab_key(key)
-        if not self.store.all_hosts_know(SCHEMA):
-            raise VersionMismatchError(
-                f"{key} cannot be set for the lab until all hosts run hostd 0.4.0 or later",
-                hint="finish the upgrade: hostctl upgrade status",
-            )
         lab = (await self.follower.refresh()).lab
         if text is not None:
             text = catalog.checked(key, text, lab)

@@ -16,7 +16,7 @@ from typing import Final
 from hostd.clock import Clock
 from hostd.control.notify.file_alerts import raise_alert
 from hostd.control.storage.leases import Leases
-from hostd.errors import BlobError, Error, NotFoundError, VersionMismatchError
+from hostd.errors import BlobError, Error, NotFoundError
 from hostd.fs import FileSystem, StoreKeeper
 from hostd.fs.reclaim.eviction import Pressure
 from hostd.fs.reclaim.local_store import LocalStore
@@ -27,7 +27,7 @@ from hostd.model import EventInfo
 from hostd.peer.storage.holders import Holders
 from hostd.peer.storage.messages import Names
 from hostd.store import History, Store
-from hostd.store.files.earlier_attempts import SCHEMA, DropAttemptFiles, Selection
+from hostd.store.files.earlier_attempts import DropAttemptFiles, Selection
 from hostd.store.notifications import Event
 
 WORTH_BYTES: Final = 1 << 20
@@ -58,13 +58,7 @@ class AttemptRelease:
 
         Raises:
             ConflictError: the job is kept.
-            VersionMismatchError: a host has an earlier release.
         """
-        if not self.store.all_hosts_know(SCHEMA):
-            raise VersionMismatchError(
-                "deleting the files of earlier attempts needs hostd 0.6.0 on all hosts",
-                hint="the administrator finishes the upgrade: hostctl upgrade status",
-            )
         selection = Selection(job_id, position)
         _, blobs = await self._content_of(selection)
         dropped, kept = await self.store.earlier_attempts.images(selection)
@@ -83,7 +77,7 @@ class AttemptRelease:
         def lacking() -> int:
             return wanted_bytes - cas.space().free_bytes
 
-        if is_guest(self.holders.host_id) or not self.store.all_hosts_know(SCHEMA):
+        if is_guest(self.holders.host_id):
             return
         async with self._lock:
             if lacking() <= 0 or not (found := await self.store.earlier_attempts.expendable()):

@@ -305,7 +305,7 @@ class Backups:
                 images=self.images,
                 fetcher=self.fetcher,
                 clock=self.clock,
-                outdated_count=len(outdated) if self.store.all_hosts_know(7) else 0,
+                outdated_count=len(outdated),
             )
             async with repository.locked(self.host_id):
                 made = await saver.save(secrets.key)

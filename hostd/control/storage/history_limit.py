@@ -21,7 +21,7 @@ from hostd.fs.versions.volume_space import SpaceCounter
 from hostd.ids import ImageId
 from hostd.log import get_logger
 from hostd.store import Store
-from hostd.store.files.history_limit import SCHEMA, LimitHistory, StoredVersion
+from hostd.store.files.history_limit import LimitHistory, StoredVersion
 
 log = get_logger(__name__)
 
@@ -98,8 +98,6 @@ class HistoryLimit:
 
     async def apply(self, volume_id: str) -> float:
         """Drop the versions of a volume that are beyond the limit; return the seconds of work."""
-        if self._store.schema < SCHEMA:  # Every version is from an earlier release.
-            return 0.0
         versions = await self._store.histories.of(volume_id)
         if sum(each.size_bytes for each in versions[1:]) <= BYTES_MIN:
             return 0.0

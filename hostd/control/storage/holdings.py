@@ -6,14 +6,12 @@ from collections.abc import Sequence
 from typing import Final
 
 from hostd.clock import Clock
-from hostd.fs.fetching.trace_reads import without_chunks
 from hostd.fs.garbage import UPLOADS_KEPT_S, Needed
 from hostd.fs.tracing import Related
 from hostd.functions.service import Scheduler
 from hostd.ids import ImageId
 from hostd.peer.storage.lab_inventory import NeededWithGuesses
 from hostd.store import RecordTrace, Store
-from hostd.store.traces import CHUNKS_SCHEMA
 
 UPLOADS_KEPT_US: Final = int(UPLOADS_KEPT_S * 1e6)
 WHEELS_KEPT_US: Final = 30 * 24 * 3600 * 1_000_000
@@ -36,8 +34,6 @@ class StoredTraces:
 
     async def record(self, image: ImageId, function: str, reads: Sequence[int]) -> None:
         """Keep a trace."""
-        if not self._store.all_hosts_know(CHUNKS_SCHEMA):
-            reads = without_chunks(reads)
         command = RecordTrace(
             image_id=image, function=function, reads=tuple(reads), at_us=self._clock.wall_us()
         )

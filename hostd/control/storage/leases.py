@@ -11,7 +11,7 @@ from hostd.clock import Clock
 from hostd.errors import Error
 from hostd.log import get_logger
 from hostd.store import Store
-from hostd.store.files.read_leases import SCHEMA, DropExpiredReadLeases, RenewReadLease
+from hostd.store.files.read_leases import DropExpiredReadLeases, RenewReadLease
 
 log = get_logger(__name__)
 
@@ -40,14 +40,12 @@ class Leases:
     async def renew(self, lease: Lease) -> bool:
         """Make a lease last for another hour, and return whether the state has it.
 
-        A read must also work during an upgrade, and when the state cannot be written.
+        A read must also work when the state cannot be written.
         """
         now_us = self.clock.wall_us()
         known = await self.store.read_leases.find(lease.subject, lease.name)
         if known is not None and known.expires_at_us >= now_us + LEASE_US:
             return True
-        if not self.store.all_hosts_know(SCHEMA):
-            return False
         expires_at_us = now_us + LEASE_US + int(RENEW_EVERY_S * 1e6)
         command = RenewReadLease(at_us=now_us, expires_at_us=expires_at_us, **lease._asdict())
         try:

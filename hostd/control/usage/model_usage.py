@@ -18,7 +18,7 @@ from hostd.log import get_logger
 from hostd.model.served_models import ModelUsageReport, ModelUsageRow
 from hostd.store import Store
 from hostd.store.lab.accounting import DAY_US, MODEL_KEYS
-from hostd.store.lab.model_usage import SCHEMA, ModelTotal, RecordModelUsage
+from hostd.store.lab.model_usage import ModelTotal, RecordModelUsage
 
 log = get_logger(__name__)
 
@@ -59,7 +59,7 @@ class ModelUsage:
     async def record(self) -> None:
         """Write down what is new; what the state does not take now is left for later."""
         async with self._recording:
-            if not self._unrecorded or not self._store.all_hosts_know(SCHEMA):
+            if not self._unrecorded:
                 return
             totals = {key: self._totals[key] for key in self._unrecorded}
             command = RecordModelUsage(

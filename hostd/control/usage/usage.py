@@ -19,8 +19,6 @@ TICK_S = scaled(10.0)
 TICKS_PER_RECORD = 6
 RELEARNED_MAX = 2_000
 """Attempts from which a new leader learns durations."""
-SCHEMA = 3
-"""The version of the state that has the table."""
 
 
 async def restore_usage(store: Store, clock: Clock, allocator: Allocator, shares: Shares) -> None:
@@ -46,7 +44,7 @@ async def keep_usage(store: Store, allocator: Allocator, shares: Shares) -> None
         usage = allocator.history.usage
         # Decay alone needs no record, so an idle cluster writes nothing.
         has_grown = any(share > recorded.get(owner, 0) for owner, share in usage.by_owner.items())
-        if (has_grown or allocator.ledger.held) and store.all_hosts_know(SCHEMA):
+        if has_grown or allocator.ledger.held:
             with contextlib.suppress(Error):  # No majority or no space: in the next minute.
                 by_owner = dict(usage.by_owner)
                 await store.propose(RecordUsage(at_us=usage.at_us, shares=by_owner))

@@ -20,7 +20,6 @@ import msgspec
 
 from hostd.agent.logs.access import Answer, LogAccess, Question
 from hostd.agent.saved_logs import SavedLogReader
-from hostd.allocations.log_copies import LogCopies
 from hostd.clock import Clock
 from hostd.config import Config
 from hostd.control.jobs.job_views import resolve_job
@@ -107,7 +106,6 @@ class AttemptLogs:
     access: LogAccess
     cas: CAS
     fetcher: Fetcher
-    job_log_copies: LogCopies
     job_controller: JobController
 
     async def find_log(self, ref: str) -> WorkLog | None:
@@ -146,28 +144,17 @@ class AttemptLogs:
         wanted: Lines,
         *,
         follow: bool,
-        elsewhere: Sequence[Sequence[LogLine]],
-        with_saved: bool = True,
     ) -> AsyncGenerator[list[LogLine], None]:
-        """The last lines of all hosts; with ``follow`` then new ones, until the work has ended.
-
-        Args:
-            elsewhere: what the hosts of older releases answered to the same question.
-            with_saved: False when such a host asks for this one's part.
-        """
-        if with_saved and not follow and await self._has_ended(log):
-            # The last lines of an older release's guest may still be on their way.
-            await self.job_log_copies.catch_up(log.work_id)
+        """The last lines of all hosts; with ``follow`` then new ones, until the work has ended."""
         places = await self._places(log)
         running = frozenset(e.container_id for e in places if follow and not e.ended_at_us)
         names = {each.container_id: 0 for each in places}
 
         async def page_of(question: Question) -> tuple[list[LogLine], _Gathered]:
             assert question.last is not None, question
-            asked, found = question.last, await self._gather_page(places, question, with_saved)
-            lines = await asyncio.to_thread(_last, log, asked, [*elsewhere, found.answer.lines])
-            if with_saved:
-                lines = await self._with_saved(log, places, asked, lines, found.answer.sizes, saved)
+            asked, found = question.last, await self._gather(places, question)
+            lines = await asyncio.to_thread(_last, log, asked, [found.answer.lines])
+            lines = await self._with_saved(log, places, asked, lines, found.answer.sizes, saved)
             return lines, found
 
         async def earlier(asked: Lines) -> list[LogLine]:
@@ -197,14 +184,6 @@ class AttemptLogs:
             async for lines in pages:
                 yield [e for e in lines if e.at_us >= wanted.since_us and text in e.text.lower()]
 
-    async def _gather_page(
-        self, places: Sequence[LogPlace], question: Question, of_all_hosts: bool
-    ) -> _Gathered:
-        if of_all_hosts:
-            return await self._gather(places, question)
-        answer = await self.access.ask(self.access.host_id, question)
-        return _Gathered(answer or Answer(), set(), 1)
-
     def _scratch(self) -> Path:
         return self.config.data_dir / "logs"
 
@@ -222,8 +201,6 @@ class AttemptLogs:
                 if is_over and not places:
                     return
                 ended = [each for each in places if each.ended_at_us or is_over]
-                if ended:
-                    await self.job_log_copies.catch_up(log.work_id)
                 may_wait = not ended and len({each.host_id for each in places}) == 1
                 question = Question(at.after_us, wait_s=LOOK_S_MAX if may_wait else 0)
                 answer, _, requests = await self._gather(places, question)
@@ -326,7 +303,6 @@ class AttemptLogs:
     def _notes_on_silent(
         self, log: WorkLog, places: Sequence[LogPlace], silent: set[HostId]
     ) -> list[LogLine]:
-        silent = silent.difference(self.access.older_hosts())  # Those answer in another way.
         running = [e for e in places if e.host_id in silent and e.began_at_us and not e.ended_at_us]
         return [_note(log, each, NO_ANSWER, self.clock.wall_us()) for each in running[:GAPS_MAX]]
 
@@ -344,8 +320,6 @@ class AttemptLogs:
         ended = sorted(filter(_has_ended_log, places), key=lambda each: -each.ended_at_us)
         if not ended:
             return lines
-        # Hosts of older releases send lines, and no size.
-        sizes = dict.fromkeys({line.container_id for line in lines}, 1) | sizes
         has_enough = is_full(lines, wanted)
         for each in ended:
             if each.ended_at_us < wanted.since_us or (

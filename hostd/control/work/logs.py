@@ -16,7 +16,6 @@ import aiohttp
 import msgspec
 from yarl import URL
 
-from hostd.agent.logs.holder import SCHEMA
 from hostd.build import Builder
 from hostd.control.hosts.host_client import host_session
 from hostd.control.jobs.build_logs import BuildLog, BuildLogs
@@ -85,10 +84,6 @@ class LogReader:
                 log if query.rank is None else log.of_rank(query.rank),
                 query.lines,
                 follow=query.follow,
-                elsewhere=await self._parts_of_others(
-                    query, query.lines, self.attempt_logs.access.older_hosts()
-                ),
-                with_saved=query.path_for_others is not None,
             )
         elif query.ref.startswith("bd-"):
             pages = _one_by_one(self._of_build(query))
@@ -99,15 +94,13 @@ class LogReader:
                 yield page
 
     async def _find_attempts(self, query: LogQuery) -> WorkLog | None:
-        if query.is_from_host and self.store.all_hosts_know(SCHEMA):
+        if query.is_from_host:
             # Another host asks for lines of functions. It may know of a purge before this one does.
             return None
         return await self.attempt_logs.find_log(query.ref)
 
     async def is_readable_anywhere(self, log_id: str) -> bool:
         """Return whether every host of the lab can read a log without the leader."""
-        if not self.store.all_hosts_know(SCHEMA) or self.attempt_logs.access.older_hosts():
-            return False
         log = await self.attempt_logs.find_log(log_id)
         return log is not None and await self.build_logs.in_place_of_output(log.work_id) is None
 
@@ -169,9 +162,7 @@ class LogReader:
                     return
             await asyncio.sleep(LOOK_S)
 
-    async def _parts_of_others(
-        self, query: LogQuery, wanted: Lines, among: Sequence[HostId] | None = None
-    ) -> list[list[LogLine]]:
+    async def _parts_of_others(self, query: LogQuery, wanted: Lines) -> list[list[LogLine]]:
         """Return the answers of the other hosts that have a part of the log."""
         peers = self.cluster.peers
         if peers is None or query.path_for_others is None:
@@ -191,8 +182,7 @@ class LogReader:
             except (aiohttp.ClientError, OSError):
                 return None  # It has no such log, or has just been lost.
 
-        hosts = [each for each in peers.lab if among is None or each in among]
-        return [each for each in await asyncio.gather(*map(ask, hosts)) if each is not None]
+        return [each for each in await asyncio.gather(*map(ask, peers.lab)) if each is not None]
 
 
 async def _of_job_build(

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from hostd.build.progress import STALL_S
 from hostd.clock import Clock
 from hostd.control.work.gpu_wait import explain_gpu_wait
-from hostd.errors import NoCapacityError, VersionMismatchError
+from hostd.errors import NoCapacityError
 from hostd.ids import HostId, ImageId, is_guest, new_id
 from hostd.model import HostMount, SandboxRequest, ShellRequest
 from hostd.model.allocations import AllocationKind
@@ -85,14 +85,11 @@ class Placer:
         """
         has_run_work = self.allocator.history.usage.by_owner.keys() | self.allocator.ledger.held
         constraints, cloud = Constraints(), wish_of(wanted, is_restored=origin is not None)
-        is_new = wanted.memory_mib or wanted.cloud or wanted.regions
         if wanted.tunnels and not is_beyond_loopback(self.web_listen):
             # On another host nobody could reach its ports.
             constraints = Constraints(only_host=self.cluster.host_id)
         elif origin is not None and self._has_sandbox_slot(origin):
             constraints = Constraints(hosts=(origin,))
-        elif is_new and len(new := self._upgraded()) < len(self._hosts()):
-            constraints = Constraints(hosts=tuple(host.id for host in new))  # Others refuse it.
         return self._allocate(
             "sandbox",
             requester,
@@ -110,7 +107,7 @@ class Placer:
     def _sandbox_demand(
         self, wanted: SandboxRequest, constraints: Constraints, owner: str, cloud: CloudWish
     ) -> Demand:
-        """What it asks for, and at most all of the largest host: 0.1.0 let it ask for more."""
+        """What it asks for, and at most all of the largest host."""
         cpu, memory_mib, gpu = wanted.cpu_asked, wanted.memory_asked_mib, tuple(wanted.gpu)
         asking = AllocationRequest(
             id="", kind="sandbox", owner=owner, name="", submitted_at_us=0, cloud=cloud
@@ -147,8 +144,8 @@ class Placer:
             architecture: of the parent, or of the base image that a step without one makes.
         """
         builder = builder or self.cluster.host_id
-        avoid = {*avoid, *self._older_than(4)}  # They do not take steps on the containers' channel.
-        avoid |= self._unable_to_build(architecture, image, builder if needs_leader else None)
+        unable = self._unable_to_build(architecture, image, builder if needs_leader else None)
+        avoid = {*avoid, *unable}
         constraints = self._anywhere("build", gpu, needs_leader=needs_leader, avoid=avoid)
         if needs_leader:
             constraints = Constraints(only_host=builder)
@@ -197,22 +194,14 @@ class Placer:
         wanted: ShellRequest,
         image: ImageId,
         on_wait: Callable[[str], None],
-        *,
-        has_row: bool = True,
     ) -> AbstractAsyncContextManager[Placed]:
-        """For a shell. Without GPUs, hosts or labels, directories of the host are the leader's.
-
-        Args:
-            has_row: False while the state cannot hold its attempt; it then runs on the leader.
-        """
+        """For a shell. Without GPUs, hosts or labels, directories of the host are the leader's."""
         needs_leader = not wanted.gpu and any(isinstance(m, HostMount) for m in wanted.mounts)
         constraints = Constraints(
             hosts=tuple(wanted.hosts), labels=tuple(sorted(wanted.labels.items()))
         )
         if not (wanted.hosts or wanted.labels or wanted.cloud == "only"):
             constraints = self._anywhere("shell", wanted.gpu, needs_leader=needs_leader)
-        if not has_row:
-            constraints = self._on_leader_instead(constraints, wanted)
         return self._allocate(
             "shell",
             requester,
@@ -332,16 +321,6 @@ class Placer:
         """Let an allocation outlast its block, for as long as its host reports it."""
         self.allocator.hand_over(allocation_id)
 
-    def _on_leader_instead(self, constraints: Constraints, wanted: ShellRequest) -> Constraints:
-        leader = self.allocator.ledger.accounts[self.cluster.host_id].host
-        has_gpus = not wanted.gpu or choose_first(tuple(wanted.gpu), leader.capacity.gpus)
-        if wanted.cloud == "only" or not has_gpus or not matches(constraints, leader):
-            raise VersionMismatchError(
-                f"until all hosts have hostd 0.3.0, shells run on the leader, {leader.name}, alone",
-                hint="the administrator finishes the upgrade: hostctl upgrade status",
-            )
-        return Constraints(only_host=leader.id)
-
     def _anywhere(
         self,
         kind: AllocationKind,
@@ -364,15 +343,6 @@ class Placer:
     def _has_sandbox_slot(self, host_id: HostId) -> bool:
         account = self.allocator.ledger.accounts.get(host_id)
         return account is not None and not account.host.closed and account.free.sandboxes > 0
-
-    def _upgraded(self) -> list[Host]:
-        """All hosts but those that run version 0.1.0."""
-        old = self._older_than(3)
-        return [host for host in self._hosts() if host.id not in old]
-
-    def _older_than(self, schema: int) -> set[HostId]:
-        hellos = self.cluster.peers.hellos() if self.cluster.peers is not None else []
-        return {host_id for host_id, hello in hellos if hello.schema < schema}
 
     @asynccontextmanager
     async def _allocate(  # noqa: PLR0913 - the fields of a request

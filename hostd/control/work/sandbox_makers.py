@@ -16,7 +16,7 @@ from hostd.model import AppInfo, SandboxRequest
 from hostd.scheduler.loop import Allocator
 from hostd.store import Store
 from hostd.store.apps import ENVIRONMENT_DEFAULT
-from hostd.store.sandboxes import MAKERS_SCHEMA, Maker
+from hostd.store.sandboxes import Maker
 from hostd.store.work.job_records import app_id_of
 
 STOPPED_AT_ONCE = 200
@@ -97,9 +97,8 @@ class SandboxMakers:
 
         # The open requests come first: one that gets its row meanwhile is then not missed.
         self._withdraw(lambda each: any(map(is_ended, each.makers)), reason)
-        if self._store.schema >= MAKERS_SCHEMA:
-            made = await self._store.sandboxes.made_by(app_ids)
-            await self._stop(list({key for key, maker in made if is_ended(maker)}), reason)
+        made = await self._store.sandboxes.made_by(app_ids)
+        await self._stop(list({key for key, maker in made if is_ended(maker)}), reason)
 
     def _withdraw(self, is_chosen: Callable[[Creation], bool], reason: str) -> None:
         for creation in filter(is_chosen, self._open):

@@ -17,8 +17,6 @@ from hostd.agent.agent import Agent
 from hostd.agent.entry.interactive import CREATOR_LEFT
 from hostd.allocations.single_attempts import SingleAttempts
 from hostd.clock import Clock
-from hostd.compat.v0_2 import rowless_work
-from hostd.control.access.guest_grants import GuestGrants
 from hostd.control.work.placer import Placer
 from hostd.control.work.sandbox_makers import Creation, SandboxMakers
 from hostd.control.work.sandboxes import check_place
@@ -34,7 +32,6 @@ from hostd.runtime.placed import Placed, Requester
 from hostd.sandbox import Sandbox, SandboxOrder
 from hostd.scheduler.monitor import HostMonitor
 from hostd.store import Store
-from hostd.store.work.attempt_orders import SCHEMA
 from hostd.store.work.job_records import JobAttemptRow
 
 T = TypeVar("T")
@@ -56,16 +53,14 @@ class Answers(Protocol[T_co]):
 
 @dataclass(frozen=True)
 class SandboxStarter:
-    """Places new sandboxes. It is used while this host leads, except for ``as_asked``."""
+    """Places new sandboxes. It is used while this host leads."""
 
     store: Store
     clock: Clock
     monitor: HostMonitor
     placer: Placer
-    guests: GuestGrants
     single_attempts: SingleAttempts
     agent: Agent
-    sandboxes: rowless_work.AllSandboxes
     makers: SandboxMakers
 
     async def start(self, order: SandboxOrder, creation: Creation, answers: Answers[T]) -> T:
@@ -88,14 +83,9 @@ class SandboxStarter:
                 creation.request_id = f"in place of {creation.sandbox_id}"
             return await self._place(order, creation, answers)
 
-    async def as_asked(self, order: SandboxOrder, told: str | None, gpus: Sequence[str]) -> Sandbox:
-        """Create a sandbox on this host for a leader that could not write an attempt."""
-        held = rowless_work.allocation_in(told, gpus, order.request)
-        return await self.sandboxes.create(held, order)
-
     async def _made_for(self, request_id: str) -> JobAttemptRow | None:
         """Return the attempt that an earlier try of a request has written."""
-        if not request_id or self.store.schema < SCHEMA:
+        if not request_id:
             return None
         answer = await self.store.answers.find(request_id, self.clock.wall_us())
         if answer is None:
@@ -123,11 +113,6 @@ class SandboxStarter:
         async with placing as placed:
             held, host_id = placed.held, placed.host_id
             check_place(placed, order.request)
-            if not self.store.all_hosts_know(SCHEMA):
-                if placed.peers is None:
-                    return await answers.here(await self.sandboxes.create(held, order))
-                self.guests.give(order.needs(held, host_id))
-                return await answers.ask(host_id, rowless_work.query_for(held))
             try:
                 await self._write(order, creation, placed)
                 if creation.stop_reason:

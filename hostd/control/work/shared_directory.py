@@ -18,7 +18,6 @@ from msgspec.structs import replace
 
 from hostd.control.objects.live_places import LivePlaces
 from hostd.control.objects.objects import HOLDER_SILENT_US_MAX
-from hostd.control.storage.accounts.accounts import require_0_4
 from hostd.errors import InvalidError, NoCapacityError
 from hostd.fs import FileSystem, ImageStore, Tree
 from hostd.fs.tree import merge_layer
@@ -49,7 +48,6 @@ class SharedDirectories:
 
     def check(self, job: AddJob) -> None:
         """Raise why a job's other options do not allow a shared directory."""
-        require_0_4(self.store, "--shared-dir")
         directory = job.program.directory.rstrip("/") + "/"
         covering = (m for m in job.program.mounts if directory.startswith(m.path.rstrip("/") + "/"))
         if job.terms.is_as_user or directory == "/" or next(covering, None):

@@ -13,12 +13,10 @@ import msgspec
 from msgspec.structs import replace
 
 from hostd.agent.agent import Agent
-from hostd.agent.attempt import HostParts
 from hostd.agent.entry.interactive import TERMINATED
 from hostd.agent.entry.session import Session
 from hostd.agent.shells import Shell, ShellOrder
 from hostd.allocations.single_attempts import SingleAttempts
-from hostd.compat.v0_2 import rowless_work
 from hostd.config import Config
 from hostd.control.apps.registration import Registration
 from hostd.control.work.placer import GPU_RUN_WAIT_S, Placer
@@ -33,7 +31,6 @@ from hostd.runtime.placed import Requester
 from hostd.store import Sealer, Store
 from hostd.store.cloud.guests import Grant
 from hostd.store.files.workspaces import WorkspaceRow
-from hostd.store.work.attempt_orders import SCHEMA
 
 log = get_logger(__name__)
 
@@ -73,7 +70,6 @@ class ShellControl:
     placer: Placer
     attempts: SingleAttempts
     agent: Agent
-    parts: HostParts
     images: ImageStore
     registration: Registration
     _clients: dict[str, ShellClient] = field(default_factory=dict)
@@ -103,11 +99,8 @@ class ShellControl:
                 f"--time is more than this cluster allows, {hours_max:g}h",
                 hint="the administrator sets limits.job_hours_max",
             )
-        has_row = self.store.all_hosts_know(SCHEMA)
         if lender is None:
-            placing = self.placer.shell(
-                requester, wanted, order.image, client.on_wait, has_row=has_row
-            )
+            placing = self.placer.shell(requester, wanted, order.image, client.on_wait)
         else:
             since_us = self._waits_since_us(requester.owner, wanted)
             placing = self.placer.gpu_run(
@@ -115,19 +108,16 @@ class ShellControl:
             )
         async with placing as placed, self._serving(placed.held.id, client):
             held = placed.held
-            if has_row:
-                needs = Grant(
-                    held=held,
-                    host_id=placed.host_id,
-                    environment=wanted.environment,
-                    images=order.layers,
-                    secrets=tuple(wanted.secrets),
-                    mounts=tuple(wanted.mounts),
-                )
-                await self.attempts.place(needs, order)
-                client.on_resumable(held.id, self._key(held.id))
-            else:
-                self.agent.begin(Shell(self.parts, held, order, record=rowless_work.NoRecord()))
+            needs = Grant(
+                held=held,
+                host_id=placed.host_id,
+                environment=wanted.environment,
+                images=order.layers,
+                secrets=tuple(wanted.secrets),
+                mounts=tuple(wanted.mounts),
+            )
+            await self.attempts.place(needs, order)
+            client.on_resumable(held.id, self._key(held.id))
             start = ShellResumption(id=held.id, key=self._key(held.id), tty=wanted.tty)
             async with self._attach(placed.host_id, start, client) as session:
                 try:

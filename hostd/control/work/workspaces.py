@@ -12,9 +12,8 @@ from msgspec.structs import replace
 from hostd.allocations.single_attempts import SingleAttempts
 from hostd.clock import Clock, retention_time_us, scaled
 from hostd.control.access.identities import Identities
-from hostd.control.access.standing import check_can_tie, tie_to_workspace, untie_from_workspace
+from hostd.control.access.standing import tie_to_workspace, untie_from_workspace
 from hostd.control.apps.registration import Registration
-from hostd.control.storage.accounts.accounts import require_0_4
 from hostd.control.storage.saves import missed_commit_warnings
 from hostd.control.work.home_copies import HomeCopies
 from hostd.control.work.homes.options import updated, usable
@@ -30,7 +29,6 @@ from hostd.errors import (
     PermissionDeniedError,
     ResourceExhaustedError,
     TimeoutError,
-    VersionMismatchError,
 )
 from hostd.ids import ImageId, is_guest, new_id
 from hostd.log import get_logger
@@ -150,17 +148,8 @@ class WorkspaceControl:
 
     async def create(self, who: Identity, wanted: WorkspaceRequest) -> WorkspaceInfo:
         """Record a new workspace, unless no host could ever run it."""
-        if not self.store.all_hosts_know(workspaces.SCHEMA):
-            raise VersionMismatchError(
-                "workspaces need hostd 0.3.0 on all hosts",
-                hint="the administrator finishes the upgrade: hostctl upgrade status",
-            )
         if wanted.has_home_of_job is not UNSET:
             raise InvalidError("has_home_of_job cannot be given", hint="hostctl job open sets it")
-        if wanted.use_for_jobs:
-            require_0_4(self.store, "using a workspace for jobs")
-        else:  # Older hosts refuse the field.
-            wanted = replace(wanted, use_for_jobs=UNSET)
         wanted = replace(
             wanted, image_id=await self.registration.known_image(wanted.image_id, who.name)
         )
@@ -177,7 +166,6 @@ class WorkspaceControl:
 
     async def update(self, row: WorkspaceRow, wanted: WorkspaceUpdate) -> WorkspaceInfo:
         """Change a workspace's options, unless its host could never run it with the new ones."""
-        require_0_4(self.store, "changing a workspace")
         old, now_us = row.request, self.clock.wall_us()
         new = await updated(self.store, old, wanted)
         has_host = bool(row.host_id) and self.attempts.host(row.host_id).is_connected
@@ -258,7 +246,6 @@ class WorkspaceControl:
 
     async def purge(self, row: WorkspaceRow) -> WorkspaceInfo:
         """Give up a deleted workspace before its day is over."""
-        require_0_4(self.store, "purging a workspace")
         info = await self.stop(row, "it was deleted")
         await self.store.propose(PurgeWorkspace(at_us=self.clock.wall_us(), workspace_id=row.id))
         return info
@@ -389,7 +376,6 @@ class WorkspaceControl:
 
     async def _place(self, row: WorkspaceRow, started_from: str) -> JobAttemptRow | None:
         """Wait in the queue, write the attempt, and return it when it runs or has ended."""
-        check_can_tie(self.store, started_from)
         away = await self._volumes_away(row)
         present = [each for each in row.request.mounts if each.path not in away]
         request = replace(row.request, mounts=present)

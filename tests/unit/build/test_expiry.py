@@ -62,7 +62,6 @@ async def test_images_expire_only_by_uses_that_were_recorded(
     store = SimpleNamespace(
         images=SimpleNamespace(layers=lambda: answer(rows), all=lambda: answer([])),
         propose=lambda command: answer(proposed.append(command)),
-        all_hosts_know=lambda _: True,
     )
     expiry = with_parts(
         image_expiry.ImageExpiry,

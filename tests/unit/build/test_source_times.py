@@ -4,10 +4,8 @@ import msgspec
 import pytest
 
 from hostd.build.recipe import layer_keys, parse_recipe, request_key
-from hostd.model import BuildRequest, Copy, Dockerfile, From, ImageConfig, Recipe, SourceFile
-from hostd.model.job_builds import BuildPart, JobRecipe, Shortcut, without_times
+from hostd.model import Copy, Dockerfile, ImageConfig, Recipe, SourceFile
 from hostd.runner.project.compared_files import compared_files
-from hostd.sdk.api.older import drop_file_times
 from tests.support.projects import write_files
 
 PATHS = ("Makefile", "a.c", "install.sh", "pyproject.toml", "uv.lock", "tool.tar.gz")
@@ -63,17 +61,3 @@ def test_files_that_rules_name_count_without_being_read(tmp_path, name, rules, e
     others = ["table.in", "src/a.c", "src/a.h", "src/b.c", "train.py", "config.yaml"]
     source = write_files(tmp_path, {name: rules})
     assert compared_files(source, [name, *others], read=[name]) == expected
-
-
-def recipe_with_times():
-    copy = Copy(files=[], times_ns={})
-    request = BuildRequest(recipe=Recipe(steps=[From(image="x"), copy]))
-    shortcut = Shortcut(steps=[copy], fallback=[copy], gives_way_on="x")
-    return JobRecipe(parts=[BuildPart(request=request, shortcut=shortcut)], times_ns=[])
-
-
-def test_client_and_leader_leave_all_times_out_for_an_older_host():
-    sent = msgspec.to_builtins(recipe_with_times())
-    drop_file_times(sent)
-    assert "times_ns" not in str(sent)
-    assert msgspec.to_builtins(without_times(recipe_with_times())) == sent

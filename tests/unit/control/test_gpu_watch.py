@@ -50,7 +50,6 @@ class Site(JobLab):
                 users=SimpleNamespace(all=later(users)),
                 notifications=self,
                 propose=self.propose,
-                all_hosts_know=lambda _: True,
             ),
         }
         self.watch = with_parts(GPUWatch, **self.parts)

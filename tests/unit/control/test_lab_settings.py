@@ -165,12 +165,6 @@ def test_labs_login_is_not_used_with_a_hosts_own_server_or_without_tls(host, clu
     assert "mail.user differs" in cluster("check")
 
 
-def test_only_switches_change_during_an_upgrade(host, cluster):
-    host.parts.store.common_schema = lambda: 4
-    assert "finish the upgrade" in cluster("set", "limits.job_days", "9", fails=True)
-    assert "slurm on" in cluster("set", "slurm", "on")
-
-
 def test_setting_of_a_later_release_is_left_alone(host, cluster):
     host.do(host.parts.store.propose(SetLabSetting(at_us=1, key="a.b", value="1", changed_by="x")))
     host.restart()

@@ -27,8 +27,8 @@ async def test_the_log_of_a_silent_job_ends_with_the_news_of_its_end(monkeypatch
     store.jobs.get = job_that_ends_after_this_look
     store.job_logs.places.return_value = []
     controller = SimpleNamespace(watch=lambda _: contextlib.nullcontext(news))
-    reader = AttemptLogs(None, store, None, None, None, None, AsyncMock(), controller)
-    pages = reader.read(WorkLog("fc-1", "job"), Lines(count=10), follow=True, elsewhere=[])
+    reader = AttemptLogs(None, store, None, None, None, None, controller)
+    pages = reader.read(WorkLog("fc-1", "job"), Lines(count=10), follow=True)
     async with asyncio.timeout(60):
         assert [line async for page in pages for line in page] == []
     assert status.ended_at_us

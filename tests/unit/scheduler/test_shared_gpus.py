@@ -7,7 +7,7 @@ from dataclasses import replace
 import msgspec
 import pytest
 
-from hostd.errors import NoCapacityError, VersionMismatchError
+from hostd.errors import NoCapacityError
 from hostd.model.shares import ShareRule
 from hostd.scheduler.request import Tier
 from hostd.scheduler.rules import Rules
@@ -63,10 +63,6 @@ def test_what_cannot_be_shared_is_refused():
             lab.allocator.check_possible(lab.request("x", gpu=wish))
     lab.submit("parts", gpu=gib(30), copies=2)
     assert lab.hosts_of("parts") == ["new"]
-    lab.allocator.is_upgraded = lambda: False
-    lab.allocator.check_possible(lab.request("x", gpu=WHOLE))
-    with pytest.raises(VersionMismatchError):
-        lab.allocator.check_possible(lab.request("x", gpu=gib(1)))
 
 
 def test_a_part_counts_by_its_fraction_also_for_a_new_leader():

@@ -156,14 +156,6 @@ def test_each_owner_is_notified_once_also_by_a_new_leader(own, volume):
         assert "ada's function f and bob's function f changed f " in event.reason
 
 
-def test_during_an_upgrade_a_commit_works_without_its_record(volume):
-    volume.store.common_schema = lambda: 4
-    for number, who in enumerate(("ada", "bob")):
-        volume.commit(who, folder(f=file(who, number)))
-    assert hostctl("volume", "get", "v", "f", "-").stdout == "bob"
-    assert volume.parties() == []
-
-
 def test_a_stale_copy_of_a_workspace_alerts_its_owner_and_the_admins(own):
     store, now_us = own.parts.store, own.clock.wall_us()
     saved = SavedFiles(at_us=now_us, status=SaveStatus(as_of_us=now_us, changing="~/study.db"))

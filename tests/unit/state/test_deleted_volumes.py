@@ -121,14 +121,3 @@ def test_a_mounted_volume_is_not_deleted_and_a_last_commit_is_waited_for(own, mo
     monkeypatch.setattr(own.parts.attachments, "users_of", lambda _: next(answers))
     hostd.Volume.delete("v")
     assert next(answers, None) is None
-
-
-def test_nothing_new_is_written_while_a_host_has_the_release(own):
-    own.parts.store.common_schema = lambda: 2
-    volume = hostd.Volume.from_name("v", create_if_missing=True)
-    put(volume, "a", b"1")
-    put(volume, "b", b"2")
-    rows = own.do(own.parts.store.volumes.versions(volume.object_id))
-    assert [bool(own.parts.images.manifest(row.image_id).patches) for row in rows] == [False] * 2
-    deleted = Client.shared().request("DELETE", f"/api/v1/objects/{volume.object_id}")
-    assert deleted.get("kept_until_us") is None

@@ -8,10 +8,11 @@ from fsspec.callbacks import Callback
 
 import hostd
 from hostd.control.storage import leases
-from hostd.errors import InvalidError, NotFoundError
+from hostd.errors import InvalidError, NotFoundError, ResourceExhaustedError
 from hostd.sdk import volumes
 from hostd.sdk.filesystem import VolumeFileSystem
 from hostd.store import SCHEMA_VERSION, Housekeeper
+from hostd.store.files.read_leases import RenewReadLease
 from hostd.store.versions import RaiseSchema
 from tests.support.volume_history import commit_often, put
 
@@ -93,8 +94,15 @@ def test_a_read_that_takes_one_request_takes_no_lease(own, volume, monkeypatch):
     assert row_count(own, "read_leases") == 0
 
 
-def test_during_an_upgrade_a_reader_keeps_its_version_or_warns(own, volume):
-    own.parts.store.common_schema = lambda: 4
+def test_without_a_lease_a_reader_keeps_its_version_or_warns(own, volume, monkeypatch):
+    propose = own.parts.store.propose
+
+    async def refuse_leases(command, **options):
+        if isinstance(command, RenewReadLease):
+            raise ResourceExhaustedError("the disk is full")
+        return await propose(command, **options)
+
+    monkeypatch.setattr(own.parts.store, "propose", refuse_leases)
     pieces = volume.read_file("d/a")
     next(pieces)
     put(volume, {"d/a": b"MID-MID"})

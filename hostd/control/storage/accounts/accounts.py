@@ -13,14 +13,14 @@ from hostd.clock import Clock, scaled
 from hostd.control.notify.notify_targets import targets_for
 from hostd.control.storage.accounts.attribution import Attribution, Measurement, Upload
 from hostd.control.storage.accounts.labels import Label
-from hostd.errors import Error, VersionMismatchError
+from hostd.errors import Error
 from hostd.ids import HostId
 from hostd.log import get_logger
 from hostd.model.disk import LabDisk, UserDisk
 from hostd.peer.reports import HostReport
 from hostd.store import ForgetUploads, Store
 from hostd.store.alerts import RaiseAlert
-from hostd.store.files.storage_quotas import SCHEMA, RecordStorageUse, SetStorageQuota, StorageQuota
+from hostd.store.files.storage_quotas import RecordStorageUse, SetStorageQuota, StorageQuota
 from hostd.store.notifications import Event
 
 log = get_logger(__name__)
@@ -32,13 +32,6 @@ QUICK_S: Final = 2.0
 """A submission waits for a measurement only if the last one took less than this."""
 QUIET_US: Final = 86_400 * 1_000_000
 FORGOTTEN_AT_ONCE: Final = 5_000
-
-
-def require_0_4(store: Store, what: str) -> None:
-    """Raise VersionMismatchError while a host has an earlier release."""
-    if not store.all_hosts_know(SCHEMA):
-        hint = "the administrator finishes the upgrade: hostctl upgrade status"
-        raise VersionMismatchError(f"{what} needs hostd 0.4.0 on all hosts", hint=hint)
 
 
 class StorageAccounts:
@@ -138,7 +131,6 @@ class StorageAccounts:
 
     async def set_quota(self, user_id: str, size_bytes: int | None) -> None:
         """Limit all that a user stores. None lifts the limit."""
-        require_0_4(self._store, "a user's storage quota")
         at_us = self._clock.wall_us()
         await self._store.propose(
             SetStorageQuota(at_us=at_us, user_id=user_id, size_bytes=size_bytes)

@@ -34,7 +34,7 @@ from hostd.cloud.buckets.blob_place import (
 )
 from hostd.cloud.buckets.nas_directory import NASDirectory
 from hostd.control.storage.external.monitor import TAKE_OVER, read_collector_mark
-from hostd.errors import ConflictError, Error, VersionMismatchError
+from hostd.errors import ConflictError, Error
 from hostd.fs.garbage import GRACE_S, UPLOADS_KEPT_S
 from hostd.fs.place_threads import for_all
 from hostd.fs.reclaim.lab import AskNeeds, Lab, Need
@@ -43,7 +43,7 @@ from hostd.fs.reclaim.partitions import PARTITIONS
 from hostd.log import get_logger
 from hostd.model.disk import BucketCollected, BucketCollection
 from hostd.store import Store
-from hostd.store.files.external_store import SCHEMA, SetCollector
+from hostd.store.files.external_store import SetCollector
 
 log = get_logger(__name__)
 
@@ -153,11 +153,6 @@ class BucketGarbage:
     def _required(self) -> BlobBucket:
         if self.bucket is None:
             raise ConflictError("the leader has no bucket", hint="set peer.bucket on all hosts")
-        if not self.store.all_hosts_know(SCHEMA):
-            raise VersionMismatchError(
-                "collecting a bucket's garbage needs hostd 0.4.0 on all hosts",
-                hint="finish the upgrade: hostctl upgrade status",
-            )
         return self.bucket
 
     async def _check_allowed(self, bucket: BlobBucket) -> None:

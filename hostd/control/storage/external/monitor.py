@@ -35,7 +35,7 @@ from hostd.model.disk import BucketCollected
 from hostd.peer import Cluster
 from hostd.peer.storage.external import Role
 from hostd.store import Store
-from hostd.store.files.external_store import SCHEMA, ExternalView, ReportExternalView
+from hostd.store.files.external_store import ExternalView, ReportExternalView
 from hostd.units import size_text
 
 log = get_logger(__name__)
@@ -182,7 +182,7 @@ class ExternalMonitor:
             await self._update_role(self._bucket)
         store, host_id = self._store, self._cluster.host_id
         reported = (await store.external_store.views()).get(host_id, ExternalView())
-        if reported != self._view and store.all_hosts_know(SCHEMA):
+        if reported != self._view:
             at_us = self._clock.wall_us()
             await store.propose(ReportExternalView(at_us=at_us, host_id=host_id, view=self._view))
 
@@ -191,8 +191,6 @@ class ExternalMonitor:
         if self._cluster.is_guest:
             return []
         views = self._of_members(await self._store.external_store.views())
-        if not self._store.all_hosts_know(SCHEMA):  # The others cannot report yet.
-            views = {self._cluster.host_id: self._view}
         names: dict[str, str] = {key: row.name for key, row in self._cluster.hosts.items()}
         by_setting, by_problem = defaultdict(list), defaultdict(list)
         for host_id, view in sorted(views.items()):

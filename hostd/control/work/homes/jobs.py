@@ -6,7 +6,6 @@ from dataclasses import dataclass
 
 from msgspec.structs import replace
 
-from hostd.control.storage.accounts.accounts import require_0_4
 from hostd.control.work.home_copies import HomeCopies, Snapshot
 from hostd.control.work.homes.options import usable, with_mounts
 from hostd.errors import ConflictError, ConnectionError, InvalidError, NotFoundError
@@ -30,7 +29,6 @@ class WorkspaceJobs:
 
     async def find(self, owner: str, ref: str) -> WorkspaceRow:
         """Return an owner's workspace by its name or id. Raises NotFoundError."""
-        require_0_4(self.store, "--workspace")
         rows = self.store.workspaces
         for row in (*await rows.named(owner, ref), await rows.get(ref)):
             if row is not None and row.owner == owner and not row.deleted_at_us:
