@@ -1,5 +1,5 @@
 # The only door: every task of this project by name. Needs make, root and Python 3.9 or newer; `make setup`
-# installs the rest (see install.sh). CI calls the same targets.
+# installs the rest (see scripts/set_up.sh). CI calls the same targets.
 
 VENV := .venv
 PYTHON := $(VENV)/bin/python
@@ -36,27 +36,27 @@ help: ## This list
 
 setup: $(TEST_READY) ## The environment .venv, with the linters and the tests' tools
 
-$(HOST_READY): pyproject.toml install.sh $(wildcard hostd/installation/*.lock)
-	sh install.sh --demo $(VENV) --yes
+$(HOST_READY): pyproject.toml install.sh scripts/set_up.sh $(wildcard hostd/installation/*.lock)
+	sh scripts/set_up.sh demo $(VENV) --yes
 	@touch $@
 
 $(READY): $(HOST_READY)
-	sh install.sh --develop $(VENV) --yes
+	sh scripts/set_up.sh develop $(VENV) --yes
 	@touch $@
 
 $(TEST_READY): $(READY)
-	sh install.sh --test-packages --yes
+	sh scripts/set_up.sh test-packages --yes
 	@touch $@
 
 $(SLOW_READY): $(TEST_READY)
-	sh install.sh --slow-test-packages --yes
+	sh scripts/set_up.sh slow-test-packages --yes
 	@touch $@
 
 demo: $(HOST_READY) ## The main job on this machine: functions and a sweep of jobs. KEEP=1 keeps the host up, with its web UI
 	sh scripts/demo.sh $(if $(filter-out 0 no,$(KEEP)),--keep)
 
 demo-cloud: $(READY) ## A full lab launches an instance of a fake cloud on this machine, and ends it
-	sh install.sh --demo-cloud-packages --yes
+	sh scripts/set_up.sh demo-cloud-packages --yes
 	$(PYTHON) -m scripts.demo_cloud
 
 bundle: $(HOST_READY) ## The files of a release in dist/, with an archive that runs on any host: URL=where they will be served

@@ -3,6 +3,7 @@
 #
 # All of it is in functions and the last line calls main: a script that was cut off on its way does
 # nothing. It never reads its own file, since a pipe may have brought it.
+# scripts/set_up.sh uses these functions too, by reading all but that last line.
 
 set -eu
 
@@ -14,11 +15,6 @@ install.sh: installs hostd on this machine, as a service where systemd runs.
   sh install.sh --dry-run         say what would be done, change nothing
   sh install.sh --beside          install beside the version that runs, without restarting or replacing it
   sh install.sh --deps-only       system packages only
-  sh install.sh --develop DIR     system packages, then an environment in DIR for work on hostd itself
-  sh install.sh --demo DIR        the same, without the tests' and linters' libraries
-  sh install.sh --test-packages   system packages, and those that only the tests need
-  sh install.sh --slow-test-packages   the same, and those of make test-slow and make test-vm
-  sh install.sh --demo-cloud-packages  system packages, and those of make demo-cloud
   sh install.sh --uninstall       remove all of it; asks before it deletes the data
   sh install.sh --sweep DIR       remove what a killed daemon of this run directory left
 
@@ -56,7 +52,6 @@ NEEDRESTART=/etc/needrestart/conf.d/hostd.conf
 APPARMOR=/sys/kernel/security/apparmor
 SERVICE_POLICY=/usr/sbin/policy-rc.d
 PODMANS_INIT=/usr/libexec/podman/catatonit # Rocky and Alma have catatonit only there
-TEST_TOOLS=/opt/hostd-tests
 CONFIG_DIR=/etc/hostd
 RUN_DIR=/run/hostd
 LINK_DIR=/usr/local/bin
@@ -127,7 +122,7 @@ write_file() {
 parse() {
     while [ $# -gt 0 ]; do
         case $1 in
-        --prefix | --data-dir | --source | --base-url | --python | --develop | --demo | --sweep | --join | --token)
+        --prefix | --data-dir | --source | --base-url | --python | --sweep | --join | --token)
             [ $# -ge 2 ] || die 2 "$1 needs a value" "sh install.sh --help"
             case $1 in
             --prefix) prefix=$(absolute "$2") ;;
@@ -137,8 +132,6 @@ parse() {
             --python) python=$2 ;;
             --join) join=$2 ;;
             --token) token=$2 ;;
-            --develop) action=develop environment=$(absolute "$2") ;;
-            --demo) action=demo environment=$(absolute "$2") ;;
             --sweep) action=sweep run_dir=$(absolute "$2") ;;
             esac
             shift
@@ -147,9 +140,6 @@ parse() {
         --no-start) start=0 ;;
         --beside) action=beside ;;
         --deps-only) action=packages ;;
-        --test-packages) action=packages for_tests=1 ;;
-        --slow-test-packages) action=packages for_tests=slow ;;
-        --demo-cloud-packages) action=packages for_tests=demo ;;
         --uninstall) action=uninstall ;;
         --keep-data) keep_data=1 ;;
         --yes | -y) yes=1 ;;
@@ -343,20 +333,6 @@ wanted_packages() {
     fi
 }
 
-# A system may lack these. The tests use them to compare with, and need a systemd to install under.
-optional_packages() {
-    if [ "$packager" = dnf ]; then
-        [ "$for_tests" = 0 ] || echo chromium openssh-clients rsync busybox procps-ng e2fsprogs iproute-tc iptables-nft skopeo npm
-        return 0
-    fi
-    [ "$for_tests" != 0 ] || return 0
-    echo systemd systemd-container dbus
-    [ "$for_tests" != demo ] || return 0
-    echo chromium-headless-shell fonts-dejavu-core docker-registry skopeo umoci buildah podman runsc openssh-client rsync busybox-static pebble curl procps e2fsprogs iptables etcd-server etcd-client
-    have npm || echo npm
-    [ "$for_tests" != slow ] || echo sudo tmux ufw firewalld qemu-system-x86 qemu-system-arm qemu-utils prometheus wine wine64 slirp4netns
-}
-
 is_installed() {
     if [ "$packager" = dnf ]; then
         rpm -q --whatprovides "$1" >/dev/null 2>&1
@@ -372,46 +348,28 @@ missing_packages() {
     done
 }
 
-# Whether the system offers these packages, without a snap and without removing any package.
-can_install() {
-    if [ "$packager" = dnf ]; then
-        # dnf prints this heading only for a transaction that it could carry out.
-        LC_ALL=C dnf --assumeno --setopt=obsoletes=False install "$@" </dev/null 2>&1 | grep -q '^Transaction Summary'
-    else
-        plan=$(LC_ALL=C apt-get --simulate --no-remove install --no-install-recommends "$@" </dev/null 2>&1) || return 1
-        if printf '%s\n' "$plan" | grep -qE '^Inst (snapd |[^(]*\([^ ]*[0-9]snap[0-9])'; then return 1; fi
-    fi
-}
-
-# Adds to the missing packages each optional one that can be installed together with them.
-# shellcheck disable=SC2086  # lists of names on purpose
-add_optional_packages() {
-    if [ -z "$optional" ] || [ "$dry_run" = 1 ] || can_install $missing $optional; then
-        missing=$missing$optional
-        return 0
-    fi
-    left_out=
-    for package in $optional; do
-        if can_install $missing "$package"; then missing="$missing$package "; else left_out="$left_out $package"; fi
-    done
-    warn "these packages are left out, because this system lacks them or they would replace others:$left_out"
-}
-
 install_packages() {
     if [ "$packager" = none ]; then
         warn "neither apt-get nor dnf is here; install these yourself: runc or crun, catatonit, fuse3 with headers, pkg-config, gcc, python3 with headers and venv, mmdebstrap, git, nftables, libseccomp, iproute2"
         return 0
     fi
     missing=$(wanted_packages | missing_packages)
-    optional=$(optional_packages | missing_packages)
-    if [ -z "$missing$optional" ]; then
+    offer_packages "$missing"
+    install_missing_packages
+}
+
+# offer_packages NAMES: asks whether to install them, and then updates the package lists.
+offer_packages() {
+    if [ -z "$1" ]; then
         say "system packages: all there"
         return 0
     fi
-    say "system packages to install: $missing$optional"
+    say "system packages to install: $1"
     ask "Install them now? [Y/n]" y "install them" || die 3 "nothing was installed"
     [ "$packager" != apt ] || apt_get update || warn "apt-get update failed; going on with the lists that are there"
-    add_optional_packages
+}
+
+install_missing_packages() {
     [ -n "$missing" ] || return 0
     hold_services
     advice="see its message above; hostd never lets it remove a package, so a conflict is yours to settle"
@@ -472,16 +430,6 @@ units_of_new_packages() {
     installed_packages | comm -13 "$scratch/packages-before" - | grep -vx systemd | while read -r package; do
         if [ "$packager" = dnf ]; then rpm -ql "$package"; else dpkg-query -L "$package"; fi
     done | sed -nE 's,.*/systemd/system/([^/@]+\.(service|socket|timer|path))$,\1,p'
-}
-
-# The tests of peer.bucket start a real S3 server. Debian has none, so it comes from conda-forge.
-install_s3_server() {
-    case $for_tests in 1 | slow) ;; *) return 0 ;; esac
-    if have weed || [ -x "$TEST_TOOLS/bin/weed" ]; then return 0; fi
-    ask "Install SeaweedFS into $TEST_TOOLS? [Y/n]" y "install it" || return 0
-    tree=$(cd "$(dirname "$self")" && pwd)
-    run_as_root "$(any_python)" -IBc "$PYTHON_STEP" "$tree" conda "$TEST_TOOLS" 'seaweedfs>=4.18' ||
-        warn "SeaweedFS could not be installed, so the tests with a real S3 server are left out"
 }
 
 # ask QUESTION DEFAULT WHAT: whether the answer is yes. Enter gives the default, y or n.
@@ -808,42 +756,6 @@ project_version() {
     *.whl) basename "$source" | cut -d- -f2 ;;
     *) sed -n 's/^version = "\(.*\)"$/\1/p' "$source/pyproject.toml" | head -n 1 ;;
     esac
-}
-
-# A checkout's hostctl and tests send pickled functions to the base image, and the bundle gets this
-# interpreter's bytecode. Both need Python 3.11, so a newer one is only the last choice.
-choose_python_of_checkout() {
-    if is_environment "$environment"; then
-        python=$environment/bin/python
-    elif ! find_python 'sys.version_info[:2] == (3, 11)' && ! fetch_runtime "$environment-runtime"; then
-        find_python || no_python
-        warn "Python 3.11 could not be fetched from conda-forge, so $python is used; make bundle and some tests need 3.11"
-    fi
-}
-
-install_checkout() {
-    find_source
-    [ "$kind" = project ] || die 2 "--$action needs a project directory" "run it in a checkout"
-    check_python
-    install_packages
-    [ -n "$python" ] || choose_python_of_checkout
-    say "environment: $environment ($python)"
-    make_environment "$environment"
-    install_locked_libraries
-    pip_install "$environment" -e "${source}[host]"
-}
-
-install_development_tools() {
-    requirements=$environment/dev-requirements.txt
-    if [ "$dry_run" = 1 ]; then
-        say "would write: $requirements"
-    else
-        # Older pips do not know dependency groups.
-        "$environment/bin/python" -c 'import sys, tomllib
-with open(sys.argv[1], "rb") as file:
-    print(*tomllib.load(file)["dependency-groups"]["dev"], sep="\n")' "$source/pyproject.toml" >"$requirements"
-    fi
-    pip_install "$environment" -r "$requirements"
 }
 
 install_with_pip() {
@@ -1226,27 +1138,25 @@ unmount_all() {
     done
 }
 
-main() {
-    self=$0
+initialize() {
     prefix='' data_dir='' kind='' version='' sha256='' scratch='' unfinished='' source='' python='' environment='' run_dir='' join='' token=''
-    action=install for_tests=0 start=1 keep_data=0 dry_run=0 yes=0 quiet=0 holds_services=0 locked_runtime=''
+    action=install start=1 keep_data=0 dry_run=0 yes=0 quiet=0 holds_services=0 locked_runtime=''
     PATH=$PATH:/usr/sbin:/sbin:/usr/local/bin
     umask 022
     trap clean_up EXIT
     trap 'exit 130' INT
     trap 'exit 143' TERM HUP
+}
+
+main() {
+    self=$0
+    initialize
     parse "$@"
     case $action in
     usage) usage ;;
     packages)
         check_machine
         install_packages
-        install_s3_server
-        ;;
-    demo | develop)
-        check_machine
-        install_checkout
-        [ "$action" = demo ] || install_development_tools
         ;;
     sweep)
         check_directory "$run_dir"

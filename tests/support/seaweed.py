@@ -1,4 +1,4 @@
-"""A real S3 service: SeaweedFS from conda-forge, which ``install.sh --test-packages`` provides."""
+"""A real S3 service: SeaweedFS from conda-forge, which ``make setup`` provides."""
 
 import json
 import os

@@ -13,8 +13,10 @@ pytestmark = [pytest.mark.root, pytest.mark.slow, pytest.mark.long]
 
 @pytest.mark.parametrize("version", ["3.12", "3.14"])
 def test_job_runs_and_takes_ssh(tmp_path, version):
-    options = ["--demo", tmp_path / "env", "--python", python_of(version)]
-    done = subprocess.run(["sh", ROOT / "install.sh", *options], capture_output=True, text=True)
+    options = ["demo", tmp_path / "env", "--python", python_of(version)]
+    done = subprocess.run(
+        ["sh", ROOT / "scripts/set_up.sh", *options], capture_output=True, text=True
+    )
     assert done.returncode == 0, done.stderr
     assert "requirements.lock" not in done.stderr
     daemon = DaemonProcess(tmp_path / "data")

@@ -1,4 +1,4 @@
-"""install.sh removes no package and leaves no service, with the real apt, dpkg and systemd.
+"""The set-up removes no package and leaves no service, with the real apt, dpkg and systemd.
 
 The machine's archive has a stand-in for each package that the script asks for.
 """
@@ -17,7 +17,7 @@ from tests.support.lab_machines import (
 
 pytestmark = [pytest.mark.root, pytest.mark.slow]
 
-SET_UP = "sh install.sh --test-packages --yes"
+SET_UP = "sh scripts/set_up.sh test-packages --yes"
 REGISTRY = {
     "lib/systemd/system/docker-registry.service": (
         "[Service]\nExecStartPre=/bin/touch /srv/started\nExecStart=/bin/sleep 1d\n"

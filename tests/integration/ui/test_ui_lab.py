@@ -204,7 +204,7 @@ def test_usage_is_the_same_in_the_page_its_csv_and_hostctl(tab, users, jobs):
 
 
 def test_promtool_accepts_the_metrics_that_a_viewer_s_token_gets(users, jobs):
-    assert shutil.which("promtool"), "sh install.sh --slow-test-packages"
+    assert shutil.which("promtool"), "sh scripts/set_up.sh slow-test-packages"
     users.api("POST", "users", {"name": "prometheus", "role": "viewer"})
     token = users.api("POST", "tokens", {"user": "prometheus"})["token"]
     with pytest.raises(urllib.error.HTTPError, match="401") as refused:

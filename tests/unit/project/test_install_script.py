@@ -151,3 +151,13 @@ def test_makefile_lists_its_targets():
     named = {line.split()[0] for line in done.stdout.splitlines()}
     assert named >= {"setup", "demo", "test", "test-fast", "test-root", "test-cluster", "bench"}
     assert named >= {"fmt", "lint", "type", "house", "check", "clean"}
+
+
+@pytest.mark.parametrize(("step", "has_tools"), [("demo", False), ("develop", True)])
+def test_the_set_up_of_a_checkout_has_the_tests_tools_only_for_developing(
+    tmp_path, step, has_tools
+):
+    done = install(step, tmp_path / "env", "--dry-run", script=ROOT / "scripts/set_up.sh")
+    assert done.returncode == 0, done.stderr
+    assert f"-e {ROOT}[host]" in done.stdout
+    assert ("dev-requirements.txt" in done.stdout) == has_tools
