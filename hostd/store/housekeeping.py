@@ -59,10 +59,10 @@ class Housekeeper:
             await store.propose(DropConflicts(at_us=now_us))
         if await store.memory_snapshots.has_expired(now_us):
             await store.propose(DropExpiredMemorySnapshots(at_us=now_us))
-        if store.all_hosts_know(3) and await store.deleted_volumes.has_expired(now_us):
+        if await store.deleted_volumes.has_expired(now_us):
             await store.propose(DropDeletedVolumes(at_us=now_us))
         wall_us = self._clock.wall_us()  # These records last as long as certificates do.
-        if store.all_hosts_know(3) and await store.former_workers.is_due(wall_us):
+        if await store.former_workers.is_due(wall_us):
             await store.propose(ExpireWorkers(at_us=wall_us))
         if await store.read_leases.has_expired(now_us):
             await store.propose(DropExpiredReadLeases(at_us=now_us))

@@ -169,9 +169,7 @@ _EXPIRED = """
 SELECT id FROM images WHERE expires_at_us <= ?
 AND id NOT IN (SELECT image_id FROM image_names)
 AND id NOT IN (SELECT image_id FROM own_image_names)
--- Hosts of earlier releases apply the same command, and must delete the same images.
-AND ((SELECT user_version FROM pragma_user_version) < 6
-    OR NOT EXISTS (SELECT 1 FROM jobs WHERE jobs.id IN kept_jobs AND instr(layers, images.id)))
+AND NOT EXISTS (SELECT 1 FROM jobs WHERE jobs.id IN kept_jobs AND instr(layers, images.id))
 AND id NOT IN (SELECT image_id FROM sandboxes WHERE ended_at_us IS NULL)
 AND NOT EXISTS (SELECT 1 FROM app_versions WHERE instr(CAST(definition AS TEXT), images.id))
 """

@@ -62,7 +62,6 @@ class Event(msgspec.Struct, frozen=True):
     exit_status: int | None
     at_us: int
     subject: Literal["job", "function", "backup", "container", "volume", "workspace"] = "job"
-    """The last two, and the event ``unsaved``, need schema 5. The events after it need 7."""
 
 
 class SetNotifyDefault(Change, frozen=True, kw_only=True):

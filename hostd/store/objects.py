@@ -56,7 +56,6 @@ class CreateObject(Change, frozen=True, kw_only=True):
     """As in ``owners``; ``owner`` is whose quota a volume counts against."""
     is_private: bool = False
     is_protected: bool = False
-    """Needs schema 4."""
 
 
 class RenameObject(Change, frozen=True, kw_only=True):

@@ -15,11 +15,8 @@ import msgspec
 
 from hostd.errors import ConflictError
 from hostd.store.change import Domain, Reject
-from hostd.store.versions import version_of
 
-KEPT_US = 15 * 60 * 1_000_000
-"""In states up to schema 2, whose members must all forget at the same command."""
-KEPT_SINCE_3_US = 40 * 60 * 1_000_000
+KEPT_US = 40 * 60 * 1_000_000
 """Code in containers tries for half an hour; a leader's clock may be some minutes off."""
 
 TABLES = """
@@ -57,8 +54,7 @@ def remember(
     db: sqlite3.Connection, request_id: str, at_us: int, reply: Any, blobs: Iterable[str] = ()
 ) -> None:
     """Keep an answer, and forget those that nobody will ask for any more."""
-    kept_us = KEPT_SINCE_3_US if version_of(db) >= 3 else KEPT_US
-    db.execute("DELETE FROM replies WHERE at_us < ?", (at_us - kept_us,))
+    db.execute("DELETE FROM replies WHERE at_us < ?", (at_us - KEPT_US,))
     names = msgspec.json.encode(list(blobs)).decode()
     db.execute(
         "INSERT OR REPLACE INTO replies (request_id, at_us, reply, blobs) VALUES (?, ?, ?, ?)",

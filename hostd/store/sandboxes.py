@@ -15,7 +15,6 @@ from hostd.model.sandboxes import SandboxEnd
 from hostd.store.access.owners import OWNER, set_owner
 from hostd.store.change import Change, Domain, Reject
 from hostd.store.reading import Reader
-from hostd.store.versions import version_of
 
 KEPT_US = 7 * 86_400 * 1_000_000
 """Ended ones are forgotten after a week, like the results of calls."""
@@ -135,8 +134,7 @@ def _record(db: sqlite3.Connection, _index: int, command: RecordSandbox) -> obje
         ),
     )
     set_owner(db, command.id, command.owner)
-    # Until the schema has risen, hosts of an earlier release apply the same command.
-    if command.makers and version_of(db) >= MAKERS_SCHEMA:
+    if command.makers:
         db.executemany(
             "INSERT OR IGNORE INTO sandbox_makers VALUES (?, ?, ?)",
             [(command.id, *maker) for maker in command.makers],

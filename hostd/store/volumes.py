@@ -25,7 +25,6 @@ from hostd.store.files.conflicts import CommitRecord, record_commit
 from hostd.store.files.retired_versions import RETAINED, prune, retire
 from hostd.store.files.storage_quotas import OF_VOLUME, StorageQuota, charge_commit
 from hostd.store.reading import Reader
-from hostd.store.versions import version_of
 
 VERSIONS_MAX = 100
 """Of a volume; older ones stay only for jobs that read them (``files/retired_versions.py``).
@@ -66,7 +65,6 @@ class CommitVolume(Change, frozen=True, kw_only=True):
     writer: str = ""
     is_draft: bool = False
     record: CommitRecord | UnsetType = UNSET
-    """This field needs schema 5."""
 
 
 class SetQuota(Change, frozen=True, kw_only=True):
@@ -177,7 +175,7 @@ def _commit(db: sqlite3.Connection, _index: int, command: CommitVolume) -> int:
         record_commit(
             db, command.volume_id, command.record, version=command.version, at_us=command.at_us
         )
-        if command.record.keeps_previous and version_of(db) >= fences.SCHEMA:
+        if command.record.keeps_previous:
             sql = "UPDATE volume_versions SET is_draft = 0 WHERE volume_id = ? AND version = ?"
             db.execute(sql, (command.volume_id, last[0]))
     return append_version(db, command)

@@ -1,7 +1,7 @@
 """Who has made each image, and the names that each person has given to images.
 
 ``image_names`` says what a name means to those who have not given it themselves: the image that
-got it last. Images and names from a registry or from before schema 6 belong to everybody.
+got it last. Images and names from a registry, and those without an owner, belong to everybody.
 """
 
 from __future__ import annotations

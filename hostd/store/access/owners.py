@@ -60,7 +60,7 @@ class ShareObject(Change, frozen=True, kw_only=True):
     owner: str = ""
     """Empty: it stays."""
     is_protected: bool | None = None
-    """Needs schema 4. None: it stays."""
+    """None: it stays."""
 
 
 def set_owner(db: sqlite3.Connection, subject: str, owner: str) -> None:

@@ -1,4 +1,4 @@
-"""The cluster's policy. A state without the row is one that hostd 0.1.0 made: all is off."""
+"""The cluster's policy. In a state without the row, all is off."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ CREATE TABLE policy (
 ) STRICT;
 """
 FUNCTION_PREEMPTION = "function_preemption"
-"""This switch is a row of ``lab_settings``, which earlier releases keep without reading it."""
+"""This switch is a row of ``lab_settings``."""
 
 
 class SetPolicy(Change, frozen=True, kw_only=True):

@@ -59,7 +59,7 @@ class UnixAccounts:
             (owner,),
         )
         account, role = rows[0]
-        # Earlier releases let an admin give one of root's names to an ordinary user.
+        # An ordinary user who has one of root's names gets none of root's rights.
         is_root = owner in ROOT_NAMES and role in (None, "admin")
         return Mounter(
             name=owner,

@@ -2,7 +2,7 @@
 
 The files of one request share their ``uploads.at_us``, which is made unique. So one row for each
 request names the uploader of them all. A file needs a row of its own only when a second person
-sends it. Uploads of earlier releases have no uploader.
+sends it. An upload may have no uploader.
 """
 
 from __future__ import annotations

@@ -16,7 +16,6 @@ from typing import Final, NamedTuple
 from hostd.ids import ContainerId, ImageId
 from hostd.store.change import Change, Domain
 from hostd.store.reading import Reader
-from hostd.store.versions import version_of
 
 SCHEMA: Final = 6
 GANG_SCHEMA: Final = 8
@@ -80,7 +79,7 @@ def record_files(
     at_us: int,
 ) -> None:
     """Record the layers that a host reports. Those of a lost attempt count as late files."""
-    if not files or version_of(db) < SCHEMA:
+    if not files:
         return
     for container_id, layer in files:
         sql = "SELECT outcome FROM job_attempts WHERE container_id = ?"
@@ -96,7 +95,7 @@ def record_files(
 
 def record_ends(db: sqlite3.Connection, container_ids: Sequence[ContainerId]) -> None:
     """Keep the shared directories of attempts that are just ending without success."""
-    if not container_ids or version_of(db) < SCHEMA:
+    if not container_ids:
         return
     for container_id in container_ids:
         db.execute(
@@ -154,7 +153,7 @@ def is_saved_with_gang(db: sqlite3.Connection, container_id: str) -> bool:
         f"SELECT 1 FROM job_attempts a JOIN job_attempts peer ON {SAME_ATTEMPT}"  # noqa: S608
         " WHERE a.container_id = ? AND a.gang NOT NULL AND peer.rank > 0"
     )
-    return version_of(db) >= GANG_SCHEMA and db.execute(sql, (container_id,)).fetchone() is not None
+    return db.execute(sql, (container_id,)).fetchone() is not None
 
 
 def set_task_files(db: sqlite3.Connection, container_id: str, layer: ImageId, at_us: int) -> None:

@@ -13,7 +13,6 @@ from typing import Final
 from hostd.ids import ContainerId, ImageId
 from hostd.store.change import Domain
 from hostd.store.reading import Reader
-from hostd.store.versions import version_of
 
 SCHEMA: Final = 6
 NO_RESULTS: Final = ImageId("")
@@ -33,7 +32,7 @@ DOMAIN = Domain(tables=TABLES, commands={}, since=SCHEMA)
 
 def record_results(db: sqlite3.Connection, results: Sequence[tuple[ContainerId, ImageId]]) -> None:
     """Store what a host has reported."""
-    if results and version_of(db) >= SCHEMA:
+    if results:
         db.executemany(
             "INSERT OR REPLACE INTO attempt_results"
             " SELECT container_id, ?2 FROM job_attempts WHERE container_id = ?1",

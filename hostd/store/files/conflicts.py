@@ -26,9 +26,7 @@ from hostd.model.conflicts import (
 )
 from hostd.store import objects
 from hostd.store.change import Change, Domain
-from hostd.store.files import fences
 from hostd.store.reading import Reader
-from hostd.store.versions import version_of
 
 SCHEMA = 5
 UNCHANGED_SCHEMA = 8
@@ -147,7 +145,7 @@ def record_commit(
             other = _author_of(db, volume_id, lost.path, lost.other_mtime_ns)
         is_repeated = record.may_repeat and other.container_id == author.container_id
         # A late file that has yielded to its author's own commit has no other copy.
-        if is_repeated and not (lost.kind == "late" and version_of(db) >= fences.SCHEMA):
+        if is_repeated and lost.kind != "late":
             continue
         loser, winner = (author, other) if lost.kind in ("late", "over_quota") else (other, author)
         same = "volume_id = ? AND path = ? AND size_bytes = ? AND mtime_ns = ? AND loser = ?"
@@ -175,7 +173,7 @@ def record_commit(
         )
 
     def author_of(written: WrittenPath) -> VolumeAuthor:
-        if written.unchanged_since_ns is None or version_of(db) < UNCHANGED_SCHEMA:
+        if written.unchanged_since_ns is None:
             return author
         earlier = _author_of(db, volume_id, written.path, written.unchanged_since_ns)
         return author if earlier == VolumeAuthor() else earlier

@@ -24,7 +24,6 @@ from hostd.errors import ConflictError
 from hostd.ids import ContainerId, HostId
 from hostd.store.change import Domain, Reject
 from hostd.store.reading import Reader
-from hostd.store.versions import version_of
 
 SCHEMA: Final = 7
 FENCES_MAX: Final = 100_000
@@ -78,7 +77,7 @@ class Writer(msgspec.Struct, frozen=True, array_like=True):
 
 def record_writers(db: sqlite3.Connection, writers: Sequence[Writer]) -> None:
     """Add, change and delete writers, in their order."""
-    if not writers or version_of(db) < SCHEMA:
+    if not writers:
         return
     for writer in writers:
         if writer.state == "ended":
@@ -90,7 +89,7 @@ def record_writers(db: sqlite3.Connection, writers: Sequence[Writer]) -> None:
 
 def record_fences(db: sqlite3.Connection, fences: Sequence[Fence]) -> None:
     """Set and lift fences, in their order."""
-    if not fences or version_of(db) < SCHEMA:
+    if not fences:
         return
     for fence in fences:
         if fence.is_lifted:
@@ -105,7 +104,7 @@ def record_fences(db: sqlite3.Connection, fences: Sequence[Fence]) -> None:
 
 def fence_lost_attempts(db: sqlite3.Connection, container_ids: Sequence[str]) -> None:
     """Fence lost attempts of jobs, sandboxes, shells and workspaces, which never count again."""
-    if not container_ids or version_of(db) < SCHEMA:
+    if not container_ids:
         return
     record_fences(db, [Fence(each) for each in container_ids])
     # An NFS server admits only open claims. A claim on the volume's own host stays open, because

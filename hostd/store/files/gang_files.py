@@ -20,7 +20,6 @@ from hostd.ids import ContainerId, ImageId
 from hostd.store.change import Change, Domain
 from hostd.store.files.attempt_files import GANG_SCHEMA, SAME_ATTEMPT, is_current, set_task_files
 from hostd.store.reading import Reader
-from hostd.store.versions import version_of
 
 SCHEMA: Final = GANG_SCHEMA
 TABLES = """
@@ -97,8 +96,6 @@ def record_rank_ends(
     db: sqlite3.Connection, ends: Iterable[tuple[ContainerId, bool]], at_us: int
 ) -> None:
     """Take the ends that are about to be stored, each with whether all its files have arrived."""
-    if version_of(db) < SCHEMA:
-        return
     for container_id, has_all_files in ends:
         ranks = _ranks(db, container_id)
         is_open = any(e.container_id == container_id and e.outcome == "running" for e in ranks)
@@ -112,7 +109,7 @@ def record_gang_successes(
     db: sqlite3.Connection, settled: Sequence[ContainerId], at_us: int
 ) -> None:
     """Give successful tasks their newest files, even if a helper of rank 0 has lost its own."""
-    if not settled or version_of(db) < SCHEMA:
+    if not settled:
         return
     rows = db.execute(
         "SELECT container_id, f.files FROM job_attempts a JOIN attempt_files f"

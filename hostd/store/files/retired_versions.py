@@ -13,7 +13,6 @@ from typing import NamedTuple
 from hostd.ids import ImageId
 from hostd.store.change import Change, Domain
 from hostd.store.reading import Reader
-from hostd.store.versions import version_of
 
 SCHEMA = 5
 UNREAD_KEPT_US = 3_600 * 1_000_000
@@ -66,9 +65,8 @@ class DropUnreadVersions(Change, frozen=True, kw_only=True):
 def retire(db: sqlite3.Connection, volume_id: str, first: int, last: int, *, at_us: int) -> int:
     """Take a range of versions out of a volume's history, and return how many there were."""
     chosen = "FROM volume_versions WHERE volume_id = ?1 AND version BETWEEN ?2 AND ?3"
-    if version_of(db) >= SCHEMA:  # Until then, hosts of an earlier release apply the same command.
-        sql = f"INSERT OR REPLACE INTO retired_versions SELECT {VERSION_COLUMNS}, ?4, '' {chosen}"
-        db.execute(sql, (volume_id, first, last, at_us))
+    sql = f"INSERT OR REPLACE INTO retired_versions SELECT {VERSION_COLUMNS}, ?4, '' {chosen}"
+    db.execute(sql, (volume_id, first, last, at_us))
     return db.execute(f"DELETE {chosen}", (volume_id, first, last)).rowcount
 
 

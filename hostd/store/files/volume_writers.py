@@ -23,7 +23,6 @@ from hostd.errors import ConflictError
 from hostd.ids import HostId
 from hostd.store.change import Change, Domain, Reject
 from hostd.store.reading import Reader
-from hostd.store.versions import version_of
 
 SCHEMA: Final = 8
 TABLES = """
@@ -122,7 +121,7 @@ class ChangeWriters(Change, frozen=True, kw_only=True):
 
 def record_changes(db: sqlite3.Connection, changes: Sequence[WriterChange]) -> None:
     """Apply changes to the list."""
-    if not changes or version_of(db) < SCHEMA:
+    if not changes:
         return
     for each in changes:
         if each.volume_ids:
@@ -132,7 +131,7 @@ def record_changes(db: sqlite3.Connection, changes: Sequence[WriterChange]) -> N
 
 def list_attempts(db: sqlite3.Connection, container_ids: Sequence[str]) -> None:
     """List open attempts of jobs, sandboxes, shells and workspaces with their writable volumes."""
-    if not container_ids or version_of(db) < SCHEMA:
+    if not container_ids:
         return
     for container_id in container_ids:
         for host_id, stop, title, mounts in db.execute(
@@ -155,7 +154,7 @@ def fence_attempts(db: sqlite3.Connection, container_ids: Iterable[str]) -> None
 
 def end_attempts(db: sqlite3.Connection, outcomes: Sequence[tuple[str, str]]) -> None:
     """Take attempts off the list. Those that were lost or have unsaved files stay for now."""
-    if not outcomes or version_of(db) < SCHEMA:
+    if not outcomes:
         return
     for container_id, outcome in outcomes:
         # A host reports its unsaved directories before it reports the end of their writer.
@@ -170,12 +169,11 @@ def end_attempts(db: sqlite3.Connection, outcomes: Sequence[tuple[str, str]]) ->
 
 def note_commit(db: sqlite3.Connection, volume_id: str, writer: str, image_before: str) -> None:
     """Let a commit overtake the volume's fenced writers."""
-    if version_of(db) >= SCHEMA:
-        db.execute(
-            "UPDATE volume_writers SET overtaken_at = ?"
-            " WHERE volume_id = ? AND fence != '' AND overtaken_at IS NULL AND container_id != ?",
-            (image_before, volume_id, writer),
-        )
+    db.execute(
+        "UPDATE volume_writers SET overtaken_at = ?"
+        " WHERE volume_id = ? AND fence != '' AND overtaken_at IS NULL AND container_id != ?",
+        (image_before, volume_id, writer),
+    )
 
 
 def require_not_overtaken(db: sqlite3.Connection, volume_id: str, writer: str) -> None:

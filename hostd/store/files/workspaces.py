@@ -68,7 +68,6 @@ class SavedFiles(msgspec.Struct, frozen=True, kw_only=True):
     after_run: str = ""
     """The attempt after whose end the copy was made; empty if the workspace ran meanwhile."""
     status: SaveStatus | msgspec.UnsetType = msgspec.UNSET
-    """This field needs schema 5."""
 
     @property
     def as_of_us(self) -> int:

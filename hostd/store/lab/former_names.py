@@ -10,7 +10,6 @@ import sqlite3
 from typing import Final
 
 from hostd.store.change import Domain
-from hostd.store.versions import version_of
 
 SCHEMA: Final = 7
 TABLES = """
@@ -24,7 +23,6 @@ DOMAIN = Domain(tables=TABLES, commands={}, since=SCHEMA)
 
 def record_name(db: sqlite3.Connection, host_id: str, name: str) -> None:
     """Note that a host is about to get a name."""
-    if version_of(db) >= SCHEMA:
-        sql = "INSERT OR REPLACE INTO former_host_names SELECT name, id FROM hosts WHERE id = ?"
-        db.execute(sql, (host_id,))
-        db.execute("DELETE FROM former_host_names WHERE name = ?", (name,))
+    sql = "INSERT OR REPLACE INTO former_host_names SELECT name, id FROM hosts WHERE id = ?"
+    db.execute(sql, (host_id,))
+    db.execute("DELETE FROM former_host_names WHERE name = ?", (name,))

@@ -87,9 +87,7 @@ class RecordAttempts(Change, frozen=True, kw_only=True):
     hosts: tuple[HostPatienceRow, ...] = ()
     fences: tuple[Fence, ...] = ()
     writers: tuple[Writer, ...] = ()
-    """A state below schema 7 ignores the fences and the writers."""
     volume_writers: tuple[WriterChange, ...] = ()
-    """A state below schema 8 ignores these."""
 
 
 class EndAttempts(Change, frozen=True, kw_only=True):

@@ -13,7 +13,6 @@ from typing import Final
 from hostd.errors import ConflictError
 from hostd.ids import AppId, CallId, FunctionId
 from hostd.store.change import Change, Domain, Reject
-from hostd.store.versions import version_of
 
 SCHEMA: Final = 7
 TABLES = """
@@ -40,23 +39,21 @@ class RetryCall(Change, frozen=True, kw_only=True):
 
 def keep_arguments(db: sqlite3.Connection, call_id: CallId, position: int) -> None:
     """Keep the arguments of an input whose first result, a failure, is about to be written."""
-    if version_of(db) >= SCHEMA:
-        db.execute(
-            "INSERT OR REPLACE INTO failed_inputs"
-            " SELECT call_id, position, payload, blob FROM call_inputs"
-            " WHERE call_id = ? AND position = ? AND status IS NULL"
-            " AND (SELECT ended_at_us FROM calls WHERE id = call_id) = 0",
-            (call_id, position),
-        )
+    db.execute(
+        "INSERT OR REPLACE INTO failed_inputs"
+        " SELECT call_id, position, payload, blob FROM call_inputs"
+        " WHERE call_id = ? AND position = ? AND status IS NULL"
+        " AND (SELECT ended_at_us FROM calls WHERE id = call_id) = 0",
+        (call_id, position),
+    )
 
 
 def expire_arguments(db: sqlite3.Connection) -> None:
     """Delete the arguments of the calls whose results have been deleted."""
-    if version_of(db) >= SCHEMA:
-        db.execute(
-            "DELETE FROM failed_inputs"
-            " WHERE NOT EXISTS (SELECT 1 FROM calls WHERE id = call_id AND NOT is_expired)"
-        )
+    db.execute(
+        "DELETE FROM failed_inputs"
+        " WHERE NOT EXISTS (SELECT 1 FROM calls WHERE id = call_id AND NOT is_expired)"
+    )
 
 
 def _retry(db: sqlite3.Connection, _index: int, command: RetryCall) -> None:
@@ -70,7 +67,7 @@ def _retry(db: sqlite3.Connection, _index: int, command: RetryCall) -> None:
     if found[0] != found[1]:
         raise Reject(
             ConflictError(
-                f"inputs of {command.call} failed before hostd 0.6.0, which kept no arguments",
+                f"the arguments of some failed inputs of {command.call} were not kept",
                 hint=f"spawn them again; hostctl calls inputs {command.call} lists them",
             )
         )

@@ -51,7 +51,7 @@ END;
 
 ActionCode = Literal["cancelled", "rerun", "left_failed_gpu", "revised", "purged"]
 """revised: the revision of the same time was for this task alone. purged: the user has deleted
-the task's files after that attempt. These two need schema 7."""
+the task's files after that attempt."""
 
 
 class JobAction(msgspec.Struct, frozen=True, array_like=True):

@@ -228,13 +228,11 @@ class ReportJobAttempts(Change, frozen=True, kw_only=True):
     """The layer with all that the task has written, in this attempt and those before."""
     ends: tuple[AttemptEnd, ...] = ()
     volumes: tuple[MountedVersion, ...] = ()
-    """Needs schema 4."""
     import_times: tuple[ImportTime, ...] = ()
-    """Needs schema 4."""
     checkpoints: tuple[ContainerId, ...] = ()
-    """Their new files include a checkpoint. A state below schema 6 ignores this."""
+    """Their new files include a checkpoint."""
     results: tuple[tuple[ContainerId, ImageId], ...] = ()
-    """The image with the curves of each attempt. It needs schema 6."""
+    """The image with the curves of each attempt."""
 
 
 class ExpireJobs(Change, frozen=True, kw_only=True):
