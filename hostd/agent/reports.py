@@ -22,7 +22,7 @@ from hostd.store import Store
 from hostd.store.files.attempt_results import NO_RESULTS
 from hostd.store.work.job_import_times import ImportTime
 from hostd.store.work.job_logs import ReportJobLogs, SavedLog
-from hostd.store.work.job_volumes import SCHEMA, MountedVersion
+from hostd.store.work.job_volumes import MountedVersion
 from hostd.store.work.jobs import AttemptEnd, ReportJobAttempts
 
 log = get_logger(__name__)
@@ -187,11 +187,10 @@ class Reports:
             results=tuple(sent.results.items()),
             checkpoints=tuple(self._checkpoints.intersection(sent.files)),
         )
-        if sent.volumes and self._store.all_hosts_know(SCHEMA):
+        if sent.volumes:
             volumes = tuple(each for own in sent.volumes.values() for each in own)
             command = msgspec.structs.replace(command, volumes=volumes)
-        times = tuple(each for key, each in sent.import_times.items() if key in sent.ends)
-        if times and self._store.all_hosts_know(SCHEMA):
+        if times := tuple(each for key, each in sent.import_times.items() if key in sent.ends):
             command = msgspec.structs.replace(command, import_times=times)
         if logs := tuple(each for key, each in sent.logs.items() if key in sent.ends):
             command = ReportJobLogs(**msgspec.structs.asdict(command), logs=logs)

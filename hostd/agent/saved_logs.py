@@ -2,8 +2,8 @@
 
 A host's own log files are only a cache for these: they are not synced, and they give way to newer
 ones. An attempt's host saves the log before it reports the end. ``LogSaver.run`` saves what that
-misses: this host's copies of the logs of guests and lost hosts, logs that met a full disk, and
-those of release 0.2.0. The log store deletes no file that may still have to be saved.
+misses: this host's copies of the logs of guests and lost hosts, and logs that met a full
+disk. The log store deletes no file that may still have to be saved.
 
 The state alone says which jobs exist. So a host that was off during a purge finds, like any other,
 that it has logs of a job which the state lacks, and deletes them.
@@ -32,7 +32,7 @@ from hostd.runtime.finishing import finish_in_thread
 from hostd.runtime.logs.logread import Lines, Part, decoded, last_lines
 from hostd.runtime.logs.logstore import LogStore, WrittenLog
 from hostd.store import Store
-from hostd.store.work.job_logs import SCHEMA, ReportJobLogs, SavedLog
+from hostd.store.work.job_logs import ReportJobLogs, SavedLog
 
 log = get_logger(__name__)
 
@@ -68,8 +68,6 @@ class LogSaver:
 
     async def pack(self, container_id: ContainerId) -> SavedLog | None:
         """Return the record that saves a log; None if that is not possible at present."""
-        if not self._store.all_hosts_know(SCHEMA):
-            return None
         if (written := (await self._logs.written([container_id])).get(container_id)) is None:
             return SavedLog(container_id, 0)
         return await self._pack_and_secure(container_id, written)

@@ -34,7 +34,6 @@ class Scheduling:
             self.allocator.set_rules(rules)
 
         state.settings.listeners.append(follow_limits)
-        self.allocator.is_upgraded = lambda: state.store.all_hosts_know(3)
         self.monitor = HostMonitor(
             self.allocator,
             state.cluster,

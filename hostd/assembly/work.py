@@ -255,7 +255,7 @@ class Work:
 
     def _may_resume_generators(self) -> bool:
         cluster = self._state.cluster
-        return not (cluster.is_guest or cluster.is_alone) and self._state.store.all_hosts_know(6)
+        return not (cluster.is_guest or cluster.is_alone)
 
     def _wire_controllers(self) -> None:
         """Create the leader's side of lasting work."""
@@ -291,7 +291,7 @@ class Work:
             keep_free_bytes=lambda: state.logs.keep_free_bytes,
         )
         state.stack.callback(self._log_holder.close)
-        self._log_sender = CopySender(state.cluster, state.store, state.logs)
+        self._log_sender = CopySender(state.cluster, state.logs)
         self.log_access = LogAccess(state.cluster, state.logs, self._log_holder, self._log_sender)
         if state.lab is not None:  # An instance must not be terminated before the lab has its logs.
             saving_files = reporter.saving

@@ -22,7 +22,7 @@ from hostd.model.conflicts import files_text
 from hostd.model.saves import SaveState
 from hostd.runtime.attachments import Attachments
 from hostd.runtime.saving.pending import PendingSaves
-from hostd.store.files.attempt_files import KEPT_DAYS, SCHEMA
+from hostd.store.files.attempt_files import KEPT_DAYS
 from hostd.store.work.job_records import JobAttemptRow, JobRow
 
 REPLACED_NOTICES_MAX: Final = 10
@@ -181,7 +181,7 @@ class AttemptSaves:
                 )
                 paths += [job.program.directory.encode() + each for each in inside]
             paths = [each for each in paths if each not in self._replaced]
-            if paths and store.all_hosts_know(SCHEMA):
+            if paths:
                 self._replaced.update(paths)
                 self._replaced_notices += 1
                 number = left[-1].number if left else row.number - 1

@@ -15,7 +15,7 @@ from itertools import count
 from hostd.agent.wakeups import Wakeups
 from hostd.allocations.lost_hosts import HostState
 from hostd.clock import Clock, retention_time_us
-from hostd.errors import ConnectionError, Error, NotFoundError, VersionMismatchError
+from hostd.errors import ConnectionError, Error, NotFoundError
 from hostd.ids import HostId
 from hostd.jobs.decisions import Decisions
 from hostd.jobs.job import Job
@@ -25,14 +25,11 @@ from hostd.model.allocations import ExitedAttempt
 from hostd.scheduler.loop import Allocator
 from hostd.store import Store
 from hostd.store.files import attempt_files
-from hostd.store.work import job_actions
 from hostd.store.work.job_records import JobAttemptRow, JobRow, TaskRow
 from hostd.store.work.jobs import ExpireJobs, LeadJobs
 
 log = get_logger(__name__)
 
-SCHEMA = 3
-"""The version of the state that has jobs."""
 READ_AT_ONCE = 500
 READY_TIMEOUT_S = 30.0
 TICK_S = 0.25
@@ -99,14 +96,8 @@ class JobController:
         """The open jobs; to be used until the next await.
 
         Raises:
-            VersionMismatchError: a host is too old for jobs.
             ConnectionError: they cannot be read now.
         """
-        if self.current is None and not self._store.all_hosts_know(SCHEMA):
-            raise VersionMismatchError(
-                "jobs need hostd 0.2.0 on all hosts",
-                hint="the administrator finishes the upgrade: hostctl upgrade status",
-            )
         with contextlib.suppress(builtins.TimeoutError):
             async with asyncio.timeout(AGAIN_S * 3 if self._failure else READY_TIMEOUT_S):
                 while self.current is None:
@@ -173,15 +164,14 @@ class JobController:
     async def run(self) -> None:
         """Work until cancelled, which is when this host leads no more."""
         while True:
-            if self._store.all_hosts_know(SCHEMA):
-                try:
-                    await self._lead()
-                except* Error as group:
-                    error = group.exceptions[0]
-                    assert isinstance(error, Error)
-                    if self._failure is None:
-                        log.warning("jobs cannot be stored now", why=str(error))
-                    self._failure = error
+            try:
+                await self._lead()
+            except* Error as group:
+                error = group.exceptions[0]
+                assert isinstance(error, Error)
+                if self._failure is None:
+                    log.warning("jobs cannot be stored now", why=str(error))
+                self._failure = error
             await asyncio.sleep(AGAIN_S)
 
     def forget(self) -> None:
@@ -269,8 +259,7 @@ class JobController:
             try:
                 if decisions.jobs or decisions.stops:
                     now_us = self._clock.wall_us()
-                    is_known = self._store.all_hosts_know(job_actions.SCHEMA)
-                    for command in decisions.commands(epoch, now_us, with_actions=is_known):
+                    for command in decisions.commands(epoch, now_us):
                         await self._store.propose(command)
             except Error as error:
                 decisions.error = error

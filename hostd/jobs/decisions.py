@@ -37,12 +37,8 @@ class Decisions:
     error: Error | None = None
     """Once it is ``done``: why it may not be stored."""
 
-    def commands(self, epoch: int, at_us: int, *, with_actions: bool) -> Iterator[ChangeJobs]:
-        """Mostly one. Of several, tasks go first: a leader that reads them works out the rest.
-
-        Args:
-            with_actions: whether all hosts know the table of actions.
-        """
+    def commands(self, epoch: int, at_us: int) -> Iterator[ChangeJobs]:
+        """Mostly one. Of several, tasks go first: a leader that reads them works out the rest."""
         tasks = tuple((*key, task) for key, task in self.tasks.items())
         jobs = tuple((job.id, job.status) for job in self.jobs)
         notices, most = tuple(self.notices), ROWS_PER_COMMAND
@@ -60,7 +56,7 @@ class Decisions:
             settled=tuple(self.settled),
             notices=notices[:most],
         )
-        if self.revisions or (self.actions and with_actions):
+        if self.revisions or self.actions:
             change = ChangeJobsWithActions(
                 **asdict(change), actions=tuple(self.actions), revisions=tuple(self.revisions)
             )

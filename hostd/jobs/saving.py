@@ -32,7 +32,7 @@ from hostd.runtime.saving.source import LayerOrigin, LayerSource
 from hostd.store import Store
 from hostd.store.change import Change
 from hostd.store.files import gang_files
-from hostd.store.files.attempt_files import SCHEMA, SaveLateFiles
+from hostd.store.files.attempt_files import SaveLateFiles
 from hostd.store.work.job_records import JobAttemptRow, JobRow
 from hostd.store.work.jobs import ReportJobAttempts
 
@@ -171,8 +171,7 @@ class JobLayer(LayerSource):
             await store.propose(self._command(row, layer))
             self._reported = layer
         saver.reader.check_complete()
-        is_rank = row.gang is not None and store.all_hosts_know(gang_files.SCHEMA)
-        if is_rank and not is_guest(row.host_id) and not self._is_apart:
+        if row.gang is not None and not is_guest(row.host_id) and not self._is_apart:
             await store.propose(
                 gang_files.NoteLastSave(
                     at_us=now_us(), container_id=self._id, is_recovered=self.is_recovered
@@ -191,8 +190,7 @@ class JobLayer(LayerSource):
         return self.is_recovered and outcome not in ("running", "lost")
 
     def _command(self, row: JobAttemptRow, layer: ImageId) -> Change:
-        is_limited = is_guest(row.host_id) or not self._parts.store.all_hosts_know(SCHEMA)
-        if is_limited and not (row.ended_at_us or self._is_apart):
+        if is_guest(row.host_id) and not (row.ended_at_us or self._is_apart):
             return ReportJobAttempts(at_us=now_us(), files=((self._id, layer),))
         return SaveLateFiles(
             at_us=now_us(),

@@ -216,10 +216,6 @@ class Reporter:
             if ask.hosts_with_conditions is not None:
                 self.hear_leader(host, ask.hosts_with_conditions)
             report = self.report(ask.wanted_disk_bytes, with_allocations=ask.with_allocations)
-            if (hello := peers.hello_of(host)) is not None and hello.schema < 4:
-                # Release 0.2.0 would send shells and build steps to services that are gone.
-                limits = {**report.limits, "shells": 0, "build_steps": 0}
-                report = msgspec.structs.replace(report, limits=limits)
             if not peers.is_guest:
                 return report
             return msgspec.structs.replace(report, sent_to_lab_bytes=peers.sent_to_lab_bytes)

@@ -46,9 +46,7 @@ RECORD_TIMEOUT_S = 2.0
 BATCH = 100
 """Readings in one command, or between two turns of the event loop."""
 ENDED_MAX = 100_000
-"""Kept while the state cannot be written: without a majority, or during an upgrade."""
-SCHEMA = 3
-"""The version of the state that has the tables."""
+"""Kept while the state cannot be written, as when the lab has no majority."""
 
 
 class CurvesOf(msgspec.Struct, frozen=True):
@@ -220,7 +218,7 @@ class Meter:
         """Write down what is not yet; what the state does not take now is left for later."""
         if not only_ended and len(self._ended) < ENDED_MAX:
             self._ended.extend((each, None) for each in self._by_hand.take())
-        if not (self._ended or self._open) or not self._store.all_hosts_know(SCHEMA):
+        if not (self._ended or self._open):
             return
         try:
             async with asyncio.timeout(RECORD_TIMEOUT_S), self._recording:

@@ -140,7 +140,7 @@ class Snapshots:
             memory=memory,
             mounted=mounted,
             expires_at_us=end_us,
-            owner=self.store.storable_owner(sandbox.allocation.held.owner),
+            owner=sandbox.allocation.held.owner,
         )
 
     async def _checkpoint(self, container: Container) -> ImageId:

@@ -11,7 +11,6 @@ from typing import Final
 from hostd.clock import Clock, scaled
 from hostd.model.conflicts import KEPT_US, VolumeConflict, conflicts_text
 from hostd.store import Store
-from hostd.store.files.left_homes import SCHEMA
 from hostd.store.files.workspaces import SavedFiles, WorkspaceRow
 from hostd.units import spell_duration, spell_moment
 
@@ -43,8 +42,8 @@ async def copy_alerts(store: Store, row: WorkspaceRow, now_us: int) -> dict[str,
     age_s = max(now_us - since_us, 0) / 1e6
     if status and status.problem:
         why = status.problem
-    elif age_s < STALE_S or not store.all_hosts_know(SCHEMA):
-        return alerts  # A host of release 0.3.0 reports a save only if something has changed.
+    elif age_s < STALE_S:
+        return alerts
     elif status and status.changing:
         why = f"{status.changing} changed during each save; a pause in the writing mends that"
     else:

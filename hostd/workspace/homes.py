@@ -22,9 +22,6 @@ from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 
-from msgspec import UNSET
-from msgspec.structs import replace
-
 from hostd.clock import scaled
 from hostd.errors import BlobError, ConflictError, ContainerStartError, Error, StorageFullError
 from hostd.fs import FileSystem, ImageStore
@@ -37,7 +34,7 @@ from hostd.runtime.homes.home_sizes import HomeSizes
 from hostd.runtime.homes.saved_directory import ContentCheck, Locate, SavedDirectory
 from hostd.runtime.notes import read_note, write_note
 from hostd.store import Store
-from hostd.store.files.left_homes import SCHEMA, ReportLeftHome
+from hostd.store.files.left_homes import ReportLeftHome
 from hostd.store.files.workspaces import SavedFiles, SaveWorkspace, WorkspaceRow
 from hostd.workspace.job_layers import WorkspaceLayers
 
@@ -188,8 +185,6 @@ class Homes:
         for image, after in zip((saved.root, saved.home), named, strict=True):
             if image is not None and image != after:
                 await self._secure(image, after=after, writer=workspace_id)
-        if not self._store.all_hosts_know(SCHEMA):
-            saved = replace(saved, status=UNSET)
         await self._store.propose(
             SaveWorkspace(at_us=saved.at_us, id=workspace_id, moves=int(moves), saved=saved)
         )

@@ -21,8 +21,6 @@ _SHARED_BY_0_3 = range(FIRST_ID, FIRST_ID + IDS)
 
 async def first_id_of(store: Store, uid: int) -> int:
     """Return the first id of an account's block."""
-    if not store.all_hosts_know(id_blocks.SCHEMA):
-        return _BLOCKS[uid % len(_BLOCKS)]  # This is the block that it will most likely get.
     block = await store.propose(
         id_blocks.ClaimIdBlock(at_us=now_us(), uid=uid, blocks=len(_BLOCKS))
     )

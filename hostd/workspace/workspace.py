@@ -363,12 +363,11 @@ class Workspace(InteractiveAttempt, Workload):
         self._order, store = msgspec.structs.replace(order, request=request), self._kind.store
         for text in lost.values():
             self.notify(text)
-            if store.all_hosts_know(workspace_options.SCHEMA):
-                await store.propose(
-                    workspace_options.AddWorkspaceNotice(
-                        at_us=self._parts.clock.wall_us(), container_id=self.id, text=text
-                    )
+            await store.propose(
+                workspace_options.AddWorkspaceNotice(
+                    at_us=self._parts.clock.wall_us(), container_id=self.id, text=text
                 )
+            )
 
     async def _start(self) -> Container:
         for text in self._order.notices:

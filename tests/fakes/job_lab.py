@@ -42,7 +42,6 @@ class JobLab:
         schema.migrate(self.db, identity="lab")
         self.records = JobRecords(self)
         self.actions = job_actions.JobActions(self)
-        self.has_old_host = False
         self.ids = {}
         self.away, self.removed, self.drained = set(), set(), set()
         self._indexes = itertools.count(1)
@@ -87,7 +86,7 @@ class JobLab:
         self.hosts.timers.advance(0.3)
         decisions, self.open.decisions = self.open.decisions, Decisions()
         now_us = self.clock.wall_us()
-        for command in decisions.commands(self.epoch, now_us, with_actions=not self.has_old_host):
+        for command in decisions.commands(self.epoch, now_us):
             self.apply(command)
         self.open.stored(decisions)
         self.allocator.check()

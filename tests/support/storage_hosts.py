@@ -36,7 +36,6 @@ async def no_uploads(*_):
 
 
 EMPTY_STATE = SimpleNamespace(
-    all_hosts_know=lambda _: True,
     barrier=nothing,
     images=SimpleNamespace(find=nothing, is_recorded=nothing),
     storage_layout=SimpleNamespace(get=nothing),

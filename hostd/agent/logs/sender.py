@@ -15,13 +15,12 @@ from typing import Final
 
 import zstandard
 
-from hostd.agent.logs.holder import PIECE_BYTES_MAX, SCHEMA, SERVICE, Pieces, Sizes
+from hostd.agent.logs.holder import PIECE_BYTES_MAX, SERVICE, Pieces, Sizes
 from hostd.errors import Error
 from hostd.ids import HostId
 from hostd.log import get_logger
 from hostd.peer import Cluster, Peers
 from hostd.runtime.logs.logstore import LogStore, WrittenLog
-from hostd.store import Store
 
 log = get_logger(__name__)
 
@@ -52,9 +51,8 @@ class _Copy:
 class CopySender:
     """The sending side. Everything runs on the event loop."""
 
-    def __init__(self, cluster: Cluster, store: Store, logs: LogStore) -> None:
+    def __init__(self, cluster: Cluster, logs: LogStore) -> None:
         self._cluster = cluster
-        self._store = store
         self._logs = logs
         self._copies: dict[str, _Copy] = {}
         self._holder: HostId | None = None
@@ -120,11 +118,9 @@ class CopySender:
             self._settle_ended()
 
     def _peers(self) -> Peers | None:
-        """Return None for a host alone, and while the leader copies logs for older hosts."""
-        peers = self._cluster.peers
-        if peers is None or self._cluster.is_guest:
-            return peers if peers is not None and peers.common_schema() >= SCHEMA else None
-        return peers if self._store.all_hosts_know(SCHEMA) and not self._cluster.is_alone else None
+        """Return the connections to other hosts, or None for a host that is alone."""
+        cluster = self._cluster
+        return cluster.peers if cluster.is_guest or not cluster.is_alone else None
 
     def _settle_ended(self) -> None:
         for name, copy in list(self._copies.items()):

@@ -112,7 +112,7 @@ class Evictor:
         """Drop copies until no bytes are ``lacking``, or until nothing else may go."""
         local, duty = self._local, await self._lab.duty()
         attempt = _Attempt(duty, pressure, Evicted(), dry_run)
-        if not duty.has_other_holders or (duty.is_upgrading and not is_for_budget):
+        if not duty.has_other_holders or not (duty.is_counted or is_for_budget):
             return attempt.done
         await local.read_roots()
         if not dry_run:
@@ -163,7 +163,7 @@ class Evictor:
         attempt = _Attempt(duty, pressure, Evicted(), of_any_host=of_any_host)
         owned = duty.owned if pressure < Pressure.FULL else ()
         spare = [name for name in names if partition_of(name) not in owned]
-        if duty.has_other_holders and not duty.is_upgrading and spare:
+        if duty.has_other_holders and duty.is_counted and spare:
             found = await self._local.in_thread(lambda: list(self._as_candidates(spare)))
             for start in range(0, len(found), ASKED_MAX):
                 await self._drop(attempt, found[start : start + ASKED_MAX], 1 << 63)

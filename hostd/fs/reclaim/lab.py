@@ -32,8 +32,8 @@ class Duty:
     copies: int = 1
     """How many others must confirm a blob before this host drops its copy."""
     has_other_holders: bool = True
-    is_upgrading: bool = False
-    """As in earlier releases, copies go only to keep ``fs.cas_bytes_max``."""
+    is_counted: bool = True
+    """Until all hosts have answered a count, copies go only to keep ``fs.cas_bytes_max``."""
     indexes: Container[Digest] = ()
     """The blobs from which this host lists the lab's content."""
 

@@ -31,7 +31,7 @@ from hostd.model.gangs import Gang, Member
 from hostd.runtime.container import Container
 from hostd.runtime.finishing import finish
 from hostd.store import Store
-from hostd.store.files.gang_files import SCHEMA, SaveGang
+from hostd.store.files.gang_files import SaveGang
 from hostd.store.work.job_records import JobAttemptRow
 
 PASSES_MAX: Final = 4
@@ -162,8 +162,6 @@ class GangSaves:
                 wait_s, failing_since_s, is_told = self._rest_s, None, False
 
     async def _save(self, *, takes_any: bool) -> None:
-        if not self._store.all_hosts_know(SCHEMA):
-            return
         members = self._gang.members
         rows = await self._store.jobs.attempts_among([each.container_id for each in members])
         running = sorted(each.rank for each in rows if not each.ended_at_us)

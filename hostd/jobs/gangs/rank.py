@@ -20,7 +20,7 @@ from hostd.log import get_logger
 from hostd.runtime.allocation import Allocation
 from hostd.runtime.finishing import finish_in_thread
 from hostd.store.work.job_records import JobAttemptRow
-from hostd.store.work.rank_findings import SCHEMA, Finding, ReportRankFinding
+from hostd.store.work.rank_findings import Finding, ReportRankFinding
 
 if TYPE_CHECKING:
     from hostd.jobs.attempt import Jobs
@@ -98,7 +98,7 @@ class Rank:
         This finds the runs that were too short for ``run_until``, or have reported only at the end.
         """
         has_reported = self._exchange.has_stepped or self._points()
-        if self._was_silent and has_reported and self._jobs.store.all_hosts_know(SCHEMA):
+        if self._was_silent and has_reported:
             try:
                 await self._set_alone(is_alone=True)
             except (Error, OSError) as error:
@@ -118,9 +118,8 @@ class Rank:
                     self._saves = None
                     saving.cancel()
                 try:
-                    if self._jobs.store.all_hosts_know(SCHEMA):
-                        await self._left_behind.check(is_last=is_last)
-                        await self._check_exchange(has_ended=is_last)
+                    await self._left_behind.check(is_last=is_last)
+                    await self._check_exchange(has_ended=is_last)
                 except (Error, OSError) as error:
                     log.warning("a rank is not checked", id=self._row.container_id, why=str(error))
 

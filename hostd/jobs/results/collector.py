@@ -41,7 +41,7 @@ from hostd.runtime.logs.logread import Cursor, Lines
 from hostd.runtime.logs.logstore import LogStore
 from hostd.runtime.spec import default_hostname
 from hostd.runtime.volumes.attached_volume import AttachedVolume
-from hostd.store.files.attempt_results import NO_RESULTS, NO_RESULTS_SCHEMA, SCHEMA
+from hostd.store.files.attempt_results import NO_RESULTS
 from hostd.store.work.job_records import JobAttemptRow, JobRow
 
 log = get_logger(__name__)
@@ -167,12 +167,11 @@ class Collector:
         parts = self._host.saving
         results = msgspec.structs.replace(self._reading.results, read_from=list(self._read_from))
         if results.is_empty and self._saved.is_empty:
-            # A cloud instance does not know the lab's schema, so the leader checks its attempts.
-            is_known = parts.store.all_hosts_know(NO_RESULTS_SCHEMA)
-            if results.is_whole and is_known and not is_guest(self._row.host_id):
+            # The leader itself checks whether the attempts of a cloud instance have results.
+            if results.is_whole and not is_guest(self._row.host_id):
                 parts.reports.results(self._id, NO_RESULTS)
             return ""
-        if results == self._saved or not parts.store.all_hosts_know(SCHEMA):
+        if results == self._saved:
             return ""
         image = None
         try:

@@ -32,7 +32,7 @@ from hostd.peer.exchange import from_guest
 from hostd.peer.storage import messages
 from hostd.peer.storage.external import FOR_NAMING_S
 from hostd.peer.storage.holders import Holders
-from hostd.peer.storage.messages import Content, Names, Nothing, Order, batches
+from hostd.peer.storage.messages import Names, Nothing, Order, batches
 from hostd.peer.storage.placing import Placing
 from hostd.peer.storage.replicated_images import ReplicatedImages
 
@@ -105,8 +105,6 @@ class Copies:
             sizes.update(added.items())
             sizes[image] = 0
             replaced += (name for name, size in removed.items() if size >= REPLACED_BYTES_MIN)
-        if placements.has_older_hosts:
-            return await self._secure_among_older(Content([*images], [*blobs]), sizes)
         errors = await self._place_all(sizes, writer, streamed_to, is_alone=is_alone, is_new=is_new)
         if writer and (replaced := [name for name in replaced if name not in sizes]):
             await self._holders.tell_replaced(Names(replaced, writer))
@@ -121,7 +119,7 @@ class Copies:
         each file.
         """
         placements = self._placements
-        if placements.has_older_hosts or len(placements.members()) == 1:
+        if len(placements.members()) == 1:
             return await self.secure(blobs=sizes.keys(), is_new=True)
         named: dict[str, int] = dict(sizes.items())
         return await self._place_all(named, "", (), is_alone=False, is_new=True, is_here=True)
@@ -136,22 +134,21 @@ class Copies:
         """Give blobs their copies on other holders, as far as those have room."""
         placements = self._placements
         is_alone = len(placements.members()) == 1 and placements.external is None
-        if is_alone or placements.has_older_hosts or is_guest(self._holders.host_id):
+        if is_alone or is_guest(self._holders.host_id):
             return
         for batch in batches(dict(sizes.items()), BATCH_BYTES_MAX):
             await self._place(Order(batch, ""), {}, avoided=[self._holders.host_id])
 
     async def place_on_owners(self, sizes: Mapping[Digest, int]) -> None:
         """Move copies ahead of the repair, because this host needs the room of its own."""
-        if self._placements.counts_any_holder and not is_guest(self._holders.host_id):
+        if not is_guest(self._holders.host_id):
             await self._place(Order(dict(sizes.items()), may_make_room=False), {})
 
     async def counts_own_copies(self) -> bool:
         """Return whether this host's copy of a large write counts, whoever owns it."""
         placement = await self._placements.current()
         return (
-            self._placements.counts_any_holder
-            and placement.copies > placement.external_copies
+            placement.copies > placement.external_copies
             and self._holders.host_id in placement.capacities
             and self._holders.here.has_spare_room()
         )
@@ -205,7 +202,7 @@ class Copies:
         is_size_known = all(size or is_image(name) for name, size in sizes.items())
         is_small = is_size_known and sum(sizes.values()) <= OWNERS_ONLY_BYTES_MAX
         placement = await self._placements.current()
-        if is_small or not self._placements.counts_any_holder:
+        if is_small:
             return {}
         if placement.copies <= placement.external_copies and self._placements.external:
             return {}
@@ -260,25 +257,15 @@ class Copies:
         failures = {f"{external.name} took no copy: {taken.why}"} if taken.why else set()
         return sizes.keys() - {*taken.without_room, *taken.missing}, failures
 
-    async def _secure_among_older(self, content: Content, sizes: Mapping[str, int]) -> list[Error]:
-        """Copy whole images, which is all that hosts of earlier releases understand."""
-        exported, failures = await self._export(sizes)
-        copies = self._placements.replicas - 1 - (len(exported) == len(sizes))
-        return self._report(failures | await self._copy_whole(content, copies))
-
-    async def _copy_whole(self, content: Content, copies: int) -> set[str]:
-        """Let the hosts that follow this one have it, so that it is always the same ones."""
-        own, reasons = self._holders.host_id, set()
+    async def _copy_whole(self, images: list[ImageId]) -> None:
+        """Give whole images to the first host after this one that takes them, if any does."""
+        own = self._holders.host_id
         others = (self._placements.present() & self._placements.staying()) - {own}
         unwell = self._placements.unwell()
         for host in sorted(others, key=lambda each: (each in unwell, each < own, each)):
-            try:
-                if copies > 0:
-                    await self._holders.bring_whole(host, content)
-                    copies -= 1
-            except Error as error:
-                reasons.add(f"host {self._placements.name_of(host)} took no copy: {error}")
-        return reasons if copies > 0 else set()
+            with contextlib.suppress(Error):
+                await self._holders.bring_whole(host, images)
+                return
 
     async def take(self, guest: HostId, image: ImageId) -> None:
         """Secure an image that a guest has made. It passes through this host a batch at a time.
@@ -313,20 +300,9 @@ class Copies:
             )
         # Without its build steps, every image would be built from its beginning.
         steps = [each for each in needed.cached_images - needed.images if self._local.has(each)]
-        if not placements.has_older_hosts:
-            leader, peers = await placements.cluster.wait_leader(), self._holders.peers
-            await peers.request(
-                leader, messages.HANDED_OVER, Nothing(), Nothing, timeout_s=HAND_OVER_S
-            )
-            await self._copy_whole(Content(steps, []), 1)
-            return
-        parts = [Content([image], []) for image in (*needed.images, *steps)]
-        for part in (*parts, Content([], list(needed.blobs))):
-            if reasons := await self._copy_whole(part, placements.replicas):
-                raise ConflictError(
-                    f"other hosts could not take all content of this one: {min(reasons)}",
-                    hint="see to that, then try again; what was copied stays there",
-                )
+        leader, peers = await placements.cluster.wait_leader(), self._holders.peers
+        await peers.request(leader, messages.HANDED_OVER, Nothing(), Nothing, timeout_s=HAND_OVER_S)
+        await self._copy_whole(steps)
 
     async def locate(self, blobs: Iterable[Digest], check: Check = "name") -> set[Digest]:
         """Return those of the blobs that a holder which answers has. Nothing is fetched."""

@@ -125,14 +125,13 @@ class CopyCounter:
             placement=await placements.current(),
             rebooting=self.rebooting(),
             full=self.full(),
-            only_repairs=placements.has_older_hosts,
         )
         away = placements.members() - summaries.keys()
         count = Count(
             began_s=began_s, conditions=conditions, away=away, images=self._inventory.named
         )
         for host, summary in summaries.items():
-            for path in summary.silent_disks if summary is not None else ():
+            for path in summary.silent_disks:
                 count.silent_disks.append(f"disk {path} of host {placements.name_of(host)}")
         if placements.external is not None and placements.external.refusal:
             count.external_problem = (
@@ -141,7 +140,7 @@ class CopyCounter:
         changed = await self._in_thread(self._changed, summaries, conditions)
         partitions = len(changed)
         while changed:
-            needed = await self._in_thread(self._read_some, changed, conditions)
+            needed = await self._in_thread(self._read_some, changed)
             # All partitions have about the same size.
             names = sum(map(len, needed.values())) * partitions // len(needed)
             is_large = names * len(summaries) >= POOLED_LOOKUPS_MIN
@@ -154,29 +153,25 @@ class CopyCounter:
         return count
 
     def _changed(
-        self, summaries: Mapping[HostId, Summary | None], conditions: Conditions
+        self, summaries: Mapping[HostId, Summary], conditions: Conditions
     ) -> dict[int, object]:
         """Return the partitions to count again, each with what its result depends on."""
         inventory, changed = self._inventory, dict[int, object]()
         store = self._placements.external
         external = store and (self._external_listed_s, bool(store.refusal))
         for number in range(PARTITIONS):
-            versions = {h: e.versions[number] if e else object() for h, e in summaries.items()}
+            versions = {h: e.versions[number] for h, e in summaries.items()}
             needed = inventory.blobs.summary(number), inventory.manifests[number]
             source = conditions, external, needed, versions
             if self._tallies.get(number, (None,))[0] != source:
                 changed[number] = source
         return changed
 
-    def _read_some(
-        self, partitions: Collection[int], conditions: Conditions
-    ) -> dict[int, dict[str, int]]:
+    def _read_some(self, partitions: Collection[int]) -> dict[int, dict[str, int]]:
         """Return the needed names and sizes of the first few partitions."""
         found: dict[int, dict[str, int]] = {}
         for number in partitions:
-            # Hosts of earlier releases cannot be asked which manifests they have.
-            manifests = () if conditions.only_repairs else self._inventory.manifests[number]
-            found[number] = dict.fromkeys(manifests, 0)
+            found[number] = dict.fromkeys(self._inventory.manifests[number], 0)
             found[number].update(self._inventory.blobs.partition(number).items())
             if sum(map(len, found.values())) >= LISTED_MIN or len(found) == PARTITIONS_MAX:
                 break
@@ -196,7 +191,7 @@ class CopyCounter:
         asked = ListRequest([number for number in needed if needed[number]], unsized)
 
         async def ask(host: HostId) -> Listing:
-            return await self._holders.listing(host, asked, sizes) if sizes else Listing([])
+            return await self._holders.listing(host, asked) if sizes else Listing([])
 
         listings = await ask_all(set(hosts) - count.away, ask)
         count.away |= set(hosts) - listings.keys()

@@ -32,7 +32,7 @@ from hostd.peer.likely_holders import written_by
 from hostd.peer.storage import messages
 from hostd.peer.storage.external import ExternalStore
 from hostd.peer.storage.messages import (
-    Content,
+    Images,
     Listing,
     ListRequest,
     Names,
@@ -89,7 +89,7 @@ class Holder:
         peers.answer(messages.REPLACED, Names, lambda _, told: self.note_replaced(told))
         peers.answer(messages.SUMMARY, Nothing, lambda _, asked: self.summary(asked))
         peers.answer(messages.LIST, ListRequest, lambda _, asked: self.listing(asked))
-        peers.answer(messages.BRING, Content, self._bring_whole)
+        peers.answer(messages.BRING, Images, self._bring_whole)
 
     # --- taking copies ---------------------------------------------------------------------------
 
@@ -253,21 +253,15 @@ class Holder:
             self._exports -= 1
         return Taken(missing=list(rest), why="no host gave it" if rest else "")
 
-    async def _bring_whole(self, _host: HostId, wanted: Content) -> Content:
-        """Have whole images, as hosts of earlier releases ask. Return what could be had."""
-        got = Content([], [])
+    async def _bring_whole(self, _host: HostId, wanted: Images) -> Nothing:
+        """Fetch the build steps of a leaving host. Those that cannot be had are left out."""
         for image in wanted.images:
             with contextlib.suppress(BlobMissingError, HolderAwayError, NotFoundError):
                 await have_index(self._images, self._fetcher, image)
                 sizes = await asyncio.to_thread(self._images.blob_sizes, image)
                 await self._fetcher.fetch_all(sizes)
-                got.images.append(image)
-        for name in wanted.blobs:
-            with contextlib.suppress(BlobMissingError, HolderAwayError):
-                await self._fetcher.fetch(name)
-                got.blobs.append(name)
         await asyncio.to_thread(self._cas.sync)
-        return got
+        return Nothing()
 
     # --- questions -------------------------------------------------------------------------------
 

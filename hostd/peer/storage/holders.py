@@ -1,11 +1,11 @@
-"""Asks any holder of the lab in the same way: this host, another, or one of an earlier release."""
+"""Asks any holder of the lab in the same way: this host or another."""
 
 from __future__ import annotations
 
 import asyncio
 import builtins
 import contextlib
-from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
 
@@ -13,15 +13,13 @@ import msgspec
 
 from hostd.errors import ConnectionError, Error
 from hostd.fs.reclaim.local_store import Check
-from hostd.fs.reclaim.partitions import is_image
-from hostd.fs.sources import BATCH_BLOBS_MAX
-from hostd.ids import Digest, HostId
+from hostd.ids import Digest, HostId, ImageId
 from hostd.peer import exchange
 from hostd.peer.storage import messages
 from hostd.peer.storage.external import FOR_NAMING_S, ExternalStore
 from hostd.peer.storage.holder import Holder
 from hostd.peer.storage.messages import (
-    Content,
+    Images,
     Listing,
     ListRequest,
     Names,
@@ -32,7 +30,6 @@ from hostd.peer.storage.messages import (
 )
 from hostd.peer.storage.placement import Placements
 from hostd.peer.storage.transfers import Transfers
-from hostd.store.files.storage_layout import SCHEMA
 
 if TYPE_CHECKING:
     from hostd.peer.peers import Peers
@@ -46,7 +43,7 @@ HEALTH_EVERY_S: Final = 0.5
 SURVEY_S: Final = 1.0
 """A writer does not wait longer to learn which hosts have copies, since others can make them."""
 BRING_S: Final = 3600.0
-"""Hosts of earlier releases report no progress."""
+"""A host that fetches whole images reports no progress."""
 Q = TypeVar("Q", bound=msgspec.Struct)
 R = TypeVar("R", bound=msgspec.Struct)
 T = TypeVar("T")
@@ -74,11 +71,6 @@ class Holders:
         if (peers := self.placements.cluster.peers) is None:
             raise ConnectionError("this host is not connected to others")
         return peers
-
-    def is_older(self, host: HostId) -> bool:
-        """Return whether a connected host has a release that knows no owners."""
-        hello = None if host == self.host_id else self.peers.hello_of(host)
-        return hello is not None and hello.schema < SCHEMA
 
     async def _ask(
         self, host: HostId, service: str, asked: Q, reply: type[R], own: Callable[[Q], Awaitable[R]]
@@ -116,12 +108,8 @@ class Holders:
     async def order(self, host: HostId, order: Order) -> Taken:
         """Have a host take copies. A host that fails counts as one without room."""
         try:
-            if host == self.host_id or (order.is_for_external and self.is_older(host)):
+            if host == self.host_id:
                 return await self.here.take(order, is_writer=order.writer is not None)
-            if self.is_older(host):
-                blobs = [Digest(name) for name in order.sizes if not is_image(name)]
-                got = await self.bring_whole(host, Content([], blobs))
-                return Taken(missing=list(order.sizes.keys() - set(got.blobs)))
             if order.writer is None:  # The repair plans anew, while a writer chooses a stand-in.
                 return await self.unless_unwell(host, self._send_order(host, order))
             return await self._send_order(host, order)
@@ -143,41 +131,29 @@ class Holders:
             channel.reset()
         raise ConnectionError("it gave no answer")
 
-    async def bring_whole(self, host: HostId, wanted: Content) -> Content:
-        """Have another host fetch whole images and blobs, and return those that it has."""
-        return await self.peers.request(host, messages.BRING, wanted, Content, timeout_s=BRING_S)
+    async def bring_whole(self, host: HostId, images: list[ImageId]) -> None:
+        """Have another host fetch whole images, as far as it can get them."""
+        await self.peers.request(host, messages.BRING, Images(images), Nothing, timeout_s=BRING_S)
 
     async def confirm(self, host: HostId, names: Sequence[Digest]) -> Sequence[str]:
         """Return the copies of another host on which this one may rely when it drops its own."""
-        if self.is_older(host) or self.peers.is_guest:
+        if self.peers.is_guest:
             asked = exchange.Names(list(names))
             return (await self.peers.request(host, exchange.KEEP, asked, exchange.Holdings)).digests
         found = await self._ask(host, messages.CONFIRM, Names([*names]), Names, self.here.confirm)
         return found.names
 
-    async def summary(self, host: HostId) -> Summary | None:
-        """Return a host's summary; None for a host of an earlier release."""
-        if self.is_older(host):
-            return None
+    async def summary(self, host: HostId) -> Summary:
+        """Return a host's summary."""
         return await self._ask(host, messages.SUMMARY, Nothing(), Summary, self.here.summary)
 
-    async def listing(self, host: HostId, asked: ListRequest, needed: Collection[str]) -> Listing:
-        """List a host's partitions. One of an earlier release is asked for each needed name."""
-        if self.is_older(host):
-            return Listing((await self._find_on(host, list(needed))).names)
+    async def listing(self, host: HostId, asked: ListRequest) -> Listing:
+        """List a host's partitions."""
         return await self._ask(host, messages.LIST, asked, Listing, self.here.listing)
 
     async def _find_on(self, host: HostId, names: list[str], check: Check = "name") -> Names:
-        if not self.is_older(host):
-            wanted = Names(names, check=check)
-            return await self._ask(host, messages.FIND, wanted, Names, self.here.find)
-        blobs, found = [Digest(name) for name in names if not is_image(name)], list[str]()
-        for start in range(0, len(blobs), BATCH_BLOBS_MAX):
-            asked = exchange.Names(blobs[start : start + BATCH_BLOBS_MAX])
-            found += (
-                await self.peers.request(host, exchange.HAVE, asked, exchange.Holdings)
-            ).digests
-        return Names(found)
+        wanted = Names(names, check=check)
+        return await self._ask(host, messages.FIND, wanted, Names, self.here.find)
 
     async def find(self, names: Iterable[str], check: Check = "name") -> Found:
         """Search this host, the others and the external store, without fetching. Raises nothing."""
@@ -214,7 +190,7 @@ class Holders:
 
     async def in_use_elsewhere(self, names: list[str]) -> set[str]:
         """Return those that the work of other connected hosts needs."""
-        others = [e for e in self.placements.present() - {self.host_id} if not self.is_older(e)]
+        others = self.placements.present() - {self.host_id}
         asked = (
             self._ask(e, messages.IN_USE, Names(names), Names, self.here.in_use) for e in others
         )

@@ -36,7 +36,7 @@ class LabView:
         """Ask the leader. If it cannot tell, as when its disk is full, another host stands in."""
         asked, own = NeedsRequest([], uploads_kept_s, list(deleted)), self._holders.host_id
         placements = self._placements
-        if self._cluster.is_guest or placements.has_older_hosts or len(placements.members()) == 1:
+        if self._cluster.is_guest or len(placements.members()) == 1:
             return await self._read_needs(own, asked)
         leader = await self._cluster.wait_leader()
         try:
@@ -82,7 +82,7 @@ class LabView:
             owned={number for number in range(PARTITIONS) if own in placement.owners(number)},
             copies=placement.copies,
             has_other_holders=len(placements.present()) > 1 or placements.external is not None,
-            is_upgrading=placements.has_older_hosts or not placement.layout.is_counted,
+            is_counted=placement.layout.is_counted,
             indexes=self._inventory.blobs.indexes if self._cluster.is_elected else (),
         )
 

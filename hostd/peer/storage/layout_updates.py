@@ -30,12 +30,10 @@ async def keep_layout(store: Store, clock: Clock, holders: Holders, counter: Cop
     placements, seen, due_s = holders.placements, None, 0.0
     while True:
         await asyncio.sleep(WATCH_S)
-        if placements.cluster.peers is None or placements.has_older_hosts:
+        if placements.cluster.peers is None:
             continue
         last = counter.last
-        is_counted = len(placements.members()) == 1 or (
-            last is not None and not last.away and not last.conditions.only_repairs
-        )
+        is_counted = len(placements.members()) == 1 or (last is not None and not last.away)
         news = placements.staying(), placements.present(), placements.replicas, is_counted
         if news != seen or time.monotonic() > due_s:
             seen, is_whole = news, False
@@ -55,9 +53,7 @@ async def update_layout(store: Store, clock: Clock, holders: Holders, *, is_coun
     )
     summaries = await ask_all(asked := hosts & placements.present(), holders.summary)
     for host, summary in summaries.items():
-        if summary is not None and (
-            summary.is_capacity_set or has_drifted(capacities.get(host, 0), summary.capacity_bytes)
-        ):
+        if summary.is_capacity_set or has_drifted(capacities.get(host, 0), summary.capacity_bytes):
             capacities[host] = summary.capacity_bytes
     layout = Layout(
         replicas=placements.replicas,

@@ -8,7 +8,7 @@ from typing import Final
 import msgspec
 
 from hostd.fs.reclaim.local_store import Check
-from hostd.ids import Digest, ImageId
+from hostd.ids import ImageId
 
 ORDER_NAMES_MAX, ORDER_BYTES_MAX = 2_000, 256 << 20
 TAKE: Final = "storage.take"
@@ -26,7 +26,6 @@ STREAM: Final = "storage.stream"
 BUSY: Final = "storage.busy"
 MOVED: Final = "storage.moved"
 BRING: Final = "content.bring"
-"""Hosts of releases before 0.4.0 know only this one."""
 
 
 class Nothing(msgspec.Struct, frozen=True):
@@ -41,7 +40,7 @@ class Names(msgspec.Struct, frozen=True):
     is_partial: bool = False
     """In an answer: a disk of the host is silent, and may have more of them."""
     check: Check = "name"
-    """In a search: how closely a host looks at its copies. Releases before 0.7.0 ignore it."""
+    """In a search: how closely a host looks at its copies."""
 
 
 class Order(msgspec.Struct, frozen=True):
@@ -107,11 +106,10 @@ class Needs(msgspec.Struct, frozen=True):
     needs: bytes
 
 
-class Content(msgspec.Struct, frozen=True, array_like=True):
-    """What a host shall have whole."""
+class Images(msgspec.Struct, frozen=True):
+    """Asks a host to fetch whole images, which it then keeps as a cache."""
 
     images: list[ImageId]
-    blobs: list[Digest]
 
 
 def batches(sizes: Mapping[str, int], bytes_max: int = ORDER_BYTES_MAX) -> Iterator[dict[str, int]]:

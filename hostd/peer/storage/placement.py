@@ -4,20 +4,16 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Collection, Mapping
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 from hostd.ids import HostId, is_guest
 from hostd.peer.storage.external import ExternalStore, Role
 from hostd.peer.storage.layout import Owners, assign, preference
-from hostd.store.files.storage_layout import SCHEMA, Layout
+from hostd.store.files.storage_layout import Layout
 
 if TYPE_CHECKING:
     from hostd.peer.cluster import Cluster
     from hostd.store import Store
-
-
-ANY_HOLDER_SCHEMA: Final = 7
-"""Hosts of this schema take streams, and pass copies on to their owners when they need room."""
 
 
 class Placement:
@@ -74,16 +70,6 @@ class Placements:
     def replicas(self) -> int:
         """This host's setting. The leader's is in the layout, and counts for all hosts."""
         return self._replicas()
-
-    @property
-    def has_older_hosts(self) -> bool:
-        """Whether a host of the lab has a release that knows no owners."""
-        return not self._store.all_hosts_know(SCHEMA)
-
-    @property
-    def counts_any_holder(self) -> bool:
-        """Whether copies on other hosts than a blob's owners acknowledge a write."""
-        return self._store.all_hosts_know(ANY_HOLDER_SCHEMA)
 
     def members(self) -> set[HostId]:
         """Return all hosts of the lab, whether they answer or not."""

@@ -41,8 +41,6 @@ class Conditions:
     """Hosts that have not been away for long. Nobody stands in for them yet."""
     full: Mapping[HostId, int] = field(default_factory=dict)
     """Hosts that have refused a blob lately, and its size."""
-    only_repairs: bool = False
-    """Blobs with enough copies stay where they are."""
 
 
 @dataclass(slots=True)
@@ -123,7 +121,7 @@ def tally(
         moves = []
         if external is not None and not is_external:
             moves += [Move(staying, *each, holders[0], True) for each in sizes.items()]
-        if staying < placement.copies or not (conditions.only_repairs or moves):
+        if staying < placement.copies or not moves:
             wanted = placement.copies - outside
             for name, size in paced(
                 _unplaced(partition, sizes, holders, wanted, placement).items()

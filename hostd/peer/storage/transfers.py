@@ -78,7 +78,7 @@ class Transfers:
 
     def _report(self) -> None:
         self._timer = None
-        if not self._running or not self._placements.counts_any_holder:
+        if not self._running:
             return
         self._timer = asyncio.get_running_loop().call_later(REPORT_EVERY_S, self._report)
         cluster, hosts = self._placements.cluster, list(self._running)

@@ -176,7 +176,7 @@ class UploadStreams:
         """
         placements, own = self._holders.placements, self._holders.host_id
         well = placements.present() - {own, *placements.unwell()}
-        if not well or not placements.counts_any_holder:
+        if not well:
             return None
         placement = await placements.current()
         copies = placement.copies - placement.external_copies

@@ -52,7 +52,7 @@ class UploadedCopies:
         """Tell a host that an owner has got these blobs."""
         if host == self._holders.host_id:
             await self._drop_moved(moved)
-        elif self._holders.placements.counts_any_holder:
+        else:
             request = self._holders.peers.request(host, messages.MOVED, moved, Nothing)
             await self._holders.unless_unwell(host, request)
 

@@ -27,7 +27,7 @@ from hostd.log import get_logger
 from hostd.model.saves import SaveState, SaveSubject
 from hostd.runtime.saving.source import LayerSource, Source
 from hostd.store import Store
-from hostd.store.files.saves import SCHEMA, ReportSaves
+from hostd.store.files.saves import ReportSaves
 
 log = get_logger(__name__)
 
@@ -165,7 +165,7 @@ class PendingSaves:
 
     async def report(self) -> None:
         """Return when the state has the present list. Raises Error if there is no leader."""
-        if is_guest(self._host_id) or not self._store.all_hosts_know(SCHEMA):
+        if is_guest(self._host_id):
             return
         async with self._reporting:
             if self._reported is None:

@@ -388,10 +388,8 @@ class AttachedVolume:
             if merge.is_late:
                 seen = -1
             self._on_committed(overlay, reading.own)
-            if not (
-                may_repeat and writer.records_conflicts
-            ):  # Only the state can tell whose they are.
-                self._notices.merged(merge, base=done.base, is_recorded=writer.records_conflicts)
+            if not may_repeat:  # Only the state can tell whose they are.
+                self._notices.merged(merge)
         # The last reading has not synced the layer. After a power cut, a note of this commit would
         # make torn files look like newer changes.
         if not (overlay.reader.is_last and overlay.reader.is_complete):

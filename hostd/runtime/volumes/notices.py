@@ -45,7 +45,7 @@ class VolumeNotices:
     def _name(self) -> str:
         return (self.volume and self.volume.name) or self._volume_id
 
-    def merged(self, merge: Merge, *, base: int, is_recorded: bool) -> None:
+    def merged(self, merge: Merge) -> None:
         """Tell what a commit has replaced, and what it has spared."""
         yielded = [each.path for each in merge.losses if each.kind == "late"]
         replaced = [each.path for each in merge.losses if each.kind != "late"]
@@ -60,11 +60,10 @@ class VolumeNotices:
                 f"this work has saved {self._files(yielded)} unchanged, so the newer content of"
                 f" another writer stays; {kept_text(self._name)}"
             )
-        if replaced and not (is_recorded and self._user.shows_conflicts):
-            way_back = kept_text(self._name) if is_recorded else f"version {base} has their copies"
+        if replaced and not self._user.shows_conflicts:
             self.tell(
                 f"another writer had changed {self._files(replaced)}"
-                f" meanwhile, and this one's changes have replaced that; {way_back};"
+                f" meanwhile, and this one's changes have replaced that; {kept_text(self._name)};"
                 f" {live_text(self._name)}"
             )
         if merge.spared:

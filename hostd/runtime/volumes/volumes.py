@@ -8,7 +8,6 @@ from collections.abc import Awaitable, Callable, Collection, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from msgspec import UNSET
 from msgspec.structs import replace
 
 from hostd.clock import Clock
@@ -36,7 +35,7 @@ from hostd.runtime.volumes.commit_record import lost_files, save_lost, written_p
 from hostd.runtime.volumes.live.requests import LiveRequests, Request
 from hostd.runtime.volumes.writers.stop_orders import record_stop
 from hostd.store import CommitVolume, ObjectRow, Store, VersionRow
-from hostd.store.files.conflicts import SCHEMA, CommitRecord, RecordConflicts, WrittenPath
+from hostd.store.files.conflicts import CommitRecord, RecordConflicts, WrittenPath
 from hostd.store.files.fences import Restraint
 from hostd.store.files.live_volumes import LiveRow
 from hostd.store.objects import missing
@@ -134,11 +133,6 @@ class VolumeWriter:
         """Wait until this host knows every commit that has been acknowledged anywhere."""
         await self._store.barrier()
 
-    @property
-    def records_conflicts(self) -> bool:
-        """Whether all hosts can store conflicts. During an upgrade from 0.3.0 they cannot."""
-        return self._store.all_hosts_know(SCHEMA)
-
     async def tree(self, image: ImageId) -> Tree:
         """The files of a version, which may have been written on another host; read on demand."""
         await self._have(image)
@@ -191,7 +185,7 @@ class VolumeWriter:
                 is_late=is_late,
                 keeps_previous=keeps_previous or is_late,
             )
-            if isinstance(edit, Merge) and edit.losses and self.records_conflicts:
+            if isinstance(edit, Merge) and edit.losses:
                 record = await self._with_losses(record, edit.losses)
             return changed, record
 
@@ -254,7 +248,7 @@ class VolumeWriter:
 
     async def keep_shrunk(self, volume_id: str, edit: Callable[[Tree], Node]) -> None:
         """Keep as conflicts the files that a recovered change is about to make smaller."""
-        if self.live is None or not self.records_conflicts:
+        if self.live is None:
             return  # A cloud instance records conflicts only in the names of its containers.
         version, image = await self.newest(volume_id)
         tree = await self.tree(image)
@@ -331,14 +325,13 @@ class VolumeWriter:
         joined_bytes_max: int = JOINED_BYTES_MAX,
     ) -> tuple[ImageId, tuple[WrittenPath, ...]]:
         images = self._images
-        may_patch = self._store.all_hosts_know(3)
 
         def patch() -> tuple[ImageId | Change, tuple[WrittenPath, ...]]:
             view = view_of(images, image)
             change = change_of(view, edit(view.tree))
             if change.patch is None:
                 return image, ()
-            patched = may_patch and save_patched(images, image, change, volume_id)
+            patched = save_patched(images, image, change, volume_id)
             return patched or change, written_paths(change.patch, view.tree)
 
         def rewrite(change: Change) -> ImageId:
@@ -443,7 +436,7 @@ class VolumeWriter:
             entries=manifest.entries,
             size_bytes=manifest.size_bytes,
             writer=record.author.container_id,
-            record=record if self.records_conflicts else UNSET,
+            record=record,
             is_draft=is_draft,
         )
         await self._store.propose_once(command, request_id)

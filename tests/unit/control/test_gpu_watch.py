@@ -120,16 +120,10 @@ async def test_a_job_moves_once_and_leaves_one_gpu_out_of_use(site, nodes):
     assert [each.stop for each in site.active("a")] == [None] * (nodes or 1)
 
 
-@pytest.mark.parametrize("has_old_host", [False, True])
-async def test_the_first_failure_is_known_by_its_code_or_else_in_the_words_of_0_2_0(
-    site, has_old_host
-):
-    site.has_old_host = has_old_host
+async def test_the_first_failure_is_known_by_its_code(site):
     site.submit("a", gpu=ONE, retries=9)
     await site.fail_under("a", names_suspects=False)
-    if not has_old_host:
-        site.db.execute("UPDATE job_attempts SET stop_reason = 'other words'")
-    site.has_old_host = False
+    site.db.execute("UPDATE job_attempts SET stop_reason = 'other words'")
     await site.fail_under("a", names_suspects=False)
     assert site.states("a") == ["failed"]
 

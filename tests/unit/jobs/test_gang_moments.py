@@ -3,7 +3,7 @@
 import asyncio
 import contextlib
 from types import SimpleNamespace
-from unittest.mock import AsyncMock, Mock
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -51,7 +51,7 @@ def gang(monkeypatch):
             raise ConnectionError("its host cannot be reached")
         return await rank.answer(request)
 
-    store = AsyncMock(all_hosts_know=Mock())
+    store = AsyncMock()
     rows = [SimpleNamespace(rank=number, ended_at_us=0) for number in range(2)]
     store.jobs.attempts_among.return_value = rows
 

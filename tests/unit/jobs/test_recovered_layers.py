@@ -2,7 +2,7 @@
 
 from functools import partial
 from types import SimpleNamespace
-from unittest.mock import AsyncMock, Mock
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -35,7 +35,7 @@ def save(tmp_path, image):
     (upper / "job/state").write_text("step 7")
     places = {"path": tmp_path / "root", "upper": upper, "work": upper.with_name("work")}
     root = RootFS(name="", images=(), mounted_at_s=0, phases_us={}, is_mounted=False, **places)
-    store = AsyncMock(all_hosts_know=Mock())
+    store = AsyncMock()
     store.jobs.attempt.return_value = SimpleNamespace(ended_at_us=0, host_id="ho-1", gang=None)
     parts = SavingParts(
         store=store,

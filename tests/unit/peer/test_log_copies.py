@@ -30,7 +30,7 @@ class Host:
         self.holder = CopyHolder(
             directory, store, bytes_max=LIMIT, keep_free_bytes=lambda: self.keep_free_bytes
         )
-        self.sender = CopySender(cluster, store, self.logs)
+        self.sender = CopySender(cluster, self.logs)
         self.access = LogAccess(cluster, self.logs, self.holder, self.sender)
         self.holder.offer(peers)
         self.access.offer(peers)
@@ -63,7 +63,7 @@ def patient(monkeypatch):
 async def lab_of(directory, count, guests=0):
     """The first host leads, and the last one runs the attempt ``NAME``."""
     async with hosts(directory, count, guests) as everybody, asyncio.TaskGroup() as tasks:
-        store = AsyncMock(all_hosts_know=lambda _: True)
+        store = AsyncMock()
         store.jobs.attempts_among.side_effect = lambda names: [
             SimpleNamespace(container_id=each, host_id=everybody[-1 if each == NAME else 0].host_id)
             for each in names

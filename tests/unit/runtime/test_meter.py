@@ -161,9 +161,6 @@ async def test_what_the_state_did_not_confirm_is_sent_again_and_counts_once(lab,
         raise TimeoutError("no answer")
 
     with monkeypatch.context() as patch:
-        patch.setattr(lab.store, "all_hosts_know", lambda _: False)
-        assert await lab.hours() == {}
-    with monkeypatch.context() as patch:
         patch.setattr(lab.store, "propose", lose_answer)
         await lab.meter.record()
     assert await lab.hours() == {"ada": (0, 0, 2, 0.5)}

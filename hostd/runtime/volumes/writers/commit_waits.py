@@ -15,7 +15,7 @@ from hostd.log import get_logger
 from hostd.model.conflicts import path_text
 from hostd.runtime.volumes.writers.host_commits import CommitsQuestion, OutstandingCommit
 from hostd.store import Store
-from hostd.store.files.volume_writers import SCHEMA, ChangeWriters, MissedCommits, WriterChange
+from hostd.store.files.volume_writers import ChangeWriters, MissedCommits, WriterChange
 from hostd.units import spell_duration
 
 log = get_logger(__name__)
@@ -107,7 +107,7 @@ class CommitWaits:
     ) -> None:
         # Files that come after all must not replace what this work is about to write.
         fences = tuple(WriterChange(each.container_id, "missed") for each in missed)
-        if not ((rows or fences) and self._store.all_hosts_know(SCHEMA)):
+        if not (rows or fences):
             return
         try:
             await self._store.propose(

@@ -25,7 +25,7 @@ from hostd.runtime.volumes.writers.host_commits import (
     OutstandingCommit,
 )
 from hostd.store import Store
-from hostd.store.files.volume_writers import SCHEMA, WriterRow
+from hostd.store.files.volume_writers import WriterRow
 
 if TYPE_CHECKING:
     from hostd.peer import Cluster, Peers
@@ -135,7 +135,7 @@ class LabCommits:
     async def _unsaved_elsewhere(
         self, question: CommitsQuestion, known: Sequence[OutstandingCommit]
     ) -> list[OutstandingCommit]:
-        """Return the failed last commits that silent or older hosts have left in the state."""
+        """Return the failed last commits that silent hosts have left in the state."""
         named = {each.container_id for each in known}
         return [
             OutstandingCommit(
@@ -151,7 +151,7 @@ class LabCommits:
             and state.subject.id in question.volume_ids
             and state.subject.container_id not in named
             and question.only is None
-            and (self.silent_s(HostId(host_id)) or not self._store.all_hosts_know(SCHEMA))
+            and self.silent_s(HostId(host_id))
             and host_id != self._cluster.host_id
         ]
 
@@ -160,8 +160,7 @@ async def ask_leader(
     lab: Lab, here: HostCommits, question: CommitsQuestion
 ) -> list[OutstandingCommit]:
     """Do on a guest what ``LabCommits.outstanding`` does on a member."""
-    peers = lab.cluster.peers
-    if peers is None or peers.common_schema() < SCHEMA:
+    if lab.cluster.peers is None:
         return (await here.answer(question)).outstanding
     request = Request("commits", msgspec.json.encode(question).decode())
     found: list[OutstandingCommit] = await lab.ask(request, list[OutstandingCommit])

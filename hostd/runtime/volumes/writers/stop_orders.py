@@ -10,7 +10,7 @@ from typing import Final
 from hostd.errors import Error
 from hostd.ids import now_us
 from hostd.store import Store
-from hostd.store.files.volume_writers import SCHEMA, ChangeWriters, WriterChange
+from hostd.store.files.volume_writers import ChangeWriters, WriterChange
 
 RECORD_WAIT_S: Final = 3.0
 """A later record would let the writer replace what others have committed meanwhile."""
@@ -18,8 +18,6 @@ RECORD_WAIT_S: Final = 3.0
 
 async def record_stop(store: Store, container_id: str) -> bool:
     """Fence a container, and return whether the state has got the order in time."""
-    if not store.all_hosts_know(SCHEMA):
-        return False
     try:
         if not await store.volume_writers.is_stopped(container_id):
             command = ChangeWriters(at_us=now_us(), changes=(WriterChange(container_id, "stop"),))
