@@ -328,7 +328,6 @@ def _leader_loops(daemon: Assembly) -> list[Loop]:
         work.guests.run,
         work.durable.run,
         work.attempts.run,
-        work.job_log_copies.run,
         work.jobs.run,
         partial(scheduling.stager.run, content.prefetcher.stage),
         control.calls_as_jobs.carry_over_jobs,

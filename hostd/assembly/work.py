@@ -28,7 +28,6 @@ from hostd.agent.saved_logs import LogSaver
 from hostd.agent.saved_state import SavedContainer, SavedStates, take_run_dir
 from hostd.agent.shells import SavedShell, Shells
 from hostd.agent.wakeups import Wakeups
-from hostd.allocations.log_copies import LogCopies
 from hostd.allocations.lost_hosts import HostStates
 from hostd.allocations.single_attempts import read_order
 from hostd.api.routes.sandbox_network import open_gate
@@ -178,7 +177,6 @@ class Work:
             self.step_places.offer,
             RemoteWeb(self.launcher.web, cluster, shortcuts).offer,
             self.job_wakeups.offer,
-            self.job_log_copies.offer,
             self._log_holder.offer,
             self.log_access.offer,
             self.job_results.offer,
@@ -279,7 +277,6 @@ class Work:
             wakeups=self.job_wakeups,
             host=hosts.of,
         )
-        self.job_log_copies = LogCopies(state.cluster, state.store, state.logs)
 
     def _wire_logs(self) -> None:
         """Create the parts that copy and read the logs of attempts between hosts."""

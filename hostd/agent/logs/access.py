@@ -12,7 +12,7 @@ from typing import Final
 
 import msgspec
 
-from hostd.agent.logs.holder import SCHEMA, CopyHolder
+from hostd.agent.logs.holder import CopyHolder
 from hostd.agent.logs.sender import CopySender
 from hostd.errors import Error, PayloadTooLargeError
 from hostd.ids import HostId, is_guest
@@ -89,13 +89,6 @@ class LogAccess:
     def lab(self) -> list[HostId]:
         """Return this host and the lab's connected ones."""
         return [self.host_id, *(self._cluster.peers.lab if self._cluster.peers else ())]
-
-    def older_hosts(self) -> list[HostId]:
-        """Return the connected hosts and guests whose release lacks this service."""
-        if (peers := self._cluster.peers) is None:
-            return []
-        hellos = ((each, peers.hello_of(each)) for each in peers.connected)
-        return [each for each, hello in hellos if hello is not None and hello.schema < SCHEMA]
 
     async def ask(self, host_id: HostId, question: Question) -> Answer | None:
         """Return a host's answer, or None if it has given none."""

@@ -24,8 +24,6 @@ from hostd.runtime.logs.logstore import WrittenLog
 from hostd.runtime.logs.segments import ID, SEGMENT_BYTES_MAX, Piece, SegmentedLog, find_logs
 from hostd.store import Store
 
-SCHEMA: Final = 7
-"""Hosts that know this version of the state hold copies, and answer readers on other hosts."""
 SERVICE: Final = "logs.keep"
 DIRECTORY: Final = "logs/copies"
 PIECE_BYTES_MAX: Final = 2 * 2**20

@@ -20,7 +20,7 @@ from hostd.errors import CancelledError, Error, FunctionTimeoutError, OutOfMemor
 from hostd.functions import Scheduler
 from hostd.functions.durable import DurableCalls
 from hostd.ids import CallId
-from hostd.jobs.controller import DAY_US, SCHEMA, JobController
+from hostd.jobs.controller import DAY_US, JobController
 from hostd.jobs.job import Job
 from hostd.log import get_logger
 from hostd.model import FunctionSpec
@@ -58,8 +58,6 @@ class CallsAsJobs:
         followed: set[str] | None = None
         while True:
             await asyncio.sleep(POLL_INTERVAL_S)
-            if not store.all_hosts_know(SCHEMA):
-                continue
             try:
                 if followed is None:
                     jobs = await self.job_controller.ready()
