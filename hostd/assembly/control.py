@@ -46,9 +46,11 @@ from hostd.control.images.image_expiry import ImageExpiry
 from hostd.control.images.images import ImageCatalog
 from hostd.control.jobs.build_logs import BuildLogs
 from hostd.control.jobs.file_purges import FilePurges
+from hostd.control.jobs.job_containers import JobContainers
 from hostd.control.jobs.job_curves import JobCurves
 from hostd.control.jobs.job_diagnosis import JobDiagnosis
 from hostd.control.jobs.job_diff import JobDiffs
+from hostd.control.jobs.job_explanations import JobExplanations
 from hostd.control.jobs.job_files import JobFiles
 from hostd.control.jobs.job_images import JobImages
 from hostd.control.jobs.job_layer import JobLayers
@@ -59,7 +61,6 @@ from hostd.control.jobs.job_updates import JobUpdates
 from hostd.control.jobs.job_views import JobViews
 from hostd.control.jobs.job_workspaces import JobWorkspaces
 from hostd.control.jobs.jobs import Jobs
-from hostd.control.jobs.jobs_as_calls import JobsAsCalls
 from hostd.control.notify.callbacks import Callbacks
 from hostd.control.notify.notifier import Notifier
 from hostd.control.notify.webhook import Webhooks
@@ -334,9 +335,8 @@ class Control:
             self.sandbox_makers.end_of_jobs,
         )
         self.build_logs = BuildLogs(work.jobs)
-        self.jobs_as_calls = JobsAsCalls(
-            store, clock, host.runtime, work.dispatcher, work.jobs, self.job_views
-        )
+        self.job_containers = JobContainers(store, host.runtime, work.dispatcher, work.jobs)
+        self.job_explanations = JobExplanations(store, clock, self.job_views)
         self.slurm_hosts = SlurmHosts(
             config, store, state.host_id, cluster, scheduling.allocator, work.agent
         )
@@ -351,7 +351,7 @@ class Control:
         """Wire sandboxes, shells, the containers and logs of all work, and answers to guests."""
         config, store, clock, cluster = state.config, state.store, state.clock, state.cluster
         self.containers = Containers(
-            self.work_index, host.runtime, work.dispatcher, self.jobs_as_calls
+            self.work_index, host.runtime, work.dispatcher, self.job_containers
         )
         self.sandbox_control = SandboxControl(
             store, clock, state.host_id, cluster, work.agent, work.single_attempts
@@ -466,7 +466,6 @@ class Control:
             host.attachments,
             work.dispatcher,
             self.registration,
-            self.jobs_as_calls,
         )
         self.artifacts = Artifacts(store, clock, work.dispatcher, self.uploads)
         self.scheduled = ScheduledFunctions(store, clock, work.dispatcher, self.schedules)
@@ -479,8 +478,6 @@ class Control:
             work.dispatcher,
             work.durable,
             work.attempts,
-            self.jobs,
-            self.jobs_as_calls,
         )
         self.custom_domains = CustomDomains(config, cluster, work.dispatcher, state.certificates)
         self.deployments = Deployments(
@@ -500,7 +497,7 @@ class Control:
             store, self.calls, work.dispatcher, work.durable, self.deployments
         )
         self.json_calls = JSONCalls(store, host.attachments, work.dispatcher, work.durable)
-        self.results = Results(store, clock, work.dispatcher, work.durable, self.jobs_as_calls)
+        self.results = Results(store, clock, work.dispatcher, work.durable)
         self.callbacks = Callbacks(store, clock, host.attachments, self.webhooks, self.json_calls)
         self.calls_as_jobs = calls_as_jobs.CallsAsJobs(
             config, store, clock, work.dispatcher, work.durable, work.jobs
@@ -579,7 +576,7 @@ class Control:
         )
         self.upload_quotas = UploadQuotas(store, self.storage_accounts, host.volumes)
         self.upload_admission = UploadAdmission(
-            state.cluster, state.identities, self.upload_quotas, self.jobs_as_calls
+            state.cluster, state.identities, self.upload_quotas, self.job_containers
         )
         self.disk_report = DiskReport(
             state.config, store, state.cluster, content.cas, work.agent, attribution

@@ -30,14 +30,12 @@ def make_kind(
     kind: Kind
     match name:
         case "job":
-            views, as_calls = control.job_views, control.jobs_as_calls
             kind = JobKind(
                 store,
                 work.jobs,
                 control.jobs,
-                views,
-                as_calls,
-                control.calls,
+                control.job_views,
+                control.job_explanations,
                 control.job_diagnosis,
             )
         case "call":

@@ -44,7 +44,7 @@ VERSIONS: Columns = (
 
 
 def app_id(settings: Settings, ref: str, environment: str | None = None) -> str:
-    """The id of an app that is named by id, prefix of an id, or name; a job's name will do."""
+    """The id of an app that is named by id, prefix of an id, or name."""
     if ref.startswith("ap-"):
         return ref
     try:
@@ -52,12 +52,12 @@ def app_id(settings: Settings, ref: str, environment: str | None = None) -> str:
     except NotFoundError:
         hint = "hostctl app list shows all, and hostctl job list --all the jobs"
         raise NotFoundError(f"app {ref} is not known", hint=hint) from None
-    if found["kind"] not in ("app", "model", "job") or work.named_id(found) != found["id"]:
+    if found["kind"] not in ("app", "model") or work.named_id(found) != found["id"]:
         raise NotFoundError(
             f"{ref} is no app: it belongs to {found['kind']} {found['id']}",
             hint="hostctl explain, logs and stop take work of any kind",
         )
-    return f"ap-{found['id'][3:]}"
+    return found["id"]
 
 
 def stop_app(settings: Settings, ref: str, environment: str | None = None) -> Mapping[str, Any]:
@@ -76,9 +76,7 @@ def command() -> None:
 @click.pass_obj
 def list_apps(settings: Settings) -> None:
     """List apps; jobs are in hostctl job list."""
-    # Scripts of earlier releases find jobs among the apps, so the formats for programs keep them.
-    query = "?jobs=0" if settings.output == "table" else ""
-    print_list(settings, settings.request("GET", f"/api/v1/apps{query}"), COLUMNS)
+    print_list(settings, settings.request("GET", "/api/v1/apps"), COLUMNS)
 
 
 @command.command("show")

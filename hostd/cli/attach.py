@@ -8,7 +8,6 @@ import threading
 import time
 from contextlib import suppress
 from functools import partial
-from typing import Any
 from urllib.parse import quote
 
 import click
@@ -67,7 +66,8 @@ def follow(settings: Settings, call: str, *, tail: int) -> int | None:
     job = find_job(settings.api, call)
     if job is not None:
         return _follow_job(settings, job, tail)
-    return _follow_call(settings, call, tail)
+    _follow_call(settings, call, tail)
+    return None
 
 
 def _follow_job(settings: Settings, job: JobDetails, tail: int) -> int:
@@ -128,30 +128,24 @@ def _say(settings: Settings, text: str) -> None:
         print(plain(text), file=sys.stderr, flush=True)
 
 
-def _follow_call(settings: Settings, call: str, tail: int) -> int | None:
+def _follow_call(settings: Settings, call: str, tail: int) -> None:
     record = settings.request("GET", f"/api/v1/calls/{quote(call, safe='')}")
     shown = _Log(settings, record["id"], tail)
     if record["state"] == "queued":
         QueueWatcher(settings, record["app_id"], partial(print, file=sys.stderr, flush=True))
     from hostd.sdk.function_call import FunctionCall
-    from hostd.sdk.job import CommandFailed
 
     found = FunctionCall.from_id(record["id"], client=settings.client())
-    status = None
     try:
         for value in found.iter():
             shown.finish()
-            status = _print(settings, record, value)
+            _print(settings, value)
     except Error:
         shown.finish()
         raise
-    except CommandFailed as failed:
-        shown.finish()
-        return failed.status
     except Exception as error:
         shown.finish()
         raise UserCodeError(text_of(error), 10) from error
-    return status
 
 
 class _Log:
@@ -193,13 +187,9 @@ class _Log:
                 self._steps += 1
 
 
-def _print(settings: Settings, record: dict[str, Any], value: object) -> int | None:
-    from hostd.sdk.job import ExitStatus
+def _print(settings: Settings, value: object) -> None:
 
-    if isinstance(value, ExitStatus):
-        return value.code
     if settings.output in ("json", "jsonl"):
         print(json.dumps(value, default=repr), flush=True)
     elif value is not None:
         print(value, flush=True)
-    return None

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shlex
 from collections.abc import Iterator, Mapping
 from typing import Any
 from urllib.parse import quote, urlencode
@@ -63,7 +62,7 @@ def command() -> None:
     metavar="N",
     help=f"The maximum number to list (default: {LIMIT_DEFAULT}).",
 )
-@click.option("--state", type=click.Choice(STATES), help="List only jobs in this state.")
+@click.option("--state", type=click.Choice(STATES), help="List only calls in this state.")
 @click.option(
     "--function",
     default="",
@@ -97,10 +96,6 @@ def show_inputs(settings: Settings, call: str) -> None:
 @click.pass_obj
 def show_call(settings: Settings, call: str) -> None:
     """Show a call; hostctl explain says where its time went."""
-    from hostd.sdk.api.jobs import find_job
-
-    job = find_job(settings.api, call)
-    call = call if job is None else job["id"]
     record = settings.request("GET", f"/api/v1/calls/{quote(call, safe='')}")
     lines = [
         ("id", record["id"]),
@@ -115,8 +110,6 @@ def show_call(settings: Settings, call: str) -> None:
         ("container", record.get("container_id") or "-"),
         ("why", record.get("why") or "-"),
     ]
-    if job is not None:
-        lines.insert(2, ("command", shlex.join(job["command"])))
     if callback := record.get("callback"):
         facts = (callback["state"], f"attempts: {callback['attempts']}", callback["failure"])
         lines.append(("callback", "; ".join(filter(None, facts))))

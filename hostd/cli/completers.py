@@ -92,7 +92,7 @@ def _images(context: click.Context, begun: str) -> list[str]:
 
 
 _workspaces, _hosts = partial(_named, "workspaces"), partial(_named, "hosts")
-_apps = partial(_named, "apps?jobs=0")
+_apps = partial(_named, "apps")
 BY_PARAMETER: dict[str, tuple[Names, ...]] = {
     **dict.fromkeys(("job", "jobs", "first", "second", "attach call"), (_jobs,)),
     **dict.fromkeys(("logs id", "explain id", "stop ids", "open ident"), (_work,)),

@@ -52,7 +52,11 @@ def command(settings: Settings, id: str, stacks: bool = False) -> None:
 
 
 def _inputs(settings: Settings, ref: str) -> int:
-    """How many inputs a call has: the waterfall shows one."""
+    """How many inputs a call has, or tasks a job: the waterfall shows one."""
+    from hostd.sdk.api.jobs import find_job
+
     if not ref.startswith("fc-"):
         return 1
+    if (job := find_job(settings.api, ref)) is not None:
+        return sum(job["tasks"].values())
     return int(settings.request("GET", f"/api/v1/calls/{quote(ref, safe='')}")["inputs_total"])

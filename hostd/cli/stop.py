@@ -9,7 +9,7 @@ from hostd.cli.group import Command
 from hostd.cli.output import print_record
 from hostd.cli.settings import Settings
 from hostd.cli.work_refs import find_work
-from hostd.sdk.api import routes, work
+from hostd.sdk.api import work
 
 
 @click.command(cls=Command)
@@ -26,6 +26,4 @@ def command(settings: Settings, ids: tuple[str, ...]) -> None:
         if found["kind"] == "job":
             confirm_change(settings, "job", given, name=found["name"], owner=found["owner"])
         record, is_stopping = work.stop(settings.api, found)
-        if found["kind"] == "job" and given.startswith("ap-") and given != found["name"]:
-            record = settings.api.call(routes.show_app(given))  # The job was named as an app.
         print_record(settings, record, [("stopping" if is_stopping else "stopped", record["id"])])

@@ -22,7 +22,7 @@ async function work(text) {
 
 /** @returns {Promise<Target[]>} */
 async function targets() {
-  const lists = ["/apps?jobs=0", "/containers?every_kind=1", "/images", "/objects?kind=volume", "/hosts"].map((path) => request("GET", path).then((reply) => reply.items, () => []));
+  const lists = ["/apps", "/containers?every_kind=1", "/images", "/objects?kind=volume", "/hosts"].map((path) => request("GET", path).then((reply) => reply.items, () => []));
   const [latest, apps, containers, images, volumes, hosts] = await Promise.all([work(""), ...lists]);
   const calls = latest.filter((each) => each.kind === "call");
   return [

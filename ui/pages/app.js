@@ -1,6 +1,5 @@
 import { html } from "../vendor/preact.js";
 import { Action } from "../lib/action.js";
-import { isJob, useJobPage } from "../lib/jobs.js";
 import { useResource } from "../lib/live.js";
 import { LogView } from "../lib/logview.js";
 import { notYours, whose } from "../lib/owners.js";
@@ -36,7 +35,6 @@ function Versions({ app }) {
 export default function App({ id }) {
   const shown = useResource(`/apps/${id}`, "work", "state");
   const app = shown.data;
-  useJobPage(app && isJob(app.id, app.functions[0]?.id) && `fc${app.id.slice(2)}`);
   const isFailing = useProblems().some((each) => each.app_id === app?.id);
   const tab = query("tab", "functions");
   const busy = (app?.functions ?? []).reduce((/** @type {number} */ sum, /** @type {any} */ each) => sum + each.inputs_running + each.inputs_queued, 0);

@@ -22,7 +22,7 @@ const COLUMNS = [
 ];
 
 export default function Apps() {
-  const apps = useResource("/apps?jobs=0", "work", "state");
+  const apps = useResource("/apps", "work", "state");
   const all = query("all") === "1";
   const box = html`<label class="check"><input type="checkbox" checked=${all} onChange=${() => setQuery({ all: all ? null : "1" })} />also stopped ones</label>`;
   const empty = html`<${Empty} title="No app runs" command="hostctl deploy app.py">An app is there while its script runs, or until you stop it when it is deployed. Jobs are in the <a style=${{ textDecoration: "underline" }} href="/queue">queue</a>.

@@ -2,7 +2,6 @@
 import { html, useEffect, useMemo, useRef, useState } from "../vendor/preact.js";
 import { request } from "../lib/api.js";
 import { digits, duration } from "../lib/fmt.js";
-import { pageOfCall } from "../lib/jobs.js";
 import { useResource } from "../lib/live.js";
 import { ofOwner, OwnerFilter } from "../lib/owners.js";
 import { Ago, Empty, Loaded, Page, State, Tabs } from "../lib/page.js";
@@ -19,7 +18,7 @@ const OLDER = 1_000;
 const took = (call) => (call.finished_at_us ? call.finished_at_us - call.created_at_us : undefined);
 
 const COLUMNS = [
-  { name: "Call", by: (/** @type {any} */ call) => call.function, of: (/** @type {any} */ call) => html`<a href=${pageOfCall(call)}>${call.function}</a>` },
+  { name: "Call", by: (/** @type {any} */ call) => call.function, of: (/** @type {any} */ call) => html`<a href=${`/calls/${call.id}`}>${call.function}</a>` },
   { name: "Id", wide: true, grow: true, by: (/** @type {any} */ call) => call.id, of: (/** @type {any} */ call) => html`<span class="mono">${call.id}</span>` },
   OWNER,
   { name: "State", by: (/** @type {any} */ call) => call.state, of: (/** @type {any} */ call) => html`<${State} state=${call.state} />` },

@@ -2,7 +2,7 @@ import { html } from "../vendor/preact.js";
 import { Action } from "../lib/action.js";
 import { Files } from "../lib/files.js";
 import { bytes } from "../lib/fmt.js";
-import { pageOfCall } from "../lib/jobs.js";
+import { isJob, pageOfCall } from "../lib/jobs.js";
 import { useResource } from "../lib/live.js";
 import { LogView } from "../lib/logview.js";
 import { notYours, whose } from "../lib/owners.js";
@@ -28,7 +28,7 @@ export default function Container({ id }) {
     command=${commands[tab] ?? `hostctl logs -f ${id}`}>
     <${Loaded} of=${shown}>${() => html`
       <${Facts} rows=${[
-        ["Id", html`<code>${one.id}</code>`], ["App", one.app_id && html`<a href=${`/apps/${one.app_id}`}>${one.app}</a>`], ["Owner", one.owner], ["Image", one.image_id && html`<a href=${`/images/${one.image_id}`}>${one.image_id.slice(0, 16)}</a>`],
+        ["Id", html`<code>${one.id}</code>`], one.app_id && isJob(one.app_id, one.function_id) ? ["Job", html`<a href=${`/jobs/fc${one.app_id.slice(2)}`}>${one.app}</a>`] : ["App", one.app_id && html`<a href=${`/apps/${one.app_id}`}>${one.app}</a>`], ["Owner", one.owner], ["Image", one.image_id && html`<a href=${`/images/${one.image_id}`}>${one.image_id.slice(0, 16)}</a>`],
         ["Works on", one.call_id && html`<a href=${pageOfCall({ id: one.call_id, function_id: one.function_id })}>${one.call_id}</a>`], ["Memory", bytes(one.memory_bytes)], ["CPU time", one.cpu_s == null ? null : `${one.cpu_s.toFixed(2)} s`],
         ["Inputs done", one.inputs_done], ["Begun", html`<${Ago} at=${one.started_at_us} />`], ["Why it ended", one.reason],
       ]} />

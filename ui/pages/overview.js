@@ -2,7 +2,6 @@
 import { html, useRef } from "../vendor/preact.js";
 import { Chart } from "../lib/chart.js";
 import { bytes, count, digits, duration } from "../lib/fmt.js";
-import { isJob, pageOfCall } from "../lib/jobs.js";
 import { useResource } from "../lib/live.js";
 import { MyWork } from "../lib/my_work.js";
 import { Ago, Empty, Loaded, Meter, Page, State, useSight } from "../lib/page.js";
@@ -70,7 +69,7 @@ function Attention() {
     // One host alone cannot be safe: that is a first step, no news. A member can do nothing about a warning.
     ...checks.filter((/** @type {any} */ check) => check.status === "fail" || check.id === "condition" || (check.status === "warn" && hosts.length > 1 && !refusal("operator"))).map((/** @type {any} */ check) => [check.status === "fail" ? "bad" : "wait", `/admin?tab=${(!refusal("admin") && TAB_OF_CHECK.get(check.id)) || "members"}`, "The cluster", check.id === "condition" ? `reports that ${check.found}` : `${check.id}: ${check.found}`]),
     // A job that fails is its owner's business, and stands under "My work".
-    ...failures(calls.filter((/** @type {any} */ call) => !isTold(call) && !isJob(call.id, call.function_id))),
+    ...failures(calls.filter((/** @type {any} */ call) => !isTold(call))),
   ];
   const line = (/** @type {string[]} */ [tone, to, name, text]) => html`<p><span class=${`state ${tone}`} aria-hidden="true">${tone === "bad" ? "✕" : "!"}</span> <a href=${to}>${name}</a> <span>${text}</span></p>`;
   const lines = found.sort(([a], [b]) => (a < b ? -1 : a > b ? 1 : 0)).map(line);
@@ -139,7 +138,7 @@ function Machines() {
 }
 
 const COLUMNS = [
-  { name: "Call", of: (/** @type {any} */ each) => html`<a href=${pageOfCall(each)}>${each.function}</a>` },
+  { name: "Call", of: (/** @type {any} */ each) => html`<a href=${`/calls/${each.id}`}>${each.function}</a>` },
   { name: "State", of: (/** @type {any} */ each) => html`<${State} state=${each.state} />` },
   { name: "Why", wide: true, grow: true, of: (/** @type {any} */ each) => html`<span title=${each.why}>${each.error?.detail ?? each.why}</span>` },
   { name: "Took", right: true, of: (/** @type {any} */ each) => duration(each.finished_at_us && each.finished_at_us - each.created_at_us) },
@@ -148,7 +147,7 @@ const COLUMNS = [
 
 function Calls() {
   const calls = useResource("/calls?limit=200", "work");
-  const latest = calls.data?.items.filter((/** @type {any} */ call) => !isJob(call.id, call.function_id)).slice(0, 10);
+  const latest = calls.data?.items.slice(0, 10);
   if (calls.data?.items.length && !latest.length) return null;
   return html`<h2>Latest calls</h2><${Loaded} of=${calls}>${() => (latest.length ? html`<${Table} rows=${latest} columns=${COLUMNS} name="latest" id=${(/** @type {any} */ each) => each.id} />`
     : html`<${Empty} title="Nothing has run yet" command="hostctl submit --no-files --wait -- echo hello"><a href="/welcome">First steps</a> show how to begin.<//>`)}<//>`;

@@ -24,7 +24,7 @@ from hostd.api.problems import Handler
 from hostd.api.route import LEADER_TO_ASK, endpoint_of
 from hostd.control.apps.calls import Calls
 from hostd.control.hosts.host_client import HERE
-from hostd.control.jobs.jobs_as_calls import JobsAsCalls, find
+from hostd.control.jobs.job_containers import JobContainers, job_of_app
 from hostd.control.lifecycle import Lifecycle
 from hostd.errors import NotFoundError, PermissionDeniedError
 from hostd.functions import Scheduler
@@ -46,7 +46,7 @@ async def keep_border(
     lifecycle: Lifecycle,
     everywhere: ClusterLauncher,
     job_controller: JobController,
-    jobs_as_calls: JobsAsCalls,
+    job_containers: JobContainers,
     request: web.Request,
     handler: Handler,
 ) -> web.StreamResponse:
@@ -57,7 +57,7 @@ async def keep_border(
     # What the leader asks another host on a container's behalf has passed the guard there.
     if caller is not None and not (HERE in request.headers and is_from_host(request)):
         await _wait_adopted(cluster, lifecycle, everywhere, job_controller, caller)
-        await jobs_as_calls.admit(caller)
+        await job_containers.admit(caller)
         endpoint = endpoint_of(request)
         assert endpoint is not None, "admit lets containers reach routes only"
         assert endpoint.guard is not None, "admit lets containers reach guarded routes only"
@@ -165,8 +165,7 @@ async def check_apps(
     for app_id in set(app_ids):
         environment = dispatcher.environment_of(AppId(app_id))
         if environment is None:
-            job = await find(store, app_id)
-            row = await store.apps.get(app_id) if job is None else job.row
+            row = await store.apps.get(app_id) or await job_of_app(store, app_id)
             if row is None:
                 raise NotFoundError(f"app {app_id} does not exist")
             environment = row.environment

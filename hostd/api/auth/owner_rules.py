@@ -176,9 +176,6 @@ async def schedule_owner(store: Store, request: web.Request) -> None:
 async def call_owner(store: Store, calls: Calls, request: web.Request) -> None:
     """Allow only the user who made the call, and the owner of its app."""
     ref = request.match_info["id"]
-    if ref.startswith("fc-"):
-        with suppress(NotFoundError):
-            await job_owner(store, request)
     try:
         call = await calls.find_call(ref)
     except NotFoundError:  # The files of a call outlast its history.
@@ -201,12 +198,22 @@ async def _check_recorded_owner(store: Store, request: web.Request, call_id: str
     )
 
 
+async def files_owner(store: Store, calls: Calls, request: web.Request) -> None:
+    """Allow only the owners of the call, or the owner of the job, whose files are meant."""
+    try:
+        await store.jobs.find(request.match_info["id"])
+    except NotFoundError:
+        await call_owner(store, calls, request)
+    else:
+        await job_owner(store, request)
+
+
 async def call_reader(store: Store, calls: Calls, request: web.Request) -> None:
     """Allow the same users, and for a job also those with whom it is shared."""
     with suppress(NotFoundError):
         if await may_read(request, (await store.jobs.find(request.match_info["id"]))[0]):
             return
-    await call_owner(store, calls, request)
+    await files_owner(store, calls, request)
 
 
 async def _check_container(containers: Containers, request: web.Request, ref: str) -> None:

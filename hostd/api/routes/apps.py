@@ -11,9 +11,12 @@ from hostd.api.route import body_of, reply, route
 from hostd.api.shared_views import shared_view
 from hostd.control.apps.apps import Apps
 from hostd.control.apps.problems import AppProblems
+from hostd.control.jobs.job_containers import app_of, job_of_app
+from hostd.errors import NotFoundError
 from hostd.ids import AppId
 from hostd.model import AppInfo, AppTags, ClientAppRequest
 from hostd.model.problems import AppProblem
+from hostd.store import Store
 
 
 @route(
@@ -25,19 +28,21 @@ async def create_app(apps: Apps, owner: Owner, wanted: ClientAppRequest) -> web.
     return reply(info, status=201 if is_new else 200)
 
 
-@route(
-    "GET /apps", query=(("jobs", "0: without the latest jobs, which are listed as detached apps"),)
-)
-async def list_apps(apps: Apps, request: web.Request) -> list[AppInfo]:
+@route("GET /apps")
+async def list_apps(apps: Apps) -> list[AppInfo]:
     """List apps."""
-    with_jobs = request.query.get("jobs") != "0"
-    return await apps.list_all(with_jobs=with_jobs)
+    return await apps.list_all()
 
 
 @route("GET /apps/{id}", containers=own_app)
-async def show_app(apps: Apps, ref: str) -> AppInfo:
+async def show_app(store: Store, apps: Apps, ref: str) -> AppInfo:
     """Show an app."""
-    return await apps.find_app(ref)
+    try:
+        return await apps.find_app(ref)
+    except NotFoundError:
+        if (job := await job_of_app(store, ref)) is None:
+            raise
+        return app_of(job)
 
 
 @route("GET /problems")

@@ -123,7 +123,7 @@ async def read_artifact(files: CallFiles, request: web.Request, ref: str) -> web
 @route(
     "POST /calls/{id}/artifacts/links",
     request=ArtifactLinkRequest,
-    rule=owner_rules.call_owner,
+    rule=owner_rules.files_owner,
     event="published a file of call {}",
 )
 async def link_artifact(

@@ -2,17 +2,19 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+
 from aiohttp import web
 
 from hostd.api.auth import owner_rules
-from hostd.api.auth.admission import Owner
 from hostd.api.auth.border import own_call
 from hostd.api.auth.ownership import check_variant
 from hostd.api.route import reply_list, route, whole_number
 from hostd.api.shared_views import shared_view
 from hostd.control.apps.call_retries import CallRetries
 from hostd.control.apps.calls import Calls
-from hostd.errors import InvalidError
+from hostd.control.jobs.job_explanations import JobExplanations
+from hostd.errors import InvalidError, NotFoundError
 from hostd.functions import CallFilter
 from hostd.model import CallDetails, CallInfo, CallInputs, CallNode
 from hostd.model.calls import RetriedCall
@@ -72,9 +74,14 @@ async def list_call_inputs(calls: Calls, call_id: str) -> CallInputs:
 
 
 @route("GET /calls/{id}")
-async def show_call(calls: Calls, call_id: str) -> CallDetails:
+async def show_call(calls: Calls, jobs: JobExplanations, call_id: str) -> CallDetails:
     """Show a call."""
-    return await calls.details_of(call_id)
+    try:
+        return await calls.details_of(call_id)
+    except NotFoundError:
+        with suppress(NotFoundError):
+            return await jobs.brief_record(call_id)
+        raise
 
 
 @route("GET /calls/{id}/graph", containers=own_call)
@@ -89,9 +96,9 @@ async def show_graph(calls: Calls, call_id: str) -> CallNode:
     rule=owner_rules.call_owner,
     event="cancelled call {}",
 )
-async def cancel_call(calls: Calls, owner: Owner, ref: str) -> CallInfo:
+async def cancel_call(calls: Calls, ref: str) -> CallInfo:
     """Cancel a call."""
-    return await calls.cancel(ref, owner)
+    return await calls.cancel(ref)
 
 
 @route(

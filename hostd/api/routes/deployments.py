@@ -15,8 +15,6 @@ from hostd.api.route import body_of, route, whole_number
 from hostd.control.apps.apps import Apps
 from hostd.control.apps.deployments import Deployments
 from hostd.control.apps.pinned import EarlierVersions
-from hostd.control.jobs import jobs_as_calls
-from hostd.control.jobs.jobs import Jobs
 from hostd.control.work.guards import WorkGuards
 from hostd.control.work.kinds.kind import Resource
 from hostd.control.work.sandbox_makers import SandboxMakers
@@ -128,8 +126,6 @@ async def roll_back(
 
 @route("POST /apps/{id}/stop", request=AppEnd, rule=owner_rules.app_owner, event="stopped app {}")
 async def stop_app(
-    store: Store,
-    jobs: Jobs,
     apps: Apps,
     deployments: Deployments,
     sandbox_makers: SandboxMakers,
@@ -142,9 +138,6 @@ async def stop_app(
     """
     app = await apps.find_app(ref)
     end = await body_of(request, AppEnd) if await request.read() else AppEnd()
-    if (job := await jobs_as_calls.find(store, app.id)) is not None:
-        await jobs.cancel(job, owner_of(request))
-        return await apps.find_app(app.id)
     await deployments.stop(AppId(app.id), end.reason)
     is_end_of_run = app.kind != "deployed" and end != AppEnd()
     if not is_end_of_run and (left := await sandbox_makers.end_of_app(app, owner_of(request))):

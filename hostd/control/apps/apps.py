@@ -8,8 +8,6 @@ import msgspec
 
 from hostd.clock import Clock
 from hostd.control.apps.registration import Registration
-from hostd.control.jobs import jobs_as_calls
-from hostd.control.jobs.jobs_as_calls import JobsAsCalls
 from hostd.control.notify.webhook import check_keys
 from hostd.errors import ConflictError, NotFoundError
 from hostd.functions import Scheduler
@@ -47,7 +45,6 @@ class Apps:
     attachments: Attachments
     dispatcher: Scheduler
     registration: Registration
-    jobs_as_calls: JobsAsCalls
 
     async def describe(self, info: AppInfo) -> AppInfo:
         """An app with its environment and version, if it has them."""
@@ -58,8 +55,6 @@ class Apps:
         try:
             return await self.describe(self.dispatcher.app(AppId(ref)))
         except NotFoundError:
-            if (job := await jobs_as_calls.find(self.store, ref)) is not None:
-                return jobs_as_calls.app_of(job.row)
             if len(ref) < PREFIX_CHARS_MIN or (past := await self.history.app(ref)) is None:
                 raise
             return await self.describe(_as_stopped(past))
@@ -72,7 +67,7 @@ class Apps:
         elif msgspec.json.decode(row.tags) != tags:
             await self.store.propose(TagApp(at_us=self.clock.wall_us(), id=app_id, tags=tags))
 
-    async def list_all(self, *, with_jobs: bool = True) -> list[AppInfo]:
+    async def list_all(self) -> list[AppInfo]:
         """The apps that run, and those that stopped lately."""
         rows = {row.id: row for row in await self.store.apps.live()}
         past = await self.history.apps(limit=APPS_STOPPED_MAX)
@@ -81,10 +76,6 @@ class Apps:
         found = [_with_row(info, rows.get(AppId(info.id))) for info in self.dispatcher.apps()]
         known = {each.id for each in found}
         found += [_as_stopped(each) for each in past if each.id not in known]
-        if with_jobs and (jobs := await self.jobs_as_calls.apps()):
-            return sorted(
-                [*found, *jobs], key=lambda app: (app.state != "running", -app.created_at_us)
-            )
         return found
 
     async def create(self, wanted: ClientAppRequest, owner: str) -> tuple[AppInfo, bool]:

@@ -8,9 +8,6 @@ from dataclasses import dataclass
 from msgspec.structs import asdict, replace
 
 from hostd.control.apps.call_states import state_of
-from hostd.control.jobs import jobs_as_calls
-from hostd.control.jobs.jobs import Jobs
-from hostd.control.jobs.jobs_as_calls import JobsAsCalls
 from hostd.errors import NotFoundError
 from hostd.functions import CallFilter, Scheduler
 from hostd.functions.attempt_log import AttemptRecords
@@ -41,8 +38,6 @@ class Calls:
     dispatcher: Scheduler
     durable: DurableCalls
     attempts: AttemptRecords
-    jobs: Jobs
-    jobs_as_calls: JobsAsCalls
 
     async def find_call(self, ref: str) -> CallInfo:
         """A call by id or unique prefix; durable ones also when only the store knows them.
@@ -51,8 +46,6 @@ class Calls:
             NotFoundError: there is none.
             ConflictError: several ids begin so.
         """
-        if (job := await jobs_as_calls.find(self.store, ref)) is not None:
-            return await self.jobs_as_calls.call_details(job)
         try:
             return await self.dispatcher.call(CallId(ref))
         except NotFoundError as error:
@@ -63,23 +56,12 @@ class Calls:
             return stored_info(row)
 
     async def list_calls(self, wanted: CallFilter, *, limit: int) -> list[CallInfo]:
-        """Open calls and jobs, then ended ones; newest first."""
+        """Open calls, then ended ones; newest first."""
         found = await self.dispatcher.calls(wanted, limit=limit)
         # A host that follows is asked only for its own history (``past.py``).
         if not self.cluster.leads:
             return found
-        found = [_without_traceback(each) for each in found]
-        if of_jobs := [
-            each
-            for each in await self.jobs_as_calls.calls(wanted, limit=limit)
-            if wanted.app_id in ("", each.app_id)
-        ]:
-            found = sorted(
-                [*found, *of_jobs],
-                key=lambda each: (each.finished_at_us is None, each.created_at_us, each.id),
-                reverse=True,
-            )
-        return found[:limit]
+        return [_without_traceback(each) for each in found[:limit]]
 
     async def explain_call(self, ref: str) -> Explanation:
         """Return why a call of a function is where it is, with its attempts."""
@@ -129,8 +111,6 @@ class Calls:
     async def details_of(self, ref: str) -> CallDetails:
         """A call with what only the store knows of it."""
         call = await self.find_call(ref)
-        if isinstance(call, CallDetails):
-            return call
         fields = asdict(call)
         fields["attempts"] = await self.attempts.of_work(call.origin or call.id)
         with suppress(NotFoundError):  # The scheduler does not know who spawned a call.
@@ -147,8 +127,6 @@ class Calls:
 
     async def inputs_of(self, ref: str) -> CallInputs:
         """The state of each input of a call."""
-        if (job := await jobs_as_calls.find(self.store, ref)) is not None:
-            return await self.jobs_as_calls.inputs(job)
         call = await self.find_call(ref)
         known = self.dispatcher.call_inputs(CallId(call.id))
         stored = (await self.store.calls.known([call.id])).get(call.id)
@@ -164,11 +142,8 @@ class Calls:
             known = CallInputs(id=call.id, total=call.inputs_total, runs=runs)
         return known
 
-    async def cancel(self, ref: str, who: str) -> CallInfo:
-        """Cancel a call, durable or not, or a job."""
-        if (job := await jobs_as_calls.find(self.store, ref)) is not None:
-            await self.jobs.cancel(job, who)
-            return await self.jobs_as_calls.call_details(job)
+    async def cancel(self, ref: str) -> CallInfo:
+        """Cancel a call, durable or not."""
         call = await self.find_call(ref)
         try:
             await self.durable.cancel(CallId(call.id), "cancelled by request")

@@ -8,10 +8,6 @@ from contextlib import ExitStack
 from dataclasses import dataclass
 
 from hostd.clock import Clock
-from hostd.control.jobs import jobs_as_calls
-from hostd.control.jobs.job_views import Found
-from hostd.control.jobs.jobs_as_calls import JobsAsCalls
-from hostd.errors import NotFoundError
 from hostd.functions import Scheduler
 from hostd.functions.durable import DurableCalls
 from hostd.ids import CallId, ContainerId
@@ -23,54 +19,21 @@ REPLY_BYTES_MAX = 32 * 2**20
 """A reply with more ends there, after one result at least; the client asks again."""
 ITEMS_MAX = 10_000
 GATHER_S = 0.05
-JOBS_POLL_S = 0.25
 
 
 @dataclass(frozen=True)
 class Results:
-    """Waits for the results of spawned calls and of jobs."""
+    """Waits for the results of spawned calls."""
 
     store: Store
     clock: Clock
     dispatcher: Scheduler
     durable: DurableCalls
-    jobs_as_calls: JobsAsCalls
-
-    async def _sources(self, wanted: ResultsRequest) -> list[CallRow | Found]:
-        """The call or job of each that is wanted; NotFoundError."""
-        ids = [each.call for each in wanted.wanted]
-        try:
-            return [*await self.store.calls.find_all(ids)]
-        except NotFoundError:
-            calls = self.store.calls
-            return [
-                await jobs_as_calls.find(self.store, each) or await calls.find(each) for each in ids
-            ]
 
     async def apps_of(self, wanted: ResultsRequest) -> list[str]:
         """The ids of the apps whose results are wanted."""
-        found = await self._sources(wanted)
-        return [each.row.app_id if isinstance(each, Found) else each.app_id for each in found]
-
-    async def _of_jobs(
-        self, wanted: ResultsRequest, sources: Sequence[CallRow | Found]
-    ) -> tuple[ResultsHeader, list[bytes]]:
-        """As ``_collect``, where some are jobs."""
-        header = ResultsHeader(calls=[], items=[])
-        fields: list[bytes] = []
-        for place, (want, source) in enumerate(zip(wanted.wanted, sources, strict=True)):
-            if isinstance(source, Found):
-                call, found = await self.jobs_as_calls.results(source, want.first, want.end)
-                header.calls.append(call)
-                for position, status, parts in found[:ITEMS_MAX]:
-                    header.items.append((place, position, status, tuple(map(len, parts))))
-                    fields += parts
-            else:
-                own, data = await self._collect([want], [source])
-                header.calls.extend(own.calls)
-                header.items.extend((place, *item[1:]) for item in own.items)
-                fields += data
-        return header, fields
+        rows = await self.store.calls.find_all([each.call for each in wanted.wanted])
+        return [each.app_id for each in rows]
 
     async def wait_for(
         self, wanted: ResultsRequest, caller: ContainerId | None
@@ -83,23 +46,19 @@ class Results:
             while True:
                 # Registered before the read, so that a result between both is not missed.
                 async with self.durable.watch(call_ids) as changed:
-                    sources = await self._sources(wanted)
-                    rows = [each for each in sources if not isinstance(each, Found)]
-                    if has_jobs := len(rows) < len(sources):
-                        header, fields = await self._of_jobs(wanted, sources)
-                    else:
-                        header, fields = await self._collect(wanted.wanted, rows)
+                    rows = await self.store.calls.find_all(call_ids)
+                    header, fields = await self._collect(wanted.wanted, rows)
                     left_s = (deadline_us - clock.monotonic_us()) / 1e6
                     if left_s <= 0 or _is_enough(header, wanted.least):
                         break
                     if (
-                        caller is not None and not has_jobs
+                        caller is not None
                     ):  # Once: its code leaves its place until it has the answer.
                         await self.durable.hurry(call_ids)
                         waits = self.dispatcher.waiting(caller, wanted.parent, call_ids)
                         waiting.enter_context(waits)
                         caller = None
-                    await changed(min(left_s, JOBS_POLL_S) if has_jobs else left_s)
+                    await changed(left_s)
                 if wanted.least > 1:
                     await asyncio.sleep(GATHER_S)  # One look for many results, not one for each.
         return header, fields

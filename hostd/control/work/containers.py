@@ -6,7 +6,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Literal, NamedTuple
 
-from hostd.control.jobs.jobs_as_calls import JobsAsCalls
+from hostd.control.jobs.job_containers import JobContainers
 from hostd.control.work.index import WorkIndex
 from hostd.control.work.kinds.kind import WorkQuery
 from hostd.errors import ConflictError, Error, NotFoundError
@@ -39,7 +39,7 @@ class Containers:
     index: WorkIndex
     runtime: Runtime
     dispatcher: Scheduler
-    jobs_as_calls: JobsAsCalls
+    job_containers: JobContainers
 
     async def locate(self, ref: str) -> Location:
         """Find a container by the beginning of its id, or by the id of the work that runs in it.
@@ -62,7 +62,7 @@ class Containers:
 
     async def list_containers(self, *, everything: bool) -> list[ContainerInfo]:
         """Live ones, newest first; with ``everything`` then those that ended lately."""
-        of_jobs = await self.jobs_as_calls.containers(everything=everything)
+        of_jobs = await self.job_containers.containers(everything=everything)
         of_functions = self.dispatcher.containers(everything)
         return _sorted([*of_functions, *of_jobs]) if of_jobs else of_functions
 
@@ -80,7 +80,7 @@ class Containers:
         """Describe a container."""
         if found.work.kind not in _WITH_OWN_RECORDS:
             return self._described(found.work, WorkContainer(id=found.id, host_id=found.host_id))
-        of_job = await self.jobs_as_calls.container(found.id)
+        of_job = await self.job_containers.container(found.id)
         return of_job or self.dispatcher.container(ContainerId(found.id))
 
     def _described(self, work: WorkInfo, container: WorkContainer) -> ContainerInfo:

@@ -53,12 +53,4 @@ def stop(api: API, work: WorkInfo) -> tuple[Mapping[str, object], bool]:
     if older_work.has_found(work):
         return older_work.stop(api, work)
     after = api.call(routes.stop_work(named_id(work)))
-    is_stopping = after["state"] in ("running", "stopping")
-    # Scripts of earlier releases read the records that these kinds have at their own routes.
-    if work["kind"] not in ("job", "call", "app", "model"):
-        return after, is_stopping
-    if work["named_container"]:
-        return api.call(routes.show_container(named_id(work))), False
-    if work["kind"] in ("job", "call"):
-        return api.call(routes.show_call(work["id"])), is_stopping
-    return api.call(routes.show_app(work["id"])), False
+    return after, after["state"] in ("running", "stopping")

@@ -102,7 +102,7 @@ REPLIES = {
     "GET /api/v1/containers?every_kind=1": [CONTAINER],
     "GET /api/v1/containers?all=1&every_kind=1": [CONTAINER, CONTAINER],
     "POST /api/v1/containers/ct-1/stop": CONTAINER,
-    "GET /api/v1/apps?jobs=0": [app(2, "running")],
+    "GET /api/v1/apps": [app(2, "running")],
     "GET /api/v1/apps": [app(3, "stopped"), app(2, "running"), app(1, "running")],
     "GET /api/v1/apps/ap-2": app(2, "running", reason="because"),
     "POST /api/v1/apps/ap-2/stop": app(2, "stopped"),

@@ -17,7 +17,7 @@ import msgspec
 
 from hostd.control.access.identities import Identities
 from hostd.control.access.standing import Standing
-from hostd.control.jobs.jobs_as_calls import JobsAsCalls
+from hostd.control.jobs.job_containers import JobContainers
 from hostd.control.storage.accounts.upload_quotas import UploadQuotas
 from hostd.errors import AuthError, ConnectionError, NotFoundError
 from hostd.ids import ContainerId, HostId
@@ -48,7 +48,7 @@ class UploadAdmission:
     cluster: Cluster
     identities: Identities
     quotas: UploadQuotas
-    jobs: JobsAsCalls
+    jobs: JobContainers
 
     def offer(self, peers: Peers) -> None:
         """Register the leader's service."""

@@ -75,7 +75,7 @@ class AppKind(KeepsNoFiles):
 
     async def find_name(self, name: str, who: Identity, environment: str) -> NameMatch | None:
         """Prefer a deployed app, then a running one, then ``APP.FUNCTION``, then the newest."""
-        listed = await self.apps.list_all(with_jobs=False)
+        listed = await self.apps.list_all()
         apps = [e for e in listed if e.name == name and environment in ("", e.environment)]
         apps.sort(key=_preference, reverse=True)
         if busy := [each for each in apps if _is_busy(each)]:
@@ -93,7 +93,7 @@ class AppKind(KeepsNoFiles):
     async def candidates(self, query: WorkQuery) -> list[WorkInfo]:
         apps = self.dispatcher.apps()
         if query.with_ended:
-            apps = await self.apps.list_all(with_jobs=False)
+            apps = await self.apps.list_all()
         return [each for each in self._infos(apps) if each.kind == self.kind]
 
     async def explain(self, work: WorkInfo) -> Explanation:

@@ -63,7 +63,7 @@ class CallKind(KeepsNoFiles):
         return await self.calls.owners_of(await self.calls.find_call(work.id))
 
     async def stop(self, work: WorkInfo, who: str) -> None:
-        await self.calls.cancel(work.id, who)
+        await self.calls.cancel(work.id)
 
     async def uses(self, resource: Resource) -> list[Use]:
         functions = {e.id for e in self.dispatcher.definitions() if function_refers(e, resource)}

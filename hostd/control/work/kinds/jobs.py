@@ -8,12 +8,10 @@ from dataclasses import dataclass
 
 from msgspec.structs import replace
 
-from hostd.control.apps.calls import Calls
-from hostd.control.jobs import jobs_as_calls
 from hostd.control.jobs.job_diagnosis import JobDiagnosis
+from hostd.control.jobs.job_explanations import JobExplanations
 from hostd.control.jobs.job_views import Found, JobViews, jobs_named, resolve_job
 from hostd.control.jobs.jobs import Jobs
-from hostd.control.jobs.jobs_as_calls import JobsAsCalls
 from hostd.control.work.kinds.kind import (
     KeepsNoFiles,
     NameMatch,
@@ -38,14 +36,13 @@ USES_MAX = 1_000
 
 @dataclass(frozen=True)
 class JobKind(KeepsNoFiles):
-    """Jobs. One that hostd 0.1.0 has submitted runs as a call of a function."""
+    """Jobs, and the tasks of arrays."""
 
     store: Store
     controller: JobController
     jobs: Jobs
     views: JobViews
-    as_calls: JobsAsCalls
-    calls: Calls
+    explanations: JobExplanations
     diagnosis: JobDiagnosis
 
     privacy: Privacy = "open"
@@ -55,9 +52,6 @@ class JobKind(KeepsNoFiles):
     async def find_id(self, ref: str) -> WorkInfo | None:
         if ref.startswith("ct-"):
             return await self._of_container(ref)
-        if ref.startswith("ap-"):
-            found = await jobs_as_calls.find(self.store, ref)
-            return await self._info(found) if found else None
         try:
             await self.store.jobs.find(ref)
         except NotFoundError:
@@ -96,9 +90,7 @@ class JobKind(KeepsNoFiles):
 
     async def explain(self, work: WorkInfo) -> Explanation:
         found = await resolve_job(self.store, work.id)
-        if found.row.terms.function_id:
-            return await self.calls.explain_call(work.id)
-        explanation = await self.as_calls.explanation(found)
+        explanation = await self.explanations.explanation(found)
         if not work.containers:
             return explanation
         findings = await self.diagnosis.lines(await self.views.details_of(found, forecasts=False))
