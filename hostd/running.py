@@ -34,7 +34,6 @@ from hostd.assembly.api import servers
 from hostd.clock import SystemClock, use_retention_lag
 from hostd.cloud.controller.instance_boot import InstanceBoot
 from hostd.cloud.controller.lab_addresses import AddressWatch
-from hostd.compat.v0_1 import gate
 from hostd.config import Config
 from hostd.control.gpus.gpu_watch import GPUWatch
 from hostd.control.hosts.cloud_lab import LeaderLab, keep_cloud, restore_cloud
@@ -190,9 +189,8 @@ async def leave(daemon: Assembly, orders: Orders) -> None:
     await host.meter.record()
     await hand_over(daemon)
     work.launcher.note_inputs()
-    state.close_logs()
+    state.logs.close()
     state.history.close()
-    gate.remove_before_downgrade(state.config.run_dir)
     if orders.begins_anew:
         begin_anew(orders, has_containers=True)
         log.warning("hostd was stopped during a restart; containers may still run")

@@ -5,8 +5,8 @@
     <id>/…, in the shim             the streams of its commands, and its listening sockets
     container/<id>, in the shim     a job's PID 1 as the shim's child, and its two pipes
 
-The directory has the name under which release 0.2.0 looks for it. The private part lies in memory
-alone, because the run directory may be on a disk.
+The private part lies in memory alone, because the run directory may be on a disk. The next release
+reads all of this (docs/internals/running-containers.md).
 """
 
 from __future__ import annotations
@@ -46,17 +46,15 @@ class SavedContainer(msgspec.Struct, kw_only=True):
     """Of which it is a copy: it ends with that one's PID 1."""
 
 
-def take_run_dir(run_dir: Path, host_id: str) -> bool:
-    """Mark a run directory as this host's, and return whether it was that before.
+def take_run_dir(run_dir: Path, host_id: str) -> None:
+    """Mark a run directory as this host's.
 
     Containers that began under another host's state cannot go on, so their records are deleted.
     """
     mark = run_dir / "owner"
-    if mark.exists() and mark.read_text() == host_id:
-        return True
-    shutil.rmtree(run_dir / "notes", ignore_errors=True)
-    mark.write_text(host_id)
-    return False
+    if not mark.exists() or mark.read_text() != host_id:
+        shutil.rmtree(run_dir / "notes", ignore_errors=True)
+        mark.write_text(host_id)
 
 
 class SavedStates:
@@ -66,10 +64,6 @@ class SavedStates:
         self._directory = run_dir / NOTES
         self._directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         self._shim = shim
-
-    def path_of(self, container_id: str) -> Path:
-        """Return the file that has a container's saved state."""
-        return self._directory / container_id
 
     def write(self, saved: SavedContainer) -> None:
         """Replace a container's saved state. A failure is logged, and the container goes on."""

@@ -27,10 +27,8 @@ from hostd.peer.certificates import DomainCertificates
 from hostd.peer.directories import kept_secret, lock_directory
 from hostd.peer.guest_store import GuestStore, Lab, LabIssuer
 from hostd.peer.people import PeopleTLS
-from hostd.peer.upgrade import next_version
 from hostd.runtime.logs.logstore import TOTAL_BYTES_MAX, LogStore
 from hostd.runtime.volumes.late_mounts import missing_mounts
-from hostd.sdk.api.older import parse_release
 from hostd.store import History, Sealer, Store, recovery
 from hostd.store.etcd import EtcdStore
 from hostd.store.files.ballast import Ballast, balance_spare_inodes
@@ -104,7 +102,7 @@ class State:
             clock=self.clock,
             spares_found=self.lab is None,
         )
-        self.stack.callback(self.close_logs)
+        self.stack.callback(self.logs.close)
         self.issuer = Issuer(self.config.api.oidc_issuer, sealer=self.sealer, clock=clock)
         self.settings.listeners.append(lambda: self.issuer.set_url(self.config.api.oidc_issuer))
         if self.lab is not None:
@@ -149,12 +147,6 @@ class State:
     def _shared_key(self, name: str, make: Callable[[], str]) -> str:
         """One that all hosts of the lab have. A guest's opens nothing, and is not kept."""
         return kept_secret(self.data / name, make) if self.lab is None else make()
-
-    def close_logs(self) -> None:
-        """Write the last log lines, in a form that the next daemon's release can read."""
-        self.logs.close()
-        if parse_release(next_version()) < (0, 6):
-            self.logs.join_segments()
 
     def host_name(self) -> str:
         """Return the name that this host has in the cluster."""

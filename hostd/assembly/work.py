@@ -36,7 +36,7 @@ from hostd.assembly.host import Host
 from hostd.assembly.scheduling import Scheduling
 from hostd.assembly.state import State
 from hostd.build import Builder
-from hostd.compat.v0_2 import function_notes, rowless_work
+from hostd.compat.v0_2 import rowless_work
 from hostd.compat.v0_4 import unrecorded_layers
 from hostd.control.access.guest_grants import GuestGrants
 from hostd.control.images.lab_images import ImageCopies
@@ -92,14 +92,12 @@ class Survivors:
 
     async def find(self, state: State, runtime: Runtime) -> None:
         """Start the runtime. It keeps the containers that can go on, and removes the others."""
-        is_own = await asyncio.to_thread(take_run_dir, state.run, state.host_id)
+        await asyncio.to_thread(take_run_dir, state.run, state.host_id)
         self.mounts = await asyncio.to_thread(read_mounts, state.run)
         self.saved = SavedStates(state.run, runtime.shim)
         saved = await asyncio.to_thread(self.saved.find, SAVED_FORMATS)
         attempts = [each for each in saved if not isinstance(each, Survivor)]
         functions = [each for each in saved if isinstance(each, Survivor)]
-        if is_own:
-            functions += function_notes.read(state.run, {each.id for each in functions})
         found = await asyncio.to_thread(with_inputs, state.run, functions)
         self.sandboxes = find_sandboxes(self.saved, runtime, state.host_id)
         self.rowless = rowless_work.saved_states(self.sandboxes, attempts)

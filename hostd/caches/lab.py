@@ -31,7 +31,7 @@ class Lab:
         self._peers = None if is_guest(self.host_id) else peers
 
     async def ask(self, service: str, question: msgspec.Struct, kind: type[T]) -> dict[HostId, T]:
-        """Return the replies of the hosts that give one; those of earlier releases do not."""
+        """Return the replies of the hosts that give one."""
         told: dict[HostId, T] = {}
 
         async def ask_one(peers: Peers, host: HostId) -> None:

@@ -17,8 +17,7 @@ import msgspec
 LINE_BYTES_MAX = 64 * 1024
 """The longest line: a path (4 KiB), escaped, has room."""
 THREAD_SHIFT = 40
-"""The bits of a fetch's token from this one on name the thread that waits, or are 0. A field of its
-own would be refused by the daemon of an earlier release, which may adopt this hostd-fs."""
+"""The bits of a fetch's token from this one on name the thread that waits, or are 0."""
 
 
 class Message(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):

@@ -6,9 +6,8 @@
 The same tree with the same configuration is the same image on every host. A manifest is written
 after everything it refers to, so an image that is there is there with its index.
 
-A *patched* image is a plain one with changes (``patches.py``). hostd 0.1.0 would take it for the
-plain one, so none is made while a host has that version. It is read through ``patching.py``, and
-mounted through ``flats.py``.
+A *patched* image is a plain one with changes (``patches.py``). It is read through
+``patching.py``, and mounted through ``flats.py``.
 """
 
 from __future__ import annotations

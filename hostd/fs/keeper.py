@@ -138,7 +138,7 @@ class StoreKeeper:
         return done
 
     async def promise(self, digests: Collection[Digest]) -> set[Digest]:
-        """Confirm copies to a guest or to a host of an earlier release, which drops its own."""
+        """Confirm copies to a guest, which drops its own."""
         return set(map(Digest, await self._local.in_sync_thread(self._local.confirm, digests)))
 
     def verify(self) -> AsyncGenerator[Scrubbed, None]:

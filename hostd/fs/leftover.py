@@ -38,11 +38,6 @@ class Leftover:
     fuse: int
     """Our copy."""
 
-    @property
-    def is_before_0_4(self) -> bool:
-        """Such a one must not serve this daemon, since it would read dropped chunks as zeros."""
-        return any(word.startswith(("0.1.0-", "0.2.0-", "0.3.0-")) for word in self.command)
-
 
 def find(pid_file: Path, run_dir: Path) -> Leftover | None:
     """The hostd-fs of this run directory, if it runs; one without a connection is killed."""

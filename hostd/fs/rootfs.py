@@ -625,10 +625,6 @@ class FileSystem:
         await self._tracer.finish(rootfs.name)
         self._tracer.let_go(rootfs.name)
 
-    def has_changing_directories(self) -> bool:
-        """Return whether the present hostd-fs serves them."""
-        return self._supervisor.serves_changing()
-
     async def changing_directory(self, name: str, owner: Owner | None) -> ChangingDirectory:
         """Return the changing directory of this name, which an earlier daemon may have made."""
         return await asyncio.to_thread(ChangingDirectory, self._run_dir, name, owner)

@@ -237,7 +237,7 @@ class Supervisor:
         if await self._wait_answer(server, server.connected, CALL_TIMEOUT_S):
             with contextlib.suppress(Error):
                 await self._prepare(server, is_new=False)
-                is_due = server.is_outdated and (await self._drain(server) or found.is_before_0_4)
+                is_due = server.is_outdated and await self._drain(server)
                 if not is_due:
                     log.info("hostd-fs is adopted", pid=server.pid, is_outdated=is_different)
                     return
@@ -471,10 +471,6 @@ class Supervisor:
         """Return whether the present hostd-fs reads blobs from an added directory of the store."""
         server = self._server
         return server is None or f"--directory={root}" in server.command
-
-    def serves_changing(self) -> bool:
-        """Return False while a hostd-fs of 0.4.0 or earlier waits to be replaced."""
-        return self._server is None or "--changing" in self._server.command
 
     async def _bury(self, server: _Server, *, keep_mount: bool = False) -> None:
         """Make sure that it is dead; may be repeated if cut short.

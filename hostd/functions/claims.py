@@ -141,7 +141,7 @@ class Claims:
         peers = self._cluster.peers
         if peers is None or host_id == self._cluster.host_id:
             return self._claim_here()
-        claim = Claim(self._cluster.term, is_patient=True)
+        claim = Claim(self._cluster.term)
         found = await peers.request(host_id, CLAIM, claim, Claimed, timeout_s=timeout_s)
         ahead_us = found.now_us - self._clock.monotonic_us()
         if is_guest(host_id):

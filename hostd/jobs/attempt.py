@@ -254,9 +254,6 @@ class JobAttempt(Attempt, Workload):
         paths, parts = kept.paths, self._parts
         self._mark_saved_directories(paths)
         origin = self._origin(kept, root)
-        if self._is_adopted:  # An earlier release has written no record.
-            with contextlib.suppress(Error, OSError):
-                await record_layer(root, origin)
         layer = JobLayer(self._jobs.saving, root, origin, is_adopted=self._is_adopted)
         inputs = self._input_overlays()
         layer.inputs.watch(inputs)

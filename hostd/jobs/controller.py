@@ -34,7 +34,6 @@ READ_AT_ONCE = 500
 READY_TIMEOUT_S = 30.0
 TICK_S = 0.25
 SAVES_EVERY_TICKS = 120
-UNSAVED_EVERY_TICKS = 8
 EXPIRE_EVERY_S = 3_600.0
 AGAIN_S = 1.0
 DAY_US = 86_400 * 1_000_000
@@ -281,11 +280,6 @@ class JobController:
         for tick in count(1):
             await asyncio.sleep(TICK_S)
             jobs.tick()
-            if tick % UNSAVED_EVERY_TICKS == 0 and jobs.running:
-                # Hosts of releases before 0.6.0 name an exited attempt only when its save fails.
-                for ended in await self._store.saves.ended_writers():
-                    if ended in jobs.running:
-                        self._allocator.release(ended)
             if tick % SAVES_EVERY_TICKS == 0 and jobs.running:
                 for key, at_us in (await self._store.attempt_files.checkpoint_times()).items():
                     jobs.note_checkpoint(key, at_us)

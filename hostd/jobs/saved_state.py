@@ -45,8 +45,8 @@ class KeptAttempt(SavedContainer, kw_only=True):
     memory_limit_mib: int
     deadline_s: float
     """On the host's monotonic clock."""
-    time_s: float = 0
-    """The time limit from which the deadline follows; 0: a daemon of 0.2.0 has saved it."""
+    time_s: float
+    """The time limit from which the deadline follows."""
     began_at_us: int = 0
     is_warned: bool = False
     was_warned: bool = False
@@ -64,7 +64,7 @@ class KeptAttempt(SavedContainer, kw_only=True):
         """Take the job's present time limit, and return whether that is a change."""
         if time_s == self.time_s:
             return False
-        more_s = time_s - (self.time_s or time_s)
+        more_s = time_s - self.time_s
         self.deadline_s, self.time_s = self.deadline_s + more_s, time_s
         if more_s > 0 and self.is_warned:  # The signal comes again before the new limit.
             self.is_warned, self.was_warned = False, True

@@ -73,7 +73,7 @@ def shared_scope(config: ImageConfig) -> Scope:
 
 def private_paths(config: ImageConfig) -> list[bytes]:
     """Return the paths that only a job's owner sees, even where they lie in its shared scope."""
-    # Earlier releases have not recorded a home within the working directory.
+    # A stored layer may not list its homes, and one of them may lie in the working directory.
     likely = f"{config.env.get('HOME', config.workdir)}:/root"
     homes = config.env.get("HOSTD_HOMES", likely).split(":")
     inside = os.fsencode(config.workdir) + b"/"

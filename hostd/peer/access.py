@@ -73,7 +73,6 @@ SERVICES: Mapping[str, Caller] = {
     "host.renew": _LAB,
     "disk.owners": _LAB,
     "host.report": _LAB,
-    "jobs.lines": _LAB,
     "jobs.rank": _LAB,
     "jobs.results": _LAB,
     "jobs.wake": _LAB,

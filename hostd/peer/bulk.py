@@ -10,7 +10,7 @@ time of a thread with a blocking socket, in which OpenSSL works without the inte
 
 A length below -1 announces a part of ``-2 - length`` bytes in the pieces of ``compression.py``. The
 holder chooses that form between the lab and a guest, and on a connection that has proved slow. It
-never does for an asker that has not allowed it, as releases before 0.7.0 do not.
+never does for an asker that has not allowed it.
 
 A guest cannot dial the lab. It asks for a connection (``peers.SPARE``), and the holder dials it
 with ``SWAPPED`` as the greeting; after TLS the guest asks, and the one that dialled answers.
@@ -93,7 +93,7 @@ class Part(msgspec.Struct, frozen=True, array_like=True):
     offset: int = 0
     length: int | None = None
     may_compress: bool = False
-    """The asker understands compressed pieces. Releases before 0.7.0 ignore this field."""
+    """The asker allows compressed pieces."""
 
 
 class Shelf(Protocol):

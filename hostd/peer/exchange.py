@@ -1,5 +1,8 @@
 """Blobs between hosts: a ``BlobSource`` that asks all other hosts, and the services that answer it.
 
+A host that has missed an upgrade fetches the new bundle in this way. So the messages of ``HAVE``,
+``READ`` and ``CHUNKS``, and those of ``bulk.py``, must stay readable for the previous release.
+
 Nobody keeps lists of who has what: a host asks all others at once, for up to 64 blobs in one small
 urgent request, which takes one round trip. The answer also says how much the other one is sending
 already, and the least busy holder is asked for the content. So when many hosts need a fresh image
@@ -135,7 +138,7 @@ class Holdings(msgspec.Struct, frozen=True, array_like=True):
     arriving: dict[Digest, bytes] = {}
     """Big blobs of which it has a part: a bit for each chunk, the lowest first."""
     coming: dict[Digest, list[int]] = {}
-    """The chunks of those blobs that it is receiving now. Releases before 0.6.0 name none."""
+    """The chunks of those blobs that it is receiving now."""
 
 
 class BlobServer:
@@ -537,7 +540,7 @@ class PeerSource:
 
     async def _report_damage(self, host_id: HostId, d: Digest) -> None:
         """Have a host hash its copy. It goes on with a large one after this wait has ended."""
-        with contextlib.suppress(Error):  # A release before 0.7.0 lacks the service.
+        with contextlib.suppress(Error):
             await self._peers.request(host_id, VERIFY, Names([d]), Names, timeout_s=VERIFY_WAIT_S)
 
     async def _read(self, host_id: HostId, part: Part, sink: Sink, *, is_large: bool) -> None:
@@ -559,13 +562,10 @@ class PeerSource:
         part = msgspec.structs.replace(part, may_compress=may_compress)
         channel.send_nowait(msgspec.msgpack.encode(part))
         channel.end()
-        is_in_pieces = False
         try:
             async for message in channel:
-                if message:
-                    sink.write(piece_in(message) if is_in_pieces else message)
-                else:
-                    is_in_pieces = True
+                if message:  # An empty one only announces the compressed pieces.
+                    sink.write(piece_in(message) if may_compress else message)
         except BadPieceError as error:
             raise ConnectionError(f"host {host_id} did not send its content: {error}") from error
         finally:

@@ -26,8 +26,6 @@ from hostd.errors import (
     ConnectionError,
     Error,
     InvalidError,
-    NotFoundError,
-    PermissionDeniedError,
 )
 from hostd.fs.chunks import BIG_BLOB_MIN
 from hostd.fs.fetching.away import HolderAwayError
@@ -201,8 +199,6 @@ class ExternalSource:
         for host_id in sorted(self._peers.lab, key=lambda e: e != self._last_host)[:HOSTS_MAX]:
             try:
                 await ask(host_id)
-            except (NotFoundError, PermissionDeniedError):
-                continue  # A release before 0.7.0 lacks the service.
             except ConnectionError:
                 away.append("the lab")
             except BlobMissingError as error:

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Annotated
 import msgspec
 
 from hostd.errors import ConnectionError, Error, InvalidError
-from hostd.fs.fetching.trace_reads import Part, Reads, fits, parts_of, reads_of, without_chunks
+from hostd.fs.fetching.trace_reads import Part, Reads, fits, parts_of, reads_of
 from hostd.fs.recording import READS_MAX
 from hostd.ids import HostId, ImageId
 from hostd.log import get_logger
@@ -43,8 +43,6 @@ class Trace(msgspec.Struct, frozen=True, array_like=True):
     reads: Annotated[list[int], msgspec.Meta(max_length=READS_MAX)] = []
     is_own: bool = False
     """False: they are of another function of the image."""
-    knows_chunks: bool = False
-    """The sender takes entries for the chunks of large files. Releases before 0.7.0 do not."""
     any_name: bool = False
     """In a question for related traces: those of other functions count too."""
 
@@ -54,8 +52,7 @@ def offer_traces(book: TraceBook, fs: FileSystem, images: ImageStore, peers: Pee
 
     async def find(_guest: HostId, asked: Trace) -> Trace:
         reads, is_own = await book.find(asked.image, asked.function)
-        entries = list(reads) if asked.knows_chunks else without_chunks(reads)
-        return Trace(asked.image, asked.function, entries, is_own, knows_chunks=True)
+        return Trace(asked.image, asked.function, list(reads), is_own)
 
     def inherited(image: ImageId, traces: Related) -> Reads:
         parts: list[Part] = []
@@ -93,7 +90,6 @@ class LabTraces:
 
     def __init__(self) -> None:
         self._peers: Peers | None = None
-        self._lab_knows_chunks = False
 
     def offer(self, peers: Peers) -> None:
         """Ask over these connections from now on."""
@@ -102,17 +98,15 @@ class LabTraces:
     async def find(self, image: ImageId, function: str) -> tuple[Reads, bool]:
         """The best trace there is, and whether it is this function's own."""
         try:
-            found = await self._ask(FIND, Trace(image, function, knows_chunks=True))
+            found = await self._ask(FIND, Trace(image, function))
         except Error as error:
             log.info("the lab has sent no trace", image=image, why=str(error))
             return (), False
-        self._lab_knows_chunks = found.knows_chunks
         return found.reads, found.is_own
 
     async def record(self, image: ImageId, function: str, reads: Reads) -> None:
         """Have the lab keep a trace."""
-        entries = list(reads) if self._lab_knows_chunks else without_chunks(reads)
-        await self._ask(RECORD, Trace(image, function, entries))
+        await self._ask(RECORD, Trace(image, function, list(reads)))
 
     async def related(self, image: ImageId, function: str, *, any_name: bool) -> Related:
         """Return what the lab has found in related traces, as one trace of this same image."""

@@ -37,11 +37,11 @@ class Ask(msgspec.Struct, frozen=True, array_like=True):
     wanted_disk_bytes: int = 0
     """The most disk that a waiting request asks for."""
     hosts_with_conditions: Sequence[str] | None = None
-    """Only a leader of 0.6.0 or later names these, so that its followers need not ask all hosts."""
+    """Only the leader names these, so that its followers need not ask all hosts."""
 
 
 class HostReport(msgspec.Struct, frozen=True, array_like=True):
-    """The state of a machine. Fields are only added, at the end."""
+    """The state of a machine."""
 
     cpu_count: int
     cpu_used: float
@@ -61,7 +61,7 @@ class HostReport(msgspec.Struct, frozen=True, array_like=True):
     limits: Mapping[str, int] = {}
     """How many containers, sandboxes, build_steps and shells it takes."""
     allocations: list[HeldAllocation] | None = None
-    """All that it runs; None: they were not asked for, or the host is of version 0.1.0."""
+    """All that it runs, or None if they were not asked for."""
     is_stopping: bool = False
     """Its daemon ends its containers, and starts no more."""
     sent_to_lab_bytes: int = 0
@@ -75,7 +75,7 @@ class HostReport(msgspec.Struct, frozen=True, array_like=True):
     idle_jobs: Mapping[str, float] = {}
     """For how many seconds these containers of jobs have used neither processor nor GPU."""
     disk_reserve_bytes: int = 0
-    """The part of the free disk that is kept for the state. Releases before 0.4.0 report none."""
+    """The part of the free disk that is kept for the state."""
     homes: Mapping[str, int] = {}
     """The sizes of the workspaces' homes, as in ``HomeSizes``."""
     disk_spare_bytes: int = 0
@@ -88,12 +88,12 @@ class HostReport(msgspec.Struct, frozen=True, array_like=True):
     outside_memory_bytes: int = 0
     """What the system and other programs hold, without the caches that give way."""
     loop_paused_s: float | None = None
-    """The daemon's event loop has paused this long in total. Releases before 0.6.0 do not say."""
+    """The daemon's event loop has paused this long in total."""
     longest_loop_pause_s: float | None = None
     history_version: int | None = None
     """The leader asks for the host's events only when this has changed."""
     exited: Sequence[ExitedAttempt] = ()
-    """Releases before 0.6.0 name none, so their jobs keep their resources until they are saved."""
+    """The attempts that need no resources any more, although their ends are not stored yet."""
     unsent_bytes: int = 0
     """The disk space of the ended jobs whose last files are on their way to other hosts."""
     job_progress: Mapping[str, JobProgress] = {}
@@ -102,7 +102,6 @@ class HostReport(msgspec.Struct, frozen=True, array_like=True):
     volume_waits: Mapping[str, str] = {}
     """The containers that wait for other writers' commits, each with a sentence about its wait."""
     architecture: str = ""
-    """Releases before 0.7.0 do not say."""
     emulates: tuple[str, ...] = ()
     """The other architectures whose programs run there."""
 

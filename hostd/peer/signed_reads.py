@@ -121,7 +121,7 @@ class SignedSource:
             )
         except (ConnectionError, TimeoutError):
             return []  # That says nothing about the bucket.
-        except Error as error:  # A release before 0.7.0 lacks the service.
+        except Error as error:
             self._pause(str(error))
             return []
         if not answer.urls:

@@ -12,9 +12,8 @@ never change their meaning.
     ["spawn", name, args, env]   three standard streams and a pipe, which gets the pid or -errno;
                                  no new zombie is reaped until "hold" or "drop" of that name.
                                  If the name is held already, that lasts through a restart of the
-                                 daemon, except with the shims of hostd 0.6.0 and before
-    ["spawn", name, args, env, mount]   the same, in a mount namespace that hides this mount; the
-                                 shim of hostd 0.1.0 does not know it
+                                 daemon
+    ["spawn", name, args, env, mount]   the same, in a mount namespace that hides this mount
     ["hold", name, pid]          keep these descriptors, and the zombie of this pid (0: none)
     ["drop", name]               undo it, also for all names that begin with "name/"
     ["list"]                     answer [name, pid] with the descriptors for all that is held, and

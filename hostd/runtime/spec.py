@@ -89,8 +89,7 @@ class ContainerSpec:
         rootfs: a mounted, writable root; the caller unmounts it after ``Container.delete``.
         args: the program and its arguments; found through PATH in the container.
         env: the whole environment; PATH, HOME and TERM are added when absent.
-        sized_env: the part of ``env`` that hostd has derived from its cores and GPUs. It is None
-            in a container that hostd 0.3.0 has started.
+        sized_env: the part of ``env`` that hostd has derived from its cores and GPUs.
         cwd: absolute; made when absent.
         init_cwd: of the first process, if ``cwd`` is for ``Container.exec`` only.
         user: ``name`` or ``uid``, optionally ``:group``; names are looked up in the rootfs.
@@ -101,8 +100,7 @@ class ContainerSpec:
             ``Runtime.create`` sets this for an account wherever the host can do it.
         account_is_root: a confined container shows the account as its root, and has further ids
             for the users that packages bring. They are nobody's on the host.
-        subordinate_id: the host's id at which those further ids begin. It is 0 in a container that
-            hostd 0.3.0 has started, whose ids begin at ``FIRST_ID``.
+        subordinate_id: the host's id at which those further ids begin.
         has_driver: the files of the GPUs' driver are among its mounts and in its root already.
         has_host_system: its ``/usr`` is the host's, which has the GPUs' driver already.
         mounts: in the order given; targets are absolute and made when absent.
@@ -193,10 +191,7 @@ class ContainerSpec:
 
     @property
     def rights(self) -> Profile:
-        """The profile that chooses its capabilities and its seccomp list.
-
-        ``profile`` is saved, and after a rollback hostd 0.6.0 could not read ``sandbox`` there.
-        """
+        """The profile that chooses its capabilities and its seccomp list."""
         return "sandbox" if self.is_set_apart else self.profile
 
     @property

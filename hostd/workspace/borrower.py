@@ -5,8 +5,7 @@ root, mounts, ids, terminals, and its namespaces of processes and of the network
 given, limited and taken back as for all other work, and no process can keep them after the end.
 
 The shell's own command is a launcher, which gets the real one from hostctl with all its descriptors
-(``cli/workspaces/borrowing/``). A hostctl of 0.6.0 or older asks for the real command at once, and
-this host carries its streams.
+(``cli/workspaces/borrowing/``).
 """
 
 from __future__ import annotations
@@ -21,13 +20,12 @@ from hostd.agent.attempt import HostParts
 from hostd.agent.entry.process import LastingCommand
 from hostd.agent.shells import SavedShell, Shell, ShellOrder
 from hostd.fs import RootFS
-from hostd.gpu_run_protocol import GPU_RUN_GRACE, GPU_RUN_TERMINAL, GPU_RUN_TICKET
+from hostd.gpu_run_protocol import GPU_RUN_GRACE, GPU_RUN_TERMINAL
 from hostd.model import ProcessRequest
 from hostd.model.allocations import HeldAllocation
 from hostd.runtime import Container, ContainerSpec
 from hostd.runtime.allocation import Setup
 from hostd.runtime.attachments import Attached
-from hostd.runtime.oci.threads import with_thread_counts
 from hostd.runtime.volumes.live_mount import copy_mounts
 from hostd.units import MIB
 from hostd.workspace.memory_watch import show_own_memory, watch_memory
@@ -65,11 +63,9 @@ class Borrower(Shell):
         assert isinstance(self._source, ShellOrder), self.id
         request, lender = self._source.request, self._lender
         # The client sends all its variables, also those that fit only the workspace's size.
-        env, sized = {**lender.env, **request.env}, lender.sized_env
-        if GPU_RUN_TICKET in request.env:  # What the caller has unset stays so.
-            env = {**request.env, GPU_RUN_GRACE: str(self.grace_s)}
-        if sized is None:
-            sized = with_thread_counts({}, lender.cpu)
+        # What the caller has unset stays so.
+        env = {**request.env, GPU_RUN_GRACE: str(self.grace_s)}
+        sized = lender.sized_env or {}
         return replace(
             lender,
             id=self.id,
@@ -97,19 +93,12 @@ class Borrower(Shell):
         assert self.container is not None, self.id
         return [watch_memory(self.container, self.notify, "hostctl gpu run --memory raises it")]
 
-    @property
-    def _has_launcher(self) -> bool:
-        """Whether the command has its caller's descriptors, and so needs no client of this host."""
-        container = self.allocation.container
-        return container is not None and GPU_RUN_TICKET in container.spec.env
-
     def _lose_client(self) -> None:
-        if not self._has_launcher:  # A launcher notices by itself when hostctl is gone.
+        if self.allocation.container is None:  # A launcher notices by itself that hostctl is gone.
             super()._lose_client()
 
     async def _follow(self, main: LastingCommand) -> None:
-        if self._has_launcher:
-            self.end_with_main(await main.wait())
+        self.end_with_main(await main.wait())
 
     async def _end_programs(self) -> None:
         self._is_signalled.set()  # The signals go out before the workspace gets its turn.

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from pathlib import PurePosixPath
 
 from hostd.fs import FileSystem, ImageStore
@@ -18,7 +18,6 @@ async def with_jobs(
     images: ImageStore,
     layers: Sequence[ImageId],
     mounts: Sequence[Mount],
-    notify: Callable[[str], None],
 ) -> Sequence[Mount]:
     """Return the mounts with /jobs, unless one of them or the workspace's root has that path."""
     if any(PurePosixPath(each.path).is_relative_to(JOBS_MOUNT.path) for each in mounts):
@@ -31,7 +30,4 @@ async def with_jobs(
             if node.is_whiteout:
                 break
             return mounts
-    if not fs.has_changing_directories():
-        notify("/jobs is missing until the next start, because the host's upgrade is not finished")
-        return mounts
     return [*mounts, JOBS_MOUNT]

@@ -393,7 +393,7 @@ class Workspace(InteractiveAttempt, Workload):
             records="never",
             environment=request.environment,
             secrets=request.secrets,
-            mounts=await with_jobs(fs, self._kind.images, layers, request.mounts, self.notify),
+            mounts=await with_jobs(fs, self._kind.images, layers, request.mounts),
             lends_root=True,
             is_durable=True,
         )

@@ -26,6 +26,7 @@ from hostd.model import (
 from hostd.model.allocations import HeldAllocation
 from hostd.peer.guest_store import GuestStore, Request
 from hostd.peer.reports import HostReport
+from hostd.runtime.patience import Patience
 from hostd.runtime.placed import Placed
 from hostd.runtime.volumes.volumes import VolumeWriter
 from hostd.scheduler.ledger import Allocation, Host, Ledger
@@ -116,7 +117,8 @@ async def test_the_next_leader_takes_over_the_function_and_inputs_that_were_give
     own, short = HeldInput(1, "fc-1:0", 0), HeldInput(3, "fc-3:0", 0)
     inputs = [own, HeldInput(2, "fc-2:0", 0), short, HeldInput(4, "fc-4:x", 0)]
     left = [LeftContainer(each, other, ["GPU-0"], inputs) for each in ("ct-own", "ct-other")]
-    checked = await leader.successor().checked_claim(GUEST, Claimed(0, left, ["ct-other"]))
+    claimed = Claimed(0, left, ["ct-other"], "boot", Patience(300, 300))
+    checked = await leader.successor().checked_claim(GUEST, claimed)
     assert checked.containers == [LeftContainer("ct-own", function, [], [own, short])]
     assert checked.others == []
 

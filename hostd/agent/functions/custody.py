@@ -38,7 +38,6 @@ from hostd.agent.functions.survivors import (
     read_lease,
     write_lease,
 )
-from hostd.compat.v0_1 import patience as patience_of_0_1
 from hostd.config import RuntimeConfig
 from hostd.errors import CancelledError, ConnectionError, Error
 from hostd.ids import ContainerId, now_us
@@ -97,9 +96,8 @@ class Custody:
         self._launcher = launcher
         self._patience = Patience.of(config)
         self._outlive_s = max(config.outlive_s, LEASE_MIN_S)
-        self._is_leader_patient = False
         self.resumes_generators: Callable[[], bool] = lambda: False
-        """Whether another leader may come, and would know how to go on with a generator."""
+        """Whether another leader may come, which would go on with a generator."""
         self._directory = run_dir / "ct"
         self._claimed_s: float | None = None
         """When the leader was told of the survivors; None: no leader that was told is connected."""
@@ -143,17 +141,14 @@ class Custody:
     def _renew(self, ward: _Ward, now_s: float) -> None:
         held = ward.handle.held.values() if ward.handle is not None else ()
         lease_s = min(self._patience.wait_s(_age_s(held, now_s)), self._outlive_s)
-        if not self._is_leader_patient:
-            lease_s = min(lease_s, patience_of_0_1.ASSUMED.max_s)
         try:
             write_lease(ward.directory, now_s + lease_s)
         except OSError as error:
             log.warning("a lease was not renewed", container=ward.directory.name, why=str(error))
 
-    def claim(self, *, is_patient: bool) -> Claimed:
+    def claim(self) -> Claimed:
         """Tell a leader what runs here; it has ``RESUME_S`` to resume what it wants."""
         self._claimed_s = now_s = time.monotonic()
-        self._is_leader_patient = is_patient
         left = [
             each
             if isinstance(each, LeftContainer)
@@ -215,13 +210,12 @@ class Custody:
         return self.resume_after(container_id, events, logged_until_us)
 
     def resume_after(
-        self, container_id: ContainerId, events: ContainerEvents, logged_until_us: int | None
+        self, container_id: ContainerId, events: ContainerEvents, logged_until_us: int
     ) -> FunctionContainer:
         """Follow one of ``survivors``; it tells what was kept in the next turn of the loop.
 
         Args:
-            logged_until_us: the follower has the lines until then. None: it does not say, and would
-                store a line twice that is sent twice.
+            logged_until_us: the follower has the lines until then.
         """
         self._left_s.pop(container_id, None)
         if self._left.pop(container_id, None) is not None:
@@ -235,7 +229,7 @@ class Custody:
             ward.handle = self._launcher.resume(container_id, ward)
             ward.handle.logged_until_us = ward.backlog.last_us
             self._wards[container_id] = ward
-        ward.backlog.acknowledge(ward.passed_us if logged_until_us is None else logged_until_us)
+        ward.backlog.acknowledge(logged_until_us)
         ward.follow(events)
         assert ward.handle is not None, container_id
         return ward.handle
@@ -369,7 +363,7 @@ class _Ward:
         return time.monotonic() < self._full_since_s + CREDIT_WAIT_S
 
     def acknowledge_stored_lines(self) -> None:
-        """Acknowledge for a follower that does not: this host's scheduler, or one of 0.1.0."""
+        """Acknowledge for this host's own scheduler, which does not do that itself."""
         if self._listener is None or self.is_acknowledged:
             return
         if self._logs is None or not self._logs.has_writer(self._id):

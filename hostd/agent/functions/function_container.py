@@ -50,8 +50,6 @@ from hostd.agent.functions.survivors import (
     web_methods,
 )
 from hostd.agent.functions.workshop import Workshop
-from hostd.compat.v0_1 import job_spec
-from hostd.compat.v0_2 import function_notes
 from hostd.errors import (
     BlobMissingError,
     ConnectionError,
@@ -228,7 +226,7 @@ class FunctionContainer(Workload):
         return True
 
     def print_stacks(self) -> None:
-        """Ask the runner for its stacks. One of an earlier release ignores this signal."""
+        """Ask the runner for its stacks."""
         if self._stage is Stage.READY and self._container is not None:
             self._container.signal(signal.SIGURG)
 
@@ -261,9 +259,7 @@ class FunctionContainer(Workload):
 
     def stop(self, *, grace_s: float | None = None) -> None:
         """End it: SIGTERM, then SIGKILL. ``container_exited`` follows."""
-        usual_s = (
-            job_spec.end_within_s(self._function.spec) or self._shop.config.runtime.stop_grace_s
-        )
+        usual_s = self._shop.config.runtime.stop_grace_s
         self._decide(Verdict(grace_s=usual_s if grace_s is None else grace_s))
 
     def kill(self) -> None:
@@ -496,7 +492,6 @@ class FunctionContainer(Workload):
                 f"the image's ENTRYPOINT {list(self._entrypoint)} must exec its arguments;"
                 " image.entrypoint([]) clears it"
             )
-        error = job_spec.in_job_terms(error, self._function.spec)
         is_bus_error = exited is not None and exited.signal == signal.SIGBUS
         error = self._absence(os.strerror(errno.EIO) if is_bus_error else error.text) or error
         return error, error.text.splitlines()[0] if error.text else error.code
@@ -605,8 +600,7 @@ class FunctionContainer(Workload):
         if self._wait_s and self._container is not None:
             survivor = Survivor(
                 boot_id=boot_id(),
-                # A job of hostd 0.1.0 runs as a function, and is adopted as one.
-                held=msgspec.structs.replace(self._allocation.held, kind="function"),
+                held=self._allocation.held,
                 container=self._shop.allocations.runtime.keepsake(self._container),
                 function=self._function,
                 gpus=list(self._allocation.held.gpus),
@@ -614,9 +608,6 @@ class FunctionContainer(Workload):
                 template=self._template.keepsake() if self._template is not None else None,
             )
             self._shop.saved.write(survivor)
-            function_notes.link(
-                self._shop.saved.path_of(self.id), self._shop.run_dir / "ct" / self.id
-            )
             self.note_inputs()
 
     def note_inputs(self) -> None:

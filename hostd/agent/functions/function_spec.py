@@ -11,7 +11,7 @@ from hostd.errors import ContainerStartError
 from hostd.ids import ContainerId
 from hostd.model import FunctionDefinition, ImageConfig
 from hostd.model.allocations import HeldAllocation, gpu_memory_of
-from hostd.model.apps import JOB_MODULE, PIDS_OF_HOST
+from hostd.model.apps import PIDS_OF_HOST
 from hostd.runtime import syscalls
 from hostd.runtime.allocation import Setup
 from hostd.runtime.attachments import Attached
@@ -60,7 +60,7 @@ def held_by(
     spec = function.spec
     return HeldAllocation(
         id=container_id,
-        kind="job" if spec.module == JOB_MODULE else "function",
+        kind="function",
         owner=function.owner,
         name=spec.name,
         cpu=spec.cpu or 0.0,
@@ -160,13 +160,8 @@ def container_spec(
 
 
 def memory_limit_bytes(function: FunctionDefinition, default_mib: int) -> int | None:
-    """Where the kernel kills: the limit, else the host's default (0: none), at least the request.
-
-    A job that runs as a call has its request as its limit, as every job has.
-    """
+    """Where the kernel kills: the limit, or the host's default (0: none), at least the request."""
     spec = function.spec
-    if spec.module == JOB_MODULE:
-        default_mib = spec.memory_mib or default_mib
     limit_mib = spec.memory_limit_mib or (default_mib and max(default_mib, spec.memory_mib or 0))
     return limit_mib * MIB if limit_mib else None
 

@@ -29,6 +29,7 @@ from hostd.agent.functions.remote_wire import (
     Line,
     Output,
     PauseInput,
+    PrintStacks,
     Ready,
     Report,
     Resume,
@@ -67,6 +68,7 @@ _encode = msgspec.msgpack.Encoder().encode
 _reports: msgspec.msgpack.Decoder[Any] = msgspec.msgpack.Decoder(Report)
 
 Spawn = Callable[[Coroutine[Any, Any, None]], object]
+_Control = CancelInput | PrintStacks | PauseInput | WithdrawInput | Stop | Kill
 
 
 @dataclass(frozen=True, slots=True)
@@ -138,12 +140,11 @@ class RemoteContainer:
         """Streams that ran when a connection was lost."""
         self._listens = True
         """Not from the loss of the connection until its host has said which inputs it has."""
-        self._unsent: list[CancelInput | PauseInput | WithdrawInput | Stop | Kill] = []
+        self._unsent: list[_Control] = []
         """Other orders of that time."""
         self._logged_until_us = 0
         """The time of its last line that has arrived."""
         self._will_acknowledge = False
-        self._can_pause = False
 
     def send_input(self, entry: RunnerInput) -> None:
         """Hand over an input."""
@@ -155,17 +156,14 @@ class RemoteContainer:
         self._send(CancelInput(token))
 
     def withdraw_input(self, token: int) -> bool:
-        """Ask its host to decline an input. A host before 0.6.0 can only cancel it."""
-        if not self._can_pause:
-            self.cancel_input(token)
-            return True
+        """Ask its host to decline an input. It is never certain that this comes in time."""
         if WithdrawInput(token) not in self._unsent:
             self._send(WithdrawInput(token))
         return False
 
     def print_stacks(self) -> None:
         """Ask its runner for its stacks."""
-        self._send(CancelInput(0, prints_stacks=True))
+        self._send(PrintStacks())
 
     def pause_input(self, token: int, *, is_paused: bool) -> None:
         """Make a generator wait at its next ``yield``, or let it go on."""
@@ -195,12 +193,9 @@ class RemoteContainer:
             return None
         return usage.pressure._replace(age_s=time.monotonic() - usage.told_at_s)
 
-    def _send(
-        self, order: RunnerInput | CancelInput | PauseInput | WithdrawInput | Stop | Kill
-    ) -> None:
+    def _send(self, order: RunnerInput | _Control) -> None:
         if self._listens and self._channel is not None and not self._channel.is_broken:
-            if self._can_pause or not isinstance(order, PauseInput):
-                self._channel.send_nowait(_encode(order))
+            self._channel.send_nowait(_encode(order))
         elif not isinstance(order, RunnerInput):
             self._unsent.append(order)
 
@@ -210,7 +205,7 @@ class RemoteContainer:
         Raises:
             ConnectionError: the host cannot be reached.
         """
-        self._open(Launch(self.id, self._function, gpus, acknowledges=True, pauses=True))
+        self._open(Launch(self.id, self._function, gpus))
 
     def inherit(self, inputs: Sequence[HeldInput], logged_until_us: int = 0) -> None:
         """It has these inputs from an earlier leader; their times are on this host's clock.
@@ -227,7 +222,7 @@ class RemoteContainer:
             ConnectionError: the host cannot be reached.
         """
         self._listens = False
-        self._open(Resume(self.id, self._logged_until_us, pauses=True))
+        self._open(Resume(self.id, self._logged_until_us))
 
     def _open(self, order: Launch | Resume) -> None:
         self._channel = self._peers.open(self.host_id, RUN)
@@ -315,7 +310,7 @@ class RemoteContainer:
         self._new_lines += 1
         self._new_bytes += len(report.text)
         is_much = self._new_lines >= SEGMENT_LINES or self._new_bytes >= SEGMENT_BYTES
-        if is_much and report.is_kept and self._logs is not None:
+        if is_much and self._logs is not None:
             self._acknowledge_when_written(self._logs)
         return self._pace.rest_after(time.thread_time() - began_s)
 
@@ -345,22 +340,20 @@ class RemoteContainer:
                     self._inputs.pop(token, None)
                     self._inherited.pop(token, None)
                 events.input_output(self.id, token, status, fields, timings)
-            case Resumed(tokens, can_pause):
-                self._can_pause = can_pause
+            case Resumed(tokens):
                 self._catch_up(tokens, events)
-            case Line(stream, text, at_us, is_kept):
+            case Line(stream, text, at_us):
                 if not self._is_left:  # Else it is the next leader's to store.
                     events.container_line(self.id, stream, text, at_us)
                     self._logged_until_us = at_us
-                    if is_kept and self._logs is not None and not self._will_acknowledge:
+                    if self._logs is not None and not self._will_acknowledge:
                         self._will_acknowledge = True
                         asyncio.get_running_loop().call_later(
                             ACKNOWLEDGE_AFTER_S, self._acknowledge_on_time, self._logs
                         )
             case State(state):
                 events.container_state(self.id, state)
-            case Ready(phases_us, can_pause):
-                self._can_pause = can_pause
+            case Ready(phases_us):
                 events.container_ready(self.id, phases_us)
             case Used(pid, memory_bytes, cpu_s, runnable, held_bytes):
                 self.pid = pid

@@ -28,6 +28,7 @@ from hostd.agent.functions.remote_wire import (
     Order,
     Output,
     PauseInput,
+    PrintStacks,
     Ready,
     Report,
     Resume,
@@ -102,18 +103,18 @@ class ContainerService:
             await asyncio.sleep(LOOK_S)
         if self._is_closed:
             raise DaemonStoppedError("this host stops")
-        return self._hand_to(leader, is_patient=claim.is_patient)
+        return self._hand_to(leader)
 
     def claim_here(self) -> Claimed:
         """Take all containers from earlier leaders: this host leads."""
-        return self._hand_to(self._cluster.host_id, is_patient=True)
+        return self._hand_to(self._cluster.host_id)
 
-    def _hand_to(self, leader: HostId, *, is_patient: bool) -> Claimed:
+    def _hand_to(self, leader: HostId) -> Claimed:
         self._leader = leader
         for container_id, (host_id, _) in list(self._followed.items()):
             if host_id != leader:
                 self._leave(container_id, ConnectionError(f"host {leader} leads now"))
-        return self._custody.claim(is_patient=is_patient)
+        return self._custody.claim()
 
     def _leave(self, container_id: ContainerId, why: Error) -> None:
         """Take a container from who follows it, if anybody does."""
@@ -133,10 +134,7 @@ class ContainerService:
         container_id = order.container_id
         reporter = _Reporter(channel, partial(self._custody.acknowledge, container_id))
         handle = self._begin(channel.host_id, order, reporter)
-        if not order.pauses:
-            reporter.retire = handle.stop
-        if order.acknowledges if isinstance(order, Launch) else order.logged_until_us is not None:
-            self._custody.expect_acknowledgements(container_id)
+        self._custody.expect_acknowledgements(container_id)
         self._followed[container_id] = channel.host_id, reporter
         try:
             async with asyncio.TaskGroup() as tasks:
@@ -179,11 +177,8 @@ class ContainerService:
         if left is None:
             raise NotFoundError(f"container {container_id} does not wait for anybody")
         reporter.inputs.update((each.token, each) for each in left.inputs)
-        reporter.tell(Resumed([each.token for each in left.inputs], can_pause=True))
-        handle = self._custody.resume_after(container_id, reporter, order.logged_until_us)
-        for each in () if order.pauses else left.inputs:
-            handle.pause_input(each.token, is_paused=False)
-        return handle
+        reporter.tell(Resumed([each.token for each in left.inputs]))
+        return self._custody.resume_after(container_id, reporter, order.logged_until_us)
 
 
 async def _obey(channel: Channel, handle: FunctionContainer, reporter: _Reporter) -> None:
@@ -198,7 +193,7 @@ def _do(order: Order, handle: FunctionContainer, reporter: _Reporter) -> None:
     match order:
         case RunnerInput() as entry:
             _hand_over(entry, handle, reporter)
-        case CancelInput(prints_stacks=True):
+        case PrintStacks():
             handle.print_stacks()
         case CancelInput(token):
             handle.cancel_input(token)
@@ -262,8 +257,6 @@ class _Reporter:
 
     def __init__(self, channel: Channel, acknowledge: Callable[[int], None]) -> None:
         self.acknowledge = acknowledge
-        self.retire: Callable[[], None] | None = None
-        """This ends a retiring container, which a leader older than 0.6.0 would keep using."""
         self.over = asyncio.Event()
         """It has exited, or nobody listens."""
         self.ready = asyncio.Event()
@@ -306,7 +299,7 @@ class _Reporter:
         self.tell(State(state))
 
     def container_ready(self, _container_id: ContainerId, phases_us: Mapping[str, int]) -> None:
-        self.tell(Ready(dict(phases_us), can_pause=True))
+        self.tell(Ready(dict(phases_us)))
         self.ready.set()
 
     def input_output(
@@ -318,8 +311,7 @@ class _Reporter:
         timings: InputTimings,
     ) -> None:
         output = Output(token, status, list(fields), timings)
-        if self.retire is None or status != "failed" or fields[0] != DECLINED:
-            self.tell(output)  # An older leader runs declined inputs again when the container ends.
+        self.tell(output)
         if status == "yield" and self._channel.pending_bytes > UNSENT_BYTES_MAX:
             self.congested.set()
         if status != "yield" and (held := self.inputs.pop(token, None)) is not None:
@@ -327,8 +319,6 @@ class _Reporter:
             self._answers.append((self._loop.time(), held, output, size))
             self._bytes += size
             self.forget_arrived()
-        if self.retire is not None and timings.is_retiring and not self.inputs:
-            self.retire()
 
     def line(self, stream: str, text: bytes, at_us: int) -> None:
         """Send a line of a build step, which is not kept here."""
@@ -337,7 +327,7 @@ class _Reporter:
     def container_line(
         self, _container_id: ContainerId, stream: str, text: bytes, at_us: int
     ) -> None:
-        self.tell(Line(stream, text, at_us, is_kept=True))
+        self.tell(Line(stream, text, at_us))
 
     def container_exited(
         self, _container_id: ContainerId, error: Error | None, summary: str

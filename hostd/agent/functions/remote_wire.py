@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import msgspec
 
-from hostd.compat.v0_1 import patience as patience_of_0_1
 from hostd.ids import ContainerId
 from hostd.model import FunctionDefinition, HeldInput, InputTimings, OutputStatus, RunnerInput
 from hostd.runtime.patience import Patience
@@ -26,20 +25,14 @@ class Launch(msgspec.Struct, frozen=True, array_like=True, tag="launch"):
     function: FunctionDefinition
     gpus: list[str]
     """Their ids; for it alone."""
-    acknowledges: bool = False
-    """The leader sends ``Acknowledge``, which one of hostd 0.1.0 does not."""
-    pauses: bool = False
-    """The leader has hostd 0.6.0 or later, as in ``Resume``."""
 
 
 class Resume(msgspec.Struct, frozen=True, array_like=True, tag="resume"):
     """Go on with a container that nobody follows. The first message, instead of ``Launch``."""
 
     container_id: ContainerId
-    logged_until_us: int | None = None
-    """The leader has its lines until then, and sends ``Acknowledge``. None: hostd 0.1.0."""
-    pauses: bool = False
-    """The leader sends ``PauseInput``, and so resumes the generators that it finds paused."""
+    logged_until_us: int
+    """The leader has its lines until then."""
 
 
 class RunStep(msgspec.Struct, frozen=True, array_like=True, tag="step"):
@@ -62,19 +55,21 @@ class CancelInput(msgspec.Struct, frozen=True, array_like=True, tag="cancel"):
     """As ``ContainerHandle.cancel_input``."""
 
     token: int
-    prints_stacks: bool = False
-    """It means ``print_stacks`` instead. The token is 0, so a host before 0.6.0 ignores it."""
+
+
+class PrintStacks(msgspec.Struct, frozen=True, array_like=True, tag="stacks"):
+    """Asks for ``ContainerHandle.print_stacks``."""
 
 
 class PauseInput(msgspec.Struct, frozen=True, array_like=True, tag="pause"):
-    """Asks for ``ContainerHandle.pause_input``. A host that says ``can_pause`` knows it."""
+    """Asks for ``ContainerHandle.pause_input``."""
 
     token: int
     is_paused: bool
 
 
 class WithdrawInput(msgspec.Struct, frozen=True, array_like=True, tag="withdraw"):
-    """Asks for ``ContainerHandle.withdraw_input``. A host that says ``can_pause`` knows it."""
+    """Asks for ``ContainerHandle.withdraw_input``."""
 
     token: int
 
@@ -94,7 +89,6 @@ class Resumed(msgspec.Struct, frozen=True, array_like=True, tag="resumed"):
 
     tokens: list[int]
     """Inputs that it has, or whose answers follow; others never arrived."""
-    can_pause: bool = False
 
 
 class State(msgspec.Struct, frozen=True, array_like=True, tag="state"):
@@ -107,8 +101,6 @@ class Ready(msgspec.Struct, frozen=True, array_like=True, tag="ready"):
     """As ``ContainerEvents.container_ready``."""
 
     phases_us: dict[str, int]
-    can_pause: bool = False
-    """The host knows ``PauseInput``, which one before 0.6.0 does not."""
 
 
 class Output(msgspec.Struct, frozen=True, array_like=True, tag="output"):
@@ -126,8 +118,6 @@ class Line(msgspec.Struct, frozen=True, array_like=True, tag="line"):
     stream: str
     text: bytes
     at_us: int
-    is_kept: bool = False
-    """Until it is acknowledged. A host of hostd 0.1.0 keeps none, and knows no ``Acknowledge``."""
 
 
 class Used(msgspec.Struct, frozen=True, array_like=True, tag="used"):
@@ -136,9 +126,9 @@ class Used(msgspec.Struct, frozen=True, array_like=True, tag="used"):
     pid: int | None
     memory_bytes: int
     cpu_s: float
-    runnable: int = 0
-    held_bytes: int = 0
-    """``Pressure`` explains these two fields. A host before 0.6.0 sends neither."""
+    runnable: int
+    held_bytes: int
+    """``Pressure`` explains these two fields."""
 
 
 class Exited(msgspec.Struct, frozen=True, array_like=True, tag="exited"):
@@ -154,6 +144,7 @@ Order = (
     | RunStep
     | RunnerInput
     | CancelInput
+    | PrintStacks
     | PauseInput
     | WithdrawInput
     | Stop
@@ -172,15 +163,13 @@ class LeftContainer(msgspec.Struct, frozen=True, array_like=True):
     inputs: list[HeldInput]
     """Those that it runs, and those whose answers wait."""
     answered: list[int] = []
-    """The inputs with these tokens have ended. Releases before 0.6.0 do not say."""
+    """The inputs with these tokens have ended."""
 
 
 class Claim(msgspec.Struct, frozen=True, array_like=True):
     """The leader of this term follows all containers now: which are there?"""
 
     term: int
-    is_patient: bool = False
-    """It waits as ``Claimed.patience`` says, which a leader of hostd 0.1.0 does not."""
 
 
 class Claimed(msgspec.Struct, frozen=True, array_like=True):
@@ -189,7 +178,7 @@ class Claimed(msgspec.Struct, frozen=True, array_like=True):
     now_us: int
     """On the monotonic clock of the host, as are the times of the inputs."""
     containers: list[LeftContainer]
-    others: list[ContainerId] = []
+    others: list[ContainerId]
     """Containers that this leader follows already, and those that are being ended."""
-    boot_id: str = ""
-    patience: Patience = patience_of_0_1.ASSUMED
+    boot_id: str
+    patience: Patience

@@ -107,7 +107,7 @@ def new_key(host_id: str) -> str:
 
 
 def names_host(key: str, host_id: str) -> bool:
-    """Return whether a key names a host. The keys of releases before 0.6.0 name none."""
+    """Return whether a key names a host."""
     return key[:HOST_CHARS] == host_id[-HOST_CHARS:]
 
 

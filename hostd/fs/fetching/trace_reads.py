@@ -30,11 +30,6 @@ class Part(NamedTuple):
     chunk: int | None = None
 
 
-def without_chunks(reads: Reads) -> list[int]:
-    """Return the entries that hosts before 0.5.0 and guests before 0.7.0 understand."""
-    return [each for each in reads if not each >> _CHUNK_SHIFT]
-
-
 def fits(index: IndexReader, reads: Reads) -> bool:
     """Return whether all entries name files of an image, or chunks of its large files."""
     nodes = {nid for _, nid in index.walk()}

@@ -1,8 +1,8 @@
 """Read a big blob for which nobody has a chunk list.
 
-Buckets, directories and hosts of releases before 0.4.0 only give ranges of bytes. The blob is then
-read in order and hashed as a whole, and none of it counts before that hash is right. The pass
-yields the chunk list. It needs no size, because the blob ends where the hash equals its name.
+Buckets and directories only give ranges of bytes. The blob is then read in order and hashed as a
+whole, and none of it counts before that hash is right. The pass yields the chunk list. It needs no
+size, because the blob ends where the hash equals its name.
 """
 
 from __future__ import annotations

@@ -50,7 +50,7 @@ class StoredCurve(msgspec.Struct, frozen=True, kw_only=True):
     packed: bytes
     """The points stay packed, so that a table does not pay for them."""
     recent_mean: float | None = None
-    """The mean of its last points. None: a release before 0.6.0 has read it."""
+    """The mean of its last points. Stored results may lack it."""
     first_epoch: float | None = None
     period: float = 0
     """After so many steps its count has started over, or 0 if it never has."""

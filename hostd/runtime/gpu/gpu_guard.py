@@ -61,7 +61,7 @@ class Order(msgspec.Struct, frozen=True):
     """From the leader: resume a GPU; tell a container's owner something; end a container.
 
     ``doubt`` asks to resume a GPU unless its driver confirms the failure. Only a host that has
-    reported suspects gets that order, so no host of an earlier release does.
+    reported suspects gets that order.
     """
 
     action: Literal["resume", "tell", "end", "doubt"]

@@ -602,14 +602,6 @@ class LogStore:
             self._submit(self._take_writes())
             self._thread.shutdown(wait=True)
 
-    def join_segments(self) -> None:
-        """Leave each log of a closed store as one file, for a release before 0.6."""
-        for container_id, source in self._sources.items():
-            try:
-                source.files.join_segments()
-            except OSError as error:
-                log.warning("a log will lack its end", container=container_id, error=str(error))
-
     # --- what an earlier daemon left -----------------------------------------------------------
 
     def _load(self) -> None:

@@ -163,12 +163,6 @@ class SegmentedLog:
                 self._keep_only(tuple(kept))
         self.may_be_cut = False
 
-    def join_segments(self) -> None:
-        """Move the end into the first file, which is the only one that releases before 0.6 read."""
-        if len(self.segments) > 1:
-            first = self.segments[0]
-            self._write((), first, b"".join(self.content(from_offset=first.end)))
-
     def drop_outdated_segments(self) -> None:
         """Delete the segments if a release before 0.6 has since continued the first file."""
         if len(self.segments) > 1:

@@ -20,7 +20,6 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import TypeVar
 
-from hostd.compat.v0_2 import bridge as bridge_of_0_2
 from hostd.errors import ConfigError, ContainerStartError, ResourceExhaustedError
 from hostd.log import get_logger
 from hostd.model.gangs import Gang
@@ -442,9 +441,6 @@ class Network:
             self._mtu = _uplink_mtu(outside)
             self._addresses = _Addresses(block)
             self._addresses.keep(each.address for each in kept)
-            bridge_of_0_2.add_missing_label(
-                outside, self._bridge_index, _gateway_of(block), self._names.bridge_label
-            )
         else:
             self._make_block(outside)
         self._firewall = FirewallKeeper(

@@ -231,11 +231,6 @@ def add_address(index: int, address: ipaddress.IPv4Interface, label: str = "") -
     return Message(RTM_NEWADDR, _CREATE | _EXCLUSIVE, body, str(address))
 
 
-def delete_address(index: int, address: ipaddress.IPv4Interface) -> Message:
-    """Take an address from a link."""
-    return Message(RTM_DELADDR, 0, _address_body(index, address), str(address))
-
-
 def _address_body(index: int, address: ipaddress.IPv4Interface) -> bytes:
     body = _IFADDR.pack(socket.AF_INET, address.network.prefixlen, 0, 0, index)
     packed = address.ip.packed

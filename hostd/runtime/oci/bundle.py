@@ -371,7 +371,7 @@ def _namespaces(spec: ContainerSpec, placement: Placement) -> list[dict[str, str
 
 def _id_mappings(spec: ContainerSpec, user: User) -> dict[str, Any]:
     if user.is_root_inside:
-        base = spec.subordinate_id or FIRST_ID
+        base = spec.subordinate_id
         return {
             "uidMappings": _mappings((0, user.uid, 1), *_unused_ids(base, ())),
             "gidMappings": _mappings(

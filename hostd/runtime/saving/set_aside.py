@@ -1,7 +1,7 @@
 """Writable layers that can never be saved: they stay in ``data_dir/unsaved`` for an admin.
 
 Each is deleted ``limits.job_days`` after a daemon first saw it, and ``doctor`` names it until then.
-That time is in a file beside the layer, so layers of release 0.2.0 get the whole period too.
+That time is in a file beside the layer.
 """
 
 from __future__ import annotations

@@ -163,7 +163,7 @@ class AttachedVolume:
                 committed = await asyncio.to_thread(Committed.read, root.upper)
                 image = await asyncio.to_thread(version_below, root)
                 self._overlays.append(await self._overlay(root, image, committed))
-                with suppress(Error, OSError):  # An earlier release has written no record.
+                with suppress(Error, OSError):  # The daemon may have died before it was recorded.
                     await self._record(self._overlays[-1])
         self._may_repeat = True
         self._committed_at_s = 0.0

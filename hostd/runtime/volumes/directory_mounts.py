@@ -212,7 +212,7 @@ def _exchange(uid: int, gid: int, other_uid: int, other_gid: int) -> Shift:
 
 def unbind_directory(place: Path) -> None:
     """Remove the bind without touching the host's own mounts. It may be repeated."""
-    with contextlib.suppress(OSError):  # An earlier release left it a peer of the host's mount.
+    with contextlib.suppress(OSError):  # An unfinished bind is still a peer of the host's mount.
         syscalls.mount("none", place, flags=syscalls.MS_PRIVATE | syscalls.MS_REC)
     with contextlib.suppress(OSError):
         syscalls.unmount(place)

@@ -82,12 +82,3 @@ class Saves:
             Unsaved(host_id, msgspec.json.decode(state, type=SaveState), job_id, position, attempt)
             for host_id, state, job_id, position, attempt in rows
         ]
-
-    async def ended_writers(self) -> list[str]:
-        """Return the containers that have ended, and whose last files are not saved yet."""
-        rows = await self._reader.rows(
-            "SELECT container_id FROM unsaved_directories WHERE json_extract(state, '$.is_last')"
-            " UNION SELECT container_id FROM live_claims JOIN job_attempts USING (container_id)"
-            " WHERE has_ended AND began_at_us > 0"
-        )
-        return [row[0] for row in rows]

@@ -10,7 +10,6 @@ import pytest
 from tests.firewall_site import (
     HOST,
     INTERNET,
-    NAMES,
     PORT,
     RUN_DIR,
     Container,
@@ -19,7 +18,6 @@ from tests.firewall_site import (
     socket_in,
     until,
 )
-from tests.releases import unpack_release
 
 pytestmark = pytest.mark.root
 
@@ -125,16 +123,8 @@ def interfaces_with_addresses(site):
     return json.loads(site.sh(f"{sys.executable} -c '{code}'"))
 
 
-@pytest.mark.parametrize("is_upgraded", [False, True])
-def test_nccl_skips_the_bridge(site, tmp_path, is_upgraded):
-    if is_upgraded:
-        released = Daemon(site, source=unpack_release("0.2.0", tmp_path, "hostd"))
-        container = released.container()
-        assert NAMES.bridge in interfaces_with_addresses(site)
-        released.kill9()
-        Daemon(site, container)
-    else:
-        container = Daemon(site).container()
+def test_nccl_skips_the_bridge(site):
+    container = Daemon(site).container()
     names = interfaces_with_addresses(site)
     assert [each for each in names if not each.startswith(("docker", "lo", "virbr"))] == ["eth0"]
     assert container.dial(INTERNET) == "open"

@@ -43,7 +43,7 @@ def test_a_new_time_limit_reaches_the_scheduler_the_host_and_the_next_leader():
 
 
 def test_a_saved_deadline_moves_by_the_difference_and_only_once():
-    kept = SimpleNamespace(deadline_s=500.0, time_s=0, is_warned=True, was_warned=False)
-    moved = [KeptAttempt.move_deadline(kept, each) for each in (100, 100, 160, 160)]
-    assert moved == [True, False, True, False]  # An earlier release has not saved its limit.
+    kept = SimpleNamespace(deadline_s=500.0, time_s=100, is_warned=True, was_warned=False)
+    moved = [KeptAttempt.move_deadline(kept, each) for each in (100, 160, 160)]
+    assert moved == [False, True, False]
     assert (kept.deadline_s, kept.is_warned, kept.was_warned) == (560, False, True)

@@ -27,14 +27,6 @@ def text(size):
     return words[:size]
 
 
-class OldPart(msgspec.Struct, array_like=True):
-    """A part as release 0.6.0 defines it."""
-
-    digest: str
-    offset: int = 0
-    length: int | None = None
-
-
 @pytest.mark.parametrize("size", [20_000, 3 * MIB + 5, BIG_BLOB_MIN + 5])
 async def test_text_crosses_to_a_guest_and_back_compressed(tmp_path, size):
     async with site(tmp_path, guests=1) as (lab, guest):
@@ -92,24 +84,10 @@ async def test_within_the_lab_only_a_slow_connection_is_compressed(tmp_path, mon
         assert (holder.sent_to(asker) - before < 2 * MIB) == is_slow
 
 
-async def test_a_holder_of_an_earlier_release_sends_plain_bytes(tmp_path, monkeypatch):
-    receive = bulk._receive_request
-
-    def receive_as_before(tls):
-        parts = msgspec.msgpack.encode(receive(tls) or [])
-        old = msgspec.msgpack.decode(parts, type=list[OldPart])
-        return [Part(each.digest, each.offset, each.length) for each in old] or None
-
-    monkeypatch.setattr(bulk, "_receive_request", receive_as_before)
-    async with site(tmp_path, guests=1) as (lab, guest):
-        await guest.fetcher.fetch(lab.cas.put_bytes(text(2 * MIB)))
-        assert lab.sent_to(guest) > 2 * MIB
-
-
-async def test_an_asker_of_an_earlier_release_gets_plain_bytes(tmp_path):
+async def test_an_asker_that_has_not_allowed_compression_gets_plain_bytes(tmp_path):
     async with site(tmp_path, guests=1) as (lab, guest):
         channel = guest.peers.open(lab.id, exchange.READ)
-        channel.send_nowait(msgspec.msgpack.encode(OldPart(lab.cas.put_bytes(bytes(9_000)))))
+        channel.send_nowait(msgspec.msgpack.encode(exchange.Part(lab.cas.put_bytes(bytes(9_000)))))
         channel.end()
         assert [message async for message in channel] == [bytes(9_000)]
 

@@ -28,12 +28,11 @@ class Unmounted(DirectorySource):
 
 @asynccontextmanager
 async def lab_with_nas(top, *mounts):
-    """Yield the NAS, the lab's hosts and the guest. A host without a mount is of release 0.6.0."""
+    """Yield the NAS, the lab's hosts and the guest."""
     nas = CAS(top / "nas/cas")
     async with site(top, lab=len(mounts), guests=1) as (*lab, guest):
         for host, mount in zip(sorted(lab, key=lambda each: each.id), mounts, strict=True):
-            if mount is not None:
-                ExternalReads([mount(nas.objects)], 120.0).offer(host.peers)
+            ExternalReads([mount(nas.objects)], 120.0).offer(host.peers)
         guest.fetcher.sources = [*guest.fetcher.sources, ExternalSource(guest.peers)]
         yield nas, lab, guest
 
@@ -66,9 +65,8 @@ async def test_a_guest_gets_an_image_that_only_the_nas_has(tmp_path):
         assert file in guest.images.blobs(image)
 
 
-@pytest.mark.parametrize("first", [Unmounted, None])
-async def test_a_host_that_cannot_read_the_nas_is_passed_over(tmp_path, first):
-    async with lab_with_nas(tmp_path, first, DirectorySource) as (nas, _, guest):
+async def test_a_host_that_cannot_read_the_nas_is_passed_over(tmp_path):
+    async with lab_with_nas(tmp_path, Unmounted, DirectorySource) as (nas, _, guest):
         await guest.fetcher.fetch(name := nas.put_bytes(b"content"))
         assert guest.cas.read(name) == b"content"
 

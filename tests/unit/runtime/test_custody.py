@@ -262,7 +262,7 @@ def alone(tmp_path: Path, what: FunctionDefinition) -> tuple[Custody, FakeContai
     """A container of the leader's own host with an input, which ``FakeContainer`` says is old."""
     launcher: Any = FakeLauncher()
     custody, heard = Custody(launcher, RuntimeConfig(), tmp_path), Heard()
-    custody.claim(is_patient=True)
+    custody.claim()
     (tmp_path / "ct" / ID / "io").mkdir(parents=True)
     custody.launch(ID, what, heard)
     launcher.last.advance("starting")
@@ -292,12 +292,9 @@ async def test_a_lease_is_renewed_only_while_a_leader_follows(tmp_path: Path) ->
     assert read_lease(tmp_path / "ct" / ID) is not None, "before its runner starts"
     custody.reconcile(3_600)
     assert read_lease(tmp_path / "ct" / ID) == 3_600 + RuntimeConfig().patience_max_s
-    custody.claim(is_patient=False)
-    custody.reconcile(3_600)
-    assert read_lease(tmp_path / "ct" / ID) == 3_600 + 300
     custody.leave(ID, heard)
     custody.reconcile(3_700)
-    assert read_lease(tmp_path / "ct" / ID) == 3_600 + 300
+    assert read_lease(tmp_path / "ct" / ID) == 3_600 + RuntimeConfig().patience_max_s
 
 
 async def test_a_long_input_s_answer_is_kept_for_the_next_leader(tmp_path: Path) -> None:

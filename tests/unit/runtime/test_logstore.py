@@ -505,16 +505,6 @@ async def test_a_reader_that_comes_late_is_told_of_the_gap(opened):
     assert count_with_gaps(found) == 2_000
 
 
-async def test_a_rotated_log_becomes_one_file_for_an_older_release(opened, tmp_path):
-    store = opened(bytes_max=40_000)
-    print_numbers(store, range(1, 2_001))
-    before = await texts(store, ONE, tail=10_000)
-    store.close()
-    store.join_segments()
-    assert [each.name for each in (tmp_path / "logs" / APP).iterdir()] == [f"{ONE}.jsonl"]
-    assert await texts(opened(), ONE, tail=10_000) == before
-
-
 async def test_a_cancelled_reader_costs_no_line(opened):
     """A change of leader cancels requests, whose lines may still wait for the writing thread."""
     store, disk = opened(), threading.Event()
