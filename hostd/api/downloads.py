@@ -2,8 +2,7 @@
 
 That host asks the leader as for any request, and offers to send the files itself. The leader checks
 the caller's rights, finds the files, and answers with their description. The host then reads them
-from their holders, and checks them as the leader would. A leader of a release before 0.6.0 ignores
-the offer, and sends the bytes.
+from their holders, and checks them as the leader would.
 """
 
 from __future__ import annotations

@@ -10,7 +10,6 @@ import msgspec
 from aiohttp import web
 
 from hostd.api.route import whole_number
-from hostd.control.hosts.host_client import HEARTBEAT
 from hostd.errors import BlobError, InvalidError
 from hostd.fs import Node
 from hostd.fs.fetching.window import buffered, in_order
@@ -58,9 +57,7 @@ async def send_content(
         response.set_status(206)
         response.headers["Content-Range"] = f"bytes {chosen[0]}-{chosen[-1]}/{len(part)}"
         part = part[wanted]
-    # A stream of a client before 0.4.0 notices that it was cut off only if it comes in chunks.
-    if HEARTBEAT in request.headers or request.headers.get("Content-Type") != _BYTES:
-        response.content_length = len(part)
+    response.content_length = len(part)
     parts = reader.file(node, part.start, part.stop)
     with _naming_lost([StoredFile({"path": request.query.get("path", "")}, node)]):
         return await send_stream(request, response, _read_ahead(reader, parts))

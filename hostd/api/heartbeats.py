@@ -2,7 +2,7 @@
 
 A client's timeout measures silence. While the handler of a route with ``grows=True`` works, the
 host sends the interim response ``100 Continue`` at intervals. The final response keeps its status
-and headers, and ``http.client`` skips interim responses, so clients of all releases profit.
+and headers, and ``http.client`` skips interim responses by itself.
 
 All other routes get heartbeats while a disk of the lab stalls, because a change waits for it.
 
@@ -31,7 +31,7 @@ from hostd.store import Store
 from hostd.store.stalls import STALL_WAIT_S
 
 INTERVAL_S_MIN, INTERVAL_S_MAX = 0.1, 15.0
-"""Clients before 0.4.0 get the longest interval, which is half of their shortest timeout."""
+"""A client that asks for no interval gets the longest one."""
 FIRST_S = 2.0
 """At the first heartbeat, the client of a sandbox asks why that waits."""
 DISK_HUNG_S = 300.0

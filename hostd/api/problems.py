@@ -25,7 +25,7 @@ from hostd.log import get_logger
 log = get_logger(__name__)
 
 PROBLEM = "Hostd-Problem"
-"""The document again, with a refused WebSocket: a host before 0.4.0 passes no body on."""
+"""The document again, with a refused WebSocket, because aiohttp's client drops the body."""
 PROBLEM_CHARS_MAX = 4_000
 TEXT_CHARS_MAX, KEPT_CHARS = 6_000, 300
 """A longer text of a refusal repeats a huge input, so only its beginning and its end are kept."""

@@ -74,7 +74,7 @@ ROUTES = _all_routes()
 
 
 async def _state_version(request: web.Request, response: web.StreamResponse) -> None:
-    """State this daemon's version, unless another host has made the answer, which may be older."""
+    """State this daemon's version, unless another host has made the answer and stated it."""
     if not request.get(BEGUN):
         response.headers["Hostd-Version"] = __version__
 

@@ -140,9 +140,7 @@ def api_parts(daemon: Assembly) -> Parts:
             web_admission,
         ),
         CallFiles(state.store, downloads, control.job_files, control.calls),
-        ContentAccess(
-            state.store, state.clock, work.dispatcher, TreeSearch(content.images, content.fetcher)
-        ),
+        ContentAccess(state.store, work.dispatcher, TreeSearch(content.images, content.fetcher)),
         AuthParts(
             state.config,
             state.store,

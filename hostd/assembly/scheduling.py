@@ -39,7 +39,6 @@ class Scheduling:
             state.cluster,
             clock,
             report_here=host.reporter.report,
-            limits=config.limits,
         )
 
         async def newest(volume_id: str) -> ImageId | None:

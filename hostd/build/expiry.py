@@ -5,7 +5,7 @@ The table ``layers`` maps keys to images. Besides the keys of steps it has these
     parent of IMAGE     the image that a step began with; only what a step has made has one
     used-IMAGE-OWNER    when that user last built or ran the image, to the day
     kept-IMAGE          the image is a snapshot or was imported, whatever else made it too
-    expiry-begins       since when uses are recorded; release 0.2.0 recorded none
+    expiry-begins       since when uses are recorded
 
 An image may go if it is only a cached step, or if a step has made it and it has no name. It stays
 while anything refers to it, and so do the steps that lead to an image that stays.

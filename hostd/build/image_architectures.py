@@ -1,6 +1,6 @@
 """Finds out for which processor an image is made, from its programs.
 
-The content decides, because images of earlier releases, imported files and snapshots carry no
+The content decides, because some stored images, imported files and snapshots carry no
 statement about it, and a registry's statement can be wrong.
 """
 

@@ -25,7 +25,7 @@ SOURCE, REPORT = "/run/hostd/source", b"/.hostd/project.json"
 REPORT_BYTES_MAX = 32 << 20
 """This is enough for the digests of 200,000 files."""
 _PROGRAM_REVISION = "7e2a48e9f56206bf64374ecd9ad0ad9d018c6ae03dde72a7095640f0b126c473"
-"""This text stands for ``hostd/runner/project`` in the step's key, and is the one that 0.5.0 uses.
+"""This text stands for ``hostd/runner/project`` in the step's key.
 
 A change of it makes every lab build all its projects again, which can take hours and may resolve
 other versions. So change it only if the new program cannot work on the images of the earlier one.

@@ -221,7 +221,7 @@ class Bases:
             return True
         if (await self._store.image_owners.makers(named.image)).get(named.image):
             return False
-        # Releases before 0.7.0 have left no mark, but the tag may still lead to this very image.
+        # A pulled image may lack the mark, but its tag may still lead to this very image.
         remote = (await self._find_remote(name, build, named.architecture, is_here=True)).remote
         return remote is not None and await self._puller.find(remote) == named.image
 

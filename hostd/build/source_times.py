@@ -40,8 +40,8 @@ def has_timed_files(steps: Sequence[PlannedStep]) -> bool:
 def depends_on_times(step: PlannedStep, *, follows_timed_files: bool) -> bool:
     """Return whether a step's result may differ if its sources lack their real times.
 
-    Hosts and clients before 0.7.0 do not keep those times. Such a step has a key of its own when it
-    gets them, and all other steps share their cached layers with those releases.
+    Such a step has a key of its own when it gets the times, so that it never takes a cached layer
+    that was built without them. All other steps have one key in both cases.
 
     Args:
         follows_timed_files: ``has_timed_files`` holds for this step or one before it.
@@ -51,26 +51,6 @@ def depends_on_times(step: PlannedStep, *, follows_timed_files: bool) -> bool:
     if can_be_compared(_timed_paths(step.sources)):
         return True
     return follows_timed_files and _names_build_tool(step)
-
-
-def warning_for(steps: Sequence[PlannedStep]) -> str:
-    """Return a warning if the last of the steps runs ``make`` on files that came without times."""
-    if not _names_build_tool(steps[-1]):
-        return ""
-    untimed = (
-        f"{source.name}/{entry.path}".rstrip("/")
-        for step in steps
-        for source in step.sources
-        if isinstance(source, Source) and not source.has_client_times
-        for entry in source.entries
-        if (entry.digest or "").startswith("sha256:")  # Only clients name content in this way.
-    )
-    if not can_be_compared(untimed):
-        return ""
-    return (
-        "the files came without their modification times, so this step may keep an outdated one;"
-        " hostctl sends the times from 0.7.0 on"
-    )
 
 
 def _names_build_tool(step: PlannedStep) -> bool:

@@ -31,7 +31,7 @@ from hostd.build.python.other_images import installs_packages
 from hostd.build.recipe import base_key, image_key, layer_keys
 from hostd.build.repositories import Repositories
 from hostd.build.resolution import Bases, FoundBase
-from hostd.build.source_times import has_timed_files, warning_for, with_present_times
+from hostd.build.source_times import has_timed_files, with_present_times
 from hostd.build.steps import PlannedStep, RunWork
 from hostd.errors import BlobError, CancelledError, ImageBuildError
 from hostd.fs import Tree
@@ -397,8 +397,6 @@ class Stage:
                     self._add_cached(number, step.text)
                     return found
             with self._step(number, step.text) as output:
-                if text := await asyncio.to_thread(warning_for, self._steps_before(number)):
-                    output.text(f"hostd: warning: {text}", is_error=True)
                 tree = await self._execute(number, step, parent, output)
                 image = await self._save(tree, number, parent)
                 is_installer = isinstance(step.work, RunWork) and installs_packages(step.work.args)

@@ -103,7 +103,7 @@ class AttemptRecords:
         rows = await self._store.attempts.of_unfinished()
         writers = await self._store.fences.writers()
         self._attempts.write_fence = self._put_fence
-        self._attempts.start(self, rows, self._cluster.hosts.keys() - self._hosts.keys())
+        self._attempts.start(self, rows)
         self._scheduler.writers.start(writers, self._put_writer, self._needs_writers)
         self._scheduler.listed_writers.write = self._put_change
         await self._claims.begin(self._heard)
@@ -167,7 +167,6 @@ class AttemptRecords:
             EndAttempts(at_us=at_us, host_id=host_id, outcome="lost", reason=reason)
         )
         self._declared_lost[host_id] = reason
-        self._attempts.heard(host_id)
         self._reconcile()
 
     # --- hosts ---------------------------------------------------------------------------------
@@ -202,7 +201,6 @@ class AttemptRecords:
         if self._scheduler.writers.heard(host_id, survivors, recorded, found.others):
             self._claims.ask_again(host_id)
         self._scheduler.settle()
-        self._attempts.heard(host_id)
         self._reconcile()
 
     def _reconcile(self) -> None:
@@ -313,7 +311,7 @@ class AttemptRecords:
             del self._unwritten[row.token]
 
     def _flush_hosts(self) -> None:
-        """After the attempts that they run: a host's row says that these are on record."""
+        """Write the rows of the hosts whose boot id or patience has changed."""
         if self._is_writing and self._hosts_due:
             self._journal.batch().hosts.extend(self._hosts[each] for each in self._hosts_due)
             self._hosts_due.clear()

@@ -12,7 +12,7 @@ Everything here runs between two awaits; ``attempt_log.py`` reads and writes the
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from typing import Protocol
 
@@ -22,7 +22,6 @@ from msgspec.structs import replace
 from hostd.agent.functions.events import DECLINED, LOST, is_lost
 from hostd.agent.functions.survivors import LONG_US, is_exclusive, streaming_methods
 from hostd.clock import Clock
-from hostd.compat.v0_1 import patience as patience_of_0_1
 from hostd.functions.calls import Input, InputPhase
 from hostd.functions.container import Container
 from hostd.functions.explain import clock_time
@@ -39,8 +38,6 @@ from hostd.units import spell_microseconds as span
 log = get_logger(__name__)
 
 REASON_CHARS_MAX = 300
-UNRECORDED_WAIT_MAX_S = 600.0
-"""For a host that may run anything, as it has no records: all older work waits meanwhile."""
 
 
 class Recorder(Protocol):
@@ -126,21 +123,10 @@ class Attempts:
         """Tokens that a host still holds, of attempts that have ended."""
         self._returned: set[int] = set()
         """Tokens of lost attempts for which this leader has recorded that their host came back."""
-        self._unrecorded: set[HostId] = set()
-        """Hosts that have no records and have not told this leader what they run."""
-        self._began_unrecorded = False
-        self._unsure: list[Input] = []
-        """Inputs that wait because they may run on one of those."""
-        self._led_us = self._led_at_us = 0
 
-    def start(
-        self, recorder: Recorder, rows: Iterable[AttemptRow], unrecorded: Collection[HostId]
-    ) -> None:
+    def start(self, recorder: Recorder, rows: Iterable[AttemptRow]) -> None:
         """Begin to lead, with the attempts of all unfinished inputs, oldest first."""
         self.recorder = recorder
-        self._led_us, self._led_at_us = self._clock.monotonic_us(), self._clock.wall_us()
-        self._unrecorded = set(unrecorded)
-        self._began_unrecorded = bool(unrecorded)
         for row in rows:
             if (before := self._absent.get(row.input_id)) is not None:
                 self._give_up(before, "interrupted", "a later attempt took its place")
@@ -330,7 +316,7 @@ class Attempts:
     @property
     def has_past(self) -> bool:
         """Whether ``restore`` and ``holds`` may know anything of a new input."""
-        return bool(self._earlier or self._absent or self._unrecorded)
+        return bool(self._earlier or self._absent)
 
     def restore(self, entry: Input) -> None:
         """Give an input that is asked for again what its earlier attempts have left."""
@@ -360,19 +346,7 @@ class Attempts:
         attempt = self._absent.get(entry.id)
         if attempt is not None:
             self._hold(attempt, entry)
-            return True
-        call = entry.call
-        is_old = call.origin != call.id or call.created_at_us < self._led_at_us
-        if (
-            self._unrecorded
-            and is_old
-            and self._clock.monotonic_us() < self._unsure_until_us(entry)
-        ):
-            entry.wait_for_host("")
-            entry.absence = self._unsure_absence(entry)
-            self._unsure.append(entry)
-            return True
-        return False
+        return attempt is not None
 
     def drop(self, entry: Input, reason: str | None) -> None:
         """Nobody waits for an absent input any more; without a reason its attempt may go on."""
@@ -411,10 +385,7 @@ class Attempts:
 
     def expects(self, survivor: Survivor) -> bool:
         """Whether a container of an earlier version of its function has work that must go on."""
-        return any(
-            each.token in self.open or (self._began_unrecorded and each.input_id)
-            for each in survivor.inputs
-        )
+        return any(each.token in self.open for each in survivor.inputs)
 
     def judge(self, survivor: Survivor, rows: Sequence[AttemptRow]) -> bool:
         """Compare what a host still runs with the records; whether all of it was given up.
@@ -505,16 +476,6 @@ class Attempts:
         fence_s = GUEST_FENCE_S if is_guest(row.host_id) else FENCE_S
         return attempt.silent_us + round((wait_s + fence_s * row.is_exclusive) * 1e6)
 
-    def _unsure_until_us(self, entry: Input) -> int:
-        assert self.recorder is not None
-        age_s = (self._led_at_us - entry.call.created_at_us) / 1e6
-        wait_s = max(self.recorder.patience_of(each).wait_s(age_s) for each in self._unrecorded)
-        if is_exclusive(entry.call.pool.function.spec):
-            wait_s = max(wait_s, patience_of_0_1.ASSUMED.max_s) + FENCE_S
-        else:
-            wait_s = min(wait_s, UNRECORDED_WAIT_MAX_S)
-        return self._led_us + round(wait_s * 1e6)
-
     def _wall_us(self, monotonic_us: int) -> int:
         return self._clock.wall_us() + monotonic_us - self._clock.monotonic_us()
 
@@ -529,15 +490,6 @@ class Attempts:
             f" it starts again elsewhere at {until} unless the host is back"
         )
 
-    def _unsure_absence(self, entry: Input) -> str:
-        assert self.recorder is not None
-        hosts = ", ".join(sorted(map(self.recorder.name_of, self._unrecorded)))
-        until = clock_time(self._wall_us(self._unsure_until_us(entry)))
-        return (
-            f"waits for host {hosts}, which does not answer and may run it since before the"
-            f" upgrade; it starts elsewhere at {until} unless the host is back"
-        )
-
     def reconcile(self) -> None:
         """Note silent hosts, and give up the absent attempts that need not be waited for."""
         assert self.recorder is not None
@@ -547,17 +499,6 @@ class Attempts:
                 self._look_at_followed(attempt, attempt.container, now_us)
             elif attempt.row.token in self.open:
                 self._look_at_absent(attempt, now_us)
-        self._unrecorded = {each for each in self._unrecorded if not self.recorder.is_removed(each)}
-        unsure, self._unsure = self._unsure, []
-        over: list[Input] = []
-        for entry in unsure:
-            if entry.phase is InputPhase.ABSENT and entry.id not in self._absent:
-                waits = self._unrecorded and now_us < self._unsure_until_us(entry)
-                (self._unsure if waits else over).append(entry)
-        for entry in over:
-            if entry.phase is InputPhase.ABSENT:  # A sink may have ended its call.
-                entry.stop_waiting()
-                self._run_again(entry, "")
 
     def _look_at_followed(self, attempt: _Open, container: Container, now_us: int) -> None:
         assert self.recorder is not None
@@ -598,10 +539,6 @@ class Attempts:
         attempt = self.open.get(row.token)
         if attempt is not None and attempt.container is None:
             self._give_up(attempt, row.outcome, row.reason)
-
-    def heard(self, host_id: HostId) -> None:
-        """A host has told what it runs, or will never."""
-        self._unrecorded.discard(host_id)
 
 
 def rank_ids(container: Container) -> Sequence[ContainerId]:

@@ -6,7 +6,6 @@ from collections.abc import Callable
 from functools import partial
 
 from hostd.clock import Clock
-from hostd.compat.v0_1 import job_spec
 from hostd.errors import Error, FunctionTimeoutError
 from hostd.functions.allocation import Phase
 from hostd.functions.attempts import Attempts
@@ -103,8 +102,6 @@ def _ask_for_stacks(container: Container, now_us: int) -> None:
 
 def timeout_error(pool: Pool, entry: Input) -> Error:
     """What the caller of a late input gets."""
-    if pool.function.spec.module == JOB_MODULE:
-        return job_spec.time_limit_error(pool.function.spec)
     text = f"input {entry.index} of {pool.name} ran longer than timeout={span(pool.timeout_us)}"
     dump = entry.container.stack_dump if entry.container is not None else None
     if dump is not None and (stacks := dump.text()):

@@ -21,7 +21,6 @@ import msgspec
 
 from hostd.agent.functions.events import DECLINED, GPU_BROKEN, LOST, is_lost
 from hostd.clock import Clock, scaled
-from hostd.compat.v0_1 import job_spec
 from hostd.errors import (
     ConnectionError,
     ContainerExitedError,
@@ -765,8 +764,7 @@ class Engine:
             return
         # Its grace counts from when its turn began: before that it waited for its neighbour.
         begun_us = max(container.head_us, container.cancelled_us)
-        grace_s = job_spec.end_within_s(container.pool.function.spec) or CANCEL_GRACE_S
-        left_us = begun_us + round(grace_s * 1e6) - self._clock.monotonic_us()
+        left_us = begun_us + round(CANCEL_GRACE_S * 1e6) - self._clock.monotonic_us()
         if container.pool.is_shared:
             if left_us <= 0 and len(abandoned) < len(container.in_flight):
                 # Its neighbours may finish; then it is alone and can be killed.
@@ -779,7 +777,7 @@ class Engine:
             self._watch_cancelled(container, left_us / 1e6)
             return
         self.take_back_waiting(container)
-        self.fleet.kill(container, f"a cancelled input went on for {grace_s:g} s")
+        self.fleet.kill(container, f"a cancelled input went on for {CANCEL_GRACE_S:g} s")
         self.pump(container.pool)
 
     # --- inputs that were sent ahead and wait --------------------------------------------------

@@ -555,7 +555,7 @@ class Scheduler:
             raise ResourceExhaustedError(
                 f"your unanswered inputs would take {held} bytes of the daemon's memory,"
                 f" at most {PAYLOAD_BYTES_HELD_MAX} may",
-                hint="map() and spawn() of hostd 0.6.0 or later wait for room; or pass paths",
+                hint="map() and spawn() wait for room; or pass paths",
             )
 
     def mark_awaited(self, call_id: CallId) -> None:

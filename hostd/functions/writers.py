@@ -144,7 +144,7 @@ class Writers:
                 self._drop(key, group)
             elif key in self.inherited and not (group.is_suspended or _is_reported(group)):
                 self._set(group, "suspended")
-        if self._is_needed():  # An upgrade may have ended, or a second host may have joined.
+        if self._is_needed():  # A second host may have joined.
             for group in self._followed.values():
                 if not group.is_sent:
                     self._set(group, "active")

@@ -66,8 +66,7 @@ PIDS_OF_HOST = 1024
 JOB_MODULE = "hostd.sdk.job"
 """Of the function that runs a job as a call."""
 MEMORY_SNAPSHOT = "HOSTD_MEMORY_SNAPSHOT"
-"""1 in a function's ``env``: its containers are forked from a template. No field of its own, which
-hosts that wait for their upgrade would refuse."""
+"""1 in a function's ``env``: its containers are forked from a template."""
 
 
 class FunctionSpec(Record, frozen=True, kw_only=True):
@@ -114,7 +113,7 @@ class FunctionSpec(Record, frozen=True, kw_only=True):
     """Its host must have all of them."""
     cloud: CloudName | UnsetType = UNSET
     """``auto``, ``never`` or ``only`` as for jobs; or the provider or pool where it runs.
-    Absent: ``auto``, and not written, so that hosts that wait for their upgrade can read it."""
+    If it is absent, it means ``auto``."""
     regions: Regions | UnsetType = UNSET
     """It runs in a pool of one of these: ``eu``, ``us-east``, ``us-east-1``."""
     nodes: Annotated[int, Meta(ge=1, le=NODES_MAX)] | UnsetType = UNSET

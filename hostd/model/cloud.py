@@ -25,10 +25,7 @@ class MachineType(Record, frozen=True, kw_only=True):
 
 
 class Pool(Record, frozen=True, kw_only=True):
-    """Where, what and how much the leader may launch. Credentials are no part of it.
-
-    Hosts before 0.7.0 refuse the fields that may be unset, so those wait for schema 8.
-    """
+    """Where, what and how much the leader may launch. Credentials are no part of it."""
 
     name: Name
     provider: ProviderName
@@ -100,7 +97,7 @@ class Offer(Record, frozen=True, kw_only=True):
     subnet: str = ""
     root_device: str = ""
     local_disk_gib: int | UnsetType = UNSET
-    """The size of the type's local NVMe disks. The field waits for schema 8, as in ``Pool``."""
+    """The size of the type's local NVMe disks."""
 
 
 class LaunchRequest(Record, frozen=True, kw_only=True):

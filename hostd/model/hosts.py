@@ -60,7 +60,7 @@ class ClientCommand(Reply, frozen=True, kw_only=True):
     hint: str = ""
     """What keeps other machines from this host, if anything does."""
     windows_command: str = ""
-    """The same line for Windows. Hosts before 0.4.0 have none."""
+    """The same line for Windows."""
 
 
 class DoctorCheck(Reply, frozen=True, kw_only=True):

@@ -257,7 +257,7 @@ class JobTerms(Struct, frozen=True, kw_only=True, omit_defaults=True):
     function_id: str = ""
     """Of a job that a client of hostd 0.1.0 submitted: it runs as a call of this function."""
     of_tasks: dict[int, TaskTerms] = {}
-    """The options of single tasks, by their indexes. They need schema 7."""
+    """The options of single tasks, by their indexes."""
 
     def of_task(self, position: int | None) -> JobTerms:
         """Return the terms of one task, or for None those of the whole job."""
@@ -320,11 +320,11 @@ class JobProgram(Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The job or task that it repeats."""
     is_warm: bool = False
     score: str = ""
-    """The metric that ranks its runs, as ``--score`` has given it. It needs schema 8."""
+    """The metric that ranks its runs, as ``--score`` has given it."""
     lost_image: str = ""
     """The image that the job had before the lab lost it, and built the present one."""
     of_tasks: dict[int, TaskProgram] = {}
-    """The options of single tasks, by their indexes. They need schema 7."""
+    """The options of single tasks, by their indexes."""
     placeholders: TaskProgram | None = None
     """A changed sweep keeps its first command here, and its first variables with placeholders."""
 

@@ -42,12 +42,11 @@ class SandboxRequest(Record, frozen=True, kw_only=True):
     idle_timeout_s: Annotated[float, Meta(ge=0.1, le=7 * 86_400)] | None = None
     """Ends it after this time without a running command and without a request."""
     cpu: Annotated[float, Meta(gt=0, le=1024)] | UnsetType = UNSET
-    """Its weight and the size of its thread pools, in cores. Absent: as ``cpu_limit``; then it is
-    not written either, so hosts that wait for their upgrade can read the request."""
+    """Its weight and the size of its thread pools, in cores. Absent: as ``cpu_limit``."""
     cpu_limit: Annotated[float, Meta(gt=0, le=1024)] | None = None
     memory_limit_mib: Annotated[int, Meta(ge=16, le=1 << 24)] | None = None
     memory_mib: Annotated[int, Meta(ge=16, le=1 << 24)] | UnsetType = UNSET
-    """What it holds of its host. Absent: as ``memory_limit_mib``, and not written, like ``cpu``."""
+    """What it holds of its host. Absent: as ``memory_limit_mib``."""
     block_network: bool = False
     cidr_allowlist: Networks | None = None
     domain_allowlist: Domains | None = None
@@ -176,7 +175,7 @@ class SandboxInfo(Reply, frozen=True, kw_only=True):
     reason: str = ""
     """Why it ended."""
     end: SandboxEnd | None = None
-    """The same as a code. It is None while it runs, and for a sandbox of an earlier release."""
+    """The same as a code. It is None while it runs, and if no code was recorded."""
     tunnels: list[Tunnel] = []
     owner: str = ""
     """Who started it, or owns the container that did; empty: everybody."""

@@ -52,9 +52,9 @@ class WorkspaceRequest(Record, frozen=True, kw_only=True):
     directory: AbsolutePath | None = None
     """Where sessions begin, in a workspace with the files of a job. None means in the home."""
     use_for_jobs: bool | UnsetType = UNSET
-    """A plain ``hostctl submit`` inside it means ``--workspace``. It needs schema 5."""
+    """A plain ``hostctl submit`` inside it means ``--workspace``."""
     has_home_of_job: bool | UnsetType = UNSET
-    """Only ``job open`` sets this: the home lies among the job's files. It needs schema 6."""
+    """Only ``job open`` sets this: the home lies among the job's files."""
 
 
 class WorkspaceUpdate(Record, frozen=True, kw_only=True):

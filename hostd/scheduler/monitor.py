@@ -10,11 +10,10 @@ from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from hostd.clock import Clock
-from hostd.config import LimitsConfig
 from hostd.errors import Error, NoCapacityError
 from hostd.ids import HostId, is_guest
 from hostd.log import get_logger
-from hostd.model.allocations import ExitedAttempt, HeldAllocation
+from hostd.model.allocations import ExitedAttempt
 from hostd.model.disk import headroom_of
 from hostd.model.gangs import HOST_NETWORK, RDMA
 from hostd.model.hosts import MEMORY_SHARE, shareable_beside
@@ -66,14 +65,11 @@ class HostMonitor:
         clock: Clock,
         *,
         report_here: Callable[[int], HostReport],
-        limits: LimitsConfig,
     ) -> None:
-        """``limits`` are this host's, and stand in for those of a host of version 0.1.0."""
         self._allocator = allocator
         self._cluster = cluster
         self._clock = clock
         self._report_here = report_here
-        self._limits = limits
         self._reports: dict[HostId, HostReport] = {}
         self._counted: set[HostId] = set()
         """Hosts whose allocations are in the ledger. Others take no work."""
@@ -264,7 +260,7 @@ class HostMonitor:
         self._set(host_id)
         self._allocator.ledger.note_images(host_id, report.images)
         if asked_us is not None:
-            self._allocator.reconcile(host_id, _allocations(report), asked_us=asked_us)
+            self._allocator.reconcile(host_id, report.allocations or [], asked_us=asked_us)
             self.on_exited(host_id, report.exited)
 
     def _set(self, host_id: HostId) -> None:
@@ -324,11 +320,7 @@ class HostMonitor:
         return "" if is_known else "not heard from yet"
 
     def _capacity(self, report: HostReport) -> Resources:
-        # A host of 0.1.0 reports no limits, and runs build steps and shells only as the leader.
-        limits = report.limits or {
-            "containers": self._limits.containers_max,
-            "sandboxes": self._limits.sandboxes_max,
-        }
+        limits = report.limits
         return Resources(
             cpu=float(report.cpu_count - report.desktop_cpu),
             memory_mib=int(report.memory_bytes * MEMORY_SHARE / MIB) - report.desktop_memory_mib,
@@ -384,13 +376,3 @@ def _is_disk_short(report: HostReport) -> bool:
 
 def _headroom(report: HostReport) -> int:
     return headroom_of(report.disk_bytes, report.disk_reserve_bytes)
-
-
-def _allocations(report: HostReport) -> list[HeldAllocation]:
-    """What a host runs; of a host of 0.1.0 only the GPUs of its sandboxes are known."""
-    if report.allocations is not None:
-        return report.allocations
-    gpus: dict[str, list[str]] = {}
-    for gpu_id, holder in report.sandbox_gpus.items():
-        gpus.setdefault(holder, []).append(gpu_id)
-    return [HeldAllocation(id=key, kind="sandbox", gpus=tuple(ids)) for key, ids in gpus.items()]

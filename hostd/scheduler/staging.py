@@ -227,7 +227,7 @@ class Stager:
             # A transfer may fill its link. Its last answer stands until the host counts as lost.
             log.debug("host did not answer a staging order", host=host_id, why=str(error))
             return False
-        except Error as error:  # Its release has no staging.
+        except Error as error:
             log.debug("host took no staging order", host=host_id, why=str(error))
             items = [Presence("failed", problem=error.text)] * len(order.asked)
         before = {key: each.state for key, each in self._answers[host_id].items()}

@@ -20,15 +20,15 @@ async def test_jobs_and_open_calls_stay_out_of_the_history(monkeypatch):
     history.adopt.assert_awaited_once_with(listed[-1:])
 
 
-async def test_only_hosts_with_news_and_older_ones_are_asked_again(monkeypatch):
-    versions = {"quiet": 1, "busy": 1, "older": None}
+async def test_only_hosts_with_news_are_asked_again(monkeypatch):
+    versions = {"quiet": 1, "busy": 1}
     reports = {key: SimpleNamespace(history_version=each) for key, each in versions.items()}
     asked = []
 
     async def ask(_self, host_id, **_):
         asked.append(host_id)
-        reports["busy"].history_version = 2
-        if asked.count("older") == 4:
+        reports["busy"].history_version += 1
+        if asked.count("busy") == 4:
             raise InterruptedError
         return True
 
@@ -37,4 +37,4 @@ async def test_only_hosts_with_news_and_older_ones_are_asked_again(monkeypatch):
     lab = SimpleNamespace(peers=SimpleNamespace(lab=versions), elsewhere={}, reports=reports)
     with pytest.raises(InterruptedError):
         await past.Past(None, lab, None, None, lab, lab).gather()
-    assert (asked.count("quiet"), asked.count("busy")) == (1, 2)
+    assert asked.count("quiet") == 1

@@ -6,7 +6,6 @@ content is absent: their client sends it, and the store keeps it once as always.
 
 from __future__ import annotations
 
-import math
 from collections import OrderedDict
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass, field
@@ -16,7 +15,6 @@ from aiohttp import web
 from hostd.api.auth.admission import caller_of
 from hostd.api.auth.ownership import is_exempt, may_use
 from hostd.api.auth.unix_identity import author_of, is_admin
-from hostd.clock import Clock
 from hostd.control.access.tree_search import TreeSearch
 from hostd.errors import NotFoundError
 from hostd.functions import Scheduler
@@ -37,7 +35,6 @@ class ContentAccess:
     """Applies that rule, from the moment when all hosts can record uploaders."""
 
     store: Store
-    clock: Clock
     dispatcher: Scheduler
     search: TreeSearch
     _shown: OrderedDict[str, None] = field(default_factory=OrderedDict)
@@ -52,14 +49,9 @@ class ContentAccess:
         while len(self._shown) > SHOWN_MAX:
             self._shown.popitem(last=False)
 
-    async def check(
-        self, request: web.Request, names: Collection[str], *, resumes_app: bool = False
-    ) -> None:
+    async def check(self, request: web.Request, names: Collection[str]) -> None:
         """Raise the same NotFoundError for hidden and for absent content."""
-        hidden = await self.hidden(request, names)
-        if hidden and resumes_app:
-            hidden -= await self._unclaimed(hidden)
-        if hidden:
+        if hidden := await self.hidden(request, names):
             raise NotFoundError(
                 f"content {min(hidden)} was not uploaded",
                 hint="PUT /api/v1/blobs/{digest} what POST /api/v1/blobs/missing names",
@@ -138,19 +130,3 @@ class ContentAccess:
             **dict(newest[row.id] for row in volumes),
             **{row.id: row.entries for row in await self.store.images.all()},
         }
-
-    async def _unclaimed(self, names: Collection[str]) -> set[str]:
-        """Return the uploads of earlier releases that no volume, job, app or home has.
-
-        A ``hostctl run`` that lives through the upgrade registers its app again without sending its
-        code again, and nothing has recorded whose code that is.
-        """
-        found = await self.store.uploaders.not_sent_by("", names)
-        old = {name: e.digest for name, e in found.items() if e is not None and not e.has_uploader}
-        if not old:
-            return set()
-        named = await self.store.mentions.all(uploads_since_us=self.clock.wall_us())
-        public = {row.id for row in await self.store.images.all()}
-        trees = dict.fromkeys(named.images - public, 0)
-        claimed = await self.search.find(old.values(), trees, math.inf, may_skip_slow=False)
-        return {name for name, e in old.items() if e not in claimed and e not in named.blobs}

@@ -57,7 +57,7 @@ async def _withheld(
 
 
 def _without_variables(info: ImageInfo) -> ImageInfo:
-    # Release 0.4.0 has stored the commands with their values.
+    # An image's stored commands may still contain the values of their variables.
     history = [without_values(step) for step in info.history]
     # A switch is no credential, and clients read the one that makes an ENTRYPOINT run.
     env = {name: text if text in ("0", "1") else HIDDEN for name, text in info.config.env.items()}

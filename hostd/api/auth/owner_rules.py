@@ -189,7 +189,7 @@ async def call_owner(store: Store, calls: Calls, request: web.Request) -> None:
 
 
 async def _check_recorded_owner(store: Store, request: web.Request, call_id: str) -> None:
-    """Releases before 0.5.0 have recorded no owners, so only operators get the files of those."""
+    """Allow the recorded owners of a call's files. If none is recorded, only operators get them."""
     for name, at_us in (await store.artifacts.owners(call_id)).items():
         if acts_for(request, name) and at_us >= await store.user_names.since_us(name):
             return

@@ -15,7 +15,7 @@ from hostd.api.bodies.patterns import (
     may_have_final_line_break,
 )
 from hostd.api.bodies.sizes import UNCHECKED_BYTES
-from hostd.model import ClientAppRequest, MissingRequest, Record
+from hostd.model import MissingRequest, Record
 from hostd.store import Store
 
 
@@ -33,5 +33,4 @@ async def check_body(
     if isinstance(wanted, MissingRequest) or not may_have_digests(body):
         return
     if names := await asyncio.to_thread(digests_in, wanted) if is_large else digests_in(wanted):
-        resumes_app = isinstance(wanted, ClientAppRequest) and bool(wanted.id)
-        await content.check(request, names, resumes_app=resumes_app)
+        await content.check(request, names)

@@ -1,7 +1,7 @@
 """Bounds the texts of a request that the daemon takes apart, above all its paths.
 
 Each part of a path costs many times its length. The types cannot have these limits, because stored
-rows of earlier releases are decoded with the same types.
+rows may exceed them and are decoded with the same types.
 """
 
 from __future__ import annotations

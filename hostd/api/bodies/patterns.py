@@ -1,8 +1,8 @@
 """Finds the texts of a decoded request, and checks those whose types have a pattern.
 
 The ``$`` of a pattern also matches before a final line break. The patterns themselves must stay as
-they are, because stored rows and the replicated log are decoded with the same types, and earlier
-releases have stored such names. So line breaks are refused here, where a request comes in.
+they are, because stored rows and the replicated log are decoded with the same types, and they
+may contain such names. So line breaks are refused here, where a request comes in.
 """
 
 from __future__ import annotations

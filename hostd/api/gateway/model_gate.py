@@ -258,7 +258,7 @@ class ModelGate:
         asker, session = _asker(request, admitted.person), session_of(request) or conversation
         if previous and named and reading_route(stored := RESPONSES + previous):
             earlier = _Sending(_Wanted(wanted.environment, named, stored), asker)
-            if len(engines := await self._running_engines(earlier.wanted)) > 1:
+            if len(engines := await self.leader.ask(self._listing, earlier.wanted)) > 1:
                 session = (await self._find_response(request, client, earlier, engines))[0]
         sending = _Sending(wanted, asker, body, session)
         return await self._ask(
@@ -274,17 +274,11 @@ class ModelGate:
         sending = _Sending(wanted, _asker(request, admitted.person), query=query and f"?{query}")
         if route == TOKENIZER_INFO:
             return await self._fetch(request, client, sending)
-        engines = await self._running_engines(wanted)
+        engines = await self.leader.ask(self._listing, wanted)
         if (answer := (await self._find_response(request, client, sending, engines))[1]) is None:
             text = "no running engine has this response; an engine forgets them when it sleeps"
             raise RefusedError(404, "response_not_found", text)
         return answer
-
-    async def _running_engines(self, wanted: _Wanted) -> list[_Engine]:
-        try:
-            return await self.leader.ask(self._listing, wanted)
-        except NotFoundError:  # A leader of an earlier release cannot tell.
-            return []
 
     async def _find_response(
         self, request: web.BaseRequest, client: WebClient, sending: _Sending, engines: list[_Engine]

@@ -12,8 +12,7 @@ Only a call with options may need the state to be checked; the messages after it
 
 Bounds: arguments and results of maps and generators by their windows (``functions/credit.py``),
 inputs by ``INPUTS_OUTSTANDING_MAX`` per call (the dispatcher refuses more), log lines by
-``LOG_LINES_MAX`` (older ones are counted as lost), a message by ``MESSAGE_BYTES_MAX``. A client
-before 0.6.0 reports nothing, so its results count as taken when the socket has room for them.
+``LOG_LINES_MAX`` (older ones are counted as lost), a message by ``MESSAGE_BYTES_MAX``.
 """
 
 from __future__ import annotations
@@ -220,7 +219,6 @@ class ClientStream:
         owner: str = "",
         memory_key: str = "",
         is_relayed: bool = False,
-        reports_taken: bool = False,
     ) -> None:
         """``memory_key``: what the client calls its mailbox (``shared_memory.py``)."""
         self._request = request
@@ -246,7 +244,6 @@ class ClientStream:
         self._calls: set[CallId] = set()
         self._flows: dict[CallId, Flow] = {}
         """Each open map and generator has its flow control here."""
-        self._reports_taken = reports_taken
         self._feeding: set[CallId] = set()
         """The durable maps that have not got their last input from this client."""
         self._apps: set[AppId] = set()
@@ -260,7 +257,7 @@ class ClientStream:
                 self._tasks = tasks
                 self._socket.on_message = self._receive
                 self._socket.on_writable = self._flush
-                if self._reports_taken:
+                if "credit" in self._request.query:
                     self._socket.send(pack(Window(call="", size_bytes=WINDOW_BYTES_MIN)))
                 self._socket.begin()
                 await self._socket.wait_closed()
@@ -312,8 +309,6 @@ class ClientStream:
         while self._socket.may_write:
             self._unsent = self._unsent or self._outbox.take()
             if not self._unsent:
-                for flow in () if self._reports_taken else tuple(self._flows.values()):
-                    flow.note_taken(flow.untaken_bytes)
                 return
             self._socket.send(self._unsent.popleft())
 
@@ -393,10 +388,9 @@ class ClientStream:
 
     def _control_flow(self, call_id: CallId) -> None:
         flow = self._flows[call_id] = self._dispatcher.flow_of(call_id)
-        if self._reports_taken:
-            send = self._outbox.message
-            flow.on_window = lambda size: send(Window(call=call_id, size_bytes=size))
-            flow.on_blocking = lambda: send(Blocking(call=call_id))
+        send = self._outbox.message
+        flow.on_window = lambda size: send(Window(call=call_id, size_bytes=size))
+        flow.on_blocking = lambda: send(Blocking(call=call_id))
 
     def _owner_now(self, call_id: str | None = None) -> str:
         """A container works for one user after the other, on the same stream."""
@@ -593,7 +587,6 @@ async def open_stream(
         owner=owner_of(request) if caller is None else "",
         memory_key=memory_key,
         is_relayed=RELAYED in request.headers,
-        reports_taken="credit" in request.query,
     )
     request.app[OPEN_STREAMS].add(stream)
     try:

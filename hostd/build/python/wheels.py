@@ -51,8 +51,8 @@ _FILES_PER_COMPILER = 100
 """A wheel gets one more compiling process for each so many modules."""
 _WHEELS_MAX = 10_000
 _REQUEST_BYTES_MAX = 1 << 20
-_SDK_SCRIPT = re.compile(r"(#: .*\n)?set -e\ntag=")
-"""How a script of ``sdk/installers.py`` begins. Earlier releases send it without a title."""
+_SDK_SCRIPT = re.compile(r"#: .*\nset -e\ntag=")
+"""How a script of ``sdk/installers.py`` begins."""
 _UV = re.compile(
     r'^(?="\$tool/bin/uv" pip install --system --break-system-packages --compile-bytecode )',
     re.MULTILINE,

@@ -38,22 +38,14 @@ class TreeSearch:
         """A large tree takes much memory while it is read."""
 
     async def find(
-        self,
-        blobs: Collection[str],
-        images: Mapping[ImageId, int],
-        entries_max: float,
-        *,
-        may_skip_slow: bool = True,
+        self, blobs: Collection[str], images: Mapping[ImageId, int], entries_max: int
     ) -> set[str]:
         """Return the blobs that the images have. Those that cannot be read are passed over.
 
         Args:
             images: each with about the number of its entries, the most promising first.
             entries_max: how many entries may be read of images that are not cached.
-            may_skip_slow: pass over an image that takes long to fetch. Otherwise only the
-                fetcher's own time limit applies.
         """
-        timeout_s = FETCH_TIMEOUT_S if may_skip_slow else None
         left = {self._fingerprint(blob): blob for blob in blobs}
         for image, entries in images.items():
             if not left:
@@ -62,15 +54,15 @@ class TreeSearch:
                 if entries > entries_max:
                     continue
                 entries_max -= entries
-            for each in _common(await self._fingerprints(image, timeout_s), left):
+            for each in _common(await self._fingerprints(image), left):
                 del left[each]
             await asyncio.sleep(0)
         return set(blobs).difference(left.values())
 
-    async def _fingerprints(self, image: ImageId, timeout_s: float | None) -> array[int]:
+    async def _fingerprints(self, image: ImageId) -> array[int]:
         if image not in self._cache:
             try:
-                async with asyncio.timeout(timeout_s):
+                async with asyncio.timeout(FETCH_TIMEOUT_S):
                     await have_index(self._images, self._fetcher, image)
                 async with self._reading:
                     if image not in self._cache:

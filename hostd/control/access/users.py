@@ -268,14 +268,14 @@ class Users:
         return token
 
     async def findings(self) -> list[DoctorCheck]:
-        """Return a warning for ``doctor`` if credentials from workspaces of 0.3.0 are valid."""
+        """Return a warning for ``doctor`` about valid credentials that outlast their workspace."""
         if not (ids := await self.store.workspace_ties.untied_credentials(self.clock.wall_us())):
             return []
         return [
             DoctorCheck(
                 id="workspace-tokens",
                 status="warn",
-                found=f"made in workspaces of hostd 0.3.0: {', '.join(ids)}",
+                found=f"made in workspaces, and not tied to them: {', '.join(ids)}",
                 why="they outlast the workspace, and the token with which it was started",
                 fix="hostctl token revoke tk-…, or hostctl endpoint token revoke wk-…",
             )

@@ -49,7 +49,6 @@ def problems(allocator: Allocator, monitor: HostMonitor) -> list[Problem]:
         for gpu in report.gpus if host_id in accounts else ():
             outage = report.gpu_outages.get(gpu.id)
             if outage is not None and (outage.fix or outage.has_failed) and not outage.is_doubted:
-                # The outages of a host of version 0.2.0 have no fix.
                 reason, fix = outage.reason, outage.fix or f"{RESUME} {gpu.id}"
                 key = host_id, reason[:TEXT_CHARS_MAX], fix[:TEXT_CHARS_MAX]
                 minors.setdefault(key, []).append(gpu.minor)
@@ -75,7 +74,7 @@ async def notify_admins(store: Store, clock: Clock, problem: Problem) -> None:
     about = problem.host_id if is_guest(problem.host_id) else f"{problem.host_id} {text}"
     for admin in await admins_of(store):
         if targets := targets_for("failed", (), await store.notifications.default_of(admin)):
-            # Hosts of version 0.2.0 cannot store another subject; the message goes by the id.
+            # The message takes its subject from the id, which is that of a host.
             event = Event(
                 "failed", problem.host_id, problem.host, admin, text, None, now_us, "container"
             )

@@ -8,7 +8,6 @@ back.
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import itertools
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, TypeVar
@@ -70,7 +69,7 @@ class Past:
                 due = (connected - asked.keys()).union(self.builds.elsewhere)
                 versions = {key: each.history_version for key, each in self.monitor.reports.items()}
                 if look % EVENTS_EVERY_LOOKS == 0:
-                    due.update(e for e in asked if asked[e] is None or asked[e] != versions.get(e))
+                    due.update(e for e in asked if asked[e] != versions.get(e))
                 for host_id in due:
                     if await self._ask(host_id, is_first=host_id not in asked):
                         asked[host_id] = versions.get(host_id)
@@ -108,9 +107,7 @@ class Past:
     async def _copy_builds(
         self, session: aiohttp.ClientSession, host_id: HostId, limit: int
     ) -> None:
-        builds = []
-        with contextlib.suppress(aiohttp.ClientResponseError):  # hostd 0.1.0 lists no builds.
-            builds = await _listed(session, "builds", BuildInfo, limit)
+        builds = await _listed(session, "builds", BuildInfo, limit)
         await self.history.adopt([each for each in builds if each.state != "running"])
         self.builds.elsewhere.pop(host_id, None)
         known = {each.id for each in self.builds.running()}

@@ -1,6 +1,6 @@
 """Puts an image's ENTRYPOINT before a job's command, or says that it is skipped. Pure.
 
-The stored command includes the entrypoint, so reruns and hosts of earlier releases run it too.
+The stored command includes the entrypoint, so reruns run it too.
 """
 
 from __future__ import annotations

@@ -386,7 +386,7 @@ def _children(node: Node) -> dict[bytes, Node]:
 def _chosen(children: dict[bytes, Node], names: Sequence[str]) -> list[tuple[bytes, Node]]:
     if not names:
         return sorted(children.items())
-    # Releases before 0.7.0 spell a backslash as itself, and their users' programs may do so.
+    # A user's program may spell a backslash as itself.
     for wanted in (unspell(names[0]), names[0].encode(errors="replace")):
         if wanted in children:
             return [(wanted, children[wanted])]

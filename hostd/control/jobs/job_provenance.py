@@ -114,7 +114,7 @@ def unrecorded(row: JobRow, reads: Sequence[ReadRow]) -> list[str]:
         elif isinstance(mount, BucketMount):
             found.append(f"{mount.path} is the bucket {mount.bucket}, without versions")
         elif mount.volume_id not in known and mount.path not in row.program.input_volumes():
-            why = "an earlier release ran it, or it could not start"
+            why = "it ran before versions were recorded, or it could not start"
             why = why if row.status.started_at_us else "it has not started"
             found.append(f"the version of the volume at {mount.path} is not recorded: {why}")
     return found

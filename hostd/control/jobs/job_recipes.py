@@ -29,7 +29,7 @@ class StoredRecipe(msgspec.Struct, frozen=True, kw_only=True):
     job: NewJob
     checks_program: bool
     recipe_with_times: JobRecipe | None = None
-    """While a host of 0.6.0 may lead, ``recipe`` lacks the files' times, which it would refuse."""
+    """Some stored submissions have the whole recipe here, while ``recipe`` lacks the times."""
 
 
 @dataclass(frozen=True)

@@ -39,7 +39,7 @@ class Message:
 
 
 def _subject(event: Event) -> str:
-    """Return what an event is about. Hosts of version 0.2.0 could not store "host" or "token"."""
+    """Return what an event is about. For tokens, users and hosts, only its id says that."""
     if event.job_id.startswith(("tk-", "wk-")):
         return "token"
     if event.job_id.startswith("us-"):

@@ -32,7 +32,7 @@ def wrong_hash(name: str, size_bytes: int) -> BlobCorruptError:
         hint="hash the file again, and do not change it while it is sent",
         digest=name,
     )
-    # The request is at fault, not the host. The code stays, since clients of all releases catch it.
+    # The request is at fault, not the host. The code stays, since clients catch it.
     error.http_status = InvalidError.http_status
     return error
 

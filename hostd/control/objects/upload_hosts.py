@@ -121,7 +121,7 @@ class UploadHosts:
         rooms = await self._ask(Question())
         others = [each.free_bytes for host, each in rooms.items() if host != self.own]
         if size is not None and max(others, default=-1) >= size:
-            # Clients of all releases send it again after this error.
+            # The client sends it again after this error.
             return ConnectionError(f"the host that took the upload is full: {error.text}")
         return StorageFullError(f"the lab is full: {error.text}", hint=FULL_HINT)
 
@@ -155,7 +155,7 @@ class UploadHosts:
     async def _ask(
         self, question: Question, hosts: Iterable[HostId] | None = None
     ) -> dict[HostId, Room]:
-        """Return the answers of the hosts that stay. Those of earlier releases give none."""
+        """Return the answers of the hosts that stay."""
         peers, rooms = self._cluster.peers, dict[HostId, Room]()
         limit_s = MAKE_ROOM_S if question.needed_bytes else ASK_S
 

@@ -74,7 +74,7 @@ class VolumeUsers:
             await asyncio.sleep(LOOK_S)
 
     async def _users(self, volume_id: str) -> set[str]:
-        """What the hosts say, and what the leader knows of those that are silent or older."""
+        """What the hosts say, and what the leader knows of those that are silent."""
         users = set(self.attachments.users_of(volume_id))
 
         async def ask(peers: Peers, host_id: HostId) -> None:

@@ -46,24 +46,14 @@ class WriterList:
 
     async def run(self) -> None:
         """Look after the list until cancelled."""
-        has_listed_attempts = False
         for look in count(1):
             await asyncio.sleep(LOOK_S)
             try:
-                if not has_listed_attempts:
-                    await self._list_attempts()
-                    has_listed_attempts = True
                 if look % FUNCTIONS_EVERY_LOOKS == 0:
                     await self._lose_functions()
                 await self._settle()
             except Error as error:  # The next look tries again.
                 log.warning("the list of volumes' writers is not up to date", why=str(error))
-
-    async def _list_attempts(self) -> None:
-        """List the attempts that have run through an upgrade."""
-        rows = await self.store.jobs.unsettled()
-        if ids := tuple({row.container_id for row in rows if not row.ended_at_us}):
-            await self.store.propose(ChangeWriters(at_us=self.clock.wall_us(), attempts=ids))
 
     async def _lose_functions(self) -> None:
         """Mark the containers of an earlier leader that nobody has adopted."""

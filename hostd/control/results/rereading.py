@@ -2,7 +2,7 @@
 
 Stored results name the sources that were read to their end (``Results.read_from``). Whoever asks
 for results that lack one starts this work, so a new leader needs no record of it. That covers hosts
-that fell behind or were lost, and all attempts of earlier releases.
+that fell behind or were lost, and attempts whose results were never read.
 """
 
 from __future__ import annotations

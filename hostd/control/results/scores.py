@@ -204,7 +204,7 @@ def _doubts(curve: StoredCurve, best: float) -> Iterator[str]:
     elif curve.axis == "step" and curve.count * curve.period > 3 * (curve.last[0] + 1):
         yield "has many points in each epoch, which may be single batches"
     elif curve.recent_mean is None and curve.axis == "step" and curve.kind in ("log", "text"):
-        yield "was read before hostd 0.6.0, so its points may be single batches"
+        yield "was stored without its recent mean, so its points may be single batches"
     if curve.axis == "epoch" and curve.period and not curve.parts:
         yield "covers several trainings within one run, such as folds, and the best of them counts"
 

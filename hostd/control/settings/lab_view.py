@@ -41,7 +41,7 @@ class LabView:
     lab: Mapping[str, str]
     hosts: Sequence[ReportedHost]
     unreported: Sequence[str] = ()
-    """The names of members whose settings are unknown, such as those of an earlier release."""
+    """The names of members that have not reported their settings yet."""
 
     def by_host(self, key: str) -> list[HostSetting]:
         """Return the value on each host where it matters. The source is empty for the lab's."""
@@ -124,7 +124,7 @@ class LabView:
         if self.unreported:
             text = (
                 f"the settings of {', '.join(self.unreported)} are unknown: no job, result or image"
-                " expires until every member has started with hostd 0.4.0 or later, or is removed"
+                " expires until every member has reported them, or is removed"
             )
             found.append(DoctorCheck(id="settings", status="info", found=text))
         return found or [DoctorCheck(id="settings", status="ok", found="the same on all hosts")]

@@ -105,7 +105,7 @@ class _Sink:
     ) -> None:
         window, pool = window_of(self._engine), self._engine.pool
         window.is_probing = False
-        if self._probe is None:  # So it is with the runner of an earlier release, too.
+        if self._probe is None:
             window.give_up()
         else:
             window.note(self._probe, answer_us=pool.run_us, now_us=self._clock.monotonic_us())

@@ -84,11 +84,3 @@ async def test_an_edit_and_its_revert_both_reach_the_program(workshop, cache, be
     assert await program(b"edited") == "edited"
     # The copy comes from the cache, and the cache mount has the program of the edit.
     assert await program(b"first", word="2") == "first"
-
-
-@pytest.mark.parametrize("has_times", [True, False])
-async def test_make_warns_if_the_client_has_sent_no_times(workshop, has_times):
-    step = await making(workshop, b"any", cache="warned", has_times=has_times)
-    events = await workshop.follow(begin(workshop, step))
-    is_warned = any("without their modification times" in each.text for each in events)
-    assert is_warned != has_times

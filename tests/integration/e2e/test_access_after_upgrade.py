@@ -12,8 +12,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from hostd.errors import ConflictError, NotFoundError
-from hostd.ids import new_id
+from hostd.errors import ConflictError
 from tests.base_image import base_image_file
 from tests.cluster.lab import wait_for
 from tests.daemon_process import CACHE, DaemonProcess, free_port
@@ -112,27 +111,6 @@ def test_names_with_a_line_break_can_be_deleted():
         assert done.returncode == 0, done.stderr
         lab.ada.run("-y", "workspace", "delete", "a\n").check_returncode()
         lab.ada.ask("DELETE", "/environments/a%0A")
-
-
-def test_an_app_that_lives_through_the_upgrade_finds_its_code_and_no_private_file(tmp_path):
-    (scan := tmp_path / "scan").write_bytes(os.urandom(9_000))
-    (code := tmp_path / "code").write_text("def f(): pass")
-    with lab_of("0.3.0") as lab:
-        function = {"name": "f", "image_id": base_image_in(lab), "module": "m", "qualname": "f"}
-        lab.ada.run("volume", "create", "scans", "--private").check_returncode()
-        lab.ada.run("volume", "put", "scans", scan).check_returncode()
-        lab.bob.client.put_blob(sha256(code), code.read_bytes())
-        lab.upgrade()
-        wait_for("the new schema", lambda: missing(lab.bob, [sha256(scan)]))
-
-        def resume(path):
-            spec = function | {"source": [{"path": "/root/m.py", "digest": sha256(path)}]}
-            ids = {"id": new_id("ap"), "function_ids": {"f": new_id("fu")}}
-            return lab.bob.ask("POST", "/apps", {"name": "a", "functions": [spec], **ids})
-
-        assert resume(code)["owner"] == "bob"
-        with pytest.raises(NotFoundError, match="was not uploaded"):
-            resume(scan)
 
 
 def test_a_workspace_of_0_3_0_keeps_its_home_and_doctor_names_its_token():

@@ -12,7 +12,6 @@ import pytest
 
 import hostd
 from hostd.sdk import stream, value_spool
-from hostd.sdk.client import Client
 from tests.integration.e2e.conftest import PROGRAMS
 
 MIB = 2**20
@@ -90,20 +89,6 @@ def test_an_ordered_map_goes_on_when_held_results_have_filled_its_window(daemon,
 
 def test_a_nested_map_gets_more_than_its_window(app):
     assert flowing.render_all.remote(40) == 80 * MIB
-
-
-def test_a_client_that_reports_nothing_gets_all_results(daemon, monkeypatch):
-    """A client before 0.6.0 does not ask for credit."""
-    client = Client(socket_path=str(daemon.socket))
-    connect = client.websocket
-    monkeypatch.setattr(
-        client, "websocket", lambda path, **more: connect(path.replace("credit=1", ""), **more)
-    )
-    other = hostd.App("earlier")
-    render = other.function(serialized=True, name="render")(lambda _: bytes(2 * MIB))
-    with other.run(client=client):
-        assert sum(map(len, render.map(range(60)))) == 120 * MIB
-        assert not render.target.stream.has_credit
 
 
 @pytest.mark.parametrize("method", ["frames", "frames_awaited"])

@@ -204,7 +204,7 @@ async def test_admins_get_one_message_about_a_driver_and_none_about_a_stranger()
     message = message_of(site.alerts[0].event)
     assert message.subject == "Host ho-1 needs an administrator"
     assert "GPUs 0, 1, 2 of ho-1 are out of use: mismatch; reboot" in message.text
-    assert site.alerts[0].event.subject == "container", "a host of 0.2.0 can store no other"
+    assert site.alerts[0].event.subject == "container"
     assert [(each.status, each.fix) for each in gpu_alerts.findings(site.allocator, site)] == [
         ("warn", "reboot")
     ]

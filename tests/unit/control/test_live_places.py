@@ -5,7 +5,6 @@ from types import SimpleNamespace
 import pytest
 
 from hostd.clock import SystemClock
-from hostd.config import LimitsConfig
 from hostd.control.objects.live_places import LivePlaces
 from hostd.errors import ConflictError
 from hostd.model.live_volumes import NFS, LiveSettings
@@ -40,9 +39,7 @@ def places_after_a_join(state="active"):
     peers = SimpleNamespace(connected=("new",), request=request)
     cluster = SimpleNamespace(host_id="here", hosts=rows, peers=peers, leads=True, conditions={})
     allocator = Allocator(SystemClock())
-    monitor = HostMonitor(
-        allocator, cluster, SystemClock(), report_here=lambda _: REPORT, limits=LimitsConfig()
-    )
+    monitor = HostMonitor(allocator, cluster, SystemClock(), report_here=lambda _: REPORT)
     monitor.update()
     store = SimpleNamespace(hosts=SimpleNamespace(find=find, all=every_row))
     return LivePlaces(store, allocator, monitor)

@@ -27,7 +27,7 @@ HOUR_S = 3_600
 class Leader(ClusterOfOne):
     """A scheduler with one durable call of one function; it is its own ``Recorder``."""
 
-    def __init__(self, before: Leader | None = None, unrecorded: tuple[str, ...] = (), **spec: Any):
+    def __init__(self, before: Leader | None = None, **spec: Any):
         super().__init__(clock=before.clock if before else None)
         self.rows: dict[int, AttemptRow] = dict(before.rows) if before else {}
         self.waiting: list[Callable[[], None]] = []
@@ -44,7 +44,7 @@ class Leader(ClusterOfOne):
         self.created_at_us: int = before.created_at_us if before else self.clock.wall_us()
         if before is not None:
             self.scheduler._engine._tokens = iter(range(1_000, 2_000))  # type: ignore[assignment]
-        self.scheduler.attempts.start(self, list(self.rows.values()), unrecorded)  # type: ignore[arg-type]
+        self.scheduler.attempts.start(self, list(self.rows.values()))  # type: ignore[arg-type]
         self.writers: dict[str, Writer] = dict(before.writers) if before else {}
         self.scheduler.writers.start(list(self.writers.values()), self.put_writer, lambda: True)
         self.scheduler.writers.reconcile((), self.is_removed)
@@ -288,22 +288,6 @@ def test_a_container_of_an_earlier_version_finishes_its_input() -> None:
     assert (one.sink.results(one.call_id), container.is_told_to_end) == ([(0, "ok")], False)
     one.commit()
     assert container.is_told_to_end
-
-
-@pytest.mark.parametrize(
-    ("spec", "patience_s"), [({}, 60), ({"single_use": True, "nonpreemptible": True}, 330)]
-)
-def test_old_calls_wait_for_a_host_without_records_and_new_ones_do_not(spec, patience_s) -> None:
-    one = Leader(**spec)
-    one.advance(1)
-    one = Leader(one, unrecorded=("ho-2",))
-    one.wait(patience_s - 1)
-    assert one.launcher.containers == []
-    new = one.spawn()
-    one.run().answer()
-    assert (one.sink.results(new), one.sink.results(one.call_id)) == ([(0, "ok")], [])
-    one.wait(2)
-    assert one.scheduler.statistics().inputs_queued + one.scheduler.statistics().inputs_running == 1
 
 
 def fencing(before: Leader | None = None) -> tuple[Leader, list[Fence]]:

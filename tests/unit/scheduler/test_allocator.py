@@ -8,10 +8,8 @@ from types import SimpleNamespace
 import pytest
 
 from hostd.clock import SystemClock
-from hostd.config import LimitsConfig
 from hostd.control.storage.spare_space import SpareSpace
 from hostd.errors import ConnectionError, ResourceExhaustedError
-from hostd.model import GPU
 from hostd.model.allocations import HeldAllocation
 from hostd.peer.reports import HostReport, Reporter
 from hostd.scheduler import loop
@@ -122,37 +120,36 @@ class Peers:
         return self.reports[host_id]
 
 
-async def test_hosts_bring_their_own_limits_and_those_of_the_released_version_their_gpus():
-    gpu = GPU(id="GPU-0", model=A100, minor=0)
+async def test_hosts_bring_their_own_limits():
     sizes = 4, 0.0, 2**33, 2**33, 2**40, 2**40
     peers = Peers(
         {
-            "old": HostReport(*sizes, gpus=[gpu], sandbox_gpus={"GPU-0": "sb-1"}),
-            "new": HostReport(*sizes, limits={"containers": 3, "shells": 1}, allocations=[]),
+            "large": HostReport(*sizes, limits={"containers": 7}, allocations=[]),
+            "small": HostReport(*sizes, limits={"containers": 3, "shells": 1}, allocations=[]),
         }
     )
     rows = {
         name: SimpleNamespace(
             name=name, state="active", reason="", former_names=(), labels={}, rental=None
         )
-        for name in ("here", "old", "new", "away")
+        for name in ("here", "large", "small", "away")
     }
     cluster = SimpleNamespace(host_id="here", hosts=rows, peers=peers, leads=False, conditions={})
-    allocator, limits = Allocator(SystemClock()), LimitsConfig(containers_max=7)
+    allocator = Allocator(SystemClock())
     monitor = HostMonitor(
-        allocator, cluster, SystemClock(), report_here=lambda _: HostReport(*sizes), limits=limits
+        allocator, cluster, SystemClock(), report_here=lambda _: HostReport(*sizes)
     )
     await monitor.rebuild()
     accounts = allocator.ledger.accounts
-    assert accounts["old"].host.closed == "not heard from yet"
+    assert accounts["large"].host.closed == "not heard from yet"
     cluster.leads = True
     await monitor.rebuild()
     assert {key: each.host.closed for key, each in accounts.items()} == {
-        "here": "", "old": "", "new": "", "away": "not connected",
+        "here": "", "large": "", "small": "", "away": "not connected",
     }  # fmt: skip
-    old, new = accounts["old"].free, accounts["new"].free
-    assert (old.containers, old.shells, old.gpus) == (7, 0, ())
-    assert (new.containers, new.shells) == (3, 1)
+    large, small = accounts["large"].free, accounts["small"].free
+    assert (large.containers, large.shells) == (7, 0)
+    assert (small.containers, small.shells) == (3, 1)
 
 
 async def test_caches_count_as_room_for_a_request_that_asks_for_more_disk_than_is_free(tmp_path):
@@ -166,9 +163,7 @@ async def test_caches_count_as_room_for_a_request_that_asks_for_more_disk_than_i
     reporter.spare_bytes = spare.estimate
     cluster = SimpleNamespace(host_id="here", hosts={}, peers=None, leads=True, conditions={})
     allocator = Allocator(SystemClock())
-    monitor = HostMonitor(
-        allocator, cluster, SystemClock(), report_here=reporter.report, limits=LimitsConfig()
-    )
+    monitor = HostMonitor(allocator, cluster, SystemClock(), report_here=reporter.report)
     large = dataclasses.replace(
         sandbox("large"), constraints=Constraints(disk_mib=disk.total >> 20)
     )

@@ -5,7 +5,6 @@ from types import SimpleNamespace
 import pytest
 
 from hostd.clock import SystemClock
-from hostd.config import LimitsConfig
 from hostd.errors import NoCapacityError
 from hostd.peer.reports import HostReport
 from hostd.scheduler.loop import Allocator
@@ -31,7 +30,6 @@ class Follower:
             self.cluster,
             SystemClock(),
             report_here=lambda _: HostReport(*SIZES),
-            limits=LimitsConfig(),
         )
 
     async def request(self, host_id, _service, ask, *_, **__):

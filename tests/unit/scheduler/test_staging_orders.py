@@ -139,9 +139,9 @@ async def test_neither_a_late_answer_nor_a_new_version_disturbs_a_transfer():
         assert (lab.wanted["a"], lab.started) == ([VOLUME], {})
 
 
-async def test_a_host_of_an_earlier_release_is_not_waited_for():
+async def test_a_host_that_refuses_the_order_is_not_waited_for():
     async with leading() as lab:
-        lab.errors["a"] = NotFoundError("host a has no service content.stage")
+        lab.errors["a"] = NotFoundError("host a lacks the image")
         lab.submit("train", on=("a",))
         await lab.until(lambda: lab.started)
         assert lab.started == {"train": "a"}

@@ -92,7 +92,7 @@ class UploadQuotas:
     async def putting(self, volume_id: str, wanted: VolumeUpload, user: str) -> AsyncIterator[None]:
         """Guard the block that puts uploaded files into a volume.
 
-        A client before 0.4.0 names the volume only now. If it is refused, its files become garbage.
+        A script may name the volume only now. If it is refused, its files become garbage.
         """
         try:
             limits = await self.store.volumes.limits(volume_id)

@@ -213,7 +213,7 @@ class ExternalMonitor:
         collector = await self._store.external_store.collector()
         found = f"{bucket.name} is {_ROLES[bucket.role]}"
         if bucket.role != self._role:
-            why = "it owns everything once all hosts run 0.4.0 and have reached it"
+            why = "it owns everything once all hosts have reached it"
             return DoctorCheck(id="bucket", status="warn", found=found, why=why)
         if collector.is_restored:
             found += "; its garbage has not been collected since the restore"

@@ -18,7 +18,6 @@ from hostd.control.work.kinds.kind import (
     only_one,
 )
 from hostd.control.work.kinds.single_attempt import Runs, kind_of_run
-from hostd.errors import ConflictError
 from hostd.model import Explanation, Identity
 from hostd.model.work import WorkContainer, WorkInfo
 from hostd.store import SandboxRow, Store
@@ -26,7 +25,7 @@ from hostd.store import SandboxRow, Store
 
 @dataclass(frozen=True)
 class SandboxKind(KeepsNoFiles):
-    """Sandboxes. One that hostd 0.2.0 has started has its own row, but no attempt."""
+    """Sandboxes, each of which has a row of its own beside its attempt."""
 
     store: Store
     runs: Runs
@@ -69,11 +68,6 @@ class SandboxKind(KeepsNoFiles):
         return only_container(work)
 
     async def stop(self, work: WorkInfo, who: str) -> None:
-        if work.containers and await self.store.jobs.attempt(work.id) is None:
-            raise ConflictError(
-                f"{work.title} was started before all hosts had hostd 0.3.0",
-                hint=f"hostctl sandbox stop {work.id} ends it",
-            )
         await self.runs.stop(work.id, "terminated by request")
 
     async def uses(self, resource: Resource) -> list[Use]:
