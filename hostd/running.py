@@ -226,7 +226,7 @@ async def lead(daemon: Assembly, ready: asyncio.Event) -> None:
         ready: set when the apps are back for the first time.
     """
     state = daemon.state
-    await daemon.work.sandboxes.agreed.wait()
+    await daemon.work.agent.adopted.wait()
     while True:
         term = await state.cluster.wait_elected()
         state.cluster.leads = True
@@ -455,7 +455,6 @@ def _host_loops(daemon: Assembly) -> list[Loop]:
         partial(
             tell_shortages, state.store, state.clock, state.cluster, state.history, host.allocations
         ),
-        work.sandboxes.run,
         work.agent.run,
         work.homes.run,
         control.shells.stop_abandoned,

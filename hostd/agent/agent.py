@@ -221,7 +221,7 @@ class Agent:
         for container_id, attempt in self._attempts.items():
             if (row := rows.get(container_id)) is not None:
                 self._obey(attempt, row)
-            elif attempt.has_row:
+            else:
                 attempt.give_up()
         new = [row for key, row in rows.items() if key not in self._taken]
         # After a stall this state is behind, and the leader may have given these to another host.

@@ -62,16 +62,6 @@ class HostParts:
     """A guest has no saver, because the host that holds the copies of its logs saves them."""
 
 
-class Record(Protocol):
-    """Takes the beginning and the end of attempts; ``Reports`` brings them into the state."""
-
-    def begun(self, container_id: ContainerId, at_us: int) -> None:
-        """Note that an attempt's container runs."""
-
-    async def end(self, end: AttemptEnd, saved: SavedLog | None = None) -> None:
-        """Note that an attempt has ended, and return when that is safe."""
-
-
 class Kind(Protocol):
     """Makes the attempts of one kind of work."""
 
@@ -91,7 +81,6 @@ class Attempt(ABC):
         held: HeldAllocation,
         work_id: str = "",
         *,
-        record: Record | None = None,
         index: int | None = None,
         rank: int | UnsetType = UNSET,
     ) -> None:
@@ -99,7 +88,6 @@ class Attempt(ABC):
 
         Args:
             work_id: the job; a single attempt has none.
-            record: stands in for the state, for an attempt that has no row there.
         """
         self.id = ContainerId(held.id)
         self.allocation = parts.allocations.hold(held)
@@ -113,11 +101,9 @@ class Attempt(ABC):
             index=index,
             rank=rank,
         )
-        self.has_row = record is None
         self.gone = asyncio.Event()
         """Is set when the end is reported and the container is removed."""
         self._parts = parts
-        self._record = record or parts.reports
         self._is_given_up = False
 
     @abstractmethod
@@ -168,9 +154,8 @@ class Attempt(ABC):
     async def live(self) -> None:
         """Run the attempt from beginning to end; whatever happens to it, its end is reported."""
         parts = self._parts
-        if self.has_row:
-            parts.logs.spared.add(self.id)
-            parts.log_sender.begin(self.id)
+        parts.logs.spared.add(self.id)
+        parts.log_sender.begin(self.id)
         try:
             try:
                 end = await self._run()
@@ -179,7 +164,7 @@ class Attempt(ABC):
                 end = self._ended("interrupted", f"was ended by a fault of its host: {error}")
                 end = replace(end, lacks_files=True)
             self.log.close()
-            await self._record.end(end, await self._save_log() if self.has_row else None)
+            await parts.reports.end(end, await self._save_log())
             await self._on_reported()
             parts.saved.remove(self.id)
         finally:

@@ -14,7 +14,7 @@ from pathlib import Path
 
 import msgspec
 
-from hostd.agent.attempt import Attempt, HostParts, Record
+from hostd.agent.attempt import Attempt, HostParts
 from hostd.agent.entry.interactive import TERMINATED, InteractiveAttempt, begun_from, orders_of
 from hostd.agent.entry.process import LastingCommand
 from hostd.agent.entry.session import NOTICE, STARTED
@@ -71,19 +71,17 @@ class Shell(InteractiveAttempt, Workload):
         parts: HostParts,
         held: HeldAllocation,
         source: ShellOrder | SavedShell,
-        *,
-        record: Record | None = None,
     ) -> None:
         """Start the shell from an order, or go on with one that an earlier daemon has saved."""
         saved = source if isinstance(source, SavedShell) else None
-        super().__init__(parts, held, saved, record=record)
+        super().__init__(parts, held, saved)
         self.output = self.log
         self.logged_until_us = self.log.inherited_until_us
         self.noun = "the shell"
         self.notices: list[str] = []
         self.session: ShellSession | None = None
         self._source = source
-        self._is_resumable = source.is_resumable and self.has_row
+        self._is_resumable = source.is_resumable
         if isinstance(source, SavedShell):
             self.has_terminal, self._time_s = source.has_terminal, source.time_s
             self._has_mounts, self._lib = source.has_mounts, Path(source.lib)
@@ -192,7 +190,7 @@ class Shell(InteractiveAttempt, Workload):
         """Leave the end to the session, which has the last output to deliver first."""
 
     def _save(self) -> None:
-        if self.has_row and self.main is not None:
+        if self.main is not None:
             saved = SavedShell(
                 boot_id=boot_id(),
                 container=self._parts.allocations.runtime.keepsake(self.running()),

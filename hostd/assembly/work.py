@@ -29,14 +29,13 @@ from hostd.agent.saved_state import SavedContainer, SavedStates, take_run_dir
 from hostd.agent.shells import SavedShell, Shells
 from hostd.agent.wakeups import Wakeups
 from hostd.allocations.lost_hosts import HostStates
-from hostd.allocations.single_attempts import read_order
+from hostd.allocations.single_attempts import SingleAttempts, read_order
 from hostd.api.routes.sandbox_network import open_gate
 from hostd.assembly.content import Content
 from hostd.assembly.host import Host
 from hostd.assembly.scheduling import Scheduling
 from hostd.assembly.state import State
 from hostd.build import Builder
-from hostd.compat.v0_2 import rowless_work
 from hostd.compat.v0_4 import unrecorded_layers
 from hostd.control.access.guest_grants import GuestGrants
 from hostd.control.images.lab_images import ImageCopies
@@ -70,6 +69,7 @@ from hostd.runtime.network.tunnels import Tunnels
 from hostd.runtime.patience import Patience
 from hostd.runtime.saving.recovery import Recovery, find_layers
 from hostd.runtime.saving.sources.volume_layer import VolumeLayer, VolumeOrigin
+from hostd.sandbox import Sandboxes
 from hostd.sandbox.snapshots import Snapshots
 from hostd.sandbox.start import SandboxParts
 from hostd.sandbox.survivors import find_sandboxes
@@ -100,8 +100,7 @@ class Survivors:
         functions = [each for each in saved if isinstance(each, Survivor)]
         found = await asyncio.to_thread(with_inputs, state.run, functions)
         self.sandboxes = find_sandboxes(self.saved, runtime, state.host_id)
-        self.rowless = rowless_work.saved_states(self.sandboxes, attempts)
-        self.attempts = [*attempts, *self.rowless]
+        self.attempts = attempts
         self.saved.drop_unclaimed(frozenset(each.held.id for each in self.attempts))
         containers = [each.container for each in found] + [e.container for e in self.attempts]
         copies = (*found, *attempts)
@@ -268,7 +267,7 @@ class Work:
             kept_days=partial(state.settings.retention_days, "limits.job_days"),
         )
         scheduling.monitor.on_exited = self.jobs.note_exited
-        self.single_attempts = rowless_work.AllSingleAttempts(
+        self.single_attempts = SingleAttempts(
             store=state.store,
             sealer=state.sealer,
             clock=state.clock,
@@ -327,7 +326,7 @@ class Work:
             durable_exits=self._durable_exits,
             machine_end=host.machine_end,
         )
-        self.sandboxes = rowless_work.AllSandboxes(
+        self.sandboxes = Sandboxes(
             parts,
             self._sandbox_parts(),
             manifests=content.images,
@@ -363,7 +362,6 @@ class Work:
             found=found.attempts,
             machine_left_s=host.machine_end.left_s,
         )
-        self.sandboxes.inherit(self.agent, found.rowless)
         self._recover_layers(saving)
 
     def _recover_layers(self, saving: SavingParts) -> None:

@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from contextlib import AbstractAsyncContextManager
 from typing import Any, NamedTuple, TypeVar
 
-from hostd.agent.attempt import HostParts, Record
+from hostd.agent.attempt import HostParts
 from hostd.agent.entry.files import Files
 from hostd.agent.entry.interactive import TIMED_OUT, InteractiveAttempt
 from hostd.agent.entry.overflow import OverflowSpace
@@ -52,9 +52,8 @@ class Sandbox(InteractiveAttempt):
         image: ImageId,
         *,
         saved: SavedContainer | None = None,
-        record: Record | None = None,
     ) -> None:
-        super().__init__(parts, held, saved, record=record, overflow_space=keeper.overflow_space)
+        super().__init__(parts, held, saved, overflow_space=keeper.overflow_space)
         self.request = request
         self.image = image
         self.config = ImageConfig()

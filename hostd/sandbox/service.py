@@ -8,7 +8,7 @@ from functools import partial
 
 import msgspec
 
-from hostd.agent.attempt import Attempt, HostParts, Record
+from hostd.agent.attempt import Attempt, HostParts
 from hostd.agent.entry.interactive import begun_from, orders_of
 from hostd.agent.entry.overflow import OverflowSpace
 from hostd.agent.saved_state import SavedContainer
@@ -108,15 +108,6 @@ class Sandboxes:
 
     async def adopt(self, saved: SavedContainer) -> Attempt | None:
         """Return the sandbox that an earlier daemon has saved, unless the shim has died since."""
-        return self._adopted(saved)
-
-    def _new(
-        self, held: HeldAllocation, order: SandboxOrder, record: Record | None = None
-    ) -> Sandbox:
-        keeper = Keeper(partial(self._start, order), self._save, self._overflow_space)
-        return Sandbox(self._host, keeper, held, order.request, order.image, record=record)
-
-    def _adopted(self, saved: SavedContainer, record: Record | None = None) -> Sandbox | None:
         if (kept := self._kept.pop(saved.held.id, None)) is None:
             return None
         keeper = Keeper(
@@ -124,9 +115,11 @@ class Sandboxes:
             self._save,
             self._overflow_space,
         )
-        return Sandbox(
-            self._host, keeper, saved.held, kept.request, kept.image, saved=saved, record=record
-        )
+        return Sandbox(self._host, keeper, saved.held, kept.request, kept.image, saved=saved)
+
+    def _new(self, held: HeldAllocation, order: SandboxOrder) -> Sandbox:
+        keeper = Keeper(partial(self._start, order), self._save, self._overflow_space)
+        return Sandbox(self._host, keeper, held, order.request, order.image)
 
     async def _start(self, source: SandboxOrder, sandbox: Sandbox) -> Container:
         await self._host.allocations.fs.prepare_image(source.image)
@@ -135,7 +128,7 @@ class Sandboxes:
             source.request, sandbox.allocation.held.owner, sandbox.notify
         )
         async with asyncio.TaskGroup() as tasks:
-            if sandbox.isolation == "gvisor" and sandbox.has_row and not source.needs_gvisor:
+            if sandbox.isolation == "gvisor" and not source.needs_gvisor:
                 note = NoteIsolation(at_us=self._host.clock.wall_us(), id=sandbox.id)
                 tasks.create_task(self._store.propose(note))
             return await SandboxStart(self._parts, sandbox, source.origin).start()
@@ -179,8 +172,7 @@ class Sandboxes:
 
     def _save(self, sandbox: Sandbox) -> None:
         kept = self._private_part(sandbox)
-        if sandbox.has_row:
-            self._host.saved.write(saved_part(kept, sandbox.allocation.held))
+        self._host.saved.write(saved_part(kept, sandbox.allocation.held))
         self._host.saved.write_private(kept.container, kept)
 
     def _private_part(self, sandbox: Sandbox) -> KeptSandbox:

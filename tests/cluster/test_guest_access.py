@@ -33,7 +33,7 @@ from hostd.peer.relay import CONNECT, GUEST_API
 from hostd.peer.reports import Reporter
 from hostd.peer.site import join_site
 from hostd.peer.trust import Trust
-from hostd.store import CommitVolume, EndSandbox, RecordSandbox, domains
+from hostd.store import CommitVolume, domains
 from hostd.store.files.attempt_files import SaveLateFiles
 from hostd.store.files.conflicts import CommitRecord, RecordConflicts
 from hostd.store.files.volume_writers import ChangeWriters, MissedCommits, WriterChange
@@ -56,7 +56,7 @@ OF_THE_LAB = CONTENT | {
 }
 PROPOSED = {
     *("ReportJobAttempts", "RecordReadings", "CommitVolume", "RecordConflicts", "RecordImage"),
-    *("RecordSandbox", "EndSandbox", "EndSandboxes", "NoteIsolation", "ChangeWriters"),
+    *("NoteIsolation", "ChangeWriters"),
     "SaveLateFiles",
 }
 SECRETS = {name: f"the-secret-of-{name}-job" for name in ("real", "played", "lab")}
@@ -296,10 +296,6 @@ def test_a_guest_proposes_eleven_commands_and_those_for_its_own_containers(lab):
         at_us=1, volume_id=own.volume, version=1, image_id=image, entries=0, size_bytes=0,
         writer=own.container,
     )  # fmt: skip
-    sandbox = RecordSandbox(
-        at_us=1, id=own.container, app="a", name=None, tags={}, image_id=image, isolation="runc",
-        host_id=lab.played.row.id,
-    )  # fmt: skip
     for command in (
         replace(commit, volume_id=other.volume, version=2),
         replace(commit, volume_id=other.volume, version=2, writer=other.container),
@@ -310,9 +306,7 @@ def test_a_guest_proposes_eleven_commands_and_those_for_its_own_containers(lab):
         ReportJobAttempts(at_us=1, ends=(AttemptEnd(other.container, 1, "failed"),)),
         ReportJobAttempts(at_us=1, files=((other.container, image),)),
         SaveLateFiles(at_us=1, container_id=other.container, layer=image),
-        sandbox,
         NoteIsolation(at_us=1, id=other.container),
-        EndSandbox(at_us=1, id=new_id("sb"), returncode=0, reason=""),
     ):
         with pytest.raises(PermissionDeniedError, match="guest"):
             propose(command)

@@ -21,7 +21,7 @@ from typing import Any, TypeVar
 import msgspec
 from msgspec.structs import replace
 
-from hostd.agent.attempt import Attempt, HostParts, Record
+from hostd.agent.attempt import Attempt, HostParts
 from hostd.agent.entry.commands import Commands
 from hostd.agent.entry.overflow import OverflowSpace
 from hostd.agent.entry.process import LastingCommand, time_left_s
@@ -69,14 +69,13 @@ class InteractiveAttempt(Attempt):
         held: HeldAllocation,
         saved: SavedContainer | None,
         *,
-        record: Record | None = None,
         overflow_space: OverflowSpace | None = None,
     ) -> None:
         """With ``saved``, an earlier daemon has started the container.
 
         Without an ``overflow_space``, only the end of a long output is kept.
         """
-        super().__init__(parts, held, record=record)
+        super().__init__(parts, held)
         self.title = f"{held.kind} {held.id}"
         self.container: Container | None = None
         self.main: LastingCommand | None = None
@@ -385,7 +384,7 @@ class InteractiveAttempt(Attempt):
             self.news.set()
             self.changed()
             if self._saved is None:
-                self._record.begun(self.id, self._parts.clock.wall_us())
+                self._parts.reports.begun(self.id, self._parts.clock.wall_us())
             await self._has_ended.wait()
             for process in self.commands.unfinished():
                 process.stop_waiting()

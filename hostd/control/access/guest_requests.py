@@ -27,7 +27,7 @@ from hostd.runtime.curve import Curve
 from hostd.runtime.volumes import token_files
 from hostd.runtime.volumes.commit_record import LOST_MAX, WRITTEN_MAX
 from hostd.runtime.volumes.writers.host_commits import CommitsQuestion
-from hostd.store import CommitVolume, EndSandbox, EndSandboxes, RecordImage, RecordSandbox, domains
+from hostd.store import CommitVolume, RecordImage, domains
 from hostd.store.change import Change
 from hostd.store.cloud.guests import Grant
 from hostd.store.files import conflicts
@@ -366,35 +366,9 @@ class _Guest:
             return None
         return row if row is not None and row.host_id == self._id else None
 
-    async def record_sandbox(self, command: RecordSandbox) -> Change:
-        grant = await self._grant(command.id)
-        if grant.sandbox is None or command.image_id not in grant.images:
-            raise self._refusal(f"such a sandbox {command.id}")
-        app, name = grant.sandbox
-        return replace(
-            command,
-            app=app,
-            name=name,
-            environment=grant.environment,
-            owner=grant.held.owner,
-            host_id=self._id,
-            isolation="gvisor" if command.isolation == "gvisor" else "runc",
-        )
-
     async def note_isolation(self, command: NoteIsolation) -> Change:
         await self._grant(command.id)
         return command
-
-    async def end_sandbox(self, command: EndSandbox) -> Change:
-        row = await self._store.sandboxes.find(command.id) if len(command.id) > 26 else None
-        if row is None or row.host_id != self._id:
-            raise PermissionDeniedError(f"{command.id:.80} does not run on guest {self._id}")
-        if await self._store.jobs.attempt(row.id) is not None:
-            raise InvalidError(f"sandbox {row.id} ends with its attempt")
-        return replace(command, reason=command.reason[:REASON_CHARACTERS_MAX])
-
-    async def end_sandboxes(self, command: EndSandboxes) -> Change:
-        return replace(command, host_id=self._id, reason=command.reason[:REASON_CHARACTERS_MAX])
 
     # --- images ---------------------------------------------------------------------------------
 
@@ -477,9 +451,6 @@ COMMANDS: Mapping[type[Change], Callable[[_Guest, Any], Awaitable[Change]]] = {
     CommitVolume: _Guest.commit_volume,
     conflicts.RecordConflicts: _Guest.record_conflicts,
     ChangeWriters: _Guest.change_writers,
-    RecordSandbox: _Guest.record_sandbox,
     NoteIsolation: _Guest.note_isolation,
-    EndSandbox: _Guest.end_sandbox,
-    EndSandboxes: _Guest.end_sandboxes,
     RecordImage: _Guest.record_image,
 }
