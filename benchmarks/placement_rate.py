@@ -21,7 +21,6 @@ from benchmarks.measure import ratio, report
 from benchmarks.scheduler_rate import OK, TIMINGS, CountingSink, EchoLauncher
 from hostd.agent.functions import remote_wire
 from hostd.clock import SystemClock
-from hostd.config import LimitsConfig
 from hostd.functions import Scheduler
 from hostd.functions.cluster_launcher import ClusterLauncher
 from hostd.functions.requests import request_of
@@ -36,7 +35,7 @@ from hostd.scheduler.resources import Resources
 
 CORES, MEMORY_MIB = 16, 64 * 1024
 FUNCTIONS = 20
-REPORT = HostReport(CORES, 0.0, *[MEMORY_MIB * 2**20] * 4)
+REPORT = HostReport(CORES, 0.0, *[MEMORY_MIB * 2**20] * 4, limits={"containers": 100})
 
 _orders: msgspec.msgpack.Decoder[Any] = msgspec.msgpack.Decoder(remote_wire.Order)
 _encode = msgspec.msgpack.Encoder().encode
@@ -93,9 +92,9 @@ async def simulated_cluster(hosts: int) -> tuple[Scheduler, Allocator, Any, list
         host_id=here, peers=Hosts(others), hosts=rows, leads=True, conditions={}
     )
     launcher: Any = EchoLauncher()
-    clock, limits = SystemClock(), LimitsConfig(containers_max=100)
+    clock = SystemClock()
     allocator = Allocator(clock)
-    monitor = HostMonitor(allocator, cluster, clock, report_here=lambda _: REPORT, limits=limits)
+    monitor = HostMonitor(allocator, cluster, clock, report_here=lambda _: REPORT)
     await monitor.rebuild()
     everywhere = ClusterLauncher(
         launcher, SimpleNamespace(**{**vars(cluster), "leads": False}), refused=monitor.refused

@@ -8,7 +8,6 @@ from typing import Any
 
 import msgspec
 
-from hostd.config import LimitsConfig
 from hostd.functions import Scheduler
 from hostd.functions.cluster_launcher import ClusterLauncher
 from hostd.functions.requests import request_of
@@ -82,7 +81,6 @@ class ClusterOfOne:
             cluster,
             self.clock,
             report_here=self._report_here,
-            limits=LimitsConfig(),
             capacity=capacity._replace(containers=containers_max, starts=starts_max),
         )
         self.scheduler = Scheduler(

@@ -11,14 +11,15 @@ from hostd.scheduler.loop import Allocator
 from hostd.scheduler.monitor import LEADERS_WORD_ROUNDS, TURN_ROUNDS, HostMonitor
 from hostd.scheduler.request import AllocationRequest, Demand
 
+LIMITS = {"containers": 100}
 SIZES = 4, 0.0, 2**33, 2**33, 2**40, 2**40
 HUNG_MOUNT = SimpleNamespace(affects_host=False)
 
 
 class Follower:
     def __init__(self):
-        self.reports = {f"ho-{number}": HostReport(*SIZES) for number in range(48)}
-        self.reports["leader"] = HostReport(*SIZES)
+        self.reports = {f"ho-{number}": HostReport(*SIZES, limits=LIMITS) for number in range(48)}
+        self.reports["leader"] = HostReport(*SIZES, limits=LIMITS)
         self.connected = tuple(self.reports)
         self.asked = set()
         self.cluster = SimpleNamespace(
@@ -29,7 +30,7 @@ class Follower:
             self.allocator,
             self.cluster,
             SystemClock(),
-            report_here=lambda _: HostReport(*SIZES),
+            report_here=lambda _: HostReport(*SIZES, limits=LIMITS),
         )
 
     async def request(self, host_id, _service, ask, *_, **__):
@@ -61,7 +62,7 @@ async def test_it_follows_a_condition_from_the_leaders_word_to_its_end(follower)
     follower.reports["ho-40"] = HostReport(*SIZES, conditions=(HUNG_MOUNT,))
     await follower.round(["ho-40"])
     assert follower.cluster.conditions["ho-40"] == (HUNG_MOUNT,)
-    follower.reports["ho-40"] = HostReport(*SIZES)
+    follower.reports["ho-40"] = HostReport(*SIZES, limits=LIMITS)
     await follower.round()
     assert follower.cluster.conditions["ho-40"] == ()
 
@@ -83,7 +84,7 @@ async def test_once_it_leads_it_asks_all_hosts_and_names_those_with_conditions(f
 async def test_work_is_refused_only_after_hosts_that_have_just_connected_have_reported():
     lab = Follower()
     lab.cluster.leads = True
-    lab.reports["ho-40"] = HostReport(64, *SIZES[1:])
+    lab.reports["ho-40"] = HostReport(64, *SIZES[1:], limits=LIMITS)
 
     async def check(cores):
         request = AllocationRequest(
