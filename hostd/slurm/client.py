@@ -5,9 +5,9 @@ from __future__ import annotations
 import _socket
 import os
 import time
+from json import dumps, loads
 
 from hostd.slurm import JOB_DIRECTORY, CommandError
-from hostd.slurm.quick_json import dumps, loads
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import os
 import sys
+from json import dumps
 
 from hostd.slurm import IMAGES, CommandError
-from hostd.slurm.quick_json import dumps
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import re
 import time
+from json import dumps
 
 from hostd.slurm import CommandError
 from hostd.slurm.arguments import USAGE_STATUS, Options
 from hostd.slurm.notation import hosts_of, mebibytes_of, minutes_of
 from hostd.slurm.other_options import OF_ALL
-from hostd.slurm.quick_json import dumps
 from hostd.units import MOMENT_EXAMPLES, parse_moment
 
 TYPE_CHECKING = False

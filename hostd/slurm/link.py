@@ -16,9 +16,9 @@ import time
 # Those of hashlib and hmac, whose own import loads OpenSSL: a seventh of the start of srun.
 from _blake2 import blake2b
 from _operator import _compare_digest
+from json import dumps, loads
 
 from hostd.slurm import CommandError
-from hostd.slurm.quick_json import dumps, loads
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

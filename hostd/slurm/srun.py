@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import sys
+from json import loads
 
 from hostd.slurm import JOB_DIRECTORY, CommandError, container, job_list, link, submission, warn
 from hostd.slurm.allocation import Allocation
@@ -23,7 +24,6 @@ from hostd.slurm.job_options import (
 from hostd.slurm.notation import minutes_of
 from hostd.slurm.other_options import OF_SRUN
 from hostd.slurm.process import own_environment
-from hostd.slurm.quick_json import loads
 from hostd.slurm.step import Step
 
 TYPE_CHECKING = False

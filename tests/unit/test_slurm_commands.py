@@ -19,7 +19,7 @@ from hostd.jobs.host_system import view_of
 from hostd.model import slurm as model
 from hostd.model.jobs import NewJob
 from hostd.sdk.submission.job_script import Script
-from hostd.slurm import COMMANDS, SOCKET, CommandError, layout, link, notation, quick_json
+from hostd.slurm import COMMANDS, SOCKET, CommandError, layout, link, notation
 from hostd.slurm.batch_script import TABLE, directives
 from hostd.slurm.job_options import exported, job_of, merged
 
@@ -204,31 +204,17 @@ def test_submit_takes_sbatch_lines_and_refuses_places_of_the_hosts():
             read(line)
 
 
-@pytest.mark.parametrize("value", [{"a": [1, -2.5e-9, None, True, '\udcff "é\n😀']}, [], "", 2**70])
-def test_quick_json_writes_and_reads_what_json_does(value):
-    assert quick_json.dumps(value) == json.dumps(value)
-    for text in (json.dumps(value), f" {json.dumps(value, indent=2)}\r\n"):
-        assert quick_json.loads(text.encode()) == value
-
-
-@pytest.mark.parametrize("data", [b"", b"{", b'{"a": 1} 2', b'["\\x"]', b'"\xff"', b"[1,]"])
-def test_quick_json_refuses_what_is_no_json(data):
-    with pytest.raises(ValueError, match="char|decode"):
-        quick_json.loads(data)
-
-
 def test_the_commands_import_little():
     quick = [f"hostd.slurm.{name}" for name in COMMANDS if name != "salloc"]
     code = f"""if True:
         import sys
         sys.path.insert(0, {str(Path(__file__).parents[2])!r})
         import {", ".join(quick)}
-        from hostd.slurm.quick_json import dumps, loads
-        print(dumps(loads(b'[]') + list(sys.modules)))
+        from json import dumps
+        print(dumps(list(sys.modules)))
     """
     loaded = json.loads(subprocess.check_output([sys.executable, "-IS", "-c", code]))
     assert not {
-        "json",
         "typing",
         "socket",
         "subprocess",
