@@ -15,9 +15,6 @@ if TYPE_CHECKING:
 CRON_FIELDS = 5
 
 
-_CRON = (("minute", 0, 59), ("hour", 0, 23), ("day", 1, 31), ("month", 1, 12), ("weekday", 0, 7))
-
-
 class Schedule:
     """What ``schedule=`` takes."""
 
@@ -38,8 +35,7 @@ class Cron(Schedule):
                 f"cron expression {cron_string!r:.80} does not have {CRON_FIELDS} fields",
                 hint="minute hour day-of-month month day-of-week, such as 0 9 * * 1-5",
             )
-        for (name, low, high), text in zip(_CRON, cron_string.split()):
-            _check_field(cron_string, name, text, low, high)
+        # The host parses the fields, when the app is deployed or run.
         _check_timezone(timezone)
         self.fields = {
             "cron": cron_string,
@@ -105,19 +101,6 @@ def schedule_fields(schedule: object) -> dict[str, object]:
             f"schedule is {schedule!r:.80}, expected hostd.Cron(...) or hostd.Period(...)"
         )
     return {"schedule": schedule.fields}
-
-
-def _check_field(whole: str, name: str, text: str, low: int, high: int) -> None:
-    """Find a number out of range where it is written; the host knows the rest of the grammar."""
-    for part in text.replace("/", ",").replace("-", ",").replace("#", ",").split(","):
-        is_name = part.isascii() and part.isalpha() and len(part) in (1, 3)
-        if part == "*" or (is_name and name in ("day", "month", "weekday")) or part in ("L", "LW"):
-            continue
-        step = f"/{part}" in text  # Steps count from the least value.
-        if not part.isdecimal() or not (0 if step else low) <= int(part) <= high:
-            raise InvalidError(
-                f"cron expression {whole!r:.80} has {name} {part!r:.20}, expected {low} to {high}"
-            )
 
 
 def _check_timezone(name: str) -> None:

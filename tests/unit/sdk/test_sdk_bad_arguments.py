@@ -239,7 +239,7 @@ TABLE: dict[str, list[Call]] = {
         lambda: hostd.Retries(max_retries=1, max_delay="1"),  # type: ignore[arg-type]  # on purpose
     ],
     "Cron": [
-        *each(hostd.Cron, ["", "* * *", "61 * * * *", "a b c d e", 5, None]),
+        *each(hostd.Cron, ["", "* * *", 5, None]),
         lambda: hostd.Cron("0 9 * * *", timezone="Mars/Base"),
     ],
     "Period": [
