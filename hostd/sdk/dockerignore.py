@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Union
 from hostd.errors import InvalidError
 from hostd.sdk.arguments import checked_class
 from hostd.sdk.text_files import read_text
+from hostd.sdk.transfer import globs
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -98,38 +99,9 @@ def _rule(pattern: str) -> tuple[bool, re.Pattern[str]] | None:
     if cleaned in ("", "."):
         return None
     try:
-        return keep, re.compile(f"{_expression(cleaned)}(?:/.*)?", re.DOTALL)
+        return keep, re.compile(f"{globs.expression(cleaned, globs.DOCKER)}(?:/.*)?", re.DOTALL)
     except re.error as error:
         raise InvalidError(f"ignore pattern {pattern!r:.80}: {error}") from None
-
-
-def _expression(pattern: str) -> str:
-    parts = []
-    at = 0
-    while at < len(pattern):
-        text, at = _element(pattern, at)
-        parts.append(text)
-    return "".join(parts)
-
-
-def _element(pattern: str, at: int) -> tuple[str, int]:
-    """The expression of the element that begins here, and where the next one begins."""
-    if pattern.startswith("**/", at):
-        return "(?:.*/)?", at + 3
-    if pattern.startswith("**", at):
-        return ".*", at + 2
-    char = pattern[at]
-    if char == "*":
-        return "[^/]*", at + 1
-    if char == "?":
-        return "[^/]", at + 1
-    if char == "[" and "]" in pattern[at + 2 :]:
-        end = pattern.index("]", at + 2)
-        inside = pattern[at + 1 : end].replace("\\", "\\\\").replace("[", "\\[")
-        return f"[{inside}]", end + 1
-    if char == "\\" and at + 1 < len(pattern):
-        return re.escape(pattern[at + 1]), at + 2
-    return re.escape(char), at + 1
 
 
 NON_PYTHON_FILES = ~FilePatternMatcher("**/*.py")

@@ -9,6 +9,7 @@ from typing import NamedTuple
 
 from hostd.errors import InvalidError
 from hostd.sdk.text_files import read_text
+from hostd.sdk.transfer import globs
 
 IGNORE_FILE = ".hostdignore"
 NAMES = frozenset(
@@ -28,7 +29,6 @@ NAMES = frozenset(
 """Left out at any depth."""
 TOP_NAMES = frozenset(("venv", "node_modules"))
 GIT_TIMEOUT_S = 60.0
-_ELEMENT = r"(?:^|(?<=/))\*\*/|(?<=/)\*\*$|\*+|\?|\[[!^]?.[^\]]*\]|\\.|."
 
 
 class Rule(NamedTuple):
@@ -52,27 +52,14 @@ def read_rules(path: str, prefix: str) -> tuple[Rule, ...]:
         pattern = pattern.removeprefix("!")
         if not pattern.strip("/") or line.startswith("#"):
             continue
-        anywhere = "" if "/" in pattern.rstrip("/") else "(?:.*/)?"
-        body = re.sub(_ELEMENT, _expression, pattern.removeprefix("./").strip("/"))
+        anywhere = "" if "/" in pattern.rstrip("/") else "**/"
+        body = globs.expression(anywhere + pattern.removeprefix("./").strip("/"), globs.GIT)
         try:
-            regex = re.compile(re.escape(prefix) + anywhere + body, re.DOTALL)
+            regex = re.compile(re.escape(prefix) + body, re.DOTALL)
         except re.error as error:
             raise InvalidError(f"{path}, line {number}: {pattern}: {error.msg}") from None
         rules.append(Rule(regex, keeps, pattern.endswith("/")))
     return tuple(rules)
-
-
-def _expression(element: re.Match[str]) -> str:
-    text = element[0]
-    if text == "**/":
-        return "(?:.*/)?"
-    if text == "**" and element.string.endswith("/**") and element.end() == len(element.string):
-        return ".+"
-    if text[0] in "*?":
-        return "[^/]*" if text[0] == "*" else "[^/]"
-    if text[0] == "[" and len(text) > 1:
-        return "[" + re.sub("^!", "^", text[1:-1]).replace("[", "\\[") + "]"
-    return re.escape(text[-1])
 
 
 def verdict(rules: Iterable[Rule], path: str, *, is_directory: bool) -> bool | None:

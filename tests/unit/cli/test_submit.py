@@ -177,6 +177,15 @@ def test_a_directive_in_a_code_page_is_refused_with_its_line(refusal, second_lin
     assert refusal("job.py").startswith("error: job.py, line 3: not UTF-8")
 
 
+@pytest.mark.timeout(60)
+@pytest.mark.parametrize("rule", ["*" * 12 + "b", "*a" * 12 + "b", "**/*a*/" * 12 + "*b"])
+def test_a_rule_with_twelve_stars_is_matched_at_once(rule):
+    stem = "a/" * 40 + "a" * 200
+    write(f"{stem}b", f"{stem}c")
+    write(".hostdignore", data=rule)
+    assert [path for path in entries() if path.startswith(stem)] == [f"{stem}c"]
+
+
 def test_only_what_shells_read_is_converted():
     write("lib/env.sh", ".env", "table.csv", data=b"a=b\r\n")
     write("installer.sh", data=b"#!/bin/sh\nexit\n\r\n\0\xff")

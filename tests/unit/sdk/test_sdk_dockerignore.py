@@ -44,6 +44,13 @@ def test_patterns(patterns: list[str], ignored: list[str], kept: list[str]) -> N
     assert [path for path in kept if matcher(PurePath(path))] == []
 
 
+@pytest.mark.timeout(60)
+@pytest.mark.parametrize("pattern", ["*" * 12 + "b", "*a" * 12 + "b", "**a" * 12 + "b"])
+def test_twelve_stars_are_matched_at_once(pattern: str) -> None:
+    matcher = FilePatternMatcher(pattern)
+    assert [matcher(PurePath("a" * 200 + end)) for end in "bc"] == [True, False]
+
+
 def test_files_of_patterns_have_comments(tmp_path: Path) -> None:
     (tmp_path / ".dockerignore").write_text("# a comment\n*.log\n\n!b.log\n")
     matcher = FilePatternMatcher.from_file(tmp_path / ".dockerignore")
