@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 LINE_BYTES = 32 * 1024
 PACKAGES = ("hostd", "cloudpickle")
-UNNEEDED = ("cli", "slurm", "project")
+UNNEEDED = ("cli", "slurm", "project", "library_copies")
 """No function imports these folders at its start."""
 
 

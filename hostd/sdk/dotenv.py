@@ -1,29 +1,18 @@
-"""Read ``.env`` files as python-dotenv does: ``export``, quotes, comments, ``${NAME}``."""
+"""Read ``.env`` files with python-dotenv: ``export``, quotes, comments, ``${NAME}``."""
 
 from __future__ import annotations
 
+import io
 import os
-import re
+from collections import ChainMap
 
 from hostd.errors import InvalidError
+from hostd.runner import libraries
 from hostd.sdk.context import is_modal
 from hostd.sdk.modal_names.differences import warn
 from hostd.sdk.text_files import read_text
 
-_ESCAPES = {
-    '"': dict(zip("abfnrtv\\'\"", "\a\b\f\n\r\t\v\\'\"")),
-    "'": {"\\": "\\", "'": "'"},
-}
-"""By quotation mark: what a letter after a backslash means."""
-_SKIPPED = re.compile(r"(?:\s|#.*)*")
-_STATEMENT = re.compile(
-    r"""(?:export[^\S\n]+)? (?: '(?P<quoted_name>[^']+)' | (?P<name>[^\s=\#']+) ) [^\S\n]*
-    (?: = [^\S\n]* (?: (?P<mark>['"]) (?P<quoted> (?: \\[\s\S] | (?!(?P=mark)) [^\\] )* ) (?P=mark)
-                     | (?P<bare> [^\s'"] .* ) )? )?
-    [^\S\n]* (?:\#.*)? (?:\n|\Z)""",
-    re.VERBOSE,
-)
-_REFERENCE = re.compile(r"\$\{([^:}]*)(?::-([^}]*))?}")
+_UNSET_HINT = "write ${NAME:-} for a variable that may be unset, and ${:-$}{ for a literal ${"
 
 
 def find(start: str, filename: str) -> str:
@@ -49,34 +38,33 @@ def read(path: str) -> dict[str, str]:
     """The variables of a file; ``${NAME}`` is that of a line before, else of the environment.
 
     Raises:
-        InvalidError: it is no text, or a line is no assignment. Under the name ``modal`` such a
-            line is left out with a warning.
+        InvalidError: it is no text, a line is no assignment, or it refers to a variable that is
+            not set. Under the name ``modal`` the last two are warnings.
     """
-    text = read_text(path)
+    # dotenv_values() would only log a wrong line, and put nothing in place of an unknown variable.
+    parser, variables = libraries.load("dotenv.parser"), libraries.load("dotenv.variables")
     found: dict[str, str] = {}
-
-    def expand(reference: re.Match[str]) -> str:
-        return found.get(reference[1], os.environ.get(reference[1], reference[2] or ""))
-
-    position = 0
-    while (skipped := _SKIPPED.match(text, position)) and skipped.end() < len(text):
-        statement = _STATEMENT.match(text, skipped.end())
-        name = (statement["name"] or statement["quoted_name"]) if statement else ""
-        if statement and name.isidentifier() and name.isascii():
-            found[name] = _REFERENCE.sub(expand, _value(statement))
-        else:
-            number = text.count("\n", 0, skipped.end()) + 1
-            problem = f"{path}, line {number}: expected NAME=value, with all quotes closed"
-            if not is_modal():
-                raise InvalidError(problem)
-            warn(f"{problem}; it is left out")
-        position = statement.end() if statement else text.find("\n", skipped.end()) + 1 or len(text)
+    for binding in parser.parse_stream(io.StringIO(read_text(path))):
+        source, name = binding.original.string, binding.key
+        number = binding.original.line + source.count("\n") - source.lstrip().count("\n")
+        place = f"{path}, line {number}"
+        if name is None and not binding.error:
+            continue  # A comment.
+        if binding.error or not (name.isidentifier() and name.isascii()):
+            _refuse(f"{place}: expected NAME=value, with all quotes closed", "it is left out")
+            continue
+        known = ChainMap(found, os.environ)
+        atoms = list(variables.parse_variables(binding.value or ""))
+        references = (atom for atom in atoms if isinstance(atom, variables.Variable))
+        if any(each.default is None and each.name not in known for each in references):
+            # The message does not quote the reference, which may be a part of a password.
+            problem = f"{place}: {name} has a ${{...}} that names no variable"
+            _refuse(problem, "that part is left out", hint=_UNSET_HINT)
+        found[name] = "".join(atom.resolve(known) for atom in atoms)
     return found
 
 
-def _value(statement: re.Match[str]) -> str:
-    if statement["mark"]:
-        escapes = _ESCAPES[statement["mark"]]
-        return re.sub(r"\\(.)", lambda pair: escapes.get(pair[1], pair[0]), statement["quoted"])
-    bare = statement["bare"] or ""
-    return re.split(r"\s#", bare, maxsplit=1)[0].rstrip()
+def _refuse(problem: str, outcome_as_modal: str, hint: str | None = None) -> None:
+    if not is_modal():
+        raise InvalidError(problem, hint=hint)
+    warn(f"{problem}; {outcome_as_modal}")

@@ -24,6 +24,7 @@ import hostd
 from hostd import manual
 from hostd.errors import ContainerStartError, NotFoundError
 from hostd.log import get_logger
+from hostd.runner import libraries
 from hostd.runtime.python_hook import AT_PYTHONS_START
 from hostd.runtime.spec import IMPORT_DIRECTORY, MODAL_DIRECTORY
 
@@ -118,6 +119,7 @@ def stage(directory: Path, *, in_use: Collection[str] = ()) -> None:
     origins = {"hostd": source, **{name: _library(name) for name in LIBRARIES}}
     for name, origin in origins.items():
         _copy_bytecode(origin, temporary / name)
+    _copy_private_libraries(package / "runner" / libraries.COPIES)
     (temporary / IMPORT_DIRECTORY).mkdir()
     (temporary / IMPORT_DIRECTORY / "hostd.py").write_text(_IMPORTER)
     (temporary / IMPORT_DIRECTORY / "sitecustomize.py").write_text(AT_PYTHONS_START)
@@ -174,6 +176,16 @@ def stage_for_hostctl(directory: Path) -> None:
                 _compile(python, each)
         (temporary / "bin/hostctl").chmod(0o755)
         temporary.rename(directory / FOR_HOSTCTL)
+
+
+def _copy_private_libraries(package: Path) -> None:
+    """Make the package from which ``runner/libraries.py`` imports."""
+    # PyYAML works without its C half. cyaml.py would import that of the image's own PyYAML.
+    unwanted = shutil.ignore_patterns("__pycache__", "*.so", "cyaml.py")
+    for name in libraries.NAMES:
+        shutil.copytree(_library(name), package / name, ignore=unwanted)
+        _copy_bytecode(_library(name), package / name)
+    (package / "__init__.py").touch()
 
 
 def _copy_manual(target: Path) -> None:

@@ -10,12 +10,12 @@ import os
 import re
 
 from hostd.errors import InvalidError
-from hostd.sdk.projects import requirements
+from hostd.sdk.projects import environment_files, requirements
 from hostd.sdk.source import Entry, one_file
 from hostd.sdk.text_files import read_text
 
 _PIP_INCLUDE = re.compile(
-    r"(?P<start>\s*-\s+[\"']?(?:-r|-c|--requirement|--constraint)[\s=]*)(?:file:)?"
+    r"(?P<start>(?:-r|-c|--requirement|--constraint)[\s=]*)(?:file:)?"
     r"(?P<path>[^\s\"'#]+)(?P<end>.*)"
 )
 
@@ -28,16 +28,19 @@ def entries(local: str, remote: str) -> list[Entry]:
     """
     own = one_file(local, remote)
     included: list[Entry] = []
-    lines = read_text(local).split("\n")
-    for number, line in enumerate(lines):
-        include = _PIP_INCLUDE.fullmatch(line)
-        if include is None or "://" in line:
+    changes: dict[environment_files.Dependency, str] = {}
+    text = read_text(local)
+    for entry in environment_files.dependencies(text, local):
+        include = _PIP_INCLUDE.fullmatch(entry.text)
+        if include is None or not entry.is_for_pip or "://" in entry.text:
             continue
-        path = os.path.join(os.path.dirname(local), include["path"])
+        path, number = os.path.join(os.path.dirname(local), include["path"]), entry.line_index
         if os.path.isfile(path):
-            place = f"{remote}.{number}.txt"
+            # A list in brackets can have several entries on one line.
+            earlier = sum(each.line_index == number for each in changes)
+            place = f"{remote}.{number}{'_' * earlier}.txt"
             included += requirements.entries(path, place)
-            lines[number] = include["start"] + place + include["end"]
+            changes[entry] = include["start"] + place + include["end"]
         elif not include["path"].startswith("/"):  # Otherwise the image may have it.
             raise InvalidError(f"{local}, line {number + 1}: {include['path']} is not there")
-    return [own._replace(data="\n".join(lines).encode()), *included]
+    return [own._replace(data=environment_files.replaced(text, changes).encode()), *included]

@@ -10,8 +10,11 @@ from urllib.parse import quote, unquote
 from hostd.errors import InvalidError
 from hostd.runner.project.locks import normalized
 from hostd.sdk.platform.files import shown_path
+from hostd.sdk.projects import environment_files
+from hostd.sdk.projects.environment_files import Dependency
 from hostd.sdk.projects.packages import name_in, text_of
 
+_YAML_SUFFIXES = (".yml", ".yaml")
 _INCLUDE = re.compile(r"(?:-[rc]\s*|--(?:requirement|constraint)[=\s]+)(?:file:)?([^:]+)")
 _PATH = re.compile(
     r"(?P<flag>(?:-[ef]|--editable|--find-links)[=\s]*|[\w.\[\],-]+\s*@\s*)?[\"']?"
@@ -21,27 +24,21 @@ _PATH = re.compile(
 
 def pip_lines(path: str) -> Iterator[tuple[int, str]]:
     """Yield the index and the text of each line for pip, in a YAML file those below ``pip:``."""
-    is_yaml, depth = path.endswith((".yml", ".yaml")), None
+    if path.endswith(_YAML_SUFFIXES):
+        entries = environment_files.dependencies(text_of(path), path)
+        yield from ((each.line_index, each.text) for each in entries if each.is_for_pip)
+        return
     for index, whole in enumerate(text_of(path).split("\n")):
-        if not (line := re.sub(r"(^|\s)#.*", "", whole).strip()):
-            continue
-        indent = len(whole) - len(whole.lstrip())
-        if not is_yaml:
+        if line := re.sub(r"(^|\s)#.*", "", whole).strip():
             yield index, line
-        elif depth is not None and indent > depth:
-            yield index, re.sub(r"""^(["'])(.*)\1$""", r"\2", line[1:].strip())
-        else:
-            depth = indent if re.fullmatch(r"- +pip *:", line) else None
 
 
-def conda_names(path: str) -> dict[int, str]:
-    """Return the packages of an environment file that name no channel, by their lines' indexes."""
-    found, section, of_pip = {}, "", dict(pip_lines(path))
-    for index, line in enumerate(text_of(path).split("\n")):
-        section = line.partition(":")[0] if line[:1].isalpha() else section
-        entry = re.fullmatch(r"\s*- +[\"']?([\w.-]+)[^:#]*(?:#.*)?", line)
-        if entry and section == "dependencies" and index not in of_pip:
-            found[index] = normalized(entry[1])
+def conda_names(path: str) -> dict[Dependency, str]:
+    """Return the packages of an environment file that name no channel, by their entries."""
+    found = {}
+    for entry in environment_files.dependencies(text_of(path), path):
+        if not entry.is_for_pip and (name := re.fullmatch(r"([\w.-]+)[^:]*", entry.text)):
+            found[entry] = normalized(name[1])
     return found
 
 
@@ -113,18 +110,25 @@ def for_container(line: str, root: str, remote: str, own: Mapping[str, str]) -> 
 
 def text_for_container(path: str, root: str, remote: str, own: Mapping[str, str]) -> str:
     """Return a whole list with each of pip's lines as ``for_container`` writes it."""
-    lines, name = text_of(path).split("\n"), os.path.basename(path)
-    for index, line in pip_lines(path):
+    text, name = text_of(path), os.path.basename(path)
+
+    def rewritten(line: str) -> str:
         new = for_container(line, root, remote, own)
         if new != line and name_in(new.partition("@")[0]) in own and "constraint" not in name:
             # pip takes an editable and a plain requirement of one directory for a conflict.
             new = re.sub(r"^[\w.-]+(\[.*])? @ file://([\w./-]+)$", r"-e \2\1", new)
-        new = re.sub(r"^\./?(\[.*])?$", r"-e .\1", new)
-        lines[index] = lines[index].replace(line, new, 1)
-    for index, package in conda_names(path).items():
-        if package in own:  # Its copy is installed afterwards, which needs a Python in the prefix.
-            lines[index] = f"{lines[index].partition('-')[0]}- pip"
-    return "\n".join(lines)
+        return re.sub(r"^\./?(\[.*])?$", r"-e .\1", new)
+
+    if not path.endswith(_YAML_SUFFIXES):
+        lines = text.split("\n")
+        for index, line in pip_lines(path):
+            lines[index] = lines[index].replace(line, rewritten(line), 1)
+        return "\n".join(lines)
+    entries = environment_files.dependencies(text, path)
+    changes = {entry: rewritten(entry.text) for entry in entries if entry.is_for_pip}
+    # The copy of an own package is installed afterwards, which needs a Python in the prefix.
+    changes.update({entry: "pip" for entry, package in conda_names(path).items() if package in own})
+    return environment_files.replaced(text, changes)
 
 
 def _place(path: str, index: int) -> str:

@@ -30,7 +30,6 @@ def text_of(*parts: str) -> str:
 
 @lru_cache(maxsize=64)
 def _read_once(path: str, _status: object) -> str:
-    """Read a file once, so that a warning about its encoding appears once."""
     announce_path(path)  # A build step gets such a text even if the job leaves the file out.
     return read_text(path)
 

@@ -7,6 +7,7 @@ import re
 from typing import Any
 
 from hostd.errors import InvalidError
+from hostd.runner.project.locks import normalized
 from hostd.sdk.source import read_toml
 from hostd.sdk.text_files import read_text
 
@@ -39,11 +40,11 @@ def project_dependencies(path: str, extras: list[str]) -> list[str]:
         **dynamic.get("optional-dependencies", {}),
         **project.get("optional-dependencies", {}),
     }
-    by_name = {_normalized(name): listed for name, listed in optional.items()}
+    by_name = {normalized(name): listed for name, listed in optional.items()}
     found: set[str] = set()
 
     def add_extra(extra: str, markers: tuple[str, ...], above: tuple[str, ...]) -> None:
-        name = _normalized(extra)
+        name = normalized(extra)
         if name not in by_name:
             known = ", ".join(sorted(optional)) or "none"
             raise InvalidError(f"{path} has no extra {extra!r:.80}", hint=f"it has: {known}")
@@ -55,7 +56,7 @@ def project_dependencies(path: str, extras: list[str]) -> list[str]:
     def add(requirements: list[str], markers: tuple[str, ...], above: tuple[str, ...]) -> None:
         for requirement in requirements:
             own = _WITH_EXTRAS.fullmatch(requirement)
-            if own is None or _normalized(own["name"]) != _normalized(project.get("name", "")):
+            if own is None or normalized(own["name"]) != normalized(project.get("name", "")):
                 found.add(_with_markers(requirement, markers))
                 continue
             # An extra names others through the project itself. pip must not look that name up
@@ -83,8 +84,3 @@ def _with_markers(requirement: str, markers: tuple[str, ...]) -> str:
         return requirement
     name, _, own = requirement.partition(";")
     return f"{name.strip()} ; " + " and ".join(f"({m.strip()})" for m in (*markers, own) if m)
-
-
-def _normalized(name: str) -> str:
-    """Return the form in which names of projects and extras are compared (PEP 503 and 685)."""
-    return re.sub(r"[-_.]+", "-", name.strip()).lower()

@@ -7,6 +7,7 @@ import re
 from typing import NamedTuple
 
 from hostd.errors import InvalidError
+from hostd.runner import libraries
 from hostd.sdk.projects.finding import Choice, inline_metadata, upwards
 from hostd.sdk.projects.packages import Package, text_of
 
@@ -26,23 +27,34 @@ class Wanted(NamedTuple):
 
 
 def allows(specifier: str, version: tuple[int, ...]) -> bool:
-    """Return whether a version fits a specifier of PEP 440 or of Poetry."""
-    return any(
-        all(_fits(version, *clause) for clause in _CLAUSE.findall(alternative))
-        for alternative in re.split(r"\|+", specifier)
-    )
+    """Return whether a version fits a specifier of PEP 440 or of Poetry.
+
+    Raises:
+        InvalidError: the specifier is neither.
+    """
+    if not specifier:
+        return True
+    specifiers = libraries.load("packaging.specifiers")
+    for alternative in re.split(r"\|+", specifier):
+        clauses = ",".join(_as_pep_440(*clause) for clause in _CLAUSE.findall(alternative))
+        try:
+            if specifiers.SpecifierSet(clauses).contains(".".join(map(str, version))):
+                return True
+        except specifiers.InvalidSpecifier:
+            raise InvalidError(
+                f"requires-python {specifier:.80} is not a valid specifier"
+            ) from None
+    return False
 
 
-def _fits(version: tuple[int, ...], operator: str, text: str, star: str) -> bool:
-    given = tuple(map(int, text.split(".")))
-    whole = (*given, 0, 0)[:3]
-    if operator in ("~=", "~", "^"):
-        fixed = {"~=": len(given) - 1, "~": min(len(given), 2), "^": 1}[operator]
-        return version >= whole and version[:fixed] == given[:fixed]
-    if operator[:1] in ("<", ">"):
-        return "=" in operator if version == whole else (version < whole) == (operator[0] == "<")
-    is_equal = version[: len(given)] == given if star else version == whole
-    return is_equal != (operator == "!=")
+def _as_pep_440(operator: str, version: str, star: str) -> str:
+    """Translate Poetry's ``^``, ``~`` and bare versions, and the ``>=3.8.*`` of old projects."""
+    if operator in ("^", "~"):
+        fixed = version.split(".")[: 1 if operator == "^" else 2]
+        return f">={version},=={'.'.join(fixed)}.*"
+    if operator not in ("", "==", "!="):
+        star = ""
+    return f"{operator or '=='}{version}{star}"
 
 
 def required(choice: Choice) -> str:

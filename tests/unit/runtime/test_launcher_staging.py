@@ -11,6 +11,8 @@ from pathlib import Path
 import pytest
 
 from hostd.agent.functions.staging import stage
+from hostd.runner import libraries
+from tests.support.pythons import OLDEST_CLIENT, OLDEST_IN_IMAGES, python_of
 
 
 @pytest.fixture(scope="module")
@@ -37,6 +39,32 @@ def test_sdk_works_with_nothing_but_the_staged_files(lib: Path) -> None:
     )
     assert done.stderr == ""
     assert done.stdout.split() == [f"{lib}/hostd/__init__.py", f"{lib}/cloudpickle/__init__.py"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("version", [OLDEST_IN_IMAGES, OLDEST_CLIENT])
+def test_staged_libraries_work_beside_those_of_the_image(
+    lib: Path, tmp_path: Path, version: str
+) -> None:
+    for name in libraries.NAMES:
+        (tmp_path / f"{name}.py").write_text("OWNER = 'the image'")
+    code = f"""if True:
+        import sys
+        sys.path += [{str(tmp_path)!r}, {str(lib)!r}]
+        from hostd.runner.project.locks import normalized
+        assert normalized("A_b") == "a-b"
+        if sys.version_info >= (3, 9):
+            from hostd.sdk.dotenv import read
+            from hostd.sdk.projects import environment_files, python_versions
+            assert read("/dev/stdin") == {{"A": "1"}}
+            assert environment_files.dependencies("dependencies: [six]", "f")[0].text == "six"
+            assert python_versions.allows("~=3.9", (3, 12, 0))
+        import dotenv, packaging, yaml
+        print({{dotenv.OWNER, packaging.OWNER, yaml.OWNER}})
+    """
+    command = [python_of(version), "-ISB", "-c", code]
+    done = subprocess.run(command, input="A=1", capture_output=True, text=True, timeout=60)
+    assert (done.stderr, done.stdout) == ("", "{'the image'}\n")
 
 
 def test_every_module_of_hostd_that_the_staged_files_import_is_staged(lib: Path) -> None:

@@ -16,6 +16,7 @@ import pytest
 import hostd
 from hostd import errors, exception
 from hostd.cli.modal.modal_command import translated
+from hostd.errors import InvalidError
 from hostd.sdk import dotenv
 from hostd.sdk.modal_names.timeouts import for_caller
 from hostd.sdk.twin import also_iterated, both_static
@@ -24,7 +25,7 @@ from tests import modal_surface
 DOTENV = """\
 PART=rig
 export WORD=${PART}ht   # a comment
-FROM_OUTSIDE="${OUTSIDE}/${ABSENT:-else}/${ABSENT}/$PART"
+FROM_OUTSIDE="${OUTSIDE}/${ABSENT:-else}/${ABSENT:-}/$PART"
 SINGLE='a\\n \\' ${PART}'
 DOUBLE="a\\n\\t\\" \\$ \\\\ b
 c" # comment
@@ -73,6 +74,17 @@ def test_dotenv_files_are_read_as_python_dotenv_reads_them(tmp_path, monkeypatch
     monkeypatch.setenv("OUTSIDE", "out")
     (tmp_path / ".env").write_text(DOTENV)
     assert dotenv.read(str(tmp_path / ".env")) == AS_READ
+
+
+def test_a_reference_to_an_unset_variable_is_refused_and_not_quoted(tmp_path):
+    (tmp_path / ".env").write_text("A=1\n\nPASSWORD='x${y9z}x'\n")
+    with pytest.raises(InvalidError, match=r"line 3: PASSWORD has a \$\{\.\.\.} that names no"):
+        dotenv.read(str(tmp_path / ".env"))
+
+
+def test_the_hint_for_a_literal_reference_works(tmp_path):
+    (tmp_path / ".env").write_text("PASSWORD='x${:-$}{y9z}x'\n")
+    assert dotenv.read(str(tmp_path / ".env")) == {"PASSWORD": "x${y9z}x"}
 
 
 def test_as_modal_a_wrong_line_or_no_file_is_a_warning(tmp_path, as_modal):

@@ -5,13 +5,14 @@ from pathlib import Path
 
 import msgspec
 import pytest
+import yaml
 
 from hostd.build.recipe import layer_keys, parse_recipe
 from hostd.control.images.builds import with_own_cache
 from hostd.errors import InvalidError, VersionMismatchError
 from hostd.model import BuildRequest, ImageConfig
 from hostd.runner.missing import install_hint
-from hostd.sdk.projects import lists, python_versions
+from hostd.sdk.projects import conda_files, lists, python_versions
 from hostd.sdk.projects.building import for_older_cluster
 from hostd.sdk.projects.steps import ProjectStep
 from hostd.sdk.recipe import build_request, recipe_of
@@ -138,6 +139,35 @@ def test_what_cannot_work_is_refused_at_submission(draft, files, given, text):
 def test_the_python_is_the_pinned_one_or_the_nearest_to_debians(specifier, pin, version):
     wanted = python_versions.wanted(specifier, pin)
     assert (wanted and wanted.version) == version
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        'dependencies:\n  - pip: ["-r req.txt", six]\n',
+        "dependencies:\n- pip:\n  - -r req.txt  # all\n  - six\n",
+        "{name: é, dependencies: [{pip: [-r req.txt, 'six']}]}",
+        "dependencies:\n  - pip:\n    - >-\n      -r req.txt\n    - six\n",
+    ],
+)
+def test_pips_lines_are_found_in_every_spelling_of_yaml(tmp_path, text):
+    (path := tmp_path / "environment.yml").write_text(text)
+    (tmp_path / "req.txt").write_text("idna\n")
+    assert lists.all_lines(str(path)) == ["-r req.txt", "six", "idna"]
+    sent, included = conda_files.entries(str(path), "/e")
+    assert yaml.safe_load(sent.data)["dependencies"] == [{"pip": [f"-r {included.remote}", "six"]}]
+
+
+def test_own_packages_are_replaced_in_lists_in_brackets(tmp_path):
+    (path := tmp_path / "environment.yml").write_text("dependencies: [a=1, {pip: [six, 'b[x]']}]")
+    sent = lists.text_for_container(str(path), "/home/x", "/job", {"a": "a", "b": "b"})
+    assert yaml.safe_load(sent)["dependencies"] == ["pip", {"pip": ["six", "-e /job/b[x]"]}]
+
+
+def test_invalid_yaml_is_refused_with_its_line(tmp_path):
+    (path := tmp_path / "environment.yml").write_text("dependencies:\n  - six\n\t- idna\n")
+    with pytest.raises(InvalidError, match="environment.yml, line 3: not valid YAML"):
+        lists.all_lines(str(path))
 
 
 def test_project_installs_the_declared_python(draft):
