@@ -59,7 +59,7 @@ from hostd.runtime.mount_guard import guard_mounts
 from hostd.runtime.read_guard import ReadGuard
 from hostd.runtime.saving.set_aside import keep_expiring_unsaved
 from hostd.sandbox.snapshots import expire_snapshots
-from hostd.sdk.api.older import parse_release
+from hostd.sdk.api.lab_release import release_of
 from hostd.store import Housekeeper
 
 log = get_logger(__name__)
@@ -205,7 +205,7 @@ def begin_anew(orders: Orders, *, has_containers: bool = False) -> None:
     that order on to the next daemon, which takes them over and stops cleanly.
     """
     command = [*program(), *sys.argv[1:]]
-    holds_signals = has_containers and parse_release(next_version()) >= FIRST_THAT_UNBLOCKS
+    holds_signals = has_containers and release_of(next_version()) >= FIRST_THAT_UNBLOCKS
     if holds_signals:
         signal.pthread_sigmask(signal.SIG_BLOCK, HELD_SIGNALS)
     # A signal between the check and the exec must end the process, since nothing would recall it.

@@ -110,45 +110,6 @@ def _replies_stub(records: Records) -> Iterator[str]:
             yield "})"
 
 
-def _records_in(kind: types.Type) -> list[str]:
-    """Return the names of the records that a value may be, or may be a list of."""
-    match kind:
-        case types.Metadata():
-            return _records_in(kind.type)
-        case types.StructType(array_like=False):
-            return [kind.cls.__name__]
-        case types.UnionType():
-            return sorted(name for each in kind.types for name in _records_in(each))
-        case types.CollectionType():
-            return _records_in(kind.item_type)
-        case _:
-            return []
-
-
-def _defaults_module(records: Records) -> Iterator[str]:
-    yield '"""What ``older.complete`` needs to know about each record."""\n'
-    tags, defaults, inner = [], [], []
-    for name, record in sorted(records.by_name.items()):
-        if record.tag_field:
-            tags.append(f"    {name!r}: {(record.tag_field, record.tag)!r},")
-        values, nested = {}, {}
-        for field in record.fields:
-            if not (field.required or may_be_absent(record, field)):
-                has_factory = field.default is msgspec.NODEFAULT
-                value = field.default_factory() if has_factory else field.default
-                values[field.encode_name] = json.loads(msgspec.json.encode(value))
-            if isinstance(field.type, types.DictType):
-                nested[f"{field.encode_name}.*"] = _records_in(field.type.value_type)
-            else:
-                nested[field.encode_name] = _records_in(field.type)
-        nested = {key: names for key, names in nested.items() if names}
-        defaults += [f"    {name!r}: {values!r},"] if values else []
-        inner += [f"    {name!r}: {nested!r},"] if nested else []
-    yield from ("DEFAULTS: dict[str, dict[str, object]] = {", *defaults, "}")
-    yield from ("INNER_RECORDS: dict[str, dict[str, list[str]]] = {", *inner, "}")
-    yield from ("TAGS: dict[str, tuple[str, str]] = {", *tags, "}")
-
-
 def _signature(route: Route, records: Records) -> str:
     parameters = [f"{name}: str" for name in _PARAMETER.findall(route.path)]
     parameters += ["/"] if parameters else []
@@ -177,12 +138,11 @@ def _routes_stub(routes: Sequence[Route], records: Records) -> Iterator[str]:
 
 
 def _operations_module(routes: Sequence[Route]) -> Iterator[str]:
-    yield '"""The method, the path and the records in the reply of each route."""\n'
+    yield '"""The method and the path of each route."""\n'
     yield "OPERATIONS = {"
     for route in routes:
-        names = _records_in(types.type_info(route.reply)) if route.reply else []
-        words = [route.method, _PARAMETER.sub("{}", route.path), *["Page"] * route.many, *names]
-        yield f'    "{route.handler.__name__}": "{" ".join(words)}",'
+        operation = f"{route.method} {_PARAMETER.sub('{}', route.path)}"
+        yield f'    "{route.handler.__name__}": "{operation}",'
     yield "}"
 
 
@@ -197,7 +157,6 @@ def generate(declared: Sequence[Route] = ROUTES) -> dict[Path, str]:
         "routes.pyi": list(_routes_stub(routes, records)),  # This collects the records.
         "replies.pyi": list(_replies_stub(records)),
         "generated/operations.py": list(_operations_module(routes)),
-        "generated/defaults.py": list(_defaults_module(records)),
     }
     return {PACKAGE / name: HEADER + "\n".join(lines) + "\n" for name, lines in files.items()}
 

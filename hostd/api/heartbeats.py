@@ -130,6 +130,6 @@ def _interval_s(request: web.Request) -> float | None:
         )
         return INTERVAL_S_MAX if is_http_client else None
     with suppress(ValueError):
-        if 0 <= (interval_s := float(text)) < math.inf:
+        if 0 <= (interval_s := float(text.removesuffix("s"))) < math.inf:
             return min(max(interval_s, INTERVAL_S_MIN), INTERVAL_S_MAX)
     raise InvalidError(f"the header {HEARTBEAT} is {text[:40]!r}, expected a number of seconds")

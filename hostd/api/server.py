@@ -22,6 +22,7 @@ from hostd.api.auth.parts import AUTH_PARTS, AuthParts
 from hostd.api.binding import Parts, bind, part_of
 from hostd.api.bodies.checks import check_body
 from hostd.api.bodies.upload_admission import admit_upload
+from hostd.api.client_release import refuse_newer_client
 from hostd.api.heartbeats import send_heartbeats
 from hostd.api.links.epoch import state_epoch
 from hostd.api.links.table import LINKS, Links
@@ -82,6 +83,7 @@ async def _state_version(request: web.Request, response: web.StreamResponse) -> 
 def application(parts: Parts) -> web.Application:
     """Build the aiohttp application of one daemon, from the parts that its functions name."""
     middlewares: list[Handler] = [
+        refuse_newer_client,
         admit,
         send_heartbeats,
         report_transfer,

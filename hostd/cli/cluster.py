@@ -13,7 +13,7 @@ from hostd.cli.doctor import print_check
 from hostd.cli.group import CommandGroup
 from hostd.cli.output import Columns, ColumnsOf, print_list, print_notes, print_record
 from hostd.cli.settings import Settings, is_terminal
-from hostd.sdk.api import older, routes
+from hostd.sdk.api import routes
 from hostd.sdk.text_files import read_stdin
 
 if TYPE_CHECKING:
@@ -101,10 +101,9 @@ def _confirm_deletion(settings: Settings, key: str, value: str | None) -> None:
     """Ask on a terminal before a shorter retention deletes anything."""
     if not key.endswith("_days") or settings.yes or not is_terminal(sys.stdin):
         return
-    with older.unless_unknown_route():
-        effect = settings.api.call(routes.show_setting_effect(key, value=value))
-        if effect["deletes"]:
-            click.confirm(f"{effect['text'].capitalize()}. Go on?", abort=True, err=True)
+    effect = settings.api.call(routes.show_setting_effect(key, value=value))
+    if effect["deletes"]:
+        click.confirm(f"{effect['text'].capitalize()}. Go on?", abort=True, err=True)
 
 
 def _read_value(key: str) -> str:

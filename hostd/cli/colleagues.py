@@ -10,7 +10,6 @@ from hostd.cli.settings import Settings, is_terminal
 from hostd.cli.units import plain
 from hostd.names import is_colleagues
 from hostd.sdk.api import routes
-from hostd.sdk.api.jobs import call_queue
 
 
 def can_ask(settings: Settings) -> bool:
@@ -35,7 +34,7 @@ def confirmed_job(settings: Settings, ref: str) -> str:
     """Return the job to change. At a terminal that is an id, so the answer holds for that job."""
     if not can_ask(settings):
         return ref
-    job = call_queue(settings.api, routes.show_job(ref))
+    job = settings.api.call(routes.show_job(ref))
     confirm_change(settings, "job", ref, name=job["name"], owner=job["owner"])
     return job["id"]
 
@@ -43,8 +42,8 @@ def confirmed_job(settings: Settings, ref: str) -> str:
 def confirm_image_name(settings: Settings, name: str | None) -> None:
     """Ask if giving an image this name would replace a colleague's image."""
     if name and can_ask(settings):
-        check = settings.api.call_if_known(routes.check_image_name(name=name))
-        if check and check["warning"]:
+        check = settings.api.call(routes.check_image_name(name=name))
+        if check["warning"]:
             click.confirm(plain(f"warning: {check['warning']}. Go on?"), abort=True, err=True)
 
 

@@ -60,11 +60,9 @@ def _work(context: click.Context, begun: str) -> list[str]:
     has_ended = context.info_name not in OF_OPEN_JOBS
     request = routes.list_work(mine=not begun, all=has_ended, text=begun, limit=JOBS_MAX)
     try:
-        page = API(Client.from_env(), TIMEOUT_S).call_if_known(request)
+        page = API(Client.from_env(), TIMEOUT_S).call(request)
     except Error:
         return []
-    if page is None:
-        return [name for source in (_workspaces, _jobs, _apps) for name in source(context, begun)]
     # A call has the name of its function, which does not mean the call.
     names = {e["id"]: "" if e["kind"] == "call" else e["name"] for e in page["items"]}
     live = [each["id"] for each in page["items"] if not each["has_ended"]]

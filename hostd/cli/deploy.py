@@ -73,9 +73,7 @@ def command(
                 observer=shown,
             )
         assert app.deployment is not None
-        # A daemon before 0.6.0 does not know the last two fields, and older ones not the first.
-        known = {"rolling_out": [], "starting": [], "failed_starts": [], **app.deployment}
-        deployment = wait_for_rollout(settings, cast("Deployment", known), wait_s)
+        deployment = wait_for_rollout(settings, cast("Deployment", app.deployment), wait_s)
         _print(settings, deployment)
         if settings.output == "table":
             for line in addresses(settings, [str(app.app_id)]):

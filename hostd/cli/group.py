@@ -30,6 +30,8 @@ OVERVIEW = """Run jobs and Python functions on your lab's GPUs.
   hostctl job get JOB                fetch what it wrote
 """
 SYNONYMS = {"ls": "list", "rm": "delete", "inspect": "show"}
+FOR_OLDER_LABS = ("upgrade", "status", "doctor")
+"""These work in a lab that is older than hostctl. An upgrade and the installer need them there."""
 
 
 class Command(click.Command):
@@ -116,6 +118,8 @@ class Hostctl(CommandGroup):
     ) -> tuple[str | None, click.Command | None, list[str]]:
         """Take a plural without a verb, such as ``hostctl jobs --mine``, for its ``list``."""
         name, command, rest = super().resolve_command(ctx, args)
+        if name in FOR_OLDER_LABS and isinstance(ctx.obj, Settings):
+            ctx.obj.accepts_older_lab = True
         is_plural = args[0] in ALIASES and args[0].endswith("s") and not ctx.resilient_parsing
         if is_plural and isinstance(command, click.Group) and "list" in command.commands:
             has_verb = any(command.get_command(ctx, each) for each in rest)

@@ -23,11 +23,11 @@ Lines = list[tuple[str, object]]
 
 
 def summary(api: API) -> tuple[dict[str, Any], Lines]:
-    """Return the fields for ``--json`` and the lines, without what an older cluster lacks."""
+    """Return the fields for ``--json`` and the lines, without what the caller may not see."""
 
     def optional(request: Call[T]) -> T | None:
         try:
-            return api.call_if_known(request)
+            return api.call(request)
         except (NotFoundError, PermissionDeniedError):
             return None
 

@@ -76,7 +76,7 @@ def delete(
         if record["kept_until_us"]:
             lines.append(("for a day", f"hostctl volume undelete {record['id']} brings it back"))
         elif kind == "volume":
-            lines.append(("for good", "it was ephemeral, or a host has hostd 0.1.0"))
+            lines.append(("for good", "it was ephemeral"))
         print_record(settings, record, lines)
         for note in record["notes"]:  # Also with -q, because other people's work may break.
             print(plain(f"warning: {kind} {name}: {note}"), file=sys.stderr)

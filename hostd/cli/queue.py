@@ -40,7 +40,7 @@ def _point_to_jobs(settings: Settings) -> None:
     if settings.output != "table" or settings.quiet:
         return
     count = 0
-    with suppress(Error):  # An older cluster has no jobs.
+    with suppress(Error):  # The hint does without the count.
         count = settings.request("GET", list_path({"limit": 1}))["total"]
     jobs = "1 job runs or waits" if count == 1 else f"{count:,} jobs run or wait"
     sys.stdout.flush()

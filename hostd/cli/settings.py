@@ -36,6 +36,8 @@ class Settings:
     debug: bool = False
     timeout_s: float = TIMEOUT_DEFAULT_S
     yes: bool = False
+    accepts_older_lab: bool = False
+    """The command must work in a lab of an earlier release, because it is a part of the way out."""
     _client: Client | None = field(default=None, compare=False)
     _replaced: dict[str, str | None] = field(default_factory=dict, compare=False, repr=False)
 
@@ -45,6 +47,7 @@ class Settings:
             from hostd.sdk.client import Client
 
             self._client = Client.from_env()
+            self._client.accepts_older_lab = self.accepts_older_lab
         return self._client
 
     @property

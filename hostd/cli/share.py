@@ -37,8 +37,6 @@ def _caps(item: Mapping[str, Any]) -> str:
 
 
 def _sandboxes(item: Mapping[str, Any]) -> str:
-    if "sandboxes" not in item:  # The daemon is of an earlier release.
-        return "-"
     return f"{item['sandboxes']}/{item['sandboxes_share']:g}"
 
 

@@ -116,9 +116,7 @@ def command(settings: Settings, /, place: str, text: str | None, **options: Any)
         fields.update(asked)
         fields.update({key: [*fields.get(key, []), *more] for key, more in named.items() if more})
         fields["gpu"] = shared_gpus(fields.get("gpu") or [], options["gpu_memory"], "--gpu-memory")
-        if not fields["gpu"]:
-            fields.pop("gpu", None)  # An older hostd refuses the field.
-        tell_meanings(settings.client(), fields.get("gpu", ()))
+        tell_meanings(settings.client(), fields["gpu"])
         before: list[str] = []
         if place or options["entrypoint"]:  # The default image has no entrypoint.
             before = before_shell(settings.client(), image_id, is_asked=options["entrypoint"])
@@ -150,7 +148,7 @@ Place = tuple[str, list[dict[str, object]], dict[str, Any]]
 
 
 def resource_fields(options: dict[str, Any]) -> dict[str, Any]:
-    """The request's fields for the options that were given: an older hostd refuses the others."""
+    """The request's fields for the options that were given."""
     given = {
         "cpu": job_options.cores(options["cpu"]),
         "memory_mib": job_options.mebibytes(options["memory"]),

@@ -36,11 +36,12 @@ def command(settings: Settings) -> None:
         ("unwell", f"on host {each['host']}, {each['text']} (for {age(each['since_us'])})")
         for each in record.get("conditions", ())
     ]
+    settings.client().accepts_older_lab = False  # Only the host's own status is read from any lab.
     leader, fields = API(settings.client(), LEADER_TIMEOUT_S), dict[str, Any]()
     try:
         fields, first = summary(leader)
         lines[:0] = first
-        answer = leader.call_if_known(routes.list_problems())
+        answer = leader.call(routes.list_problems())
     except Error as error:
         lines.append(("apps", f"not known: {error.text}"))
         answer = None
@@ -55,10 +56,8 @@ def command(settings: Settings) -> None:
 def _copies(leader: API, fields: dict[str, Any]) -> Lines:
     """Add the last count of copies to the fields, and return its line."""
     try:
-        copies = leader.call_if_known(routes.show_copies())
+        copies = leader.call(routes.show_copies())
     except Error as error:
         return [("copies", f"not known: {error.text}")]
-    if copies is None:
-        return []
     fields["copies"] = copies
     return [("copies", copies["summary"])]

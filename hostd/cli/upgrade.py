@@ -19,7 +19,6 @@ from hostd.cli.output import Columns, Item, print_list, print_record
 from hostd.cli.settings import Settings
 from hostd.cli.units import plain
 from hostd.errors import ConflictError, ConnectionError, InvalidError, NotFoundError, TimeoutError
-from hostd.sdk.api import older
 from hostd.units import spell_moment
 
 T = TypeVar("T")
@@ -86,8 +85,9 @@ def _print_rollback_copy(host: str, copy: Item) -> None:
 
 def _schema_lines(plan: Item) -> list[tuple[str, str]]:
     """Return what an admin must know if the upgrade raises the schema of the state."""
-    if not (change := older.schema_change(plan)):
+    if plan["new_schema"] <= plan["schema"]:
         return []
+    change = f"rises from {plan['schema']} to {plan['new_schema']}"
     effect = f"{change} once all hosts are upgraded; older releases cannot open the state then"
     return [("schema", effect), ("way back", WAY_BACK)]
 

@@ -11,7 +11,6 @@ import click
 from hostd.cli.group import Command
 from hostd.cli.output import Columns, Item, print_list, print_table
 from hostd.cli.settings import Settings
-from hostd.sdk.api import older
 
 
 def _hours(field: str) -> Callable[[Item], str]:
@@ -101,10 +100,10 @@ def command(  # noqa: PLR0913 - its options
     if settings.output != "table":
         return
     if not models and "kind" not in usage["by"]:
-        with older.unless_unknown_route():
-            if (tokens := settings.request("GET", f"/api/v1/model-usage?{query}"))["items"]:
-                print()
-                _print(settings, tokens, TOKENS)
+        tokens = settings.request("GET", f"/api/v1/model-usage?{query}")
+        if tokens["items"]:
+            print()
+            _print(settings, tokens, TOKENS)
     if not settings.quiet:
         print(f"from {usage['since']} to {usage['until']}, UTC", file=sys.stderr)
 

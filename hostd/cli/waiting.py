@@ -41,7 +41,7 @@ class QueueWatcher:
             except (ConnectionError, TimeoutError):
                 continue  # The leader changes, or the link is lost.
             except Error:
-                return  # The host has no such route; the call itself says what else is wrong.
+                return  # The call itself says what is wrong.
             for each in waiting:
                 if not each["is_further"] and not self._stop.is_set():
                     text = f"{each['name']} waits at place {each['place']} of the queue"

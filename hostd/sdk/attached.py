@@ -89,9 +89,9 @@ def resolved(
 
         tell_meanings(client, wishes)
     if "cloud" in done or "regions" in done:
-        from hostd.sdk.cloud_wishes import for_cluster
+        from hostd.sdk.cloud_wishes import warn_if_unmatched
 
-        done = for_cluster(done, client)
+        warn_if_unmatched(done, client)
     secrets = done.get("secrets")
     if isinstance(secrets, list):
         done["secrets"] = [secret.reference(client, environment) for secret in secrets]

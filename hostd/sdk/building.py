@@ -11,7 +11,6 @@ from hostd.errors import (
     DockerfileError,
     Error,
     ImageBuildError,
-    InvalidError,
     from_problem,
 )
 from hostd.sdk.asking import repeat_steps
@@ -72,15 +71,6 @@ def build_steps(  # noqa: PLR0913 - the options of one request
     def run(wanted: dict[str, object]) -> Steps[str]:
         if work is not None and work.record:
             wanted = {**wanted, "work": work.record}
-        try:
-            return (yield from send(wanted))
-        except InvalidError as error:
-            from hostd.sdk.api import older
-
-            if older.unknown_field(error) not in ("times_ns", "work"):
-                raise
-        older.drop_file_times(wanted)
-        wanted.pop("work", None)
         return (yield from send(wanted))
 
     try:

@@ -14,11 +14,12 @@ import os
 import socket
 import sys
 import threading
-from functools import cache
+from functools import cache, partial
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Union
 from urllib.parse import urlsplit
 
+from hostd import __version__
 from hostd.errors import (
     ConnectionError,
     Error,
@@ -54,7 +55,6 @@ LINES_TIMEOUT_S = 3_600.0
 """Between two lines of a stream: a build step may be silent for long."""
 UPLOAD_TIMEOUT_S = 600.0
 DOWNLOAD_TIMEOUT_S = 300.0
-"""A host before 0.4.0 is silent while it fetches a whole file from another."""
 UPLOAD_CHUNK_BYTES = 256 * 1024
 BUFFERED_BYTES_MAX = 16 * 1024
 """A body of this size fits into an idle connection's buffer, so sending it does not wait."""
@@ -223,8 +223,8 @@ class Client:
         self._token = token
         self.was_answered = False
         """Only then can its host have been lost, and is worth waiting for."""
-        self.daemon_version: str | None = None
-        """The last answer has stated it. Daemons before 0.4.0 do not."""
+        self.accepts_older_lab = False
+        """Only what upgrades or inspects a lab may use one of an earlier release than its own."""
         self._tls: TLS | None = None
         if url is not None and "https:" in url:
             from hostd.sdk.tls import TLS
@@ -353,24 +353,10 @@ class Client:
         headers: dict[str, str] | None = None,
     ) -> Steps[bytes]:
         """``request_bytes`` as steps (``waiting.py``), for an answer that may take long."""
-        steps = self.versioned_steps(method, path, body, timeout=timeout, key=key, headers=headers)
-        return (yield from steps)[0]
-
-    def versioned_steps(
-        self,
-        method: str,
-        path: str,
-        body: object,
-        *,
-        timeout: float,
-        key: str,
-        headers: dict[str, str] | None = None,
-    ) -> Steps[tuple[bytes, str | None]]:
-        """Return the answer with the version that its daemon has stated, for ``sdk/api``."""
         headers = {**_JSON, **(headers or {}), **({"Idempotency-Key": key} if key else {})}
         connection, response = yield from self._send(method, path, _encoded(body), headers, timeout)
         with _Exchange(self, connection, timeout):
-            return response.read(), response.getheader("Hostd-Version")
+            return response.read()
 
     def lines(
         self,
@@ -477,7 +463,7 @@ class Client:
         host = self._addresses[0][0] if self._addresses else "localhost"
         try:
             sock.settimeout(timeout)
-            return websocket.connect(sock, host, path, self._headers({}))
+            return websocket.connect(sock, host, path, self._headers(self._stated_version()))
         except websocket.HandshakeRefused as refused:
             sock.close()
             raise _problem(refused.status, refused.body) from None
@@ -527,7 +513,10 @@ class Client:
     ) -> Steps[tuple[_Connection, http.client.HTTPResponse]]:
         _check_path(path)
         interval_s = min(timeout, REQUEST_TIMEOUT_S) / HEARTBEATS_PER_TIMEOUT
-        headers = {**headers, "Hostd-Heartbeat": f"{interval_s:g}"}
+        # A daemon that does not know the header Hostd-Client takes no unit here. So it too refuses
+        # the request before it has any effect.
+        unit = "" if self.accepts_older_lab else "s"
+        headers = {**headers, **self._stated_version(), "Hostd-Heartbeat": f"{interval_s:g}{unit}"}
         connection = self._take()
         try:
             first = b""
@@ -545,12 +534,13 @@ class Client:
                 yield from connection.write(method, path, body, self._headers(headers))
             response = yield from connection.answer()
             self.was_answered = True
-            self.daemon_version = response.getheader("Hostd-Version")
+            if (lab_version := response.getheader("Hostd-Version")) != __version__:
+                self._refuse_older_lab(lab_version)
             if warning := response.getheader("Hostd-Warning"):
                 warn_once(warning)
             if response.status >= 400:
                 problem = _problem(response.status, response.read(ERROR_BYTES_MAX))
-                problem.daemon_version = response.getheader("Hostd-Version")
+                problem.daemon_version = lab_version
                 raise problem
         except Error:
             connection.close()
@@ -567,6 +557,24 @@ class Client:
             connection.close()
             raise
         return connection, response
+
+    def _stated_version(self) -> dict[str, str]:
+        return {} if self.accepts_older_lab else {"Hostd-Client": __version__}
+
+    def _refuse_older_lab(self, lab_version: str | None) -> None:
+        """Raise VersionMismatchError if the lab runs an earlier release than this client."""
+        if lab_version is None or self.accepts_older_lab:
+            return
+        from copy import copy
+
+        from hostd.sdk.api import lab_release
+
+        if lab_release.is_newer(__version__, lab_version):
+            # Other threads may use this client meanwhile, so a copy asks for the lab's line.
+            asker = copy(self)
+            asker.accepts_older_lab = True
+            ask = partial(asker.request, "GET", "/api/v1/client", timeout=CONNECT_TIMEOUT_S)
+            raise lab_release.refusal(lab_version, ask)
 
     def _headers(self, headers: dict[str, str]) -> dict[str, str]:
         if self._token:

@@ -6,12 +6,9 @@ from typing import TYPE_CHECKING
 from urllib.parse import urlencode
 
 from hostd.errors import (
-    Error,
     InvalidError,
     PermissionDeniedError,
-    VersionMismatchError,
 )
-from hostd.sdk.api import older
 from hostd.sdk.modal_names.differences import warn
 
 if TYPE_CHECKING:
@@ -37,29 +34,14 @@ def cloud_fields(what: str, cloud: object, region: Any) -> dict[str, object]:
     return {key: value for key, value in given.items() if value}
 
 
-def for_cluster(fields: dict[str, Any], client: Client) -> dict[str, Any]:
-    """The fields as this cluster takes them. Warns if the wishes among them mean none of its pools.
-
-    Raises:
-        VersionMismatchError: it is for the cloud only, and a host is too old for pools.
-    """
+def warn_if_unmatched(fields: dict[str, Any], client: Client) -> None:
+    """Warn if the wishes among these fields mean none of the cluster's pools."""
     cloud, regions = fields.get("cloud", "auto"), fields.get("regions", [])
     query = urlencode({"cloud": cloud, "region": regions}, doseq=True)
     try:
         pools = client.request("GET", f"/api/v1/cloud/pools?{query}")["items"]
     except PermissionDeniedError:  # In a container.
-        return fields
-    except Error as error:
-        if not older.lacks_route(error):
-            raise
-        if cloud == "only":
-            raise VersionMismatchError(
-                "cloud pools need hostd 0.2.0 on all hosts",
-                hint=older.UPGRADE_HINT,
-            ) from None
-        pools = []
-        fields = {key: value for key, value in fields.items() if key not in ("cloud", "regions")}
+        return
     if not pools and cloud not in ("never", "only") and (regions or cloud != "auto"):
         named = [f"cloud={cloud}"] * (cloud != "auto") + [f"region={each}" for each in regions]
         warn(f"the cluster has no cloud pool for {', '.join(named)}: this runs on its own hosts")
-    return fields

@@ -4,7 +4,7 @@ Values are kept until the loop takes them, and the host pauses the generator whi
 (``receipts.py``). If the loop itself waits for a call that needs the generator's container or GPU,
 that pause would never end. The host notices it, and the values wait on disk instead.
 
-A host before 0.6.0 pauses nothing. Beyond the bounds below, the call then fails.
+A generator that runs in this process is not paused. Beyond the bounds below, the call then fails.
 """
 
 from __future__ import annotations

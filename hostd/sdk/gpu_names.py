@@ -25,7 +25,7 @@ def tell_meanings(client: Client, wishes: Iterable[str]) -> None:
     _seen.update((client.where, kind) for kind in new)
     try:
         names = client.request("GET", "/api/v1/gpu-names")["items"]
-    except Error:  # hostd 0.1.0 has none; what else is wrong, the next request tells.
+    except Error:  # The next request says what is wrong.
         return
     for each in names:
         if each["id"] in new:

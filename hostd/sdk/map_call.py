@@ -42,7 +42,7 @@ HELD_MAX = 10_000
 QUEUED_BYTES_MAX = 32 << 20
 """Pickled and not sent: enough to keep a fast network busy while the next one is pickled."""
 UNTOLD_WINDOW_BYTES = 1 << 30
-"""A host before 0.6.0 names no window, and refuses inputs beyond twice as much."""
+"""The window of a map that runs in this process, where no host names one."""
 FRAME_INPUTS_MAX = 64
 FRAME_BYTES_MAX = 1 << 20
 """Of the inputs of one message, unless a single one is larger: other calls share the connection."""

@@ -130,7 +130,6 @@ def _volumes(what: str, given: Mapping[str, Any]) -> Any:
 
 
 def _submit_fields(what: str, given: Mapping[str, Any]) -> dict[str, object]:
-    """The field is left out unless it is true, so that older daemons take every other function."""
     if not flag("allow_submit", given.get("allow_submit", False)):
         return {}
     if given.get("restrict_modal_access") or given.get("block_network"):

@@ -19,7 +19,6 @@ from hostd.errors import (
     SandboxTerminatedError,
     SandboxTimeoutError,
 )
-from hostd.sdk.api import older
 from hostd.sdk.arguments import checked_class, path_text, refusing
 from hostd.sdk.asking import RELOAD_WAIT_S, ask_sandbox_steps, sandbox_steps
 from hostd.sdk.attached import attached_fields, resolved
@@ -323,7 +322,7 @@ class Sandbox:
         while (yield from self._ask(WAIT_S)) is None:
             pass
         info = yield from ask_sandbox_steps(self._client, "GET", self._path)
-        end = info.get("end") or older.sandbox_end(info)
+        end = info["end"]
         if raise_on_termination and end != "exited":
             text = f"sandbox {self.object_id} has ended: {info['reason']}"
             kind = SandboxTimeoutError if end == "timed_out" else SandboxTerminatedError

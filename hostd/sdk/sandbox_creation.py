@@ -13,7 +13,6 @@ from contextlib import closing, suppress
 from typing import TYPE_CHECKING
 
 from hostd.errors import ConnectionError, DaemonStoppedError, Error
-from hostd.sdk.api import older
 from hostd.sdk.asking import SANDBOX_AGAIN_S, repeat_steps, request_id
 from hostd.sdk.interrupting import is_final
 from hostd.sdk.waiting import current_deadline_s, with_deadline
@@ -26,7 +25,7 @@ if TYPE_CHECKING:
     from hostd.sdk.waiting import Steps
 
 SILENCE_S = 300.0
-"""A host sends heartbeats while the sandbox waits or its image arrives, but 0.3.0 does not."""
+"""A host sends heartbeats while the sandbox waits or its image arrives."""
 REPEATED_FOR_S = 3_600 + SILENCE_S
 """The leader lets a sandbox wait for an hour."""
 FIRST_NOTE_S, NOTE_EVERY_S, NOTE_TIMEOUT_S = 1.0, 60.0, 10.0
@@ -67,8 +66,7 @@ def create_steps(
     try:
         content = yield from creation.send()
     except (ConnectionError, DaemonStoppedError) as error:
-        release = older.release_of(client.daemon_version)
-        if is_final(error) or not older.repeats_sandbox_starts(release):
+        if is_final(error):
             raise
         tries = repeat_steps(
             client, creation.send, progress=creation.progress, follows=True, limit_s=SANDBOX_AGAIN_S
@@ -121,7 +119,7 @@ class _Creation:
                 yield wait
 
     def _say_why(self) -> None:
-        with suppress(Error):  # It has left the queue, or the daemon is of an earlier release.
+        with suppress(Error):  # It has left the queue.
             path = f"/api/v1/sandbox-requests/{self.key}"
             found = self._client.request("GET", path, timeout=NOTE_TIMEOUT_S)
             text = f"sandbox {found['id']} waits at place {found['place']} of the queue"

@@ -13,7 +13,6 @@ from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Union
 
 from hostd.errors import (
-    ConflictError,
     ConnectionError,
     DaemonStoppedError,
     Error,
@@ -22,7 +21,6 @@ from hostd.errors import (
     TimeoutError,
 )
 from hostd.ids import new_id
-from hostd.sdk.api import older
 from hostd.sdk.arguments import refusing
 from hostd.sdk.asking import ask_sandbox_steps, request_id, sandbox_steps
 from hostd.sdk.interrupting import End, if_unwanted, in_steps, is_final, is_interrupted
@@ -68,22 +66,7 @@ class _Subscriptable:
 def start_steps(client: Client, path: str, request: dict[str, object]) -> Steps[dict[str, Any]]:
     """Start a command, and return its record. It runs once, however often the request is sent."""
     named = {**request, "id": new_id("pr")}
-    doubts: list[bool] = []
-    try:
-        info = yield from sandbox_steps(
-            client,
-            lambda: client.answer_steps("POST", path, named),
-            on_doubt=lambda: doubts.append(True),
-        )
-    except InvalidError as error:
-        if older.unknown_field(error) != "id":
-            raise
-        if doubts:  # A newer host may have started it.
-            raise ConnectionError(
-                f"the connection to {client.where} broke while the command was started",
-                hint="look for its effects before you run it again",
-            ) from None
-        info = yield from client.answer_steps("POST", path, request)
+    info = yield from sandbox_steps(client, lambda: client.answer_steps("POST", path, named))
     return dict(info)
 
 
@@ -287,11 +270,6 @@ class StreamWriter:
     def _wants_input_again(self) -> Steps[bool]:
         """Return False if the command has ended, which the input may have made it do."""
         info = yield from self._client.answer_steps("GET", self._path.rpartition("/")[0])
-        if info["returncode"] is None and not info.get("counts_input"):
-            raise ConflictError(
-                "the connection broke, and a part of the command's input may be missing",
-                hint="a command that hostd 0.7.0 or later has started gets its input again",
-            )
         return info["returncode"] is None
 
 

@@ -141,6 +141,9 @@ def _final_error(loss: Error, again: Error) -> Error:
 class SteadyStream:
     """Has the methods of ``Stream``."""
 
+    has_credit = True
+    """A host controls the flow of inputs and results."""
+
     def __init__(
         self,
         client: Client,
@@ -174,11 +177,6 @@ class SteadyStream:
     def error(self) -> Error | None:
         """Why the stream has ended for good; None while it is open."""
         return self._error
-
-    @property
-    def has_credit(self) -> bool:
-        """Whether the present host controls the flow."""
-        return self._stream.has_credit
 
     def add(self, call_id: str, call: OpenCall) -> None:
         """Deliver the results of a call here from now on.

@@ -76,8 +76,6 @@ class Stream:
         self._lock = threading.Lock()
         """Of ``_calls`` and ``_error``: a call is added before the loss, or learns of it."""
         self._error: Error | None = None
-        self.has_credit = False
-        """The host has said that it controls the flow, which one before 0.6.0 does not."""
         self._jobs: queue.SimpleQueue[Callable[[], None] | None] = queue.SimpleQueue()
         socket.answer_ping = lambda payload: self.later(lambda: socket.pong(payload))
         self._threads = [
@@ -169,15 +167,14 @@ class Stream:
 
     def taken(self, call_id: str, size_bytes: int) -> None:
         """Tell the host that the user's code has taken further results of a call."""
-        if self.has_credit and call_id in self._calls:
+        if call_id in self._calls:
             header = f'{{"t":"taken","call":"{call_id}","size_bytes":{size_bytes}}}'.encode()
             self.later(lambda: self.send(header))
 
     def cancel_after(self, call_id: str, number: int) -> None:
-        """Cancel the inputs of a map that follow a failed one, if the host can do that."""
-        if self.has_credit:
-            header = f'{{"t":"cancel_after","call":"{call_id}","number":{number}}}'.encode()
-            self.later(lambda: self.send(header))
+        """Cancel the inputs of a map that follow a failed one."""
+        header = f'{{"t":"cancel_after","call":"{call_id}","number":{number}}}'.encode()
+        self.later(lambda: self.send(header))
 
     def flush(self, timeout_s: float) -> None:
         """Wait until the writer thread has done everything so far, at most this long."""
@@ -250,7 +247,6 @@ class Stream:
             if call is not None:
                 call.done(header.get("problem"))
         elif kind in ("window", "blocking"):
-            self.has_credit = True
             steer(self._calls.get(header["call"]), header)
         elif kind == "logs":
             self._on_logs(header)

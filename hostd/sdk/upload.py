@@ -7,7 +7,6 @@ import time
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Union
 
-from hostd.errors import Error
 from hostd.sdk.asking import ask
 from hostd.sdk.transfer import Transfer
 from hostd.sdk.transfer.digests import IN_MEMORY, saved_digests
@@ -210,14 +209,7 @@ class Upload:
         asked = {"digests": [each[0] for each in sources]}
         if enclosed:
             asked["enclosed"] = list(enclosed)
-        try:
-            names = set(ask(self._client, "POST", "/api/v1/blobs/missing", asked)["missing"])
-        except Error as error:
-            from hostd.sdk.api import older
-
-            if not enclosed or older.unknown_field(error) != "enclosed":
-                raise
-            return self._missing(sources)
+        names = set(ask(self._client, "POST", "/api/v1/blobs/missing", asked)["missing"])
         there_bytes = sum(size for digest, _, size in sources if digest not in names)
         self._transfer.expect(files=len(names), size_bytes=-there_bytes)
         return [each for each in sources if each[0] in names]

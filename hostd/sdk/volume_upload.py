@@ -19,7 +19,7 @@ from hostd.sdk.source import Entry
 from hostd.sdk.transfer.limits import UploadSize
 from hostd.sdk.transfer.outer_links import announce_path
 from hostd.sdk.transfer.quota_check import check_quotas
-from hostd.sdk.transfer.volume_put import VolumePut, check_spellings, size_of
+from hostd.sdk.transfer.volume_put import VolumePut, size_of
 from hostd.sdk.transfer.volume_tree import VolumeTree
 from hostd.sdk.units import is_utf8, plain
 from hostd.sdk.upload import Contents
@@ -136,7 +136,6 @@ class BatchUpload:
         if kind is not None or not self._files:
             return
         self._size.check(may_replace=self._force, warn=warnings.warn)
-        check_spellings(self._volume, self._files)
         client, contents = self._volume._client, self._contents
         read = (int(str(e["size_bytes"])) for e in self._files.values() if isinstance(e, dict))
         check_quotas(self._volume, self._unread_bytes + sum(read), self._files)

@@ -236,7 +236,7 @@ def job_of(options: Options, name: str, launch: Record) -> tuple[Record, list[st
     given = (*_VARIABLES, *_FOR_STEPS, "ntasks-per-node", "ntasks-per-gpu")
     variables = {_variable(each): options[each] for each in given if each in options}
     requeue = [key for key, _ in options.pairs if "requeue" in key][-1:]
-    if requeue == ["requeue"]:  # Here, a leader of an earlier release accepts it too.
+    if requeue == ["requeue"]:
         launch = {**launch, "asks_for_requeue": True}
     wishes = {
         **{key: options.get(key, "") for key in ("partition", "account", "constraint", "comment")},

@@ -214,7 +214,7 @@ def _size(size_bytes: int, unit: str) -> str:
 
 
 def _cpu_parts(row: Record) -> Record:
-    """Both are empty for a job that an earlier release has measured, which kept only their sum."""
+    """Both are empty for a job whose record has only their sum."""
     system_s = row.get("system_s") if row["cpu_s"] else 0.0
     if system_s is None:
         return {}

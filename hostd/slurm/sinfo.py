@@ -131,9 +131,8 @@ FIELDS: Fields = (
 def partitions_of(cluster: Record) -> dict[str, Record]:
     """Return the partitions with the records of their hosts; the default comes first."""
     nodes = {node["name"]: node for node in cluster["nodes"]}
-    whole = {"name": DEFAULT_PARTITION, "nodes": nodes, "is_default": True, "default_s": 0}
     found = {}
-    for each in cluster.get("partitions") or [whole]:  # A leader of 0.2.0 lists none.
+    for each in cluster["partitions"]:
         limit_s = min(filter(None, (each.get("limit_s"), cluster["limit_s"])), default=0)
         found[each["name"]] = {
             **each,

@@ -121,7 +121,6 @@ async def new_build(
 async def image_user(store: Store, request: web.Request, caller: ContainerId) -> None:
     """The code has its owner's rights to images, and gives a name or a whole id."""
     if not await _has_image_rights(store, request, caller):
-        # Clients know the end of this sentence, and go on without the answer (``sdk/api/older``).
         text = f"{request.method} {request.path} is not for code in containers"
         raise PermissionDeniedError(text, hint=IMAGE_HINT)
     refuse_shortened_id(request.match_info.get("ref", ""))

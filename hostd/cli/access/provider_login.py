@@ -14,7 +14,7 @@ from http.server import BaseHTTPRequestHandler, HTTPServer
 from typing import ClassVar, cast
 from urllib.parse import parse_qsl, urlsplit
 
-from hostd.errors import AuthError, ConflictError, Error, NotFoundError, TimeoutError
+from hostd.errors import AuthError, ConflictError, Error, TimeoutError
 from hostd.sdk.client import Client
 
 CALLBACK = "/login/callback"
@@ -23,10 +23,7 @@ WAIT_S = 15 * 60.0
 
 def has_provider(client: Client) -> bool:
     """Return whether the lab has a provider."""
-    try:
-        return bool(client.request("GET", "/api/v1/sign-in")["provider"])
-    except NotFoundError:  # The host has an earlier version.
-        return False
+    return bool(client.request("GET", "/api/v1/sign-in")["provider"])
 
 
 class _Server(HTTPServer):

@@ -72,8 +72,6 @@ def print_finding(settings: Settings, finding: Item) -> None:
 
 
 def _link(info: Item) -> list[tuple[str, str]]:
-    if "egress_price" not in info:  # The daemon is older than 0.7.0.
-        return []
     rate = info["link_bytes_per_s"]
     return [
         ("link", f"{size(rate)}/s from the lab" if rate else "not measured yet"),

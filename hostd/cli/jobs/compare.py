@@ -14,9 +14,8 @@ from hostd.cli.output import ColumnsOf, print_list, print_notes, print_table, pr
 from hostd.cli.settings import Settings
 from hostd.cli.units import plain
 from hostd.errors import NotFoundError
-from hostd.sdk.api import older, routes
+from hostd.sdk.api import routes
 from hostd.sdk.api.replies import ComparedRun, MetricInfo, RunComparison, RunGroup
-from hostd.sdk.waiting import finish
 from hostd.units import spell_duration
 
 METRICS_SHOWN = 3
@@ -66,8 +65,7 @@ def command(
     query = {"others": ",".join(jobs[1:]), "metrics": ",".join(texts)}
     query.update(all="1" if is_all else "", mean_over=",".join(mean_over))
     wanted = routes.compare_runs(jobs[0], curves=CURVES_MAX if curves else 0, **query)
-    table, release = finish(settings.api.with_release(wanted, retry=True))
-    older.rank_runs(table, release, texts, needs_scores=is_all or bool(mean_over))
+    table = settings.api.call(wanted, retry=True)
     if table["unmatched"]:
         raise _no_metric(table, jobs[0])
     if texts or settings.output == "table":

@@ -22,7 +22,6 @@ from hostd.cli.units import plain
 from hostd.errors import ConflictError, ConnectionError, Error, NotFoundError, VersionMismatchError
 from hostd.names import is_colleagues, meanings, owner_note
 from hostd.sdk.api import routes
-from hostd.sdk.api.jobs import call_queue
 from hostd.sdk.api.replies import JobDetails, JobProvenance
 from hostd.sdk.api.request import Call
 from hostd.sdk.submission import job_update
@@ -68,9 +67,7 @@ def list_jobs(
     """List running jobs, then waiting ones in their order."""
     _refuse_two_owners(mine, user)
     has_ended = is_all or more["state"] in STATES[3:]
-    found = call_queue(
-        settings.api, routes.show_queue(mine=mine, owner=user, all=has_ended, **more)
-    )
+    found = settings.api.call(routes.show_queue(mine=mine, owner=user, all=has_ended, **more))
     scores = scores_of(settings, [job["id"] for job in found["items"] if job["ended_at_us"]])
     if settings.output == "table":
         job_view.print_queue(found["items"], score_columns(scores))
@@ -90,7 +87,7 @@ def list_jobs(
 @click.pass_obj
 def show_job(settings: Settings, job: str) -> None:
     """Show a job with its options and attempts."""
-    record = call_queue(settings.api, routes.show_job(job))
+    record = settings.api.call(routes.show_job(job))
     provenance = job_provenance.provenance_of(settings, record["id"])
     lines = [*job_view.facts(record), *job_provenance.provenance_lines(provenance)]
     print_record(settings, {**record, "provenance": provenance}, lines)
@@ -129,7 +126,7 @@ def cancel(
     if jobs:
         return _change(settings, jobs, routes.cancel_job, _after_cancel)
     selection = {"mine": mine, "owner": user, "name": name}
-    done = call_queue(settings.api, routes.cancel_jobs(body=selection), retry=True)
+    done = settings.api.call(routes.cancel_jobs(body=selection), retry=True)
     ids, stopping = done["ids"], set(done["stopping"])
     if not ids and name:
         raise _none_named(name)
@@ -158,9 +155,9 @@ def _only_one(settings: Settings, name: str) -> str:
     for bare, owner in meanings(name, who):
         # A job that has just ended counts, so that its name does not pass to a colleague's.
         known = routes.show_queue(name=bare, owner=owner, all=True, limit=1)
-        if call_queue(settings.api, known)["items"]:
+        if settings.api.call(known)["items"]:
             break
-    found = call_queue(settings.api, routes.show_queue(name=bare, owner=owner, limit=NAMED_MAX))
+    found = settings.api.call(routes.show_queue(name=bare, owner=owner, limit=NAMED_MAX))
     if not found["items"]:
         raise _none_named(name)
     if found["total"] > 1:
@@ -189,7 +186,7 @@ def _change(
     """Call a route for each job, and return the exit status."""
 
     def change(job: str) -> JobDetails:
-        return call_queue(settings.api, route(job), retry=True)
+        return settings.api.call(route(job), retry=True)
 
     def notes(job: JobDetails) -> list[str]:
         grace = (
@@ -376,7 +373,7 @@ def purge(
 
 def _is_task(settings: Settings, job: str) -> bool:
     """A whole job may have a name such as run_1 too."""
-    return "_" in job and "_" in call_queue(settings.api, routes.show_job(job))["id"]
+    return "_" in job and "_" in settings.api.call(routes.show_job(job))["id"]
 
 
 @command.command("keep")

@@ -110,7 +110,7 @@ def print_downloaded(settings: Settings, done: Downloaded, to: str, *, if_empty:
 
 def _staleness(job: str, found: Listing) -> str:
     """Say why these are not the job's last files; nothing if they are."""
-    if found.state is None or found.state in ENDED:
+    if found.state in ENDED:
         return ""
     now = "is still ending" if found.is_stopping else "still runs"
     now = now if found.state == "running" else "still waits to run"

@@ -31,11 +31,9 @@ COMPARE_TIMEOUT_S = 600.0
 def provenance_of(
     settings: Settings, job_id: str, attempt: int | None = None, *, read_by: str = ""
 ) -> JobProvenance | None:
-    """Return a JobProvenance record; None for another user's job, or from an older daemon."""
+    """Return a JobProvenance record; None for another user's job."""
     try:
-        return settings.api.call_if_known(
-            routes.show_provenance(job_id, attempt=attempt, read_by=read_by)
-        )
+        return settings.api.call(routes.show_provenance(job_id, attempt=attempt, read_by=read_by))
     except (NotFoundError, PermissionDeniedError):
         return None
 

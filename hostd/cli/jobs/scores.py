@@ -21,13 +21,11 @@ def scores_of(settings: Settings, ids: Sequence[str]) -> dict[str, JobScore]:
     for start in range(0, 0 if settings.output == "id" else len(ids), IDS_AT_ONCE):
         request = routes.list_scores(jobs=",".join(ids[start : start + IDS_AT_ONCE]))
         try:
-            reply = settings.api.call_if_known(request)
+            reply = settings.api.call(request)
         except PermissionDeniedError:  # Code in a container may list jobs, but not their results.
             break
         except Error as error:
             print_notes(settings, [f"the scores cannot be read: {error.text}"])
-            break
-        if reply is None:
             break
         found.update((each["id"], each) for each in reply["items"])
         if reply["pending"]:

@@ -141,13 +141,7 @@ def serve(settings: Settings, /, source: str, environment: str | None, **given: 
     app = model_app.model_app(serving, weights)
     with (shown := progress(settings)).shown():
         app.deploy(environment_name=environment, client=settings.client(), observer=shown)
-    _print(settings, model := _find(settings, serving.name, environment))
-    if origin.kind == "volume" and model.get("volume_version") is None:
-        print(
-            "warning: each start of this model reads the volume's newest files; serve it again when"
-            " all hosts run hostd 0.4.0, so that it keeps its weights",
-            file=sys.stderr,
-        )
+    _print(settings, _find(settings, serving.name, environment))
     if not settings.quiet:
         print("hint: hostctl model key makes a key for OpenAI's clients", file=sys.stderr)
 

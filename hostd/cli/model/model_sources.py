@@ -146,7 +146,7 @@ class Preparer:
                 hint="name the directory that save_pretrained has written",
             )
         own = self._own_volume()
-        # A conversion by hostd 0.3.0 may lack an embedding model's Dense layers.
+        # A stored conversion under the plain name may lack an embedding model's Dense layers.
         anew = ["dense"] if any(each.endswith("modules.json") for each in names) else []
         name = f"{model_weights.short_hash(weights.volume.name, files, number_type, *anew)}.gguf"
         if name in {each.path for each in own.listdir("/")}:

@@ -89,9 +89,7 @@ class _Trial(Trial):
     def _state(self, gpu: GPUInfo) -> Finding:
         which = f"GPU {gpu['minor']} ({gpu['model']}, {card_of(gpu).in_words()})"
         if outage := gpu.get("outage"):
-            fix = outage.get("fix", "")
-            if outage["has_failed"] and not fix:  # A host of version 0.2.0 names none.
-                fix = f"repair or reboot, then hostctl gpu resume {gpu['id']}"
+            fix = outage["fix"]
             return self.say(
                 "fail" if fix else "skip", f"{which} is out of use: {outage['reason']}", fix
             )
@@ -99,9 +97,7 @@ class _Trial(Trial):
             why = f"its host is {gpu['closed']}" if gpu["closed"] else "it is in use"
             return self.say("skip", f"{which} is not tried: {why}", "try later")
         if not gpu.get("memory_mib"):
-            fix = "the host needs hostd 0.2.0, libnvidia-ml.so.1, and nvidia-smi -c DEFAULT"
-            if gpu["use"] and not gpu["use"]["memory_bytes"]:
-                fix = "it uses its host's memory, and sharing that needs hostd 0.7.0 on the host"
+            fix = "the host needs libnvidia-ml.so.1 and nvidia-smi -c DEFAULT"
             return self.say("warn", f"{which} can only be given whole", fix)
         if gpu.get("is_unified"):
             shared = f"{gpu['memory_mib']} MiB of its host's memory can be shared by --memory"

@@ -13,7 +13,7 @@ from hostd.cli.objects import environment_option
 from hostd.cli.output import ColumnsOf, print_list, print_warning
 from hostd.cli.settings import Settings, is_terminal
 from hostd.cli.units import moment, plain, size
-from hostd.errors import AlreadyExistsError, InvalidError, NotFoundError, VersionMismatchError
+from hostd.errors import AlreadyExistsError, InvalidError, NotFoundError
 from hostd.file_names import as_spelled
 from hostd.sdk.api import routes
 from hostd.sdk.api.replies import VolumeAuthor, VolumeConflict
@@ -69,11 +69,7 @@ def command(
 
     volume = Volume.from_name(name, environment_name=environment, client=settings.client())
     volume_id = volume.object_id
-    try:
-        found = list(_items(settings, volume_id))
-    except VersionMismatchError as error:
-        error.hint = f"hostctl volume versions {name} shows the earlier versions"
-        raise
+    found = list(_items(settings, volume_id))
     found = _chosen(found, chosen, name)
     if directory == "-":
         _print_copy(settings, volume_id, found)

@@ -77,7 +77,7 @@ def command(
 
 def print_other_waiting(settings: Settings) -> None:
     """Print the requests in the queue that are no jobs, such as notebooks and ``gpu run``."""
-    page = settings.api.call_if_known(routes.list_waiting(jobs="0", limit=LIMIT_MAX))
-    if others := [each for each in (page["items"] if page else ()) if each["kind"] != "job"]:
+    page = settings.api.call(routes.list_waiting(jobs="0", limit=LIMIT_MAX))
+    if others := [each for each in page["items"] if each["kind"] != "job"]:
         print()
         print_table(WAITING, others)

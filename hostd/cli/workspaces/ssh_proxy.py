@@ -8,8 +8,7 @@ from contextlib import closing, suppress
 from typing import TYPE_CHECKING
 from urllib.parse import quote
 
-from hostd.errors import ConnectionError, Error, LinkLostError, NotFoundError, VersionMismatchError
-from hostd.sdk.api import older
+from hostd.errors import ConnectionError, Error, LinkLostError
 from hostd.sdk.platform.streams import enlarge_pipes
 
 if TYPE_CHECKING:
@@ -26,13 +25,7 @@ def carry_standard_streams(client: Client, container_id: str) -> None:
         Error: the host refused, or the connection to it broke.
     """
     path = f"/api/v1/containers/{quote(container_id, safe='')}/ssh"
-    try:
-        remote = client.websocket(path)
-    except NotFoundError as error:
-        if not older.lacks_route(error):
-            raise
-        text = "the leader or the container's host runs a release of hostd without SSH"
-        raise VersionMismatchError(text, hint="hostctl exec works meanwhile") from None
+    remote = client.websocket(path)
     enlarge_pipes()
     with closing(remote):
         threading.Thread(target=_send, args=(remote,), daemon=True).start()

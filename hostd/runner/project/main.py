@@ -48,7 +48,7 @@ def main() -> None:
     """Run the step, and leave its report in the image."""
     order = json.load(sys.stdin)
     with tempfile.TemporaryDirectory() as scratch:
-        # The leader may be of an older release, whose plans name no GPUs.
+        # A plan names no GPUs if the lab has none.
         step = Step({"cuda_architectures": [], **order["plan"]}, Path(scratch))
         try:
             git_access.configure(order.get("known_hosts"))

@@ -4,57 +4,35 @@ from __future__ import annotations
 
 import time
 from functools import partial
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from hostd.errors import (
     ConnectionError,
     DaemonStoppedError,
-    Error,
     NotFoundError,
     TimeoutError,
-    VersionMismatchError,
 )
-from hostd.sdk.api import API, older, routes
+from hostd.sdk.api import API, routes
 from hostd.sdk.waiting import current_deadline_s, finish, pause
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
     from hostd.sdk.api.replies import JobDetails
-    from hostd.sdk.api.request import Call
     from hostd.sdk.client import Client
     from hostd.sdk.secrets import Secret
     from hostd.sdk.waiting import Steps
-
-T = TypeVar("T")
 
 ENDED = ("succeeded", "failed", "cancelled")
 AWAY_S = 120.0
 """How long a host that was there before may be away."""
 
 
-def call_queue(api: API, request: Call[T], *, retry: bool = False) -> T:
-    """Send a request about jobs. If the cluster is too old to have a queue, say where jobs are."""
-    try:
-        return api.call(request, retry=retry)
-    except Error as error:
-        if not older.lacks_route(error) or _has_queue(api):
-            raise
-    raise VersionMismatchError(
-        "hostctl job needs hostd 0.2.0 on all hosts",
-        hint="until hostctl upgrade apply has run, hostctl calls list shows jobs",
-    )
-
-
-def _has_queue(api: API) -> bool:
-    return api.call_if_known(routes.show_queue(limit=1)) is not None
-
-
 def replay(api: API, ref: str, env: Mapping[str, str], secrets: Sequence[Secret]) -> JobDetails:
-    """Queue a replay. What is not given is left out, so that an older daemon takes the request."""
+    """Queue a replay."""
     from hostd.ids import new_id
 
-    body: dict[str, object] = {"id": new_id("fc"), **({"env": dict(env)} if env else {})}
+    body: dict[str, object] = {"id": new_id("fc"), "env": dict(env)}
     if secrets:
         from hostd.sdk.attached import resolved
 
@@ -70,7 +48,7 @@ def find_job(api: API, ref: str) -> JobDetails | None:
         ConflictError: several jobs have it.
     """
     try:
-        return api.call_if_known(routes.show_job(ref), retry=True)
+        return api.call(routes.show_job(ref), retry=True)
     except NotFoundError:
         return None
 

@@ -31,10 +31,10 @@ class Request:
         body: Mapping[str, object] | None = None,
         **query: Query,
     ) -> None:
-        self.method, self.template, *self.records = operation.split()
+        self.method, template = operation.split()
         self.body = body
         self._parameters = parameters
-        self.path = self.template.format(*(quote(e, safe="", errors="replace") for e in parameters))
+        self.path = template.format(*(quote(e, safe="", errors="replace") for e in parameters))
         given = {
             name.removesuffix("_"): 1 if value is True else value
             for name, value in query.items()
@@ -44,7 +44,7 @@ class Request:
             self.path += "?" + urlencode(given, errors="replace", quote_via=quote)
 
     def check(self) -> None:
-        """Refuse a name with which the path would match no route, as if the daemon were too old."""
+        """Refuse a name with which the path would match no route."""
         for each in self._parameters:
             if each in ("", ".", "..") or "{" in each or "}" in each:
                 raise NotFoundError(f"nothing has the name or id {each!r:.80}")

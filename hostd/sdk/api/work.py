@@ -4,8 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from hostd.errors import Error
-from hostd.sdk.api import API, older, older_work, routes
+from hostd.sdk.api import API, routes
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -21,12 +20,7 @@ def find(
     Raises:
         NotFoundError, ConflictError: there is none, or there are several.
     """
-    try:
-        return api.call(routes.show_work(ref, prefer=",".join(prefer), environment=environment))
-    except Error as error:
-        if not older.lacks_work_table(error):
-            raise
-    return older_work.find(api, ref, prefer, environment)
+    return api.call(routes.show_work(ref, prefer=",".join(prefer), environment=environment))
 
 
 def named_id(work: WorkInfo) -> str:
@@ -43,14 +37,10 @@ def container_of(api: API, work: WorkInfo) -> str:
     """
     if work["named_container"]:
         return named_id(work)
-    if older_work.has_found(work):
-        return older_work.container_of(api, work)
     return api.call(routes.show_work_container(named_id(work)))["id"]
 
 
 def stop(api: API, work: WorkInfo) -> tuple[Mapping[str, object], bool]:
     """Stop work. Return its record, and whether it is still stopping."""
-    if older_work.has_found(work):
-        return older_work.stop(api, work)
     after = api.call(routes.stop_work(named_id(work)))
     return after, after["state"] in ("running", "stopping")

@@ -29,10 +29,7 @@ CANCEL_EVERY_S = 0.1
 
 
 def cancel_queued(target: Target, call_id: str = "") -> bool:
-    """Cancel a function's inputs that have not started. Return False if the host cannot do that.
-
-    A host with hostd 0.3.0 or older can only cancel a whole call, with its running inputs.
-    """
+    """Cancel a function's inputs that have not started. Return False if that has failed."""
     if target.stream.client is None:
         return False
     path = f"/api/v1/functions/{target.function_id}/cancel-queued?call={call_id}"

@@ -18,10 +18,9 @@ from hostd.errors import (
     ImageBuildError,
     InvalidError,
     PermissionDeniedError,
-    VersionMismatchError,
 )
 from hostd.project_inputs import LOOKUPS_MAX, digest_of
-from hostd.sdk.api import API, older, routes
+from hostd.sdk.api import API, routes
 from hostd.sdk.building import build_steps
 from hostd.sdk.image import Image
 from hostd.sdk.projects import lab_gpus, shortcut
@@ -54,14 +53,6 @@ _CREDENTIAL = re.compile(r"(?i)(TOKEN|KEY|SECRET|PASSWORD|PASSWD|_PASS|_PAT|CRED
 _URL_WITH_PASSWORD = re.compile(r"://[^/\s:]*:[^/\s]+@")
 
 
-def for_older_cluster(image: Image) -> Image:
-    """Return the image with the fallback in place of each step of a project."""
-    steps: list[StepRecord] = []
-    for step in image.steps:
-        steps += step.for_older_cluster() if isinstance(step, ProjectStep) else (step,)
-    return Image(tuple(steps), image.attached, force_all=image.force_all)
-
-
 def build(
     client: Client,
     image: Image,
@@ -74,7 +65,6 @@ def build(
     """Build an image, and return its id.
 
     Raises:
-        VersionMismatchError: the cluster is too old for one of its steps.
         Error: as ``build_steps``.
     """
     builder = _Builder(client, observer, warn, environment, work=work)
@@ -82,16 +72,6 @@ def build(
         return (yield from builder.build(image))
     except ImageBuildError as error:
         raise with_hint(error, builder.watcher) from None
-    except Error as error:
-        if older.unknown_field(error) in ("secrets", "known_hosts"):
-            raise VersionMismatchError(
-                "--build-ssh and --build-secret need hostd 0.5.0", hint=older.UPGRADE_HINT
-            ) from None
-        if not older.lacks_project_steps(error):
-            raise
-    image = for_older_cluster(image)
-    warn("before hostd 0.4.0, a cluster installs no project's own package and activates no conda")
-    return (yield from builder.build(image))
 
 
 class Unbuilt(NamedTuple):
@@ -275,7 +255,7 @@ class _Builder:
             "steps": records(step.shortcut),
             "gives_way_on": shortcut.NOWHERE,
             "warning": shortcut.OWN_PACKAGE_WARNING,
-            "fallback": records(step.fallback or ()),
+            "fallback": records(step.fallback),
             "falls_back_on": shortcut.OLD_PIP,
             "fallback_warning": shortcut.OLD_PIP_WARNING,
         }
@@ -305,13 +285,6 @@ class _Builder:
     def _current(self, image: Image, step: ProjectStep, cache_part: int) -> Steps[str]:
         """Return the result of a step for the files as they are now."""
         self._add_lab(step)
-        try:
-            return (yield from self._look_up(image, step, cache_part))
-        except Error as error:
-            if older.unknown_field(error) not in lab_gpus.FIELDS:
-                raise
-        for name in lab_gpus.FIELDS:  # A cluster of 0.4.0 builds without knowing its GPUs.
-            del step.plan[name]
         return (yield from self._look_up(image, step, cache_part))
 
     def _look_up(self, image: Image, step: ProjectStep, cache_part: int) -> Steps[str]:
@@ -342,7 +315,7 @@ class _Builder:
 
     def _by_shortcut(self, image: Image, step: ProjectStep) -> Steps[str | None]:
         """Return the result of a step's shortcut, or None if the step itself must run."""
-        for steps in (step.shortcut, step.fallback or ()) if step.shortcut else ():
+        for steps in (step.shortcut, step.fallback) if step.shortcut else ():
             plain = Image((*image.steps[:-1], *steps), force_all=image.force_all)
             try:
                 return (yield from self._ask(self._request(plain), plain))
@@ -388,7 +361,7 @@ class _Builder:
 
     @cached_property
     def _gpus(self) -> list[GPUInfo]:
-        with older.unless_unknown_route(), suppress(PermissionDeniedError):
+        with suppress(PermissionDeniedError):
             return API(self._client).call(routes.list_gpus(), retry=True)["items"]
         return []
 

@@ -243,7 +243,7 @@ class Environment:
                     hint="--extra NAME chooses another of its environments",
                 )
             if step.plan["tool"] == "conda":
-                step.plan["conda_specs"], step.fallback = [conda_python(version)], None
+                step.plan["conda_specs"] = [conda_python(version)]
                 return image
         if self._options.get("image"):
             return Image((*image.steps, *python_steps(version)))
@@ -282,5 +282,4 @@ class Environment:
         step = plans.pip_step(packages, self._here, sources)
         if not (is_own or is_after_project or may_need_nvcc):
             return [with_shortcut(step, (), packages)]
-        step.fallback = None if is_own else plain
         return [step]

@@ -11,13 +11,12 @@ from hostd.ids import is_guest
 if TYPE_CHECKING:
     from hostd.sdk.api.replies import GPUInfo
 
-FIELDS = ("cuda_architectures", "nvcc_version")
 _COMMON = ("7.5", "8.0", "9.0")
 """These serve work with a GPU where the lab itself reports none, as with only a cloud pool."""
 
 
 def plan_fields(gpus: Sequence[GPUInfo], *, needs_cuda: bool) -> dict[str, object]:
-    """Return the ``FIELDS`` of a plan, which are a part of the step's key.
+    """Return the fields of a plan about GPUs, which are a part of the step's key.
 
     They must change rarely, so cloud instances and the minor versions of drivers do not count.
     """

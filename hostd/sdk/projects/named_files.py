@@ -12,9 +12,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, NamedTuple
 
 from hostd.errors import InvalidError
-from hostd.runner.missing import WELL_KNOWN
 from hostd.runner.project.locks import normalized
-from hostd.sdk.image import Image
 from hostd.sdk.platform.files import shown_path
 from hostd.sdk.projects import finding, lists, plans, python_versions
 from hostd.sdk.projects.finding import Choice
@@ -68,7 +66,6 @@ def named_file(
         step = plans.lone_conda_step(choice.files[0])
         if sources and own:
             step = plans.install_step(choice, sources, (), with_package=False)
-        step.fallback = Image.from_scratch().micromamba_install(spec_file=path).steps[1:]
         return NamedFile([step])
     plain = job_image(None, [path], ()).steps[1:]
     if is_list and sources and own and not path.endswith(".toml"):
@@ -93,13 +90,9 @@ def _described(
     if sources is not None and name == "uv.lock":
         step = plans.install_step(choice, sources, (), with_package=True)
         step.plan.update(is_lenient=True, arguments=["--no-install-project"])
-        step.fallback = plain
         return NamedFile([step], keeps_python)
     if name == "pyproject.toml" and choice.tool != "poetry" and _is_for_uv_alone(package):
-        step = plans.dependencies_step(choice.directory, sources)
-        # An older cluster asks the public index, where only a well-known name is no stranger's.
-        step.fallback = plain if _sources_of(package).keys() <= set(WELL_KNOWN) else None
-        plain = (step,)
+        plain = (plans.dependencies_step(choice.directory, sources),)
     elif name == "pyproject.toml" and sources and "dependencies" in package.table("project"):
         plain = (with_shortcut(plans.dependencies_step(choice.directory, sources), [path], ()),)
     elif choice.tool == "poetry" and sources:
@@ -108,7 +101,6 @@ def _described(
         warnings.append(f"{path} gives only the dependencies here; --project adds its own package")
     elif package.has_code and sources is not None:
         step = plans.package_step(choice.directory, sources)
-        step.fallback = ()
         return NamedFile([*plain, step], keeps_python, warnings)
     return NamedFile(plain, keeps_python, warnings)
 
@@ -118,7 +110,7 @@ def _poetry_check(choice: Choice, sources: Sources) -> list[StepRecord]:
     if os.path.isfile(choice.files[0]) or sources.own.keys() <= {Package(choice.directory).name}:
         return []
     step = plans.install_step(choice, sources, (), with_package=False)
-    step.plan["is_lenient"], step.fallback, step.title = True, (), "poetry lock"
+    step.plan["is_lenient"], step.title = True, "poetry lock"
     return [step]
 
 

@@ -9,7 +9,6 @@ from functools import cached_property
 from typing import TYPE_CHECKING, Any
 
 from hostd import project_inputs
-from hostd.errors import VersionMismatchError
 from hostd.sdk.source import Entry
 
 if TYPE_CHECKING:
@@ -88,10 +87,10 @@ class ProjectStep:
     ) -> None:
         self.title, self.sources, self.identity = " ".join(title.split())[:1_000], sources, identity
         self.plan = {"root": sources.remote, **plan}
-        self.fallback: tuple[StepRecord, ...] | None = None
-        """What a cluster before 0.4.0 builds instead, if the same call has worked there."""
         self.shortcut: tuple[StepRecord, ...] | None = None
         """Steps that do the same without the files, unless a dependency asks for an own package."""
+        self.fallback: tuple[StepRecord, ...] = ()
+        """These replace the shortcut in an image whose pip is too old for it."""
         self.credentials: Credentials | None = None
         self.needs_cuda = False
         """Whether the image is for work that has a GPU."""
@@ -113,16 +112,3 @@ class ProjectStep:
             "identity": self.identity,
             "times_ns": {},
         }
-
-    def for_older_cluster(self) -> tuple[StepRecord, ...]:
-        """Return the fallback.
-
-        Raises:
-            VersionMismatchError: there is none.
-        """
-        if self.fallback is None:
-            raise VersionMismatchError(
-                f"hostd 0.4.0 is needed for a build step with the project's files ({self.title})",
-                hint="the administrator runs hostctl upgrade apply",
-            )
-        return self.fallback

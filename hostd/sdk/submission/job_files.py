@@ -8,7 +8,7 @@ from collections.abc import Callable, Mapping
 from types import MappingProxyType
 from typing import TYPE_CHECKING, NamedTuple
 
-from hostd.errors import ConflictError, VersionMismatchError
+from hostd.errors import ConflictError
 from hostd.file_names import as_spelled
 from hostd.sdk.api import API, replies, routes
 from hostd.sdk.output import default_observer
@@ -59,7 +59,6 @@ class Listing(NamedTuple):
     files: list[JobFile]
     saved_at_us: int | None
     state: str | None
-    """None: a daemon of 0.2.0 does not say."""
     is_stopping: bool
 
     @property
@@ -105,8 +104,6 @@ def listing(
     """
     request = routes.list_job_files(job_id, path=as_spelled(path), lease=lease, attempt=attempt)
     found = API(client, LIST_TIMEOUT_S).call(request, retry=True)
-    if attempt and found["attempt"] is None:
-        raise VersionMismatchError("the files of earlier attempts need hostd 0.5.0 in the cluster")
     if attempt and lease and not found["leased_save"]:  # The download would get the newest files.
         raise ConflictError("the cluster cannot reserve these files now", hint="try again")
     files = _SavedFiles(map(job_file, found["items"]))

@@ -60,7 +60,6 @@ class Option:
         from_keyword: converts the argument of ``Job.submit`` to what would be typed.
         field: the field of ``NewJob`` that receives the value; by default the key. None: the
             client acts on the value itself.
-        is_in_0_1: whether a cluster of hostd 0.1.0, which runs a job as a call, can honour it.
     """
 
     def __init__(  # noqa: PLR0913 - the columns of the table
@@ -75,10 +74,9 @@ class Option:
         keyword: str | None = "",
         from_keyword: Callable[[Any], Any] = _unchanged,
         field: str | None = "",
-        is_in_0_1: bool = False,
     ) -> None:
         self.flag, self.metavar, self.help, self.kind = flag, metavar, help, kind
-        self.read, self.from_keyword, self.is_in_0_1 = read, from_keyword, is_in_0_1
+        self.read, self.from_keyword = read, from_keyword
         self.key = key or flag.replace("-", "_")
         self.keyword = self.key if keyword == "" else keyword
         self.field = self.key if field == "" else field
@@ -145,7 +143,7 @@ def mebibytes(text: str | None, option: str = "--memory", least: int = 0) -> int
     least = least or MEMORY_MIB_MIN
     if text is None:
         return None
-    # Up to release 0.2.0, "512B" meant 512 MiB here. As bytes, such a number would be too small.
+    # "512B" means 512 MiB here, because as bytes, such a number would be too small.
     bare = re.fullmatch(r"([\d.]+)\s*i?b?", text.strip().lower())
     amount = parse_size(bare[1], MIB) if bare else None
     if amount is None or amount > MEMORY_MIB_MAX:
@@ -423,13 +421,11 @@ OPTIONS = (
         help="The job's name (default: the script's name plus four characters, as in train-k3f9).",
         read=name,
         field=None,
-        is_in_0_1=True,
     ),
     Option(
         "image",
         help="The name or id of an image, or a Dockerfile (default: Debian with Python).",
         field=None,
-        is_in_0_1=True,
     ),
     Option(
         "pip",
@@ -437,7 +433,6 @@ OPTIONS = (
         help="Install this package in the image; repeatable.",
         kind=list,
         field=None,
-        is_in_0_1=True,
     ),
     Option(
         "requirements",
@@ -446,7 +441,6 @@ OPTIONS = (
         kind=list,
         from_keyword=lambda paths: [os.fspath(each) for each in paths],
         field=None,
-        is_in_0_1=True,
     ),
     Option(
         "project",
@@ -460,7 +454,6 @@ OPTIONS = (
         help="Do not read [tool.hostd-job] of the project's pyproject.toml.",
         kind=bool,
         field=None,
-        is_in_0_1=True,
     ),
     Option(
         "extra",
@@ -476,7 +469,6 @@ OPTIONS = (
         help="Use this version of Python, such as 3.12.",
         read=python_version,
         field=None,
-        is_in_0_1=True,
     ),
     Option(
         "apt",
@@ -485,7 +477,6 @@ OPTIONS = (
         kind=list,
         read=apt_packages,
         field=None,
-        is_in_0_1=True,
     ),
     Option(
         "setup",
@@ -516,7 +507,6 @@ OPTIONS = (
         help="The number of cores to request.",
         kind=float,
         read=cores,
-        is_in_0_1=True,
     ),
     Option(
         "memory",
@@ -525,7 +515,6 @@ OPTIONS = (
         read=mebibytes,
         from_keyword=_text,
         field="memory_mib",
-        is_in_0_1=True,
     ),
     Option(
         "gpus",
@@ -535,7 +524,6 @@ OPTIONS = (
         keyword="gpu",
         from_keyword=_text,
         field=None,
-        is_in_0_1=True,
     ),
     Option(
         "gpu-memory",
@@ -580,7 +568,6 @@ OPTIONS = (
         read=hosts,
         keyword="hosts",
         field="hosts",
-        is_in_0_1=True,
     ),
     Option(
         "label",
@@ -591,14 +578,12 @@ OPTIONS = (
         keyword="labels",
         from_keyword=_pairs,
         field="labels",
-        is_in_0_1=True,
     ),
     Option(
         "cloud",
         "never|auto|only",
         help="Whether to run outside the lab. The default, auto, does so if the lab is full.",
         read=cloud,
-        is_in_0_1=True,
     ),
     Option(
         "time",
@@ -607,7 +592,6 @@ OPTIONS = (
         read=time_limit_s,
         from_keyword=partial(_text, unit="s"),
         field="time_s",
-        is_in_0_1=True,
     ),
     Option(
         "begin",
@@ -630,7 +614,6 @@ OPTIONS = (
         help=f"Restart the job up to N times if it fails; at most {RETRIES_MAX}.",
         kind=int,
         read=retries,
-        is_in_0_1=True,
     ),
     Option(
         "resumable",
@@ -748,7 +731,6 @@ OPTIONS = (
         kind=list,
         read=variables,
         from_keyword=_env_pairs,
-        is_in_0_1=True,
     ),
     # Job.submit takes the SDK's objects in place of the next three, as `secrets` and `volumes`.
     Option(
@@ -759,7 +741,6 @@ OPTIONS = (
         read=secrets,
         keyword=None,
         field=None,
-        is_in_0_1=True,
     ),
     Option(
         "volume",
@@ -769,7 +750,6 @@ OPTIONS = (
         read=volumes,
         keyword=None,
         field=None,
-        is_in_0_1=True,
     ),
     Option(
         "host-dir",
@@ -779,21 +759,18 @@ OPTIONS = (
         read=host_directories,
         keyword=None,
         field=None,
-        is_in_0_1=True,
     ),
     Option(
         "gitignore",
         help="Leave out the files that git ignores.",
         kind=bool,
         field=None,
-        is_in_0_1=True,
     ),
     Option(
         "no-files",
         help="Do not upload the files of the current directory.",
         kind=bool,
         field=None,
-        is_in_0_1=True,
     ),
 )
 """All options of a job. ``hostd.cli.jobs.submit_help`` groups them for ``--help``."""

@@ -5,13 +5,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 from urllib.parse import quote, urlencode
 
-from hostd.sdk.api.jobs import ENDED, details, details_steps
-from hostd.sdk.api.older import lacks_route as has_no_jobs
-
 if TYPE_CHECKING:
     from collections.abc import Mapping
-
-__all__ = ["ENDED", "JOBS", "details", "details_steps", "has_no_jobs", "job_path", "list_path"]
 
 JOBS = "/api/v1/jobs"
 

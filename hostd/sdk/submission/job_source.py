@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from hostd.sdk.submission.job_draft import JobDraft
     from hostd.sdk.transfer.digests import Digests
 
-    Post = Callable[[dict[str, Any]], "JobDetails | None"]
+    Post = Callable[[dict[str, Any]], "JobDetails"]
     """Submits the job with these fields for its files, and returns the answer."""
 
 OTHER_FILES = -1
@@ -46,23 +46,23 @@ class JobSource:
             *(each for each in own if not _is_plain(each)),
         ]
 
-    def send(self, post: Post, *, takes_receipts: bool) -> JobDetails | None:
+    def send(self, post: Post, *, uses_receipt: bool) -> JobDetails:
         """Upload what the host lacks, and return the answer to the submission.
 
         Args:
-            takes_receipts: the host knows the field ``unchanged``.
+            uses_receipt: the files that an earlier job with the same image has are only named.
         """
         if not self._plain:
             return post(self._uploaded([]))
         with self._contents.remembering(self._files.root) as digests:
             answer = None
-            if takes_receipts and digests.known_receipt.endswith(f" {self._image_id}"):
+            if uses_receipt and digests.known_receipt.endswith(f" {self._image_id}"):
                 with suppress(NotFoundError):  # If it has another cause, it comes again below.
                     answer = post(self._difference(digests))
             if answer is None:
                 digests.known_receipt = ""
                 answer = post(self._uploaded(self._plain))
-            if answer and answer["code_id"]:
+            if answer["code_id"]:
                 digests.receipt = f"{answer['id']} {answer['code_id']} {self._image_id}"
             return answer
 

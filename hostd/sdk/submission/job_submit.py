@@ -5,16 +5,15 @@ from __future__ import annotations
 import os
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from hostd.errors import Error, NoCapacityError, NotFoundError
+from hostd.errors import Error, NotFoundError
 from hostd.ids import new_id
-from hostd.sdk.api import API, older, routes
+from hostd.sdk.api import API, routes
 from hostd.sdk.api.replies import JobDetails
 from hostd.sdk.attached import resolved
 from hostd.sdk.client import REQUEST_TIMEOUT_S
 from hostd.sdk.context import environment_of
 from hostd.sdk.options import gpu_wishes, shared_gpus
 from hostd.sdk.submission.job_options import OPTIONS
-from hostd.sdk.waiting import finish
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -43,8 +42,7 @@ class Submitted(NamedTuple):
 def check(client: Client, job: JobDraft, *, timeout_s: float = REQUEST_TIMEOUT_S) -> list[str]:
     """Raise what the cluster would refuse the job with; otherwise its notes."""
     request = _request(job, resolved(_attached(client, job), client, job.options["environment"]))
-    answer = _post(client, job, routes.submit_job(body=request, dry_run=True), timeout_s)
-    return [] if answer is None else answer[0]["notes"]
+    return _post(client, job, routes.submit_job(body=request, dry_run=True), timeout_s)["notes"]
 
 
 def submit(
@@ -68,56 +66,39 @@ def submit(
     from hostd.sdk.submission.job_source import JobSource
     from hostd.sdk.work_needs import WorkNeeds
 
-    attached = _attached(client, job)
-    request = _request(job, resolved(attached, client, job.options["environment"]))
-    if checked := _post(client, job, routes.submit_job(body=request, dry_run=True), timeout_s):
-        notes: list[str] = []
-        if records_sources := older.records_job_sources(checked[1]):
-            request["git"] = git_state(job.files, notes.append, is_in_place=job.is_in_place)
-        environment = job.options["environment"]
-        unbuilt = None
-        if not job.options["workspace"]:
-            find = look_up if checked[0]["takes_recipe"] else build
-            work = WorkNeeds("job", request)
-            found = yield from find(client, job.image, observer, job.warn, environment, work=work)
-            if isinstance(found, str):
-                request["image_id"] = found
-            else:
-                unbuilt, request["recipe"] = found, found.recipe
-                if not older.keeps_file_times(checked[1]):
-                    older.drop_file_times(found.recipe)
-        request["id"] = new_id("fc")
-
-        def post(files: dict[str, Any]) -> JobDetails | None:
-            more_s = (len(files["source"]) + len(job.files.remotes())) / FILES_PER_S
-            call = routes.submit_job(body={**request, **files}, check_program=job.checks_program)
-            posted = _post(client, job, call, timeout_s + more_s)
-            return posted[0] if posted else None
-
-        source = JobSource(client, observer, job, request["image_id"] or "workspace")
-        if unbuilt is not None:
-            from hostd.sdk.submission.job_build import BuildFollower, cancelled_if_interrupted
-
-            with cancelled_if_interrupted(client, request["id"]):
-                answer = source.send(post, takes_receipts=False)
-                assert answer is not None, "a cluster that takes recipes has a queue"
-                tell(_queued_note(answer, needs_agent=unbuilt.agents is not None))
-                follower = BuildFollower(client, observer, job.warn, unbuilt.agents)
-                notes += yield from follower.follow(answer["id"])
+    environment = job.options["environment"]
+    request = _request(job, resolved(_attached(client, job), client, environment))
+    checked = _post(client, job, routes.submit_job(body=request, dry_run=True), timeout_s)
+    notes: list[str] = []
+    request["git"] = git_state(job.files, notes.append, is_in_place=job.is_in_place)
+    unbuilt = None
+    if not job.options["workspace"]:
+        find = look_up if checked["takes_recipe"] else build
+        work = WorkNeeds("job", request)
+        found = yield from find(client, job.image, observer, job.warn, environment, work=work)
+        if isinstance(found, str):
+            request["image_id"] = found
         else:
-            answer = source.send(post, takes_receipts=records_sources)
-        if answer:
-            return Submitted(answer["id"], [*answer["notes"], *notes])
-    from hostd.sdk.submission.job_as_call import spawn
+            unbuilt, request["recipe"] = found, found.recipe
+    request["id"] = new_id("fc")
 
-    try:
-        return Submitted(spawn(client, job, attached, observer), [])
-    except NoCapacityError as error:  # It names the keywords of a function.
-        raise error.respelled(
-            cpu=lambda cores: f"--cpu {cores:g}",
-            memory=lambda _: f"--memory {job.options['memory']}",
-            gpu=lambda _: f"--gpus {job.options['gpus'] or 1}",
-        ) from None
+    def post(files: dict[str, Any]) -> JobDetails:
+        more_s = (len(files["source"]) + len(job.files.remotes())) / FILES_PER_S
+        call = routes.submit_job(body={**request, **files}, check_program=job.checks_program)
+        return _post(client, job, call, timeout_s + more_s)
+
+    source = JobSource(client, observer, job, request["image_id"] or "workspace")
+    if unbuilt is not None:
+        from hostd.sdk.submission.job_build import BuildFollower, cancelled_if_interrupted
+
+        with cancelled_if_interrupted(client, request["id"]):
+            answer = source.send(post, uses_receipt=False)
+            tell(_queued_note(answer, needs_agent=unbuilt.agents is not None))
+            follower = BuildFollower(client, observer, job.warn, unbuilt.agents)
+            notes += yield from follower.follow(answer["id"])
+    else:
+        answer = source.send(post, uses_receipt=True)
+    return Submitted(answer["id"], [*answer["notes"], *notes])
 
 
 def _queued_note(job: JobDetails, *, needs_agent: bool) -> str:
@@ -127,27 +108,19 @@ def _queued_note(job: JobDetails, *, needs_agent: bool) -> str:
     return f"{queued}; Ctrl-C cancels it, and closing the terminal does not"
 
 
-def _post(
-    client: Client, job: JobDraft, call: Call[JobDetails], timeout_s: float
-) -> tuple[JobDetails, older.Release] | None:
-    """Return the job and the leader's release, or None if the job can run only as a call."""
+def _post(client: Client, job: JobDraft, call: Call[JobDetails], timeout_s: float) -> JobDetails:
     if "HOSTD_WORKSPACE" in os.environ or job.options["workspace"]:
         timeout_s += WORKSPACE_COMMIT_S
     try:
-        return finish(API(client, timeout_s).with_release(call, retry=True))
+        return API(client, timeout_s).call(call, retry=True)
     except Error as error:
-        if not older.lacks_job_queue(error):
-            raise _with_place(error, job) from None
-    from hostd.sdk.submission.job_as_call import refuse_newer_options
-
-    refuse_newer_options(job)
-    return None
+        raise _with_place(error, job) from None
 
 
 def _request(job: JobDraft, attached: dict[str, object]) -> dict[str, Any]:
     """Return a NewJob record, but for its image and its files.
 
-    An option that was not given is left out, so that a daemon that does not know it takes the job.
+    An option that was not given is left out, so that the daemon's default applies.
     """
     options, values = job.options, job.values
     given = {
@@ -173,10 +146,8 @@ def _request(job: JobDraft, attached: dict[str, object]) -> dict[str, Any]:
 
 def _with_place(error: Error, job: JobDraft) -> Error:
     """Prefix a refusal with the line of the script that has the refused option, if one has."""
-    refused = older.refused_option(error)
-    place = next(
-        (job.places.get(each.key) for each in OPTIONS if f"--{each.flag}" == refused), None
-    )
+    refused = error.fields.get("option")
+    place = next((job.places.get(each.key) for each in OPTIONS if each.flag == refused), None)
     if place is None:
         return error
     return type(error)(f"{place}: {error.text}", hint=error.hint, **error.fields)

@@ -41,7 +41,7 @@ class RemoteFile(NamedTuple):
     mode: int
     target: str
     tag: str = ""
-    """The tag changes with a file's content. Hosts before 0.4.0 send none."""
+    """The tag changes with a file's content."""
 
 
 class Downloaded(NamedTuple):

@@ -7,7 +7,6 @@ from functools import cached_property
 from typing import TYPE_CHECKING
 
 from hostd.errors import PermissionDeniedError, ResourceExhaustedError
-from hostd.sdk.api import older
 from hostd.sdk.asking import ask
 from hostd.sdk.units import plain, size
 
@@ -31,7 +30,7 @@ class UploadSize:
 
     @cached_property
     def _limits(self) -> Any:
-        with suppress(PermissionDeniedError), older.unless_unknown_route():
+        with suppress(PermissionDeniedError):
             return ask(self._volume._client, "GET", "/api/v1/upload-limits")
         return None
 

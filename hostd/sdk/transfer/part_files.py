@@ -14,8 +14,7 @@ from contextlib import suppress
 
 ABANDONED_S = 24 * 3600
 """A part file that has not changed for this long is removed, whoever has made it."""
-_NAME = r"\.hostd-([0-9]{1,9})(?:@([0-9a-f]{8}))?\.part"
-"""Releases before 0.4.0 do not name the machine."""
+_NAME = r"\.hostd-([0-9]{1,9})@([0-9a-f]{8})\.part"
 
 
 def own_name() -> str:
@@ -42,7 +41,7 @@ def _is_abandoned(entry: os.DirEntry[str]) -> bool:
 
     if (found := re.fullmatch(_NAME, entry.name)) is None:
         return False  # It is the beginning of a large file, from which a download can resume.
-    if found[2] in (None, _machine()) and not is_running(int(found[1])):
+    if found[2] == _machine() and not is_running(int(found[1])):
         return True
     status = entry.stat(follow_symlinks=False)
     return time.time() - max(status.st_mtime, status.st_ctime) > ABANDONED_S

@@ -29,7 +29,7 @@ def check_quotas(volume: Volume, size_bytes: int, paths: Iterable[str]) -> None:
         try:
             verdict = volume._ask("POST", route, {"size_bytes": size_bytes, "paths": some})
         except (NotFoundError, InvalidError, PermissionDeniedError):
-            return  # A release before 0.4.0 lacks the route. The upload reports any other cause.
+            return  # The upload itself reports the cause.
         if not verdict["refusal"]:
             return
         size_bytes -= verdict["replaced_bytes"]

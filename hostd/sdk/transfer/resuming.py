@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 
 def resumed_chunks(client: Client, path: str) -> Iterator[bytes]:
-    """Yield the answer to a GET request. A host before 0.4.0 cannot resume it.
+    """Yield the answer to a GET request, and resume it after a lost connection.
 
     Raises:
         ConflictError: the file was replaced between two requests.

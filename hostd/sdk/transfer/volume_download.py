@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING
 
 from hostd.errors import AlreadyExistsError, InvalidError
 from hostd.file_names import as_spelled
-from hostd.sdk.api import older
 from hostd.sdk.api.replies import VolumeFile
 from hostd.sdk.platform.names import download_name
 from hostd.sdk.transfer import Transfer
@@ -79,13 +78,8 @@ def download(
                 transfer.expect(size_bytes=-sum(each.size_bytes for each in files.values()))
             with saved_tags(local, page) as target.tags:
                 wanted = _wanted(files, target, root, local if is_file else "")
-                if not older.streams_volume_files(reader.release):
-                    for path, each in wanted.items():
-                        target.write(each, reader.pieces(path))
-                else:
-                    for path in reader.request(partial(fetch, wanted)):
-                        why = "it was removed from the volume meanwhile"
-                        target.skipped[files[path].path] = why
+                for path in reader.request(partial(fetch, wanted)):
+                    target.skipped[files[path].path] = "it was removed from the volume meanwhile"
             if not cursor:
                 break
             del items[:], files, wanted, target.written[:], target.unchanged[:]

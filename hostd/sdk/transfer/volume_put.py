@@ -9,15 +9,12 @@ from itertools import count, islice
 from operator import attrgetter
 from typing import TYPE_CHECKING
 
-from hostd.errors import InvalidError, VersionMismatchError
-from hostd.file_names import has_escapes
-from hostd.sdk.api import older
+from hostd.errors import InvalidError
 from hostd.sdk.platform.files import upload_mode
 from hostd.sdk.source import Entry
 from hostd.sdk.transfer.limits import UploadSize
 from hostd.sdk.transfer.outer_links import announce_path
 from hostd.sdk.transfer.quota_check import check_quotas
-from hostd.sdk.transfer.volume_reader import VolumeReader
 from hostd.sdk.transfer.volume_tree import VolumeTree
 from hostd.sdk.units import plain
 from hostd.sdk.upload import Contents
@@ -30,11 +27,8 @@ if TYPE_CHECKING:
     from hostd.sdk.volumes import Volume
 
 TIME_NS_MAX = 2**63 - 1
+_REST_IS_THERE = "all other files are in the volume"
 _STAMP = attrgetter("st_ino", "st_size", "st_mtime_ns", "st_ctime_ns")
-
-
-class _OlderDaemon(Exception):
-    """The leader runs a release before 0.4.0, whose uploads have no field ``tree``."""
 
 
 class VolumePut:
@@ -67,49 +61,35 @@ class VolumePut:
 
         self._checked_size([entry], may_replace=self._force)
 
-        def send() -> None:
-            check_quotas(self._volume, status.st_size, [path])
-            client = self._volume._client
-            with self._contents.uploading(client, self._observer, status.st_size) as upload:
-                self._send_step([entry], 0, upload, directory, skips_equal=False)
-
-        self._run(send, "the file's modification time is not kept")
+        check_quotas(self._volume, status.st_size, [path])
+        client = self._volume._client
+        with self._contents.uploading(client, self._observer, status.st_size) as upload:
+            self._send_step([entry], 0, upload, directory, skips_equal=False)
+        self._tree.check(hint=_REST_IS_THERE)
 
     def send_directory(
         self, directory: str, step_names: int, measure: Callable[[], Iterable[Entry]]
     ) -> None:
         """Put the directory there, so many names at a time. ``measure`` lists a large one."""
-
-        def send() -> None:
-            entries = self._tree.entries()
-            step = list(islice(entries, step_names))
-            has_steps = len(step) == step_names
-            size_bytes = self._checked_size(
-                measure() if has_steps else step, may_replace=self._force or has_steps
-            )
-            if not self._tree.files_only:
-                top = os.stat(self._local)
-                step.insert(
-                    0, Entry(".", self._local, "dir", upload_mode(self._local, top), status=top)
-                )
-            again = VolumeTree(self._local, str, files_only=False).entries() if has_steps else step
-            check_quotas(
-                self._volume, size_bytes, (directory + e.remote for e in again if size_of(e))
-            )
-            client = self._volume._client
-            with self._contents.uploading(client, self._observer, size_bytes) as upload:
-                for number in count():
-                    if not step:
-                        break
-                    self._send_step(step, number, upload, directory, skips_equal=has_steps)
-                    step.clear()
-                    step += islice(entries, step_names)
-
-        self._run(
-            send,
-            "modification times, empty directories and the modes of directories are not kept,"
-            " and links to files become copies",
+        entries = self._tree.entries()
+        step = list(islice(entries, step_names))
+        has_steps = len(step) == step_names
+        size_bytes = self._checked_size(
+            measure() if has_steps else step, may_replace=self._force or has_steps
         )
+        top = os.stat(self._local)
+        step.insert(0, Entry(".", self._local, "dir", upload_mode(self._local, top), status=top))
+        again = VolumeTree(self._local, str, files_only=False).entries() if has_steps else step
+        check_quotas(self._volume, size_bytes, (directory + e.remote for e in again if size_of(e)))
+        client = self._volume._client
+        with self._contents.uploading(client, self._observer, size_bytes) as upload:
+            for number in count():
+                if not step:
+                    break
+                self._send_step(step, number, upload, directory, skips_equal=has_steps)
+                step.clear()
+                step += islice(entries, step_names)
+        self._tree.check(hint=_REST_IS_THERE)
 
     def _checked_size(self, entries: Iterable[Entry], *, may_replace: bool) -> int:
         total = UploadSize(self._volume)
@@ -118,40 +98,19 @@ class VolumePut:
         total.check(may_replace=may_replace, warn=self._warn)
         return total.size_bytes
 
-    def _run(self, send: Callable[[], None], lost_before_0_4: str) -> None:
-        try:
-            send()
-        except _OlderDaemon:
-            self._warn(f"the cluster runs a hostd before 0.4.0, so {lost_before_0_4}")
-            self._tree.files_only = True
-            send()
-        self._tree.check(hint="all other files are in the volume")
-
     def _send_step(
         self, step: list[Entry], number: int, upload: Upload, directory: str, *, skips_equal: bool
     ) -> None:
-        paths = (directory, *(each.remote for each in step), *(each.target or "" for each in step))
-        check_spellings(self._volume, paths)
         with self._contents.remembering(self._local, number):
             files = list(self._records(step, upload))
         upload.flush()
         if not files:
             return
-        body: dict[str, object] = {"files": files, "force": self._force}
-        if self._tree.files_only:
-            for each in files:
-                each["path"] = posixpath.join(directory, str(each["path"]))
-        else:
-            sent = (each for each in step if each.local not in self._tree.failed)
-            times_ns = [min(_status(each).st_mtime_ns, TIME_NS_MAX) for each in sent]
-            body["tree"] = {"directory": directory or "/", "times_ns": times_ns}
+        sent = (each for each in step if each.local not in self._tree.failed)
+        times_ns = [min(_status(each).st_mtime_ns, TIME_NS_MAX) for each in sent]
+        tree = {"directory": directory or "/", "times_ns": times_ns}
         route = self._volume._path("upload?skip_equal=1" if skips_equal else "upload")
-        try:
-            self._volume._ask("POST", route, body)
-        except InvalidError as error:
-            if older.unknown_field(error) == "tree":
-                raise _OlderDaemon from None
-            raise
+        self._volume._ask("POST", route, {"files": files, "force": self._force, "tree": tree})
 
     def _records(self, step: list[Entry], upload: Upload) -> Iterator[dict[str, object]]:
         """Hash and describe the entries, apart from the files that cannot be read."""
@@ -170,18 +129,6 @@ class VolumePut:
                     " or incomplete"
                 )
             yield record
-
-
-def check_spellings(volume: Volume, paths: Iterable[str]) -> None:
-    """Raise VersionMismatchError if the daemon would store one of these under another name."""
-    if (odd := next(filter(has_escapes, paths), None)) is not None:
-        reader = VolumeReader(volume)
-        reader.page("/", limit=1)
-        if not older.spells_names(reader.release):
-            raise VersionMismatchError(
-                f"the name {plain(odd)} needs hostd 0.7.0 in the cluster",
-                hint=f"rename the file, or wait until {older.UPGRADE_HINT}",
-            )
 
 
 def size_of(entry: Entry) -> int:

@@ -1,8 +1,8 @@
 """Reads one version of a volume through any number of requests.
 
-The first request asks for a lease on the newest version, and the later ones name that version. A
-cluster with a host before 0.4.0 gives no leases, so there the version may be dropped meanwhile. The
-reader then warns, and goes on with the newest.
+The first request asks for a lease on the newest version, and the later ones name that version. If
+the lease cannot be written to the state, the version may be dropped meanwhile. The reader then
+warns, and goes on with the newest.
 """
 
 from __future__ import annotations
@@ -12,10 +12,9 @@ from typing import TYPE_CHECKING
 from urllib.parse import quote
 
 from hostd.errors import InvalidError, NotFoundError
-from hostd.sdk.api import API, older, routes
+from hostd.sdk.api import API, routes
 from hostd.sdk.api.replies import VolumeFile, VolumeFileList
 from hostd.sdk.asking import repeat
-from hostd.sdk.waiting import finish
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -41,8 +40,6 @@ class VolumeReader:
         self.volume = volume
         self.version = version
         """None until it is chosen; 0 makes each request read the newest."""
-        self.release = older.OWN_RELEASE
-        """The release of the daemon that has sent the last page."""
         self._warn = warn
         self._may_move_on = False
 
@@ -55,7 +52,7 @@ class VolumeReader:
                 raise
         self._warn(
             f"version {self.version} of volume {self.volume.name} was dropped while it was read,"
-            " so the result may mix versions; hostd 0.4.0 on all hosts prevents that"
+            " so the result may mix versions"
         )
         self.version = 0
         return self.request(send)
@@ -63,7 +60,7 @@ class VolumeReader:
     def page(
         self, path: str, *, recursive: bool = False, limit: int = 0, cursor: str = ""
     ) -> tuple[list[VolumeFile], str]:
-        """Return a part of a listing, and the cursor of the next. A host of 0.2.0 sends all."""
+        """Return a part of a listing, and the cursor of the next."""
         api = API(self.volume._client, LIST_TIMEOUT_S)
 
         def send(_: str) -> VolumeFileList:
@@ -76,8 +73,7 @@ class VolumeReader:
                 lease=True,
                 version=self.version or None,
             )
-            found, self.release = finish(api.with_release(request, retry=True))
-            return found
+            return api.call(request, retry=True)
 
         found = self.request(send)
         if not self._settle(found["leased_version"]):
