@@ -84,6 +84,7 @@ class DaemonProcess:
         self.process: subprocess.Popen[bytes] | None = None
         self.log_path = self.run_dir.parent / f"{self.run_dir.name}.log"
         self._client = Client(socket_path=str(self.socket))
+        self._client.accepts_older_lab = True  # Some tests run the daemon of a release.
 
     @property
     def socket(self) -> Path:

@@ -85,7 +85,7 @@ def _print_rollback_copy(host: str, copy: Item) -> None:
 
 def _schema_lines(plan: Item) -> list[tuple[str, str]]:
     """Return what an admin must know if the upgrade raises the schema of the state."""
-    if plan["new_schema"] <= plan["schema"]:
+    if plan.get("new_schema", 0) <= plan.get("schema", 0):
         return []
     change = f"rises from {plan['schema']} to {plan['new_schema']}"
     effect = f"{change} once all hosts are upgraded; older releases cannot open the state then"

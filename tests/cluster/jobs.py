@@ -45,7 +45,13 @@ class Work:
         return pids_of(self.marker)
 
     def shown(self, asked: DaemonProcess) -> Any:
-        return asked.client().request("GET", f"/api/v1/calls/{self.id}", timeout=30)
+        """Return the record of the call. For a job, the explanation has what that lacks."""
+        record = asked.client().request("GET", f"/api/v1/calls/{self.id}", timeout=30)
+        if record["function_id"][2:] == self.id[2:]:
+            found = self.explained(asked)
+            record["why"] = found["sentence"].split(" ", 2)[2]
+            record |= {"attempts": found["attempts"], "phases_us": found["phases_us"]}
+        return record
 
     def explained(self, asked: DaemonProcess) -> Any:
         return asked.client().request("GET", f"/api/v1/explain/{self.id}", timeout=30)

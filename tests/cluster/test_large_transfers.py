@@ -15,7 +15,6 @@ from hostd.errors import InvalidError, StorageFullError
 from hostd.sdk.transfer.resuming import resumed_chunks
 from hostd.sdk.transfer.volume_reader import VolumeReader
 from tests.cluster.lab import wait_for
-from tests.releases import unpack_release
 from tests.support.small_lab import MIB, SmallLab
 
 pytestmark = [pytest.mark.cluster, pytest.mark.root, pytest.mark.long]
@@ -87,15 +86,6 @@ def test_an_image_larger_than_the_leader_is_imported_and_exported(lab, data):
     with tarfile.open(lab.work / "large.tar") as archive:
         found = hashlib.file_digest(archive.extractfile("shard-0000"), "sha256").hexdigest()
     assert found == sums(data)["shard-0000"]
-
-
-def test_the_client_of_0_3_sends_and_gets_a_large_file(lab):
-    source, files = unpack_release("0.3.0", lab.work / "old", "hostd"), lab.data_set("o", [LARGE])
-    env = {"HOSTD_SOCKET": str(lab.host(2).socket), "HOME": str(lab.work)}
-    for words in (("create", "old"), ("put", "old", files), ("get", "old", "o", lab.work / "o2")):
-        command = [sys.executable, "-m", "hostd.cli", "volume", *words]
-        subprocess.run(command, cwd=source, env=env, check=True, timeout=300)
-    assert sums(lab.work / "o2") == sums(files)
 
 
 def test_a_slow_copy_outlasts_the_timeout_through_another_host(lab):

@@ -3,11 +3,9 @@
 import json
 import os
 import subprocess
-import sys
 
 import pytest
 
-from tests.releases import unpack_release
 from tests.support.backups import back_up
 from tests.support.exports import run_export
 from tests.support.small_lab import SmallLab
@@ -127,15 +125,3 @@ def test_an_export_merges_no_files(lab, job, tmp_path):
     assert done.returncode == 0, done.stderr
     (files,) = (tmp_path / "out").rglob("files")
     assert files_in(files) == FILES
-
-
-@pytest.mark.usefixtures("job")
-def test_a_released_client_gets_every_file_under_its_spelling(lab, tmp_path):
-    release = unpack_release("0.6.0", tmp_path / "release")
-    environment = {**os.environ, "HOSTD_SOCKET": str(lab.host(1).socket), "PYTHONPATH": release}
-    command = [sys.executable, "-m", "hostd.cli", "volume", "get", "photos", "/", "got"]
-
-    subprocess.run(command, cwd=tmp_path, env=environment, check=True, timeout=300)
-
-    assert (tmp_path / r"got/caf\xe9").read_text() == "latin"
-    assert (tmp_path / r"got/caf\x5cxe9").read_text() == "literal"

@@ -5,8 +5,7 @@ import hashlib
 import pytest
 
 import hostd
-from hostd.sdk.api import API, older, routes
-from hostd.sdk.waiting import finish
+from hostd.sdk.api import API, routes
 from tests.cluster.jobs import host_id_of
 from tests.cluster.lab import wait_for
 
@@ -33,7 +32,6 @@ def test_inputs_and_schedules_outlast_the_leader(lab):
     leader = lab.leader()
     writer, reader = (each for each in lab.hosts if each is not leader)
     api = API(reader.client())
-    assert finish(api.with_release(routes.show_queue()))[1] == older.OWN_RELEASE
 
     def submit(host, script, **options):
         where = {"hosts": [host_id_of(host)], "client": api.client}

@@ -58,8 +58,7 @@ def test_owners_pass_through_a_follower_and_outlive_the_leader(lab):
     expected = {}
     for owner, env in (("ada", access), ("root", {})):
         job = made("submit", "--no-files", "sleep", "600", env=env)
-        app = client.request("GET", f"/api/v1/calls/{job}")["app_id"]
-        expected |= {f"calls/{job}": owner, f"apps/{app}": owner}
+        expected[f"jobs/{job}"] = owner
         for _ in range(2):  # On two hosts.
             expected[f"sandboxes/{made('sandbox', 'create', env=env)}"] = owner
 
@@ -69,12 +68,12 @@ def test_owners_pass_through_a_follower_and_outlive_the_leader(lab):
     def refusals():
         """What ada is told through the follower about root's work, on whichever host it is."""
         ids = [path.partition("/")[2] for path, owner in expected.items() if owner == "root"]
-        for command in (("stop", "-y", ids[0]), *(("exec", each, "true") for each in ids[2:])):
+        for command in (("stop", "-y", ids[0]), *(("exec", each, "true") for each in ids[1:])):
             program = [*lab.outside, sys.executable, "-m", "hostd.cli", *command]
             environ = {**follower.environ, **access}
             yield subprocess.run(program, env=environ, capture_output=True, text=True, timeout=300)
 
-    for path in [path for path, owner in expected.items() if owner == "ada"][2:]:
+    for path in [path for path, owner in expected.items() if owner == "ada"][1:]:
         assert made("exec", path.partition("/")[2], "echo", "hers", env=access) == "hers"
     assert owners() == expected
     leader.kill9()

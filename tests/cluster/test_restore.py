@@ -139,7 +139,7 @@ def test_lab_comes_back_when_every_disk_is_destroyed(tmp_path):
         with jobs.only_open(lab, second):
             writes = ("sh", "-c", "seq 5000 > numbers")
             job = hostctl(first, "submit", "-o", "id", "--no-files", "--", *writes)
-            wait_for("the job", lambda: ask(first, "GET", f"/calls/{job}")["state"] == "succeeded")
+            wait_for("the job", lambda: ask(first, "GET", f"/jobs/{job}")["state"] == "succeeded")
         running = jobs.submit(lab, second)
         access = lab.access()
 

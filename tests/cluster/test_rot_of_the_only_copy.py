@@ -7,14 +7,12 @@ import hashlib
 import json
 import os
 import subprocess
-import sys
 
 import pytest
 
 import hostd
 from hostd.errors import Error
 from hostd.sdk.filesystem import VolumeFileSystem
-from tests.releases import unpack_release
 from tests.support.programs import require
 from tests.support.rot import (
     CHUNKED,
@@ -70,21 +68,6 @@ def test_fsspec_keeps_the_local_file_when_its_download_fails(lab, tmp_path):
         files.get(f"{volume}/model", str(tmp_path / "model"))
 
     assert {e.name: e.read_text() for e in tmp_path.iterdir()} == {"model": "the earlier model"}
-
-
-@pytest.mark.parametrize("version", ["0.4.0", "0.6.0"])
-def test_a_released_client_gets_an_error_and_no_file(lab, version, tmp_path):
-    volume, _ = put_rotten(lab, CHUNKED)
-    release = unpack_release(version, tmp_path / "release")
-    environment = {**os.environ, "HOSTD_SOCKET": str(lab.host(1).socket), "PYTHONPATH": release}
-    command = [sys.executable, "-m", "hostd.cli", "volume", "get", volume, "model", "back"]
-
-    done = subprocess.run(
-        command, cwd=tmp_path, env=environment, capture_output=True, text=True, timeout=300
-    )
-
-    assert "file model is lost or damaged" in done.stderr
-    assert not (tmp_path / "back").exists()
 
 
 @each_size

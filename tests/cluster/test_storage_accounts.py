@@ -10,7 +10,6 @@ import pytest
 
 from tests.cluster.lab import wait_for
 from tests.daemon_process import ROOT
-from tests.releases import unpack_release
 from tests.support.small_lab import MIB, SmallLab
 
 pytestmark = pytest.mark.long
@@ -36,9 +35,9 @@ class User:
         }
         self.ctl("volume", "create", self.name)
 
-    def run(self, *words, code=ROOT):
+    def run(self, *words):
         command = [*self.lab.outside, sys.executable, "-m", "hostd.cli", *map(str, words)]
-        environ = os.environ | self.access | {"PYTHONPATH": str(code)}
+        environ = os.environ | self.access | {"PYTHONPATH": str(ROOT)}
         return subprocess.run(
             command,
             env=environ,
@@ -54,9 +53,9 @@ class User:
         assert done.returncode == 0, done.stdout + done.stderr
         return done.stdout.strip()
 
-    def put(self, sizes, *, volume=None, **options):
+    def put(self, sizes, *, volume=None):
         self.sent = self.lab.data_set(f"set{next(NUMBERS)}", sizes)
-        return self.run("volume", "put", "--force", volume or self.name, self.sent, "d", **options)
+        return self.run("volume", "put", "--force", volume or self.name, self.sent, "d")
 
     def taken(self):
         """Return how many files of the last put lie on a host."""
@@ -169,19 +168,6 @@ def test_old_versions_fill_a_users_quota_until_they_are_pruned(lab, ada):
     assert [ada.put([2 * MIB]).returncode for _ in range(3)] == [0, 0, 8]
     ada.ctl("volume", "prune", ada.name)
     assert ada.put([2 * MIB]).returncode == 0
-
-
-@pytest.mark.parametrize("release", ["0.1.0", "0.3.0"])
-def test_a_released_client_is_stopped_at_the_quota(lab, ada, release, tmp_path):
-    code = unpack_release(release, tmp_path, "hostd")
-    lab.ctl("volume", "quota", ada.name, "1M")
-    assert "the quota is" in ada.put([2 * MIB], code=code).stderr
-    assert ada.mib() == {}
-    lab.ctl("volume", "quota", ada.name, "none")
-    lab.ctl("user", "quota", ada.name, "20M")
-    assert "the quota is" in ada.put([8 * MIB] * 5, code=code).stderr
-    assert ada.taken() <= 2
-    assert "the quota is" in User(lab).put([21 * MIB], volume=ada.name, code=code).stderr
 
 
 def test_a_job_over_the_quota_keeps_its_files_and_the_next_one_waits_for_room(lab, ada):

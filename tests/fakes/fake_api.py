@@ -209,6 +209,7 @@ class FakeStream:
         assert len(header["call"]) == 29
         call = FakeCall(self.api, self, header)
         self.calls[call.id] = call
+        self.message({"t": "window", "call": call.id, "size_bytes": 1 << 30})
         call.add(payloads, last=header["last"])
 
     def on_inputs(self, header: dict[str, Any], payloads: list[bytes]) -> None:
@@ -221,6 +222,12 @@ class FakeStream:
         call = self.calls.get(header["call"])
         if call is not None:
             call.end({"code": "cancelled", "detail": "cancelled by the client"})
+
+    def on_taken(self, header: dict[str, Any], payloads: list[bytes]) -> None:
+        """Do nothing, because this host pauses no producer."""
+
+    def on_cancel_after(self, header: dict[str, Any], payloads: list[bytes]) -> None:
+        """Do nothing. The client cancels the whole call when its loop reaches the failure."""
 
     def on_ping(self, header: dict[str, Any], payloads: list[bytes]) -> None:
         self.message({"t": "pong", "value": header["value"]})

@@ -13,7 +13,10 @@ import threading
 from pathlib import Path
 from typing import Any
 
+import msgspec
 from aiohttp import WSMsgType, web
+
+from hostd.model.work import WorkContainer, WorkInfo
 
 START_TIMEOUT_S = 10
 REFUSALS = {
@@ -61,9 +64,9 @@ class FakeTerminalAPI:
         await runner.cleanup()
 
     async def _work(self, request: web.Request) -> web.Response:
-        container = {"id": request.match_info["id"], "host_id": "ho-1"}
-        found = {"kind": "app", "id": "ap-1", "state": "running", "named_container": container}
-        return web.json_response(found)
+        container = WorkContainer(id=request.match_info["id"], host_id="ho-1")
+        found = WorkInfo(kind="app", id="ap-1", state="running", named_container=container)
+        return web.json_response(msgspec.to_builtins(found))
 
     async def _image(self, request: web.Request) -> web.Response:
         if request.match_info["ref"] == "absent":

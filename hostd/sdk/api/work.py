@@ -43,4 +43,6 @@ def container_of(api: API, work: WorkInfo) -> str:
 def stop(api: API, work: WorkInfo) -> tuple[Mapping[str, object], bool]:
     """Stop work. Return its record, and whether it is still stopping."""
     after = api.call(routes.stop_work(named_id(work)))
+    if work["named_container"] and work["kind"] in ("job", "call", "app", "model"):
+        return api.call(routes.show_container(named_id(work))), False  # The work itself goes on.
     return after, after["state"] in ("running", "stopping")

@@ -2,12 +2,13 @@
 
 import io
 import os
+import warnings
 from functools import partial
 
 import pytest
 
 import hostd
-from hostd.sdk.cloud_wishes import for_cluster
+from hostd.sdk.cloud_wishes import warn_if_unmatched
 from tests.cluster.lab import wait_for
 from tests.daemon_process import DaemonProcess, free_port, shared_data_dir
 from tests.fakes.clouds import fake_cloud
@@ -34,13 +35,14 @@ def test_a_job_is_told_each_step_and_a_killed_leader_forgets_no_instance(tmp_pat
         assert "there is no pool" in daemon.hostctl("submit", "job.sh", cwd=tmp_path).stderr
         assert "never, auto or only" in hostctl("submit", "--cloud", "aws", "true", status=2)
         with pytest.warns(UserWarning, match="no cloud pool for cloud=gcp"):
-            for_cluster({"cloud": "gcp"}, daemon.client())
+            warn_if_unmatched({"cloud": "gcp"}, daemon.client())
         words, variables = cloud.add_arguments(tmp_path)
         hostctl("cloud", "add", "p", *words, "--max", "1", "--budget-day", "9", env=variables)
         wish = {"cloud": "gcp", "regions": [cloud.region[:2]]}
-        assert for_cluster(wish, daemon.client()) == wish
+        with warnings.catch_warnings(action="error"):
+            warn_if_unmatched(wish, daemon.client())
         with pytest.warns(UserWarning, match="no cloud pool for region=ap"):
-            for_cluster({"regions": ["ap"]}, daemon.client())
+            warn_if_unmatched({"regions": ["ap"]}, daemon.client())
 
         cloud.refuse("setup")
         job = hostctl("submit", "job.sh")

@@ -9,8 +9,7 @@ import pytest
 
 from hostd import __version__
 from hostd.errors import NotFoundError
-from hostd.sdk.api import API, older, routes
-from hostd.sdk.waiting import finish
+from hostd.sdk.api import API, routes
 from tests.daemon_process import DaemonProcess, free_port, shared_data_dir
 
 
@@ -109,10 +108,9 @@ def test_an_id_may_be_shortened(listening):
     ]
 
 
-def test_a_reply_and_a_refusal_state_the_version(listening):
+def test_a_refusal_states_the_version(listening):
     daemon, _ = listening
     api = API(daemon.client())
-    assert finish(api.with_release(routes.show_status()))[1] == older.OWN_RELEASE
     with pytest.raises(NotFoundError) as refused:
         api.call(routes.show_job("no-such-job"))
     assert refused.value.daemon_version == __version__

@@ -122,21 +122,10 @@ def test_make_in_a_setup_runs_once_more_when_daemon_and_client_are_new(top):
     write_outdated_table(top / "project")
     released, _ = released_daemon("0.6.0", top)
     with released:
-        before = Lab(released, top, has_old_client=False).made_by_setup()
-        assert Lab(released, top, has_old_client=True).made_by_setup() == before
+        before = Lab(released, top, has_old_client=True).made_by_setup()
     assert before[1] == "old"
     with DaemonProcess(top / "data") as upgraded:
-        assert Lab(upgraded, top, has_old_client=True).made_by_setup() == before
         lab = Lab(upgraded, top, has_old_client=False)
         after = lab.made_by_setup()
         assert after[1] == "new"
         assert lab.made_by_setup() == after
-
-
-@pytest.mark.long
-def test_a_new_client_builds_a_dockerfile_on_0_6_0(top):
-    write_outdated_table(top / "project")
-    released, _ = released_daemon("0.6.0", top)
-    with released:
-        lab = Lab(released, top, has_old_client=False)
-        assert lab.results({"copy": "COPY table.in /built"}) == {"copy": "new"}

@@ -1,22 +1,19 @@
-"""Jobs through their routes on a real daemon, and through those of calls, apps and containers."""
+"""Jobs through their routes on a real daemon, and through those of containers."""
 
 import signal
 
 import pytest
 
-import hostd
 from hostd.errors import (
-    CancelledError,
     ConflictError,
-    FunctionTimeoutError,
     InvalidError,
     NoCapacityError,
     NotFoundError,
     QuotaExceededError,
 )
 from hostd.ids import new_id
-from hostd.sdk.job import CommandFailed, ExitStatus
 from tests.cluster.lab import wait_for
+from tests.releases import LAST, unpack_release
 
 SETTINGS = {"limits.jobs_per_user_max": 6, "limits.job_hours_max": 100}
 
@@ -46,9 +43,6 @@ class Jobs:
     def running(self, job):
         wait_for("it runs", lambda: self.get(f"/containers/{job}")["state"] == "busy")
 
-    def call(self, job):
-        return hostd.FunctionCall.from_id(job, client=self.daemon.client())
-
 
 @pytest.fixture(scope="module")
 def shared(daemon):
@@ -62,48 +56,51 @@ def jobs(shared):
         shared.ended(job)
 
 
-def test_each_end_reaches_a_program_that_takes_the_id_for_a_call(jobs):
-    good, bad = jobs.submit("true"), jobs.submit("exit 3", retries=1)
-    late = jobs.submit("sleep 60", time_s=0.2, time_text="0.2s")
-    held = jobs.submit("true", is_held=True)
+def test_explain_tells_how_a_job_has_ended(jobs):
+    bad = jobs.submit("exit 3", retries=1)
+    jobs.ended(bad)
 
-    assert isinstance(jobs.call(good).get(60), ExitStatus)
-    with pytest.raises(CommandFailed, match="sh ended with exit status 3") as failed:
-        jobs.call(bad).get(60)
-    with pytest.raises(FunctionTimeoutError, match=r"--time 0\.2s"):
-        jobs.call(late).get(60)
-    jobs.call(held).cancel()
-    with pytest.raises(CancelledError, match="by root"):
-        jobs.call(held).get(60)
-
-    assert failed.value.status == 3
-    assert [each["outcome"] for each in jobs.get(f"/calls/{bad}")["attempts"]] == ["failed"] * 2
-    listed = {each["id"]: each["state"] for each in jobs.get("/calls")["items"]}
-    states = [listed[each] for each in (good, bad, late, held)]
-    assert states == ["succeeded", "failed", "failed", "cancelled"]
-    assert [each["id"] for each in jobs.get("/calls?state=failed")["items"]] == [late, bad]
     explained, job = jobs.get(f"/explain/{bad}"), jobs.ended(bad)
+    assert [each["outcome"] for each in explained["attempts"]] == ["failed"] * 2
     assert "exit status 3" in explained["sentence"]
     assert explained["wall_us"] == job["ended_at_us"] - job["submitted_at_us"]
 
 
-def test_a_running_job_is_an_app_and_a_container_too(jobs):
+def test_a_job_is_listed_neither_as_a_call_nor_as_an_app(jobs):
+    job = jobs.submit("true", is_held=True)
+    listed = [each["id"][2:] for path in ("/calls", "/apps") for each in jobs.get(path)["items"]]
+    assert job[2:] not in listed
+
+
+def test_hostctl_of_a_running_workspace_explains_and_stops_a_job(jobs, tmp_path):
+    release = unpack_release(LAST, tmp_path, "hostd")
+    job = jobs.submit("sleep 60", grace_s=0)
+    jobs.running(job)
+    for command in ("explain", "stop"):
+        done = jobs.daemon.hostctl(command, job, cwd=release, env={"PYTHONPATH": str(release)})
+        assert done.returncode == 0, done.stderr
+    assert jobs.ended(job)["state"] == "cancelled"
+
+
+def test_the_sdk_in_a_job_connects_for_calls_of_deployed_functions(jobs):
+    job = jobs.submit("python -c 'import hostd.sdk.nested as n; n.connection()'")
+    assert jobs.ended(job)["state"] == "succeeded"
+
+
+def test_a_running_job_is_a_container_too(jobs):
     job = jobs.submit("sleep 60", name="looked-at", grace_s=0)
     jobs.running(job)
     (container,) = (each for each in jobs.get("/containers")["items"] if each["call_id"] == job)
-    app_id = jobs.get(f"/calls/{job}")["app_id"]
-    assert app_id in [each["id"] for each in jobs.get("/apps")["items"]]
-    assert app_id not in [each["id"] for each in jobs.get("/apps?jobs=0")["items"]]
     assert (
         jobs.daemon.hostctl("exec", container["id"], "printenv", "HOSTD_JOB_ID").stdout
         == f"{job}\n"
     )
-    for ref in (container["id"], app_id, "looked-at"):
+    for ref in (container["id"], "looked-at"):
         assert jobs.get(f"/explain/{ref}")["id"] == job
 
     jobs.post(f"/containers/{container['id']}/stop")
     wait_for("it runs again", lambda: len(jobs.get(f"/jobs/{job}")["attempts"]) == 2)
-    assert jobs.post(f"/apps/{app_id}/stop")["state"] == "stopped"
+    jobs.post(f"/jobs/{job}/cancel")
 
     outcomes = [each["outcome"] for each in jobs.ended(job)["attempts"]]
     assert outcomes == ["interrupted", "cancelled"]
@@ -127,8 +124,6 @@ def test_an_array_and_its_dependents_go_on_after_a_restart(jobs):
     assert jobs.ended(each)["task_states"] == [["succeeded", "1"], ["cancelled", "3"]]
     assert "--dependency cannot be met" in jobs.ended(never)["reason"]
     assert jobs.ended(repair)["state"] == "succeeded"
-    runs = [["succeeded", 1], ["failed", 1], ["succeeded", 1]]
-    assert jobs.get(f"/calls/{array}/inputs")["runs"] == runs
     for job in (array, each, never):
         jobs.post(f"/jobs/{job}/rerun")
     assert [jobs.ended(job)["state"] for job in (array, each, never)] == ["succeeded"] * 3

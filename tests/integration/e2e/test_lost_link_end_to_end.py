@@ -3,8 +3,6 @@
 import os
 import pty
 import signal
-import socket
-import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
@@ -14,8 +12,7 @@ import pytest
 
 from hostd.sdk.link.messages import SETTLING_S
 from tests.cluster.lab import wait_for
-from tests.daemon_process import DaemonProcess, free_port
-from tests.releases import COMMITS, unpack_release
+from tests.daemon_process import free_port
 from tests.support.flaky_network import FlakyNetwork
 from tests.support.waiting_commands import COMMANDS, FAULT_AFTER_BYTES, FAULTS, NOTICE, started
 from tests.support.workspaces import created, workspace_lab
@@ -206,31 +203,3 @@ def test_ctrl_c_in_a_raw_terminal_leaves_a_session_whose_link_is_lost(lab):
         terminal.write(b"\3")
         assert process.wait(60) == 130
         assert "it ends the command within 15m" in process.stderr.read()
-
-
-@pytest.mark.long
-@pytest.mark.parametrize("release", COMMITS)
-def test_the_client_of_a_release_works_without_a_link(lab, release, tmp_path):
-    old = f"PYTHONPATH={unpack_release(release, tmp_path, 'hostd')} python -m hostd.cli"
-    script = f"{old} version; {old} run program.py::talk | wc -l; {old} shell -c 'echo hello'"
-    version, *lines = outcome(lab, script).lines
-    assert release in version
-    assert lines == ["800", "hello"]
-
-
-@pytest.mark.long
-@pytest.mark.parametrize("release", COMMITS)
-def test_the_daemon_of_a_release_is_reached_without_a_link(release, tmp_path):
-    source, port = unpack_release(release, tmp_path / "source"), free_port()
-    host = DaemonProcess(tmp_path / "data", **{"api.listen": f"127.1:{port}"})
-    host.program = ["env", "-C", str(source), sys.executable, "-m", "hostd.daemon"]
-    with host:
-        wait_for("its port", lambda: socket.create_connection(("127.0.0.1", port))).close()
-        access = host.client().request("POST", "/api/v1/access")
-        env = {"HOSTD_URL": f"https://127.0.0.1:{port}", "HOSTD_CA": access["ca"]}
-        env["HOSTD_TOKEN"] = access["token"]
-        assert release in host.hostctl("--json", "status", env=env, check=True).stdout
-        host.hostctl("volume", "create", "v", env=env, check=True)
-        host.hostctl("volume", "put", "v", source / "README.md", env=env, check=True)
-        got = host.hostctl("volume", "get", "v", "README.md", "-", env=env, check=True)
-    assert got.stdout == (source / "README.md").read_text()

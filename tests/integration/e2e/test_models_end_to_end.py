@@ -20,7 +20,6 @@ from tests.daemon_process import DaemonProcess, free_port, shared_data_dir
 from tests.fakes import model_engine
 from tests.fakes.model_hub import ModelHub, rate_limit
 from tests.model_lab import chat, client_of, serve, states, under_load
-from tests.releases import unpack_release
 from tests.support.volume_history import collect_old_garbage, commit_often, put
 from tests.unix_accounts import person
 
@@ -85,16 +84,11 @@ def test_requests_go_to_their_model_and_a_listing_wakes_none(lab, served):
         chat(lab.client, first)
 
 
-def test_an_engine_has_its_whole_startup_timeout_to_load(lab, served, tmp_path):
+def test_an_engine_has_its_whole_startup_timeout_to_load(lab, served):
     slow = ("--env", "LOAD_S=7", "--startup-timeout", "10m")
-    models = [served(*slow), served(*slow, "--env", "LISTENS_EARLY=1"), "of-0.3.0"]
-    lab.ada.run(
-        *("model", "serve", "volume:engines/engine.py", "--name", models[-1], *slow),
-        *("--engine", "command", "--", 'exec python "$MODEL_PATH"'),
-        cwd=unpack_release("0.3.0", tmp_path, "hostd"),
-    ).check_returncode()
+    models = [served(*slow), served(*slow, "--env", "LISTENS_EARLY=1")]
     with ThreadPoolExecutor() as pool:
-        assert list(pool.map(lambda each: facts(lab.client, each)["word"], models)) == ["hello"] * 3
+        assert list(pool.map(lambda each: facts(lab.client, each)["word"], models)) == ["hello"] * 2
 
 
 def test_an_engine_that_loads_for_longer_than_its_startup_timeout_fails(lab, served):

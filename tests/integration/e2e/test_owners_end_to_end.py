@@ -121,18 +121,17 @@ def test_work_is_its_roots_and_stays_so_after_a_restart(daemon, people, deploy):
     daemon.process.send_signal(signal.SIGHUP)
     try:
         wait_for("the next daemon", lambda: get("status")["started_at_us"] != started_at_us)
-        wait_for("the job runs", lambda: get(f"calls/{job_id}")["state"] == "running")
+        wait_for("the job runs", lambda: get(f"jobs/{job_id}")["state"] == "running")
         for *command, owner in (
             ("app", app["id"], deployer),
-            ("app", get(f"calls/{job_id}")["app_id"], caller),
-            ("calls", job_id, caller),
+            ("job", job_id, caller),
             ("calls", made["spawned"], caller),
             ("sandbox", made["sandbox"], caller),
         ):
             assert owner in daemon.hostctl(command[0], "show", command[1]).stdout, command
         assert caller in daemon.hostctl("ps").stdout
     finally:
-        daemon.client().request("POST", f"/api/v1/calls/{job_id}/cancel")
+        daemon.client().request("POST", f"/api/v1/jobs/{job_id}/cancel")
 
     assert deploy(2)["app"]["owner"] == deployer  # An admin does not take it away.
 

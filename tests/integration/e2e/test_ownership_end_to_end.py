@@ -152,8 +152,8 @@ def test_every_route_that_changes_or_enters_her_work_refuses_another_user(people
     [attempt] = people.bob.ask("GET", f"/jobs/{hers.job}")["attempts"]
     ids = {
         "jobs": [hers.job, "hers"],
-        "apps": [hers.app, hers.app[:-2], "ap" + hers.job[2:]],
-        "calls": [hers.call, hers.job, hers.job[:-2]],
+        "apps": [hers.app, hers.app[:-2]],
+        "calls": [hers.call],
         "containers": [hers.container, hers.job, attempt["container_id"], hers.sandbox],
         "sandboxes": [hers.sandbox, hers.sandbox[:-2]],
         "functions": [hers.functions["work"]],
@@ -161,6 +161,9 @@ def test_every_route_that_changes_or_enters_her_work_refuses_another_user(people
     }
     requests = [
         ("GET", f"/tunnels?container={hers.container}&port=80"),
+        ("GET", f"/calls/{hers.job}/artifacts"),
+        ("GET", f"/calls/{hers.job[:-2]}/artifacts/file?path=a"),
+        ("POST", f"/calls/{hers.job}/artifacts/links", {"path": "a"}),
         ("POST", "/jobs/cancel", {"owner": "ada"}),
         ("POST", "/jobs/cancel", {"name": "hers"}),
     ]

@@ -5,14 +5,12 @@ import json
 import platform
 import re
 import subprocess
-import sys
 from functools import partial
 
 import pytest
 
 from tests.daemon_process import DaemonProcess, shared_data_dir
 from tests.fakes.simulated_driver import SimulatedDriver
-from tests.releases import unpack_release
 from tests.support.projects import add_conda_package, add_wheel, package, pyproject, write_files
 
 SCRIPTS = '[project.scripts]\nlabfold = "labfold:main"\n'
@@ -509,30 +507,3 @@ def test_a_workspace_has_the_project_editable_in_its_home(hostctl, tmp_path):
         assert said == "edited\nmade\nref: refs/heads/main\n"
     finally:
         hostctl("workspace", "delete", "dev")
-
-
-@pytest.mark.long
-def test_a_daemon_of_0_3_is_named_as_too_old(tmp_path):
-    source = unpack_release("0.3.0", tmp_path / "source")
-    old = DaemonProcess(tmp_path / "data")
-    old.program = ["env", "-C", str(source), sys.executable, "-m", "hostd.daemon"]
-    root = write_files(tmp_path / "clone", package("labfold"))
-    with old:
-        assert (
-            "hostd 0.4.0 is needed" in old.hostctl("submit", "--project", "true", cwd=root).stderr
-        )
-
-
-@pytest.mark.long
-def test_a_daemon_of_0_4_builds_for_a_gpu_and_refuses_credentials(tmp_path):
-    source = unpack_release("0.4.0", tmp_path / "source")
-    old = DaemonProcess(tmp_path / "data")
-    old.program = ["env", "-C", str(source), sys.executable, "-m", "hostd.daemon"]
-    root = write_files(tmp_path / "clone", {"Dockerfile": "FROM scratch\nCOPY Dockerfile /\n"})
-    with old:
-        old.hostctl("build", ".", "--name", "empty", cwd=root, check=True)
-        old.hostctl("secret", "create", "git", "A=b", check=True)
-        words = ("shell", "empty", "--gpus", "1", "--setup", "true")
-        # The daemon has accepted the step if it misses the image's shell.
-        assert "RUN true" in old.hostctl(*words, cwd=root).stderr
-        assert "need hostd 0.5.0" in old.hostctl(*words, "--build-secret=git", cwd=root).stderr

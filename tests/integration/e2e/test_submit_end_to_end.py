@@ -106,9 +106,9 @@ def test_a_child_has_its_grace_and_what_it_saves_is_kept(hostctl, tmp_path, end)
 def test_lists_show_the_name_and_a_name_of_two_jobs_is_refused(hostctl):
     jobs = [hostctl("submit", "--name", "twin", "sleep", str(n)) for n in (601, 602)]
     try:
-        assert hostctl("calls", "list").count(" twin ") >= 2
-        assert "sleep 601" in hostctl("calls", "show", jobs[0])
-        commands = "stop,app stop,logs,explain,attach,calls show,job cancel,job cancel --name"
+        assert hostctl("job", "list").count(" twin ") >= 2
+        assert "sleep 601" in hostctl("job", "show", jobs[0])
+        commands = "stop,logs,explain,attach,job show,job cancel,job cancel --name"
         for command in commands.split(","):
             said = hostctl(*command.split(), "twin", status=5)
             assert all(each in said for each in ("2 jobs have the name twin", *jobs)), command

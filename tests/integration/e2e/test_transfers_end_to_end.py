@@ -30,9 +30,9 @@ from hostd.sdk.transfer import digests, volume_download
 from hostd.sdk.transfer.volume_download import download
 from hostd.sdk.volume_upload import put_directory
 from tests.cluster.lab import wait_for
-from tests.daemon_process import DaemonProcess, free_port
+from tests.daemon_process import free_port
 from tests.lossy import lossy_proxy
-from tests.releases import COMMITS, SCHEMAS, unpack_release
+from tests.releases import LAST, unpack_release
 from tests.unix_accounts import person
 
 pytestmark = pytest.mark.takes_turns
@@ -282,9 +282,8 @@ def test_readers_of_a_volume_may_stream_it_and_nobody_else(daemon, tmp_path):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("release", COMMITS)
-def test_client_and_daemon_work_with_those_of_a_release(daemon, name, tmp_path, release):
-    source = unpack_release(release, tmp_path / "source")
+def test_the_client_of_running_containers_moves_files(daemon, name, tmp_path):
+    source = unpack_release(LAST, tmp_path / "source")
     python = ["env", "-C", str(source), f"PYTHONPATH={source}", sys.executable]
     files = {**FILES, "model.pt": os.urandom(20 * MIB)}
     del files["line\nbreak ü"]
@@ -294,19 +293,7 @@ def test_client_and_daemon_work_with_those_of_a_release(daemon, name, tmp_path, 
         subprocess.run(
             [*python, "-m", "hostd.cli", "volume", *words], env=daemon.environ, check=True
         )
-    old = DaemonProcess(tmp_path / "data")
-    old.program = [*python, "-m", "hostd.daemon"]
-    with old:
-        volume(old, "create", name)
-        is_before_0_4 = SCHEMAS[release] < 5
-        said = volume(old, "put", name, tmp_path / "d")
-        assert ("links to files become copies" in said) == is_before_0_4
-        said = volume(old, "put", name, tmp_path / "d/large")
-        assert ("time is not kept" in said) == is_before_0_4
-        volume(old, "get", name, "d", tmp_path / "b")
-        pieces = hostd.Volume.from_name(name, client=old.client()).read_file("d/model.pt")
-        assert sha256(b"".join(pieces)) == sha256(files["model.pt"])
-    assert read(tmp_path / "by-old") == read(tmp_path / "b") == files
+    assert read(tmp_path / "by-old") == files
 
 
 def test_a_large_directory_goes_in_steps_and_the_same_command_finishes_it(

@@ -200,7 +200,7 @@ def test_a_running_job_is_entered_and_read_only_with_its_owners_rights(lab):
     wanted["mounts"] = [{"kind": "host", "path": "/h", "host_path": str(lab.home)}]
     job_id = lab.ada.ask("POST", "/jobs", wanted)["id"]
     wait_for("it runs", lambda: lab.ada.run("exec", job_id, "true").returncode == 0)
-    container = lab.ada.ask("GET", f"/calls/{job_id}")["container_id"]
+    container = lab.ada.ask("GET", f"/containers/{job_id}")["id"]
     try:
         assert lab.ada.run("exec", job_id, "--", "id", "-un").stdout == "ada\n"
         assert lab.ada.ask("GET", f"/containers/{container}/directory?path=/h/staff")

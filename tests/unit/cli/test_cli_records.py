@@ -26,6 +26,7 @@ from hostd.model import (
     ImageInfo,
     LogLine,
 )
+from hostd.model.work import WorkContainer, WorkInfo
 from tests.fakes.fake_records_api import FakeRecordsAPI
 
 NOW_US = time.time_ns() // 1000
@@ -94,15 +95,26 @@ LINES = [
     LogLine(at_us=NOW_US, container_id="ct-1", stream="stdout", text="one"),
     LogLine(at_us=NOW_US, container_id="ct-1", stream="stderr", text="two"),
 ]
+OF_APP = WorkInfo(kind="app", id="ap-2", name="sweep", state="running")
+OF_CALL = WorkInfo(kind="call", id="fc-1", state="cancelled")
+OF_CONTAINER = msgspec.structs.replace(
+    OF_APP, named_container=WorkContainer(id="ct-1", host_id="ho-1")
+)
 REPLIES = {
+    "GET /api/v1/containers/ct-1": CONTAINER,
+    "GET /api/v1/work/sweep": OF_APP,
+    "GET /api/v1/work/ap-2": OF_APP,
+    "GET /api/v1/work/fc-1": OF_CALL,
+    "GET /api/v1/work/ct-1": OF_CONTAINER,
+    "POST /api/v1/work/ap-2/stop": msgspec.structs.replace(OF_APP, state="stopped"),
+    "POST /api/v1/work/fc-1/stop": OF_CALL,
+    "POST /api/v1/work/ct-1/stop": OF_CONTAINER,
     "GET /api/v1/images": [IMAGE],
     "GET /api/v1/images/mine": IMAGE,
     "DELETE /api/v1/images/mine": IMAGE,
     "DELETE /api/v1/images/used": ConflictError("image used is used by app sweep", hint="stop it"),
     "GET /api/v1/containers?every_kind=1": [CONTAINER],
     "GET /api/v1/containers?all=1&every_kind=1": [CONTAINER, CONTAINER],
-    "POST /api/v1/containers/ct-1/stop": CONTAINER,
-    "GET /api/v1/apps": [app(2, "running")],
     "GET /api/v1/apps": [app(3, "stopped"), app(2, "running"), app(1, "running")],
     "GET /api/v1/apps/ap-2": app(2, "running", reason="because"),
     "POST /api/v1/apps/ap-2/stop": app(2, "stopped"),

@@ -108,6 +108,7 @@ def test_shell_command_runs_on_the_image_of_that_name(api):
     assert done.returncode == 3
     assert api.requests[-1] == {
         "image_id": "im-found",
+        "gpu": [],
         "source": [],
         "args": ["/bin/sh", "-c", "exit-3"],
         "tty": False,

@@ -8,7 +8,6 @@ import pytest
 from hostd.cli import submit
 from hostd.cli.group import run_command_line
 from hostd.cli.jobs import job_view
-from hostd.errors import VersionMismatchError
 from hostd.model.allocations import StartRange
 from hostd.model.jobs import JobInfo, JobList
 from hostd.sdk.submission.job_arguments import options_of
@@ -36,7 +35,6 @@ def hostctl(tmp_path, monkeypatch, capsys):
     monkeypatch.setattr(time, "time_ns", lambda: NOW_US * 1000)
     replies = {
         "GET /api/v1/jobs?limit=2": JobList(items=[RUNNING, WAITING], total=1_234),
-        "POST /api/v1/jobs?dry_run=1": VersionMismatchError("a host runs 0.1.0"),
     }
     with FakeRecordsAPI(replies, token="hd_secret") as api:
         monkeypatch.setenv("HOSTD_URL", api.url)
@@ -77,16 +75,6 @@ def test_on_a_terminal_all_is_there_within_its_width(hostctl, monkeypatch, width
     ):
         assert part in out
     assert "\x1b" not in out
-
-
-@pytest.mark.parametrize(
-    "option",
-    ["--array 1-2", "--dependency singleton", "--priority 1", "--class scavenger", "--hold",
-     "--signal USR1", "--notify a@b.example", "--grace 1m", "--time 25h"],
-)  # fmt: skip
-def test_a_cluster_in_mid_upgrade_refuses_what_a_call_cannot_do(hostctl, option):
-    status, _, err = hostctl(f"submit --no-files {option} true")
-    assert (status, f"needed on all hosts for {option.split()[0]}" in err) == (12, True)
 
 
 def test_the_sdk_reads_every_option_of_submit_in_a_script():

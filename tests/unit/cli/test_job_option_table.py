@@ -147,8 +147,6 @@ def test_a_refusal_of_the_cluster_gets_the_line_of_its_option(drafts) -> None:
     sdk_submit("job.sh")
     refusal = job_submit._with_place(InvalidError("any words", option="class"), drafts[0])
     assert refusal.text == "job.sh, line 1: any words"
-    of_0_2_0 = job_submit._with_place(InvalidError("--class x"), drafts[0])
-    assert of_0_2_0.text == "job.sh, line 1: --class x"
     assert job_submit._with_place(InvalidError("class x"), drafts[0]).text == "class x"
 
 

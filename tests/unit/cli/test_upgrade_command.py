@@ -39,8 +39,6 @@ def test_an_upgrade_waits_for_a_leader_with_a_busy_disk(monkeypatch):
     [
         ({"schema": 7, "new_schema": 8}, True),
         ({"schema": 7, "new_schema": 7}, False),
-        ({"version": "0.6.0"}, True),  # A leader of 0.5.0 states no schemas.
-        ({"version": "0.5.1"}, False),
     ],
 )
 @pytest.mark.parametrize("verb", ["plan", "apply"])

@@ -12,7 +12,6 @@ from hostd.control.results.settings_text import settings_in
 from hostd.jobs.results.printed import PrintedLines
 from hostd.jobs.results.series import SeriesSet
 from hostd.jobs.results.stored import StoredCurve, curve_of
-from hostd.sdk.api import older
 from tests.support.results import event, printed, read, reader_of
 
 LUCK = (0.24, -0.1, 0.03, -0.08, -0.21, 0.12)
@@ -215,10 +214,3 @@ def test_a_resumed_attempt_goes_on_at_its_epoch(first, second, steps):
 )
 def test_settings_are_named_alike_in_all_formats(text):
     assert settings_in(text) == {"opt.lr": "0.1", "opt.name": "a #1"}
-
-
-def test_the_client_ranks_the_runs_of_a_daemon_without_scores():
-    runs = [{"metrics": {"acc": {"best": best}}, "rank": None} for best in (0.5, None, 0.7)]
-    table = {"items": runs, "metrics": [{"name": "acc", "goal": "max"}], "notes": []}
-    older.rank_runs(table, (0, 5), ["Acc"], needs_scores=False)
-    assert [run["rank"] for run in runs] == [2, None, 1]

@@ -5,7 +5,6 @@ import os
 
 import pytest
 
-from hostd import __version__
 from hostd.errors import ConnectionError
 from hostd.sdk.submission.job_files import download
 
@@ -28,12 +27,12 @@ class Host:
             "target": self.links.get(path, ""), "is_output": False, "tag": "",
         }  # fmt: skip
 
-    def versioned_steps(self, *_, **__):
+    def request_steps(self, *_, **__):
         yield from ()
         items = [self.record(path) for path in (*self.links, *self.files)]
         reply = {"items": items, "state": "succeeded", "saved_at_us": 1, "is_stopping": False}
         reply |= {"unsaved": "", "lacks_last_files": False, "purged": ""}
-        return json.dumps(reply | {"leased_save": None}).encode(), __version__
+        return json.dumps(reply | {"leased_save": None}).encode()
 
     def chunks(self, method, route, body, timeout):
         self.asked.append(paths := json.loads(body)["paths"])

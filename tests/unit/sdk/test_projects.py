@@ -9,11 +9,10 @@ import yaml
 
 from hostd.build.recipe import layer_keys, parse_recipe
 from hostd.control.images.builds import with_own_cache
-from hostd.errors import InvalidError, VersionMismatchError
+from hostd.errors import InvalidError
 from hostd.model import BuildRequest, ImageConfig
 from hostd.runner.missing import install_hint
 from hostd.sdk.projects import conda_files, lists, python_versions
-from hostd.sdk.projects.building import for_older_cluster
 from hostd.sdk.projects.steps import ProjectStep
 from hostd.sdk.recipe import build_request, recipe_of
 from hostd.sdk.submission.job_arguments import options_of
@@ -180,18 +179,6 @@ def test_requirements_that_work_keep_their_steps_and_warn_of_the_python(draft, w
     job = draft({"r.txt": "six", ".python-version": "3.12"}, requirements=["r.txt"])
     assert text_of(job) == str(recipe_of(job_image(None, ["r.txt"], []), Contents()))
     assert ".python-version asks for Python 3.12" in warnings[0]
-
-
-@pytest.mark.parametrize("name", ["pyproject.toml", "uv.lock", "poetry.lock", "environment.yml"])
-def test_an_older_cluster_gets_the_steps_that_it_knows(draft, name):
-    job = draft({name: "", **OWN}, requirements=[name], pip=["six"])
-    known = recipe_of(job_image(None, [name], ["six"]), Contents())
-    assert recipe_of(for_older_cluster(job.image), Contents()) == known
-
-
-def test_an_older_cluster_cannot_set_a_project_up(draft):
-    with pytest.raises(VersionMismatchError, match="hostd 0.4.0 is needed"):
-        for_older_cluster(draft(OWN, project=True).image)
 
 
 @pytest.mark.parametrize(

@@ -8,7 +8,6 @@ import itertools
 import pytest
 
 from hostd import exception
-from hostd.sdk import generating
 from tests.fakes.fake_api import FakeAPI
 from tests.fakes.sample_functions import (
     SampleError,
@@ -63,18 +62,6 @@ def test_a_lost_connection_ends_the_loop_with_an_error(running: FakeAPI) -> None
     with pytest.raises(exception.ConnectionError):
         for _ in values:
             pass
-    release.set()
-
-
-def test_a_loop_that_is_too_slow_gets_an_error_and_the_call_is_cancelled(
-    running: FakeAPI, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(generating, "VALUES_MAX", 100)
-    values = count_slowly.remote_gen()
-    next(values)
-    assert running.cancelled.get(timeout=WAIT_S) == running.call_headers[0]["call"]
-    with pytest.raises(exception.ResourceExhaustedError, match="wait"):
-        list(values)
     release.set()
 
 

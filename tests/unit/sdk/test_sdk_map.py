@@ -179,6 +179,7 @@ def test_large_inputs_are_not_piled_up_here(
     running: FakeAPI, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(map_call, "QUEUED_BYTES_MAX", 3_000_000)
+    monkeypatch.setattr(map_call, "WINDOW_BYTES_MIN", 1 << 30)  # The window is not the limit here.
     taken: list[int] = []
     sending = threading.Event()
     stream = describe.target.stream  # type: ignore[union-attr]  # the app runs
