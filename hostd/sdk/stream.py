@@ -56,6 +56,9 @@ JOIN_TIMEOUT_S = 5.0
 class Stream:
     """One open stream."""
 
+    has_credit = True
+    """A host controls the flow of inputs and results."""
+
     def __init__(
         self,
         socket: WebSocket,

@@ -128,7 +128,7 @@ class Preparer:
             raise NotFoundError(
                 f"volume {name} has no {weights.path}", hint=f"hostctl volume ls {name}"
             ) from None
-        return [(e["path"], e["size_bytes"], e.get("tag", e["mtime_ns"])) for e in found]
+        return [(e["path"], e["size_bytes"], e["tag"]) for e in found]
 
     def as_gguf(self, weights: Weights, number_type: str) -> Weights:
         """Return the GGUF file for llama.cpp; a model of Transformers is converted once.
