@@ -2,7 +2,7 @@
 
 conda-forge's Python, which the bundle has and many labs use, is built for glibc 2.17. The machine
 that runs it has the calls all the same. Every interpreter takes this way, so that there is one way
-to test. Standard library only: the shim and ``swap_mount`` import it.
+to test. Standard library only: the shim and ``mount_program`` import it.
 """
 
 from __future__ import annotations

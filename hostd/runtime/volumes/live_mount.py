@@ -20,7 +20,7 @@ from pathlib import Path, PurePosixPath
 from hostd.fs import RootFS, mounting
 from hostd.runtime import syscalls
 from hostd.runtime.oci import rootfs
-from hostd.runtime.volumes import copy_mount, swap_mount
+from hostd.runtime.volumes import mount_program
 
 SWAP_TIMEOUT_S = 20.0
 _DIRECTORY = os.O_PATH | os.O_DIRECTORY
@@ -34,20 +34,20 @@ def set_propagation(root: RootFS, *, is_shared: bool) -> None:
 
 
 def change_inside(pid: int, source: Path, *, target: str, how: str) -> None:
-    """Change a mount in the namespace of a process, as ``swap_mount`` describes. OSError."""
-    _run(swap_mount.__file__, str(pid), str(source), target.rstrip("/"), how)
+    """Change a mount in the namespace of a process, as ``mount_program`` describes. OSError."""
+    _run(how, str(pid), str(source), target.rstrip("/"))
 
 
 def copy_mounts(from_pid: int, to_pid: int, sources: Mapping[str, str]) -> None:
     """Show paths of one process at the targets that map to them in another's namespace. OSError."""
     pairs = [path for pair in sources.items() for path in pair]
-    _run(copy_mount.__file__, str(from_pid), str(to_pid), *pairs)
+    _run("copy", str(from_pid), str(to_pid), *pairs)
 
 
-def _run(program: str, *arguments: str) -> None:
+def _run(*arguments: str) -> None:
     try:
         subprocess.run(
-            [sys.executable, "-I", "-S", program, *arguments],
+            [sys.executable, "-I", "-S", mount_program.__file__, *arguments],
             check=True,
             stdin=subprocess.DEVNULL,
             capture_output=True,
