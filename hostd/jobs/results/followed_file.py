@@ -2,19 +2,20 @@
 
 from __future__ import annotations
 
-import codecs
 import os
 import re
 from typing import Final, NamedTuple
 
 import msgspec
 
+from hostd.errors import InvalidError
 from hostd.jobs.results import records
 from hostd.jobs.results.events import UnreadableError, read_events
 from hostd.jobs.results.printed import PrintedLines
 from hostd.jobs.results.series import SeriesSet
 from hostd.jobs.results.tables import Table
 from hostd.model.job_results import SourceKind
+from hostd.runner.text_decoding import decode, encoding_of
 
 PIECE_BYTES: Final = 256 << 10
 """So much is read at a time. A longer line is passed over, and so is a larger JSON document."""
@@ -27,7 +28,6 @@ _KINDS: Final[dict[SourceKind, re.Pattern[str]]] = {
     "text": re.compile(r"(?i)\.(?:log|out)$|(?<![a-z])(?:log|loss|metric).*\.txt$"),
 }
 _ANY_KIND = re.compile(r"(?i)tfevents|\.(?:[ct]sv|jsonl?|ndjson|log|out|txt)$")
-_ENCODINGS: Final = {codecs.BOM_UTF16_LE: "utf-16-le", codecs.BOM_UTF16_BE: "utf-16-be"}
 
 
 def kind_of(name: str) -> SourceKind | None:
@@ -69,6 +69,10 @@ class FollowedFile(msgspec.Struct):
     problem: str = ""
     unseen_bytes: int = 0
     """The marks end so far before the offset, because a large record was passed over."""
+    counted_from: int | None = None
+    """The offset from which lines are counted. It is not 0 if a part of the file was left out."""
+    counted_lines: int = 0
+    """So many lines end between there and the offset."""
 
     def is_rewritten(self, fd: int) -> bool:
         """Return whether what was read is no longer the beginning of the file."""
@@ -84,6 +88,7 @@ class FollowedFile(msgspec.Struct):
                 start.parse(piece)
             self.table = Table(columns=start.table.columns, delimiter=start.table.delimiter)
         self.offset = offset
+        self.counted_from, self.counted_lines = None, 0
         self.marks = _marks(fd, offset)
         self.is_in_line = not self.marks.endswith((b"\n", b"\r"))
 
@@ -98,17 +103,19 @@ class FollowedFile(msgspec.Struct):
     def parse(self, piece: Piece) -> bool:
         """Add the points of a piece, and return whether the file may have more."""
         data, left_bytes, marks, is_complete = piece
+        if self.counted_from is None:
+            self.counted_from = self.offset
+        is_last = len(data) == left_bytes
         try:
-            if self.kind == "json" and self._read_document(data):
+            if self.kind == "json" and self._read_document(data, is_last):
                 return False
             if self.kind == "events":
                 used = read_events(self.series, data, left_bytes)
             else:
-                encoding = _ENCODINGS.get((self.marks or data)[:2], "utf-8")
-                used = self._read_lines(data, encoding, is_complete and len(data) == left_bytes)
-        except UnreadableError as error:
+                used = self._read_lines(data, is_complete and is_last)
+        except (UnreadableError, InvalidError) as error:
             self.is_given_up = True
-            self.problem = str(error)
+            self.problem = error.text if isinstance(error, InvalidError) else str(error)
             used = len(data)
         self.offset += used
         self.marks = _marks_after(marks, data[:used])
@@ -117,34 +124,68 @@ class FollowedFile(msgspec.Struct):
             self.is_given_up = True  # It is a data set.
         return 0 < used < left_bytes
 
-    def _read_document(self, data: bytes) -> bool:
+    def _read_document(self, data: bytes, is_all: bool) -> bool:
         """Return False if the file has JSON lines, although its name ends in ``.json``."""
-        document = None if self.offset else records.decoded(data)
-        if document is None and isinstance(records.decoded(data.partition(b"\n")[0]), dict):
+        head = self.marks or data
+        whole = data if is_all else data[: _last_line_end(data, encoding_of(head))]
+        text = self._decode(whole, head)
+        document = None if self.offset else records.decoded(text)
+        if document is None and isinstance(records.decoded(text.partition("\n")[0]), dict):
             self.kind = "jsonl"
             return False
         records.add_document(self.series, self.name, document)
         return True
 
-    def _read_lines(self, data: bytes, encoding: str, is_all: bool) -> int:
-        ends = (b"".join(data.rpartition(mark.encode(encoding))[:2]) for mark in "\n\r")
-        whole = data if is_all else max(ends, key=len)
-        if not whole and len(data) == PIECE_BYTES:
-            self.is_in_line = True
-            return len(data)
-        text = whole.decode(encoding, errors="replace").removeprefix("\ufeff")
-        lines = re.split(r"[\r\n]+", text)
-        if whole and self.is_in_line:
-            self.is_in_line = False
-            del lines[0]
-        for line in lines:
+    def _read_lines(self, data: bytes, is_all: bool) -> int:
+        head = self.marks or data
+        encoding = encoding_of(head)
+        end = len(data) if is_all else _last_line_end(data, encoding)
+        if not end:
+            self.is_in_line |= len(data) == PIECE_BYTES
+            return len(data) if len(data) == PIECE_BYTES else 0
+        start = 0
+        if self.is_in_line:  # The rest of that line may begin within a character.
+            start, self.is_in_line = _first_line_end(data, encoding), False
+        elif self.marks.endswith("\r".encode(encoding)) and data.startswith("\n".encode(encoding)):
+            start = len("\n".encode(encoding))  # This line end has been counted.
+        text = self._decode(data[start:end], head)
+        self.counted_lines += text.count("\n") + text.count("\r") - text.count("\r\n")
+        for line in re.split(r"[\r\n]+", text):
             if self.kind == "csv":
                 self.table.read(self.series, line)
             elif self.kind == "text":
                 self.lines.read(self.series, line)
             elif isinstance(record := records.decoded(line), dict):
                 records.add_record(self.lines.rows, self.series, record)
-        return len(whole)
+        return end
+
+    def _decode(self, data: bytes, head: bytes) -> str:
+        name = f"{self.name} after byte {self.counted_from:,}" if self.counted_from else self.name
+        return decode(data, name, head=head, first_line=self.counted_lines + 1)
+
+
+def _last_line_end(data: bytes, encoding: str) -> int:
+    """Return the length of the whole lines with which the data begins."""
+    ends = [0]
+    for mark in (each.encode(encoding) for each in "\n\r"):
+        at = data.rfind(mark)
+        while at > 0 and at % len(mark):  # These bytes belong to two characters.
+            at = data.rfind(mark, 0, at + len(mark) - 1)
+        if at >= 0:
+            ends.append(at + len(mark))
+    return max(ends)
+
+
+def _first_line_end(data: bytes, encoding: str) -> int:
+    """Return the length of the first line without its end."""
+    ends = [len(data)]
+    for mark in (each.encode(encoding) for each in "\n\r"):
+        at = data.find(mark)
+        while at > 0 and at % len(mark):  # These bytes belong to two characters.
+            at = data.find(mark, at + 1)
+        if at >= 0:
+            ends.append(at)
+    return min(ends)
 
 
 def _marks(fd: int, offset: int) -> bytes:

@@ -117,6 +117,42 @@ def test_a_file_gives_its_curve(tmp_path, name, content):
     assert read(reader_of(tmp_path), is_complete=True) == {"loss": [(1, 0.5), (2, 0.25)]}
 
 
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "utf-32"])
+@pytest.mark.parametrize(
+    ("name", "text"),
+    [
+        ("history.json", '{"loss": [0.5, 0.25]}'),
+        ("train.log", "step 1 loss 0.5\nstep 2 loss 0.25\n"),
+    ],
+)
+def test_a_byte_order_mark_is_honoured(tmp_path, name, text, encoding):
+    (tmp_path / name).write_bytes(text.encode(encoding))
+    assert read(reader_of(tmp_path), is_complete=True) == {"loss": [(1, 0.5), (2, 0.25)]}
+
+
+def test_bytes_of_two_characters_are_not_taken_for_a_line_end(tmp_path):
+    (tmp_path / "train.log").write_bytes("step 1 loss 0.5\n\u0a15\u4e00".encode("utf-16"))
+    reader = reader_of(tmp_path)
+    assert read(reader) == {"loss": [(1, 0.5)]}
+    assert reader.results.notes == []
+
+
+def test_a_file_in_another_encoding_is_refused_with_its_name_and_line(tmp_path):
+    path, reader = tmp_path / "m.csv", reader_of(tmp_path)
+    path.write_bytes(b"step,loss,run\r\n1,0.5,a\r")
+    read(reader)
+    with path.open("ab") as file:
+        file.write("\n2,0.25,b\r\n3,0.1,žluť\r\n".encode("cp1250"))
+    read(reader)
+    ((_, note),) = reader.results.notes
+    assert note.endswith("m.csv, line 4: not UTF-8")
+
+
+def test_a_long_line_that_is_cut_within_a_character_is_passed_over(tmp_path):
+    (tmp_path / "train.log").write_text("€" * 100_000 + "\nstep 1 loss 0.5\n", "utf-8")
+    assert read(reader_of(tmp_path)) == {"loss": [(1, 0.5)]}
+
+
 def test_data_and_settings_give_nothing(tmp_path):
     (tmp_path / "predictions.csv").write_text("id,label,loss\n1,2,0.5\n")
     (tmp_path / "train.jsonl").write_text('{"text": "step 1 loss 0.5", "label": 1}\n')
