@@ -3,8 +3,8 @@
 ``ingest_directory`` reads any directory; ``apply_upper`` reads the upper directory of a build step
 and gives the parent's tree with the step's changes, so that a step costs what it changed.
 
-The walk goes from directory to directory by descriptor and never follows a link, since the
-files come from containers. It holds one descriptor for each level, hence the limit on depth.
+The directories are walked as in a first save (``saving/walk.py``). The files are read in a simpler
+way, because nothing writes to them any more, and they may be moved into the store.
 
 What an upper directory means (docs.kernel.org/filesystems/overlayfs.html): a character device 0:0
 is a whiteout (the kernel hard-links whiteouts to each other: these are no hard links of ours);
@@ -20,27 +20,28 @@ from __future__ import annotations
 
 import os
 import stat
-from collections.abc import Collection, Container
+from collections.abc import Collection, Container, Iterable
+from dataclasses import dataclass
 from pathlib import Path
-from typing import Final
 
-from hostd.errors import InvalidError
 from hostd.fs.batch import Batch
 from hostd.fs.cas import CAS
 from hostd.fs.erofs_format import INLINE_MAX
 from hostd.fs.ownership import restore_owners
-from hostd.fs.saving.overlay import METACOPY, NO_ORIGIN, ROOT_ORIGIN, LowerLayers, Origin
+from hostd.fs.saving.file_reader import (
+    Found,
+    OpenDirectory,
+    is_whiteout,
+    kept_xattrs,
+    special_node,
+)
+from hostd.fs.saving.overlay import METACOPY, LowerLayers, Origin
+from hostd.fs.saving.small_files import O_FILE
+from hostd.fs.saving.stat_cache import UNKNOWN, Listing
+from hostd.fs.saving.updates import GONE
+from hostd.fs.saving.walk import Scope, Walk
 from hostd.fs.tree import Node, Tree, merge_layer
 from hostd.ids import Digest
-
-DEPTH_MAX: Final = 256
-"""Levels of directories: one descriptor and one stack frame each. Real trees have under 40."""
-_O_FILE: Final = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
-_O_DIR: Final = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
-_KEPT: Final = ("user.", "trusted.", "security.", "system.posix_acl_")
-_OVERLAY: Final = ("trusted.overlay.", "user.overlay.")
-_SELINUX: Final = "security.selinux"
-"""SELinux labels every file by the policy of its host."""
 
 Content = tuple[Digest | None, bytes | None, int]
 """The blob of a file or else its inline bytes, and its size."""
@@ -59,7 +60,7 @@ def ingest_directory(path: Path, cas: CAS, *, move: bool = False, sync: bool = T
         InvalidError: directories nest deeper than 256.
     """
     with Batch(cas, move=move, sync=sync) as batch:
-        return Tree(_walk(path, batch, lower=None, drop=frozenset()).root)
+        return Tree(Ingester(path, batch).run())
 
 
 def apply_upper(
@@ -89,102 +90,54 @@ def apply_upper(
         InvalidError: directories nest too deep.
     """
     with Batch(cas, move=move, sync=sync) as batch:
-        walk = _walk(
-            upper,
-            batch,
-            lower=LowerLayers(lambda: [parent]),
-            drop=frozenset(drop),
-            replaced=replaced,
-        )
+        lower = LowerLayers(lambda: [parent])
+        ingester = Ingester(upper, batch, lower, drop=drop, replaced=replaced)
+        layer = Tree(ingester.run())
     if is_owned:
-        restore_owners(walk.root, parent.lookup)
-    layer = Tree(walk.root)
-    for path in sorted(walk.disturbed):
+        restore_owners(layer.root, parent.lookup)
+    for path in sorted(ingester.scope.disturbed):
         _calm(layer, path, parent)
     return merge_layer(parent, layer)
 
 
-class _Walk:
-    """One pass over a directory."""
+class Ingester:
+    """Reads all files of one directory into a batch. It is the ``Files`` of its own walk."""
 
-    def __init__(self, batch: Batch, *, lower: LowerLayers | None, drop: frozenset[bytes]) -> None:
-        self.batch = batch
-        self._lower = lower
-        """What lies below an upper directory. A plain directory has None."""
-        self.drop = drop
-        self.replaced: Container[bytes] = ()
-        self.disturbed: set[bytes] = set()
-        self.root = Node(mode=stat.S_IFDIR)
-        self._linked: dict[tuple[int, int], Node] = {}
-        self._device = 0
-
-    def start(self, path: bytes) -> None:
-        fd = os.open(path, _O_DIR)
-        try:
-            status = os.fstat(fd)
-            self._device = status.st_dev
-            self.root = self._directory(fd, status, path, b"", 0, ROOT_ORIGIN)
-        finally:
-            os.close(fd)
-
-    def _directory(
-        self, fd: int, status: os.stat_result, real: bytes, path: bytes, depth: int, origin: Origin
-    ) -> Node:
-        if depth > DEPTH_MAX:
-            raise InvalidError(f"directories nest deeper than {DEPTH_MAX}: {path[:100]!r}…")
-        xattrs = kept_xattrs(fd, os.listxattr(fd))
-        children: dict[bytes, Node] = {}
-        if status.st_dev == self._device:
-            for name, kind in self.names_in(fd, path):
-                below = path + b"/" + name
-                if below in self.drop:
-                    self.disturbed.add(path or b"/")
-                elif (node := self._entry(fd, name, kind, real, below, depth, origin)) is not None:
-                    children[name] = node
-        if self._lower is not None and origin.is_moved:
-            children |= self._lower.children(origin, covered=children)
-        return Node(
-            mode=status.st_mode,
-            uid=status.st_uid,
-            gid=status.st_gid,
-            mtime_ns=status.st_mtime_ns,
-            xattrs=xattrs,
-            children=children,
-            opaque=self._lower is not None and (origin.path is None or origin.is_moved),
-        )
-
-    def names_in(self, fd: int, path: bytes) -> list[tuple[bytes, int]]:
-        """What is read of an open directory: names, with their kinds as ``_kind`` gives them."""
-        with os.scandir(b"/proc/self/fd/%d" % fd) as entries:
-            return [(entry.name, _kind(entry)) for entry in entries]
-
-    def _entry(
+    def __init__(
         self,
-        parent: int,
-        name: bytes,
-        kind: int,
-        real: bytes,
-        path: bytes,
-        depth: int,
-        above: Origin,
-    ) -> Node | None:
-        if kind == stat.S_IFREG:
-            fd = os.open(name, _O_FILE, dir_fd=parent)
-        elif kind == stat.S_IFDIR:
-            fd = os.open(name, _O_DIR, dir_fd=parent)
-        else:
-            return None if path in self.replaced else self._special(parent, name)
-        try:
-            status, names = os.fstat(fd), os.listxattr(fd)
-            if kind == stat.S_IFDIR:
-                origin = NO_ORIGIN if self._lower is None else above.of_entry(name, fd, names)
-                return self._directory(fd, status, real + b"/" + name, path, depth + 1, origin)
-            data = None
-            if self._lower is not None and METACOPY in names:
-                data = self._lower.content(above.of_entry(name, fd, names), status.st_size)
-            return self._regular(fd, status, real + b"/" + name, names, data)
-        finally:
-            os.close(fd)
+        top: Path,
+        batch: Batch,
+        lower: LowerLayers | None = None,
+        *,
+        drop: Collection[bytes] = (),
+        replaced: Container[bytes] = (),
+    ) -> None:
+        """``lower`` lies below an upper directory. ``apply_upper`` describes the options."""
+        self.batch = batch
+        self.lower = lower or LowerLayers(list)
+        self.scope = _AllExcept(drop)
+        self._top = os.fsencode(top)
+        self._is_upper = lower is not None
+        self._replaced = replaced
+        self._linked: dict[tuple[int, int], Node] = {}
+
+    def run(self) -> Node:
+        """Commit the batch, and return the root. That of an upper directory is a layer."""
+        walk = _WholeWalk(
+            files=self,
+            pooled=None,
+            scope=self.scope,
+            saved=Tree(Node(mode=stat.S_IFDIR)),
+            cache=None,
+            is_upper=self._is_upper,
+            watch=None,
+            count_names=lambda _: None,
+            device=os.lstat(self._top).st_dev,
+        )
+        changes = walk.run(self._top, None)
+        assert changes is not None, "without a cache, everything is a change"
+        self.batch.commit()
+        return changes[0]
 
     def store(self, fd: int, status: os.stat_result, real: bytes, *, has_xattrs: bool) -> Content:
         """Give the content of an open file to the batch."""
@@ -192,18 +145,28 @@ class _Walk:
             return self.batch.add(fd, status, real, has_xattrs=has_xattrs), None, status.st_size
         return None, os.read(fd, INLINE_MAX + 1), status.st_size
 
-    def _regular(
-        self, fd: int, status: os.stat_result, real: bytes, names: list[str], data: Node | None
-    ) -> Node:
-        """Return the node of an open file. A metadata-only copy has its content in ``data``."""
-        key = (status.st_dev, status.st_ino)
-        if status.st_nlink > 1 and key in self._linked:
-            return self._linked[key]
-        xattrs = kept_xattrs(fd, names) if names else {}
-        if data is None:
-            digest, inline, size = self.store(fd, status, real, has_xattrs=bool(names))
-        else:
-            digest, inline, size = data.digest, data.inline, data.size
+    def read(self, directory: OpenDirectory, name: bytes) -> dict[bytes, Found]:
+        """Read a regular file."""
+        return {name: Found(self.regular(directory, name), UNKNOWN)}
+
+    def regular(self, directory: OpenDirectory, name: bytes) -> Node:
+        """Return the node of a regular file. All of its names get the same one."""
+        fd = os.open(name, O_FILE, dir_fd=directory.fd)
+        try:
+            status = os.fstat(fd)
+            if status.st_nlink > 1 and (status.st_dev, status.st_ino) in self._linked:
+                return self._linked[status.st_dev, status.st_ino]
+            names = os.listxattr(fd)
+            xattrs = kept_xattrs(fd, names) if names else {}
+            if self._is_upper and METACOPY in names:
+                origin = directory.origin.of_entry(name, fd, names)
+                data = self.lower.content(origin, status.st_size)
+                digest, inline, size = data.digest, data.inline, data.size
+            else:
+                real = self._top + directory.path + b"/" + name
+                digest, inline, size = self.store(fd, status, real, has_xattrs=bool(names))
+        finally:
+            os.close(fd)
         node = Node(
             mode=status.st_mode,
             uid=status.st_uid,
@@ -215,74 +178,70 @@ class _Walk:
             size=size,
         )
         if status.st_nlink > 1:
-            self._linked[key] = node
+            self._linked[status.st_dev, status.st_ino] = node
         return node
 
-    def _special(self, parent: int, name: bytes) -> Node | None:
-        """A link, device, pipe or socket."""
-        status = os.stat(name, dir_fd=parent, follow_symlinks=False)
-        is_whiteout = stat.S_ISCHR(status.st_mode) and status.st_rdev == 0
-        if is_whiteout:
-            return None if self._lower is None else Node(mode=stat.S_IFCHR)
-        key = (status.st_dev, status.st_ino)
-        if status.st_nlink > 1 and key in self._linked:
-            return self._linked[key]
-        is_link = stat.S_ISLNK(status.st_mode)
-        target = os.readlink(name, dir_fd=parent) if is_link else b""
-        at = b"/proc/self/fd/%d/%b" % (parent, name)
-        names = os.listxattr(at, follow_symlinks=False)
-        node = Node(
-            mode=status.st_mode,
-            uid=status.st_uid,
-            gid=status.st_gid,
-            mtime_ns=status.st_mtime_ns,
-            xattrs=kept_xattrs(at, names),
-            rdev=status.st_rdev,
-            target=target,
-            size=len(target),
-        )
+    def special(self, directory: OpenDirectory, name: bytes, status: os.stat_result) -> Found:
+        """Read a link, whiteout, device, pipe or socket."""
+        if directory.path + b"/" + name in self._replaced:
+            return Found(GONE, UNKNOWN)
+        if is_whiteout(status):
+            return Found(Node(mode=stat.S_IFCHR) if self._is_upper else GONE, UNKNOWN)
+        node = special_node(directory.fd, name, status, kept_xattrs)
         if status.st_nlink > 1:
-            self._linked[key] = node
-        return node
+            node = self._linked.setdefault((status.st_dev, status.st_ino), node)
+        return Found(node, UNKNOWN)
+
+    def note_changed(self, directory_fd: int) -> None:
+        """Do nothing, since the directory need not outlast a power cut."""
+
+    def settled_stamp(self, _status: os.stat_result) -> int:
+        """Return no stamp, since nothing is read a second time."""
+        return UNKNOWN
+
+    def xattrs(self, file: int | bytes, names: list[str]) -> dict[bytes, bytes]:
+        """Return the extended attributes that are kept."""
+        return kept_xattrs(file, names)
 
 
-class UpperWalk(_Walk):
-    """Reads the writable layer of a container as a layer: ``start``, then ``root``."""
+class _AllExcept(Scope):
+    """A whole tree without some paths. It notes the directories in which it has met those."""
 
-    def __init__(self, batch: Batch, lower: LowerLayers) -> None:
-        super().__init__(batch, lower=lower, drop=frozenset())
+    def __init__(self, dropped: Collection[bytes]) -> None:
+        super().__init__(dropped=[os.fsdecode(path) for path in dropped])
+        self.disturbed: set[bytes] = set()
+        self._parents = {path.rpartition(b"/")[0] for path in dropped}
 
-
-def _walk(
-    path: Path,
-    batch: Batch,
-    *,
-    lower: LowerLayers | None,
-    drop: frozenset[bytes],
-    replaced: Container[bytes] = (),
-) -> _Walk:
-    walk = _Walk(batch, lower=lower, drop=drop)
-    walk.replaced = replaced
-    walk.start(os.fsencode(path))
-    batch.commit()
-    return walk
+    def select(self, directory: bytes, names: Iterable[bytes]) -> list[bytes]:
+        listed = list(names)
+        selected = super().select(directory, listed) if directory in self._parents else listed
+        if len(selected) < len(listed):
+            self.disturbed.add(directory or b"/")
+        return selected
 
 
-def _kind(entry: os.DirEntry[bytes]) -> int:
-    """S_IFREG, S_IFDIR, or 0 for all else; from the directory itself, without a stat."""
-    if entry.is_file(follow_symlinks=False):
-        return stat.S_IFREG
-    return stat.S_IFDIR if entry.is_dir(follow_symlinks=False) else 0
+@dataclass(kw_only=True)
+class _WholeWalk(Walk):
+    """Keeps no stamps of regular files, and keeps the hard links within renamed directories."""
 
+    files: Ingester
 
-def kept_xattrs(at: int | bytes, names: list[str]) -> dict[bytes, bytes]:
-    """Return those of a file's extended attributes that are its own and fit an index."""
-    found = {}
-    for name in names:
-        if name.startswith(_KEPT) and not name.startswith(_OVERLAY) and name != _SELINUX:
-            follow = isinstance(at, int)
-            found[os.fsencode(name)] = os.getxattr(at, name, follow_symlinks=follow)
-    return found
+    def _read_together(
+        self,
+        directory: OpenDirectory,
+        kinds: dict[bytes, int],
+        _listing: Listing,
+        children: dict[bytes, Node],
+    ) -> None:
+        regular = self.files.regular
+        for name in [name for name, kind in kinds.items() if kind == stat.S_IFREG]:
+            children[name] = regular(directory, name)
+            del kinds[name]
+
+    def _from_lower(
+        self, _path: bytes, origin: Origin, covered: Collection[bytes] = ()
+    ) -> dict[bytes, Node]:
+        return self.files.lower.children(origin, covered)
 
 
 def _calm(layer: Tree, path: bytes, parent: Tree) -> None:

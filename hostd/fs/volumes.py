@@ -115,7 +115,7 @@ def _given(path: str) -> bytes:
 
 
 def _to_read(tree: Tree, path: str) -> bytes:
-    """Return the path that a reader means. A name that looks like an escape may be given as it is."""
+    """Return the path that a reader means, who may give a name with backslashes as it is."""
     given = _given(path)
     if (
         has_escapes(path)

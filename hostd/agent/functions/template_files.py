@@ -19,7 +19,7 @@ from hostd import inotify, libc
 from hostd.fs import CAS, ImageStore, IndexReader, Node, RootFS, Tree, whiteout
 from hostd.fs.batch import Batch
 from hostd.fs.erofs_format import INLINE_MAX
-from hostd.fs.ingest import Content, UpperWalk
+from hostd.fs.ingest import Content, Ingester
 from hostd.fs.saving.overlay import LowerLayers
 from hostd.fs.versions.patching import view_of
 from hostd.ids import ImageId
@@ -66,13 +66,11 @@ def written_layer(root: RootFS, placed: Collection[str], cas: CAS, images: Image
         return node.replace(children=children, opaque=False)
 
     with Batch(cas, move=False, sync=False) as batch:
-        walk = _CopyingWalk(batch, lower)
-        walk.start(os.fsencode(root.upper))
-        batch.commit()
-    return images.save(Tree(settled(walk.root, b"", hides=False)), ImageConfig(), sync=False)
+        written = _CopyingIngester(root.upper, batch, lower).run()
+    return images.save(Tree(settled(written, b"", hides=False)), ImageConfig(), sync=False)
 
 
-class _CopyingWalk(UpperWalk):
+class _CopyingIngester(Ingester):
     """Hashes a copy of each file: the template may be writing to it."""
 
     def store(self, fd: int, status: os.stat_result, real: bytes, *, has_xattrs: bool) -> Content:

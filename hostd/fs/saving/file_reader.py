@@ -22,7 +22,6 @@ from hostd.errors import StorageFullError
 from hostd.fs.batch import SMALL_MAX, Batch
 from hostd.fs.cas import CAS, PIECE_BYTES
 from hostd.fs.erofs_format import INLINE_MAX
-from hostd.fs.ingest import kept_xattrs
 from hostd.fs.saving.batch_room import BatchRoom
 from hostd.fs.saving.linking import NAME_BYTES_MAX, Linker
 from hostd.fs.saving.overlay import METACOPY, LowerLayers, Origin
@@ -44,6 +43,10 @@ RETRYING_S: Final = 0.5
 O_DIRECTORY: Final = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
 REPLACED: Final = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP, errno.ENXIO, errno.EWOULDBLOCK)
 """Opening a name fails so if it has just become something else, or a program has a lease on it."""
+_KEPT: Final = ("user.", "trusted.", "security.", "system.posix_acl_")
+_OVERLAY: Final = ("trusted.overlay.", "user.overlay.")
+_SELINUX: Final = "security.selinux"
+"""SELinux labels every file by the policy of its host."""
 
 
 class Found(NamedTuple):
@@ -162,18 +165,18 @@ class FileReader:
     def special(self, directory: OpenDirectory, name: bytes, status: os.stat_result) -> Found:
         """Read a link, whiteout, device, pipe or socket."""
         stamp, is_link = self.settled_stamp(status), stat.S_ISLNK(status.st_mode)
-        if (stat.S_ISCHR(status.st_mode) and not status.st_rdev) or (self.is_plain and not is_link):
+        if is_whiteout(status) or (self.is_plain and not is_link):
             return Found(whiteout(), stamp)
-        place = b"/proc/self/fd/%d/%b" % (directory.fd, name)
         try:
-            target = os.readlink(place) if is_link else b""
-            xattrs = self.xattrs(place, os.listxattr(place, follow_symlinks=False))
+            return Found(special_node(directory.fd, name, status, self.xattrs), stamp)
         except OSError as error:
             if error.errno not in (errno.ENOENT, errno.EINVAL):
                 raise
             return Found(None, UNKNOWN, is_open=True)
-        node = node_of(status, xattrs=xattrs, rdev=status.st_rdev, target=target, size=len(target))
-        return Found(node, stamp)
+
+    def note_changed(self, directory_fd: int) -> None:
+        """Have a directory synced, whose entries are about to be saved."""
+        self.source_sync.add(directory_fd)
 
     def settled_stamp(self, status: os.stat_result) -> int:
         """Return a file's stamp, if any further change is sure to alter it."""
@@ -355,6 +358,34 @@ def node_of(status: os.stat_result, **content: Any) -> Node:
     return Node(
         mode=status.st_mode, uid=status.st_uid, gid=status.st_gid, mtime_ns=mtime_ns, **content
     )
+
+
+def kept_xattrs(at: int | bytes, names: list[str]) -> dict[bytes, bytes]:
+    """Return those of a file's extended attributes that are its own and fit an index."""
+    found = {}
+    for name in names:
+        if name.startswith(_KEPT) and not name.startswith(_OVERLAY) and name != _SELINUX:
+            follow = isinstance(at, int)
+            found[os.fsencode(name)] = os.getxattr(at, name, follow_symlinks=follow)
+    return found
+
+
+def is_whiteout(status: os.stat_result) -> bool:
+    """Return whether a file is the character device 0:0, by which an overlay hides a name."""
+    return stat.S_ISCHR(status.st_mode) and not status.st_rdev
+
+
+def special_node(
+    parent: int,
+    name: bytes,
+    status: os.stat_result,
+    read_xattrs: Callable[[bytes, list[str]], dict[bytes, bytes]],
+) -> Node:
+    """Return the node of a link, device, pipe or socket in an open directory."""
+    place = b"/proc/self/fd/%d/%b" % (parent, name)
+    target = os.readlink(name, dir_fd=parent) if stat.S_ISLNK(status.st_mode) else b""
+    xattrs = read_xattrs(place, os.listxattr(place, follow_symlinks=False))
+    return node_of(status, xattrs=xattrs, rdev=status.st_rdev, target=target, size=len(target))
 
 
 def has_content(cas: CAS, node: Node, elsewhere: Container[Digest] = ()) -> bool:

@@ -1,6 +1,7 @@
 """One pass over a directory tree, which compares it with the stat cache and reads what differs.
 
-The walk goes by descriptors and follows no link, since the files come from containers.
+The walk goes by descriptors and follows no link, since the files come from containers. Without a
+cache it reads everything, which is how ``fs/ingest.py`` uses it.
 """
 
 from __future__ import annotations
@@ -10,25 +11,27 @@ import stat
 from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass, field
 from functools import cached_property
+from typing import Final, Protocol
 
 from hostd.errors import InvalidError
-from hostd.fs.ingest import DEPTH_MAX
 from hostd.fs.saving.file_reader import (
     O_DIRECTORY,
     REPLACED,
-    FileReader,
     Found,
     OpenDirectory,
     node_of,
     status_of,
 )
 from hostd.fs.saving.layer_watch import LayerWatch, Named
-from hostd.fs.saving.overlay import NO_ORIGIN, ROOT_ORIGIN, Origin
+from hostd.fs.saving.overlay import NO_ORIGIN, ROOT_ORIGIN, LowerLayers, Origin
 from hostd.fs.saving.pooled_reading import PooledReading
 from hostd.fs.saving.stat_cache import UNKNOWN, Checked, Listing, stamp_of
 from hostd.fs.saving.stat_pass import check_in_pool
 from hostd.fs.saving.updates import GONE
 from hostd.fs.tree import Node, Tree
+
+DEPTH_MAX: Final = 256
+"""Each level of directories takes a descriptor and stack frames. Real trees have under 40."""
 
 Changes = tuple[Node, Listing]
 """An update of a directory, and the matching changes to its stat cache."""
@@ -92,18 +95,41 @@ def _prefixes(directories: Collection[str]) -> tuple[bytes, ...]:
     return tuple(os.fsencode(path).rstrip(b"/") + b"/" for path in directories)
 
 
+class Files(Protocol):
+    """Reads what a walk finds. ``FileReader`` describes the methods."""
+
+    lower: LowerLayers
+
+    def read(self, directory: OpenDirectory, name: bytes) -> dict[bytes, Found]:
+        """Read a regular file."""
+
+    def special(self, directory: OpenDirectory, name: bytes, status: os.stat_result) -> Found:
+        """Read a link, whiteout, device, pipe or socket."""
+
+    def note_changed(self, directory_fd: int) -> None:
+        """Learn that the entries of a directory have changed."""
+
+    def settled_stamp(self, status: os.stat_result) -> int:
+        """Return the stamp for the stat cache."""
+
+    def xattrs(self, file: int | bytes, names: list[str]) -> dict[bytes, bytes]:
+        """Return the extended attributes that are kept."""
+
+
 @dataclass(kw_only=True)
 class Walk:
     """Call ``run`` once. The sets of paths below are its further results."""
 
-    files: FileReader
-    pooled: PooledReading
+    files: Files
+    pooled: PooledReading | None
     scope: Scope
     saved: Tree
     cache: Listing | None
     is_upper: bool
     watch: LayerWatch | None
     count_names: Callable[[int], None]
+    device: int | None = None
+    """If it is given, a directory on another file system counts as empty."""
     wanted: Collection[int] = ()
     """The stamps of files that are read even if they have not changed."""
     open_paths: set[bytes] = field(default_factory=set)
@@ -141,14 +167,14 @@ class Walk:
             if known is not None and (known.inode, known.origin) != (status.st_ino, origin):
                 return self._directory(fd, path, above, None, None)
         named = None if known is None else named
-        kinds = self._candidates(fd, path, known, named, is_same=is_same)
+        is_foreign = self.device is not None and status.st_dev != self.device
+        kinds = {} if is_foreign else self._candidates(fd, path, known, named, is_same=is_same)
         if is_same and not kinds:
             return None
         stamp = self.files.settled_stamp(status) if named is None or is_same else UNKNOWN
         listing = Listing(stamp, status.st_ino, origin, is_whole=known is None)
         directory, children = self._opened(fd, path, listing, known), dict[bytes, Node]()
-        for name, found in self._read_in_pool(directory, kinds).items():
-            self._note(directory, name, found, listing, children)
+        self._read_together(directory, kinds, listing, children)
         for name, kind in kinds.items():
             if kind == stat.S_IFDIR:
                 self._subdirectory(directory, name, known, named and named[name], listing, children)
@@ -159,7 +185,7 @@ class Walk:
         if is_same and not (children or listing.files):
             return None
         if children and not is_same and self.scope.contains(path):
-            self.files.source_sync.add(fd)
+            self.files.note_changed(fd)
         return self._node(directory, status, children, is_whole=known is None), listing
 
     def _origin(self, fd: int, path: bytes, above: Origin) -> Origin:
@@ -191,9 +217,14 @@ class Walk:
         if not is_same:
             old = {} if known is None else known.files
             with os.scandir(b"/proc/self/fd/%d" % fd) as entries:
-                new = {e.name: e for e in entries if e.name not in old and e.name not in kinds}
+                new = {
+                    name: _listed_type(entry)
+                    for entry in entries
+                    if (name := entry.name) not in old and name not in kinds
+                }
             self.count_names(len(new))
-            kinds |= {name: _listed_type(new[name]) for name in self.scope.select(path, new)}
+            selected = self.scope.select(path, new)
+            kinds |= new if len(selected) == len(new) else {name: new[name] for name in selected}
         return kinds
 
     def _changed(self, fd: int, path: bytes, known: Listing) -> list[bytes]:
@@ -238,13 +269,18 @@ class Walk:
         if changes is not None:
             children[name], listing.directories[name] = changes
 
-    def _read_in_pool(
-        self, directory: OpenDirectory, kinds: dict[bytes, int]
-    ) -> dict[bytes, Found]:
-        if not self.scope.contains(directory.path):
-            return {}
-        regular = [name for name, kind in kinds.items() if kind == stat.S_IFREG]
-        return self.pooled.read(directory, regular)
+    def _read_together(
+        self,
+        directory: OpenDirectory,
+        kinds: dict[bytes, int],
+        listing: Listing,
+        children: dict[bytes, Node],
+    ) -> None:
+        """Read the regular files that are quicker to read at once. The others follow one by one."""
+        if self.pooled is not None and self.scope.contains(directory.path):
+            regular = [name for name, kind in kinds.items() if kind == stat.S_IFREG]
+            for name, found in self.pooled.read(directory, regular).items():
+                self._note(directory, name, found, listing, children)
 
     def _entry(self, directory: OpenDirectory, name: bytes, kind: int) -> dict[bytes, Found]:
         if not self.scope.contains(directory.path):
@@ -313,10 +349,13 @@ class Walk:
 
 def _removed(children: dict[bytes, Node], known: Listing | None) -> tuple[bytes, ...]:
     """Return the saved names that are gone, and take other absent names out of the update."""
+    removed = []
     for name in [name for name, node in children.items() if node is GONE]:
-        if known is None or not (name in known.files or name in known.directories):
+        if known is not None and (name in known.files or name in known.directories):
+            removed.append(name)
+        else:
             del children[name]
-    return tuple(name for name, node in children.items() if node is GONE)
+    return tuple(removed)
 
 
 def _has_stamp(fd: int, name: bytes, stamp: int) -> bool:

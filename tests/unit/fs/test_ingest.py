@@ -12,7 +12,8 @@ import pytest
 from hostd.errors import InvalidError
 from hostd.fs.cas import CAS
 from hostd.fs.erofs_format import INLINE_MAX
-from hostd.fs.ingest import DEPTH_MAX, apply_upper, ingest_directory
+from hostd.fs.ingest import apply_upper, ingest_directory
+from hostd.fs.saving.walk import DEPTH_MAX
 from hostd.fs.tree import Tree, differences, directory, small_file
 
 TIME = 1_700_000_000_123_456_789
