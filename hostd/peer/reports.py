@@ -56,8 +56,6 @@ class HostReport(msgspec.Struct, frozen=True, array_like=True):
     gpu_use: Mapping[str, GPUUse] = {}
     images: list[str] = []
     """Mounted now: what their containers read at the start is on this host."""
-    sandbox_gpus: Mapping[str, str] = {}
-    """Sandboxes by the GPUs that they hold; for a leader of version 0.1.0."""
     limits: Mapping[str, int] = {}
     """How many containers, sandboxes, build_steps and shells it takes."""
     allocations: list[HeldAllocation] | None = None
@@ -165,8 +163,6 @@ class Reporter:
         # Several hosts ask: over the moment between two of them the figure would be noise.
         if (now_s := time.monotonic()) - self._measured_s >= EVERY_S / 2:
             self._cpu_share, self._measured_s = psutil.cpu_percent() / 100, now_s
-        held = list(self._allocations())
-        others = (each for each in held if each.kind not in ("function", "job"))
         if unsent_bytes := self.unsent_bytes():
             wanted_disk_bytes = max(wanted_disk_bytes, self.disk_reserve_bytes + 2 * unsent_bytes)
         return HostReport(
@@ -182,9 +178,8 @@ class Reporter:
             gpus=list(self._gpus),
             gpu_use=self._gpu_use(),
             images=list(self._images()),
-            sandbox_gpus={gpu: each.id for each in others for gpu in each.gpus},
             limits=self._limits,
-            allocations=held if with_allocations else None,
+            allocations=list(self._allocations()) if with_allocations else None,
             is_stopping=self.is_stopping,
             saving=self.saving(),
             offers=tuple(self.offers()),

@@ -192,8 +192,6 @@ class Sandboxes:
             policy=sandbox.policy.kept if sandbox.policy else None,
             key=sandbox.key,
             gates=list(sandbox.gates),
-            gpus=list(sandbox.allocation.held.gpus),
-            held=sandbox.allocation.held,
             own_streams=sandbox.own_streams,
         )
 

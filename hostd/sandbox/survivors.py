@@ -13,7 +13,6 @@ from hostd.agent.saved_state import SavedStates
 from hostd.ids import HostId, ImageId
 from hostd.log import get_logger
 from hostd.model import ImageConfig, SandboxRequest
-from hostd.model.allocations import HeldAllocation
 from hostd.runtime import ContainerSpec, Runtime
 from hostd.runtime.adoption import KeptContainer
 from hostd.sandbox.mounts import KeptPlaces
@@ -40,10 +39,7 @@ class KeptSandbox(msgspec.Struct, frozen=True, kw_only=True):
     policy: KeptPolicy | None
     key: bytes
     gates: list[int]
-    gpus: list[str] = []
     own_streams: frozenset[str] = frozenset()
-    held: HeldAllocation | None = None
-    """None: an older hostd started it."""
 
 
 def find_sandboxes(saved: SavedStates, runtime: Runtime, host_id: HostId) -> dict[str, KeptSandbox]:

@@ -6,7 +6,6 @@ import sys
 
 import pytest
 
-from hostd.compat.v0_1 import job_spec
 from hostd.sdk import job
 
 RUNNER = """
@@ -57,7 +56,3 @@ def test_out_of_memory_in_version_2_of_cgroups(tmp_path, monkeypatch):
     monkeypatch.setattr(job, "CGROUP", str(tmp_path))
     with pytest.raises(job.CommandFailed, match="peak of 127 MiB, with --memory 128M"):
         job.run(["false"], ".")
-
-
-def test_client_and_daemon_agree():
-    assert job.GRACE_S == job_spec.GRACE_S
