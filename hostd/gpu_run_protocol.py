@@ -1,7 +1,4 @@
-"""The variables in which ``hostctl gpu run`` and hostd tell each other about a command's launcher.
-
-They are no fields of the request, because a leader of an older release would refuse those.
-"""
+"""The variables in which ``hostctl gpu run`` and hostd tell each other about a command's launcher."""
 
 GPU_RUN_TICKET = "HOSTD_GPU_RUN_TICKET"
 """Every request for a launcher has it. It keeps a place in the queue, or is empty at first."""

@@ -28,7 +28,7 @@ def for_client(
         if name.lower() == "location":
             target = str(asked.join(URL(value, encoded=True)))
             is_own = target.startswith(f"{hub_url}/")
-            # A relative address stays relative: older clients follow only those with their token.
+            # A relative address stays relative: some clients follow only those with their token.
             start = "" if value.startswith("/") and not value.startswith("//") else own_url
             found.add(name, start + target.removeprefix(hub_url) if is_own else target)
         elif name.lower() == "link":

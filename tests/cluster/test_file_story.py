@@ -5,13 +5,11 @@ Every third story has a live volume, in which nothing may need a report.
 
 import os
 from contextlib import contextmanager
-from functools import partial
 
 import pytest
 
 from tests.cluster.lab import installed
-from tests.releases import unpack_release
-from tests.support.file_story import STEPS, LiveStory, Story
+from tests.support.file_story import LiveStory, Story
 from tests.support.seeds import first_seed
 from tests.support.small_lab import SmallLab
 
@@ -29,16 +27,6 @@ def stories_on(install):
         recipe = {"steps": [{"op": "from", "image": "debian_slim"}]}
         *_, last = lab.hosts[0].client().lines("POST", "/api/v1/builds", {"recipe": recipe})
         yield lambda seed: (LiveStory if seed % 3 == 2 else Story)(lab, last["image_id"], seed)
-
-
-@pytest.mark.long
-def test_the_story_finds_the_losses_of_release_0_3_0(tmp_path):
-    install = partial(installed, version="0.3.0", source=unpack_release("0.3.0", tmp_path))
-    with stories_on(install) as new_story, new_story(0) as story:
-        story.tell(LENGTH, STEPS)
-        lost = story.lost_in_silence()
-    print(f"{len(lost)} of {len(story.written)} writes are lost in silence")
-    assert lost
 
 
 @pytest.fixture(scope="module")

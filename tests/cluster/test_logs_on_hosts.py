@@ -1,15 +1,11 @@
 """A job's log stays on its host, has a copy on another one, and is read through any."""
 
 import shutil
-import signal
-from functools import partial
 from itertools import islice
 
 import pytest
 
-from hostd import __version__
-from tests.cluster.lab import installed, wait_for
-from tests.releases import unpack_release
+from tests.cluster.lab import wait_for
 from tests.support.backups import back_up
 from tests.support.exports import run_export
 from tests.support.job_logs import (
@@ -107,59 +103,3 @@ def test_rotated_logs_are_exported_from_a_backup_from_their_host_and_from_a_copy
                 assert_rotated(exported(host.data_dir, running), 5000)
             finally:
                 host.start()
-
-
-@pytest.mark.long
-def test_logs_of_0_5_open_whole_also_those_of_jobs_that_run_through_the_upgrade(
-    tmp_path, monkeypatch
-):
-    monkeypatch.delenv("PYTHONPATH", raising=False)
-    install = partial(installed, version="0.5.0", source=unpack_release("0.5.0", tmp_path))
-    with SmallLab(2, settings=SMALL_LOGS, install=install) as lab:
-        leader, own = lab.hosts
-        current = lab.programs / "current"
-        current.unlink()
-        installed(lab.programs)
-
-        def change(host, version):
-            current.unlink()
-            current.symlink_to(f"versions/{version}")
-            host.process.send_signal(signal.SIGHUP)
-            status = partial(host.client().request, "GET", "/api/v1/status")
-            wait_for(f"version {version}", lambda: status()["version"] == version)
-            wait_for("all hosts are back", lambda: all(map(lab.is_whole, lab.hosts)))
-
-        def print_until(last):
-            followers = [log_of(host, job, "tail=1&follow=1") for host in lab.hosts]
-            assert [next(each) for each in followers] == [str(last - 100)] * 2
-            go_on(leader, job)
-            for host, followed in zip(lab.hosts, followers, strict=True):
-                assert list(islice(followed, 100)) == numbers(last - 99, last)
-                assert list(log_of(host, job)) == numbers(1, last)
-
-        ended = lab.job(2, "seq 5000").split()[0]
-        long = lab.job(2, gated("seq 5000", "seq 5001 9000", "true")).split()[0]
-        steps = (f"seq {first} {first + 99}" for first in range(1, 500, 100))
-        job = lab.job(2, gated(*steps, "true")).split()[0]
-        for each, last in ((ended, "5000"), (long, "5000"), (job, "100")):
-            wait_for_line(leader, each, last)
-
-        change(own, __version__)
-        print_until(200)
-        go_on(leader, long)
-        wait_for_line(leader, long, "9000")
-        change(own, "0.5.0")
-        change(leader, __version__)
-        print_until(300)
-        change(own, __version__)
-        wait_for("the new copy", lambda: b'"300"' in copies_on(leader))
-        print_until(400)
-        print_until(500)
-        assert b'"500"' not in files_of(leader, job)[0].read_bytes()
-
-        go_on(leader, job)
-        assert list(log_of(own, job, FOLLOW)) == numbers(1, 500)
-        assert_rotated(list(log_of(own, ended)), 5000)
-        lines = list(log_of(own, long))
-        assert {"1", "5000", "9000"} <= set(lines)
-        assert sum(1 if each.isdigit() else int(each.split()[1]) for each in lines) == 9000

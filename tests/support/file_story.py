@@ -1,7 +1,7 @@
 """A seeded story of writers that share a volume, and a plain model of what must be left of it.
 
 Each write is a line that no other write has. To add a step, add a method to ``Story`` and its
-weight to ``STEPS``. The story uses only what release 0.3.0 has too, apart from the conflicts.
+weight to ``STEPS``.
 """
 
 import io
@@ -40,7 +40,6 @@ STEPS = {
     "kill_daemon": 1,
 }
 STORE_STEPS = {"collect_garbage": 1, "lose_copies": 1}
-"""Release 0.3.0 counts no copies."""
 FAULTS = {"fill_disk": 1, "lose_leader": 1, "cut_power": 1, "give_up_host": 1}
 """These need a ``SmallLab`` whose second host has a disk of its own."""
 
@@ -284,10 +283,7 @@ class Story:
 
     def reported(self):
         """Return the lines of the conflicts of which both writers are warned."""
-        try:
-            conflicts = self.ask("GET", f"{self.route}/conflicts")["items"]
-        except NotFoundError:  # Release 0.3.0 has no such route.
-            return set()
+        conflicts = self.ask("GET", f"{self.route}/conflicts")["items"]
         lines = set()
         for each in conflicts:
             self.log.append(f"conflict {each}")

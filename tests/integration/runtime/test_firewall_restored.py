@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import socket
-import subprocess
 import sys
 
 import pytest
@@ -15,7 +14,6 @@ from tests.firewall_site import (
     LAN,
     NAMES,
     PORT,
-    ROOT,
     RUN_DIR,
     WAIT_S,
     Daemon,
@@ -158,23 +156,6 @@ def test_the_next_daemon_restores_what_went_while_none_ran(site):
 
     assert daemon.restored == ["the nft table"]
     assert [container.dial(INTERNET), container.dial(HOST)] == ["open", "refused"]
-
-
-def test_containers_of_the_released_daemon_stay_online_and_get_the_gate(site, tmp_path):
-    archive = subprocess.check_output(["git", "-C", ROOT, "archive", "4e35cd1", "hostd"])
-    subprocess.run(["tar", "-xC", tmp_path], input=archive, check=True)
-    released = Daemon(site, source=tmp_path)
-    container = released.container()
-    released.kill9()
-    assert site.sh("ip xfrm policy") == ""
-    daemon = Daemon(site, container)
-
-    assert [container.dial(INTERNET), container.dial(HOST)] == ["open", "refused"]
-    until(container.resolves)
-    assert daemon.restored == []
-    daemon.kill9()
-    site.sh("nft flush ruleset")
-    assert _arrivals(site, container) == []
 
 
 def test_gate_and_forwarding_come_back(site):
