@@ -25,6 +25,7 @@ from hostd.control.objects.volume_users import offer_volume_users
 from hostd.control.results.jobs_directory import JobsDirectory
 from hostd.control.work.slurm_hosts import offer_slurm
 from hostd.ids import new_id
+from hostd.migrations.online.deferred_commits import deferred_commits
 from hostd.model import EventInfo
 from hostd.model.disk import headroom_of
 from hostd.model.live_volumes import NFS
@@ -43,7 +44,6 @@ from hostd.runtime.load import Loads
 from hostd.runtime.meter import Meter
 from hostd.runtime.network.site_network import proxy_environment
 from hostd.runtime.saving.pending import PendingSaves
-from hostd.runtime.saving.sources.deferred_commit import deferred_commits
 from hostd.runtime.volumes.attached_volume import VolumeParts
 from hostd.runtime.volumes.live.keeper import LiveKeeper
 from hostd.runtime.volumes.live.mounts import LiveMounts

@@ -36,7 +36,6 @@ from hostd.assembly.host import Host
 from hostd.assembly.scheduling import Scheduling
 from hostd.assembly.state import State
 from hostd.build import Builder
-from hostd.compat.v0_4 import unrecorded_layers
 from hostd.control.access.guest_grants import GuestGrants
 from hostd.control.images.lab_images import ImageCopies
 from hostd.control.storage.holdings import AppRoots
@@ -60,6 +59,7 @@ from hostd.jobs.gangs.requests import RankRequests
 from hostd.jobs.results.collector import HostResults
 from hostd.jobs.saved_state import KeptAttempt
 from hostd.jobs.saving import JobLayer, JobOrigin, SavingParts
+from hostd.migrations.online import unrecorded_layers
 from hostd.model.allocations import AllocationKind, HeldAllocation
 from hostd.peer.directories import kept_secret
 from hostd.runtime import Runtime

@@ -26,7 +26,6 @@ from hostd.build.recipe import BaseRequest
 from hostd.build.reference import Reference, hub_spellings, parse_reference
 from hostd.build.site import Site
 from hostd.clock import Clock
-from hostd.compat.v0_1 import base_image
 from hostd.config import BuildConfig
 from hostd.dockerconfig import split_registry
 from hostd.errors import (
@@ -39,6 +38,7 @@ from hostd.errors import (
 from hostd.fs import CAS, Tree
 from hostd.ids import ImageId, new_id
 from hostd.log import get_logger
+from hostd.migrations.online import base_image
 from hostd.model import BuildRequest, ImageConfig
 from hostd.runtime.placed import Requester
 from hostd.store import ImageRow, NameImage, Store

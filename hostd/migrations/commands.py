@@ -6,8 +6,17 @@ from typing import Final
 
 import msgspec
 
-_WITHOUT_EFFECT: Final = frozenset({"RaiseSchema", "KeepRollbackContent", "ReleaseRollbackContent"})
-"""With these, releases up to 0.7.0 raised the schema and kept the content of a rollback copy."""
+_WITHOUT_EFFECT: Final = frozenset(
+    {
+        # These raised the schema, and kept the content of a rollback copy.
+        "RaiseSchema",
+        "KeepRollbackContent",
+        "ReleaseRollbackContent",
+        # These ended sandboxes without an attempt, all of which the step to schema 9 ends.
+        "EndSandbox",
+        "EndSandboxes",
+    }
+)
 
 
 class _Command(msgspec.Struct):

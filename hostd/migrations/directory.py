@@ -6,9 +6,9 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
-from hostd.migrations import history
+from hostd.migrations import history, logs
 
-STEPS: Final[tuple[Callable[[Path], None], ...]] = (history.migrate,)
+STEPS: Final[tuple[Callable[[Path], None], ...]] = (history.migrate, logs.migrate)
 """In their order. Each recognises its old format by itself, and otherwise changes nothing."""
 
 

@@ -255,7 +255,7 @@ class JobTerms(Struct, frozen=True, kw_only=True, omit_defaults=True):
     is_as_user: bool = False
     """It runs as its Unix user, by the leave of ``Policy.slurm``."""
     function_id: str = ""
-    """Of a job that a client of hostd 0.1.0 submitted: it runs as a call of this function."""
+    """Of an ended job that has run as a call of this function, which has its log and files."""
     of_tasks: dict[int, TaskTerms] = {}
     """The options of single tasks, by their indexes."""
 

@@ -46,8 +46,6 @@ from hostd.store.objects import (
 from hostd.store.queues import ClearQueue, DropExpiredPartitions, PutItems, ReturnItems, TakeItems
 from hostd.store.replica import ClusterView, MemberState
 from hostd.store.sandboxes import (
-    EndSandbox,
-    EndSandboxes,
     RecordSandbox,
     SandboxRow,
     TagSandbox,
@@ -93,8 +91,6 @@ __all__ = [
     "DropToken",
     "DropUnusedEntries",
     "DropUserToken",
-    "EndSandbox",
-    "EndSandboxes",
     "ForgetUploads",
     "FoundCluster",
     "History",

@@ -193,13 +193,10 @@ DOMAIN = Domain(
 
 # --- queries --------------------------------------------------------------------------------------
 
-# A volume that hostd 0.1.0 made has no row in owners.
 _SELECT = """
-SELECT id, kind, environment, name, expires_at_us, created_at_us, owner, coalesce(
-    (SELECT owner FROM owners WHERE subject = o.id),
-    (SELECT name FROM users WHERE users.id = o.owner AND o.kind = 'volume'),
-    ''
-), id IN private_objects, id IN protected_volumes,
+SELECT id, kind, environment, name, expires_at_us, created_at_us, owner,
+coalesce((SELECT owner FROM owners WHERE subject = o.id), ''),
+id IN private_objects, id IN protected_volumes,
 id IN (SELECT volume_id FROM live_volumes) FROM objects o
 """
 

@@ -84,24 +84,6 @@ class TagSandbox(Change, frozen=True, kw_only=True):
     tags: dict[str, str]
 
 
-class EndSandbox(Change, frozen=True, kw_only=True):
-    """A sandbox without an attempt (``compat/``) has ended; the first end counts."""
-
-    id: str
-    returncode: int
-    reason: str
-
-
-class EndSandboxes(Change, frozen=True, kw_only=True):
-    """All that run on a host and have no attempt have ended, with the daemon that ran them."""
-
-    host_id: HostId
-    returncode: int
-    reason: str
-    spared: tuple[str, ...] = ()
-    """Except these, which outlived it."""
-
-
 # --- what they do ---------------------------------------------------------------------------------
 
 
@@ -151,33 +133,11 @@ def _tag(db: sqlite3.Connection, _index: int, command: TagSandbox) -> object:
     return None
 
 
-def _end(db: sqlite3.Connection, _index: int, command: EndSandbox) -> object:
-    db.execute(
-        "UPDATE sandboxes SET ended_at_us = ?, returncode = ?, reason = ?"
-        " WHERE id = ? AND ended_at_us IS NULL",
-        (command.at_us, command.returncode, command.reason, command.id),
-    )
-    return None
-
-
-def _end_all(db: sqlite3.Connection, _index: int, command: EndSandboxes) -> int:
-    """How many there were."""
-    spared = msgspec.json.encode(command.spared).decode()
-    return db.execute(
-        "UPDATE sandboxes SET ended_at_us = ?, returncode = ?, reason = ?"
-        " WHERE host_id = ? AND ended_at_us IS NULL AND id NOT IN (SELECT value FROM json_each(?))"
-        " AND id NOT IN (SELECT container_id FROM job_attempts)",
-        (command.at_us, command.returncode, command.reason, command.host_id, spared),
-    ).rowcount
-
-
 DOMAIN = Domain(
     tables=TABLES,
     commands={
         RecordSandbox: _record,
         TagSandbox: _tag,
-        EndSandbox: _end,
-        EndSandboxes: _end_all,
     },
 )
 MAKERS_DOMAIN = Domain(tables=MAKERS_TABLES, commands={}, since=MAKERS_SCHEMA)
@@ -280,11 +240,6 @@ class SandboxRecords:
             (msgspec.json.encode(list(app_ids)).decode(),),
         )
         return [(row[0], Maker(row[1], row[2])) for row in rows]
-
-    async def without_attempts(self) -> list[SandboxRow]:
-        """Return the running ones that were started before the state had schema 4."""
-        where = "WHERE ended_at_us IS NULL AND id NOT IN (SELECT container_id FROM job_attempts)"
-        return [_row(row) for row in await self._reader.rows(_COLUMNS + where)]
 
     async def all(self, *, ended: bool) -> list[SandboxRow]:
         """All running ones, or with ``ended`` the latest of the last week; newest first."""

@@ -16,7 +16,8 @@ from hostd.store import Store
 from hostd.store.access import id_blocks
 
 _BLOCKS = WORKSPACE_IDS[::IDS]
-_SHARED_BY_0_3 = range(FIRST_ID, FIRST_ID + IDS)
+_SHARED_IDS = range(FIRST_ID, FIRST_ID + IDS)
+"""The files of a home that has never been moved into a block may have these ids."""
 
 
 async def first_id_of(store: Store, uid: int) -> int:
@@ -38,7 +39,7 @@ def move_into_block(home: Path, first_id: int) -> None:
         return
 
     def moved(old: int) -> int:
-        return first_id + old % IDS if old in _SHARED_BY_0_3 or old in WORKSPACE_IDS else old
+        return first_id + old % IDS if old in _SHARED_IDS or old in WORKSPACE_IDS else old
 
     for _, directories, files, parent in os.fwalk(home):
         for name in (*directories, *files):

@@ -24,8 +24,6 @@ from hostd.store import (
     DropExpiredPartitions,
     DropLayers,
     DropUnusedEntries,
-    EndSandbox,
-    EndSandboxes,
     ForgetUploads,
     KeepObjects,
     NameImage,
@@ -184,12 +182,6 @@ any_command: st.SearchStrategy[Change] = st.one_of(
         host_id=names,
     ),
     st.builds(TagSandbox, at_us=at_us, id=sandbox_ids, tags=tags),
-    st.builds(
-        EndSandbox, at_us=at_us, id=sandbox_ids, returncode=st.integers(0, 255), reason=texts
-    ),
-    st.builds(
-        EndSandboxes, at_us=at_us, host_id=names, returncode=st.integers(0, 255), reason=texts
-    ),
     st.builds(ForgetUploads, at_us=at_us, digests=st.lists(digests, max_size=2).map(tuple)),
 )
 

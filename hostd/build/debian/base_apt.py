@@ -15,7 +15,7 @@ from blake3 import blake3
 from hostd.build.aptsources import AptSource
 
 EMPTY_SOURCES = b"# Empty: builds use the package sources of their site.\n"
-"""/etc/apt/sources.list of the base images of hostd 0.1.0, which clusters still store."""
+"""/etc/apt/sources.list of a stored base image that has no package sources of its own."""
 LISTS = "var/lib/apt/lists"
 LISTS_MARK = "from-base-image"
 """A file among the lists. ``apt-get update`` deletes it, as it does all that it did not fetch."""

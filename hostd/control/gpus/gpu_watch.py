@@ -10,7 +10,6 @@ import asyncio
 from collections.abc import Awaitable
 
 from hostd.clock import Clock
-from hostd.compat.v0_2 import job_reasons
 from hostd.config import Config
 from hostd.control.gpus import gpu_alerts
 from hostd.control.gpus.gpu_suspects import Fault, Repeat, find_repeats
@@ -237,9 +236,6 @@ class GPUWatch:
             for each in await self._store.job_actions.of([attempt.job_id])
             if (each.code, each.position) == ("left_failed_gpu", attempt.position)
         ]
-        if not moved:
-            rows = await self._store.jobs.attempts(attempt.job_id, attempt.position)
-            moved = [e.number for e in rows if job_reasons.has_left_failed_gpu(e.stop_reason)]
         return any(number < attempt.number for number in moved)
 
     def _note_outages(self) -> dict[str, str]:

@@ -100,7 +100,7 @@ class Past:
         calls = await _listed(session, "calls", CallInfo, LATEST)
         ended = [each for each in calls if each.state not in ("queued", "running")]
         rows = await self.store.jobs.by_ids([each.id for each in ended])
-        # A job of hostd 0.1.0 runs as a call of a function.
+        # A job that has run as a call of a function stays in the history of calls.
         jobs = {row.id for row in rows if not row.terms.function_id}
         await self.history.adopt([each for each in ended if each.id not in jobs])
 

@@ -608,10 +608,10 @@ def _checked_score(given: str) -> str:
 
 
 def refuse_call(found: Found, verb: str) -> None:
-    """Refuse what a job that runs as a call cannot do."""
+    """Refuse what a job that has run as a call cannot do."""
     if found.row.terms.function_id:
         raise ConflictError(
-            f"{found.title} was submitted by hostd 0.1.0, which has no {verb}",
+            f"{found.title} has run as a call of a function, which has no {verb}",
             hint="submit it again",
         )
 

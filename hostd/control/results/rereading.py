@@ -105,11 +105,6 @@ class Rereader:
         )
         kept = await store.attempt_files.of(job.id, position)
         layers = {each.number: each.layer for each in kept if each.rank == rank and each.layer}
-        if not layers and attempt.saved_at_us:  # Before 0.5.0, only a task's last files were kept.
-            task = await store.jobs.task(job.id, position)
-            last = (await store.jobs.files_by_rank(job.id, position)).get(rank)
-            if task is not None and last:
-                layers[task.status.attempts] = last
         saved = logs[0].saved if logs else None
         return Rereading(job=job, attempt=attempt, log=saved, layers=layers)
 

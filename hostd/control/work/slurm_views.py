@@ -13,7 +13,6 @@ from dataclasses import dataclass
 from msgspec.structs import replace
 
 from hostd import ids
-from hostd.compat.v0_2 import job_reasons
 from hostd.control.jobs import jobs
 from hostd.control.jobs.job_views import Found, JobFilter, JobViews
 from hostd.control.jobs.jobs import Jobs
@@ -257,7 +256,7 @@ class _Listing:
             state=state,
             reason=reason,
             why=task.reason,
-            cancelled_by=job_reasons.cancelled_by(task.reason) if by is None else by,
+            cancelled_by=by or "",
             exit_status=int(state == "FAILED") if task.exit_status is None else task.exit_status,
             ended_s=(ended_us or job.submitted_at_us) // 10**6,
         )

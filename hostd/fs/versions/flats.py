@@ -82,7 +82,7 @@ class Flats:
     async def remake(self, image: ImageId, wanted: Collection[ImageId]) -> None:
         """Make a patched image's plain copy again, whose id is among ``wanted``."""
         copy = await self.of(image)
-        if copy != image and copy not in wanted:  # Up to hostd 0.5.0, no copy was amended.
+        if copy != image and copy not in wanted:  # The wanted copy was written in full.
             label = self._label(LABEL, image)
             await asyncio.to_thread(save_rewritten_copy, self._images, image, label)
 

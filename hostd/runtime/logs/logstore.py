@@ -605,15 +605,9 @@ class LogStore:
     # --- what an earlier daemon left -----------------------------------------------------------
 
     def _load(self) -> None:
-        for path in self._directory.glob("*/*.end"):  # Releases before 0.6 keep a log's end there.
-            with contextlib.suppress(OSError):
-                with path.with_suffix(".jsonl").open("ab") as file:
-                    file.write(path.read_bytes())
-                path.unlink()
         apps = [each for each in self._directory.iterdir() if ID.fullmatch(each.name)]
         found = [each for app in apps for each in find_logs(app)]
         for touched_us, files in sorted(found, key=lambda each: (each[0], each[1].path)):
-            files.drop_outdated_segments()
             source = _Source(files.path.parent.name, files, touched_us=touched_us, is_live=False)
             source.written_bytes = files.size
             self._sources[files.path.stem] = source

@@ -25,10 +25,8 @@ from hostd.model import LogLine
 from hostd.runtime.logs.logread import (
     PAGE_BYTES,
     Cursor,
-    Lines,
     Part,
     decoded,
-    last_lines,
     next_lines,
     offset_before,
 )
@@ -162,14 +160,6 @@ class SegmentedLog:
                     self.may_be_cut = False
                 self._keep_only(tuple(kept))
         self.may_be_cut = False
-
-    def drop_outdated_segments(self) -> None:
-        """Delete the segments if a release before 0.6 has since continued the first file."""
-        if len(self.segments) > 1:
-            ends = [Part(self.path_of(each), each.size) for each in self.segments[:2]]
-            first, second = (last_lines([each], Lines(count=1)) for each in ends)
-            if first and second and first[0].at_us > second[0].at_us:
-                self._keep_only(self.segments[:1])
 
     def delete(self) -> None:
         """Delete all files."""

@@ -43,7 +43,7 @@ WITH RECURSIVE runs (id) AS (
 )
 """
 # Any other credential with a lineage names a token among its makers, or ends with a session.
-_MADE_BY_0_3 = """
+_UNTIED = """
 SELECT id FROM lineage WHERE id NOT IN (SELECT id FROM workspace_ties) AND id IN (
     SELECT id FROM user_tokens WHERE expires_at_us = 0 OR expires_at_us > ?
     UNION SELECT id FROM proxy_tokens
@@ -101,5 +101,5 @@ class WorkspaceTies:
         return not await self._reader.rows(_ENDED_ANCESTOR, (run,))
 
     async def untied_credentials(self, now_us: int) -> list[str]:
-        """Return the ids of the valid credentials that were made in workspaces of hostd 0.3.0."""
-        return [row[0] for row in await self._reader.rows(_MADE_BY_0_3, (now_us,))]
+        """Return the ids of the valid credentials from workspaces that are tied to no run."""
+        return [row[0] for row in await self._reader.rows(_UNTIED, (now_us,))]

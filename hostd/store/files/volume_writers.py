@@ -115,8 +115,6 @@ class ChangeWriters(Change, frozen=True, kw_only=True):
 
     changes: tuple[WriterChange, ...] = ()
     missed: tuple[MissedCommits, ...] = ()
-    attempts: tuple[str, ...] = ()
-    """These attempts may have begun before the state had the list."""
 
 
 def record_changes(db: sqlite3.Connection, changes: Sequence[WriterChange]) -> None:
@@ -189,7 +187,6 @@ def require_not_overtaken(db: sqlite3.Connection, volume_id: str, writer: str) -
 
 
 def _change(db: sqlite3.Connection, _index: int, command: ChangeWriters) -> None:
-    list_attempts(db, command.attempts)
     record_changes(db, command.changes)
     db.executemany(
         "INSERT OR REPLACE INTO missed_commits"

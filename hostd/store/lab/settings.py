@@ -1,7 +1,6 @@
 """The lab's settings, and each host's report of those that it overrides.
 
-A value is stored as the text that an environment variable would have. Apply does not check it, so
-a host keeps the settings of a later release without understanding them.
+A value is stored as the text that an environment variable would have. Apply does not check it.
 """
 
 from __future__ import annotations

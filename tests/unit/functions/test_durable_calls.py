@@ -16,8 +16,6 @@ from hostd.ids import AppId, Digest, FunctionId, new_id
 from hostd.model import FunctionSpec, Schedule
 from hostd.store import Store
 from hostd.store.apps import Definition, PublishApp
-from hostd.store.versions import RaiseSchema
-from hostd.store.work import call_retries
 from tests.fakes.cluster_of_one import ClusterOfOne
 
 SPEC = FunctionSpec(name="report", image_id="im-" + "a" * 26, module="m", qualname="report")
@@ -349,7 +347,6 @@ async def test_inputs_that_a_container_and_the_feeder_read_at_once_run_once(stor
 
 async def test_a_retry_runs_the_failed_and_cancelled_inputs_and_no_others(busy, store):
     host, function_id, _ = busy
-    await store.propose(RaiseSchema(at_us=1, version=call_retries.SCHEMA))
     container = host.cluster.launcher.containers[0]
     host.answers = False
     payloads = [b"good", b"bad", b"large" * 100_000, b"cancelled"]

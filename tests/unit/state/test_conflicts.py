@@ -13,7 +13,6 @@ from hostd.fs.saving.merging import Merge
 from hostd.model.conflicts import KEPT_US, VolumeAuthor
 from hostd.model.workspaces import WorkspaceRequest
 from hostd.runtime.volumes.commit_record import LOST_MAX
-from hostd.store.files.conflicts import UNCHANGED_SCHEMA
 from hostd.store.files.workspaces import (
     CreateWorkspace,
     MoveWorkspace,
@@ -23,7 +22,6 @@ from hostd.store.files.workspaces import (
 )
 from hostd.store.housekeeping import Housekeeper
 from hostd.store.notifications import SetNotifyDefault
-from hostd.store.versions import RaiseSchema
 from hostd.store.volumes import VERSIONS_MAX
 from hostd.workspace.file_warnings import STALE_S
 from tests.support.layers import file, folder
@@ -70,7 +68,6 @@ def test_the_other_writer_is_found_after_its_version_is_gone_and_inside_a_large_
 
 
 def test_whoever_saves_a_file_unchanged_neither_sets_it_back_nor_becomes_its_author(volume):
-    volume.host.do(volume.store.propose(RaiseSchema(at_us=1, version=UNCHANGED_SCHEMA)))
     first, second = folder(table=file("one row", 1)), folder(table=file("two rows", 2))
     volume.commit("ada", first)
     volume.commit("bob", second, first)

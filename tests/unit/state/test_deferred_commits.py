@@ -10,8 +10,8 @@ import hostd
 from hostd.fs import whiteout
 from hostd.fs.saving.merging import Merge, own_changes
 from hostd.fs.tree import Piece, blob_file
+from hostd.migrations.online.deferred_commits import deferred_commits
 from hostd.model.conflicts import VolumeAuthor
-from hostd.runtime.saving.sources.deferred_commit import deferred_commits
 from tests.releases import unpack_release
 from tests.support.layers import file, folder, names
 

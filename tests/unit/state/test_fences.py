@@ -8,9 +8,8 @@ from hostd.fs.saving.merging import Merge
 from hostd.fs.tree import whiteout
 from hostd.model.conflicts import VolumeAuthor
 from hostd.runtime.volumes import volumes
-from hostd.store.files.fences import SCHEMA, Fence, Writer
+from hostd.store.files.fences import Fence, Writer
 from hostd.store.files.live_volumes import ClaimLiveVolume, Place, PlaceVolume
-from hostd.store.versions import RaiseSchema
 from hostd.store.work.attempts import AttemptRow, EndAttempts, RecordAttempts
 from hostd.store.work.jobs import AttemptEnd, ReportJobAttempts
 from tests.support.layers import file, folder
@@ -37,7 +36,6 @@ class Volume:
         self.store = host.parts.store
         self.handle = hostd.Volume.from_name("v", create_if_missing=True)
         self.id = self.handle.object_id
-        self.propose(RaiseSchema(at_us=1, version=SCHEMA))
         self.commit("ct-old", model("first", 1), folder(), is_draft=True)
 
     def propose(self, *commands):

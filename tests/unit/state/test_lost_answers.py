@@ -175,13 +175,11 @@ def test_an_attempt_that_reaches_the_log_late_changes_nothing(host, name):
     assert attempt(now_us) != first
 
 
-@pytest.mark.parametrize(("version", "recalled"), [(2, None), (3, 7)])
-def test_from_schema_3_on_answers_outlast_the_attempts_of_a_container(version, recalled):
+def test_answers_outlast_the_attempts_of_a_container():
     last_attempt_us = round(CONTAINER_AGAIN_S * 1e6)
     assert last_attempt_us < KEPT_US
     with closing(sqlite3.connect(":memory:", isolation_level=None)) as db:
         schema.migrate(db, identity="test")
-        db.execute(f"PRAGMA user_version = {version}")
         replies.remember(db, "first", 0, 7)
         replies.remember(db, "another", last_attempt_us, 8)
-        assert replies.recall(db, "first", int) == recalled
+        assert replies.recall(db, "first", int) == 7

@@ -11,9 +11,8 @@ from hostd.control.storage import leases
 from hostd.errors import InvalidError, NotFoundError, ResourceExhaustedError
 from hostd.sdk import volumes
 from hostd.sdk.filesystem import VolumeFileSystem
-from hostd.store import SCHEMA_VERSION, Housekeeper
+from hostd.store import Housekeeper
 from hostd.store.files.read_leases import RenewReadLease
-from hostd.store.versions import RaiseSchema
 from tests.support.volume_history import commit_often, put
 
 MINUTE_US = 60_000_000
@@ -115,7 +114,6 @@ def test_without_a_lease_a_reader_keeps_its_version_or_warns(own, volume, monkey
 @pytest.mark.slow
 def test_versions_that_no_job_has_read_keep_no_content_and_leave_no_rows(own, volume):
     store = own.parts.store
-    own.do(store.propose(RaiseSchema(at_us=1, version=SCHEMA_VERSION)))
     commit_often(volume)
     assert len(own.do(store.mentions.all(uploads_since_us=0)).images) == 100
     assert row_count(own, "retired_versions") == 6

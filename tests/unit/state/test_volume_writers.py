@@ -9,8 +9,7 @@ from hostd.errors import ConflictError
 from hostd.fs.saving.merging import Merge
 from hostd.fs.tree import whiteout
 from hostd.model.conflicts import VolumeAuthor
-from hostd.store.files.volume_writers import SCHEMA, ChangeWriters, WriterChange
-from hostd.store.versions import RaiseSchema
+from hostd.store.files.volume_writers import ChangeWriters, WriterChange
 from tests.support.layers import file, folder
 
 SEEN = folder(model=file("first", 1))
@@ -23,7 +22,6 @@ class Volume:
         self.host, self.store = host, host.parts.store
         self.handle = hostd.Volume.from_name("v", create_if_missing=True)
         self.id = self.handle.object_id
-        host.do(self.store.propose(RaiseSchema(at_us=1, version=SCHEMA)))
         self.commit("ct-first", SEEN, folder())
         self.change(WriterChange("ct-old", "open", "ho-2", "job old", (self.id,)))
 

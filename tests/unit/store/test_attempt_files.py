@@ -4,8 +4,7 @@ import asyncio
 
 import pytest
 
-from hostd.store.files.attempt_files import SCHEMA, AttemptFiles, ExpireAttemptFiles, SaveLateFiles
-from hostd.store.versions import RaiseSchema
+from hostd.store.files.attempt_files import AttemptFiles, ExpireAttemptFiles, SaveLateFiles
 from hostd.store.work.job_records import JobRecords
 from hostd.store.work.jobs import (
     AttemptEnd,
@@ -21,9 +20,8 @@ from tests.fakes.job_lab import JobLab
 class Task:
     """Attempt N starts at the time 100 N, and saves the layer im-N."""
 
-    def __init__(self, schema=SCHEMA):
+    def __init__(self):
         self.lab = JobLab()
-        self.lab.apply(RaiseSchema(at_us=1, version=schema))
         self.lab.apply(LeadJobs(at_us=1))
 
     def place(self, number, host="ho-a"):
@@ -90,9 +88,3 @@ def test_only_a_save_with_a_checkpoint_counts_for_the_queue():
     task.report(at_us=110, files=(("ct-1", "im-a"),), checkpoints=("ct-1",))
     task.report(at_us=120, files=(("ct-1", "im-b"),))
     assert asyncio.run(AttemptFiles(task.lab).checkpoint_times()) == {"ct-1": 110}
-
-
-def test_the_table_stays_empty_while_a_host_of_0_4_0_applies_the_same_commands():
-    task = Task(schema=SCHEMA - 1)
-    task.run(1)
-    assert task.kept() == {}

@@ -3,14 +3,11 @@
 import asyncio
 
 from hostd.store.hosts import Hosts, RecordHost
-from hostd.store.lab.former_names import SCHEMA
-from hostd.store.versions import RaiseSchema
 from tests.fakes.job_lab import JobLab
 
 
-def former_names_after(*names, schema=SCHEMA):
+def former_names_after(*names):
     lab = JobLab()
-    lab.apply(RaiseSchema(at_us=1, version=schema))
     for host, name in names:
         lab.apply(RecordHost(at_us=1, id=host, name=name, member=host))
     return {each.id: each.former_names for each in asyncio.run(Hosts(lab).all())}
@@ -19,7 +16,3 @@ def former_names_after(*names, schema=SCHEMA):
 def test_a_former_name_goes_to_the_host_that_takes_it():
     names = ("ho-a", "one"), ("ho-a", "two"), ("ho-a", "three"), ("ho-b", "one")
     assert former_names_after(*names) == {"ho-a": ("two",), "ho-b": ()}
-
-
-def test_nothing_is_recorded_while_a_host_of_0_5_0_applies_the_same_commands():
-    assert former_names_after(("ho-a", "one"), ("ho-a", "two"), schema=SCHEMA - 1) == {"ho-a": ()}

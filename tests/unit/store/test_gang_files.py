@@ -6,8 +6,7 @@ import pytest
 
 from hostd.model.gangs import Gang, Member
 from hostd.store.files.attempt_files import AttemptFiles, SaveLateFiles
-from hostd.store.files.gang_files import SCHEMA, GangFiles, NoteLastSave, SaveGang
-from hostd.store.versions import RaiseSchema
+from hostd.store.files.gang_files import GangFiles, NoteLastSave, SaveGang
 from hostd.store.work.job_records import JobRecords
 from hostd.store.work.jobs import (
     AttemptEnd,
@@ -25,13 +24,11 @@ MOMENT, LAST = ["im-0-moment", "im-1-moment"], ["im-0-last", "im-1-last"]
 class Task:
     """A gang of two ranks, which has saved one moment. Its containers are ct-ATTEMPT-RANK."""
 
-    def __init__(self, hosts=("ho-a", "ho-b"), schema=SCHEMA):
+    def __init__(self, hosts=("ho-a", "ho-b")):
         self.lab, self.hosts = JobLab(), hosts
-        self.lab.apply(RaiseSchema(at_us=1, version=schema))
         self.lab.apply(LeadJobs(at_us=1))
         self.start(1)
-        if schema >= SCHEMA:
-            self.save(*MOMENT)
+        self.save(*MOMENT)
 
     def change(self, **news):
         [epoch] = self.lab.db.execute("SELECT epoch FROM job_epoch").fetchone()
@@ -80,12 +77,6 @@ def test_one_ranks_save_does_not_change_the_tasks_files():
     task = Task()
     task.report(0, "im-newer")
     assert task.files() == MOMENT
-
-
-def test_before_the_schema_has_risen_it_does_as_on_the_older_hosts():
-    task = Task(schema=SCHEMA - 1)
-    task.report(1, "im-newer")
-    assert task.files() == ["im-newer"]
 
 
 @pytest.mark.parametrize("outcome", ["succeeded", "failed", "preempted"])

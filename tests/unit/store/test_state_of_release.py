@@ -1,31 +1,34 @@
-"""States and backups that release 0.1.0 wrote with its own code, under schema 3."""
+"""States and backups that each release wrote with its own code open whole."""
 
 from __future__ import annotations
 
-import io
 import os
 import shutil
 import subprocess
 import sys
-from contextlib import closing
+from contextlib import closing, suppress
+from functools import partial
 from pathlib import Path
 
 import pytest
 
 import hostd
 from hostd.control.hosts.policy import begin_policy, findings
-from hostd.errors import PermissionDeniedError
+from hostd.errors import PermissionDeniedError, StorageFullError
 from hostd.ids import AppId, CallId, FunctionId
+from hostd.migrations import migrate_directory
 from hostd.sdk.client import Client
-from hostd.store import SCHEMA_VERSION, Sealer, recovery, snapshot
+from hostd.store import SCHEMA_VERSION, History, Sealer, recovery, snapshot
 from hostd.store.calls import ChangeCalls, NewCall
 from hostd.store.disk import Disk
-from hostd.store.versions import RaiseSchema
 from tests.daemon_process import ROOT
 from tests.kept import kept
+from tests.releases import COMMITS, LAST, SCHEMAS
 from tests.state_host import StateHost
+from tests.support.databases import definitions, query, replicated_rows, rows_by_table
+from tests.support.disks import ext4_disk
 
-RELEASE = "4e35cd1"
+FIRST = next(iter(COMMITS))
 FILL = """
 import io, pathlib, sys, tempfile, shutil
 import hostd
@@ -36,10 +39,15 @@ from hostd.store.apps import Definition, PublishApp
 from hostd.store.calls import ChangeCalls, NewCall, NewInputs, Payload
 from tests.state_host import StateHost
 
-assert hostd.__version__ == "0.1.0"
+assert hostd.__version__ == sys.argv[2]
+schema = int(sys.argv[3])
 data = pathlib.Path(tempfile.mkdtemp())
 with StateHost(data) as host:
-    client, store = Client(socket_path=str(host.socket)), host.services.store
+    client = Client(socket_path=str(host.socket))
+    store = (host.parts if hasattr(host, "parts") else host.services).store
+    if schema > 2:
+        from hostd.store.versions import RaiseSchema
+        host.do(store.propose(RaiseSchema(at_us=1, version=schema)))
     hostd.Dict.from_name("d", create_if_missing=True, client=client)["k"] = [1, 2]
     hostd.Queue.from_name("q", create_if_missing=True, client=client).put("item")
     hostd.Secret.objects.create("s", {"KEY": "value"}, client=client)
@@ -57,34 +65,69 @@ with StateHost(data) as host:
                       image_id=image, isolation="runc", host_id="ho-old"),
     ):
         host.do(store.propose(command))
+    if schema >= 8:
+        from hostd.model.jobs import JobProgram, JobTerms
+        from hostd.store.work import jobs
+        host.do(store.propose(jobs.AddJob(at_us=4, id="fc-job", name="timed", owner="ada",
+            environment="main", terms=JobTerms(), program=JobProgram(), layers=())))
+        epoch = host.do(store.propose(jobs.LeadJobs(at_us=4)))
+        host.do(store.propose(jobs.ChangeJobs(at_us=5, epoch=epoch,
+            attempts=tuple(jobs.NewAttempt(f"ct-{n}", "fc-job", 0, n, "ho-old", (), 5)
+                           for n in (1, 2)),
+            ends=(jobs.AttemptEnd("ct-1", 6, "lost"),
+                  jobs.AttemptEnd("ct-2", 7, "succeeded", cpu_s=4.0, system_s=1.5)))))
     snapshot.copy_state(data / "state.db", data / "backup")
 (data / "hostd.sock").unlink(missing_ok=True)
 shutil.move(data, sys.argv[1])
 """
 OPEN = """
 import pathlib, sys
-from hostd.store import snapshot
 from hostd.store.disk import Disk
 
-disk = Disk(pathlib.Path(sys.argv[1]), ballast_bytes=0)
-disk.open()
-snapshot.inspect(pathlib.Path(sys.argv[2]))
+Disk(pathlib.Path(sys.argv[1]), ballast_bytes=0).open()
 """
-READ = """
-import pathlib, sys
-import hostd
-from hostd.sdk.client import Client
-from tests.state_host import StateHost
+KILL_AT_STATEMENTS = """
+import itertools, os, pathlib, shutil, signal, sqlite3, sys
+from hostd.store.disk import Disk
 
-with StateHost(pathlib.Path(sys.argv[1])) as host:
-    volume = hostd.Volume.from_name("v", client=Client(socket_path=str(host.socket)))
-    print([(each.path, len(b"".join(volume.read_file(each.path)))) for each in volume.listdir("/")])
+source, top = map(pathlib.Path, sys.argv[1:])
+connect = sqlite3.connect
+
+def open_until(path, last):
+    numbers = itertools.count()
+
+    def count(sql):
+        # Of the hundreds of statements that add tables, a sample is enough.
+        is_counted = " IF NOT EXISTS " not in sql or len(sql) % 40 == 0
+        if is_counted and next(numbers) == last:
+            os.kill(os.getpid(), signal.SIGKILL)
+
+    def traced(*arguments, **options):
+        db = connect(*arguments, **options)
+        db.execute("PRAGMA cache_size = 1")  # Uncommitted pages reach the disk.
+        db.set_trace_callback(count)
+        return db
+
+    sqlite3.connect = traced
+    Disk(path, ballast_bytes=0).open()
+
+for last in range(1000):
+    (top / str(last)).mkdir()
+    for each in source.glob("state.db*"):
+        if each.suffix != ".ballast":
+            shutil.copy(each, top / str(last))
+    if (pid := os.fork()) == 0:
+        open_until(top / str(last) / "state.db", last)
+        os._exit(0)
+    if (status := os.waitpid(pid, 0)[1]) != signal.SIGKILL:
+        sys.exit(os.waitstatus_to_exitcode(status))
+sys.exit("the opening has no end")
 """
 
 
-def run_release(top: Path, program: str, *arguments: Path) -> subprocess.CompletedProcess[str]:
+def run_release(top: Path, program: str, *arguments: object) -> subprocess.CompletedProcess[str]:
     return subprocess.run(
-        [sys.executable, "-c", program, *arguments],
+        [sys.executable, "-c", program, *map(str, arguments)],
         cwd=top / "code",
         env={"PATH": os.environ["PATH"], "PYTHONPATH": str(top / "code")},
         capture_output=True,
@@ -94,23 +137,40 @@ def run_release(top: Path, program: str, *arguments: Path) -> subprocess.Complet
     )
 
 
-def fill(top: Path) -> None:
+def fill(version: str, top: Path) -> None:
     (top / "code").mkdir()
-    archive = ["git", "archive", RELEASE, "hostd", "tests/state_host.py"]
+    archive = ["git", "archive", COMMITS[version], "hostd", "tests"]
     files = subprocess.run(archive, cwd=ROOT, capture_output=True, check=True).stdout
     subprocess.run(["tar", "-xC", top / "code"], input=files, check=True)
-    done = run_release(top, FILL, top / "data")
+    done = run_release(top, FILL, top / "data", version, SCHEMAS[version])
     assert done.returncode == 0, done.stderr
 
 
-@pytest.fixture(scope="module")
-def release() -> Path:
-    return kept("state-of-release", (RELEASE, FILL), fill)
+@pytest.fixture(
+    params=[
+        pytest.param(each, marks=() if each in (FIRST, LAST) else pytest.mark.long)
+        for each in COMMITS
+    ]
+)
+def version(request) -> str:
+    return request.param
+
+
+@pytest.fixture
+def release(version: str) -> Path:
+    return kept(f"state-of-{version}", (COMMITS[version], FILL), partial(fill, version))
 
 
 @pytest.fixture
 def data(release: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
-    return Path(shutil.copytree(release / "data", tmp_path_factory.mktemp("old") / "data"))
+    target = tmp_path_factory.mktemp("old") / "data"
+    return shutil.copytree(release / "data", target, ignore=shutil.ignore_patterns("*.ballast"))
+
+
+def opened(path: Path) -> Path:
+    with closing(Disk(path, ballast_bytes=0)) as disk:
+        disk.open()
+    return path
 
 
 def as_it_is(data: Path) -> None:
@@ -131,23 +191,7 @@ def restored_by_the_command(data: Path) -> None:
     subprocess.run(command, cwd=ROOT, env={}, check=True, timeout=120)
 
 
-def test_the_release_reads_what_is_committed_until_the_upgrade_is_done(release, data):
-    def commit(name: str, *, schema: int) -> list[str]:
-        with StateHost(data) as host, closing(Client(socket_path=str(host.socket))) as client:
-            host.parts.store.common_schema = lambda: schema
-            volume = hostd.Volume.from_name("v", client=client)
-            with volume.batch_upload() as batch:
-                batch.put_file(io.BytesIO(b"y" * 2000), name)
-            assert b"".join(volume.read_file("file")) == b"x" * 5000
-            assert len(hostd.Dict.from_name("d", client=client)) == 1
-            return [each.path for each in volume.listdir("/")]
-
-    commit("meanwhile", schema=2)
-    done = run_release(release, READ, data)
-    assert done.stdout == "[('file', 5000), ('meanwhile', 2000)]\n", done.stderr
-    assert commit("patch", schema=3) == ["file", "meanwhile", "patch"]
-
-
+@pytest.mark.parametrize("version", [FIRST])
 def test_backup_of_the_release_on_an_empty_disk_has_its_losses_named(data, tmp_path):
     recovery.restore(data / "backup", tmp_path / "state.db")
     with (
@@ -161,13 +205,20 @@ def test_backup_of_the_release_on_an_empty_disk_has_its_losses_named(data, tmp_p
     ]
 
 
-@pytest.mark.parametrize("way", [as_it_is, restored_from_its_backup, restored_by_the_command])
-def test_state_of_the_release_opens_whole_and_has_no_owners(data, way):
+@pytest.mark.parametrize(
+    "way",
+    [
+        as_it_is,
+        restored_from_its_backup,
+        pytest.param(restored_by_the_command, marks=pytest.mark.long),
+    ],
+)
+def test_state_of_the_release_opens_whole(data, way):
     way(data)
     with StateHost(data) as host:
         client, store = Client(socket_path=str(host.socket)), host.parts.store
-        host.do(store.propose(RaiseSchema(at_us=4, version=SCHEMA_VERSION)))
-        assert store.schema == SCHEMA_VERSION
+        assert query(data / "state.db", "PRAGMA user_version") == [(SCHEMA_VERSION,)]
+        assert len(hostd.Dict.from_name("d", client=client)) == 1
         assert hostd.Dict.from_name("d", client=client)["k"] == [1, 2]
         assert hostd.Queue.from_name("q", client=client).get() == "item"
         assert b"".join(hostd.Volume.from_name("v", client=client).read_file("file")) == b"x" * 5000
@@ -187,6 +238,7 @@ def test_state_of_the_release_opens_whole_and_has_no_owners(data, way):
         client.close()
 
 
+@pytest.mark.parametrize("version", [FIRST])
 @pytest.mark.parametrize("way", [as_it_is, restored_from_its_backup])
 def test_state_of_the_release_begins_with_all_shared_until_the_admin_ends_it(data, way):
     way(data)
@@ -209,21 +261,76 @@ def test_state_of_the_release_begins_with_all_shared_until_the_admin_ends_it(dat
             hostd.Volume.delete("v", client=ada)
 
 
-def test_copy_from_a_leader_of_the_release_gets_the_new_tables(data, tmp_path):
-    disk = Disk(tmp_path / "state.db", ballast_bytes=0, joins=True)
-    disk.open()
-    disk.replace(data / "backup")
-    counts = "SELECT (SELECT count(*) FROM apps), count(*) FROM owners"
-    assert (disk.schema, disk._open_db().execute(counts).fetchone()) == (2, (1, 0))
-    disk.close()
+def test_a_migrated_state_has_the_tables_of_a_new_one(data, tmp_path):
+    assert definitions(opened(data / "state.db")) == definitions(opened(tmp_path / "state.db"))
 
 
-def test_release_reads_state_and_copies_until_the_schema_is_raised(release, data):
-    state, copy = data / "state.db", data / "copy"
-    with StateHost(data):
-        snapshot.copy_state(state, copy)
-    back = run_release(release, OPEN, state, copy)
-    assert back.returncode == 0, back.stderr
-    with StateHost(data) as host:
-        host.do(host.parts.store.propose(RaiseSchema(at_us=4, version=SCHEMA_VERSION)))
-    assert f"state.db has schema {SCHEMA_VERSION}" in run_release(release, OPEN, state, copy).stderr
+def test_a_migrated_history_has_the_tables_of_a_new_one(data, tmp_path):
+    migrate_directory(data)
+    History(tmp_path / "history.db").close()
+    assert definitions(data / "history.db") == definitions(tmp_path / "history.db")
+
+
+def test_the_migration_records_its_place_in_the_log(data):
+    [(applied,)] = query(data / "state.db", "SELECT applied FROM meta")
+    assert query(opened(data / "state.db"), "SELECT migrated_at FROM meta") == [(applied,)]
+
+
+@pytest.mark.parametrize("version", [LAST])
+def test_system_times_become_a_column_of_their_attempts(data):
+    sql = "SELECT container_id, system_s FROM job_attempts ORDER BY number"
+    assert query(opened(data / "state.db"), sql) == [("ct-1", None), ("ct-2", 1.5)]
+
+
+def test_a_replica_that_gets_the_copy_equals_one_that_migrates_its_own_state(data, tmp_path):
+    with closing(Disk(tmp_path / "state.db", ballast_bytes=0, joins=True)) as disk:
+        disk.open()
+        disk.replace(data / "backup")
+    assert replicated_rows(tmp_path / "state.db") == replicated_rows(opened(data / "state.db"))
+
+
+def test_a_copy_that_is_only_read_equals_the_migrated_state(data):
+    snapshot.prepare_for_reading(data / "backup")
+    assert replicated_rows(data / "backup") == replicated_rows(opened(data / "state.db"))
+
+
+@pytest.mark.slow
+def test_a_state_opens_whole_after_a_kill_at_any_statement(data, tmp_path):
+    command = [sys.executable, "-c", KILL_AT_STATEMENTS, data, tmp_path]
+    subprocess.run(command, cwd=ROOT, check=True, timeout=300)
+    killed = list(tmp_path.glob("*/state.db"))
+    assert len({query(each, "PRAGMA user_version")[0] for each in killed}) == 2
+    whole = rows_by_table(opened(data / "state.db"))
+    for each in killed:
+        assert rows_by_table(opened(each)) == whole, each
+
+
+@pytest.mark.root
+@pytest.mark.parametrize(
+    ("name", "migrate"), [("state.db", opened), ("backup", snapshot.prepare_for_reading)]
+)
+def test_a_full_disk_is_named_and_the_state_opens_once_there_is_space(
+    data, tmp_path, name, migrate
+):
+    with ext4_disk(tmp_path / "disk", 8) as disk:
+        for each in data.glob(f"{name}*"):
+            shutil.copy(each, disk)
+        with (disk / "filler").open("wb", buffering=0) as filler:
+            with suppress(OSError):
+                for _ in range(8 * 256):
+                    filler.write(bytes(4096))
+            with pytest.raises(StorageFullError):
+                migrate(disk / name)
+            # Each try gets further, and so fails at another place.
+            for size in range(filler.tell(), 0, -16 * 1024):
+                filler.truncate(size)
+                os.fsync(filler.fileno())
+                with suppress(StorageFullError):
+                    migrate(disk / name)
+                    break
+        assert replicated_rows(disk / name) == replicated_rows(opened(data / "state.db"))
+
+
+def test_the_release_refuses_a_migrated_state(release, data):
+    refusal = run_release(release, OPEN, opened(data / "state.db")).stderr
+    assert f"state.db has schema {SCHEMA_VERSION}" in refusal

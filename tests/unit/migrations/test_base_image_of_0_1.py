@@ -6,7 +6,7 @@ import pytest
 
 from hostd.build.debian.base_apt import EMPTY_SOURCES
 from hostd.build.site import Site
-from hostd.compat.v0_1.base_image import with_missing_sources
+from hostd.migrations.online.base_image import with_missing_sources
 
 SOURCE_LISTS = {"old": EMPTY_SOURCES, "new": b"deb http://archive.example/debian stable main\n"}
 

@@ -1,1 +1,0 @@
-"""Code for the state, containers, hosts and clients of hostd 0.2.0."""

@@ -1,0 +1,1 @@
+"""Migrations that need a running daemon. Only these may import today's code."""

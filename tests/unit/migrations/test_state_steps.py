@@ -1,0 +1,185 @@
+"""The step to schema 9 completes the rows that earlier releases have left."""
+
+import json
+import pickle
+import sqlite3
+from contextlib import closing
+
+import msgspec
+import pytest
+
+from hostd.migrations import commands
+from hostd.migrations.state import STEPS, schema_8
+from hostd.model.jobs import JobProgram, JobTerms
+from hostd.store import SCHEMA_VERSION, schema
+
+JOB_APP = {"functions": [{"module": "hostd.sdk.job", "image_id": "im-1", "labels": {"a": "b"}}]}
+
+
+class OldState:
+    """A state of schema 8. Columns that a test does not name are empty or zero."""
+
+    def __init__(self, db):
+        self.db = db
+        schema_8.migrate(db)
+        db.execute("PRAGMA user_version = 8")
+
+    def add(self, table, **values):
+        for _, name, kind, is_required, _, is_key in self.rows(f"PRAGMA table_info({table})"):
+            if is_required and not is_key:
+                values.setdefault(name, {"TEXT": "", "BLOB": b""}.get(kind, 0))
+        marks = ", ".join("?" * len(values))
+        sql = f"INSERT INTO {table} ({', '.join(values)}) VALUES ({marks})"
+        self.db.execute(sql, tuple(values.values()))
+
+    def add_job(self, terms="{}", **values):
+        self.add("jobs", id="fc-1", terms=terms, **values)
+
+    def add_attempt(self, number, **values):
+        key = f"ct-{number}"
+        self.add("job_attempts", container_id=key, job_id="fc-1", number=number, **values)
+
+    def add_call(self, app=JOB_APP, **values):
+        self.add("apps", id="ap-1", name="train", environment="main", version=1)
+        self.add("app_versions", app_id="ap-1", version=1, definition=json.dumps(app).encode())
+        self.add("calls", id="fc-1", app_id="ap-1", function_id="fu-1", function="job", **values)
+
+    def rows(self, sql):
+        return self.db.execute(sql).fetchall()
+
+    def migrated(self, sql):
+        schema.migrate(self.db, identity="test")
+        return self.rows(sql)
+
+
+@pytest.fixture
+def old():
+    with closing(sqlite3.connect(":memory:", isolation_level=None)) as db:
+        yield OldState(db)
+
+
+def test_the_last_step_leads_to_the_present_schema():
+    assert list(STEPS) == list(range(8, SCHEMA_VERSION + 1))
+
+
+def test_a_step_that_fails_leaves_the_state_as_it_was(old, monkeypatch):
+    before = old.rows("SELECT * FROM sqlite_master")
+    monkeypatch.setitem(STEPS, SCHEMA_VERSION + 1, lambda db: db.execute("no statement"))
+    with pytest.raises(sqlite3.OperationalError):
+        schema.migrate(old.db, identity="test")
+    assert old.rows("SELECT * FROM sqlite_master") == before
+    assert old.rows("PRAGMA user_version") == [(8,)]
+
+
+def test_a_file_that_has_the_tables_but_not_the_version_gets_all_steps(old):
+    old.add("volume_versions", volume_id="vo-1", version=4)
+    old.db.execute("PRAGMA user_version = 2")
+    assert old.migrated("SELECT * FROM unlimited_versions") == [("vo-1", 4)]
+
+
+def test_versions_that_were_stored_under_the_limit_are_not_spared(old):
+    old.add("volume_versions", volume_id="vo-1", version=4)
+    assert old.migrated("SELECT * FROM unlimited_versions") == []
+
+
+@pytest.mark.parametrize(
+    ("status", "fields", "end"),
+    [
+        ("ok", [b"pickle"], ("succeeded", "succeeded", 0)),
+        ("raised", [b"CommandFailed", b"sh ended with exit status 3"], ("failed", "failed", 3)),
+        ("failed", [b'{"code": "function_timed_out"}'], ("failed", "timed_out", None)),
+    ],
+)
+@pytest.mark.parametrize("has_open_row", [False, True])
+def test_an_ended_call_of_a_job_becomes_an_ended_job(old, has_open_row, status, fields, end):
+    old.add_call(ended_at_us=9, failed=int(status != "ok"))
+    sizes, result = json.dumps([len(each) for each in fields]), b"".join(fields)
+    old.add("call_inputs", call_id="fc-1", position=0, status=status, sizes=sizes, result=result)
+    if has_open_row:
+        old.add_job('{"function_id": "fu-1"}', state="running")
+    found = old.migrated("SELECT state, outcome, exit_status, ended_at_us FROM jobs")
+    assert found == [(*end, 9)]
+
+
+def test_a_cancelled_call_keeps_its_command_and_who_cancelled_it(old):
+    problem = {"code": "cancelled", "detail": "the call was cancelled: cancelled by ada"}
+    old.add_call(ended_at_us=9, problem=json.dumps(problem))
+    arguments = pickle.dumps(((["echo", "echo"], "/work"), {}), protocol=4)
+    old.add("call_inputs", call_id="fc-1", position=0, payload=arguments)
+    [(terms, program)] = old.migrated("SELECT terms, program FROM jobs")
+    assert msgspec.json.decode(terms, type=JobTerms) == JobTerms(
+        image_id="im-1", labels=(("a", "b"),), time_s=300.0, function_id="fu-1"
+    )
+    assert msgspec.json.decode(program, type=JobProgram) == JobProgram(
+        command=("echo", "echo"), directory="/work"
+    )
+    assert old.rows("SELECT code, user FROM job_actions") == [("cancelled", "ada")]
+
+
+def test_an_open_call_of_a_job_goes_on_without_a_row(old):
+    old.add_call()
+    old.add_job('{"function_id": "fu-1"}')
+    assert old.migrated("SELECT id FROM jobs") == []
+    assert old.rows("SELECT id, ended_at_us FROM calls") == [("fc-1", 0)]
+
+
+def test_a_users_function_named_job_becomes_no_job(old):
+    old.add_call({"functions": [{"module": "mine"}]}, ended_at_us=9)
+    assert old.migrated("SELECT id FROM jobs") == []
+
+
+def test_who_cancelled_is_taken_from_the_sentences(old):
+    old.add_job(is_cancelled=1, reason="was cancelled by bob")
+    old.add(
+        "job_tasks", job_id="fc-1", position=2, state="cancelled", reason="was cancelled by ada"
+    )
+    found = old.migrated("SELECT position, user FROM job_actions ORDER BY rowid")
+    assert found == [(2, "ada"), (-1, "bob")]
+
+
+def test_a_recorded_cancellation_is_not_recorded_again(old):
+    old.add_job(is_cancelled=1, reason="was cancelled by bob")
+    old.add("job_actions", job_id="fc-1", position=-1, code="cancelled", at_us=5, user="bob")
+    assert old.migrated("SELECT at_us FROM job_actions") == [(5,)]
+
+
+def test_a_move_from_a_failed_gpu_is_taken_from_its_sentence(old):
+    old.add_job()
+    old.add_attempt(1, stop_reason="was preempted")
+    old.add_attempt(2, stop_reason="was interrupted: its GPU has failed: Xid 79")
+    assert old.migrated("SELECT code, attempt FROM job_actions") == [("left_failed_gpu", 2)]
+
+
+@pytest.mark.parametrize(("has_own_row", "kept"), [(False, "ct-2"), (True, "ct-1")])
+def test_the_last_files_of_a_task_become_those_of_its_last_attempt(old, has_own_row, kept):
+    old.add_job()
+    old.add("job_tasks", job_id="fc-1", position=0, attempts=2, files="im-last")
+    for number in (1, 2):
+        old.add_attempt(number, saved_at_us=number, ended_at_us=number)
+    if has_own_row:
+        old.add("attempt_files", container_id="ct-1", files="im-last")
+    assert old.migrated("SELECT container_id, files FROM attempt_files") == [(kept, "im-last")]
+
+
+def test_a_volume_without_an_owner_belongs_to_the_user_who_made_it(old):
+    old.add("users", id="us-1", name="ada")
+    for name in ("old", "given"):
+        old.add("objects", id=f"vo-{name}", kind="volume", name=name, owner="us-1")
+    old.add("owners", subject="vo-given", owner="bob")
+    assert old.migrated("SELECT * FROM owners") == [("vo-given", "bob"), ("vo-old", "ada")]
+
+
+def test_only_a_sandbox_without_an_attempt_is_ended(old):
+    for name in ("sb-old", "sb-runs"):
+        old.add("sandboxes", id=name)
+    old.add("job_attempts", container_id="sb-runs", job_id="sb-runs")
+    assert old.migrated("SELECT id FROM sandboxes WHERE ended_at_us IS NULL") == [("sb-runs",)]
+
+
+def test_a_command_that_raised_the_schema_has_no_effect():
+    assert commands.translated(b'{"kind":"RaiseSchema","at_us":1,"version":8}') is None
+
+
+def test_a_command_of_no_release_is_refused():
+    with pytest.raises(msgspec.DecodeError, match="FromTheFuture"):
+        commands.translated(b'{"kind":"FromTheFuture","at_us":1}')
