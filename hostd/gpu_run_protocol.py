@@ -7,4 +7,7 @@ GPU_RUN_TERMINAL = "HOSTD_GPU_RUN_TERMINAL"
 GPU_RUN_GRACE = "HOSTD_GPU_RUN_GRACE_S"
 """The host's grace period."""
 CLIENT_GONE = "its client has gone"
-"""The reason with which hostd ends a shell whose client has been silent for too long."""
+"""The reason with which hostd ends a shell whose client has been silent for too long.
+
+The error that reports this end has the field ``is_client_gone``.
+"""

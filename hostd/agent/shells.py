@@ -296,7 +296,10 @@ class ShellSession:
         if shell.ending.outcome == "timed_out":
             raise TimeoutError(f"{shell.noun} {shell.ending.reason}")
         if shell.ending.outcome not in ("succeeded", "failed", "out_of_memory"):
-            raise ConflictError(f"{shell.noun} was ended: {shell.ending.reason}")
+            reason = shell.ending.reason
+            raise ConflictError(
+                f"{shell.noun} was ended: {reason}", is_client_gone=reason == CLIENT_GONE
+            )
         return status
 
     async def _main(self) -> LastingCommand | None:

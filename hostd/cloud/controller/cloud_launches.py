@@ -32,8 +32,6 @@ CALL_WITHIN_S: Final = 60 - SWITCH_EVERY_S
 """After its money was reserved."""
 CALL_EVERY_US: Final = SECOND_US // 2
 REST_S: Final = {"no_capacity": scaled(180), "quota": scaled(600), "unverified": scaled(180)}
-REFUSED: Final = "the cloud refused a launch"
-"""Begins the reason of a pause that ends by itself (``cloud_troubles.py``)."""
 CONSOLE_S: Final = 15.0
 CONSOLE_CHARACTERS_MAX: Final = 4_000
 
@@ -71,10 +69,12 @@ class Launches:
                 return False
         return True
 
-    async def _pause(self, name: str, reason: str) -> None:
+    async def _pause(self, name: str, reason: str, *, is_refused: bool = False) -> None:
         at_us = self._parts.clock.wall_us()
         await self._books.write(
-            ChangePool(at_us=at_us, name=name, is_paused=True, pause_reason=reason)
+            ChangePool(
+                at_us=at_us, name=name, is_paused=True, pause_reason=reason, is_refused=is_refused
+            )
         )
         self._parts.lab.event(f"Pause pool {name}: {reason}", name)
 
@@ -161,7 +161,7 @@ class Launches:
         books, now_us, text = self._books, self._parts.clock.wall_us(), words(error)
         offer = row.request.offer
         if error.kind == "setup":
-            await self._pause(row.pool, f"{REFUSED}: {text}")
+            await self._pause(row.pool, f"the cloud refused a launch: {text}", is_refused=True)
         else:
             others = books.pools[row.pool].offers if error.kind != "no_capacity" else ()
             until_us = now_us + round(REST_S[error.kind] * 1e6)

@@ -5,7 +5,6 @@ from __future__ import annotations
 from typing import Final
 
 from hostd.clock import scaled
-from hostd.cloud.controller.cloud_launches import REFUSED
 from hostd.cloud.controller.cloud_listing import Listings
 from hostd.cloud.controller.cloud_parts import SECOND_US, Parts
 from hostd.store.cloud.cloud_records import PoolRow
@@ -42,7 +41,7 @@ class Troubles:
             if key not in self._notified and now_us >= since_us[kind] + wait_s * 1e6:
                 await parts.lab.alert(name, kind, text)
                 self._notified.add(key)
-        is_refused = row.pause_reason.startswith(REFUSED) and not row.removed_at_us
+        is_refused = row.is_refused and not row.removed_at_us
         if is_refused and now_us >= since_us["paused"] + RETRY_AFTER_S * 1e6:
             await parts.books.resume(name, row.pause_reason)
             del since_us["paused"]

@@ -141,7 +141,10 @@ class ShellControl:
             await self.store.barrier()  # This host may not have heard of it yet.
         row = await self.attempts.find(wanted.id)
         if row is None or row.ended_at_us:
-            raise ConflictError(f"the shell has ended: {row.reason if row else 'long ago'}")
+            reason = row.reason if row else "long ago"
+            raise ConflictError(
+                f"the shell has ended: {reason}", is_client_gone=reason == CLIENT_GONE
+            )
         async with self.follow(row.host_id, wanted, client) as session:
             yield session
 

@@ -22,6 +22,8 @@ class PoolRow(Struct, frozen=True, kw_only=True):
     offers_at_us: int = 0
     pause_reason: str = ""
     """Why hostd paused it; empty if an administrator did."""
+    is_refused: bool = False
+    """It is paused because the cloud has refused a launch. Such a pause ends by itself."""
     failures: int = 0
     """Bootstraps that failed in a row."""
     boot_s: float = 0.0

@@ -67,6 +67,7 @@ class ChangePool(Change, frozen=True, kw_only=True):
     name: str
     is_paused: bool | None = None
     pause_reason: str = ""
+    is_refused: bool = False
     is_removed: bool = False
     offers: tuple[Offer, ...] | None = None
     warned: tuple[str, ...] | None = None
@@ -160,7 +161,7 @@ def _put_pool(db: sqlite3.Connection, _index: int, command: PutPool) -> PoolRow:
             )
         )
     if pool.is_paused and before.pool.is_paused:
-        row = replace(row, pause_reason=before.pause_reason)
+        row = replace(row, pause_reason=before.pause_reason, is_refused=before.is_refused)
     row = replace(row, boot_s=before.boot_s, link_bytes_per_s=before.link_bytes_per_s)
     return _save_pool(db, row)
 
@@ -171,9 +172,9 @@ def _change_pool(db: sqlite3.Connection, _index: int, command: ChangePool) -> Po
     row = replace(row, rests=tuple({(each.type, each.zone): each for each in rests}.values()))
     if command.is_paused is False:
         row = replace(row, pool=replace(row.pool, is_paused=False), pause_reason="")
-        row = replace(row, failures=0, rests=())
+        row = replace(row, is_refused=False, failures=0, rests=())
     elif command.is_paused:
-        row = _paused(row, command.pause_reason)
+        row = _paused(row, command.pause_reason, is_refused=command.is_refused)
     if command.is_removed:
         row = replace(row, removed_at_us=row.removed_at_us or command.at_us)
     if command.link_bytes_per_s is not UNSET:
@@ -183,11 +184,12 @@ def _change_pool(db: sqlite3.Connection, _index: int, command: ChangePool) -> Po
     return _save_pool(db, row if command.warned is None else replace(row, warned=command.warned))
 
 
-def _paused(row: PoolRow, reason: str) -> PoolRow:
+def _paused(row: PoolRow, reason: str, *, is_refused: bool = False) -> PoolRow:
     """An administrator's pause, which has no reason, is not replaced by one of hostd."""
     if row.pool.is_paused and reason:
         return row
-    return replace(row, pool=replace(row.pool, is_paused=True), pause_reason=reason)
+    pool = replace(row.pool, is_paused=True)
+    return replace(row, pool=pool, pause_reason=reason, is_refused=is_refused)
 
 
 def _drop_pool(db: sqlite3.Connection, _index: int, command: DropPool) -> None:

@@ -26,7 +26,7 @@ from hostd.cli.workspaces.borrowing.terminals import (
     is_interactive_shell,
 )
 from hostd.errors import ConflictError, ContainerStartError, Error
-from hostd.gpu_run_protocol import CLIENT_GONE, GPU_RUN_TERMINAL
+from hostd.gpu_run_protocol import GPU_RUN_TERMINAL
 
 if TYPE_CHECKING:
     from hostd.sdk.client import Client
@@ -140,7 +140,7 @@ class StandIn:
         while not self._hand_over(order, fds):
             self._follower.join(launcher.HANDOVER_TIMEOUT_S)
             if isinstance(self._outcome, Error):
-                if self._outcome.text.endswith(CLIENT_GONE):  # It was suspended in the queue.
+                if self._outcome.fields.get("is_client_gone"):  # It was suspended in the queue.
                     continue
                 raise self._outcome
             if self._outcome != launcher.NO_HANDOVER:
