@@ -244,7 +244,7 @@ async def test_dns_answers(monkeypatch):
 
     fake = SimpleNamespace(socket=lambda *_: nullcontext(Wire()), AF_INET=0, SOCK_DGRAM=0)
     monkeypatch.setattr(dns, "socket", fake)
-    monkeypatch.setattr(dns, "secrets", SimpleNamespace(token_bytes=lambda _: b"id"))
+    monkeypatch.setattr("dns.entropy.random_16", lambda: query.id)
     monkeypatch.setattr(dns, "receive", receive)
     for data in damaged(good):  # noqa: B007 - ``receive`` reads it
         code, addresses = await dns.resolve(query, ["server"])
