@@ -135,7 +135,7 @@ mutants: $(READY) ## Deliberate bugs in the core of the store, each of which the
 	$(RESUMABLE) tests/sim/test_mutants.py
 
 bench: $(TEST_READY) ## Benchmarks, as JSON. It goes on where it stopped; docs/internals/measurements.md names the peers to install
-	$(PYTHON) -m pip install -q numpy uvicorn jsonschema pyroute2 dnspython
+	$(PYTHON) -m pip install -q numpy uvicorn jsonschema pyroute2 wsproto
 	$(PYTHON) -m benchmarks $(ARGS)
 
 chart: $(TEST_READY) ## Draw the chart of docs/benchmarks.md from that page's table

@@ -5,7 +5,7 @@ import sys
 
 from benchmarks.measure import report
 
-NAMES = ("json_checks", "websocket", "dns_filter", "tar", "netlink")
+NAMES = ("json_checks", "websocket", "web_server", "tar", "netlink")
 
 figures = {
     name: importlib.import_module(f"benchmarks.libraries.{name}").measure()

@@ -12,21 +12,19 @@ not block; it may call ``send`` and ``close``.
 from __future__ import annotations
 
 import asyncio
-import base64
-import hashlib
 import struct
 from collections.abc import Callable, Sequence
-from typing import cast
 
 from aiohttp import web
 
 from hostd.api.links.grace import grace_of
 from hostd.errors import InvalidError
 from hostd.memory import large_buffer
+from hostd.runner import websocket_frames as frames
+from hostd.runner.websocket_frames import BINARY, CLOSE, CONTINUATION, PING, PONG, frame_head
 
 Buffer = bytes | bytearray | memoryview
 
-CONTINUATION, TEXT, BINARY, CLOSE, PING, PONG = 0, 1, 2, 8, 9, 10
 BUFFER_BYTES = 256 * 1024
 """Messages that fit are copied out of the buffer; larger ones get memory of their own."""
 JOIN_BYTES_MAX = 64 * 1024
@@ -34,7 +32,6 @@ JOIN_BYTES_MAX = 64 * 1024
 PING_S = 15.0
 SILENCE_S = 50.0
 """With nothing heard for this long, pongs included, the client counts as gone."""
-_GUID = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11"
 
 
 class Violation(Exception):
@@ -79,7 +76,7 @@ class ServerSocket(asyncio.BufferedProtocol):
         assert request.transport is not None
         self._transport = request.transport
         self._before = self._transport.get_protocol()
-        accept = base64.b64encode(hashlib.sha1(key.encode() + _GUID).digest())
+        accept = frames.accept_value(key.encode())
         self._transport.write(
             b"HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n"
             b"Sec-WebSocket-Accept: " + accept + b"\r\n\r\n"
@@ -103,7 +100,7 @@ class ServerSocket(asyncio.BufferedProtocol):
         if self.is_closed:
             return
         size = sum(map(len, parts))
-        head = _frame_head(BINARY, size)
+        head = frame_head(BINARY, size)
         if size <= JOIN_BYTES_MAX:
             self._transport.write(b"".join((head, *parts)))
             return
@@ -116,7 +113,7 @@ class ServerSocket(asyncio.BufferedProtocol):
         """Say good-bye; what was sent before arrives before it."""
         if not self.is_closed:
             payload = struct.pack(">H", code) + reason[:120]
-            self._transport.write(_frame_head(CLOSE, len(payload)) + payload)
+            self._transport.write(frame_head(CLOSE, len(payload)) + payload)
             self.is_closed = True
             self._transport.close()
 
@@ -173,10 +170,9 @@ class ServerSocket(asyncio.BufferedProtocol):
         """Handle the whole frames in the buffer, and make room for the next."""
         while not self.is_closed:
             have = self._end - self._start
-            head = _head_bytes(self._buffer[self._start : self._end])
-            if head is None:
+            if have < 2 or have < (head := frames.head_bytes(self._buffer[self._start + 1])):
                 break
-            length = _length_of(self._buffer[self._start : self._end])
+            length = frames.payload_bytes(self._buffer, self._start)
             if length > self._message_bytes_max:
                 raise Violation(1009, f"a message is {length} bytes")
             total = head + length
@@ -199,15 +195,15 @@ class ServerSocket(asyncio.BufferedProtocol):
 
     def _accept(self, frame: memoryview) -> None:
         """Do what a whole frame says."""
-        kind, is_last = frame[0] & 0x0F, bool(frame[0] & 0x80)
-        head = cast("int", _head_bytes(frame))
+        kind, is_last = frame[0] & frames.KIND, bool(frame[0] & frames.LAST)
+        head = frames.head_bytes(frame[1])
         payload = frame[head:]
-        if not frame[1] & 0x80 or frame[0] & 0x70:
+        if not frame[1] & frames.MASKED or frame[0] & frames.EXTENSIONS:
             raise Violation(1002, "a client's frames are masked and have no extensions")
-        if any(key := frame[head - 4 : head]):
-            payload = _unmasked(payload, bytes(key))
+        if any(key := frame[head - frames.KEY_BYTES : head]):
+            payload = memoryview(frames.unmasked(payload, bytes(key)))
         if kind == PING:
-            self._transport.write(_frame_head(PONG, len(payload)) + payload)
+            self._transport.write(frame_head(PONG, len(payload)) + payload)
         elif kind == CLOSE:
             self.close_code = int.from_bytes(payload[:2], "big")
             self.close()
@@ -232,38 +228,5 @@ class ServerSocket(asyncio.BufferedProtocol):
         if self._loop.time() - self._heard_at > self._silence_s:
             self._transport.abort()
             return
-        self._transport.write(_frame_head(PING, 0))
+        self._transport.write(frame_head(PING, 0))
         self._timer = self._loop.call_later(PING_S, self._look)
-
-
-def _frame_head(kind: int, size: int) -> bytes:
-    first = 0x80 | kind
-    if size < 126:
-        return struct.pack(">BB", first, size)
-    if size < 1 << 16:
-        return struct.pack(">BBH", first, 126, size)
-    return struct.pack(">BBQ", first, 127, size)
-
-
-def _head_bytes(data: memoryview) -> int | None:
-    """How long the head of a frame is, its mask included; None: it is not here yet."""
-    if len(data) < 2:
-        return None
-    head = 2 + {126: 2, 127: 8}.get(data[1] & 0x7F, 0) + (4 if data[1] & 0x80 else 0)
-    return head if len(data) >= head else None
-
-
-def _length_of(data: memoryview) -> int:
-    """How long a frame's payload is; its head is here."""
-    length = data[1] & 0x7F
-    if length < 126:
-        return length
-    return int.from_bytes(data[2 : 4 if length == 126 else 10], "big")
-
-
-def _unmasked(payload: memoryview, key: bytes) -> memoryview:
-    """The payload of a client that masks in earnest."""
-    size = len(payload)
-    mask = (key * (size // 4 + 1))[:size]
-    plain = int.from_bytes(payload, "big") ^ int.from_bytes(mask, "big")
-    return memoryview(plain.to_bytes(size, "big"))

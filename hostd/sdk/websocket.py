@@ -11,7 +11,6 @@ would make every read two system calls and end a send in the middle of a frame.
 from __future__ import annotations
 
 import base64
-import hashlib
 import os
 import socket
 import struct
@@ -21,6 +20,11 @@ from typing import TYPE_CHECKING
 
 from hostd.errors import ConnectionError, PayloadTooLargeError
 from hostd.memory import large_buffer
+from hostd.runner import websocket_frames as frames
+from hostd.runner.websocket_frames import BINARY as BINARY
+from hostd.runner.websocket_frames import CLOSE, CONTINUATION, PING
+from hostd.runner.websocket_frames import PONG as PONG
+from hostd.runner.websocket_frames import TEXT as TEXT
 from hostd.sdk.platform.sockets import set_timeouts
 from hostd.sdk.waiting import as_link
 
@@ -30,7 +34,6 @@ if TYPE_CHECKING:
 
     Part = Union[bytes, bytearray, memoryview]
 
-CONTINUATION, TEXT, BINARY, CLOSE, PING, PONG = 0, 1, 2, 8, 9, 10
 MESSAGE_BYTES_MAX = 256 * 2**20 + 2**20
 """The largest payload and its header; the server has the same bound."""
 CONTROL_BYTES_MAX = 125
@@ -41,7 +44,6 @@ JOIN_BYTES_MAX = 64 * 1024
 HANDSHAKE_BYTES_MAX = 64 * 1024
 RECEIVE_TIMEOUT_S = 20
 SEND_TIMEOUT_S = 60
-_GUID = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11"
 _ZERO_KEY = b"\0\0\0\0"
 
 
@@ -164,26 +166,17 @@ class WebSocket:
         """
         self._need(2)
         first, second = self._data[self._at], self._data[self._at + 1]
-        head = 2
-        size = second & 0x7F
-        if size == 126:
-            head = 4
-            self._need(4)
-            size = int.from_bytes(self._data[self._at + 2 : self._at + 4], "big")
-        elif size == 127:
-            head = 10
-            self._need(10)
-            size = int.from_bytes(self._data[self._at + 2 : self._at + 10], "big")
-        if first & 0x70 or second & 0x80:
-            raise ConnectionError(
-                f"the server sent a frame with the bits {first & 0x70 | second & 0x80:#x}"
-            )
+        if unexpected := first & frames.EXTENSIONS | second & frames.MASKED:
+            raise ConnectionError(f"the server sent a frame with the bits {unexpected:#x}")
+        head = frames.head_bytes(second)
+        self._need(head)
+        size = frames.payload_bytes(self._data, self._at)
         if size > MESSAGE_BYTES_MAX:
             raise ConnectionError(
                 f"the server sent a frame of {size} bytes, the limit is {MESSAGE_BYTES_MAX}"
             )
         payload = self._take(head, size)
-        return self._accept(first & 0x0F, bool(first & 0x80), payload)
+        return self._accept(first & frames.KIND, bool(first & frames.LAST), payload)
 
     def _accept(
         self, kind: int, is_final: bool, payload: memoryview
@@ -291,7 +284,7 @@ def connect(sock: socket.socket, host: str, path: str, headers: dict[str, str]) 
     status, fields = parse_head(head)
     if status != 101:
         raise HandshakeRefused(status, _read_body(sock, fields, rest))
-    accept = base64.b64encode(hashlib.sha1(key + _GUID).digest()).decode()
+    accept = frames.accept_value(key).decode()
     if fields.get("sec-websocket-accept") != accept:
         raise ConnectionError("the server's WebSocket handshake has a wrong Sec-WebSocket-Accept")
     return WebSocket(sock, rest)
@@ -307,18 +300,13 @@ class HandshakeRefused(Exception):
 
 
 def _frame_head(kind: int, size: int) -> bytes:
-    first = 0x80 | kind
     if kind >= CLOSE and size > CONTROL_BYTES_MAX:
         raise PayloadTooLargeError(
             f"control frame of {size} bytes, the limit is {CONTROL_BYTES_MAX}"
         )
-    if size < 126:
-        return struct.pack(">BB", first, 0x80 | size) + _ZERO_KEY
-    if size < 1 << 16:
-        return struct.pack(">BBH", first, 0x80 | 126, size) + _ZERO_KEY
     if size > MESSAGE_BYTES_MAX:
         raise PayloadTooLargeError(f"message of {size} bytes, the limit is {MESSAGE_BYTES_MAX}")
-    return struct.pack(">BBQ", first, 0x80 | 127, size) + _ZERO_KEY
+    return frames.frame_head(kind, size, _ZERO_KEY)
 
 
 def read_head(sock: socket.socket) -> tuple[bytes, bytes]:

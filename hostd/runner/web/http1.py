@@ -1,7 +1,7 @@
 """The part of HTTP/1.1 that a server needs behind the daemon's proxy.
 
 The proxy has parsed and checked the request; what arrives here is well-formed, one request per
-connection.
+connection. h11 would slow every request down (docs/internals/adr/0006-libraries.md).
 """
 
 from urllib.parse import unquote_to_bytes

@@ -1,14 +1,12 @@
 """The server's side of a WebSocket (RFC 6455), for ASGI apps."""
 
 import asyncio
-from base64 import b64encode
-from hashlib import sha1
 
+from hostd.runner import websocket_frames as frames
 from hostd.runner.web import http1
 from hostd.runner.web.asgi import ClientGone, phrase, scope_of
+from hostd.runner.websocket_frames import BINARY, CLOSE, CONTINUATION, PING, PONG, TEXT
 
-GUID = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11"
-CONTINUATION, TEXT, BINARY, CLOSE, PING, PONG = 0, 1, 2, 8, 9, 10
 MESSAGE_BYTES_MAX = 16 * 2**20
 NORMAL, PROTOCOL_ERROR, TOO_LARGE, FAILED, ABNORMAL = 1000, 1002, 1009, 1011, 1006
 
@@ -107,31 +105,18 @@ class WebSocket:
                 return kind, b"".join(parts)
 
     async def _read_frame(self):
-        first, second = await self._reader.readexactly(2)
-        length = second & 127
-        if length > 125:
-            size = 2 if length == 126 else 8
-            length = int.from_bytes(await self._reader.readexactly(size), "big")
+        head = await self._reader.readexactly(2)
+        head += await self._reader.readexactly(frames.head_bytes(head[1]) - 2)
+        length = frames.payload_bytes(head)
         if length > MESSAGE_BYTES_MAX:
             raise Closed(TOO_LARGE, "message too large")
-        mask = await self._reader.readexactly(4) if second & 128 else b""
         data = await self._reader.readexactly(length)
-        if mask and length:
-            # One exclusive or of two large numbers: as fast as it gets without an extension.
-            stream = (mask * (length // 4 + 1))[:length]
-            number = int.from_bytes(data, "big") ^ int.from_bytes(stream, "big")
-            data = number.to_bytes(length, "big")
-        return bool(first & 128), first & 15, data
+        if head[1] & frames.MASKED:
+            data = frames.unmasked(data, head[-frames.KEY_BYTES :])
+        return bool(head[0] & frames.LAST), head[0] & frames.KIND, data
 
     def _frame(self, opcode, data):
-        length = len(data)
-        if length < 126:
-            head = bytes((128 | opcode, length))
-        elif length < 1 << 16:
-            head = bytes((128 | opcode, 126)) + length.to_bytes(2, "big")
-        else:
-            head = bytes((128 | opcode, 127)) + length.to_bytes(8, "big")
-        self._writer.write(head + data)
+        self._writer.write(frames.frame_head(opcode, len(data)) + data)
 
     async def _send(self, message):
         kind = message["type"]
@@ -156,7 +141,7 @@ class WebSocket:
         await self._writer.drain()
 
     def _accept(self, message):
-        accepted = b64encode(sha1(self._key + GUID).digest())
+        accepted = frames.accept_value(self._key)
         lines = [b"HTTP/1.1 101 Switching Protocols", b"upgrade: websocket", b"connection: upgrade"]
         lines.append(b"sec-websocket-accept: " + accepted)
         if message.get("subprotocol"):
