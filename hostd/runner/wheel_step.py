@@ -420,6 +420,7 @@ def project_of(info: str) -> str:
 
 def is_published(cache: str, name: str, archive: str) -> bool:
     """Return whether uv has a package from an index or an address, and has not built it."""
+    # This program runs as a single file, so it cannot import project/locks.py.
     project = re.sub(r"[-_.]+", "-", name).lower()
     places = ("pypi", "index/*", "url/*")
     links = [path for at in places for path in glob.glob(f"{cache}/wheels-v*/{at}/{project}/*")]
