@@ -1,4 +1,4 @@
-"""The variables in which ``hostctl gpu run`` and hostd tell each other about a command's launcher."""
+"""The variables in which ``hostctl gpu run`` and hostd describe a command's launcher."""
 
 GPU_RUN_TICKET = "HOSTD_GPU_RUN_TICKET"
 """Every request for a launcher has it. It keeps a place in the queue, or is empty at first."""
