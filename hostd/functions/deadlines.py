@@ -13,7 +13,6 @@ from hostd.functions.calls import Input
 from hostd.functions.container import Container
 from hostd.functions.dispatch import Pool
 from hostd.functions.stacks import StackDump
-from hostd.model.apps import JOB_MODULE
 from hostd.scheduler.timers import Timers
 from hostd.units import spell_microseconds as span
 
@@ -95,7 +94,7 @@ def _recent_dump(container: Container, now_us: int) -> StackDump | None:
 
 
 def _ask_for_stacks(container: Container, now_us: int) -> None:
-    if container.handle is not None and container.pool.function.spec.module != JOB_MODULE:
+    if container.handle is not None:
         container.stack_dump = StackDump(now_us)
         container.handle.print_stacks()
 

@@ -38,7 +38,6 @@ from hostd.functions.models.balancer import Balancer
 from hostd.functions.models.users import Users
 from hostd.ids import ContainerId, HostId
 from hostd.model import FunctionDefinition, FunctionSpec, InputTimings
-from hostd.model.apps import JOB_MODULE
 from hostd.model.served_models import NAME_VARIABLE
 
 if TYPE_CHECKING:
@@ -189,8 +188,7 @@ class Pool:
     @property
     def name(self) -> str:
         """As people know the function."""
-        spec = self.function.spec
-        return self.app_name if spec.module == JOB_MODULE else f"{self.app_name}.{spec.name}"
+        return f"{self.app_name}.{self.function.spec.name}"
 
     @property
     def startup_timeout_s(self) -> float:

@@ -13,8 +13,6 @@ from hostd.functions.dispatch import Pool
 from hostd.functions.gangs import Ranks
 from hostd.ids import HostId
 from hostd.model import FunctionDefinition, FunctionSpec, VolumeMount
-from hostd.model.allocations import AllocationKind
-from hostd.model.apps import JOB_MODULE
 from hostd.model.served_models import NAME_VARIABLE
 from hostd.scheduler.bound_to_lab import wish_of
 from hostd.scheduler.ledger import Ledger
@@ -29,11 +27,6 @@ from hostd.scheduler.request import (
     volume_ids_of,
 )
 from hostd.scheduler.running_inputs import RunningInputs
-
-
-def kind_of(spec: FunctionSpec) -> AllocationKind:
-    """``job`` for the function that ``hostctl submit`` makes, else ``function``."""
-    return "job" if spec.module == JOB_MODULE else "function"
 
 
 def _weights_of(spec: FunctionSpec) -> tuple[VolumeUse, ...]:
@@ -61,7 +54,7 @@ def request_of(
     spec = function.spec
     return AllocationRequest(
         id=function.id,
-        kind=kind_of(spec),
+        kind="function",
         owner=owner,
         name=name,
         submitted_at_us=at_us,
@@ -85,7 +78,7 @@ def request_of(
         time_limit_s=spec.timeout_s if spec.single_use else None,
         yields_within_s=None if spec.min_containers or spec.inputs_max > 1 else spec.timeout_s,
         is_paced=spec.size == 1,  # A gang may need more starts at once than a host allows.
-        is_preemptible=kind_of(spec) == "function" and not spec.nonpreemptible,
+        is_preemptible=not spec.nonpreemptible,
     )
 
 
@@ -93,10 +86,9 @@ def next_request(pool: Pool, copies: int, *, at_us: int) -> AllocationRequest:
     """What a pool asks for, with the age and owner of its first waiting input, if any."""
     first = next(iter(pool.line), None)
     tier = Tier.FURTHER if pool.ready + pool.starting else Tier.FIRST
-    is_job = kind_of(pool.function.spec) == "job"
     return request_of(
         pool.function,
-        name=pool.app_name if is_job else pool.name,
+        name=pool.name,
         owner=pool.owner if first is None else first.call.owner,
         at_us=at_us if first is None else _came_at_us(first),
         tier=Tier.NESTED if pool.line.nested else tier,

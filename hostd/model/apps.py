@@ -64,7 +64,7 @@ GPUWish = Annotated[str, Meta(pattern=r"^[A-Z0-9]+(-[A-Z0-9]+)*:[1-9][0-9]?(@[1-
 PIDS_OF_HOST = 1024
 """The ``pids_max`` of a function that names none, as clients send it and states have it."""
 JOB_MODULE = "hostd.sdk.job"
-"""Of the function that runs a job as a call."""
+"""A stored call of a function in this module runs a user's command, and is only for its owner."""
 MEMORY_SNAPSHOT = "HOSTD_MEMORY_SNAPSHOT"
 """1 in a function's ``env``: its containers are forked from a template."""
 
