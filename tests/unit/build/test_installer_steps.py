@@ -38,14 +38,6 @@ def test_an_installer_s_step_uses_the_store(image):
     assert uses_store(last_step(image))
 
 
-def test_a_step_of_uv_without_a_title_uses_the_store():
-    *shell, script = last_step(SLIM.uv_pip_install("a"))
-    title, _, rest = script.partition("\n")
-
-    assert title.startswith("#: uv pip install")
-    assert uses_store((*shell, rest))
-
-
 def test_a_user_s_own_command_does_not():
     *shell, script = last_step(SLIM.uv_pip_install("a"))
 

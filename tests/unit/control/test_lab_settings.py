@@ -126,7 +126,7 @@ def test_setting_waits_for_its_partner(host, cluster):
 
 
 def test_password_is_neither_shown_nor_stored_readably(host, cluster, monkeypatch):
-    monkeypatch.setattr("sys.stdin", io.StringIO("sesame-17\n"))
+    monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(b"sesame-17\n")))
     said = cluster("set", "mail.password", "-") + cluster("set", "mail.user", "hostd")
     assert host.parts.config.mail.password == "sesame-17"
     assert "sesame" not in said + cluster("settings", "-o", "json") + cluster("check")
