@@ -53,7 +53,9 @@ def make_kind(
         case "gpu-run":
             kind = GPURunKind(runs)
         case "build":
-            kind = BuildKind(store, clock, allocator, work.builder, control.build_history)
+            kind = BuildKind(
+                store, clock, allocator, work.builder, control.build_history, state.cluster
+            )
         case _:
             assert_never(name)
     return kind

@@ -27,6 +27,7 @@ from hostd.model import Explanation, From, Identity
 from hostd.model.builds import BuildInfo
 from hostd.model.images import CommandStep
 from hostd.model.work import WorkContainer, WorkInfo
+from hostd.peer import Cluster
 from hostd.scheduler.loop import Allocator
 from hostd.store import Store
 
@@ -42,6 +43,7 @@ class BuildKind(KeepsNoFiles):
     allocator: Allocator
     builder: Builder
     history: BuildHistory
+    cluster: Cluster
 
     privacy: Privacy = "open"
     at_drain = "finishes its current step, and runs the next one on another host"
@@ -90,10 +92,7 @@ class BuildKind(KeepsNoFiles):
             await build.cancel(f"{who} stopped it")
         elif (host_id := self.history.other_host_of(work.id)) is not None:
             path = f"/work/{work.id}/stop"
-            if (
-                await post_to(self.history.cluster, host_id, path, {}, timeout_s=STOP_TIMEOUT_S)
-                is None
-            ):
+            if await post_to(self.cluster, host_id, path, {}, timeout_s=STOP_TIMEOUT_S) is None:
                 raise ConnectionError(f"host {host_id}, which runs {work.title}, did not answer")
 
     async def uses(self, resource: Resource) -> list[Use]:
