@@ -16,9 +16,9 @@ import itertools
 from collections.abc import Sequence
 from pathlib import Path
 
-from hostd import inotify
 from hostd.ids import Digest, is_digest
 from hostd.log import get_logger
+from hostd.runner import inotify
 
 log = get_logger(__name__)
 

@@ -7,10 +7,10 @@ import os
 from collections.abc import AsyncGenerator
 from typing import Literal
 
-from hostd import inotify
 from hostd.agent.entry.files import Files
 from hostd.errors import FileError
 from hostd.model import FileEvent
+from hostd.runner import inotify
 from hostd.runtime import syscalls
 from hostd.runtime.streams import wait_readable
 

@@ -5,8 +5,9 @@ from __future__ import annotations
 import threading
 from typing import Final
 
-from hostd import inotify, kernel
+from hostd import kernel
 from hostd.log import get_logger
+from hostd.runner import inotify
 
 log = get_logger(__name__)
 

@@ -1,12 +1,14 @@
-"""The kernel's notifications of changes to files (inotify(7)). Flags are of linux/inotify.h."""
+"""The kernel's notifications of changes to files (inotify(7)). Flags are of linux/inotify.h.
+
+The daemon and build steps both use it. ``hostd.libc`` needs calls that an image may lack.
+"""
 
 from __future__ import annotations
 
+import ctypes
 import os
 import struct
 from typing import Final, NamedTuple
-
-from hostd import libc
 
 MODIFY: Final = 0x2
 ATTRIB: Final = 0x4
@@ -23,6 +25,14 @@ ISDIR: Final = 0x4000_0000
 
 _EVENT: Final = struct.Struct("iIII")
 _READ_BYTES: Final = 64 * 1024
+_LIBC: Final = ctypes.CDLL(None, use_errno=True)
+
+
+def _checked(result: int) -> int:
+    if result < 0:
+        number = ctypes.get_errno()
+        raise OSError(number, os.strerror(number))
+    return result
 
 
 class Event(NamedTuple):
@@ -42,7 +52,7 @@ class Inotify:
         Raises:
             OSError: this user has too many instances.
         """
-        self.fd = libc.checked(libc.c.inotify_init1(os.O_NONBLOCK | os.O_CLOEXEC))
+        self.fd = _checked(_LIBC.inotify_init1(os.O_NONBLOCK | os.O_CLOEXEC))
         """The descriptor is readable while events wait, and is -1 after ``close``."""
 
     def add(self, target: str | os.PathLike[str] | int, mask: int) -> int:
@@ -52,7 +62,7 @@ class Inotify:
             OSError: the target is missing, or this user has too many watches.
         """
         path = f"/proc/self/fd/{target}" if isinstance(target, int) else target
-        return libc.checked(libc.c.inotify_add_watch(self.fd, os.fsencode(path), mask))
+        return _checked(_LIBC.inotify_add_watch(self.fd, os.fsencode(path), mask))
 
     def read(self) -> list[Event]:
         """Return the next events in their order, or an empty list if none is waiting."""
