@@ -14,8 +14,6 @@ FOLDERS = (PACKAGE / "docs", PACKAGE.parent / "docs")
 """Where a wheel has the manual, and where a checkout has it."""
 MENTION = re.compile(r"\bdocs/([\w/-]+)\.md(#[\w-]+)?")
 """How messages name a page, and perhaps one of its headings."""
-MOVED = "moved.toml"
-"""Says where the pages and sections of earlier releases are."""
 
 
 def folder() -> Path:
@@ -39,40 +37,20 @@ def pages() -> list[str]:
     return [name.removesuffix(".md") for name in files() if name.endswith(".md")]
 
 
-@cache
-def moved() -> dict[str, str]:
-    """Return the present place of each earlier name. Either of the two may end in ``#heading``."""
-    # hostctl in a container may run on a Python that has no library for TOML.
-    text = (folder() / MOVED).read_text(encoding="utf-8")
-    return dict(re.findall(r'(?m)^"([^"]+)" *= *"([^"]+)"', text))
-
-
-def place_of(name: str) -> str | None:
-    """Return where a page's present or earlier full name leads: a page, perhaps with a heading."""
-    page = name.partition("#")[0]
-    if name in moved() and name not in pages():
-        return moved()[name]
-    return page if page in pages() else moved().get(page)
-
-
 def text_of(page: str) -> str:
-    """Return the Markdown of a page, by its present or an earlier name, without its comments.
+    """Return the Markdown of a page without its comments.
 
     The name's folder, ``docs/`` and ``.md`` may be left out.
 
     Raises:
-        NotFoundError: no page has or had this name.
+        NotFoundError: no page has this name.
     """
-    path, mark, heading = page.partition("#")
-    wanted = path.removeprefix("docs/").removesuffix(".md")
-    earlier = [each for each in moved() if "#" not in each]
-    # A present page wins over an earlier one of the same short name.
-    short_names = {each.rpartition("/")[2]: each for each in (*earlier, *pages())}
-    name = wanted if wanted in pages() else short_names.get(wanted, wanted)
-    place = place_of(name + mark + heading)
-    if place is None:
+    wanted = page.partition("#")[0].removeprefix("docs/").removesuffix(".md")
+    short_names = {each.rpartition("/")[2]: each for each in pages()}
+    name = wanted if wanted in pages() else short_names.get(wanted)
+    if name is None:
         similar = get_close_matches(wanted.rpartition("/")[2], short_names, 1)
         hint = f"did you mean {similar[0]}?" if similar else "hostctl manual lists the pages"
         raise NotFoundError(f"the manual has no page {page[:80]!r}", hint=hint)
-    text = files()[f"{place.partition('#')[0]}.md"].read_text(encoding="utf-8")
+    text = files()[f"{name}.md"].read_text(encoding="utf-8")
     return re.sub(r"(?ms)^ *<!--.*?-->$\n?", "", text)

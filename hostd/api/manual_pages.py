@@ -166,35 +166,7 @@ def _results(query: str) -> str:
     return f"<h1>Search for “{escape(query)}”</h1>{found}"
 
 
-def _notices_of_moves(name: str) -> str:
-    """Return a link for each section that has left the page of this name.
-
-    A browser does not send the anchor of its address. So each link has its section's earlier
-    anchor, and the style sheet shows only the one that the address names.
-    """
-    notices = []
-    for earlier, place in manual.moved().items():
-        page, _, anchor = earlier.partition("#")
-        if page == name and anchor:
-            title = rendered(place.partition("#")[0]).title
-            link = f'<a href="{BASE}{escape(place)}">{escape(title)}</a>'
-            notices.append(
-                f'<p class="moved" id="{escape(anchor)}">This section has moved to {link}.</p>'
-            )
-    return "".join(notices)
-
-
-def _redirect(earlier: str, place: str) -> web.Response:
-    page, mark, anchor = place.partition("#")
-    if _notices_of_moves(earlier):
-        # With an anchor of our own, the browser would forget the one that it was given.
-        address = f"{BASE}{page}?from={quote(earlier)}"
-    else:
-        address = f"{BASE}{page}{mark}{quote(anchor)}"
-    return web.Response(status=302, headers={"Location": address})
-
-
-def _respond(name: str, query: str, earlier: str) -> web.Response:
+def _respond(name: str, query: str) -> web.Response:
     if name.endswith(".png") and name in manual.files():
         picture = manual.files()[name].read_bytes()
         return web.Response(body=picture, content_type="image/png", headers=webui.HEADERS)
@@ -205,9 +177,7 @@ def _respond(name: str, query: str, earlier: str) -> web.Response:
     elif name in manual.pages():
         page = rendered(name)
         title, headings = page.title, page.headings
-        content = _notices_of_moves(earlier or name) + page.html
-    elif place := manual.place_of(name):
-        return _redirect(name, place)
+        content = page.html
     else:
         status, title = 404, "No such page"
         content = f'<h1>{title}</h1><p><a href="{BASE}">The index</a> lists all pages.</p>'
@@ -224,12 +194,9 @@ def _respond(name: str, query: str, earlier: str) -> web.Response:
 
 
 async def show_manual(request: web.Request) -> web.Response:
-    """GET /manual/{page}: a page or a picture; with ``?q=``, the results of a search.
-
-    The name that a page had in an earlier release is redirected, with that name in ``?from=``.
-    """
+    """GET /manual/{page}: a page or a picture; with ``?q=``, the results of a search."""
     if not request.path.startswith(BASE):
         return web.Response(status=302, headers={"Location": BASE})
     name = request.path.removeprefix(BASE).removesuffix(".md") or "index"
     query = request.query.get("q", "")[:200].strip()
-    return await asyncio.to_thread(_respond, name, query, request.query.get("from", ""))
+    return await asyncio.to_thread(_respond, name, query)

@@ -197,7 +197,6 @@ def _copy_manual(target: Path) -> None:
     for name in pages:
         (page := target / f"{name}.md").parent.mkdir(parents=True, exist_ok=True)
         page.write_text(manual.text_of(name), encoding="utf-8")
-    shutil.copyfile(manual.folder() / manual.MOVED, target / manual.MOVED)
     _make_readable(target)
 
 

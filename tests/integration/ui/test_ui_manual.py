@@ -6,7 +6,6 @@ import re
 import pytest
 from playwright.sync_api import expect
 
-from hostd import manual
 from tests.browser import violations
 
 pytestmark = pytest.mark.takes_turns
@@ -49,15 +48,6 @@ def test_the_sidebar_leads_from_page_to_page_on_a_wide_and_a_narrow_screen(tab):
     expect(contents).not_to_be_in_viewport()
     page.get_by_role("link", name="Contents").click()
     expect(contents).to_be_in_viewport()
-
-
-def test_a_link_of_an_earlier_release_leads_to_the_section_that_has_moved(tab):
-    earlier, place = next(
-        each for each in manual.moved().items() if re.match("guides/.*#", each[0])
-    )
-    page = tab().open(f"/manual/{earlier}")
-    page.locator(".moved:visible a").click()
-    expect(page).to_have_url(re.compile(f"/manual/{place}$"))
 
 
 def test_errors_link_to_the_manual(tab, host):

@@ -14,15 +14,6 @@ def test_a_page_is_found_by_any_of_its_names(name):
     assert manual.text_of(name).startswith("# Work on several hosts\n")
 
 
-@pytest.mark.parametrize("name", ["ssh", "guides/ssh", "docs/guides/ssh.md#no-such-heading"])
-def test_a_page_is_found_by_its_earlier_name(name):
-    assert manual.text_of(name) == manual.text_of("use/workspaces")
-
-
-def test_the_earlier_name_of_a_section_leads_to_the_page_that_has_it():
-    assert manual.text_of("cli#exit-codes") == manual.text_of("reference/command-line")
-
-
 def test_no_two_pages_have_the_same_short_name():
     pages = [each for each in manual.pages() if each != "internals/index"]
     assert len({each.rpartition("/")[2] for each in pages}) == len(pages)
@@ -53,6 +44,6 @@ def test_a_hint_gives_the_address_of_the_page_that_it_names(
     assert capsys.readouterr().err == f"error: wrong\nhint: see {shown} first\n"
 
 
-def test_the_copy_for_workspaces_knows_the_earlier_names_too(tmp_path):
+def test_the_copy_for_workspaces_has_the_pages(tmp_path):
     staging._copy_manual(tmp_path)
-    assert (tmp_path / manual.MOVED).read_bytes() == (manual.folder() / manual.MOVED).read_bytes()
+    assert (tmp_path / "use/workspaces.md").read_text() == manual.text_of("workspaces")
