@@ -328,7 +328,6 @@ def _leader_loops(daemon: Assembly) -> list[Loop]:
         work.attempts.run,
         work.jobs.run,
         partial(scheduling.stager.run, content.prefetcher.stage),
-        control.calls_as_jobs.carry_over_jobs,
         control.callbacks.deliver,
         control.notifier.notify_owners,
         control.app_problems.alert_owners,

@@ -16,7 +16,6 @@ from hostd.cloud.controller.cloud_pools import CloudPools
 from hostd.cloud.controller.cloud_setup import PoolEditor
 from hostd.cloud.controller.cloud_trials import PoolTrials
 from hostd.cloud.rented.machines import RentedMachines
-from hostd.compat.v0_1 import calls_as_jobs
 from hostd.control.access.guest_requests import GuestRequests
 from hostd.control.access.job_rights import JobRights
 from hostd.control.access.users import Users
@@ -322,7 +321,6 @@ class Control:
             content.copies,
             scheduling.allocator,
             scheduling.monitor,
-            work.durable,
             work.jobs,
             self.registration,
             self.job_layers,
@@ -499,9 +497,6 @@ class Control:
         self.json_calls = JSONCalls(store, host.attachments, work.dispatcher, work.durable)
         self.results = Results(store, clock, work.dispatcher, work.durable)
         self.callbacks = Callbacks(store, clock, host.attachments, self.webhooks, self.json_calls)
-        self.calls_as_jobs = calls_as_jobs.CallsAsJobs(
-            config, store, clock, work.dispatcher, work.durable, work.jobs
-        )
 
     def _wire_cloud(self, state: State, scheduling: Scheduling) -> None:
         """Wire the cloud pools."""

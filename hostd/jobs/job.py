@@ -122,7 +122,7 @@ class Job:
     def wanted(self) -> int:
         """How many tasks would start if there were room."""
         status = self.status
-        if status.is_held or status.is_cancelled or self.terms.function_id or self.terms.schedule:
+        if status.is_held or status.is_cancelled or self.terms.schedule:
             return 0
         startable = self.count("queued") + (self.pending if status.is_released else 0)
         return max(min(startable, self.array.at_once - self.count("running")), 0)
@@ -304,11 +304,6 @@ class Job:
                 state: JobState = "queued" if task.attempts else "held"
                 self._put(each, TaskStatus(state, task.attempts))
         self._cursor = 0
-
-    def follow(self, task: TaskStatus, started_at_us: int) -> None:
-        """Take the state of the call as which it runs (``JobTerms.function_id``)."""
-        self._put(0, task)
-        self.status = replace(self.status, started_at_us=self.status.started_at_us or started_at_us)
 
     def conclude(self, now_us: int) -> bool:
         """Work out the job's state from its tasks; whether it has ended just now."""

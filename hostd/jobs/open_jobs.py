@@ -137,7 +137,7 @@ class OpenJobs:
                 self._allocator.adopt(row.container_id, request, placement, age_us=age_us)
                 if row.stop is not None:
                     self._allocator.mark_stopping(row.container_id)
-        if job.tasks and not job.terms.function_id:
+        if job.tasks:
             job.requeue_without_attempt(row.position for row in attempts)
         if job.tasks or job.terms.has_inputs or job.terms.recipe or not job.status.is_released:
             self._evaluate(job, None)

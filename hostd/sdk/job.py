@@ -1,4 +1,7 @@
-"""A batch job as a call: what clients of hostd 0.1.0 submit, and ``job_as_call.py`` does.
+"""The function and the results of batch jobs that are stored as calls.
+
+Nothing submits such calls any more. Stored apps and pickles name this module, so it keeps its path
+(see "Jobs of 0.1.0" in ``hostd/migrations/DESIGN.md``).
 
 ``run`` is the function of the job's app; it starts the command, whose output is the container's.
 The command's exit status is the call's result: 0 is its success, any other one its failure, which
@@ -39,7 +42,7 @@ class CommandFailed(Exception):
     """The command of a job did not succeed."""
 
     cause = ""
-    """What is known besides its status. No argument: older clients unpickle it with two."""
+    """What is known besides its status. It is no argument, because stored pickles have two."""
 
     def __init__(self, status: int, command: str) -> None:
         super().__init__(status, command)

@@ -374,13 +374,6 @@ class Calls:
         )
         return [(FunctionId(row[0]), AppId(row[1])) for row in rows]
 
-    async def named(self, function: str, *, after: int) -> tuple[list[CallRow], int]:
-        """The calls of all functions of a name from a number on, and the last number of any."""
-        ((last,),) = await self._reader.rows("SELECT coalesce(max(number), 0) FROM calls")
-        where = "WHERE function = ? AND number BETWEEN ? AND ? ORDER BY number"
-        rows = await self._reader.rows(_CALLS + where, (function, min(after, last) + 1, last))
-        return [_call_row(row) for row in rows], last
-
     async def count_results_before(self, at_us: int) -> int:
         """Return how many calls have results or files that are older than a time."""
         rows = await self._reader.rows(

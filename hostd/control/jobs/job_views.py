@@ -321,7 +321,7 @@ class _Present:
             return None, "the files of its --input are being gathered", None
         beyond = self._jobs.waiting.beyond(job, position)
         part = self._jobs.waiting.part(job, position)
-        request_id = beyond[1].id if beyond else job.terms.function_id or part.id
+        request_id = beyond[1].id if beyond else part.id
         if (waiting := allocator.waiting(request_id)) is not None:
             return beyond[0] if beyond else waiting.place, waiting.reason, waiting.obstacle
         running = job.count("running")
@@ -411,7 +411,7 @@ class JobViews:
                 index = info.id.partition("_")[2]
                 part = jobs.waiting.part(job, int(index) if index else None)
                 _, last, factor = jobs.waiting.beyond(*part) or (0, part, 1.0)
-                like[info.id] = last.terms.function_id or last.id, factor
+                like[info.id] = last.id, factor
         if not like:
             return infos
         ranges = await self.allocator.forecast({key for key, _ in like.values()})

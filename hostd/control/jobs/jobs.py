@@ -36,8 +36,7 @@ from hostd.errors import (
     QuotaExceededError,
 )
 from hostd.fs import ImageStore
-from hostd.functions.durable import DurableCalls
-from hostd.ids import CallId, ImageId, new_id
+from hostd.ids import ImageId, new_id
 from hostd.jobs.controller import JobController
 from hostd.jobs.job import ENDED, Job, overlay_of
 from hostd.jobs.open_jobs import OpenJobs
@@ -79,7 +78,6 @@ class Jobs:
     copies: Copies
     allocator: Allocator
     monitor: HostMonitor
-    durable: DurableCalls
     job_controller: JobController
     registration: Registration
     job_layers: JobLayers
@@ -436,14 +434,10 @@ class Jobs:
 
     async def cancel(self, found: Found, who: str) -> None:
         """End a job or task unless it has ended, and in any case the sandboxes that it made."""
-        row, cause = found.row, f"cancelled{_by(who)}"
-        if row.terms.function_id:
-            with contextlib.suppress(NotFoundError):
-                await self.durable.cancel(CallId(row.id), cause)
-        else:
-            async with self.job_controller.changing(row) as (jobs, job, _):
-                if not job.has_ended:
-                    jobs.cancel(job, found.position, who)
+        row = found.row
+        async with self.job_controller.changing(row) as (jobs, job, _):
+            if not job.has_ended:
+                jobs.cancel(job, found.position, who)
         await self.wait_end(found, CANCEL_WAIT_S)
         await self.end_sandboxes([row.id], found.position, who)
 
@@ -455,7 +449,6 @@ class Jobs:
         chosen = [job for job in jobs.jobs.values() if wanted.fits(job)]
         for job in {each.owner: each for each in chosen}.values():
             check(job)
-        cause = f"cancelled{_by(who)}"
         ordered = sorted(chosen, key=lambda job: (job.count("running"), -job.number))
         for at in range(
             0, len(ordered), CANCELLED_AT_ONCE
@@ -463,12 +456,9 @@ class Jobs:
             if jobs is not await self.job_controller.ready():
                 raise ConflictError("the leader of the jobs has changed", hint="ask again")
             for job in ordered[at : at + CANCELLED_AT_ONCE]:
-                if not job.has_ended and not job.terms.function_id:
+                if not job.has_ended:
                     jobs.cancel(job, None, who)
             await self.job_controller.written()
-        for job in chosen:
-            if job.terms.function_id:
-                await self.durable.cancel(CallId(job.id), cause)
         ids = [job.id for job in chosen]
         await self.end_sandboxes(ids, None, who)
         return ids

@@ -260,9 +260,7 @@ class SlurmJobs:
 
     async def cancel(self, found: Found, who: str) -> None:
         """As ``jobs.cancel``, without waiting for the end."""
-        if found.row.terms.function_id:
-            await self.jobs.cancel(found, who)
-        elif not found.row.status.ended_at_us:
+        if not found.row.status.ended_at_us:
             async with self.job_controller.changing(found.row) as (open_jobs, job, _):
                 if not job.has_ended:
                     open_jobs.cancel(job, found.position, who)

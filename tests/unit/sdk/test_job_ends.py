@@ -46,7 +46,6 @@ def test_python_is_unbuffered_and_a_signal_is_named(tmp_path, capfd, monkeypatch
         job.run([sys.executable, "-c", "import os; print('seen'); os.kill(os.getpid(), 15)"], ".")
     assert capfd.readouterr().out == "seen\n"
     assert str(pickle.loads(pickle.dumps(caught.value))) == str(caught.value)
-    assert len(caught.value.args) == 2, "clients of 0.1.0 make it with two"
 
 
 def test_out_of_memory_in_version_2_of_cgroups(tmp_path, monkeypatch):

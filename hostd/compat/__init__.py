@@ -1,1 +1,0 @@
-"""Code that serves only an earlier release of hostd, with one package for each release."""
