@@ -14,10 +14,12 @@ from typing import Final
 
 from hostd.control.results.run import Run
 from hostd.control.results.settings_text import settings_in
+from hostd.errors import InvalidError
 from hostd.fs import FileSystem, ImageStore, Node
 from hostd.fs.versions.compare import content_digest
 from hostd.fs.versions.patching import view_of
 from hostd.ids import Digest, ImageId
+from hostd.runner.text_decoding import decode
 
 FILE_BYTES_MAX: Final = 32 << 10
 FILES_MAX: Final = 10
@@ -63,16 +65,21 @@ class SettingsFiles:
             for path in (each for each in paths if each in files):
                 digest = content_digest(files[path])
                 if digest not in parsed:
-                    parsed[digest] = await self._read(files[path])
+                    parsed[digest] = await self._read(path, files[path], notes)
                 settings[code] |= {f"{path}:{key}": text for key, text in parsed[digest].items()}
         for run in runs:
             run.settings = settings[_code_of(run)]
 
-    async def _read(self, node: Node) -> dict[str, str]:
+    async def _read(self, path: str, node: Node, notes: set[str]) -> dict[str, str]:
         data = node.inline or b""
         if node.digest is not None:
             data = b"".join([part async for part in self.fs.reader.file(node)])
-        return await asyncio.to_thread(settings_in, data.decode("utf-8-sig", errors="replace"))
+        try:
+            text = decode(data, path)
+        except InvalidError as error:
+            notes.add(f"the settings in a file are not compared: {error.text}")
+            return {}
+        return await asyncio.to_thread(settings_in, text)
 
     async def _listing(self, code: _Code) -> dict[str, Node]:
         if (files := self._listings.get(code)) is None:

@@ -122,6 +122,22 @@ def test_variables_settings_and_scores_are_shown_to_those_who_may_see_them(lab, 
     assert seen_by(lab.bob) == (depth, [0.5])
 
 
+def test_settings_are_decoded_by_their_mark_or_else_named_in_a_note(ada):
+    ids = []
+    for animal in ("kočka", "žába"):
+        (ada.directory / "marked.yaml").write_text(f"animal: {animal}\n", "utf-16")
+        (ada.directory / "czech.yaml").write_text(f"# first\nanimal: {animal}\n", "cp1250")
+        ids.append(ada.finish("true").object_id)
+    for name in ("marked.yaml", "czech.yaml"):
+        (ada.directory / name).unlink()
+
+    table = ada.client.request("GET", f"/api/v1/jobs/{ids[0]}/results?others={ids[1]}")
+    assert table["items"][1]["arguments"] == {"marked.yaml:animal": "žába"}
+    assert (
+        "the settings in a file are not compared: czech.yaml, line 2: not UTF-8" in table["notes"]
+    )
+
+
 @pytest.mark.parametrize("words", [("job", "list"), ("work",)])
 def test_a_list_of_past_work_has_the_best_score(ada, grown, words):
     assert "val_acc=0.83 " in ada.run(*words, "--all").stdout.replace("\n", " ")
