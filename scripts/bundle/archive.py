@@ -8,7 +8,7 @@
     hostd.whl            hostd as a wheel
 
 A host needs tar and gzip for it and nothing else. The wheel is last because a zip file is read from
-its end: to hostd 0.1.0, which takes only wheels for an upgrade, the whole archive is that wheel.
+its end, so the whole archive can be opened as that wheel. An upgrade reads the version in this way.
 """
 
 from __future__ import annotations
