@@ -4,18 +4,10 @@ from __future__ import annotations
 
 import io
 import threading
-from functools import cached_property, partial
+from functools import partial
 from typing import TYPE_CHECKING, NamedTuple, Union
 
-from hostd.errors import (
-    BlobCorruptError,
-    ConflictError,
-    ConnectionError,
-    DaemonStoppedError,
-    Error,
-    InvalidError,
-    TimeoutError,
-)
+from hostd.errors import BlobCorruptError, ConflictError, ConnectionError, Error, InvalidError
 from hostd.memory import PIECE_BYTES
 from hostd.sdk.asking import repeat
 from hostd.sdk.client import exactly
@@ -25,7 +17,7 @@ from hostd.sdk.upload import GROUP_BYTES, GROUP_FILES
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
     from concurrent.futures import Future, ThreadPoolExecutor
-    from typing import Any, BinaryIO
+    from typing import BinaryIO
 
     from hostd.sdk.client import Client
     from hostd.sdk.transfer import Transfer
@@ -123,30 +115,17 @@ class _Requests:
         self._transfer = transfer
         self.is_stopped = threading.Event()
 
-    @cached_property
-    def _takes_groups(self) -> bool:
-        return self.try_asking("POST", BLOBS) is not None
-
     def steps_for(self, items: Sequence[Item]) -> list[Callable[[], None]]:
         """Return the requests that send this content."""
         sources = [Source(*each) for each in items]
         small = [each for each in sources if each.size_bytes <= SMALL_BYTES]
         single = [each for each in sources if each.size_bytes > SMALL_BYTES]
-        if len(small) <= SINGLE_FILES_MAX or not self._takes_groups:
+        if len(small) <= SINGLE_FILES_MAX:
             small, single = [], sources
         return [
             *(partial(self.send_group, group) for group in _groups(small)),
             *(partial(self.send_one, each) for each in single),
         ]
-
-    def try_asking(self, method: str, path: str) -> Any:
-        """Return the answer of a route, or None if a host on the way runs a release without it."""
-        try:
-            return repeat(self._client, lambda: self._client.request(method, path))
-        except (ConnectionError, DaemonStoppedError, TimeoutError):
-            raise
-        except Error:
-            return None  # If the cause is another one, the upload itself reports it.
 
     def send_group(self, group: Sequence[Source]) -> None:
         """Send small files in one request."""
@@ -183,12 +162,14 @@ class _Requests:
 
         def attempt(count: Callable[..., None]) -> None:
             nonlocal furthest
-            is_large = source.size_bytes > RESUMABLE_BYTES
-            kept = self.try_asking("GET", f"{route}/unfinished") if is_large else None
-            offset = min(kept["size_bytes"], source.size_bytes) if kept else 0
+            path, offset = route, 0
+            if source.size_bytes > RESUMABLE_BYTES:
+                ask = partial(self._client.request, "GET", f"{route}/unfinished")
+                offset = min(repeat(self._client, ask)["size_bytes"], source.size_bytes)
+                path = f"{route}?offset={offset}"
             furthest = max(furthest, offset)
             count(offset, has_moved=False)
-            path, left = f"{route}?offset={offset}" if kept else route, source.size_bytes - offset
+            left = source.size_bytes - offset
             try:
                 self._client.upload(path, pieces(count, offset), left, method="PUT")
             except ConflictError as error:  # The leader has changed, or another request took over.
