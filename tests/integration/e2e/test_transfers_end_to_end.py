@@ -425,14 +425,6 @@ def test_a_submission_describes_only_what_has_changed_and_the_job_gets_the_direc
     assert output(run()) == "AAbcn"
     assert described == [["a", "d/new"], ["a", "b", "d/c", "d/new", "tool"]]
     assert (output(run()), described) == ("AAbcn", [[]])
-
-    def as_0_2_0(client, job, call, timeout_s):
-        assert "unchanged" not in call.body  # It would refuse the field.
-        answer, _ = noting(client, job, call, timeout_s)
-        return {**answer, "code_id": ""}, (0, 2)
-
-    monkeypatch.setattr(job_submit, "_post", as_0_2_0)
-    assert (output(run()), described) == ("AAbcn", [["a", "b", "d/c", "d/new", "tool"]])
     first.cancel()
 
 

@@ -1,4 +1,4 @@
-"""``hostctl job list`` as people see it, and what a cluster of 0.1.0 makes of the commands of jobs."""
+"""``hostctl job list`` as people see it."""
 
 import time
 
