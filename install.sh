@@ -809,11 +809,19 @@ install_program() {
     for name in hostd hostctl; do
         run "$environment/bin/$name" --version >/dev/null || die 5 "the installed $name does not start"
     done
+    try_migration
+}
+
+# Nothing switches to a version that cannot take over this host's state and its running work.
+try_migration() {
+    [ -e "$data_dir/lock" ] || return 0
+    present=$(readlink "$prefix/current" || true)
+    run "$environment/bin/python3" -I -m hostd.store.rollback.trial "$data_dir" "${present##*/}" </dev/null || exit 5
 }
 
 use_program() {
     if [ -L "$prefix/current" ] && [ "$(readlink "$prefix/current")" != "$environment" ]; then
-        say "the state's schema may rise once all hosts run $version; hostctl upgrade status then names the copy that leads back (docs/admin/upgrades.md)"
+        say "if the lab has other hosts, run hostctl upgrade apply here to bring them to $version too; hostctl upgrade status names the copy that leads back (docs/admin/upgrades.md)"
     fi
     run ln -sfn "$environment" "$prefix/current"
     for name in hostd hostctl; do

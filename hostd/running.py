@@ -39,6 +39,7 @@ from hostd.control.gpus.gpu_watch import GPUWatch
 from hostd.control.hosts.cloud_lab import LeaderLab, keep_cloud, restore_cloud
 from hostd.control.hosts.conditions import ConditionAlerts
 from hostd.control.hosts.draining import drain_hosts
+from hostd.control.hosts.late_upgrades import LateUpgrades
 from hostd.control.hosts.only_vote import OnlyVote
 from hostd.control.hosts.past import Past
 from hostd.control.hosts.shortages import tell_shortages
@@ -54,13 +55,12 @@ from hostd.log import configure, get_logger
 from hostd.peer import program
 from hostd.peer.agreed_clock import AgreedClock
 from hostd.peer.storage.layout_updates import keep_layout
-from hostd.peer.upgrade import next_version
 from hostd.runtime.mount_guard import guard_mounts
 from hostd.runtime.read_guard import ReadGuard
 from hostd.runtime.saving.set_aside import keep_expiring_unsaved
 from hostd.sandbox.snapshots import expire_snapshots
-from hostd.sdk.api.lab_release import release_of
 from hostd.store import Housekeeper
+from hostd.store.rollback.copies import RollbackCopies
 
 log = get_logger(__name__)
 
@@ -81,8 +81,6 @@ ENDING_SIGNALS = (signal.SIGINT, signal.SIGTERM)
 HELD_SIGNALS = (*ENDING_SIGNALS, signal.SIGHUP)
 """A restarting daemon blocks these signals before its exec. They stay blocked until the next daemon
 listens for them, which takes seconds."""
-FIRST_THAT_UNBLOCKS = (0, 6)
-"""An earlier release would never get the blocked signals."""
 
 
 class Orders:
@@ -186,8 +184,9 @@ async def leave(daemon: Assembly, orders: Orders) -> None:
     host.runtime.pause_output()
     work.container_service.close()
     await asyncio.sleep(SETTLE_S)
-    await host.meter.record()
-    await hand_over(daemon)
+    if not state.store.is_switching:  # Then the state takes nothing more, and all hosts restart.
+        await host.meter.record()
+        await hand_over(daemon)
     work.launcher.note_inputs()
     state.logs.close()
     state.history.close()
@@ -205,14 +204,13 @@ def begin_anew(orders: Orders, *, has_containers: bool = False) -> None:
     that order on to the next daemon, which takes them over and stops cleanly.
     """
     command = [*program(), *sys.argv[1:]]
-    holds_signals = has_containers and release_of(next_version()) >= FIRST_THAT_UNBLOCKS
-    if holds_signals:
+    if has_containers:
         signal.pthread_sigmask(signal.SIG_BLOCK, HELD_SIGNALS)
     # A signal between the check and the exec must end the process, since nothing would recall it.
     for number in ENDING_SIGNALS:
         signal.signal(number, signal.SIG_DFL)
     if orders.is_told_to_end:
-        if not holds_signals:
+        if not has_containers:
             return
         signal.raise_signal(signal.SIGTERM)  # A blocked signal stays pending across the exec.
     os.execv(command[0], command)  # noqa: S606
@@ -460,6 +458,9 @@ def _host_loops(daemon: Assembly) -> list[Loop]:
         state.cluster.run,
         state.tls.run,
         daemon.upgrades.run,
+        partial(daemon.upgrades.follow_switch, state.store),
+        LateUpgrades(state.cluster, daemon.upgrades, state.clock).run,
+        RollbackCopies(state.store, state.data, state.host_id, state.clock).run,
         control.rented.keep_tunnels,
         control.cloud_credentials.keep_credentials,
         control.backups.make_backups,

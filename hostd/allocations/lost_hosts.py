@@ -3,6 +3,9 @@
 The leader waits for a silent host as long as the work had run, within that host's bounds
 (``runtime/patience.py``), which apply to the inputs of functions too. After that the attempt is
 *overdue*. A job then runs elsewhere as soon as there is room; other work is given up.
+
+A host that is connected with another release is not silent. Its work runs on, and the wait for it
+begins anew for as long as the host waits for its upgrade.
 """
 
 from __future__ import annotations
@@ -35,6 +38,8 @@ class HostState(NamedTuple):
     """How long work of an age is waited for."""
     address: str = ""
     """Without a port."""
+    has_other_release: bool = False
+    """It answers, but takes no part in the lab until it is upgraded."""
 
     def cause(self, finding: Finding) -> str:
         """Return a finding in the words of the attempt's owner."""
@@ -63,10 +68,11 @@ def check_host(
         return waits_until_us, "removed"
     if host.is_connected:
         return None, "drained" if host.is_drained else None
-    if waits_until_us is None:
+    if waits_until_us is None or host.has_other_release:
         wait_s = max(host.patience_s((now_us - started_at_us) / 1e6), at_least_s)
         waits_until_us = now_us + round(wait_s * 1e6)
-    return waits_until_us, "overdue" if waits_until_us <= now_us else None
+    is_overdue = waits_until_us <= now_us and not host.has_other_release
+    return waits_until_us, "overdue" if is_overdue else None
 
 
 @dataclass(frozen=True, slots=True)
@@ -97,4 +103,5 @@ class HostStates:
             and row.drain_until_us <= self.clock.wall_us(),
             patience_s=self.patience_of(host_id).wait_s,
             address="" if row is None else parse_address(row.address)[0],
+            has_other_release=host_id in cluster.other_releases(),
         )

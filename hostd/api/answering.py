@@ -109,6 +109,8 @@ class Answering:
         loop = asyncio.get_running_loop()
         again_until_s = None
         while True:
+            if route.of_upgrade and self.cluster.is_between_releases:
+                return await handler(request)
             try:
                 leader = await self.cluster.wait_leader(fails_fast=caller_of(request) is None)
             except ConnectionError as error:

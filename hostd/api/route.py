@@ -74,6 +74,8 @@ class Route:
     """The route needs no app, so a new leader answers it before it has restored the apps."""
     without_leader: bool = False
     """While nobody leads, the host that is asked answers from its own copy of the state."""
+    of_upgrade: bool = False
+    """A host that lacks a leader because the others run another release answers by itself."""
     asks_leader: bool = False
     """The host that is asked carries the session or the data, and asks the leader for the rest."""
     sends_files: bool = False
@@ -115,6 +117,7 @@ class _Options(TypedDict, total=False):
     here: bool
     state_only: bool
     without_leader: bool
+    of_upgrade: bool
     asks_leader: bool
     sends_files: bool
     containers: Guard

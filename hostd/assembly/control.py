@@ -252,7 +252,7 @@ class Control:
             work.agent,
         )
         self.upgrades = ClusterUpgrades(
-            store, state.host_id, cluster, content.copies, self._host_upgrades
+            store, state.host_id, cluster, content.copies, self._host_upgrades, clock
         )
         self.users = Users(store, clock, self.host_directories, self.work_guards)
         self.webhooks = Webhooks(config, clock, cluster)

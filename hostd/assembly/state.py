@@ -34,6 +34,7 @@ from hostd.store.etcd import EtcdStore
 from hostd.store.files.ballast import Ballast, balance_spare_inodes
 from hostd.store.identity import Issuer
 from hostd.store.location import NAME, place_state, state_path
+from hostd.store.rollback.copies import make_rollback_copy
 
 log = get_logger(__name__)
 
@@ -64,6 +65,7 @@ class State:
         data, clock = self.data, self.clock
         self._place_state()
         self._make_room_for_start()
+        make_rollback_copy(data)
         apply_restore(data)
         migrate_directory(data)
         if apply_leaving(data):
@@ -84,8 +86,6 @@ class State:
         self.cluster = Cluster(
             config=self.config, store=self.store, host_id=self.host_id, clock=clock
         )
-        if self.lab is None:
-            await self.cluster.schema_upgrade.begin()
         self.sealer = Sealer(self._shared_key("secret-key", lambda: secrets.token_hex(32)))
         self.settings = SettingsFollower(self.config, self.store, clock, self.sealer, self.host_id)
         await self.settings.start(joins=joins)

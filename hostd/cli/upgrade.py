@@ -8,9 +8,9 @@ import sys
 import tarfile
 import tempfile
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import click
 
@@ -21,8 +21,6 @@ from hostd.cli.units import plain
 from hostd.errors import ConflictError, ConnectionError, InvalidError, NotFoundError, TimeoutError
 from hostd.units import spell_moment
 
-T = TypeVar("T")
-
 UPGRADE = "/api/v1/upgrade"
 DOWNLOAD_TIMEOUT_S = 60.0
 BEGIN_TIMEOUT_S = 600.0
@@ -30,12 +28,8 @@ BEGIN_TIMEOUT_S = 600.0
 INSTALL_TIMEOUT_S = 2_000.0
 """Somewhat more than the hosts give their installers."""
 CHANGE_TIMEOUT_S = 180.0
-"""For a host to be back, and for the others to keep up."""
-LOOK_EVERY_S = 0.5
-IMPATIENT_VERSION = "0.1.0"
-"""Its leader waits for a restarting host only as long as the work there had run."""
-WORK_AGE_S = 30.0
-"""Longer than a host takes to restart."""
+"""For the hosts to migrate their state and be back."""
+LOOK_EVERY_S = 0.25
 WAY_BACK = (
     "hostd keeps a copy of the state, and its content for a week while there is room;"
     " going back loses all later changes (docs/admin/upgrades.md)"
@@ -55,11 +49,11 @@ def _is_next(host: Item) -> bool:
 
 @click.group(cls=CommandGroup)
 def command() -> None:
-    """Change the version of hostd, host by host, while work goes on.
+    """Switch all hosts to another version of hostd, while work goes on.
 
     BUNDLE is an archive from make bundle or a wheel of hostd: a file or an address. Without one,
-    the newest version that a host of the cluster runs counts: upgrade one with install.sh, and the
-    others follow.
+    the newest version that a host of the cluster runs counts: upgrade one with install.sh, and run
+    hostctl upgrade apply there.
     """
 
 
@@ -85,10 +79,10 @@ def _print_rollback_copy(host: str, copy: Item) -> None:
 
 def _schema_lines(plan: Item) -> list[tuple[str, str]]:
     """Return what an admin must know if the upgrade raises the schema of the state."""
-    if plan.get("new_schema", 0) <= plan.get("schema", 0):
+    if plan["schema"] == plan["new_schema"]:
         return []
-    change = f"rises from {plan['schema']} to {plan['new_schema']}"
-    effect = f"{change} once all hosts are upgraded; older releases cannot open the state then"
+    rise = f"rises from {plan['schema']} to {plan['new_schema']}"
+    effect = f"{rise}; older releases cannot open the state then"
     return [("schema", effect), ("way back", WAY_BACK)]
 
 
@@ -96,10 +90,10 @@ def _schema_lines(plan: Item) -> list[tuple[str, str]]:
 @click.argument("bundle", default="")
 @click.pass_obj
 def show_plan(settings: Settings, bundle: str) -> None:
-    """Say which hosts would change, and in which order. Changes nothing."""
+    """Say which hosts would change, and whether the schema rises. Changes nothing."""
     plan = _plan(settings, bundle, sends_archive=False)
     lines = [("version", plan["version"])]
-    lines += [(f"step {number}", host) for number, host in enumerate(plan["hosts"], 1)]
+    lines += [("host", host) for host in plan["hosts"]]
     lines += [("unreachable", host) for host in plan["away"]]
     lines += _schema_lines(plan)
     print_record(settings, {"id": plan["version"], **plan}, lines)
@@ -109,24 +103,23 @@ def show_plan(settings: Settings, bundle: str) -> None:
 @click.argument("bundle", default="")
 @click.pass_obj
 def apply(settings: Settings, bundle: str) -> None:
-    """Install a version on all hosts, then restart them with it one at a time.
+    """Install a version on all hosts, try its migration, and then switch them together.
 
-    The leader restarts last. The upgrade stops at the first host that fails, and the same command
-    resumes it from there. Containers of functions keep running throughout.
+    If the installation or the trial fails on any host, nothing changes. Containers keep running
+    throughout, and clients wait. A host that is away is upgraded when it is back.
     """
     plan = _plan(settings, bundle, sends_archive=True)
     version = plan["version"]
     for name, text in _schema_lines(plan):
         _say(settings, f"{name}: {text}")
     for host in plan["away"]:
-        _say(settings, f"{host} cannot be reached; upgrade it when it is back")
+        _say(settings, f"{host} cannot be reached; it is upgraded when it is back")
     if plan["hosts"]:
-        _say(settings, f"installing hostd {version} on {len(plan['hosts'])} hosts")
-        _install(settings, plan)
-    for host in plan["hosts"]:
-        _let_work_age(settings, host)
-        _change(settings, plan, host)
-        _say(settings, f"{host} runs hostd {version}")
+        _say(settings, f"installing and trying hostd {version} on {len(plan['hosts'])} hosts")
+        plan["hosts"] = _install(settings, plan)
+    if plan["hosts"]:
+        _say(settings, f"switching to hostd {version}")
+        _switch(settings, plan)
     lines = [("version", version), ("changed", f"{len(plan['hosts'])} hosts")]
     print_record(settings, {"id": version, **plan}, lines)
 
@@ -194,86 +187,67 @@ def _download(bundle: str, path: Path) -> Path:
         ) from error
 
 
-def _install(settings: Settings, plan: Item) -> None:
+def _install(settings: Settings, plan: Item) -> list[str]:
+    """Return the hosts that are ready to switch. Those that have gone meanwhile are left out."""
     wanted = {"version": plan["version"], "digest": plan["digest"]}
     timeout_s = max(settings.timeout_s, BEGIN_TIMEOUT_S)
     settings.client().request("POST", f"{UPGRADE}/install", wanted, timeout=timeout_s)
 
-    def done() -> list[Item] | None:
-        hosts = settings.request("GET", UPGRADE)["items"]
-        chosen = [host for host in hosts if host["id"] in plan["hosts"]]
-        return None if any(host["state"] == "installing" for host in chosen) else chosen
+    hosts: list[Item] = []
 
-    for host in _wait("all hosts have installed it", done, INSTALL_TIMEOUT_S):
-        if host["state"] != "installed":
+    def installing() -> str:
+        listed = settings.request("GET", UPGRADE)["items"]
+        hosts[:] = [host for host in listed if host["id"] in plan["hosts"] and host["version"]]
+        return _names(host for host in hosts if host["state"] == "installing")
+
+    _wait_for("still installing", installing, INSTALL_TIMEOUT_S)
+    for host in hosts:
+        if host["state"] != "installed" and host["version"] != plan["version"]:
             raise ConflictError(
-                f"host {host['id']} could not install hostd {plan['version']}:"
-                f" {host['why'] or 'it restarted meanwhile'}",
+                f"host {plain(host['name'])} is not ready for hostd {plan['version']}:"
+                f" {plain(host['why']) or 'it restarted meanwhile'}",
                 hint="no host was changed; see its log (journalctl -u hostd), then try again",
             )
+    return [host["id"] for host in hosts]
 
 
-def _let_work_age(settings: Settings, host_id: str) -> None:
-    """Under a leader of 0.1.0, wait until the inputs that run on a host are worth its wait."""
-    hosts = _wait("the hosts are listed", lambda: _items(settings, "hosts"), CHANGE_TIMEOUT_S)
-    leader = next((host for host in hosts["items"] if host["is_leader"]), None)
-    if leader is None or leader["version"] != IMPATIENT_VERSION or leader["id"] == host_id:
-        return
+def _switch(settings: Settings, plan: Item) -> None:
+    order = {"host_id": plan["hosts"][0], "version": plan["version"], "digest": plan["digest"]}
 
-    def running() -> set[tuple[str, str]]:
-        found = _wait(
-            "its work is listed", lambda: _items(settings, "containers"), CHANGE_TIMEOUT_S
+    def begin() -> str:
+        settings.request("POST", f"{UPGRADE}/change", order)
+        return ""
+
+    def missing() -> str:
+        hosts = settings.request("GET", "/api/v1/hosts")["items"]
+        return _names(
+            host
+            for host in hosts
+            if host["id"] in plan["hosts"]
+            and not (host["version"] == plan["version"] and host["is_connected"] and host["usage"])
         )
-        there = (each for each in found["items"] if each["host_id"] == host_id)
-        return {(each["id"], each["call_id"]) for each in there if each["call_id"]}
 
-    if young := running():
-        _say(settings, f"waiting up to {WORK_AGE_S:.0f} s, so that work on {host_id} goes on")
-    end_s = time.monotonic() + WORK_AGE_S
-    while young and time.monotonic() < end_s:
-        time.sleep(LOOK_EVERY_S)
-        young &= running()
+    _wait_for("the switch has not begun", begin, CHANGE_TIMEOUT_S)
+    _wait_for(f"not back with hostd {plan['version']}", missing, CHANGE_TIMEOUT_S)
 
 
-def _items(settings: Settings, what: str) -> Any:
-    return settings.request("GET", f"/api/v1/{what}")
+def _names(hosts: Iterable[Item]) -> str:
+    return ", ".join(plain(host["name"]) for host in hosts)
 
 
-def _change(settings: Settings, plan: Item, host_id: str) -> None:
-    order = {"host_id": host_id, "version": plan["version"], "digest": plan["digest"]}
-
-    def begun() -> bool:
-        try:
-            settings.request("POST", f"{UPGRADE}/change", order)
-        except ConflictError as error:
-            if not error.fields.get("waits"):
-                raise
-            return False
-        return True
-
-    def back() -> bool:
-        host = settings.request("GET", f"/api/v1/hosts/{host_id}")
-        has_its_part = host["vote"] or host["role"] == "guest"
-        return bool(host["version"] == plan["version"] and host["usage"] and has_its_part)
-
-    _wait(f"host {host_id} may restart", begun, CHANGE_TIMEOUT_S)
-    _wait(f"host {host_id} is back with hostd {plan['version']}", back, CHANGE_TIMEOUT_S)
-
-
-def _wait(what: str, look: Callable[[], T | None], timeout_s: float) -> T:
-    """Look until there is something. Hosts that answer restart, and leaders change, meanwhile."""
+def _wait_for(trouble: str, pending: Callable[[], str], timeout_s: float) -> None:
+    """Wait until nothing is pending. The host that answers restarts meanwhile."""
     end_s = time.monotonic() + timeout_s
-    last = "not yet"
-    while time.monotonic() < end_s:
+    while True:
         try:
-            if found := look():
-                return found
-            last = "not yet"
+            if not (last := pending()):
+                return
         except (ConnectionError, TimeoutError) as error:
             last = str(error)
+        if time.monotonic() > end_s:
+            raise TimeoutError(
+                f"{trouble} after {timeout_s:.0f} s: {last}",
+                hint="hostctl upgrade status shows how far the upgrade is, and a host's log"
+                " (journalctl -u hostd) says why; the same command goes on from there",
+            )
         time.sleep(LOOK_EVERY_S)
-    raise TimeoutError(
-        f"not within {timeout_s:.0f} s: {what} ({last})",
-        hint="later hosts were not changed. hostctl upgrade status shows how far it is, the log of"
-        " that host (journalctl -u hostd) why; the same command goes on from there",
-    )

@@ -234,6 +234,10 @@ class AttemptRecords:
         """Whether a host could be reached at the last poll."""
         return host_id in self._connected
 
+    def has_other_release(self, host_id: HostId) -> bool:
+        """As ``attempts.Recorder.has_other_release``."""
+        return host_id in self._cluster.other_releases()
+
     def is_removed(self, host_id: HostId) -> bool:
         """Whether a host belongs to the cluster no more."""
         return host_id not in self._cluster.hosts and host_id not in self._connected

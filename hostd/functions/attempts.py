@@ -58,6 +58,9 @@ class Recorder(Protocol):
     def is_connected(self, host_id: HostId) -> bool:
         """Whether a host can be reached now."""
 
+    def has_other_release(self, host_id: HostId) -> bool:
+        """Whether a host answers, but cannot say what it runs until it is upgraded."""
+
     def is_removed(self, host_id: HostId) -> bool:
         """Whether a host belongs to the cluster no more."""
 
@@ -515,7 +518,7 @@ class Attempts:
         if is_there is False:
             self._give_up(attempt, "lost", self.recorder.why_gone(row.host_id))
             return
-        if is_there or attempt.silent_us is None:
+        if is_there or attempt.silent_us is None or self.recorder.has_other_release(row.host_id):
             attempt.silent_us = None if is_there else now_us
             if attempt.entry is not None:
                 attempt.entry.absence = self._absence(attempt)

@@ -405,7 +405,7 @@ class OpenJobs:
         overdue = [e for e in self._overdue.get(job, ()) if job.part_of(e.row.position) == part]
         for absent in overdue[:1]:
             host = self._host(absent.row.host_id)
-            if host.is_connected:
+            if host.is_connected or host.has_other_release:
                 self._set_overdue(absent, is_overdue=False)
             else:
                 self._lose(absent, host.cause("overdue"), now_us)

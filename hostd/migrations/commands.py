@@ -8,10 +8,8 @@ import msgspec
 
 _WITHOUT_EFFECT: Final = frozenset(
     {
-        # These raised the schema, and kept the content of a rollback copy.
+        # This raised the schema.
         "RaiseSchema",
-        "KeepRollbackContent",
-        "ReleaseRollbackContent",
         # These ended sandboxes without an attempt, all of which the step to schema 9 ends.
         "EndSandbox",
         "EndSandboxes",
@@ -36,3 +34,13 @@ def translated(data: bytes) -> bytes | None:
     if kind in _WITHOUT_EFFECT:
         return None
     raise msgspec.DecodeError(f"no earlier release wrote a command {kind} in this form")
+
+
+def translated_batch(value: bytes) -> bytes:
+    """Return a batch of the log in etcd as the pair of its writer's schema and its content.
+
+    Releases up to 0.7.0 stored the content alone, as a msgpack map. They cannot read the pair,
+    which keeps them from following or leading a lab that has been upgraded.
+    """
+    is_map = value[:1] == b"\x85"  # The map has five fields.
+    return msgspec.msgpack.encode((8, msgspec.Raw(value))) if is_map else value

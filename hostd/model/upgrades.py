@@ -1,7 +1,8 @@
-"""Changing the version of hostd, host by host."""
+"""The switch of a lab to another release of hostd."""
 
 from __future__ import annotations
 
+import re
 from typing import Annotated, Literal
 
 from msgspec import Meta
@@ -9,6 +10,11 @@ from msgspec import Meta
 from hostd.model.base import Record, Reply
 
 Version = Annotated[str, Meta(pattern=r"^[0-9][0-9A-Za-z.+!_]{0,62}$")]
+
+
+def release_order(version: str) -> tuple[int, ...]:
+    """Return the numbers of a version, by which releases are compared."""
+    return tuple(int(number) for number in re.findall(r"[0-9]{1,9}", version))
 
 
 class BundleRef(Record, frozen=True, kw_only=True):
@@ -25,11 +31,11 @@ class UpgradePlan(Reply, frozen=True, kw_only=True):
     digest: str
     """Of the bundle."""
     hosts: list[str]
-    """Ids of those that run another version, in the order in which they change; the leader last."""
+    """Ids of those that run another version and can be reached. They switch together."""
     away: list[str] = []
-    """Ids of those that cannot be reached now."""
+    """Ids of those that cannot be reached now. They are upgraded when they are back."""
     schema: int = 0
-    """The present schema of the state. Releases before 0.6.0 state neither schema."""
+    """The present schema of the state."""
     new_schema: int = 0
     """The schema once all hosts run that version."""
 
@@ -64,6 +70,7 @@ class HostUpgrade(Reply, frozen=True, kw_only=True):
 
 
 class HostVersionChange(BundleRef, frozen=True, kw_only=True):
-    """Let one host run an installed version."""
+    """The order to switch to an installed version."""
 
     host_id: str
+    """The host whose progress the answer shows. All others switch together with it."""

@@ -2,6 +2,9 @@
 
 Members and workers hold the cluster's keys, so they may open every service. A guest may open only
 those that name it here. A test fails when a daemon offers a service that has no line.
+
+A host of another release may open only the services of the upgrade. Their messages and the hello
+are all that two releases must have in common, so they may only gain fields that have defaults.
 """
 
 from __future__ import annotations
@@ -9,8 +12,10 @@ from __future__ import annotations
 from collections.abc import Mapping
 from enum import Flag, auto
 
-from hostd.errors import PermissionDeniedError
+from hostd import __version__
+from hostd.errors import ConnectionError, PermissionDeniedError
 from hostd.ids import HostId, is_guest
+from hostd.migrations.running_hosts import is_needed_for_upgrade
 
 
 class Caller(Flag):
@@ -40,6 +45,7 @@ SERVICES: Mapping[str, Caller] = {
     "blob.keep": _GUEST,
     "blob.verify": _GUEST,
     "bulk.spare": _GUEST,
+    "upgrade.read": _GUEST,
     "traces.find": _GUEST,
     "traces.record": _GUEST,
     "traces.related": _GUEST,
@@ -135,3 +141,18 @@ def check_access(caller: HostId, service: str, here: HostId) -> None:
         role = Caller.NEIGHBOUR if is_guest(here) else Caller.GUEST
     if role not in SERVICES.get(service, _LAB):
         raise PermissionDeniedError(f"guest {caller} may not open {service:.80} on host {here}")
+
+
+def is_of_upgrade(service: str) -> bool:
+    """Return whether hosts of different releases offer a service to each other."""
+    return service.startswith("upgrade.")
+
+
+def check_other_release(version: str, service: str, here: HostId) -> None:
+    """Refuse a host of another release all but its upgrade.
+
+    Raises:
+        ConnectionError: the caller shall act as if this host were away, and keep its containers.
+    """
+    if not (is_of_upgrade(service) or is_needed_for_upgrade(service, version)):
+        raise ConnectionError(f"host {here} runs hostd {__version__}, and not {version:.40}")

@@ -55,7 +55,6 @@ class Kind(IntEnum):
     """The channel is broken off; the payload is a problem in JSON, or empty."""
     CREDIT = 9
     PING = 10
-    PONG = 11
 
 
 FRAME_HEADER = struct.Struct(">IIB")

@@ -69,7 +69,6 @@ from hostd.store import (
     SetHostState,
 )
 from hostd.store.keeping import keep_members
-from hostd.store.rollback.schema_upgrade import SchemaUpgrade
 from hostd.store.stalls import STALL_WAIT_S
 
 if TYPE_CHECKING:
@@ -135,7 +134,6 @@ class Cluster:
         )
         self._alone_since_us = clock.monotonic_us()
         self.contact = LeaderContact(config.data_dir, clock)
-        self.schema_upgrade = SchemaUpgrade(store, config.data_dir, host_id, clock)
         self.fence = Fence(config.data_dir, store)
         self._pki = config.data_dir / PKI
         self.trust: Trust | None = None
@@ -152,6 +150,7 @@ class Cluster:
         self._tasks: asyncio.TaskGroup | None = None
         self._runs = asyncio.Event()
         self._ready = asyncio.Event()
+        self._has_peers = asyncio.Event()
         self._running: asyncio.Task[None] | None = None
 
     def offer(self, register: Callable[[Peers], None]) -> None:
@@ -213,13 +212,6 @@ class Cluster:
         if self.fence.is_up:
             self.peers.disconnect(ConnectionError(f"host {self.host_id} is fenced"))
 
-    async def _keep_fence(self) -> None:
-        """Hosts before 0.6.0 show their epoch only in the frames of the log."""
-        for member, epoch in self._store.other_epochs().items():
-            if self.peers is not None and (witness := self.peers.host_of_member(member)):
-                self._hear_witness(witness, epoch, is_removed=False)
-        await self.fence.sync()
-
     async def run(self) -> None:
         """Keep connections, members and certificates until ``close``; raises what goes wrong."""
         if self._running is None:
@@ -247,10 +239,9 @@ class Cluster:
                 if Trust.exists(self._pki):
                     await self.found()
                 self._tasks.create_task(keep_members(self._store, self._members, self._workers))
-                self._tasks.create_task(self._keep_schema())
                 while True:
                     await self.refresh()
-                    await self._keep_fence()
+                    await self.fence.sync()
                     self._compare_clocks()
                     self._note_unwell_members()
                     if self.is_elected:
@@ -360,9 +351,8 @@ class Cluster:
         is_only_host = not any(
             key != self.host_id for key in self._addresses() if not is_guest(key)
         )
-        is_among_older = peers is not None and bool(peers.lab) and not bases
         waited_s = (now_us - self._alone_since_us) / 1e6
-        if self.is_guest or is_only_host or is_among_older or waited_s > ALONE_S:
+        if self.is_guest or is_only_host or waited_s > ALONE_S:
             self.agreed_clock.follow_machine()
         else:
             names = {key: row.name for key, row in self.hosts.items()}
@@ -381,25 +371,6 @@ class Cluster:
             )
         name, port = parse_address(address)
         return self.hosts[await self.peers.find_at(advertised_address(f":{port}", name))]
-
-    def _common_schema(self) -> int:
-        """The newest schema version that all hosts know. One that is away knows the state's."""
-        assert self.peers is not None
-        connected = self.peers.common_schema()
-        if connected > self._store.schema and any(
-            not is_guest(each) for each in self.hosts.keys() - self.versions().keys()
-        ):
-            return self._store.schema
-        # A host that is older than the state cannot follow it, and must not turn any rule off.
-        return max(connected, self._store.schema)
-
-    async def _keep_schema(self) -> None:
-        """This has a task of its own, because copying a large state takes a while."""
-        while True:
-            if self.is_elected:
-                await self.schema_upgrade.raise_schema()
-            await self.schema_upgrade.record_copies()
-            await asyncio.sleep(REFRESH_S)
 
     async def _members(self) -> list[str]:
         """Names in the replicated log of all hosts, oldest first."""
@@ -441,7 +412,6 @@ class Cluster:
             self.peers.answer(RENEW, Renewal, self._renew_other)
             self.peers.answer(LEAVE, Farewell, self._let_go)
             self._store.connect(LogTransport(self.peers))
-            self._store.common_schema = self._common_schema
         self.relay = Relay(
             self.peers,
             self._config.run_dir / "relay",
@@ -456,6 +426,7 @@ class Cluster:
         await self._port.start()
         log.info("listening for hosts", address=self.address, cluster=trust.cluster_id)
         self._tasks.create_task(self.peers.run())
+        self._has_peers.set()
         if not self.is_guest:
             self._tasks.create_task(self._keep_certificate())
             self._tasks.create_task(self.contact.keep_saved())
@@ -463,10 +434,27 @@ class Cluster:
             self._tasks.create_task(self._keep_greeting(self.peers))
             self.peers.know(self._dialled_addresses())
 
+    async def wait_peers(self) -> Peers:
+        """Wait until this host can have connections to others."""
+        await self._has_peers.wait()
+        assert self.peers is not None
+        return self.peers
+
+    def other_releases(self) -> dict[HostId, str]:
+        """Return the versions of the connected hosts and guests that run another release."""
+        hellos = self.peers.other_releases() if self.peers is not None else {}
+        return {host_id: hello.version for host_id, hello in hellos.items()}
+
     def versions(self) -> dict[HostId, str]:
-        """Of hostd on the hosts that can be reached, this one included; guests are left out."""
-        others = self.peers.hellos() if self.peers is not None else ()
-        return {self.host_id: __version__, **{host: hello.version for host, hello in others}}
+        """Return the versions of this host and of all connected hosts and guests."""
+        connected = self.peers.connected if self.peers is not None else ()
+        return dict.fromkeys((self.host_id, *connected), __version__) | self.other_releases()
+
+    @property
+    def is_between_releases(self) -> bool:
+        """Whether this host has no leader, and reaches hosts of the lab with another release."""
+        has_others = not all(map(is_guest, self.other_releases()))
+        return has_others and not self.is_guest and not self.has_leader()
 
     # --- who leads ------------------------------------------------------------------------------
 
@@ -574,6 +562,13 @@ class Cluster:
         """Return the error for a request that needs a leader. It names the missing hosts."""
         own = self.hosts.get(self.host_id)
         text = f"host {own.name if own else self.host_id} reaches no leader of the cluster"
+        if self.is_between_releases:
+            others = ", ".join(sorted(set(self.other_releases().values())))
+            return ConnectionError(
+                f"{text}, because it runs hostd {__version__} and other hosts run {others:.100}",
+                hint="hostctl upgrade apply, run on the host with the newest release, upgrades all",
+                no_leader=True,
+            )
         if (problem := self._store.problem) is not None:
             return ConnectionError(f"{text}: {problem}", hint=problem.hint, no_leader=True)
         absent, needed = self._absent_voters()
@@ -687,7 +682,7 @@ class Cluster:
         Raises:
             AuthError: the token does not admit it.
             ConflictError: it has the other engine.
-            VersionMismatchError: its release is too old.
+            VersionMismatchError: it runs another release.
         """
         trust, peers = self.trust, self.peers
         assert trust is not None, "a host without a certificate was asked to admit another"
@@ -702,7 +697,7 @@ class Cluster:
                 hint="make a new one: hostctl host token",
             )
         require_engine(request.engine, self._store.engine)
-        require_release(request.version, self.versions().values())
+        require_release(request.version)
         host_id = HostId(new_id("ho"))
         # Signed first: a request that cannot be signed must not cost a use of the token.
         certificate = trust.sign(request.signing_request, host_id, self._now())

@@ -43,11 +43,11 @@ GREETING_S = 15.0
 at once, and a handshake that is given up only adds another to a busy host's work."""
 TCP_NOTSENT_LOWAT = 25
 UNKNOWN_EPOCH = -1
-"""Guests, hosts before 0.6.0, and new hosts that have no state yet state this epoch."""
+"""Guests and new hosts that have no state yet state this epoch."""
 
 
 class Hello(msgspec.Struct, frozen=True, array_like=True):
-    """What each side says first."""
+    """What each side says first. Other releases read it too, so it only grows at its end."""
 
     protocol: int
     version: str
@@ -60,9 +60,9 @@ class Hello(msgspec.Struct, frozen=True, array_like=True):
     member: str = ""
     """Its name in the replicated log (``Store.identity``)."""
     schema: int = 1
-    """The newest version of the state's schema that it knows."""
+    """The schema of the state in its release."""
     name: str = ""
-    """Its machine's host name. Release 0.2.0 sends neither this nor the following fields."""
+    """Its machine's host name."""
     for_people: str = ""
     """The name or address under which people reach it."""
     clock_us: int = 0
@@ -91,8 +91,8 @@ class Owner(Protocol):
     def accepted(self, connection: Connection) -> None:
         """That host is welcome; channels may be opened."""
 
-    def opened(self, channel: Channel) -> None:
-        """The other side opened a channel."""
+    def opened(self, channel: Channel, hello: Hello) -> None:
+        """The other side, which has said this hello, opened a channel."""
 
     def closed(self, connection: Connection) -> None:
         """The connection has ended; it was welcome before."""
@@ -245,15 +245,15 @@ class Connection(asyncio.Protocol):
     def _frame(self, kind: int, ident: int, payload: bytes) -> None:
         if self.peer is None:
             self._greet(kind, payload)
-        elif kind in (Kind.PING, Kind.PONG):
-            return  # Releases before 0.6.0 answer with PONG.
+        elif kind == Kind.PING:
+            return
         elif kind == Kind.OPEN:
             opening = _opening.decode(payload)
             if ident in self._channels or ident % 2 == self._next_id % 2:
                 raise ConnectionError(f"host {self.host_id} opened channel {ident} twice")
             channel = Channel(self, ident, opening.service, Priority(opening.priority))
             self._channels[ident] = channel
-            self._owner.opened(channel)
+            self._owner.opened(channel, self.peer)
         elif (known := self._channels.get(ident)) is not None:
             # Frames of a channel that this side has broken off may still be on their way.
             known.arrived(kind, payload)

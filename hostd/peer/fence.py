@@ -127,7 +127,7 @@ class Fence:
 
         Args:
             witness: a host of the lab from this host's own list.
-            epoch: the epoch of the witness. One before 0.6.0 may state none, which counts as 0.
+            epoch: the epoch of the witness. An unknown one counts as 0.
             is_removed: the witness says that this host was removed.
             names: those of this host and of the witness, for the message.
         """

@@ -207,9 +207,6 @@ class _Volumes(_Asking, Volumes):
 
 class _Fences(_Asking, fences.Fences):
     async def restraint_of(self, container_id: str) -> fences.Restraint | None:
-        peers = self._lab.cluster.peers
-        if peers is None or peers.common_schema() < fences.SCHEMA:
-            return None  # A lab with an older host has no fences.
         request = Request("restraint", container_id)
         found: fences.Restraint | None = await self._lab.ask(request, fences.Restraint | None)
         return found

@@ -18,11 +18,9 @@ from __future__ import annotations
 import http.client
 import json
 import os
-import re
 import shutil
 import socket
 import ssl
-from collections.abc import Iterable
 from pathlib import Path
 
 import msgspec
@@ -150,23 +148,14 @@ def require_engine(own: str, clusters: str) -> None:
         )
 
 
-def require_release(own: str, clusters: Iterable[str]) -> None:
-    """Refuse a machine whose release is older than that of every host.
-
-    It may be unable to read the state, and as a leader it would bring back the faults of its
-    release. During an upgrade, a machine may still join with the release that is being replaced.
-    """
-    oldest = min(clusters, key=_release_of)
-    if _release_of(own or "0.4.0") < _release_of(oldest):
+def require_release(version: str) -> None:
+    """Refuse, by VersionMismatchError, a machine that does not run the lab's release."""
+    if version != __version__:
         raise VersionMismatchError(
-            f"the cluster runs hostd {oldest}, and the machine that joins has"
-            f" {own or '0.4.0 or earlier':.40}",
+            f"the cluster runs hostd {__version__}, and the machine that joins has"
+            f" {version or 'another release':.40}",
             hint="the command that hostctl host token prints installs the cluster's release",
         )
-
-
-def _release_of(version: str) -> list[int]:
-    return [int(number) for number in re.findall(r"[0-9]{1,9}", version)[:2]]
 
 
 def request_join(

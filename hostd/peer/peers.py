@@ -8,6 +8,9 @@ A guest dials only the guests of its site (``site.py``); the lab's hosts dial it
 Hosts of the lab say hello again when they have a new address, name or time to spread. Dialling
 tries the state's address and the one that another host has found in turn; TLS proves who answers.
 
+A host of another release is connected for its upgrade alone (``other_releases``). For every other
+purpose it counts as away.
+
 ``serve`` registers what others may ask of this host, ``open`` and ``request`` ask others. Failures
 arrive as the classes of ``hostd.errors``, as they were raised there.
 """
@@ -40,14 +43,13 @@ from hostd.errors import (
     InternalError,
     NotFoundError,
     TimeoutError,
-    VersionMismatchError,
     disk_failure,
     unforeseen,
 )
 from hostd.ids import HostId, is_guest, new_id
 from hostd.log import get_logger
 from hostd.model import PROTOCOL_VERSION
-from hostd.peer.access import check_access
+from hostd.peer.access import check_access, check_other_release, is_of_upgrade
 from hostd.peer.agreed_clock import boot_clock_us
 from hostd.peer.bulk import GREETING, BulkClient, BulkServer
 from hostd.peer.channel import Channel, Priority
@@ -163,11 +165,13 @@ class Peers:
         self._ready = ready
         self._watchers: list[Watcher] = []
         self._connections: dict[HostId, Connection] = {}
+        """The connections to the hosts of this release."""
+        self._of_other_release: dict[HostId, Connection] = {}
+        self._has_other_release = asyncio.Event()
         self.connected: tuple[HostId, ...] = ()
         """The tuple lists the hosts that can be asked, sorted by id."""
         self.lab: tuple[HostId, ...] = ()
         """These are the connected hosts that are no guests."""
-        self._oldest_schema = SCHEMA_VERSION
         self._away_since_s: dict[HostId, float] = {}
         """When each host's connection ended last, or this one first heard of it."""
         self._dialling: set[HostId] = set()
@@ -229,6 +233,8 @@ class Peers:
             ConnectionError: the host cannot be reached now.
         """
         connection = self._connections.get(host_id)
+        if connection is None and is_of_upgrade(service):
+            connection = self._of_other_release.get(host_id)
         if connection is None:
             raise ConnectionError(f"host {host_id} cannot be reached from host {self.host_id}")
         return connection.open(service, priority)
@@ -316,6 +322,22 @@ class Peers:
         connection = self._connections.get(host_id)
         return connection.peer if connection else None
 
+    def other_releases(self) -> dict[HostId, Hello]:
+        """Return what the connected hosts and guests of other releases have said of themselves."""
+        found = self._of_other_release.items()
+        return {host_id: each.peer for host_id, each in found if each.peer is not None}
+
+    async def wait_other_release(self) -> None:
+        """Wait until a host of another release is connected."""
+        await self._has_other_release.wait()
+
+    def _is_of_this_release(self, hello: Hello) -> bool:
+        return (hello.version, hello.schema) == (self._hello.version, self._hello.schema)
+
+    def _connection_to(self, host_id: HostId) -> Connection | None:
+        """Return the connection to a host of any release."""
+        return self._connections.get(host_id) or self._of_other_release.get(host_id)
+
     @property
     def local_host(self) -> str:
         """The address that this host has on its connections in the lab; empty without any."""
@@ -342,7 +364,7 @@ class Peers:
                 self._greeted[host_id] = msgspec.structs.replace(own, clock_us=base_us)
 
         skipped = list(filter(knows, self._greeted))[GREETED_IN_TURN:]
-        due = [host_id for host_id, hello in self.hellos() if hello.name and host_id not in skipped]
+        due = [host_id for host_id in self.lab if host_id not in skipped]
         await asyncio.gather(*map(greet, due))
 
     async def _greet_back(self, host_id: HostId, hello: Hello) -> Hello:
@@ -377,16 +399,14 @@ class Peers:
             + sum(size for host_id, size in bulk.items() if not is_guest(host_id))
         )
 
-    def common_schema(self) -> int:
-        """The newest version of the state's schema that this host and all connected ones know."""
-        return min(self._hello.schema, self._oldest_schema)
-
     def _list_connections(self) -> None:
         """Many loops ask who is there, so the answers are made only when a connection changes."""
         self.connected = tuple(sorted(self._connections))
         self.lab = tuple(host_id for host_id in self.connected if not is_guest(host_id))
-        schemas = (hello.schema for _, hello in self.hellos())
-        self._oldest_schema = min(schemas, default=self._hello.schema)
+        if self._of_other_release:
+            self._has_other_release.set()
+        else:
+            self._has_other_release.clear()
 
     def know(self, addresses: Mapping[HostId, str]) -> None:
         """Keep a connection to exactly these hosts; this one may be among them."""
@@ -398,7 +418,7 @@ class Peers:
         for host_id in self._addresses.keys() - wanted.keys():
             if (task := self._dialers.pop(host_id, None)) is not None:
                 task.cancel()
-            if (connection := self._connections.get(host_id)) is not None:
+            if (connection := self._connection_to(host_id)) is not None:
                 connection.close(ConnectionError(f"host {host_id} left the cluster"))
         self._addresses = wanted
         now_s = time.monotonic()
@@ -409,12 +429,13 @@ class Peers:
     def ban(self, hosts: Iterable[HostId]) -> None:
         """Refuse these hosts from now on: a guest has no state that says who was removed."""
         self._banned.update(hosts)
-        for host_id in self._banned & self._connections.keys():
-            self._connections[host_id].close(ConnectionError(f"host {host_id} left the cluster"))
+        for host_id in self._banned:
+            if (connection := self._connection_to(host_id)) is not None:
+                connection.close(ConnectionError(f"host {host_id} left the cluster"))
 
     def disconnect(self, why: Error) -> None:
         """End all present connections."""
-        for connection in tuple(self._connections.values()):
+        for connection in (*self._connections.values(), *self._of_other_release.values()):
             connection.close(why)
 
     def _is_removed(self, host_id: HostId) -> bool:
@@ -478,7 +499,7 @@ class Peers:
         first_s, longest_s = GUEST_BACK_OFF_S if is_guest(host_id) else BACK_OFF_S
         failures, told, brief_connections = 0, "", 0
         for turn in itertools.count():
-            if host_id in self._connections:
+            if self._connection_to(host_id) is not None:
                 failures, told = 0, ""
                 is_brief = await self._wait_lost(host_id) < STEADY_S
                 brief_connections = brief_connections + 1 if is_brief else 0
@@ -492,7 +513,7 @@ class Peers:
             except (Error, OSError, builtins.TimeoutError) as error:
                 self.tried.add(host_id)
                 why = str(error) or type(error).__name__
-                if why != told and host_id not in self._connections:
+                if why != told and self._connection_to(host_id) is None:
                     log.info("host cannot be reached", host=host_id, why=why)
                     told = why
                 failures += 1
@@ -504,7 +525,7 @@ class Peers:
     async def _wait_lost(self, host_id: HostId) -> float:
         """Wait until a host is not connected, and return how long that has taken."""
         began_s = time.monotonic()
-        while host_id in self._connections:
+        while self._connection_to(host_id) is not None:
             self._changed.clear()
             await self._changed.wait()
         return time.monotonic() - began_s
@@ -582,16 +603,23 @@ class Peers:
     def _adopt(self, connection: Connection) -> None:
         if not connection.is_open:
             return  # It was lost between its welcome and now.
-        host_id = connection.host_id
-        previous = self._connections.pop(host_id, None)
-        if previous is not None:
+        host_id, hello = connection.host_id, connection.peer
+        assert hello is not None, "an open connection was welcome"
+        if (previous := self._connection_to(host_id)) is not None:
             previous.close(ConnectionError(f"host {host_id} has connected again"))
+        self._of_other_release.pop(host_id, None)
+        self.tried.add(host_id)
+        if not self._is_of_this_release(hello):
+            if host_id in self._connections:
+                self._lose(host_id)
+            self._of_other_release[host_id] = connection
+            self._list_connections()
+            log.info("host of another release connected", host=host_id, version=hello.version[:40])
+            return
         self._connections[host_id] = connection
         self._list_connections()
-        self.tried.add(host_id)
         log.info("host connected", host=host_id, dialled=connection.is_dialler)
-        if connection.peer is not None:
-            self._note(host_id, connection.peer)
+        self._note(host_id, hello)
         if is_guest(host_id) and not self.is_guest:
             for _ in range(SPARES):
                 self.bulk_server.offer_to(host_id)
@@ -664,12 +692,7 @@ class Peers:
             )
         if self._is_alien(host_id):
             raise AuthError(f"guest {host_id} is not of the site of host {self.host_id}")
-        if hello.protocol != PROTOCOL_VERSION:
-            raise VersionMismatchError(
-                f"host {host_id} speaks protocol {hello.protocol}, this one {PROTOCOL_VERSION}",
-                hint="upgrade the older one",
-            )
-        known = self._connections.get(host_id)
+        known = self._connection_to(host_id)
         is_ours = (
             known is not None
             and known.is_dialler
@@ -679,16 +702,18 @@ class Peers:
         if self.host_id < host_id and (is_ours or host_id in self._dialling):
             raise ConflictError(f"host {self.host_id} dials host {host_id} itself")
 
-    def opened(self, channel: Channel) -> None:
+    def opened(self, channel: Channel, hello: Hello) -> None:
         """Another host opened a channel: let its service serve it."""
         if self._tasks is None:
             channel.reset(ConnectionError(f"host {self.host_id} stops"))
             return
-        channel.on_reset = self._tasks.create_task(self._serve(channel))
+        channel.on_reset = self._tasks.create_task(self._serve(channel, hello))
 
-    async def _serve(self, channel: Channel) -> None:
+    async def _serve(self, channel: Channel, hello: Hello) -> None:
         try:
             check_access(channel.host_id, channel.service, self.host_id)
+            if not self._is_of_this_release(hello):
+                check_other_release(hello.version, channel.service, self.host_id)
             if self._ready is not None and channel.service not in self._at_once:
                 await self._ready.wait()
             service = self._services.get(channel.service)
@@ -714,13 +739,20 @@ class Peers:
         if not is_guest(connection.host_id):
             self._sent_to_lab_bytes += connection.sent_bytes
         if self._connections.get(connection.host_id) is connection:
-            del self._connections[connection.host_id]
+            self._lose(connection.host_id)
+        elif self._of_other_release.get(connection.host_id) is connection:
+            del self._of_other_release[connection.host_id]
             self._list_connections()
-            self._away_since_s[connection.host_id] = time.monotonic()
-            log.info("host disconnected", host=connection.host_id)
-            self.bulk.close(connection.host_id)
-            self.bulk_server.close(connection.host_id)
-            self._tell(connection.host_id, False)
+            self._changed.set()
+
+    def _lose(self, host_id: HostId) -> None:
+        del self._connections[host_id]
+        self._list_connections()
+        self._away_since_s[host_id] = time.monotonic()
+        log.info("host disconnected", host=host_id)
+        self.bulk.close(host_id)
+        self.bulk_server.close(host_id)
+        self._tell(host_id, False)
 
 
 async def _connect(name: str, port: int) -> socket.socket:

@@ -4,8 +4,11 @@
     <prefix>/current                the one that starts
 
 A bundle is a wheel of hostd, or an archive that ends with that wheel and so reads as one
-(``scripts/bundle/archive.py``). It reaches the hosts as any other content does, by its digest, and
-has the installer in it that knows what its version needs.
+(``scripts/bundle/archive.py``). It has the installer in it that knows what its version needs, and
+that tries the migration. Among hosts of one release it travels as any other content does, by its
+digest. A host of another release reads it from the host that has named it.
+
+Other releases use the services and messages of this module, so those may only gain fields.
 """
 
 from __future__ import annotations
@@ -29,13 +32,21 @@ from typing import TYPE_CHECKING, Literal
 import msgspec
 
 from hostd import __version__
-from hostd.errors import ConflictError, Error, InvalidError, TimeoutError, VersionMismatchError
+from hostd.errors import (
+    BlobCorruptError,
+    BlobMissingError,
+    ConflictError,
+    Error,
+    InvalidError,
+    TimeoutError,
+    VersionMismatchError,
+)
 from hostd.fs.chunks import ChunkList, ChunkStore
-from hostd.ids import Digest
+from hostd.ids import Digest, HostId
 from hostd.log import get_logger
-from hostd.model import PROTOCOL_VERSION
 from hostd.peer import installer
-from hostd.store import SCHEMA_VERSION
+from hostd.peer.channel import Channel, Priority
+from hostd.store import SCHEMA_VERSION, Store
 
 if TYPE_CHECKING:
     from hostd.fs import CAS, FileSystem
@@ -49,11 +60,15 @@ INSTALL, CHANGE, TELL, BUNDLE = (
     "upgrade.tell",
     "upgrade.bundle",
 )
+READ = "upgrade.read"
+"""Takes the digest of a bundle, and sends its bytes."""
+TRIAL = "hostd.store.rollback.trial"
+READ_SILENCE_S = 60.0
 INSTALL_TIMEOUT_S = 1_800.0
 """Packages may have to be compiled on a slow machine."""
 LOCK_LOOK_S = 0.5
 RESTART_AFTER_S = 0.3
-"""For the answer to leave this host."""
+"""For the answer to leave this host, and for the others to hear of the last entry."""
 COPY_BYTES = 1 << 20
 PROGRAMS = "libexec/hostd"
 """In an environment that was made of a bundle's archive."""
@@ -100,12 +115,6 @@ def program() -> list[str]:
     return [sys.executable, "-m", "hostd.daemon"]
 
 
-def next_version() -> str:
-    """The version that starts on this host after the one that runs."""
-    prefix = installed_in()
-    return __version__ if prefix is None else (prefix / "current").resolve().name
-
-
 def use_bundled_programs() -> None:
     """Let this process find the OCI runtimes, the init and nft of its bundle before any other."""
     own = Path(sys.prefix, PROGRAMS)
@@ -114,17 +123,16 @@ def use_bundled_programs() -> None:
     os.environ["PATH"] = os.pathsep.join([str(own), *others] if own.is_dir() else others)
 
 
-def check_bundle(bundle: bytes | Path, state_schema: int = SCHEMA_VERSION) -> tuple[str, int]:
+def check_bundle(bundle: bytes | Path) -> tuple[str, int]:
     """The version and the schema of a bundle, given as its content or its file. Nothing is run.
 
     Raises:
         InvalidError: it is no wheel of hostd.
-        VersionMismatchError: hosts of that version and of this one cannot work together.
+        VersionMismatchError: that version cannot read this lab's state.
     """
     try:
         with zipfile.ZipFile(bundle if isinstance(bundle, Path) else BytesIO(bundle)) as archive:
             version = installer.version_of(archive)
-            protocol = _number_in(archive, "hostd/model/base.py", "PROTOCOL_VERSION")
             schema = _number_in(archive, "hostd/store/schema.py", "SCHEMA_VERSION")
             archive.getinfo(f"hostd/{installer.SCRIPT}")
     except (zipfile.BadZipFile, KeyError) as error:
@@ -132,16 +140,10 @@ def check_bundle(bundle: bytes | Path, state_schema: int = SCHEMA_VERSION) -> tu
             "the file is no bundle of hostd",
             hint="it is an archive from make bundle, or a wheel",
         ) from error
-    if protocol != PROTOCOL_VERSION:
-        raise VersionMismatchError(
-            f"hostd {version} speaks protocol {protocol}, the hosts of this cluster speak"
-            f" {PROTOCOL_VERSION}: they could not work together while one after the other changes",
-            hint="stop hostd on all hosts, run install.sh of that version on each, start them",
-        )
-    if schema < state_schema:
+    if schema < SCHEMA_VERSION:
         raise VersionMismatchError(
             f"hostd {version} reads states up to schema {schema}, this cluster's has"
-            f" {state_schema}",
+            f" {SCHEMA_VERSION}",
             hint="to go back, restore the copy of the state that hostctl upgrade status names"
             " (docs/admin/upgrades.md)",
         )
@@ -168,11 +170,14 @@ class Upgrades:
         self._begin_anew = begin_anew
         self._progress = Progress()
         self._last_digest: Digest | None = None
-        self._wanted = asyncio.Queue[Bundle](1)
+        self._wanted = asyncio.Queue[tuple[Bundle, HostId | None]](1)
+        self._peers: Peers | None = None
 
     def offer(self, peers: Peers) -> None:
-        """Let the leader use this."""
-        peers.answer(INSTALL, Bundle, lambda _, bundle: self.install(bundle))
+        """Let the other hosts use this, whichever release they run."""
+        self._peers = peers
+        peers.serve(READ, self._send_bundle)
+        peers.answer(INSTALL, Bundle, lambda sender, bundle: self.install(bundle, sender))
         peers.answer(CHANGE, Bundle, lambda _, bundle: self.change(bundle))
         peers.answer(TELL, Nothing, lambda _, __: self.tell())
         peers.answer(BUNDLE, Nothing, lambda _, __: self.bundle())
@@ -180,13 +185,24 @@ class Upgrades:
     async def run(self) -> None:
         """Install what is asked for, one after the other, for ever."""
         while True:
-            bundle = await self._wanted.get()
+            bundle, sender = await self._wanted.get()
             try:
-                await self._install(bundle)
+                await self._install(bundle, sender)
                 self._progress = Progress("installed", bundle.version)
             except (Error, OSError) as error:
                 log.warning("a version was not installed", version=bundle.version, why=str(error))
                 self._progress = Progress("failed", bundle.version, str(error))
+
+    async def follow_switch(self, store: Store) -> None:
+        """Restart as another release when the lab's log orders it (``store/engine/switch.py``)."""
+        switch = await store.wait_switch()
+        try:
+            await self.change(Bundle(switch.version, switch.digest))
+        except (Error, OSError) as error:
+            # The state takes no command from this daemon any more, so it restarts all the same. It
+            # then gets the upgrade as any host does that has missed the switch.
+            log.warning("this host misses the switch", version=switch.version, why=str(error))
+            self._begin_anew()
 
     async def tell(self) -> Progress:
         """How far it is."""
@@ -196,6 +212,11 @@ class Upgrades:
         """This very version, as others can fetch it."""
         return await self.with_chunks(Bundle(__version__, await asyncio.to_thread(self._put_own)))
 
+    async def origin(self) -> Bundle:
+        """This very version, by the digest of the bundle that an upgrade has installed it from."""
+        digest = _installed_from(Path(sys.prefix))
+        return Bundle(__version__, Digest(digest)) if digest else await self.bundle()
+
     def _put_own(self) -> Digest:
         if (kept := installer.kept_archive()) is None:
             return self._cas.put_bytes(installer.wheel())
@@ -204,13 +225,42 @@ class Upgrades:
                 writer.write(piece)
             return writer.commit()
 
-    async def have(self, bundle: Bundle) -> Path:
-        """The file of a bundle on this host, fetched from the others if need be."""
+    async def have(self, bundle: Bundle, holder: HostId | None = None) -> Path:
+        """The file of a bundle on this host, fetched from the others if need be.
+
+        ``holder`` is the host that has named the bundle, which may run another release.
+        """
+        peers = self._peers
+        if peers and holder in peers.other_releases() and not self._cas.has(bundle.digest):
+            await self._receive_bundle(peers.open(holder, READ, priority=Priority.BULK), bundle)
         if bundle.chunk_hashes and not self._cas.has(bundle.digest):
             chunks = ChunkList(bundle.size_bytes, bundle.chunk_hashes)
             await asyncio.to_thread(ChunkStore(self._cas).keep, bundle.digest, chunks)
         await self._fs.reader.fetcher.fetch_verified(bundle.digest)
         return self._cas.path(bundle.digest)
+
+    async def _send_bundle(self, channel: Channel) -> None:
+        digest = Digest((await channel.receive() or b"").decode())
+        if not self._cas.has(digest):
+            raise BlobMissingError(f"bundle {digest:.80} is not on this host")
+        with self._cas.path(digest).open("rb") as file:
+            while piece := await asyncio.to_thread(file.read, COPY_BYTES):
+                await channel.send(piece)
+
+    async def _receive_bundle(self, channel: Channel, bundle: Bundle) -> None:
+        channel.send_nowait(bundle.digest.encode())
+        channel.end()
+        try:
+            with self._cas.writer() as writer:
+                while piece := await asyncio.wait_for(channel.receive(), READ_SILENCE_S):
+                    await asyncio.to_thread(writer.write, piece)
+                digest = await asyncio.to_thread(writer.commit)
+        except builtins.TimeoutError:
+            raise TimeoutError(f"host {channel.host_id} has stopped sending the bundle") from None
+        finally:
+            channel.reset()
+        if digest != bundle.digest:
+            raise BlobCorruptError(f"host {channel.host_id} has sent a damaged bundle")
 
     async def with_chunks(self, bundle: Bundle) -> Bundle:
         """The same bundle with the hashes of its chunks."""
@@ -218,8 +268,8 @@ class Upgrades:
         chunks = await asyncio.to_thread(ChunkStore(self._cas).of, bundle.digest)
         return Bundle(bundle.version, bundle.digest, chunks.size, chunks.hashes)
 
-    async def install(self, bundle: Bundle) -> Progress:
-        """Begin to install a version beside the running one; ``tell`` says how it goes.
+    async def install(self, bundle: Bundle, sender: HostId | None = None) -> Progress:
+        """Begin to install a version beside the running one and to try it; see ``tell``.
 
         Raises:
             ConflictError: another one is being installed, or hostd came here by other means.
@@ -229,18 +279,21 @@ class Upgrades:
                 return self._progress  # An interrupted `upgrade apply` is being repeated.
             raise ConflictError(f"hostd {self._progress.version} is being installed here already")
         _prefix()
-        self._wanted.put_nowait(bundle)
+        self._wanted.put_nowait((bundle, sender))
         self._last_digest = bundle.digest
         self._progress = Progress("installing", bundle.version)
         return self._progress
 
-    async def _install(self, bundle: Bundle) -> None:
+    async def _install(self, bundle: Bundle, sender: HostId | None) -> None:
         environment = _prefix() / "versions" / bundle.version
-        await self.have(bundle)
+        await self.have(bundle, sender)
         async with _alone(_prefix() / "versions/lock"):
             if _installed_from(environment) != bundle.digest:
                 await self._run_installer(bundle)
                 (environment / MARK).write_text(bundle.digest)
+            else:  # The state has changed since the installer has tried it.
+                python = str(environment / "bin/python3")
+                await _run(python, "-I", "-m", TRIAL, str(self._data_dir), __version__)
 
     async def _run_installer(self, bundle: Bundle) -> None:
         with tempfile.TemporaryDirectory(dir=self._data_dir, prefix="upgrade-") as name:
@@ -252,16 +305,24 @@ class Upgrades:
             options = [str(part) for pair in places.items() for part in pair]
             await _run("sh", script, "--beside", "--yes", "--quiet", *options)
 
-    async def change(self, bundle: Bundle) -> Progress:
-        """Start an installed version in place of this one; functions' containers go on.
+    def require_installed(self, bundle: Bundle) -> Path:
+        """Return the environment of an installed version.
 
         Raises:
             ConflictError: it is not installed here.
         """
-        prefix = _prefix()
-        environment = prefix / "versions" / bundle.version
+        environment = _prefix() / "versions" / bundle.version
         if _installed_from(environment) != bundle.digest:
             raise ConflictError(f"hostd {bundle.version} is not installed on this host")
+        return environment
+
+    async def change(self, bundle: Bundle) -> Progress:
+        """Start an installed version in place of this one; containers go on.
+
+        Raises:
+            ConflictError: it is not installed here.
+        """
+        prefix, environment = _prefix(), self.require_installed(bundle)
         link = prefix / "current.new"
         link.unlink(missing_ok=True)
         link.symlink_to(environment)

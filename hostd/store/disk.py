@@ -24,7 +24,6 @@ import sqlite3
 import struct
 import zlib
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
 from pathlib import Path
 from typing import TypeVar
 
@@ -33,12 +32,13 @@ import msgspec
 from hostd.errors import Error, InternalError, StorageFullError, VersionMismatchError
 from hostd.log import get_logger
 from hostd.model.policy import Policy
-from hostd.store import domains, schema, snapshot
+from hostd.store import schema, snapshot
 from hostd.store.access.policy import policy_of
-from hostd.store.change import Change, Reject
+from hostd.store.change import Change
+from hostd.store.engine.applying import Outcome, apply_command, apply_entry
+from hostd.store.engine.switch import BeginSwitch, switch_of
 from hostd.store.files.ballast import BALLAST_BYTES, START_BYTES, Ballast
 from hostd.store.raft import Entry, Kind, Membership, Ready
-from hostd.store.versions import version_of
 
 log = get_logger(__name__)
 
@@ -58,19 +58,12 @@ _FULL = frozenset({"SQLITE_FULL", "SQLITE_IOERR_WRITE", "SQLITE_IOERR_SHMSIZE"})
 """What a full disk, a quota or a file size limit look like. Nothing was committed after these."""
 _PLACE = struct.Struct(">QQ")
 _APPLIED = struct.Struct(">QI")
-_INSERT = (
-    "INSERT INTO log (log_index, term, kind, proposal, command, chain) VALUES (?, ?, ?, ?, ?, ?)"
-)
+_LOG_COLUMNS = "log_index, term, kind, proposal, command, chain"
+_INSERT = f"INSERT INTO log ({_LOG_COLUMNS}) VALUES (?, ?, ?, ?, ?, ?)"  # noqa: S608
+_OF_MEMBER = "applied, chain, identity, term, vote, base_term"
+"""The columns of ``meta`` that describe this member and its log."""
 
 T = TypeVar("T")
-
-
-@dataclass(frozen=True, slots=True)
-class Outcome:
-    """What became of one command: its value, or the error of its proposer."""
-
-    value: object = None
-    error: Error | None = None
 
 
 def chain_of(previous: bytes, log_index: int, term: int, command: bytes) -> bytes:
@@ -95,8 +88,12 @@ class Disk:
         self.term = 0
         self.vote = ""
         self.epoch = 0
-        self.schema = 0
-        """Schema version of the state as of ``applied``."""
+        self.migrated_at = 0
+        """The log index at which this state was migrated last; see ``align``."""
+        self.switch: BeginSwitch | None = None
+        """The switch to another release that is under way as of ``applied``."""
+        self.switch_begun: Callable[[BeginSwitch], None] = lambda _: None
+        """Called in the writing thread when a new switch has been applied."""
         self.policy = Policy()
         """As of ``applied``."""
         self.etcd_log = ""
@@ -153,17 +150,36 @@ class Disk:
 
     def _load(self) -> None:
         db = self._open_db()
-        self.applied, self.identity, self.term, self.vote, self.epoch = db.execute(
-            "SELECT applied, identity, term, vote, epoch FROM meta"
+        self.identity, self.term, self.vote = db.execute(
+            "SELECT identity, term, vote FROM meta"
         ).fetchone()
-        self.schema = version_of(db)
-        self.policy = policy_of(db)
-        self.etcd_log = schema.etcd_log_of(db)
-        self._check_log()
+        self._read_state()
         self._check_tail()
+        if self.log_first < self.migrated_at:
+            # Members that are further behind get a copy of the state, and no older commands.
+            db.execute("BEGIN IMMEDIATE")
+            self._forget_before(self.migrated_at)
+            db.execute("COMMIT")
+            self.log_first = self.migrated_at
         self._applied_fd = os.open(self._applied_path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         self._note_applied()
         self._checkpoint()
+
+    def _read_state(self) -> None:
+        db = self._open_db()
+        self.applied, self.epoch, self.migrated_at = db.execute(
+            "SELECT applied, epoch, migrated_at FROM meta"
+        ).fetchone()
+        self.etcd_log = schema.etcd_log_of(db)
+        self._check_log()
+        self._read_changes()
+
+    def _read_changes(self) -> None:
+        """Read what commands change and what others need without I/O."""
+        db, before = self._open_db(), self.switch
+        self.policy, self.switch = policy_of(db), switch_of(db)
+        if self.switch is not None and self.switch != before:
+            self.switch_begun(self.switch)
 
     @property
     def _applied_path(self) -> Path:
@@ -283,21 +299,55 @@ class Disk:
             InternalError: the disk failed; this object is finished.
         """
         snapshot.give_identity(path, identity=self.identity, term=self.term, vote=self.vote)
-        source = sqlite3.connect(path, isolation_level=None)
+        with contextlib.closing(sqlite3.connect(path, isolation_level=None)) as source:
+            self._take_over(source)
+
+    def align(self, path: Path, copy: snapshot.StateCopy) -> None:
+        """Take the leader's tables if it has migrated at another place of the log than we have.
+
+        The entries between the two places were applied by different releases, so the results may
+        differ. The log and the vote stay ours, because the others count on them. The entries that
+        we have applied since the copy was made are applied to it again. If the copy does not fit
+        our log yet, nothing happens, and the leader sends another.
+
+        Args:
+            path: a file that ``snapshot.copy_state`` made; it is changed.
+            copy: what it contains.
+
+        Raises:
+            StorageFullError: there is no space; nothing changed.
+            InternalError: the disk failed; this object is finished.
+        """
+        if not self.log_first - 1 <= copy.index <= self.applied:
+            return
+        own = self._open_db()
+        with contextlib.closing(sqlite3.connect(path, isolation_level=None)) as source:
+            if source.execute("SELECT migrated_at FROM meta").fetchone() == (self.migrated_at,):
+                return
+            log.info("state is aligned with the leader's", log_index=copy.index)
+            try:
+                source.execute("BEGIN")
+                for index in range(copy.index + 1, self.applied + 1):
+                    apply_entry(source, index, self.read(index, index)[0], is_guarded=True)
+                source.execute("DELETE FROM log")
+                source.executemany(_INSERT, own.execute(f"SELECT {_LOG_COLUMNS} FROM log"))  # noqa: S608
+                source.execute(
+                    f"UPDATE meta SET ({_OF_MEMBER}) = (?, ?, ?, ?, ?, ?)",  # noqa: S608
+                    own.execute(f"SELECT {_OF_MEMBER} FROM meta").fetchone(),  # noqa: S608
+                )
+                source.execute("COMMIT")
+            except sqlite3.OperationalError as error:
+                raise self._translated(error) from error
+            self._take_over(source)
+
+    def _take_over(self, source: sqlite3.Connection) -> None:
+        """Make another database ours, in one transaction."""
         self._sync(True)
         try:
-            schema.migrate(source, identity=self.identity)  # The leader may be an older hostd.
             source.backup(self._open_db())
         except sqlite3.OperationalError as error:
             raise self._translated(error) from error
-        finally:
-            source.close()
-        row = self._open_db().execute("SELECT applied, epoch FROM meta").fetchone()
-        self.applied, self.epoch = row
-        self.schema = version_of(self._open_db())
-        self.policy = policy_of(self._open_db())
-        self.etcd_log = schema.etcd_log_of(self._open_db())
-        self._check_log()
+        self._read_state()
         self._note_applied()
         self._checkpoint()
 
@@ -355,13 +405,12 @@ class Disk:
     def _write(self, batch: Sequence[tuple[Change, bytes]], is_guarded: bool) -> list[Outcome]:
         db, index, chain, term = self._open_db(), self.log_last, self._chain, self.term
         rows, outcomes = [], []
-        apply = self._apply_guarded if is_guarded else self._apply
         db.execute("BEGIN IMMEDIATE")
         for command, data in batch:
             index += 1
             chain = chain_of(chain, index, term, data)
             rows.append((index, term, Kind.COMMAND, 0, data, chain))
-            outcomes.append(apply(index, command))
+            outcomes.append(apply_command(db, index, command, is_guarded=is_guarded))
         db.executemany(_INSERT, rows)
         db.execute("UPDATE meta SET applied = ?, chain = ?", (index, chain))
         first = self._truncate(index)
@@ -387,7 +436,7 @@ class Disk:
                 rows.append((last, entry.term, entry.kind, entry.proposal, entry.data, chain))
             db.executemany(_INSERT, rows)
         applied = [
-            (entry, self._apply_entry(index, entry, is_guarded))
+            (entry, apply_entry(db, index, entry, is_guarded=is_guarded))
             for index, entry in enumerate(ready.committed, self.applied + 1)
         ]
         first = self.log_first
@@ -407,64 +456,25 @@ class Disk:
         assert found is not None or index == 0, index
         return bytes(found[0]) if found else bytes(16)
 
-    def _apply_entry(self, index: int, entry: Entry, is_guarded: bool) -> Outcome:
-        match entry.kind:
-            case Kind.COMMAND:
-                apply = self._apply_guarded if is_guarded else self._apply
-                return apply(index, _decoded(index, entry.data))
-            case Kind.MEMBERSHIP:
-                self._open_db().execute(
-                    "UPDATE meta SET members = ?, members_at = ?", (entry.data.decode(), index)
-                )
-            case Kind.EMPTY:
-                pass
-        return Outcome()
-
-    def _apply(self, index: int, command: Change) -> Outcome:
-        db = self._open_db()
-        before = db.total_changes
-        try:
-            return Outcome(domains.apply(db, index, command))
-        except Reject as reject:
-            assert db.total_changes == before, (
-                f"{type(command).__name__} wrote before it was rejected"
-            )
-            return Outcome(error=reject.error)
-
-    def _apply_guarded(self, index: int, command: Change) -> Outcome:
-        db = self._open_db()
-        db.execute("SAVEPOINT one")
-        try:
-            outcome = self._apply(index, command)
-        except sqlite3.OperationalError:
-            raise
-        except Exception as error:  # becomes the answer to this command only
-            log.exception("a command could not be applied", log_index=index)
-            db.execute("ROLLBACK TO one")
-            outcome = Outcome(
-                error=InternalError(f"{type(command).__name__} could not be applied: {error!r}")
-            )
-        db.execute("RELEASE one")
-        return outcome
-
     def _truncate(self, index: int) -> int:
         """Delete log rows far behind; the first index that is kept."""
         keep_from = index - LOG_ROWS_KEPT + 1 if self.keep_from is None else self.keep_from
         if keep_from - self.log_first < TRUNCATE_EVERY:
             return self.log_first
+        self._forget_before(keep_from)
+        return keep_from
+
+    def _forget_before(self, keep_from: int) -> None:
         db = self._open_db()
         db.execute(
             "UPDATE meta SET base_term = (SELECT term FROM log WHERE log_index = ?)",
             (keep_from - 1,),
         )
         db.execute("DELETE FROM log WHERE log_index < ?", (keep_from,))
-        return keep_from
 
     def _after_commit(self, size: int) -> None:
         self._note_applied()
-        if self.schema < schema.SCHEMA_VERSION:
-            self.schema = version_of(self._open_db())
-        self.policy = policy_of(self._open_db())
+        self._read_changes()
         self._commits += 1
         self._bytes += size
         if self._commits >= CHECKPOINT_COMMITS or self._bytes >= CHECKPOINT_BYTES:
@@ -517,17 +527,6 @@ class Disk:
         if self._applied_fd >= 0:
             os.close(self._applied_fd)
             self._applied_fd = -1
-
-
-def _decoded(index: int, data: bytes) -> Change:
-    """The command of a log entry; one that this version does not know stops the store."""
-    try:
-        return domains.decode(data)
-    except msgspec.DecodeError as error:
-        raise VersionMismatchError(
-            f"log entry {index} is unknown to this version: {error}",
-            hint="install the version of hostd that the leader has",
-        ) from error
 
 
 def _damaged(path: Path, what: str) -> InternalError:

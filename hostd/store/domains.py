@@ -33,7 +33,6 @@ from hostd.store import (
     secrets,
     traces,
     users,
-    versions,
     volumes,
 )
 from hostd.store.access import (
@@ -51,6 +50,7 @@ from hostd.store.access import (
 from hostd.store.change import Apply, Change, Domain
 from hostd.store.cloud import cloud_state as cloud
 from hostd.store.cloud import former_workers, guests, rented
+from hostd.store.engine import switch
 from hostd.store.files import (
     attempt_files,
     attempt_results,
@@ -113,7 +113,7 @@ DOMAINS: tuple[Domain, ...] = (
     certificates.DOMAIN,
     proxy_tokens.DOMAIN,
     memory_snapshots.DOMAIN,
-    versions.DOMAIN,
+    switch.DOMAIN,
     rollback_records.DOMAIN,
     owners.DOMAIN,
     attempts.DOMAIN,
@@ -182,9 +182,6 @@ DOMAINS: tuple[Domain, ...] = (
 
 TABLES = "\n".join(domain.tables for domain in DOMAINS)
 """SQL that makes the tables of all domains in a new file."""
-
-SINCE = {kind: domain.since for domain in DOMAINS for kind in domain.commands}
-"""The first schema version that knows each command."""
 
 _APPLY: dict[type[Change], Apply] = {
     kind: function for domain in DOMAINS for kind, function in domain.commands.items()

@@ -31,7 +31,8 @@ from hostd.errors import (
 from hostd.log import get_logger
 from hostd.store import snapshot
 from hostd.store.change import Change
-from hostd.store.disk import LOG_ROWS_KEPT, LOG_ROWS_MAX, Disk, Outcome
+from hostd.store.disk import LOG_ROWS_KEPT, LOG_ROWS_MAX, Disk
+from hostd.store.engine.applying import Outcome
 from hostd.store.raft import (
     Append,
     Busy,
@@ -67,8 +68,8 @@ DELAY_KEPT_S = 60.0
 T = TypeVar("T")
 
 _encoder = msgspec.msgpack.Encoder()
-_decoder = msgspec.msgpack.Decoder(tuple[int, Message | Request])
-"""Frames: the sender's epoch and a message."""
+_decoder = msgspec.msgpack.Decoder(tuple[int, int, Message | Request])
+"""Frames: the sender's epoch, the log index at which its state was migrated, and a message."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -166,6 +167,10 @@ class Listener(Protocol):
         """A member needs a copy of the state; ``Raft.snapshot_ended`` is owed for it."""
         ...
 
+    def alignment_wanted(self, member: str) -> None:
+        """A member was migrated at another place of the log, and needs a copy of the state."""
+        ...
+
     def failed(self, error: Error) -> None:
         """The disk is gone; the thread ends."""
         ...
@@ -197,7 +202,7 @@ class Replica:
         self._confirmed: list[tuple[int, Future[None]]] = []
         self._changes: list[tuple[int, int, Future[None]]] = []  # of members: (index, term, …)
         self._view: ClusterView | None = None
-        self.other_epochs: dict[str, int] = {}
+        self._other_epochs: dict[str, int] = {}
         """The members whose frames were dropped for their epoch."""
         self.is_alone = False
         """The core's ``is_alone`` after the last work; the short way does not change it."""
@@ -287,13 +292,13 @@ class Replica:
         view = self._view
         if view is None or not (view.is_leader or view.member in view.membership.voters):
             return []
-        frame = _encoder.encode((self.disk.epoch, self.core.busy(self.stalled_s())))
+        frame = self._frame(self.core.busy(self.stalled_s()))
         return [(member, frame) for member in view.membership.everyone if member != view.member]
 
     def term_led_by_sender(self, frame: bytes) -> int:
         """Return the term of a leader's frame, or 0 for any other frame."""
         try:
-            epoch, message = _decoder.decode(frame)
+            epoch, _, message = _decoder.decode(frame)
         except msgspec.DecodeError:
             return 0
         return message.term if isinstance(message, Append) and epoch == self.disk.epoch else 0
@@ -434,12 +439,14 @@ class Replica:
 
     def _step(self, sender: str, frame: bytes) -> None:
         try:
-            epoch, message = _decoder.decode(frame)
+            epoch, migrated_at, message = _decoder.decode(frame)
         except msgspec.DecodeError as error:
             log.warning("a frame was not understood", member=sender, error=str(error))
             return
         if epoch != self.disk.epoch and not self._adopt_epoch(sender, epoch):
             return
+        if migrated_at != self.disk.migrated_at and self._follows_by_log(sender):
+            self._listener.alignment_wanted(sender)
         if isinstance(message, Busy):
             self._voter_stalled_until_us = self._clock.monotonic_us() + round(SILENT_S * 1e6)
         if isinstance(message, Request):
@@ -447,13 +454,18 @@ class Replica:
         else:
             self.core.step(sender, message)
 
+    def _follows_by_log(self, member: str) -> bool:
+        """Return whether we lead a member that gets no copy of the state for being behind."""
+        progress = self.core.progress.get(member)
+        return progress is not None and progress.match >= self.disk.migrated_at
+
     def _adopt_epoch(self, sender: str, epoch: int) -> bool:
         """Whether to listen to a member of another epoch: only one that is new here may."""
         if not self.core.membership.everyone and epoch > self.disk.epoch:
             self.disk.set_epoch(epoch)
             return True
-        if self.other_epochs.get(sender) != epoch:
-            self.other_epochs[sender] = epoch
+        if self._other_epochs.get(sender) != epoch:
+            self._other_epochs[sender] = epoch
             log.error(
                 "a member of another epoch is not listened to: the older one has to join again",
                 member=sender,
@@ -520,10 +532,10 @@ class Replica:
 
     def _send(self, messages: Sequence[tuple[str, Message | Request]]) -> None:
         if messages:
-            epoch = self.disk.epoch
-            self._listener.send(
-                [(member, _encoder.encode((epoch, each))) for member, each in messages]
-            )
+            self._listener.send([(member, self._frame(each)) for member, each in messages])
+
+    def _frame(self, message: Message | Request) -> bytes:
+        return _encoder.encode((self.disk.epoch, self.disk.migrated_at, message))
 
     def _forget_log(self) -> None:
         core, disk = self.core, self.disk
@@ -621,10 +633,11 @@ class Replica:
     def install(self, path: Path) -> bool:
         """Replace our state by a copy of the leader's; False when we do not need it."""
         copy = snapshot.inspect(path)
-        if not self.core.wants_snapshot(copy.index, copy.term):
-            return False
-        log.info("state is replaced by the leader's", log_index=copy.index)
         try:
+            if not self.core.wants_snapshot(copy.index, copy.term):
+                self.disk.align(path, copy)
+                return False
+            log.info("state is replaced by the leader's", log_index=copy.index)
             self.disk.replace(path)
         except InternalError as error:
             raise RuntimeError(f"half replaced: {error}") from error  # Not to be gone on with.

@@ -17,7 +17,6 @@ from hostd.errors import VersionMismatchError
 from hostd.migrations import migrate_state
 from hostd.store import domains
 from hostd.store.raft import Membership
-from hostd.store.versions import version_of
 
 SCHEMA_VERSION = 9
 """Keep the form of this line: a running daemon reads it from the wheel that it will install."""
@@ -44,14 +43,18 @@ CREATE TABLE meta (
     base_term   INTEGER NOT NULL,      -- term of the entry before the first one in log
     epoch       INTEGER NOT NULL,      -- grows when a lost majority is given up (recovery.py)
     migrated_at INTEGER NOT NULL DEFAULT 0,  -- applied, as of the last migration; 0: there was none
-    switch      TEXT NOT NULL DEFAULT '',    -- the switch to another release; empty: there is none
-    lab_bundle  TEXT NOT NULL DEFAULT ''     -- the bundle of the lab's release; empty: unknown
+    switch      TEXT NOT NULL DEFAULT ''     -- JSON of BeginSwitch (engine/switch.py), or empty
 ) STRICT;
 """
 
 ETCD_LOG = "CREATE TABLE etcd_log (name TEXT NOT NULL) STRICT"
 """One row, and only in a state whose log is in etcd: what its keys there begin with."""
 DROP_ETCD_LOG = "DROP TABLE IF EXISTS etcd_log"
+
+
+def version_of(db: sqlite3.Connection) -> int:
+    """The schema version of an open state database; 0 for a new file."""
+    return int(db.execute("PRAGMA user_version").fetchone()[0])
 
 
 def etcd_log_of(db: sqlite3.Connection) -> str:
@@ -86,6 +89,6 @@ def migrate(db: sqlite3.Connection, *, identity: str, joins: bool = False) -> No
         migrate_state(db)
     members = Membership() if joins else Membership(voters=(identity,))
     db.execute(
-        "INSERT OR IGNORE INTO meta VALUES (1, 0, zeroblob(16), ?, 0, '', ?, 0, 0, 0, 0, '', '')",
+        "INSERT OR IGNORE INTO meta VALUES (1, 0, zeroblob(16), ?, 0, '', ?, 0, 0, 0, 0, '')",
         (identity, msgspec.json.encode(members).decode()),
     )

@@ -26,14 +26,10 @@ class StallWatch:
     """Watches one replica from the event loop."""
 
     def __init__(
-        self,
-        replica: Replica,
-        send: Callable[[Sequence[tuple[str, bytes]]], None],
-        all_know_busy: Callable[[], bool],
+        self, replica: Replica, send: Callable[[Sequence[tuple[str, bytes]]], None]
     ) -> None:
         self._replica = replica
         self._send = send
-        self._all_know_busy = all_know_busy
         self._loop = asyncio.get_running_loop()
         self._waits: dict[asyncio.Timeout, float] = {}
         """The latest deadline that each wait may get."""
@@ -59,7 +55,7 @@ class StallWatch:
             EXTEND_EVERY_S if replica.is_alone else BEAT_S, self._look
         )
         is_stalled = replica.stalled_s() >= BEAT_S and not replica.is_full
-        replica.is_stall_announced = is_stalled and self._all_know_busy()
+        replica.is_stall_announced = is_stalled
         if replica.is_stall_announced:
             self._send(replica.busy_frames())
         if is_stalled or replica.is_voter_stalled():

@@ -23,6 +23,7 @@ from typing import Self, TypeVar
 
 import msgspec
 
+from hostd import __version__
 from hostd.backoff import backoff_s
 from hostd.clock import Clock
 from hostd.errors import (
@@ -35,7 +36,6 @@ from hostd.errors import (
     ResourceExhaustedError,
     StorageFullError,
     TimeoutError,
-    VersionMismatchError,
 )
 from hostd.log import get_logger
 from hostd.model.policy import Policy
@@ -57,7 +57,9 @@ from hostd.store.cloud.cloud_records import CloudRecords
 from hostd.store.cloud.former_workers import FormerWorkers
 from hostd.store.cloud.guests import Guests
 from hostd.store.dicts import Dicts
-from hostd.store.disk import Disk, Outcome
+from hostd.store.disk import Disk
+from hostd.store.engine.applying import VOID, Outcome
+from hostd.store.engine.switch import BeginSwitch, FinishSwitch
 from hostd.store.files.attempt_files import AttemptFiles
 from hostd.store.files.attempt_results import AttemptResults
 from hostd.store.files.backups import Backups
@@ -103,13 +105,11 @@ from hostd.store.replica import ClusterView, MemberState, Proposal, Replica
 from hostd.store.rollback.records import RollbackRecords
 from hostd.store.sandboxes import SandboxRecords
 from hostd.store.schedules import Schedules
-from hostd.store.schema import SCHEMA_VERSION
 from hostd.store.secrets import Secrets
 from hostd.store.stalls import BEAT_S, WAIT_S, StallWatch
 from hostd.store.traces import Traces
 from hostd.store.transport import Transport
 from hostd.store.users import Users
-from hostd.store.versions import RaiseSchema
 from hostd.store.volumes import Volumes
 from hostd.store.work.attempt_orders import AttemptOrders
 from hostd.store.work.attempts import AttemptRecords
@@ -136,11 +136,14 @@ SNAPSHOT_RETRY_S = 2.0
 SNAPSHOT_RETRY_S_MAX = 120.0
 """The pause grows to this for a member that refuses its snapshots, as on a full disk."""
 """Before a copy of the state is made again for a member that did not take it."""
+ALIGN_PAUSE_S = 0.5
+"""The least time between two copies of the state for one member."""
 HAND_OVER_S = 1.0
 """A leader that is closed waits so long for its successor."""
 TRANSFER_S = 20.0
 """A transfer of the leadership gives up after this time, before hostctl's own timeout."""
 TRANSFER_STEP_S = 0.05
+SWITCH_LOOK_S = 0.1
 MOVE_HINT = "a cluster moves to the other engine by backup and restore (docs/reference/etcd.md)"
 
 
@@ -238,15 +241,17 @@ class Store:
         self.proxy_tokens = ProxyTokens(reader)
         self.memory_snapshots = MemorySnapshots(reader)
         self.answers = Answers(reader)
-        self.common_schema: Callable[[], int] = lambda: SCHEMA_VERSION
-        """The newest schema version that all members know; a command of a later one stops them."""
-        self.is_schema_held = False
-        """Nothing of a newer schema is proposed until the state has it (``rollback/``)."""
         self._loop = asyncio.get_running_loop()
         self._transport: Transport | None = None
         self._failed_snapshots: dict[str, tuple[int, float]] = {}
         """This holds each member's number of failures in a row, and the time of its next try."""
+        self._sending: set[str] = set()
+        """The members for which a copy of the state is being made or sent."""
         self._failure: Error | None = None
+        self._ordered_switch: asyncio.Future[BeginSwitch] = self._loop.create_future()
+        disk.switch_begun = partial(self._call_soon, self._note_switch)
+        self._inherited_switch = disk.switch
+        """The switch that the state was opened with, for which this daemon has restarted."""
         self._abstains = False
         self._outstanding = 0
         self._rejected = 0
@@ -259,7 +264,7 @@ class Store:
         chance = random.Random(os.urandom(16))
         self._clock = clock
         self._replica = self._make_replica(clock, chance.randrange)
-        self._stalls = StallWatch(self._replica, self._send, lambda: self.all_hosts_know(6))
+        self._stalls = StallWatch(self._replica, self._send)
         self.changing_members = asyncio.Lock()
         """Whoever needs several changes of the members in a row holds this."""
         self.probe_waited_s = 0.0
@@ -328,33 +333,14 @@ class Store:
         return self._disk.identity
 
     @property
-    def schema(self) -> int:
-        """Schema version of the state: an older hostd than that cannot open it."""
-        return self._disk.schema
-
-    @property
     def epoch(self) -> int:
         """How often this state was recovered or restored."""
         return self._disk.epoch
-
-    def other_epochs(self) -> dict[str, int]:
-        """Return the members that have sent frames of another epoch, with that epoch."""
-        return self._replica.other_epochs.copy()
 
     @property
     def policy(self) -> Policy:
         """The cluster's policy as of the last command that was applied here; without I/O."""
         return self._disk.policy
-
-    def all_hosts_know(self, version: int) -> bool:
-        """Whether commands and fields that are new in this schema version may be proposed."""
-        if self.is_schema_held and version > self.schema:
-            return False
-        return self.common_schema() >= version
-
-    def storable_owner(self, owner: str) -> str:
-        """The owner for a command; empty while an older host would drop it from its state."""
-        return owner if self.all_hosts_know(3) else ""
 
     async def mounter(self, owner: str) -> Mounter:
         """Return what a host must know of the owner of work that mounts its directories."""
@@ -445,10 +431,16 @@ class Store:
             Error: the state machine rejected it (NotFoundError, …); nothing changed.
             StorageFullError: no space; nothing changed, and it may be tried again.
             ResourceExhaustedError: too many proposals wait; nothing changed.
-            VersionMismatchError: a host is too old for this command; nothing changed.
             TimeoutError: the field ``certain`` tells whether it surely did not happen.
             InternalError: the store stopped; see ``failure``.
         """
+        while True:
+            if self._disk.switch is not None:
+                await self._pass_switch(command, timeout_s)
+            if (value := await self._propose(command, timeout_s)) is not VOID:
+                return value
+
+    async def _propose(self, command: Change, timeout_s: float | None) -> object:
         proposal = self._enqueue(command)
         began_s = self._loop.time()
         try:
@@ -475,12 +467,12 @@ class Store:
     async def propose_once(self, command: Change, request_id: str, answer: object = None) -> object:
         """``propose``, and keep the answer to a request that may be repeated (``once.py``).
 
-        Without an id, or while a host is older than schema 3, nothing is kept.
+        Without an id, nothing is kept.
 
         Raises:
             AlreadyExistsError: the request has taken effect before; ``answers`` has its answer.
         """
-        if request_id and self.all_hosts_know(3):
+        if request_id:
             data = msgspec.Raw(domains.encode(command))
             command = Once(at_us=command.at_us, request_id=request_id, command=data, answer=answer)
         return await self.propose(command)
@@ -493,13 +485,6 @@ class Store:
         if self._outstanding >= QUEUE_MAX:
             raise ResourceExhaustedError(
                 f"{self._outstanding} commands wait for the disk, at most {QUEUE_MAX} may"
-            )
-        since = domains.SINCE[type(command)]
-        ends_hold = isinstance(command, RaiseSchema) and since <= self.common_schema()
-        if since > 1 and not (ends_hold or self.all_hosts_know(since)):
-            raise VersionMismatchError(
-                f"some host has a version of hostd that does not know {type(command).__name__}",
-                hint="finish the upgrade: hostctl upgrade status",
             )
         data = domains.encode(command)
         if len(data) > COMMAND_BYTES_MAX:
@@ -531,6 +516,43 @@ class Store:
         return TimeoutError(
             f"{name} was not confirmed within {timeout_s} s; it may still happen", certain=False
         )
+
+    # --- the switch to another release ------------------------------------------------------------
+
+    @property
+    def is_switching(self) -> bool:
+        """Whether the state takes no command until this daemon has restarted as another release."""
+        return self._orders_restart(self._disk.switch)
+
+    def _orders_restart(self, switch: BeginSwitch | None) -> bool:
+        is_new = switch != self._inherited_switch
+        return switch is not None and is_new and switch.version != __version__
+
+    def _note_switch(self, switch: BeginSwitch) -> None:
+        if self._orders_restart(switch) and not self._ordered_switch.done():
+            self._ordered_switch.set_result(switch)
+
+    async def wait_switch(self) -> BeginSwitch:
+        """Wait until the lab's log orders this daemon to restart as another release."""
+        return await asyncio.shield(self._ordered_switch)
+
+    async def _pass_switch(self, command: Change, timeout_s: float | None) -> None:
+        """Wait until the state takes commands again.
+
+        A daemon that has restarted finishes the switch, whichever release it is. So a lab whose
+        hosts came back as the old release goes on with that one.
+        """
+        wait_s = timeout_s or WAIT_S
+        deadline_s = self._loop.time() + wait_s
+        while self.is_switching:
+            if self._loop.time() > deadline_s:
+                name = type(command).__name__
+                text = f"{name} waited {wait_s:g} s while the lab switches to another release"
+                raise TimeoutError(text, certain=True)
+            await asyncio.sleep(SWITCH_LOOK_S)
+        if (switch := self._disk.switch) is not None:
+            finish = FinishSwitch(at_us=self._clock.wall_us(), begun_at_us=switch.at_us)
+            await self._propose(finish, timeout_s)
 
     # --- the cluster ------------------------------------------------------------------------------
 
@@ -694,6 +716,10 @@ class Store:
         """Send a copy of the state, if the member can take one."""
         self._call_soon(self._begin_snapshot, member)
 
+    def alignment_wanted(self, member: str) -> None:
+        """Send a copy of the state, unless one is on its way or has just been."""
+        self._call_soon(self._try_snapshot, member)
+
     def failed(self, error: Error) -> None:
         """Refuse everything from now on."""
         self._failure = error
@@ -734,15 +760,22 @@ class Store:
         self._view_changed = asyncio.Event()
 
     def _begin_snapshot(self, member: str) -> None:
-        failures, not_before_s = self._failed_snapshots.get(member, (0, 0.0))
+        if not self._try_snapshot(member):
+            self._loop.call_later(SNAPSHOT_RETRY_S, self._end_snapshot, member, 0)
+
+    def _try_snapshot(self, member: str) -> bool:
+        """Begin to send a copy of the state if one may be sent now, and return whether it may."""
         if self._transport is None or not self._transport.reaches(member):
             self._failed_snapshots.pop(member, None)  # It may come back with a mended disk.
-        elif time.monotonic() >= not_before_s:
-            # Copying and sending may take minutes.
-            send = partial(self._send_snapshot, member, failures)
-            threading.Thread(target=send, name="store-snapshot", daemon=True).start()
-            return
-        self._loop.call_later(SNAPSHOT_RETRY_S, self._end_snapshot, member, 0)
+            return False
+        failures, not_before_s = self._failed_snapshots.get(member, (0, 0.0))
+        if member in self._sending or time.monotonic() < not_before_s:
+            return False
+        self._sending.add(member)
+        # Copying and sending may take minutes.
+        send = partial(self._send_snapshot, member, failures)
+        threading.Thread(target=send, name="store-snapshot", daemon=True).start()
+        return True
 
     def _end_snapshot(self, member: str, index: int) -> None:
         self._replica.call(lambda: self._replica.core.snapshot_ended(member, index))
@@ -761,8 +794,10 @@ class Store:
         finally:
             path.unlink(missing_ok=True)
             if index:
-                self._failed_snapshots.pop(member, None)
+                # Frames that the member has sent before it got this copy still ask for one.
+                self._failed_snapshots[member] = 0, time.monotonic() + ALIGN_PAUSE_S
             else:
                 pause_s = backoff_s(failures + 1, SNAPSHOT_RETRY_S, SNAPSHOT_RETRY_S_MAX)
                 self._failed_snapshots[member] = failures + 1, time.monotonic() + pause_s
+            self._sending.discard(member)
             self._end_snapshot(member, index)

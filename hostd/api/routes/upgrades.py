@@ -1,7 +1,8 @@
-"""Routes for changing the version of hostd: on all hosts beside the running one, then one by one.
+"""Routes for the upgrade of a lab: install a release on all hosts, then switch them together.
 
-``hostctl upgrade apply`` goes through the plan. Nothing of it is remembered: what is left to do
-shows in the versions that run, so whoever asks again goes on where the last one stopped.
+``hostctl upgrade apply`` goes through the plan. What is left to do shows in the versions that run,
+so whoever asks again goes on where the last one stopped. That command belongs to the release before
+the switch and ends under the one after it, so these routes may only grow.
 """
 
 from __future__ import annotations
@@ -13,19 +14,19 @@ from hostd.control.hosts.upgrades import ClusterUpgrades
 from hostd.model import BundleRef, HostUpgrade, HostVersionChange, UpgradePlan
 
 
-@route("POST /upgrade/plan", role="admin", event="planned an upgrade")
+@route("POST /upgrade/plan", of_upgrade=True, role="admin", event="planned an upgrade")
 async def plan_upgrade(upgrades: ClusterUpgrades, request: web.Request) -> UpgradePlan:
     """What an upgrade to the wheel in the body would do, or to the newest version here."""
     return await upgrades.plan(await request.read())
 
 
-@route("GET /upgrade")
+@route("GET /upgrade", of_upgrade=True)
 async def list_host_versions(upgrades: ClusterUpgrades) -> list[HostUpgrade]:
     """Which version of hostd each host runs, and installs."""
     return await upgrades.list_hosts()
 
 
-@route("POST /upgrade/install", role="admin", event="installed a version of hostd")
+@route("POST /upgrade/install", of_upgrade=True, role="admin", event="installed a version of hostd")
 async def install_version(
     upgrades: ClusterUpgrades, request: web.Request, wanted: BundleRef
 ) -> list[HostUpgrade]:
@@ -37,10 +38,15 @@ async def install_version(
     return await list_host_versions(upgrades)
 
 
-@route("POST /upgrade/change", role="admin", event="restarted a host as another version")
+@route(
+    "POST /upgrade/change",
+    of_upgrade=True,
+    role="admin",
+    event="switched the hosts to another version",
+)
 async def change_version(upgrades: ClusterUpgrades, wanted: HostVersionChange) -> HostUpgrade:
-    """Let a host start again as an installed version.
+    """Let all hosts restart together as an installed version.
 
-    This is refused, with the field ``waits``, while the host's vote is needed for a majority.
+    This is refused while a host is still installing that version, or has failed its trial.
     """
-    return await upgrades.change(wanted)
+    return await upgrades.switch(wanted)

@@ -6,6 +6,7 @@ from dataclasses import dataclass
 
 from msgspec.structs import replace
 
+from hostd import __version__
 from hostd.allocations.single_attempts import SingleAttempts
 from hostd.clock import Clock
 from hostd.cloud.rented.machines import RentedMachines
@@ -44,7 +45,10 @@ class Hosts:
         """A host as the API shows it."""
         peers = self.cluster.peers
         is_connected = row.id == self.host_id or (peers is not None and row.id in peers.connected)
-        hello = peers.hello_of(row.id) if peers is not None else None
+        other_release = self.cluster.other_releases().get(row.id, "")
+        why_unreachable = "" if is_connected else self.rented.problem_of(row.id)
+        if other_release:
+            why_unreachable = f"it runs hostd {other_release:.40}; see hostctl upgrade status"
         view = self.store.cluster
         is_voter, is_learner = (
             row.member in view.membership.voters,
@@ -65,9 +69,9 @@ class Hosts:
             drain_until_us=row.drain_until_us,
             conditions=conditions_of(self.cluster, row.id),
             usage=self.metrics.usage(row.id),
-            version=hello.version if hello else self.cluster.versions().get(row.id, ""),
+            version=__version__ if is_connected else other_release,
             users=list(row.rental.users) if row.rental is not None else None,
-            why_unreachable="" if is_connected else self.rented.problem_of(row.id),
+            why_unreachable=why_unreachable,
         )
 
     async def change(self, ref: str, wanted: HostChange) -> HostInfo:

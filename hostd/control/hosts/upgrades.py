@@ -1,15 +1,22 @@
-"""The steps of a rolling upgrade: plan, install beside the running version, change one host."""
+"""The steps of an upgrade: plan it, install the release on all hosts, and switch them together.
+
+The leader takes these steps. So does a host that an admin has upgraded by hand, since it has no
+leader of its own release. ``late_upgrades.py`` looks after the hosts that miss the switch.
+"""
 
 from __future__ import annotations
 
 import asyncio
-import re
+import contextlib
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from hostd.errors import ConflictError, Error
+from hostd import __version__
+from hostd.clock import Clock
+from hostd.errors import ConflictError, ConnectionError, Error, TimeoutError
 from hostd.ids import Digest, HostId, is_guest
 from hostd.model import BundleRef, HostUpgrade, HostVersionChange, UpgradePlan
+from hostd.model.upgrades import release_order
 from hostd.peer import Cluster, Upgrades
 from hostd.peer.storage.copies import Copies
 from hostd.peer.upgrade import (
@@ -23,16 +30,13 @@ from hostd.peer.upgrade import (
     check_bundle,
 )
 from hostd.store import SCHEMA_VERSION, Store
+from hostd.store.engine.switch import BeginSwitch
 
 if TYPE_CHECKING:
     from hostd.store import HostRow
 
 BUNDLE_TIMEOUT_S = 300.0
 """For a host to copy its archive, some 300 MB, into its content store."""
-
-
-def _order(version: str) -> tuple[int, ...]:
-    return tuple(int(number) for number in re.findall(r"\d+", version))
 
 
 @dataclass(frozen=True)
@@ -44,60 +48,48 @@ class ClusterUpgrades:
     cluster: Cluster
     copies: Copies
     host_upgrades: Upgrades
+    clock: Clock
 
     async def plan(self, data: bytes) -> UpgradePlan:
-        """The hosts that lack the version of a wheel, or the newest one here.
-
-        The leader is the last of the lab. Rented machines follow it, since a guest puts its
-        queries to the leader and so must not be the newer of the two.
-        """
-        if data:
-            version, schema = await asyncio.to_thread(check_bundle, data, self.store.schema)
-            bundle = Bundle(version, await self.copies.put(data))
-        else:
-            bundle = await self._newest()
-            path = await self.host_upgrades.have(bundle)
-            _, schema = await asyncio.to_thread(check_bundle, path, self.store.schema)
-        versions = self._versions()
-        hosts = await self._upgradable()
+        """Return the hosts that lack the version of a wheel, or the newest version in the lab."""
+        bundle = await (self._given(data) if data else self._newest())
+        _, schema = await asyncio.to_thread(check_bundle, await self.host_upgrades.have(bundle))
+        versions, hosts = self.cluster.versions(), await self.store.hosts.all()
         old = [row.id for row in hosts if versions.get(row.id, bundle.version) != bundle.version]
         return UpgradePlan(
             version=bundle.version,
             digest=bundle.digest,
-            hosts=sorted(old, key=lambda host_id: (is_guest(host_id), host_id == self.host_id)),
+            hosts=sorted(old, key=is_guest),
             away=[row.id for row in hosts if row.id not in versions],
-            schema=self.store.schema,
+            schema=SCHEMA_VERSION,
             new_schema=schema,
         )
 
-    async def _upgradable(self) -> list[HostRow]:
-        """All hosts but the instances of pools, which keep their version for their short lives."""
-        return [row for row in await self.store.hosts.all() if row.role != "guest" or row.rental]
-
-    def _versions(self) -> dict[HostId, str]:
-        """Return the versions of the lab's hosts and the rented machines that can be reached."""
-        versions, peers = self.cluster.versions(), self.cluster.peers
-        for row in self.cluster.hosts.values():
-            if row.rental and peers is not None and (hello := peers.hello_of(row.id)):
-                versions[row.id] = hello.version
-        return versions
+    async def _given(self, wheel: bytes) -> Bundle:
+        version, _ = await asyncio.to_thread(check_bundle, wheel)
+        if version == __version__:
+            return await self.host_upgrades.bundle()
+        return Bundle(version, await self.copies.put(wheel))
 
     async def _newest(self) -> Bundle:
-        versions = self.cluster.versions()
-        newest = max(versions, key=lambda host_id: _order(versions[host_id]))
-        if versions[newest] == versions[self.host_id]:
+        """A guest's word decides nothing, and no bundle is taken from it."""
+        versions = {key: each for key, each in self.cluster.versions().items() if not is_guest(key)}
+        newest = max(versions, key=lambda host_id: release_order(versions[host_id]))
+        if versions[newest] == __version__:
             return await self.host_upgrades.bundle()
         assert self.cluster.peers is not None
         peers = self.cluster.peers
-        return await peers.request(newest, BUNDLE, Nothing(), Bundle, timeout_s=BUNDLE_TIMEOUT_S)
+        bundle = await peers.request(newest, BUNDLE, Nothing(), Bundle, timeout_s=BUNDLE_TIMEOUT_S)
+        await self.host_upgrades.have(bundle, newest)
+        return bundle
 
     async def list_hosts(self) -> list[HostUpgrade]:
         """The version that each host runs, and how far it is with another."""
-        rows = await self._upgradable()
+        rows = await self.store.hosts.all()
         return list(await asyncio.gather(*(self._progress(row) for row in rows)))
 
     async def _progress(self, row: HostRow) -> HostUpgrade:
-        version = self._versions().get(row.id, "")
+        version = self.cluster.versions().get(row.id, "")
         progress = Progress()
         if row.id == self.host_id:
             progress = await self.host_upgrades.tell()
@@ -107,7 +99,6 @@ class ClusterUpgrades:
                 progress = await self.cluster.peers.request(row.id, TELL, Nothing(), Progress)
             except Error as error:
                 progress = Progress(why=str(error))
-        is_held_here = row.id == self.host_id and self.store.schema < SCHEMA_VERSION
         newest = (await self.store.rollback.all())[-1:]
         return HostUpgrade(
             id=row.id,
@@ -115,44 +106,59 @@ class ClusterUpgrades:
             version=version,
             state=progress.state,
             wanted=progress.version,
-            why=progress.why or (self.cluster.schema_upgrade.problem if is_held_here else ""),
+            why=progress.why,
             rollback_copy=next((each for each in newest if each.host_id == row.id), None),
         )
 
     async def install(self, wanted: BundleRef) -> None:
-        """Begin to install a version on all hosts that can be reached and run another."""
+        """Begin to install and try a version on all hosts that can be reached and run another."""
         bundle = await self.host_upgrades.with_chunks(Bundle(wanted.version, Digest(wanted.digest)))
-        for host_id, version in self._versions().items():
-            if version != bundle.version:
+        for host_id, version in self.cluster.versions().items():
+            if version == bundle.version:
+                continue
+            if host_id == self.host_id:
+                await self.host_upgrades.install(bundle)
+            else:
                 await self._tell(host_id, INSTALL, bundle)
 
-    async def change(self, wanted: HostVersionChange) -> HostUpgrade:
-        """Let one host start again as the version that was installed there."""
-        host = await self.store.hosts.find(wanted.host_id)
-        if self._versions().get(host.id) != wanted.version:
-            await self._refuse_if_needed(host)
-            await self._tell(host.id, CHANGE, Bundle(wanted.version, Digest(wanted.digest)))
-        return await self._progress(host)
+    async def switch(self, wanted: HostVersionChange) -> HostUpgrade:
+        """Let all hosts restart as the version that they have installed.
+
+        Raises:
+            ConflictError: a host has not finished its installation and its trial.
+        """
+        named = await self._progress(await self.store.hosts.find(wanted.host_id))
+        bundle = Bundle(wanted.version, Digest(wanted.digest))
+        if bundle.version != __version__:
+            await self._require_ready(bundle)
+            await self.store.propose(
+                BeginSwitch(
+                    at_us=self.clock.wall_us(), version=bundle.version, digest=bundle.digest
+                )
+            )
+        # The hosts that follow this log restart when they apply its last entry.
+        others = self.cluster.other_releases()
+        await asyncio.gather(
+            *(
+                self._tell(host_id, CHANGE, bundle)
+                for host_id, version in self.cluster.versions().items()
+                if version != bundle.version and (is_guest(host_id) or host_id in others)
+            )
+        )
+        return named
+
+    async def _require_ready(self, bundle: Bundle) -> None:
+        self.host_upgrades.require_installed(bundle)
+        for host in await self.list_hosts():
+            if host.wanted == bundle.version and host.state != "installed":
+                raise ConflictError(
+                    f"host {host.name} is not ready for hostd {bundle.version}:"
+                    f" {host.why or 'it is still installing'}",
+                    hint="no host was changed; hostctl upgrade apply tries again",
+                )
 
     async def _tell(self, host_id: HostId, what: str, bundle: Bundle) -> None:
-        if host_id != self.host_id:
-            assert self.cluster.peers is not None
+        """A host that goes away meanwhile is upgraded when it is back."""
+        assert self.cluster.peers is not None
+        with contextlib.suppress(ConnectionError, TimeoutError):
             await self.cluster.peers.request(host_id, what, bundle, Progress)
-        elif what == INSTALL:
-            await self.host_upgrades.install(bundle)
-        else:
-            await self.host_upgrades.change(bundle)
-
-    async def _refuse_if_needed(self, host: HostRow) -> None:
-        voters = self.store.cluster.membership.voters
-        if host.member not in voters or len(voters) == 1:
-            return
-        states = [each for each in await self.store.member_states() if each.member in voters]
-        away = [each.member for each in states if not each.is_well and each.member != host.member]
-        if len(voters) - len(away) - 1 < self.store.voters_needed(len(voters)):
-            raise ConflictError(
-                f"host {host.id} must stay: without it and {', '.join(away)} most voters would be"
-                " gone",
-                hint="hostctl cluster check says what is wrong with them",
-                waits=True,
-            )

@@ -15,7 +15,6 @@ from hostd.migrations.state import job_calls
 _EXTEND_META: Final = """
 ALTER TABLE meta ADD COLUMN migrated_at INTEGER NOT NULL DEFAULT 0;
 ALTER TABLE meta ADD COLUMN switch TEXT NOT NULL DEFAULT '';
-ALTER TABLE meta ADD COLUMN lab_bundle TEXT NOT NULL DEFAULT '';
 """
 _FOLD_SYSTEM_TIMES: Final = """
 ALTER TABLE job_attempts ADD COLUMN system_s REAL;

@@ -1,6 +1,6 @@
 """One log as keys of etcd, and the requests that read and change them.
 
-    <log>/log/<first index>/<offset>   a batch of entries, in msgpack
+    <log>/log/<first index>/<offset>   the writer's schema and a batch of entries, in msgpack
     <log>/now/head                     where the log ends; each append compares and moves it
     <log>/now/leader                   who leads, under a lease; each append compares it
     <log>/parts/<first index>/<hash>   the beginning of a batch that is too large for one request
@@ -18,10 +18,18 @@ from dataclasses import dataclass
 
 import msgspec
 
-from hostd.errors import ConnectionError, InternalError, NotFoundError, PayloadTooLargeError
+from hostd.errors import (
+    ConnectionError,
+    InternalError,
+    NotFoundError,
+    PayloadTooLargeError,
+    VersionMismatchError,
+)
+from hostd.migrations.commands import translated_batch
 from hostd.store.disk import chain_of
 from hostd.store.etcd.gateway import Answer, Gateway, Pair, Streamed
 from hostd.store.raft import Entry
+from hostd.store.schema import SCHEMA_VERSION
 
 PART_BYTES = 2**19
 """Of one request; etcd takes 1.5 MiB unless it is told otherwise. Halved when it refuses."""
@@ -155,10 +163,20 @@ class Keys:
 
         Raises:
             ConnectionError: it was deleted meanwhile, or etcd does not answer.
+            VersionMismatchError: it was written for a later schema. This host then neither follows
+                the log nor takes the lead, and waits for the upgrade.
             InternalError: it is damaged.
         """
         try:
-            stored = msgspec.msgpack.decode(pair.value, type=Stored)
+            schema, content = msgspec.msgpack.decode(
+                translated_batch(pair.value), type=tuple[int, msgspec.Raw]
+            )
+            if schema > SCHEMA_VERSION:
+                raise VersionMismatchError(
+                    f"the lab's state has schema {schema}, this hostd knows up to {SCHEMA_VERSION}",
+                    hint="the leader upgrades this host; see hostctl upgrade status",
+                )
+            stored = msgspec.msgpack.decode(content, type=Stored)
             data = b"".join([await self._part(stored.first, name) for name in stored.parts])
             entries = msgspec.msgpack.decode(data + stored.rest, type=list[Entry])
         except msgspec.DecodeError as error:
@@ -213,7 +231,8 @@ class Keys:
             await self._if(fence, [_put(key, part)])  # If it fails, so does the append.
         stored = Stored(batch.first, batch.before, batch.after, names, bytes(rest))
         key = self._key(f"log/{batch.first:020}/{head.offset}")
-        return [_put(key, msgspec.msgpack.encode(stored)), _put(self._head, batch.head_after(head))]
+        value = msgspec.msgpack.encode((SCHEMA_VERSION, stored))
+        return [_put(key, value), _put(self._head, batch.head_after(head))]
 
     async def halt(self, head: Head, why: str) -> None:
         """Let nobody append behind this head."""
