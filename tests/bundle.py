@@ -52,14 +52,14 @@ def served(directory: Path, machine) -> Iterator[None]:
             process.kill()
 
 
-def bundle_of(version: str, **texts: tuple[str, str]) -> bytes:
+def bundle_of(version: str, texts: dict[str, tuple[str, str]] | None = None) -> bytes:
     """This checkout as another version.
 
     Args:
         version: for example ``9.9.9``.
-        texts: name of a module, with ``_`` for ``/``, to a text in it and what stands there instead.
+        texts: the path of a file below ``hostd/``, to a text in it and what stands there instead.
     """
-    changes = {f"hostd/{name.replace('_', '/')}.py": change for name, change in texts.items()}
+    changes = {f"hostd/{path}": change for path, change in (texts or {}).items()}
     changes["hostd/__init__.py"] = (f'"{__version__}"', f'"{version}"')
     made = io.BytesIO()
     with (

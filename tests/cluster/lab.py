@@ -37,6 +37,10 @@ from tests.support.forked_daemons import CHECKOUT_MARK
 
 DEADLINE_S = 180.0
 """See ``daemon_process.READY_TIMEOUT_S``."""
+RECORD_BASE_IMAGE = (
+    "import asyncio, sys; from pathlib import Path; import tests.daemon_process as d;"
+    " asyncio.run(d.record_layers(Path(sys.argv[1]), dict.fromkeys(sys.argv[3:], sys.argv[2])))"
+)
 
 
 def wait_for(what: str, is_true: Callable[[], Any], *, deadline_s: float = DEADLINE_S) -> Any:
@@ -368,9 +372,16 @@ def make_environment(prefix: Path, version: str, *places: Path) -> Path:
     return environment
 
 
-async def give_base_image(data_dir: Path) -> None:
+async def give_base_image(data_dir: Path, source: Path = ROOT) -> None:
+    """Give a new host the base image, in a state that the code in ``source`` has written."""
     key, image = await asyncio.to_thread(copy_base_image, data_dir)
-    await record_layers(data_dir, {key: image, key_of_releases(): image})
+    keys = key, key_of_releases()
+    if source == ROOT:
+        await record_layers(data_dir, dict.fromkeys(keys, image))
+        return
+    command = [sys.executable, "-c", RECORD_BASE_IMAGE, data_dir, image, *keys]
+    environ = {**os.environ, "PYTHONPATH": str(source)}
+    await asyncio.to_thread(subprocess.run, command, cwd=source, env=environ, check=True)
 
 
 def _in_netns(name: str) -> list[str]:

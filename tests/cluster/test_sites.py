@@ -18,7 +18,7 @@ pytestmark = [pytest.mark.cluster, pytest.mark.root, pytest.mark.long]
 IMPORTS = "import asyncio, decimal, email.parser, http.client, json, sqlite3, unittest"
 
 
-def test_the_second_guest_gets_a_jobs_first_reads_in_batches_and_upgrades_leave_guests_out():
+def test_the_second_guest_gets_a_jobs_first_reads_in_batches_and_an_absent_guest_holds_up_no_upgrade():
     with lab_with_guests("first", "second", "away") as lab:
         first, second, _ = lab.guests.values()
 
@@ -42,9 +42,9 @@ def test_the_second_guest_gets_a_jobs_first_reads_in_batches_and_upgrades_leave_
 
             leader = lab.members[0].client()
             plan = leader.upload("/api/v1/upgrade/plan", iter([b""]))
-            assert (plan["hosts"], plan["away"]) == ([], [])
+            assert (plan["hosts"], plan["away"]) == ([], [lab.guests["away"].id])
             listed = {each["id"] for each in lab.ask("GET", "/upgrade")["items"]}
-            assert listed.isdisjoint(each.id for each in lab.guests.values())
+            assert listed.issuperset(each.id for each in lab.guests.values())
             assert "changed" in lab.hostctl("upgrade", "apply")
 
 

@@ -1,131 +1,191 @@
-"""A rolling upgrade of three hosts that run the code of a release, with work on each."""
+"""Whole labs switch to another release, from the last one and from this code, while work runs."""
 
+import secrets
 import signal
-import sqlite3
-import subprocess
-from contextlib import closing
-from functools import partial
 
+import psutil
 import pytest
 
-import hostd
 from hostd import __version__
 from hostd.store import SCHEMA_VERSION
-from tests.cluster import jobs
-from tests.cluster.lab import Lab, installed, wait_for
-from tests.releases import SCHEMAS, unpack_release
+from tests.bundle import bundle_of
+from tests.cluster.jobs import WAITS, pids_of
+from tests.cluster.lab import wait_for
+from tests.daemon_process import ROOT
+from tests.releases import LAST, unpack_release
+from tests.support.upgrading_lab import (
+    LATER,
+    UpgradingLab,
+    bundle_of_later_schema,
+    ended,
+    tables_of,
+)
 
-pytestmark = [pytest.mark.cluster, pytest.mark.root, pytest.mark.long]
+pytestmark = [
+    pytest.mark.cluster,
+    pytest.mark.root,
+    pytest.mark.long,
+    pytest.mark.timeout(1_800),
+]
 
+SPAWN = """
+import sys, hostd
+app = hostd.App("waiting")
 
-def schemas(lab):
-    found = []
-    for host in lab.hosts:
-        with closing(sqlite3.connect(f"file:{host.data_dir}/state.db?mode=ro", uri=True)) as db:
-            found += db.execute("PRAGMA user_version").fetchone()
-    return found
+@app.function(serialized=True, timeout=3_600, cpu=0.1)
+def wait(*command):
+    import subprocess
+    return subprocess.call(command)
 
-
-class Writers:
-    """A job, and a workspace if the release has them, that write to one volume on one host."""
-
-    def __init__(self, lab, host, *, has_workspace):
-        self.host, self.steps = host, []
-        self.volume = hostd.Volume.from_name("data", create_if_missing=True, client=host.client())
-        self.volume.hydrate()
-        options = ("--cpu", "0.1", "--volume", "data:/data")
-        submit = ("submit", "--no-files", *options, "--", "sh", "-c", jobs.WAITS)
-        self.job = jobs.start(lab, host, lambda marker: self.run(*submit, marker).strip())
-        self.shells = {"job": ("exec", self.job.id, "--", "sh", "-c")}
-        if has_workspace:
-            image = hostd.Job.from_id(self.job.id, host.client()).provenance()["image_id"]
-            options += ("--image", image, "--host", jobs.host_id_of(host))
-            self.run("workspace", "create", "dev", *options)
-            self.shells["workspace"] = ("ssh", "dev")
-            self.run("ssh", "dev", "touch /dev/shm/first-run")
-
-    def run(self, *words):
-        done = self.host.hostctl("-qy", *words, stdin=subprocess.DEVNULL)
-        assert done.returncode == 0, done.stderr
-        return done.stdout
-
-    def write(self, step):
-        """Let each append a line to its journal and replace its marker by one with a new name."""
-        self.steps.append(step)
-        for name, shell in self.shells.items():
-            script = f"rm -f /data/{name}-*; echo {step} | tee -a ~/steps /steps /data/{name}"
-            self.run(*shell, f"{script} /data/{name}-{step}")
-
-    def committed(self):
-        paths = [each.path for each in self.volume.listdir("/")]
-        return {path: b"".join(self.volume.read_file(path)).decode().split() for path in paths}
-
-    def written(self):
-        markers = {f"{name}-{self.steps[-1]}": self.steps[-1:] for name in self.shells}
-        return dict.fromkeys(self.shells, self.steps) | markers
-
-    def wait_for_commits(self):
-        wait_for("their commits", lambda: self.committed() == self.written())
-
-    def finish(self, other_host):
-        self.write("last")
-        assert self.job.pids == {self.job.pid}
-        self.job.finish(self.host)
-        if "workspace" in self.shells:
-            self.run("ssh", "dev", "test -e /dev/shm/first-run")
-            self.run("workspace", "stop", "dev")
-            self.run("workspace", "move", "dev", jobs.host_id_of(other_host))
-            assert self.run("ssh", "dev", "cat ~/steps /steps").split() == self.steps * 2
-        assert self.committed() == self.written()
+app.deploy()
+print(wait.spawn("sh", "-c", *sys.argv[1:]).object_id)
+"""
+SANDBOX = """
+import sys, hostd
+print(hostd.Sandbox.create("sh", "-c", *sys.argv[1:], timeout=3_600, cpu=0.1).object_id)
+"""
 
 
-@pytest.mark.parametrize("old", ["0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0"])
-def test_work_goes_on_and_until_the_last_host_one_can_go_back(tmp_path, monkeypatch, old):
+@pytest.fixture(autouse=True)
+def _without_this_checkout(monkeypatch):
     monkeypatch.delenv("PYTHONPATH", raising=False)
-    source = unpack_release(old, tmp_path)
-    with Lab(3, install=partial(installed, version=old, source=source)) as lab:
-        lab.join_all()
-        lab.wait_safe()
-        current, (first, *others) = lab.programs / "current", lab.hosts
-        current.unlink()
-        installed(lab.programs)
 
-        writers = Writers(lab, first, has_workspace=SCHEMAS[old] >= 4)
 
-        def change(host, version):
-            writers.write(f"step{len(writers.steps)}")
-            current.unlink()
-            current.symlink_to(f"versions/{version}")
-            host.process.send_signal(signal.SIGHUP)
-            status = partial(host.client().request, "GET", "/api/v1/status")
-            wait_for(f"version {version}", lambda: status()["version"] == version)
-            wait_for("all hosts are back", lambda: all(map(lab.is_whole, lab.hosts)))
-            writers.wait_for_commits()
+class RunningWork:
+    """A job on every host, and a call, a sandbox and a workspace beside them."""
 
-        def run_on_each_host():
-            for host in lab.hosts:
-                with jobs.only_open(lab, host):
-                    done = first.hostctl("-q", "submit", "--no-files", "--wait", "echo", "ran")
-                assert done.stdout == "ran\n", done.stderr
+    def __init__(self, lab):
+        self.lab, self.pids = lab, {}
+        lab.ctl("volume", "create", "data")
+        self.jobs = [self.start(lambda marker, h=h: self.submit(h, marker)) for h in lab.hosts]
+        self.call = self.start(lambda marker: lab.python(SPAWN, WAITS, marker))
+        self.sandbox = self.start(lambda marker: lab.python(SANDBOX, WAITS, marker))
+        place = ("--cpu", "0.1", "--volume", "data:/data", "--host", lab.id_of(lab.hosts[1]))
+        image = lab.python(
+            "import sys, hostd; print(hostd.Job.from_id(sys.argv[1]).provenance()['image_id'])",
+            self.jobs[0],
+        )
+        lab.ctl("workspace", "create", "dev", "--image", image.strip(), *place)
+        lab.ctl("ssh", "dev", "touch /dev/shm/first-run; echo before > /data/workspace")
 
-        works = [jobs.submit(lab, host) for host in others]
-        with jobs.only_open(lab, first):
-            box = hostd.Sandbox.create(client=first.client(), timeout=1_800)
-        change(first, __version__)
-        run_on_each_host()
-        assert schemas(lab) == [SCHEMAS[old]] * 3
-        change(first, old)
-        for host in (*others, first):
-            change(host, __version__)
-        wait_for("the new schema", lambda: schemas(lab) == [SCHEMA_VERSION] * 3)
+    def submit(self, host, marker):
+        place = ("--cpu", "0.1", "--volume", "data:/data", "--host", self.lab.id_of(host))
+        script = f'echo before > /data/{host.data_dir.name}; sh -c "$@"; echo after >> /data/{host.data_dir.name}'
+        words = ("--no-files", *place, "--", "sh", "-c", script, "sh", WAITS, marker)
+        return self.lab.ctl("submit", "-o", "id", *words)
 
-        run_on_each_host()
-        assert box.exec("echo", "alive").stdout.read() == "alive\n"
-        box.terminate()
-        writers.finish(others[0])
-        assert [work.pids for work in works] == [{work.pid} for work in works]
-        for work in works:
-            work.finish(first)
-            assert first.hostctl("logs", work.id).stdout == "waiting\n"
-        names = [each["name"] for each in first.client().request("GET", "/api/v1/hosts")["items"]]
-        assert len(set(names)) == 3
+    def start(self, begin):
+        marker = f"marker-{secrets.token_hex(6)}"
+        work_id = begin(marker).split()[-1]
+        self.pids[marker] = wait_for("its process", lambda: pids_of(marker))
+        return work_id
+
+    def assert_untouched(self):
+        assert {marker: pids_of(marker) for marker in self.pids} == self.pids
+
+    def finish(self):
+        """Enter the work with today's client, let it end, and check all that it has left."""
+        lab, today = self.lab, self.lab.hosts[0].hostctl
+        for each in (*self.jobs, self.sandbox):
+            wait_for(
+                "a way in", lambda each=each: today("exec", each, "--", "true").returncode == 0
+            )
+        today(
+            "ssh", "dev", "test -e /dev/shm/first-run && echo after >> /data/workspace", check=True
+        )
+        today("-y", "workspace", "stop", "dev", check=True)
+        self.assert_untouched()
+        for (pid,) in self.pids.values():
+            psutil.Process(pid).send_signal(signal.SIGUSR1)
+        result = "import sys, hostd; print(hostd.FunctionCall.from_id(sys.argv[1]).get(120))"
+        assert lab.python(result, self.call) == "0\n"
+        for job in self.jobs:
+            wait_for(
+                "its end", lambda job=job: lab.api("GET", f"/jobs/{job}")["state"] == "succeeded"
+            )
+            attempts = lab.api("GET", f"/explain/{job}")["attempts"]
+            assert [each["outcome"] for each in attempts] == ["succeeded"]
+            assert today("logs", job).stdout == "waiting\n"
+        for name in ("workspace", *(host.data_dir.name for host in lab.hosts)):
+            assert lab.ctl("volume", "get", "data", name, "-") == "before\nafter\n"
+
+
+def upgrade_of(origin, tmp_path):
+    """Return the source of a release, and the version, the wheel and the schema that follow it."""
+    if origin == __version__:
+        return ROOT, LATER, bundle_of_later_schema(), SCHEMA_VERSION + 1
+    return unpack_release(origin, tmp_path), __version__, bundle_of(__version__), SCHEMA_VERSION
+
+
+@pytest.mark.parametrize("engine", ["embedded", "etcd"])
+@pytest.mark.parametrize("origin", [LAST, __version__])
+def test_all_work_goes_on_and_a_host_that_was_off_follows(tmp_path, origin, engine):
+    source, version, wheel, schema = upgrade_of(origin, tmp_path)
+    with UpgradingLab(3, origin, source, has_guest=True, engine=engine) as lab:
+        work, (_, second, off) = RunningWork(lab), lab.members
+        off.kill9()
+        wait_for("its absence", lambda: lab.versions()[2] == "")
+        waiting_client = lab.begin_ctl("job", "wait", work.jobs[0])
+
+        upgrade = lab.begin_ctl("upgrade", "apply", lab.offer(version, wheel))
+        if (origin, engine) == (LAST, "embedded"):
+            # That release restarts no voter while another is away. The upgrade notes have this step.
+            def are_installed():
+                states = [each["state"] for each in lab.api("GET", "/upgrade")["items"]]
+                return states.count("installed") == 2
+
+            wait_for("the installations", are_installed, deadline_s=600)
+            lab.restart_as(second, version)
+        status, _, errors = ended(upgrade)
+        assert status == 0, errors
+        assert lab.versions()[:3] == [version, version, ""]
+        lab.ctl("secret", "create", "missed", "KEY=value")
+        work.assert_untouched()
+
+        off.start()
+        lab.wait_whole(version)
+        lab.wait_for_equal_replicas()
+        assert tables_of(off.data_dir / "state.db")["schema"] == schema
+        assert "rollback copy" in wait_for(
+            "the record", lambda: (text := lab.ctl("upgrade", "status")).count("rollback") and text
+        )
+        work.finish()
+        status, _, errors = ended(waiting_client)
+        assert status == 0, errors
+
+
+def test_one_command_upgrades_a_whole_lab_of_the_last_release(tmp_path):
+    source, version, wheel, _ = upgrade_of(LAST, tmp_path)
+    with UpgradingLab(3, LAST, source) as lab:
+        work = RunningWork(lab)
+        lab.ctl("upgrade", "apply", lab.offer(version, wheel))
+        assert lab.versions() == [version] * 3
+        lab.wait_for_equal_replicas()
+        work.finish()
+
+
+def test_a_failed_trial_changes_nothing_and_a_host_upgraded_by_hand_brings_the_others():
+    with UpgradingLab(3, __version__) as lab:
+        faulty = lab.offer(LATER, bundle_of_later_schema("DROP TABLE missing"))
+        status, _, errors = ended(lab.begin_ctl("upgrade", "apply", faulty))
+        assert status != 0
+        assert "no such table: missing" in errors
+        assert lab.versions() == [__version__] * 3
+        for host in lab.hosts:
+            assert tables_of(host.data_dir / "state.db")["schema"] == SCHEMA_VERSION
+            assert (lab.prefix_of(host) / "current").resolve().name == __version__
+            assert not list(host.data_dir.glob("before-upgrade/*"))
+
+        ahead = lab.hosts[2]
+        lab.install_beside(ahead, lab.offer(LATER, bundle_of_later_schema()))
+        lab.restart_as(ahead, LATER)
+        wait_for("its restart", lambda: lab.versions() == [__version__, __version__, LATER])
+        lab.ctl("secret", "create", "meanwhile", "KEY=value")
+        status, _, errors = ended(lab.begin_ctl("secret", "create", "no", "KEY=value", host=ahead))
+        assert status != 0
+        assert "hostctl upgrade apply" in errors
+
+        lab.ctl("upgrade", "apply", host=ahead)
+        assert lab.versions() == [LATER] * 3
+        assert "meanwhile" in lab.ctl("secret", "list", host=ahead)
+        lab.wait_for_equal_replicas()

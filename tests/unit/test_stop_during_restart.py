@@ -11,8 +11,8 @@ import asyncio, signal, sys
 from unittest.mock import AsyncMock, Mock
 from hostd import running
 
-moment, name, version = sys.argv[-3:]
-is_next_daemon = len(sys.argv) > 4
+moment, name = sys.argv[-2:]
+is_next_daemon = len(sys.argv) > 3
 run_loop = running.uvloop.run
 
 def reach(point):
@@ -35,22 +35,22 @@ async def run_daemon(config, orders, ready):
         await orders.stop.wait()
     orders.begin_anew()
     if orders.leave.is_set():
-        await running.leave(Mock(**{"host.meter": AsyncMock()}), orders)
+        await running.leave(Mock(**{"host.meter": AsyncMock(), "state.store.is_switching": False}), orders)
     print("stopped cleanly")
     return False
 
-running.uvloop.run, running.run_daemon, running.gate = run_and_close, run_daemon, Mock()
+running.uvloop.run, running.run_daemon = run_and_close, run_daemon
 running.hand_over = AsyncMock(side_effect=lambda _: reach("hand-over"))
 running.own_unit = lambda: ""
-running.program, running.next_version = lambda: sys.orig_argv, lambda: version
+running.program = lambda: sys.orig_argv
 if is_next_daemon:
     reach("imports")
 sys.exit(running.agent(Mock(log_level="info")))
 """
 
 
-def signal_at(moment, name, next_version="0.6.0"):
-    command = [sys.executable, "-c", DAEMON, moment, name, next_version]
+def signal_at(moment, name):
+    command = [sys.executable, "-c", DAEMON, moment, name]
     done = subprocess.run(command, capture_output=True, text=True, timeout=100, check=False)
     assert done.returncode == 0, done.stderr
     return done.stdout
@@ -74,10 +74,6 @@ def test_only_a_signal_to_end_calls_a_restart_off(name, output):
 )
 def test_a_signal_during_a_reload_reaches_the_daemon_that_gets_the_containers(moment, name, output):
     assert signal_at(moment, name) == output
-
-
-def test_no_signal_is_blocked_for_a_release_that_would_not_unblock_it():
-    assert signal_at("hand-over", "SIGTERM", next_version="0.5.0") == ""
 
 
 def test_a_restart_does_not_cut_a_clean_stop_short():

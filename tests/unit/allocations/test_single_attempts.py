@@ -158,3 +158,12 @@ async def test_an_abandoned_attempt_is_stopped_or_else_given_up(site, is_connect
     site.attempts.abandon("sb-one", "its client has gone")
     row = await site.after(0)
     assert (row.stop, row.outcome) == expected
+
+
+async def test_a_host_that_waits_for_its_upgrade_keeps_its_attempt(site):
+    site.change(is_connected=False, has_other_release=True)
+    await site.after(0)
+    assert (await site.after(86_400)).outcome == "running"
+    site.change(has_other_release=False)  # It restarts as the lab's release.
+    assert (await site.after(60)).outcome == "running"
+    assert (await site.after(86_400)).outcome == "lost"

@@ -11,10 +11,17 @@ class SlowLeader:
     HASHING_S = 120
 
     def __init__(self):
-        self.host = {"id": "one", "version": "1.0.0", "is_leader": True, "usage": 1, "vote": 1}
+        self.host = {
+            "id": "one",
+            "name": "one",
+            "version": "1.0.0",
+            "is_connected": True,
+            "usage": 1,
+        }
 
     def upload(self, path, pieces):
-        return {"version": "2.0.0", "digest": "digest", "hosts": ["one"], "away": []}
+        plan = {"version": "2.0.0", "digest": "digest", "hosts": ["one"], "away": []}
+        return plan | {"schema": 7, "new_schema": 7}
 
     def request(self, method, path, body=None, *, timeout):
         if path.endswith("/install"):

@@ -57,6 +57,8 @@ class Leader(ClusterOfOne):
         if writer.state == "ended":
             del self.writers[writer.container_id]
 
+    is_upgrading = False
+
     def spawn(self, call_id: str = "", at_us: int = 0) -> Any:
         scheduler: Any = self.scheduler
         call_id, at_us = call_id or new_id("fc"), at_us or self.clock.wall_us()
@@ -78,6 +80,9 @@ class Leader(ClusterOfOne):
 
     def is_connected(self, host_id: str) -> bool:
         return not self.is_silent
+
+    def has_other_release(self, host_id: str) -> bool:
+        return self.is_upgrading
 
     def is_removed(self, host_id: str) -> bool:
         return False
@@ -433,3 +438,13 @@ def test_a_new_leader_fences_all_ranks_of_an_attempt_that_it_gives_up() -> None:
     one, fences = fencing(old)
     one.wait(100)
     assert {each.container_id for each in fences} == {left.id, "ct-rank"}
+
+
+def test_work_is_waited_for_as_long_as_its_host_waits_for_its_upgrade() -> None:
+    one = Leader()
+    left = one.lose(one.run())
+    one.is_upgrading = True
+    one.wait(HOUR_S)
+    assert one.outcomes == ["running"]
+    one.is_upgrading = False
+    assert not one.come_back(left)

@@ -57,7 +57,7 @@ async def one_host(
     cluster = Cluster(config=config, store=store, host_id=host_id, clock=SystemClock())
     running = asyncio.get_running_loop().create_task(cluster.run())
     try:
-        while not cluster.hosts:
+        while not (cluster.hosts or cluster.other_releases()):
             await asyncio.sleep(0.01)
             await cluster.refresh()
         cluster.leads = not joined

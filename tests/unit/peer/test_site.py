@@ -11,7 +11,6 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
-import msgspec
 import pytest
 from blake3 import blake3
 
@@ -98,11 +97,10 @@ async def test_a_guest_that_dials_the_lab_is_refused(tmp_path: Path) -> None:
 
 async def test_what_a_guest_says_of_itself_decides_nothing(tmp_path: Path) -> None:
     async with hosts(tmp_path, 1, 1, member="a voter") as (lab, guest):
-        guest._hello = msgspec.structs.replace(guest._hello, schema=1)
         meet(lab, guest)
         await lab.wait_connected(guest.host_id)
         assert (lab.host_of_member("a voter"), lab.member_of(guest.host_id)) == (None, "")
-        assert (lab.hellos(), lab.common_schema()) == ([], lab._hello.schema)
+        assert lab.hellos() == []
         meet(lab)
         lab.know({guest.host_id: "127.0.0.1:1"})
         await until(lambda: not lab.connected)

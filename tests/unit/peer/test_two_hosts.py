@@ -7,14 +7,17 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from hostd.errors import AuthError, VersionMismatchError
+from hostd.allocations.lost_hosts import HostStates
+from hostd.clock import SystemClock
+from hostd.errors import AuthError, ConnectionError, VersionMismatchError
 from hostd.peer import apply_pending, request_join, save_pending
+from hostd.peer.channel import Priority
+from hostd.peer.cluster import RENEW
+from hostd.peer.joining import JoinRequest
 from hostd.peer.late_renewal import renew_late
 from hostd.peer.trust import new_key, signing_request
-from hostd.store import SCHEMA_VERSION, SetHostState
-from hostd.store.memory_snapshots import DropExpiredMemorySnapshots
-from hostd.store.rollback.schema_upgrade import SchemaUpgrade
-from hostd.store.versions import RaiseSchema
+from hostd.peer.upgrade import TELL, Nothing, Progress
+from hostd.runtime.patience import Patience
 from tests.daemon_process import free_port
 from tests.unit.peer.hosts_on_loopback import NOW, trusts
 from tests.unit.peer.one_host import one_host
@@ -87,62 +90,41 @@ async def test_only_a_host_of_the_cluster_gets_a_late_renewal(host, tmp_path, fl
         await renew_late(trust, host.cluster.host_id, host.address)
 
 
-async def test_commands_that_an_older_host_does_not_know_are_refused(tmp_path, monkeypatch):
-    monkeypatch.setattr(SchemaUpgrade, "raise_schema", lambda _: asyncio.sleep(0))
-    async with one_host(tmp_path / "leader") as host:  # Upgraded: its state has schema 2.
-        await host.token()
-        monkeypatch.setattr("hostd.peer.peers.SCHEMA_VERSION", 2)
-        async with worker_of(host, tmp_path / "older") as older:
-            with pytest.raises(VersionMismatchError, match="RaiseSchema"):
-                await host.store.propose(RaiseSchema(at_us=2, version=3))
-            cordon = SetHostState(at_us=3, id=older.cluster.host_id, state="cordoned")
-            await host.store.propose(cordon)
+async def test_a_host_of_another_release_gets_only_the_upgrade(host, tmp_path, monkeypatch):
+    async def tell(*_):
+        return Progress("installed", "9.9.9")
 
-
-async def test_a_host_that_is_older_than_the_state_turns_no_rule_off(host, tmp_path, monkeypatch):
     await host.token()
-    await host.store.propose(RaiseSchema(at_us=1, version=SCHEMA_VERSION))
-    monkeypatch.setattr("hostd.peer.peers.SCHEMA_VERSION", 4)
-    async with worker_of(host, tmp_path / "older"):
-        assert host.cluster.peers.common_schema() == 4
-        assert host.store.all_hosts_know(SCHEMA_VERSION)
-
-
-@pytest.mark.parametrize("older", ["", "0.9.3"])
-async def test_an_older_release_cannot_join_and_leaves_the_token_unused(host, monkeypatch, older):
-    token = await host.token()
-    monkeypatch.setattr("hostd.peer.cluster.__version__", "0.10.1")
-    monkeypatch.setattr("hostd.peer.joining.__version__", older)
-    with pytest.raises(VersionMismatchError, match=r"the cluster runs hostd 0\.10\.1"):
-        await host.join(token)
-    monkeypatch.setattr("hostd.peer.joining.__version__", "0.10.0")
-    assert (await host.join(token)).reply.role == "member"
-
-
-async def test_schema_is_raised_when_every_host_has_been_seen_with_it(tmp_path, monkeypatch):
-    async def until(is_true):
+    peers = host.cluster.peers
+    peers.answer(TELL, Nothing, tell)
+    monkeypatch.setattr("hostd.peer.peers.__version__", "9.9.9")
+    async with worker_of(host, tmp_path / "other") as other:
         async with asyncio.timeout(60):
-            while not is_true():  # noqa: ASYNC110 - the cluster's loop decides
-                await asyncio.sleep(0.01)
+            await peers.wait_other_release()
+            await other.cluster.peers.wait_other_release()
+        assert peers.connected == ()
+        assert host.cluster.other_releases() == {other.cluster.host_id: "9.9.9"}
+        states = HostStates(host.cluster, SystemClock(), lambda _: Patience(60, 60))
+        assert states.of(other.cluster.host_id).has_other_release
 
-    raise_schema = SchemaUpgrade.raise_schema
-    monkeypatch.setattr(SchemaUpgrade, "raise_schema", lambda _: asyncio.sleep(0))
-    async with one_host(tmp_path / "leader") as leader:  # Upgraded: its state has schema 2.
-        await leader.token()
-        monkeypatch.setattr("hostd.peer.peers.SCHEMA_VERSION", 2)
-        async with worker_of(leader, tmp_path / "worker") as older:
-            joined = (older.cluster.host_id, older.config.peer.listen)
-            await until(lambda: leader.cluster.peers.connected)
-            await raise_schema(leader.cluster.schema_upgrade)
-            assert not leader.store.all_hosts_know(3)
-        await until(lambda: not leader.cluster.peers.connected)
-        await raise_schema(leader.cluster.schema_upgrade)
-        assert (leader.store.schema, leader.store.storable_owner("ada")) == (2, "")
-        await leader.store.propose_once(DropExpiredMemorySnapshots(at_us=1), "a request")
-        assert await leader.store.answers.find("a request", 1) is None
+        its_peers, leader = other.cluster.peers, host.cluster.host_id
+        assert (await its_peers.request(leader, TELL, Nothing(), Progress)).state == "installed"
+        channel = its_peers._connection_to(leader).open(RENEW, Priority.NORMAL)
+        with pytest.raises(ConnectionError, match=r"and not 9\.9\.9"):
+            await channel.receive()
 
-        monkeypatch.undo()
-        async with one_host(tmp_path / "worker", joined=joined) as upgraded:
-            await until(lambda: upgraded.store.schema == SCHEMA_VERSION)
-        await until(lambda: not leader.cluster.peers.connected)
-        assert (leader.store.schema, leader.store.storable_owner("ada")) == (SCHEMA_VERSION, "ada")
+
+@pytest.mark.parametrize("other", ["", "0.1.0", "9.9.9"])
+async def test_another_release_cannot_join_and_leaves_the_token_unused(host, other):
+    token = await host.token()
+    request = JoinRequest(
+        token_id=token.id,
+        secret=token.secret,
+        signing_request="",
+        name="",
+        address="",
+        version=other,
+    )
+    with pytest.raises(VersionMismatchError, match="the cluster runs hostd"):
+        await host.cluster.admit(request)
+    assert (await host.join(token)).reply.role == "member"

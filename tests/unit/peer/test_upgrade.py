@@ -5,7 +5,6 @@ from __future__ import annotations
 import pytest
 
 from hostd.errors import ConflictError, InvalidError, VersionMismatchError
-from hostd.model import PROTOCOL_VERSION
 from hostd.peer.upgrade import Bundle, Progress, Upgrades, check_bundle
 from hostd.store import SCHEMA_VERSION
 from tests.bundle import bundle_of
@@ -13,16 +12,16 @@ from tests.bundle import bundle_of
 
 def test_bundle_tells_its_version() -> None:
     newer = (f"SCHEMA_VERSION = {SCHEMA_VERSION}", f"SCHEMA_VERSION = {SCHEMA_VERSION + 1}")
-    assert check_bundle(bundle_of("9.9.9", store_schema=newer)) == ("9.9.9", SCHEMA_VERSION + 1)
+    assert check_bundle(bundle_of("9.9.9", {"store/schema.py": newer})) == (
+        "9.9.9",
+        SCHEMA_VERSION + 1,
+    )
 
 
-def test_versions_that_do_not_fit_are_refused() -> None:
-    other = (f"PROTOCOL_VERSION = {PROTOCOL_VERSION}", "PROTOCOL_VERSION = 99")
-    with pytest.raises(VersionMismatchError, match="speaks protocol 99"):
-        check_bundle(bundle_of("9.9.9", model_base=other))
+def test_a_version_that_cannot_read_the_state_is_refused() -> None:
     older = (f"SCHEMA_VERSION = {SCHEMA_VERSION}", "SCHEMA_VERSION = 0")
     with pytest.raises(VersionMismatchError, match="reads states up to schema 0"):
-        check_bundle(bundle_of("0.0.1", store_schema=older))
+        check_bundle(bundle_of("0.0.1", {"store/schema.py": older}))
 
 
 @pytest.mark.parametrize("content", [b"", b"no archive"])
