@@ -44,4 +44,4 @@ def _raise(db: sqlite3.Connection, _index: int, command: RaiseAlert) -> bool:
     return True
 
 
-DOMAIN = Domain(tables=TABLES, commands={RaiseAlert: _raise}, since=3)
+DOMAIN = Domain(tables=TABLES, commands={RaiseAlert: _raise})

@@ -40,8 +40,6 @@ class Domain:
     tables: str
     """SQL that makes its tables and indexes; every table is STRICT."""
     commands: Mapping[type[Change], Apply]
-    since: int = 1
-    """The schema version that brought it; its commands wait until no host has an older one."""
 
 
 class Reject(Exception):

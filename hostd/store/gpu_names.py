@@ -28,7 +28,7 @@ def _set(db: sqlite3.Connection, _index: int, command: SetGPUName) -> None:
         db.execute("INSERT INTO gpu_names VALUES (?, ?)", (command.name, " ".join(command.means)))
 
 
-DOMAIN = Domain(tables=TABLES, commands={SetGPUName: _set}, since=3)
+DOMAIN = Domain(tables=TABLES, commands={SetGPUName: _set})
 
 
 class GPUNames:

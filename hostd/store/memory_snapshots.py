@@ -65,7 +65,6 @@ def _drop_expired(db: sqlite3.Connection, _index: int, command: DropExpiredMemor
 DOMAIN = Domain(
     tables=TABLES,
     commands={RecordMemorySnapshot: _record, DropExpiredMemorySnapshots: _drop_expired},
-    since=2,
 )
 
 

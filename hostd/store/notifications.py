@@ -151,7 +151,6 @@ DOMAIN = Domain(
         QueueNotifications: _queue,
         SettleNotifications: _settle,
     },
-    since=3,
 )
 
 

@@ -55,7 +55,7 @@ def _once(apply: ApplyEncoded, db: sqlite3.Connection, index: int, once: Once) -
 
 def domain(apply: ApplyEncoded) -> Domain:
     """The domain of ``Once``; ``apply`` does the wrapped command, of whatever domain it is."""
-    return Domain(tables=TABLES, commands={Once: partial(_once, apply)}, since=3)
+    return Domain(tables=TABLES, commands={Once: partial(_once, apply)})
 
 
 class Answers:

@@ -38,7 +38,6 @@ CREATE UNIQUE INDEX sandboxes_by_name ON sandboxes (environment, app, name)
     WHERE name IS NOT NULL AND ended_at_us IS NULL;
 CREATE INDEX sandboxes_by_end ON sandboxes (ended_at_us);
 """
-MAKERS_SCHEMA = 8
 MAKERS_TABLES = """
 CREATE TABLE sandbox_makers (
     sandbox_id  TEXT NOT NULL,      -- sandboxes.id, while it runs
@@ -140,7 +139,7 @@ DOMAIN = Domain(
         TagSandbox: _tag,
     },
 )
-MAKERS_DOMAIN = Domain(tables=MAKERS_TABLES, commands={}, since=MAKERS_SCHEMA)
+MAKERS_DOMAIN = Domain(tables=MAKERS_TABLES, commands={})
 
 # --- queries --------------------------------------------------------------------------------------
 

@@ -21,8 +21,6 @@ RELATED_MAX = 3
 """A host fetches the index of another image for each related trace."""
 SHORT_TRACE_BYTES = 2_000
 """Such a trace has under 300 files. It must not displace the trace of a large import."""
-CHUNKS_SCHEMA = 6
-"""From this schema on, a trace may also name chunks (``fs/fetching/trace_reads.py``)."""
 
 TABLES = """
 CREATE TABLE traces (

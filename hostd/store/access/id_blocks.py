@@ -10,7 +10,6 @@ import sqlite3
 from hostd.errors import ResourceExhaustedError
 from hostd.store.change import Change, Domain, Reject
 
-SCHEMA = 5
 TABLES = """
 CREATE TABLE id_blocks (
     uid    INTEGER PRIMARY KEY,      -- of the Unix account
@@ -43,4 +42,4 @@ def _claim(db: sqlite3.Connection, _index: int, command: ClaimIdBlock) -> int:
     )
 
 
-DOMAIN = Domain(tables=TABLES, commands={ClaimIdBlock: _claim}, since=SCHEMA)
+DOMAIN = Domain(tables=TABLES, commands={ClaimIdBlock: _claim})

@@ -14,7 +14,6 @@ from hostd.store import images
 from hostd.store.change import Change, Domain
 from hostd.store.reading import Reader
 
-SCHEMA = 6
 TABLES = """
 CREATE TABLE image_owners (
     image_id     TEXT NOT NULL,
@@ -101,7 +100,6 @@ def _disown(db: sqlite3.Connection, _index: int, command: DisownImage) -> None:
 DOMAIN = Domain(
     tables=TABLES,
     commands={OwnImage: _own, NameOwnImage: _name, DisownImage: _disown},
-    since=SCHEMA,
 )
 
 _USERS = """

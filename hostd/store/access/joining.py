@@ -275,7 +275,6 @@ DOMAIN = Domain(
         DropAccessRequest: _drop_request,
         LinkProviderAccount: _link,
     },
-    since=4,
 )
 
 

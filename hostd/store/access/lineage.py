@@ -66,4 +66,4 @@ def end_orphans(db: sqlite3.Connection) -> None:
             db.executemany(f"DELETE FROM {table} WHERE id = ?", orphans)  # noqa: S608
 
 
-DOMAIN = Domain(tables=TABLES, commands={Derive: _derive}, since=3)
+DOMAIN = Domain(tables=TABLES, commands={Derive: _derive})

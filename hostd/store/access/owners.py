@@ -92,5 +92,5 @@ def _share(db: sqlite3.Connection, _index: int, command: ShareObject) -> None:
         set_protection(db, command.id, is_protected=command.is_protected)
 
 
-DOMAIN = Domain(tables=TABLES, commands={ShareObject: _share}, since=3)
-PROTECTION_DOMAIN = Domain(tables=PROTECTION_TABLES, commands={}, since=4)
+DOMAIN = Domain(tables=TABLES, commands={ShareObject: _share})
+PROTECTION_DOMAIN = Domain(tables=PROTECTION_TABLES, commands={})

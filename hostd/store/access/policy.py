@@ -49,4 +49,4 @@ def _set(db: sqlite3.Connection, _index: int, command: SetPolicy) -> None:
     )
 
 
-DOMAIN = Domain(tables=TABLES, commands={SetPolicy: _set}, since=3)
+DOMAIN = Domain(tables=TABLES, commands={SetPolicy: _set})

@@ -37,7 +37,7 @@ def _link(db: sqlite3.Connection, _index: int, command: LinkUnixAccount) -> None
     db.execute("INSERT OR REPLACE INTO unix_accounts VALUES (?, ?)", (name, command.account))
 
 
-DOMAIN = Domain(tables=TABLES, commands={LinkUnixAccount: _link}, since=4)
+DOMAIN = Domain(tables=TABLES, commands={LinkUnixAccount: _link})
 
 
 class UnixAccounts:

@@ -18,7 +18,6 @@ from hostd.store import images
 from hostd.store.change import Change, Domain
 from hostd.store.reading import Reader
 
-SCHEMA = 5
 TABLES = """
 CREATE TABLE upload_requests (
     at_us     INTEGER PRIMARY KEY,   -- uploads.at_us of the files that it has brought
@@ -78,7 +77,7 @@ def _json(names: Collection[str]) -> str:
     return msgspec.json.encode(names).decode()
 
 
-DOMAIN = Domain(tables=TABLES, commands={RecordUploadsOf: _record}, since=SCHEMA)
+DOMAIN = Domain(tables=TABLES, commands={RecordUploadsOf: _record})
 
 
 class OthersUpload(NamedTuple):

@@ -7,7 +7,6 @@ import sqlite3
 from hostd.store.change import Change, Domain
 from hostd.store.reading import Reader
 
-SCHEMA = 5
 TABLES = """
 CREATE TABLE user_names (
     name      TEXT PRIMARY KEY,   -- a row outlives its user, whose work may go on
@@ -55,7 +54,7 @@ def _reset(db: sqlite3.Connection, _index: int, command: ResetUserNames) -> None
                 db.execute(f"DELETE FROM {table} WHERE owner = ?", (name,))  # noqa: S608
 
 
-DOMAIN = Domain(tables=TABLES, commands={ResetUserNames: _reset}, since=SCHEMA)
+DOMAIN = Domain(tables=TABLES, commands={ResetUserNames: _reset})
 
 
 class UserNames:

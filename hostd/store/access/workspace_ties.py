@@ -11,7 +11,6 @@ import sqlite3
 from hostd.store.change import Change, Domain
 from hostd.store.reading import Reader
 
-SCHEMA = 5
 _DESCENDANTS = """(
     WITH RECURSIVE made (id) AS (
         SELECT id FROM workspace_ties WHERE run = old.container_id
@@ -80,9 +79,7 @@ def _untie(db: sqlite3.Connection, _index: int, command: UntieFromWorkspace) -> 
     db.execute("DELETE FROM workspace_ties WHERE id = ?", (command.id,))
 
 
-DOMAIN = Domain(
-    tables=TABLES, commands={TieToWorkspace: _tie, UntieFromWorkspace: _untie}, since=SCHEMA
-)
+DOMAIN = Domain(tables=TABLES, commands={TieToWorkspace: _tie, UntieFromWorkspace: _untie})
 
 
 class WorkspaceTies:

@@ -41,8 +41,6 @@ CREATE TABLE cloud_spending (
     PRIMARY KEY (pool, user, day)
 ) STRICT, WITHOUT ROWID;
 """
-NEWER_SCHEMA: Final = 8
-"""The fields of these records and commands that may be unset need this schema."""
 GB: Final = 2**30
 """Both clouds bill traffic in this unit."""
 FAILURES_MAX: Final = 3
@@ -298,7 +296,7 @@ def _pay_traffic(db: sqlite3.Connection, _index: int, command: PayTraffic) -> La
     return _save_launch(db, row, command.at_us)
 
 
-TRAFFIC_DOMAIN = Domain(tables="", commands={PayTraffic: _pay_traffic}, since=NEWER_SCHEMA)
+TRAFFIC_DOMAIN = Domain(tables="", commands={PayTraffic: _pay_traffic})
 DOMAIN = Domain(
     tables=TABLES,
     commands={
@@ -309,5 +307,4 @@ DOMAIN = Domain(
         ChangeLaunch: _change_launch,
         PayLaunch: _pay_launch,
     },
-    since=3,
 )

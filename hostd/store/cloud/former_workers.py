@@ -38,7 +38,7 @@ def _expire(db: sqlite3.Connection, _index: int, command: ExpireWorkers) -> None
     db.execute(f"DELETE FROM {_ENDED}", now)  # noqa: S608
 
 
-DOMAIN = Domain(tables=TABLES, commands={ExpireWorkers: _expire}, since=3)
+DOMAIN = Domain(tables=TABLES, commands={ExpireWorkers: _expire})
 
 
 class FormerWorkers:

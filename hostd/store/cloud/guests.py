@@ -139,7 +139,6 @@ _SPENT = (
 DOMAIN = Domain(
     tables=TABLES,
     commands={AdmitGuest: _admit, RecordGrants: _record, ExpireGuests: _expire},
-    since=3,
 )
 
 

@@ -12,8 +12,6 @@ import msgspec
 from hostd.ids import HostId
 from hostd.store.change import Change, Domain
 
-SCHEMA = 8
-
 TABLES = """
 CREATE TABLE rented_machines (
     id       TEXT PRIMARY KEY,  -- hosts.id
@@ -57,4 +55,4 @@ def _drop(db: sqlite3.Connection, _index: int, command: DropRental) -> None:
     db.execute("DELETE FROM rented_machines WHERE id = ?", (command.id,))
 
 
-DOMAIN = Domain(tables=TABLES, commands={RecordRental: _record, DropRental: _drop}, since=SCHEMA)
+DOMAIN = Domain(tables=TABLES, commands={RecordRental: _record, DropRental: _drop})

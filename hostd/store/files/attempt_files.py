@@ -17,9 +17,6 @@ from hostd.ids import ContainerId, ImageId
 from hostd.store.change import Change, Domain
 from hostd.store.reading import Reader
 
-SCHEMA: Final = 6
-GANG_SCHEMA: Final = 8
-"""From this schema on, a single rank does not change its task's files (``gang_files.py``)."""
 KEPT_DAYS: Final = 14
 ATTEMPTS_KEPT: Final = 3
 TABLES = """
@@ -175,9 +172,7 @@ def _expire(db: sqlite3.Connection, _index: int, command: ExpireAttemptFiles) ->
     db.execute(sql, (command.before_us,))
 
 
-DOMAIN = Domain(
-    tables=TABLES, commands={SaveLateFiles: _save_late, ExpireAttemptFiles: _expire}, since=SCHEMA
-)
+DOMAIN = Domain(tables=TABLES, commands={SaveLateFiles: _save_late, ExpireAttemptFiles: _expire})
 
 
 class LeftFiles(NamedTuple):

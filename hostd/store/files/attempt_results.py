@@ -14,10 +14,8 @@ from hostd.ids import ContainerId, ImageId
 from hostd.store.change import Domain
 from hostd.store.reading import Reader
 
-SCHEMA: Final = 6
 NO_RESULTS: Final = ImageId("")
 """This takes an image's place if the attempt was read to its end, and has no metrics."""
-NO_RESULTS_SCHEMA: Final = 7
 TABLES = """
 CREATE TABLE attempt_results (
     container_id  TEXT PRIMARY KEY,
@@ -27,7 +25,7 @@ CREATE TRIGGER attempt_results_go_with_attempt AFTER DELETE ON job_attempts BEGI
     DELETE FROM attempt_results WHERE container_id = old.container_id;
 END;
 """
-DOMAIN = Domain(tables=TABLES, commands={}, since=SCHEMA)
+DOMAIN = Domain(tables=TABLES, commands={})
 
 
 def record_results(db: sqlite3.Connection, results: Sequence[tuple[ContainerId, ImageId]]) -> None:

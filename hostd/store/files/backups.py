@@ -81,9 +81,7 @@ def _end(db: sqlite3.Connection, _index: int, command: EndBackup) -> bool:
     return True
 
 
-DOMAIN = Domain(
-    tables=TABLES, commands={PlanBackups: _plan, BeginBackup: _begin, EndBackup: _end}, since=3
-)
+DOMAIN = Domain(tables=TABLES, commands={PlanBackups: _plan, BeginBackup: _begin, EndBackup: _end})
 
 
 class Backups:

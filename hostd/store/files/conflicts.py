@@ -28,9 +28,6 @@ from hostd.store import objects
 from hostd.store.change import Change, Domain
 from hostd.store.reading import Reader
 
-SCHEMA = 5
-UNCHANGED_SCHEMA = 8
-"""A state below this schema ignores ``WrittenPath.unchanged_since_ns``."""
 AUTHORS_MAX, PRUNED_EVERY = 20_000, 100
 """A volume keeps so many rows of ``volume_authors``. That is enforced once in so many versions."""
 
@@ -223,9 +220,7 @@ def _json(value: object) -> str:
 
 
 _decode_author = msgspec.json.Decoder(VolumeAuthor).decode
-DOMAIN = Domain(
-    tables=TABLES, commands={RecordConflicts: _record, DropConflicts: _drop}, since=SCHEMA
-)
+DOMAIN = Domain(tables=TABLES, commands={RecordConflicts: _record, DropConflicts: _drop})
 
 _COLUMNS = "c.id, volume_id, o.name, c.kind, path, files, size_bytes, loser, winner, c.at_us"
 _JOINED = "volume_conflicts c CROSS JOIN objects o ON o.id = volume_id"

@@ -114,7 +114,6 @@ def _drop(db: sqlite3.Connection, _index: int, command: DropDeletedVolumes) -> N
 DOMAIN = Domain(
     tables=TABLES,
     commands={DeleteVolume: _delete, UndeleteVolume: _undelete, DropDeletedVolumes: _drop},
-    since=3,
 )
 
 

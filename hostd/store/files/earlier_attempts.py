@@ -15,7 +15,6 @@ from hostd.ids import ImageId
 from hostd.store.change import Change, Domain, Reject
 from hostd.store.reading import Reader
 
-SCHEMA: Final = 7
 TABLES = """
 CREATE TABLE dropped_attempt_files (
     container_id  TEXT PRIMARY KEY,
@@ -75,7 +74,7 @@ def _drop(db: sqlite3.Connection, _index: int, command: DropAttemptFiles) -> boo
     return bool(chosen)
 
 
-DOMAIN = Domain(tables=TABLES, commands={DropAttemptFiles: _drop}, since=SCHEMA)
+DOMAIN = Domain(tables=TABLES, commands={DropAttemptFiles: _drop})
 
 
 class EarlierAttempts:

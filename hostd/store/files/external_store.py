@@ -10,7 +10,6 @@ import msgspec
 from hostd.store.change import Change, Domain
 from hostd.store.reading import Reader
 
-SCHEMA = 5
 TABLES = """
 CREATE TABLE external_views (
     host_id  TEXT PRIMARY KEY,   -- a row outlives its host, so that store_id is not forgotten
@@ -83,7 +82,6 @@ def _set_collector(db: sqlite3.Connection, _index: int, command: SetCollector) -
 DOMAIN = Domain(
     tables=TABLES,
     commands={ReportExternalView: _report, SetCollector: _set_collector},
-    since=SCHEMA,
 )
 
 

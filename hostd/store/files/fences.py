@@ -25,7 +25,6 @@ from hostd.ids import ContainerId, HostId
 from hostd.store.change import Domain, Reject
 from hostd.store.reading import Reader
 
-SCHEMA: Final = 7
 FENCES_MAX: Final = 100_000
 """The oldest fences beyond this number are dropped. A wrong clock can therefore drop none."""
 TABLES = """
@@ -44,7 +43,7 @@ CREATE TABLE writers (
     state         TEXT NOT NULL          -- WriterState; one that has ended has no row
 ) STRICT;
 """
-DOMAIN = Domain(tables=TABLES, commands={}, since=SCHEMA)
+DOMAIN = Domain(tables=TABLES, commands={})
 _SUSPENDED: Final = "SELECT 1 FROM writers WHERE container_id = ? AND state = 'suspended'"
 _OVERTAKEN: Final = (
     "SELECT 1 FROM volume_writers WHERE container_id = ? AND fence = 'stop'"

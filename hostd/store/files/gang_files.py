@@ -14,14 +14,13 @@ from __future__ import annotations
 import json
 import sqlite3
 from collections.abc import Collection, Iterable, Sequence
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
 from hostd.ids import ContainerId, ImageId
 from hostd.store.change import Change, Domain
-from hostd.store.files.attempt_files import GANG_SCHEMA, SAME_ATTEMPT, is_current, set_task_files
+from hostd.store.files.attempt_files import SAME_ATTEMPT, is_current, set_task_files
 from hostd.store.reading import Reader
 
-SCHEMA: Final = GANG_SCHEMA
 TABLES = """
 CREATE TABLE gang_last_saves (        -- the ranks whose rows in attempt_files are their last
     container_id  TEXT PRIMARY KEY,
@@ -134,9 +133,7 @@ def _take_last_files(db: sqlite3.Connection, container_id: str, at_us: int) -> N
                 set_task_files(db, each.container_id, each.layer, at_us)
 
 
-DOMAIN = Domain(
-    tables=TABLES, commands={SaveGang: _save_gang, NoteLastSave: _note_last_save}, since=SCHEMA
-)
+DOMAIN = Domain(tables=TABLES, commands={SaveGang: _save_gang, NoteLastSave: _note_last_save})
 
 
 class NewerFiles(NamedTuple):

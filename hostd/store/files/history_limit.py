@@ -14,7 +14,6 @@ from hostd.store.change import Change, Domain
 from hostd.store.files.retired_versions import RETAINED, retire
 from hostd.store.reading import Reader
 
-SCHEMA: Final = 8
 WHY: Final = "the volume's history had reached its size limit"
 TABLES: Final = """
 CREATE TABLE unlimited_versions (     -- filled when the schema rises to 8 (versions.py)
@@ -68,7 +67,7 @@ def _limit(db: sqlite3.Connection, _index: int, command: LimitHistory) -> None:
             )
 
 
-DOMAIN: Final = Domain(tables=TABLES, commands={LimitHistory: _limit}, since=SCHEMA)
+DOMAIN: Final = Domain(tables=TABLES, commands={LimitHistory: _limit})
 
 
 class Histories:

@@ -7,7 +7,6 @@ import sqlite3
 from hostd.store.change import Change, Domain
 from hostd.store.reading import Reader
 
-SCHEMA = 5
 TABLES = """
 CREATE TABLE left_homes (
     workspace_id  TEXT NOT NULL,
@@ -41,7 +40,7 @@ def _report(db: sqlite3.Connection, _index: int, home: ReportLeftHome) -> None:
     )
 
 
-DOMAIN = Domain(tables=TABLES, commands={ReportLeftHome: _report}, since=SCHEMA)
+DOMAIN = Domain(tables=TABLES, commands={ReportLeftHome: _report})
 
 
 class LeftHomes:

@@ -18,7 +18,6 @@ from hostd.store import objects, volumes
 from hostd.store.change import Change, Domain, Reject
 from hostd.store.reading import Reader
 
-SCHEMA: Final = 5
 WRITER: Final = "live"
 """The writer of the versions that are saved from a directory."""
 TEMPLATE_PREFIX: Final = "tp-"
@@ -284,7 +283,6 @@ DOMAIN = Domain(
         SaveLiveVolume: _save,
         ReportLiveVolume: _report,
     },
-    since=SCHEMA,
 )
 
 

@@ -49,6 +49,4 @@ def _purge_workspace(db: sqlite3.Connection, _index: int, command: PurgeWorkspac
         db.execute("INSERT INTO purged_workspaces VALUES (?, ?)", (command.workspace_id, at_us))
 
 
-DOMAIN = Domain(
-    tables=TABLES, commands={PurgeJob: _purge_job, PurgeWorkspace: _purge_workspace}, since=5
-)
+DOMAIN = Domain(tables=TABLES, commands={PurgeJob: _purge_job, PurgeWorkspace: _purge_workspace})

@@ -12,7 +12,6 @@ from typing import NamedTuple
 from hostd.store.change import Change, Domain
 from hostd.store.reading import Reader
 
-SCHEMA = 5
 TABLES = """
 CREATE TABLE read_leases (
     subject        TEXT NOT NULL,     -- objects.id of a volume, or jobs.id
@@ -55,7 +54,6 @@ def _drop_expired(db: sqlite3.Connection, _index: int, command: DropExpiredReadL
 DOMAIN = Domain(
     tables=TABLES,
     commands={RenewReadLease: _renew, DropExpiredReadLeases: _drop_expired},
-    since=SCHEMA,
 )
 
 

@@ -14,7 +14,6 @@ from hostd.ids import ImageId
 from hostd.store.change import Change, Domain
 from hostd.store.reading import Reader
 
-SCHEMA = 5
 UNREAD_KEPT_US = 3_600 * 1_000_000
 PRUNED = "the volume was pruned"
 VERSION_COLUMNS = "volume_id, version, image_id, entries, size_bytes, writer, is_draft, at_us"
@@ -94,7 +93,6 @@ def _drop_unread(db: sqlite3.Connection, _index: int, command: DropUnreadVersion
 DOMAIN = Domain(
     tables=TABLES,
     commands={ReleaseVersions: _release, DropUnreadVersions: _drop_unread},
-    since=SCHEMA,
 )
 
 

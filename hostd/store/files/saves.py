@@ -11,7 +11,6 @@ from hostd.model.saves import SaveState
 from hostd.store.change import Change, Domain
 from hostd.store.reading import Reader
 
-SCHEMA = 6
 TABLES = """
 CREATE TABLE unsaved_directories (
     host_id       TEXT NOT NULL,
@@ -41,7 +40,7 @@ def _report(db: sqlite3.Connection, _index: int, report: ReportSaves) -> None:
         )
 
 
-DOMAIN = Domain(tables=TABLES, commands={ReportSaves: _report}, since=SCHEMA)
+DOMAIN = Domain(tables=TABLES, commands={ReportSaves: _report})
 
 _SELECT = """
 SELECT u.host_id, u.state, coalesce(a.job_id, l.job_id, ''), a.position, a.number

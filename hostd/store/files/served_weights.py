@@ -16,7 +16,6 @@ from hostd.store.objects import CreateObject, create_object
 from hostd.store.reading import Reader
 from hostd.store.work.job_replays import NEVER_US, VolumeCopy, add_first_version
 
-SCHEMA = 5
 OWNER = "a served model"
 """No user can have this name."""
 
@@ -71,7 +70,7 @@ def _publish(db: sqlite3.Connection, index: int, command: PublishModel) -> objec
     return published
 
 
-DOMAIN = Domain(tables=TABLES, commands={PublishModel: _publish}, since=SCHEMA)
+DOMAIN = Domain(tables=TABLES, commands={PublishModel: _publish})
 
 
 class ServedVersion(NamedTuple):

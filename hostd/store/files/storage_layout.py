@@ -10,7 +10,6 @@ from hostd.ids import HostId
 from hostd.store.change import Change, Domain
 from hostd.store.reading import Reader
 
-SCHEMA = 5
 TABLES = """
 CREATE TABLE storage_layout (
     one     INTEGER PRIMARY KEY CHECK (one = 1),
@@ -42,7 +41,7 @@ def _set(db: sqlite3.Connection, _index: int, command: SetStorageLayout) -> None
     db.execute("INSERT OR REPLACE INTO storage_layout VALUES (1, ?, ?)", (command.at_us, text))
 
 
-DOMAIN = Domain(tables=TABLES, commands={SetStorageLayout: _set}, since=SCHEMA)
+DOMAIN = Domain(tables=TABLES, commands={SetStorageLayout: _set})
 
 
 class StorageLayout:

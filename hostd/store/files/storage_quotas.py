@@ -15,7 +15,6 @@ from hostd.store.change import Change, Domain, Reject
 from hostd.store.reading import Reader
 from hostd.units import size_text
 
-SCHEMA = 5
 TABLES = """
 CREATE TABLE storage_quotas (
     user_id     TEXT PRIMARY KEY,
@@ -101,7 +100,6 @@ def _record_use(db: sqlite3.Connection, _index: int, command: RecordStorageUse) 
 DOMAIN = Domain(
     tables=TABLES,
     commands={SetStorageQuota: _set_quota, RecordStorageUse: _record_use},
-    since=SCHEMA,
 )
 
 

@@ -24,7 +24,6 @@ from hostd.ids import HostId
 from hostd.store.change import Change, Domain, Reject
 from hostd.store.reading import Reader
 
-SCHEMA: Final = 8
 TABLES = """
 CREATE TABLE volume_writers (
     container_id  TEXT NOT NULL,
@@ -199,7 +198,7 @@ def _json(value: object) -> str:
     return msgspec.json.encode(value).decode()
 
 
-DOMAIN = Domain(tables=TABLES, commands={ChangeWriters: _change}, since=SCHEMA)
+DOMAIN = Domain(tables=TABLES, commands={ChangeWriters: _change})
 
 _SELECT: Final = "SELECT container_id, volume_id, host_id, title, state, fence FROM volume_writers"
 

@@ -10,7 +10,6 @@ from hostd.errors import ConflictError
 from hostd.model.workspaces import WorkspaceRequest
 from hostd.store.change import Change, Domain, Reject
 
-SCHEMA = 5
 TABLES = """
 CREATE TABLE workspace_notices (
     container_id  TEXT NOT NULL,   -- the latest attempt of a workspace
@@ -57,5 +56,4 @@ def _add_notice(db: sqlite3.Connection, _index: int, command: AddWorkspaceNotice
 DOMAIN = Domain(
     tables=TABLES,
     commands={UpdateWorkspace: _update, AddWorkspaceNotice: _add_notice},
-    since=SCHEMA,
 )

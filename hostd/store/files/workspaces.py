@@ -18,7 +18,6 @@ from hostd.model.workspaces import UNDO_US, WorkspaceRequest
 from hostd.store.change import Change, Domain, Reject
 from hostd.store.reading import Reader
 
-SCHEMA = 4
 TABLES = """
 CREATE TABLE workspaces (
     id             TEXT PRIMARY KEY,   -- ws-…
@@ -222,7 +221,6 @@ DOMAIN = Domain(
         MarkWorkspace: _mark,
         PurgeWorkspaces: _purge,
     },
-    since=SCHEMA,
 )
 
 

@@ -128,7 +128,7 @@ def _count(db: sqlite3.Connection, reading: Reading, now_us: int) -> None:
         )
 
 
-DOMAIN = Domain(tables=TABLES, commands={RecordReadings: _record}, since=3)
+DOMAIN = Domain(tables=TABLES, commands={RecordReadings: _record})
 
 
 class Accounting:

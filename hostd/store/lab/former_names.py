@@ -7,18 +7,16 @@ writes here only once the state has the table's schema.
 from __future__ import annotations
 
 import sqlite3
-from typing import Final
 
 from hostd.store.change import Domain
 
-SCHEMA: Final = 7
 TABLES = """
 CREATE TABLE former_host_names (
     name     TEXT PRIMARY KEY,
     host_id  TEXT NOT NULL      -- the last host that has had the name
 ) STRICT, WITHOUT ROWID;
 """
-DOMAIN = Domain(tables=TABLES, commands={}, since=SCHEMA)
+DOMAIN = Domain(tables=TABLES, commands={})
 
 
 def record_name(db: sqlite3.Connection, host_id: str, name: str) -> None:

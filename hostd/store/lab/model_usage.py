@@ -7,13 +7,11 @@ total only grows, so a command may be repeated.
 from __future__ import annotations
 
 import sqlite3
-from typing import Final
 
 import msgspec
 
 from hostd.store.change import Change, Domain
 
-SCHEMA: Final = 4
 TABLES = """
 CREATE TABLE model_usage_days (
     day            INTEGER NOT NULL,   -- since the epoch, UTC
@@ -57,4 +55,4 @@ def _record(db: sqlite3.Connection, _index: int, command: RecordModelUsage) -> N
     )
 
 
-DOMAIN = Domain(tables=TABLES, commands={RecordModelUsage: _record}, since=SCHEMA)
+DOMAIN = Domain(tables=TABLES, commands={RecordModelUsage: _record})

@@ -13,7 +13,6 @@ import msgspec
 from hostd.store.change import Change, Domain
 from hostd.store.reading import Reader
 
-SCHEMA = 5
 TABLES = """
 CREATE TABLE lab_settings (
     key            TEXT PRIMARY KEY,  -- a dotted name, or a switch of the table policy
@@ -94,6 +93,4 @@ class SettingRecords:
         return {host: msgspec.json.decode(text, type=HostReport) for host, text in rows}
 
 
-DOMAIN = Domain(
-    tables=TABLES, commands={SetLabSetting: _set, ReportHostSettings: _report}, since=SCHEMA
-)
+DOMAIN = Domain(tables=TABLES, commands={SetLabSetting: _set, ReportHostSettings: _report})

@@ -60,7 +60,7 @@ def _delete(db: sqlite3.Connection, _index: int, command: DeleteShare) -> None:
         db.execute("UPDATE shares SET group_name = '' WHERE group_name = ?", (command.name,))
 
 
-DOMAIN = Domain(tables=TABLES, commands={ChangeShare: _change, DeleteShare: _delete}, since=3)
+DOMAIN = Domain(tables=TABLES, commands={ChangeShare: _change, DeleteShare: _delete})
 
 
 class Shares:

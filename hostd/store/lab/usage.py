@@ -31,7 +31,7 @@ def _record(db: sqlite3.Connection, _index: int, command: RecordUsage) -> None:
     db.executemany("INSERT INTO usage VALUES (?, ?, ?)", rows)
 
 
-DOMAIN = Domain(tables=TABLES, commands={RecordUsage: _record}, since=3)
+DOMAIN = Domain(tables=TABLES, commands={RecordUsage: _record})
 
 
 class UsageRecords:

@@ -41,7 +41,7 @@ def _share(db: sqlite3.Connection, _index: int, command: ShareJob) -> None:
             db.execute(sql, (command.job_id, user_id))
 
 
-DOMAIN = Domain(tables=TABLES, commands={ShareJob: _share}, since=5)
+DOMAIN = Domain(tables=TABLES, commands={ShareJob: _share})
 
 
 class JobReaders:

@@ -18,7 +18,6 @@ from hostd.store.work import jobs
 from hostd.store.work.job_records import app_id_of
 from hostd.store.work.job_replays import NEVER_US
 
-SCHEMA = 5
 INPUT_PREFIX = "input of "
 """Begins the name of an input's volume. No name that a user can choose has a space."""
 TABLES = """
@@ -98,4 +97,4 @@ def _fill(db: sqlite3.Connection, _index: int, files: FillInput) -> None:
     )
 
 
-DOMAIN = Domain(tables=TABLES, commands={AddPipelineJob: _add, FillInput: _fill}, since=SCHEMA)
+DOMAIN = Domain(tables=TABLES, commands={AddPipelineJob: _add, FillInput: _fill})

@@ -14,7 +14,6 @@ from hostd.model.upgrades import RollbackCopy
 from hostd.store.change import Change, Domain
 from hostd.store.reading import Reader
 
-SCHEMA: Final = 7
 TABLES: Final = """
 CREATE TABLE rollback_copies (
     path           TEXT PRIMARY KEY,   -- includes the member id of its host, so it is unique
@@ -71,7 +70,6 @@ def _release(db: sqlite3.Connection, _index: int, command: ReleaseRollbackConten
 DOMAIN = Domain(
     tables=TABLES,
     commands={KeepRollbackContent: _keep, ReleaseRollbackContent: _release},
-    since=SCHEMA,
 )
 
 

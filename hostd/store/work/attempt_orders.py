@@ -19,7 +19,6 @@ from hostd.store.cloud.guests import Grant
 from hostd.store.files.volume_writers import fence_attempts, list_attempts
 from hostd.store.reading import Reader
 
-SCHEMA = 4
 TABLES = """
 CREATE TABLE attempt_orders (
     container_id  TEXT PRIMARY KEY,   -- job_attempts.container_id
@@ -112,7 +111,6 @@ def _json(value: object) -> str:
 DOMAIN = Domain(
     tables=TABLES,
     commands={PlaceAttempt: _place, StopAttempt: _stop, NoteIsolation: _note_isolation},
-    since=SCHEMA,
 )
 
 

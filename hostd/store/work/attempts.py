@@ -138,7 +138,7 @@ def expire_attempts(db: sqlite3.Connection, before_us: int) -> None:
     )
 
 
-DOMAIN = Domain(tables=TABLES, commands={RecordAttempts: _record, EndAttempts: _end}, since=3)
+DOMAIN = Domain(tables=TABLES, commands={RecordAttempts: _record, EndAttempts: _end})
 
 
 class AttemptRecords:

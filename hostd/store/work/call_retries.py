@@ -8,13 +8,11 @@ the table's schema.
 from __future__ import annotations
 
 import sqlite3
-from typing import Final
 
 from hostd.errors import ConflictError
 from hostd.ids import AppId, CallId, FunctionId
 from hostd.store.change import Change, Domain, Reject
 
-SCHEMA: Final = 7
 TABLES = """
 CREATE TABLE failed_inputs (
     call_id   TEXT NOT NULL,  -- calls.id
@@ -89,4 +87,4 @@ def _retry(db: sqlite3.Connection, _index: int, command: RetryCall) -> None:
     )
 
 
-DOMAIN = Domain(tables=TABLES, commands={RetryCall: _retry}, since=SCHEMA)
+DOMAIN = Domain(tables=TABLES, commands={RetryCall: _retry})

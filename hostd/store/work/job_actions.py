@@ -19,7 +19,6 @@ from hostd.store.reading import Reader
 from hostd.store.work import jobs
 from hostd.store.work.job_replays import NEVER_US
 
-SCHEMA = 4
 ALL_TASKS = -1
 TABLES = """
 CREATE TABLE job_actions (                  -- in the order of rowid
@@ -131,7 +130,7 @@ def _revise(db: sqlite3.Connection, new: Revision) -> None:
         db.execute(sql, (new.job_id, *astuple(each)))
 
 
-DOMAIN = Domain(tables=TABLES, commands={ChangeJobsWithActions: _change}, since=SCHEMA)
+DOMAIN = Domain(tables=TABLES, commands={ChangeJobsWithActions: _change})
 
 
 def cancelled_by(actions: Iterable[JobAction], position: int) -> str | None:

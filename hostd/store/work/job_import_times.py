@@ -11,7 +11,6 @@ from hostd.ids import ContainerId
 from hostd.store.change import Domain
 from hostd.store.reading import Reader
 
-SCHEMA = 4
 TABLES = """
 CREATE TABLE job_import_times (       -- of the latest such attempt of each job
     job_id     TEXT PRIMARY KEY,
@@ -22,7 +21,7 @@ CREATE TRIGGER import_times_go_with_job AFTER DELETE ON jobs BEGIN
     DELETE FROM job_import_times WHERE job_id = old.id;
 END;
 """
-DOMAIN = Domain(tables=TABLES, commands={}, since=SCHEMA)
+DOMAIN = Domain(tables=TABLES, commands={})
 
 
 class ImportTime(msgspec.Struct, frozen=True, array_like=True):

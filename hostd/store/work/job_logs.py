@@ -20,7 +20,6 @@ from hostd.store.change import Domain
 from hostd.store.reading import Reader
 from hostd.store.work import jobs
 
-SCHEMA = 4
 TABLES = """
 CREATE TABLE job_logs (
     container_id  TEXT PRIMARY KEY,   -- job_attempts.container_id
@@ -58,7 +57,7 @@ def _report(db: sqlite3.Connection, index: int, command: ReportJobLogs) -> None:
     )
 
 
-DOMAIN = Domain(tables=TABLES, commands={ReportJobLogs: _report}, since=SCHEMA)
+DOMAIN = Domain(tables=TABLES, commands={ReportJobLogs: _report})
 
 
 class EndedLog(NamedTuple):

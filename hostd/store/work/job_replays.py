@@ -16,7 +16,7 @@ from hostd.store.files.live_volumes import copy_place
 from hostd.store.objects import CreateObject, create_object
 from hostd.store.volumes import check_owners_quota
 from hostd.store.work import jobs
-from hostd.store.work.job_volumes import IS_STORED, SCHEMA
+from hostd.store.work.job_volumes import IS_STORED
 
 NEVER_US = 2**62
 """The expiry of a copy without a name, which is deleted with its job instead."""
@@ -93,4 +93,4 @@ def add_first_version(db: sqlite3.Connection, copy: VolumeCopy, *, at_us: int) -
         )
 
 
-DOMAIN = Domain(tables="", commands={AddReplay: _add}, since=SCHEMA)
+DOMAIN = Domain(tables="", commands={AddReplay: _add})

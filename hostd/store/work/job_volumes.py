@@ -17,7 +17,6 @@ from hostd.ids import ContainerId, ImageId
 from hostd.store.change import Change, Domain, Reject
 from hostd.store.reading import Reader
 
-SCHEMA = 4
 TABLES = """
 CREATE TABLE job_volumes (
     container_id  TEXT NOT NULL,      -- job_attempts.container_id
@@ -119,7 +118,7 @@ def _keep(db: sqlite3.Connection, _index: int, command: KeepJob) -> None:
         db.execute("UPDATE job_volumes SET is_kept = 0 WHERE job_id = ?", (command.id,))
 
 
-DOMAIN = Domain(tables=TABLES, commands={KeepJob: _keep}, since=SCHEMA)
+DOMAIN = Domain(tables=TABLES, commands={KeepJob: _keep})
 
 
 class ReadRow(NamedTuple):

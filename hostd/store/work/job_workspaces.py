@@ -64,9 +64,7 @@ def _show(db: sqlite3.Connection, _index: int, command: ShowCurves) -> None:
     db.execute("INSERT OR REPLACE INTO tensorboards VALUES (?, ?)", (command.owner, jobs))
 
 
-DOMAIN = Domain(
-    tables=TABLES, commands={OpenJob: _open, ShowCurves: _show}, since=workspaces.SCHEMA
-)
+DOMAIN = Domain(tables=TABLES, commands={OpenJob: _open, ShowCurves: _show})
 
 
 class OpenedTask(NamedTuple):

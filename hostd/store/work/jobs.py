@@ -381,5 +381,4 @@ DOMAIN = Domain(
         ReportJobAttempts: _report,
         ExpireJobs: _expire,
     },
-    since=3,
 )

@@ -8,7 +8,6 @@ from typing import Final
 from hostd.errors import ConflictError
 from hostd.store.change import Change, Domain, Reject
 
-SCHEMA: Final = 7
 _CHOSEN: Final = "job_id = ?1 AND position BETWEEN coalesce(?2, 0) AND coalesce(?2, 1e18)"
 
 
@@ -52,4 +51,4 @@ def _purge(db: sqlite3.Connection, _index: int, command: PurgeTaskFiles) -> None
     db.execute(f"UPDATE job_tasks SET files = '' WHERE {_CHOSEN}", chosen)  # noqa: S608
 
 
-DOMAIN = Domain(tables="", commands={PurgeTaskFiles: _purge}, since=SCHEMA)
+DOMAIN = Domain(tables="", commands={PurgeTaskFiles: _purge})

@@ -5,14 +5,13 @@ from __future__ import annotations
 import json
 import sqlite3
 from collections.abc import Collection
-from typing import Final, Literal, NamedTuple
+from typing import Literal, NamedTuple
 
 from hostd.ids import ContainerId
 from hostd.store.change import Change, Domain
 from hostd.store.files.attempt_files import SAME_ATTEMPT
 from hostd.store.reading import Reader
 
-SCHEMA: Final = 8
 TABLES = """
 CREATE TABLE rank_findings (
     container_id  TEXT NOT NULL,
@@ -55,7 +54,7 @@ def _report(db: sqlite3.Connection, _index: int, command: ReportRankFinding) -> 
     return int(count.fetchone()[0])
 
 
-DOMAIN = Domain(tables=TABLES, commands={ReportRankFinding: _report}, since=SCHEMA)
+DOMAIN = Domain(tables=TABLES, commands={ReportRankFinding: _report})
 
 
 class RankFinding(NamedTuple):
