@@ -26,7 +26,7 @@ from typing import Any
 from benchmarks import web_requests
 from benchmarks.measure import ratio, report
 from benchmarks.work_starts import WARM_UP
-from hostd.kernel import OWN_KERNEL, SWITCH_VARIABLE
+from hostd.linux.kernel import OWN_KERNEL, SWITCH_VARIABLE
 from tests.base_image import copy_base_image
 from tests.daemon_process import CACHE
 

@@ -16,7 +16,7 @@ import time
 from pathlib import Path
 
 from benchmarks.measure import ratio, report
-from hostd.kernel import OWN_KERNEL
+from hostd.linux.kernel import OWN_KERNEL
 from tests.cluster.lab import give_base_image, installed
 from tests.daemon_process import CACHE, ROOT, DaemonProcess
 from tests.releases import unpack_release

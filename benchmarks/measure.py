@@ -20,7 +20,7 @@ import psutil
 
 sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
-from hostd.kernel import SWITCH_VARIABLE
+from hostd.linux.kernel import SWITCH_VARIABLE
 from hostd.log import configure
 from tests.cluster.lab import give_base_image
 from tests.daemon_process import CACHE, DaemonProcess, shared_data_dir

@@ -26,7 +26,7 @@ import psutil
 import hostd
 from benchmarks.against_release import RELEASE, ROOT, environment, prepare
 from benchmarks.measure import new_daemon, ratio, report
-from hostd.kernel import OWN_KERNEL, SWITCH_VARIABLE
+from hostd.linux.kernel import OWN_KERNEL, SWITCH_VARIABLE
 from tests.daemon_process import CACHE, DaemonProcess
 
 TIMEOUT_S = 3_000

@@ -2,7 +2,7 @@
 
 The lab's settings (``control/settings/``) come between the file and the defaults.
 
-No file is needed. ``setting_descriptions.py`` describes each setting. Its environment variable is
+No file is needed. ``control/settings/descriptions.py`` describes each setting. Its variable is
 ``HOSTD_`` and the dotted name in upper case with ``_``; its flag is ``--`` and the name with ``-``.
 
 A setting whose name has a unit (``_s``, ``_hours``, ``_days``, ``_bytes``, ``_mib``) also takes a
@@ -24,9 +24,9 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, NamedTuple, get_type_hints
 
-from hostd import units
 from hostd.errors import ConfigError, InvalidError
 from hostd.runner.text_decoding import decode
+from hostd.shared import units
 
 DEFAULT_PATH = Path("/etc/hostd/hostd.toml")
 PORT_MAX = 65_535

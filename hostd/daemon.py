@@ -40,7 +40,7 @@ from hostd.errors import (
     is_disk_full,
 )
 from hostd.log import configure
-from hostd.units import DURATION_EXAMPLES, parse_duration
+from hostd.shared.units import DURATION_EXAMPLES, parse_duration
 
 RECONNECT_S = 60.0
 STATUS_TIMEOUT_S = 30.0
@@ -318,9 +318,9 @@ def _parser(chosen: str) -> argparse.ArgumentParser:
                 help="do it: the other voters will never come back with their data",
             )
         if name == "restore":
-            from hostd import restore
+            from hostd.backup import restore_command
 
-            restore.add_options(command)
+            restore_command.add_options(command)
         if name == "leave":
             command.add_argument(
                 "--deadline-s",
@@ -413,10 +413,12 @@ def _run(config: Config, arguments: dict[str, Any]) -> int:
     if command == "unfence":
         return unfence(config)
     if command == "restore":
-        from hostd import restore
+        from hostd.backup import restore_command
 
         configure("debug" if config.log_level == "debug" else "error")
-        return restore.restore(config, argparse.Namespace(**arguments), partial(ask_daemon, config))
+        return restore_command.restore(
+            config, argparse.Namespace(**arguments), partial(ask_daemon, config)
+        )
     if command == "leave":
         return leave(config, deadline_s=arguments["deadline_s"])
     if command == "reconnect":

@@ -27,8 +27,8 @@ from pathlib import Path
 import pytest
 from hypothesis import settings
 
-from hostd import kernel, libc
 from hostd.fs.reclaim.local_store import WORKING_SHARE
+from hostd.linux import kernel, libc
 from hostd.runtime import syscalls
 from hostd.runtime.orphans import OrphanReaper
 from tests import base_image

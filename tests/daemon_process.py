@@ -24,11 +24,11 @@ from functools import cache
 from pathlib import Path
 from typing import IO, Any, ClassVar
 
-from hostd import kernel
 from hostd.clock import TIME_SCALE_VARIABLE, SystemClock
 from hostd.config import RuntimeConfig
 from hostd.errors import Error
 from hostd.ids import ImageId
+from hostd.linux import kernel
 from hostd.sdk.client import Client
 from hostd.store import RecordLayer, Store
 from tests import census

@@ -18,8 +18,8 @@ from pathlib import Path
 
 import msgspec
 
-from hostd import libc
 from hostd.agent.entry.journal import content, memory_file
+from hostd.linux import libc
 from hostd.log import get_logger
 from hostd.model.allocations import AllocationKind, HeldAllocation
 from hostd.runtime.adoption import KeptContainer

@@ -21,7 +21,6 @@ from hostd.agent.entry.session import NOTICE, STARTED
 from hostd.agent.saved_state import SavedContainer
 from hostd.errors import ConflictError, TimeoutError
 from hostd.fs import RootFS
-from hostd.gpu_run_protocol import CLIENT_GONE
 from hostd.ids import ImageId
 from hostd.model import ImageConfig, ProcessRequest, ShellRequest
 from hostd.model.allocations import HeldAllocation
@@ -32,8 +31,9 @@ from hostd.runtime.container import Container
 from hostd.runtime.oci.bundle import INIT_TARGET
 from hostd.runtime.patience import IRREPLACEABLE_WAIT_S, boot_id
 from hostd.runtime.spec import HOST_FILES, LIB_TARGET, BindMount, ContainerSpec
+from hostd.shared.gpu_run_protocol import CLIENT_GONE
+from hostd.shared.units import spell_limit
 from hostd.store.work.job_records import JobAttemptRow
-from hostd.units import spell_limit
 
 
 class ShellOrder(msgspec.Struct, frozen=True, kw_only=True):

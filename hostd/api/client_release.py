@@ -6,7 +6,7 @@ from aiohttp import web
 
 from hostd import __version__
 from hostd.api.problems import Handler
-from hostd.sdk.api.lab_release import INSTALL_HINT, is_newer, mismatch
+from hostd.shared.lab_release import INSTALL_HINT, is_newer, mismatch
 
 
 async def refuse_newer_client(request: web.Request, handler: Handler) -> web.StreamResponse:

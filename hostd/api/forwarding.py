@@ -32,11 +32,11 @@ from hostd.control.hosts.host_client import HERE
 from hostd.control.lifecycle import Lifecycle
 from hostd.errors import ConnectionError, PermissionDeniedError
 from hostd.ids import HostId, is_guest
-from hostd.link_protocol import GRACE_HEADER
 from hostd.log import get_logger
 from hostd.peer import Cluster
 from hostd.peer.guest_store import Lab
 from hostd.proxy import Headers, Upstream, end_to_end, scheme_of, seen_from, unix_session
+from hostd.shared.link_protocol import GRACE_HEADER
 
 log = get_logger(__name__)
 

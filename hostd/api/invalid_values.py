@@ -10,7 +10,7 @@ from typing import Any, get_args
 
 from hostd.errors import InvalidError
 from hostd.model import apps, base, hosts, sandboxes, upgrades, users, workspaces
-from hostd.units import memory_text, spell_limit
+from hostd.shared.units import memory_text, spell_limit
 
 
 def _pattern(annotated: Any) -> str:

@@ -16,9 +16,9 @@ from urllib.parse import quote
 from aiohttp import web
 
 import hostd
-from hostd import manual
 from hostd.api import webui
 from hostd.api.manual_sidebar import INTERNALS, sidebar
+from hostd.shared import manual
 
 if TYPE_CHECKING:
     from markdown_it.token import Token

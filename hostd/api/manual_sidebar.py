@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from functools import cache
 from html import escape
 
-from hostd import manual
+from hostd.shared import manual
 
 INTERNALS = "internals/"
 """These pages are for people who change hostd. They open by link, outside sidebar and search."""

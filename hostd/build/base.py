@@ -20,7 +20,6 @@ from pathlib import Path
 
 from blake3 import blake3
 
-from hostd import architectures
 from hostd.build import aptsources
 from hostd.build import site as site_settings
 from hostd.build.aptsources import AptSource
@@ -42,7 +41,7 @@ from hostd.fs import (
     symlink,
     whiteout,
 )
-from hostd.model import ImageConfig
+from hostd.model import ImageConfig, architectures
 
 SUITE = "bookworm"
 PYTHON = "3.11"

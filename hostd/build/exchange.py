@@ -18,7 +18,6 @@ from functools import partial
 
 import msgspec
 
-from hostd import architectures
 from hostd.build import oci, tar
 from hostd.build.http import HTTPClient
 from hostd.build.importing import Imported, read_images
@@ -37,7 +36,7 @@ from hostd.fs.fetching.away import HolderAwayError
 from hostd.fs.streaming.blocking import BlockingReader
 from hostd.fs.streaming.reader import blob_sizes
 from hostd.ids import Digest, ImageId
-from hostd.model import PushRequest
+from hostd.model import PushRequest, architectures
 from hostd.store import ImageRow, Store
 
 LAYERS_MAX = 20

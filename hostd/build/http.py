@@ -25,14 +25,14 @@ from aiohttp.abc import AbstractResolver, ResolveResult
 from aiohttp.resolver import DefaultResolver
 from yarl import URL
 
-from hostd.backoff import backoff_s
 from hostd.build.content_coding import coding_of, decoded
 from hostd.build.site import CA_FILE, Site
 from hostd.errors import RegistryError
 from hostd.log import get_logger
 from hostd.memory import PIECE_BYTES
 from hostd.runtime.firewall.firewall import CLOSED_IPV4
-from hostd.units import spell_duration
+from hostd.shared.backoff import backoff_s
+from hostd.shared.units import spell_duration
 
 log = get_logger(__name__)
 

@@ -14,7 +14,6 @@ import stat
 from collections.abc import Callable
 from contextlib import aclosing, suppress
 
-from hostd import architectures
 from hostd.build.steps import DEFAULT_PATH
 from hostd.errors import Error, InvalidError
 from hostd.fs import FileSystem, ImageStore, Node, Tree
@@ -22,7 +21,7 @@ from hostd.fs.fetching.away import HolderAwayError
 from hostd.fs.versions.patching import view_of
 from hostd.ids import ImageId
 from hostd.log import get_logger
-from hostd.model import ImageConfig
+from hostd.model import ImageConfig, architectures
 
 log = get_logger(__name__)
 

@@ -16,7 +16,6 @@ from typing import Any
 
 import msgspec
 
-from hostd import architectures
 from hostd.build import oci, tar
 from hostd.build.compression import Pieces, decompressed
 from hostd.build.oci import Descriptor
@@ -26,7 +25,7 @@ from hostd.build.unpacking import unpack_stream
 from hostd.errors import InvalidError
 from hostd.fs import CAS, Tree, merge_layer
 from hostd.memory import PIECE_BYTES
-from hostd.model import ImageConfig
+from hostd.model import ImageConfig, architectures
 
 HEAD_BYTES = 64 * 1024
 """Enough for the first two headers, with their extensions."""

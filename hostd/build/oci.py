@@ -8,9 +8,9 @@ from typing import Any, TypeVar
 
 import msgspec
 
-from hostd.architectures import oci_name
 from hostd.errors import InvalidError
 from hostd.model import Healthcheck, ImageConfig
+from hostd.model.architectures import oci_name
 
 OCI_INDEX = "application/vnd.oci.image.index.v1+json"
 OCI_MANIFEST = "application/vnd.oci.image.manifest.v1+json"

@@ -13,10 +13,10 @@ import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
-from hostd import architectures
 from hostd.build.dockerfile import Instruction, Script
 from hostd.build.expansion import ExpansionError, Word, expand
 from hostd.errors import DockerfileError
+from hostd.model import architectures
 
 _BEGIN = "begin with FROM debian:bookworm-slim"
 _ARCHITECTURES = {"x86_64": "amd64", "x86-64": "amd64", "aarch64": "arm64"}

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 
 from hostd.errors import PermissionDeniedError
 from hostd.ids import ImageId
-from hostd.names import meanings
+from hostd.shared.names import meanings
 from hostd.store import ImageRow, NameImage, Store
 from hostd.store.access.image_owners import NameOwnImage, OwnImage
 

@@ -7,7 +7,7 @@ import contextlib
 from collections.abc import Callable
 
 from hostd.runtime import Container, ContainerExit
-from hostd.units import spell_duration
+from hostd.shared.units import spell_duration
 
 STALL_S = 3_600.0
 """A step ends when it has neither printed nor computed for this long."""

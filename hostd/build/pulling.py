@@ -17,7 +17,6 @@ from pathlib import Path
 
 from blake3 import blake3
 
-from hostd.architectures import of_oci_name
 from hostd.build import oci
 from hostd.build.finished_layers import FinishedLayers
 from hostd.build.http import HTTPClient
@@ -36,6 +35,7 @@ from hostd.errors import AuthError, InvalidError, NotFoundError
 from hostd.fs import CAS, Tree, merge_layer
 from hostd.ids import ImageId
 from hostd.model import ImageConfig
+from hostd.model.architectures import of_oci_name
 
 LAYERS_AT_ONCE = 3
 """As Docker has it."""

@@ -15,7 +15,6 @@ from pathlib import Path
 
 from blake3 import blake3
 
-from hostd import architectures
 from hostd.build import base, reach
 from hostd.build.image_architectures import ImageArchitectures
 from hostd.build.layers import Layers
@@ -39,7 +38,7 @@ from hostd.fs import CAS, Tree
 from hostd.ids import ImageId, new_id
 from hostd.log import get_logger
 from hostd.migrations.online import base_image
-from hostd.model import BuildRequest, ImageConfig
+from hostd.model import BuildRequest, ImageConfig, architectures
 from hostd.runtime.placed import Requester
 from hostd.store import ImageRow, NameImage, Store
 

@@ -7,12 +7,12 @@ from dataclasses import dataclass, field, replace
 
 import msgspec
 
-from hostd import architectures
 from hostd.build.eventlog import EventLog
 from hostd.build.graph import OtherArchitecture, make_image
 from hostd.build.stage import Shop
 from hostd.clock import Clock
 from hostd.errors import Error, NoCapacityError
+from hostd.model import architectures
 
 
 @dataclass(frozen=True, slots=True)

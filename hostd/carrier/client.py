@@ -14,7 +14,6 @@ from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from typing import Final
 
-from hostd import libc
 from hostd.carrier.joints import id_of
 from hostd.carrier.messages import (
     COUNTS_BYTES,
@@ -31,6 +30,7 @@ from hostd.carrier.messages import (
     Stream,
     map_counts,
 )
+from hostd.linux import libc
 from hostd.log import get_logger
 
 log = get_logger(__name__)

@@ -12,9 +12,9 @@ from contextlib import suppress
 from functools import partial
 from typing import Final, cast
 
-from hostd import libc
 from hostd.carrier.joints import Joint, Joints
 from hostd.carrier.messages import Certificate, Drop, Secure
+from hostd.linux import libc
 
 BUFFER_BYTES: Final = 64 * 1024
 FLUSH_S: Final = 24 * 3_600.0

@@ -1,4 +1,4 @@
-"""The click types of flags that take a duration or a size. ``hostd.units`` parses them.
+"""The click types of flags that take a duration or a size. ``hostd.shared.units`` parses them.
 
 ``hostctl --help`` loads this module, so the parsers are imported only when a value is converted.
 """
@@ -35,7 +35,7 @@ class Duration(click.ParamType):  # type: ignore[type-arg]  # Older clicks are n
         self, value: object, param: click.Parameter | None, ctx: click.Context | None
     ) -> float:
         """Return the duration, or fail with a usage error that names the flag."""
-        from hostd import units
+        from hostd.shared import units
 
         amount = 0 if value == self.off else units.parse_duration(str(value), self.unit)
         if amount is None:
@@ -69,7 +69,7 @@ class Size(click.ParamType):  # type: ignore[type-arg]  # Older clicks are not g
         self, value: object, param: click.Parameter | None, ctx: click.Context | None
     ) -> int:
         """Return the size, or fail with a usage error that names the flag."""
-        from hostd import units
+        from hostd.shared import units
 
         amount = units.parse_size(str(value), self.unit)
         if amount is None:

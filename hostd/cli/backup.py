@@ -17,7 +17,7 @@ from hostd.cli.output import Columns, Item, print_list, print_record
 from hostd.cli.settings import Settings, is_terminal
 from hostd.cli.units import duration, moment, plain, size
 from hostd.errors import ConflictError, ConnectionError, ExecutionError, InvalidError, TimeoutError
-from hostd.units import DAY
+from hostd.shared.units import DAY
 
 BACKUP = "/api/v1/cluster/backup"
 BACKUPS = "/api/v1/backups"

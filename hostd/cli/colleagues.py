@@ -8,8 +8,8 @@ import click
 
 from hostd.cli.settings import Settings, is_terminal
 from hostd.cli.units import plain
-from hostd.names import is_colleagues
 from hostd.sdk.api import routes
+from hostd.shared.names import is_colleagues
 
 
 def can_ask(settings: Settings) -> bool:

@@ -79,7 +79,7 @@ def _with_links(hint: str, settings: Settings) -> str:
     """Replace a mention of the manual by its address on the host, or the command that prints it."""
     if "docs/" not in hint:
         return hint
-    from hostd.manual import MENTION
+    from hostd.shared.manual import MENTION
 
     try:
         url = settings.client().url

@@ -15,7 +15,7 @@ from hostd.cli.ports.port_forward import LOOPBACK
 from hostd.cli.settings import Settings, environment_option, is_terminal
 from hostd.cli.units import duration
 from hostd.errors import AlreadyExistsError, InvalidError, SandboxTerminatedError
-from hostd.units import HOUR, MIB
+from hostd.shared.units import HOUR, MIB
 
 if TYPE_CHECKING:
     from hostd.sdk.image import Image

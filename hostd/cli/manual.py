@@ -19,7 +19,7 @@ def command(settings: Settings, page: str) -> None:
     hostctl manual coding-agents tells an agent how to run jobs. Each host also serves the manual,
     with a search, at /manual/ of its web UI.
     """
-    from hostd.manual import text_of
+    from hostd.shared.manual import text_of
 
     text = text_of(page)
     if settings.output == "table":

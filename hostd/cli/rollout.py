@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from hostd.errors import Error, ExecutionError
 from hostd.sdk.api import routes
-from hostd.units import spell_duration
+from hostd.shared.units import spell_duration
 
 if TYPE_CHECKING:
     from hostd.cli.settings import Settings

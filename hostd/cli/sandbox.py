@@ -22,7 +22,7 @@ from hostd.cli.units import age, moment, plain
 from hostd.cli.work_refs import find_work
 from hostd.errors import InvalidError, NotFoundError
 from hostd.sdk.sandbox_network import warn_of_address
-from hostd.units import MIB
+from hostd.shared.units import MIB
 
 F = TypeVar("F", bound=Callable[..., Any])
 

@@ -15,8 +15,8 @@ from hostd.cli.output import Columns, print_list, print_record
 from hostd.cli.settings import Settings, environment_option
 from hostd.cli.units import age, duration, moment, plain
 from hostd.errors import NotFoundError
-from hostd.names import is_colleagues, meant_among, owner_note
 from hostd.sdk.api import routes
+from hostd.shared.names import is_colleagues, meant_among, owner_note
 
 
 def _when(item: Mapping[str, Any]) -> str:

@@ -19,10 +19,10 @@ from hostd.cli.output import ColumnsOf, print_list, print_record
 from hostd.cli.settings import Settings
 from hostd.cli.units import age
 from hostd.errors import InvalidError, NotFoundError, PermissionDeniedError
-from hostd.names import is_colleagues
 from hostd.sdk.api import routes
 from hostd.sdk.api.replies import SecretInfo
 from hostd.sdk.text_files import read_stdin
+from hostd.shared.names import is_colleagues
 
 COLUMNS: ColumnsOf[SecretInfo] = (
     ("NAME", lambda item: item["name"]),

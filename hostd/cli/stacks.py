@@ -7,9 +7,9 @@ from typing import NamedTuple
 
 from hostd.cli.settings import Settings
 from hostd.errors import ConflictError
-from hostd.launchers import call_in_words
 from hostd.sdk.api import routes
 from hostd.sdk.api.replies import ContainerStacks
+from hostd.shared.launchers import call_in_words
 
 CONTAINERS_MAX = 16
 

@@ -12,7 +12,7 @@ from hostd.cli.output import Columns, print_list, print_record
 from hostd.cli.settings import Settings
 from hostd.cli.units import age, moment
 from hostd.errors import Error, NotFoundError
-from hostd.units import DAY
+from hostd.shared.units import DAY
 
 COLUMNS: Columns = (
     ("TOKEN", lambda item: item["id"]),

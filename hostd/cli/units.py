@@ -6,7 +6,7 @@ import time
 
 from hostd.sdk.units import plain as plain
 from hostd.sdk.units import size as size
-from hostd.units import spell_duration, spell_microseconds
+from hostd.shared.units import spell_duration, spell_microseconds
 
 duration = spell_microseconds
 

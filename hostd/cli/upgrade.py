@@ -19,7 +19,7 @@ from hostd.cli.output import Columns, Item, print_list, print_record
 from hostd.cli.settings import Settings
 from hostd.cli.units import plain
 from hostd.errors import ConflictError, ConnectionError, InvalidError, NotFoundError, TimeoutError
-from hostd.units import spell_moment
+from hostd.shared.units import spell_moment
 
 UPGRADE = "/api/v1/upgrade"
 DOWNLOAD_TIMEOUT_S = 60.0

@@ -16,10 +16,10 @@ from hostd.cli.settings import Settings, is_terminal
 from hostd.cli.units import age, moment, plain, size
 from hostd.cli.volumes import conflicts, live
 from hostd.errors import InvalidError
-from hostd.file_names import as_spelled, spell
 from hostd.sdk.api import routes
 from hostd.sdk.api.replies import DeletedVolume, VolumeFile, VolumeUsage, VolumeVersion
-from hostd.units import BYTE
+from hostd.shared.file_names import as_spelled, spell
+from hostd.shared.units import BYTE
 
 if TYPE_CHECKING:
     from hostd.sdk.volumes import Volume

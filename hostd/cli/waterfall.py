@@ -10,7 +10,7 @@ import sys
 from collections.abc import Mapping
 
 from hostd.cli.units import duration
-from hostd.phase_names import PHASE_NAMES
+from hostd.shared.phase_names import PHASE_NAMES
 
 BAR_CELLS = 44
 _EIGHTHS = " ▏▎▍▌▋▊▉"

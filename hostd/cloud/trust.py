@@ -11,7 +11,7 @@ from typing import Final
 
 import botocore.httpsession
 
-from hostd import libc
+from hostd.linux import libc
 
 SYSTEM_BUNDLES: Final = ("/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt")
 _CERTIFICATE: Final = re.compile(rb"-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----")

@@ -30,12 +30,12 @@ from hostd.export.folders import Folder, Folders
 from hostd.export.snapshot import Snapshot, open_copy
 from hostd.export.sources import Sources
 from hostd.export.writer import Writer, open_destination
-from hostd.file_names import spell, unspell
 from hostd.fs import Tree
 from hostd.fs.durable import syncfs
 from hostd.fs.tree import directory, split
 from hostd.sdk.units import plain, size
-from hostd.units import spell_moment
+from hostd.shared.file_names import spell, unspell
+from hostd.shared.units import spell_moment
 
 REPORT: Final = "@report.txt"
 """No user's folder has this name."""

@@ -22,17 +22,17 @@ from hostd.control.jobs.job_files import SHARED, SavedLayers
 from hostd.errors import BlobError, NotFoundError
 from hostd.export.catalog import Item
 from hostd.export.snapshot import Snapshot
-from hostd.file_names import unspell
 from hostd.fs import Node, Tree
 from hostd.fs.tree import blob_file, directory, merge_layer, small_file
 from hostd.fs.versions.patching import tree_with_pieces
 from hostd.ids import ImageId
 from hostd.model import LogLine
 from hostd.runtime.logs.segments import SegmentedLog, find_logs
+from hostd.shared.file_names import unspell
+from hostd.shared.units import spell_moment
 from hostd.store.files.live_volumes import LiveRow
 from hostd.store.work.job_logs import SavedLog
 from hostd.store.work.job_records import JobAttemptRow, JobRow
-from hostd.units import spell_moment
 
 _decode_line = msgspec.json.Decoder(LogLine).decode
 

@@ -24,8 +24,8 @@ from hostd.cloud.buckets.directory import Directory
 from hostd.errors import BlobError, BlobMissingError, ConflictError, InvalidError, NotFoundError
 from hostd.fs.disks.roster import read_roster
 from hostd.ids import Digest, ImageId, hex_of, image_id
+from hostd.shared.units import spell_moment
 from hostd.store.location import state_path
-from hostd.units import spell_moment
 
 _KINDS: Final = "give a directory or s3://bucket/prefix with backups, or a host's data directory"
 

@@ -26,7 +26,6 @@ from typing import Final, Self
 import msgspec
 from blake3 import blake3
 
-from hostd import libc
 from hostd.errors import BlobError
 from hostd.fs.cas import CAS, hash_fd
 from hostd.fs.durable import changed, storage_errors, sync_directory
@@ -35,6 +34,7 @@ from hostd.fs.saving.linking_program import has_spare_blocks, make_plain, prepar
 from hostd.fs.stamps import stamp_of
 from hostd.fs.writer import BLOB_MODE
 from hostd.ids import Digest, digest
+from hostd.linux import libc
 
 SMALL_MAX: Final = 1 << 20
 """Up to this size a file is read whole, once, for its hash and its copy."""

@@ -19,13 +19,13 @@ from typing import Final, NamedTuple, Self
 
 from blake3 import blake3
 
-from hostd import libc
 from hostd.fs.behind_program import Group, Written, write_group, write_shared_group
 from hostd.fs.cas import CAS
 from hostd.fs.disks.directory import StoreDirectory
 from hostd.fs.durable import storage_errors
 from hostd.fs.stamps import STAMP
 from hostd.ids import Digest, digest
+from hostd.linux import libc
 from hostd.pool.processes import POOL
 from hostd.pool.tasks import Lane, Task
 

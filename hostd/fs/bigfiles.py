@@ -22,12 +22,12 @@ from typing import Final
 
 from blake3 import blake3
 
-from hostd import libc
 from hostd.errors import BlobMissingError, Error
 from hostd.fs.cas import CAS
 from hostd.fs.chunks import BIG_BLOB_MIN, CHUNK_BYTES, ChunkStore
 from hostd.fs.fetching.drop_counters import DropCounters
 from hostd.ids import Digest, digest, hex_of
+from hostd.linux import libc
 from hostd.log import get_logger
 from hostd.memory import aligned_buffer
 

@@ -40,7 +40,6 @@ from typing import Final, Protocol
 
 from blake3 import blake3
 
-from hostd import libc
 from hostd.errors import BlobCorruptError, BlobMissingError, StorageFullError
 from hostd.fs.disks.directory import FAN_OUT, Space, StoreDirectory
 from hostd.fs.disks.disk_set import DiskSet
@@ -49,6 +48,7 @@ from hostd.fs.recent import Recent
 from hostd.fs.stamps import Stamps, era_of, stamp_of
 from hostd.fs.writer import BLOB_MODE, BlobWriter, hole_at
 from hostd.ids import Digest, digest, hex_of
+from hostd.linux import libc
 
 __all__ = ["CAS", "BlobWriter", "CASStatistics", "Space", "hash_fd"]
 

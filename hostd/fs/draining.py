@@ -16,7 +16,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
-from hostd import libc
+from hostd.linux import libc
 
 SEARCH_S: Final = 0.5
 """One search takes at most so long."""

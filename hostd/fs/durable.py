@@ -6,8 +6,8 @@ import os
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from hostd import libc
 from hostd.errors import ConflictError, StorageFullError, is_disk_full
+from hostd.linux import libc
 
 
 @contextmanager

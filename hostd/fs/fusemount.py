@@ -14,8 +14,8 @@ import struct
 from pathlib import Path
 from typing import Final
 
-from hostd import kernel
 from hostd.fs import mounting
+from hostd.linux import kernel
 from hostd.log import get_logger
 
 log = get_logger(__name__)

@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from hostd import libc
+from hostd.linux import libc
 from hostd.log import get_logger
 
 log = get_logger(__name__)

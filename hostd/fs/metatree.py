@@ -20,12 +20,12 @@ import stat
 from pathlib import Path
 from typing import Final
 
-from hostd import kernel
 from hostd.fs import mounting
 from hostd.fs.erofs_format import OVERLAY
 from hostd.fs.index import IndexReader
 from hostd.fs.tree import Node
 from hostd.ids import hex_of
+from hostd.linux import kernel
 
 _O_FILE: Final = os.O_CREAT | os.O_EXCL | os.O_WRONLY | os.O_CLOEXEC
 _O_DIR: Final = os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC

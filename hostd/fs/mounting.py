@@ -22,8 +22,8 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from hostd import kernel, libc
 from hostd.fs.erofs_format import LABEL_BYTES_MAX, LABEL_OFFSET
+from hostd.linux import kernel, libc
 
 MS_RDONLY = 1
 MS_NOSUID = 2

@@ -34,7 +34,6 @@ from functools import partial
 from pathlib import Path
 from typing import Literal, NamedTuple, TypeVar
 
-from hostd import libc
 from hostd.errors import (
     AlreadyExistsError,
     ContainerStartError,
@@ -74,6 +73,7 @@ from hostd.fs.tree import Node
 from hostd.fs.versions.census import Census
 from hostd.fs.versions.flats import Flats
 from hostd.ids import Digest, ImageId, new_id
+from hostd.linux import libc
 from hostd.log import get_logger
 
 log = get_logger(__name__)

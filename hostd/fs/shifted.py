@@ -22,8 +22,8 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from hostd import libc
 from hostd.fs import mounting
+from hostd.linux import libc
 
 VIEWS_PREFIX: Final = "+"
 """While a root is being mounted, its views lie in a directory with this prefix and the root's name.

@@ -30,8 +30,8 @@ from typing import Final
 
 from blake3 import blake3
 
-from hostd import kernel, libc
 from hostd.fs.hash_table import HashTable
+from hostd.linux import kernel, libc
 
 _RECORD: Final = Struct("<32s32s")
 STAMP: Final = Struct("<QQqq")

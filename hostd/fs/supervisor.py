@@ -40,8 +40,6 @@ import msgspec
 from blake3 import blake3
 
 import hostd
-from hostd import libc
-from hostd.backoff import backoff_s
 from hostd.errors import BlobMissingError, ContainerStartError, Error
 from hostd.fs import control, draining, leftover, progress
 from hostd.fs.changing import notes
@@ -49,7 +47,9 @@ from hostd.fs.fusemount import FuseMount
 from hostd.fs.leftover import Leftover
 from hostd.fs.slots import Slot, SlotBook
 from hostd.ids import Digest, ImageId, is_digest
+from hostd.linux import libc
 from hostd.log import get_logger
+from hostd.shared.backoff import backoff_s
 
 log = get_logger(__name__)
 

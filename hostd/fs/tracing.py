@@ -29,7 +29,6 @@ from functools import partial
 from itertools import count
 from typing import Final, Literal, Protocol, TypeVar
 
-from hostd import libc
 from hostd.errors import Error
 from hostd.fs.arrival import have_index
 from hostd.fs.chunks import BIG_BLOB_MIN, CHUNK_BYTES
@@ -48,6 +47,7 @@ from hostd.fs.probe import FSMode
 from hostd.fs.recording import READS_MAX
 from hostd.fs.supervisor import Supervisor
 from hostd.ids import Digest, ImageId
+from hostd.linux import libc
 from hostd.log import get_logger
 
 log = get_logger(__name__)

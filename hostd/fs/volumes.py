@@ -20,8 +20,8 @@ from typing import Final
 import msgspec
 
 from hostd.errors import AlreadyExistsError, InvalidError, NotFoundError
-from hostd.file_names import has_escapes, spell, unspell
 from hostd.fs.tree import Node, Tree, directory, facts_of, place, split, whiteout
+from hostd.shared.file_names import has_escapes, spell, unspell
 
 ROOT_MODE: Final = 0o777
 """Of an empty volume: containers run as any user."""

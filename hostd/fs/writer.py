@@ -10,12 +10,12 @@ from typing import TYPE_CHECKING, Final, Self
 
 from blake3 import blake3
 
-from hostd import libc
 from hostd.errors import BlobCorruptError, BlobMissingError, PayloadTooLargeError
 from hostd.fs.disks.directory import StoreDirectory
 from hostd.fs.durable import storage_errors, sync_directory
 from hostd.fs.stamps import stamp_of
 from hostd.ids import Digest, digest
+from hostd.linux import libc
 
 if TYPE_CHECKING:
     from hostd.fs.cas import CAS

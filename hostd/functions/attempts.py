@@ -31,9 +31,9 @@ from hostd.ids import ContainerId, HostId, is_guest
 from hostd.log import get_logger
 from hostd.model import AttemptOutcome, OutputStatus
 from hostd.runtime.patience import FENCE_S, GUEST_FENCE_S, Patience
+from hostd.shared.units import spell_microseconds as span
 from hostd.store.files.fences import Fence
 from hostd.store.work.attempts import AttemptRow
-from hostd.units import spell_microseconds as span
 
 log = get_logger(__name__)
 

@@ -20,7 +20,7 @@ import math
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from hostd.backoff import backoff_s
+from hostd.shared.backoff import backoff_s
 
 START_US_DEFAULT = 300_000
 """What a start takes as long as none was measured (0.25 s above the imports)."""

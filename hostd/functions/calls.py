@@ -26,9 +26,9 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import TYPE_CHECKING
 
-from hostd.backoff import backoff_s
 from hostd.ids import AppId, CallId, FunctionId
 from hostd.model import Retries
+from hostd.shared.backoff import backoff_s
 
 if TYPE_CHECKING:
     from hostd.functions.container import Container

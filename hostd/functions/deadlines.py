@@ -14,7 +14,7 @@ from hostd.functions.container import Container
 from hostd.functions.dispatch import Pool
 from hostd.functions.stacks import StackDump
 from hostd.scheduler.timers import Timers
-from hostd.units import spell_microseconds as span
+from hostd.shared.units import spell_microseconds as span
 
 KEPT_ANSWER_US = 1_000_000
 """For an answer that a host has kept to arrive, before its input counts as late."""

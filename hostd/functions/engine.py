@@ -61,8 +61,8 @@ from hostd.model import (
 )
 from hostd.scheduler.loop import Allocator
 from hostd.scheduler.timers import Timers
+from hostd.shared.units import spell_microseconds as span
 from hostd.store import History
-from hostd.units import spell_microseconds as span
 
 log = get_logger(__name__)
 

@@ -20,10 +20,10 @@ from hostd.functions.failures import headline
 from hostd.functions.waterfall import LAUNCH_PHASES
 from hostd.model import AttemptInfo, CallInfo, ContainerInfo, Explanation
 from hostd.model.allocations import WaitingRequest
-from hostd.phase_names import PHASE_NAMES
 from hostd.scheduler.reasons import ordinal
 from hostd.scheduler.request import title
-from hostd.units import spell_microseconds as span
+from hostd.shared.phase_names import PHASE_NAMES
+from hostd.shared.units import spell_microseconds as span
 
 LINE_MAX = 1_000
 """Waiting inputs that are looked through to find a place in line, for each call of a list."""

@@ -12,7 +12,7 @@ from hostd.functions.dispatch import Pool
 from hostd.functions.failed_starts import DURABLE_WAIT_US, has_waiting_backlog
 from hostd.model.problems import AppProblem
 from hostd.runner.missing import hint_for
-from hostd.units import spell_microseconds as span
+from hostd.shared.units import spell_microseconds as span
 
 TRACEBACK_CHARS_MAX = 16_000
 LOOP_CRASHES = 2

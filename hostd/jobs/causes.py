@@ -17,10 +17,10 @@ from hostd.model.allocations import gpu_memory_of
 from hostd.model.hosts import GPUHandUse
 from hostd.model.job_causes import FailureCause
 from hostd.runner.missing import UNKNOWN, package_of
+from hostd.shared.units import spell_memory
 from hostd.slurm.notation import file_name
 from hostd.store.work.job_records import JobRow
 from hostd.store.work.jobs import TaskStatus
-from hostd.units import spell_memory
 
 CAUSES_SHOWN, CAUSES_IN_SUMMARY = 10, 3
 INDEX_CHARS_MAX = 40

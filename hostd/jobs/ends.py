@@ -14,8 +14,8 @@ from hostd.jobs.saved_state import KeptAttempt
 from hostd.model import LogLine
 from hostd.model.jobs import JobOutcome
 from hostd.runtime.spec import ContainerExit
+from hostd.shared.units import memory_text, spell_limit, spell_memory
 from hostd.store.work.job_records import JobRow
-from hostd.units import memory_text, spell_limit, spell_memory
 
 _NOT_EXECUTED = re.compile(rb"ERROR \(catatonit:\d+\): failed to exec pid1: (.+)")
 _STOP_SIGNALS = ("SIGTERM", "SIGINT")

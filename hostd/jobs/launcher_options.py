@@ -16,7 +16,10 @@ from typing import Final
 
 from hostd.errors import ContainerStartError
 from hostd.jobs.resuming import line_position
-from hostd.launchers import (
+from hostd.model.gangs import rank_name
+from hostd.runtime.oci import rootfs
+from hostd.runtime.spec import ContainerSpec
+from hostd.shared.launchers import (
     ACCELERATE,
     DEEPSPEED,
     FABRIC,
@@ -26,9 +29,6 @@ from hostd.launchers import (
     calls_in_shell,
     keeps_ranks_apart,
 )
-from hostd.model.gangs import rank_name
-from hostd.runtime.oci import rootfs
-from hostd.runtime.spec import ContainerSpec
 
 HOSTFILE: Final = "/etc/hostd-hostfile"
 _ACCELERATE_MODES: Final = {

@@ -14,7 +14,6 @@ from dataclasses import dataclass, field
 from msgspec.structs import astuple, replace
 
 from hostd.allocations.lost_hosts import HostState, check_host
-from hostd.backoff import backoff_s
 from hostd.clock import Clock, scaled
 from hostd.ids import ContainerId, HostId, new_id
 from hostd.jobs.decisions import Decisions
@@ -29,6 +28,7 @@ from hostd.scheduler.loop import Allocator
 from hostd.scheduler.plan import Placement, Start
 from hostd.scheduler.ranks import form_gang
 from hostd.scheduler.request import AllocationRequest
+from hostd.shared.backoff import backoff_s
 from hostd.store.work.job_actions import ALL_TASKS, ActionCode, JobAction, Revision
 from hostd.store.work.job_records import JobAttemptRow
 from hostd.store.work.jobs import AttemptEnd, NewAttempt

@@ -12,7 +12,7 @@ from typing import Literal, NamedTuple, get_args
 
 from hostd.errors import InvalidError
 from hostd.model.jobs import JobSignal
-from hostd.units import MINUTE, parse_duration, round_up
+from hostd.shared.units import MINUTE, parse_duration, round_up
 
 TASKS_MAX = 100_000
 CONDITIONS_MAX = 128

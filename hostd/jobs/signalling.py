@@ -20,9 +20,9 @@ from collections.abc import Collection, Sequence
 from pathlib import Path
 from typing import Final
 
-from hostd.launchers import ACCELERATE, DEEPSPEED, call_in_words
 from hostd.runtime.container import Container
 from hostd.runtime.rules.ending import Program, programs_of
+from hostd.shared.launchers import ACCELERATE, DEEPSPEED, call_in_words
 
 LINGER_S: Final = 3.0
 """After its workers' end, a launcher has so long to print its report."""

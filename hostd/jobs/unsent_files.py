@@ -23,7 +23,7 @@ from hostd.errors import Error
 from hostd.fs.saving.walk import Scope
 from hostd.fs.tree import Node, Tree, directory
 from hostd.model.conflicts import files_text
-from hostd.units import size_text, spell_duration
+from hostd.shared.units import size_text, spell_duration
 
 POLL_S: Final = 0.5
 SCAN_EVERY_S: Final = scaled(10.0)

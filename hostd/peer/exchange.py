@@ -47,7 +47,6 @@ from typing import TYPE_CHECKING, TypeVar
 
 import msgspec
 
-from hostd import libc
 from hostd.errors import BlobMissingError, ConnectionError, Error, NotFoundError
 from hostd.fs.chunks import BIG_BLOB_MIN, CHUNK_BYTES, ChunkList
 from hostd.fs.fetching.away import HolderAwayError
@@ -55,6 +54,7 @@ from hostd.fs.fetching.progress import Watchdog, current_watch
 from hostd.fs.scrub import verify_quietly
 from hostd.fs.sources import BATCH_BLOBS_MAX, Bytes, Sink, announce_size
 from hostd.ids import Digest, HostId, ImageId, is_guest
+from hostd.linux import libc
 from hostd.log import get_logger
 from hostd.peer.bulk import Part, are_far_apart
 from hostd.peer.channel import Channel, Priority

@@ -33,7 +33,6 @@ from typing import TypeVar
 import msgspec
 
 from hostd import __version__
-from hostd.backoff import backoff_s
 from hostd.errors import (
     AlreadyExistsError,
     AuthError,
@@ -56,6 +55,7 @@ from hostd.peer.channel import Channel, Priority
 from hostd.peer.connection import GREETING_S, UNKNOWN_EPOCH, Connection, Hello
 from hostd.peer.joining import source_address
 from hostd.peer.trust import Trust, server_name_of
+from hostd.shared.backoff import backoff_s
 from hostd.store import SCHEMA_VERSION
 
 log = get_logger(__name__)

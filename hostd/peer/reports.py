@@ -12,9 +12,8 @@ from typing import TYPE_CHECKING
 import msgspec
 import psutil
 
-from hostd import architectures
 from hostd.config import LimitsConfig
-from hostd.model import GPU, GPUUse
+from hostd.model import GPU, GPUUse, architectures
 from hostd.model.allocations import ExitedAttempt, HeldAllocation
 from hostd.model.health import Condition
 from hostd.model.hosts import GPUHandUse, GPUHold, GPUOutage

@@ -12,7 +12,7 @@ import time
 from contextlib import suppress
 from typing import Any, Final
 
-from hostd import libc
+from hostd.linux import libc
 from hostd.pool import worker
 from hostd.pool.tasks import Task
 

@@ -15,7 +15,7 @@ import sys
 from collections.abc import Sequence
 from contextlib import suppress
 
-from hostd import libc
+from hostd.linux import libc
 
 DESCRIPTORS_MAX = 250
 """One message carries at most 253 (unix(7))."""

@@ -1,6 +1,6 @@
 """The kernel's notifications of changes to files (inotify(7)). Flags are of linux/inotify.h.
 
-The daemon and build steps both use it. ``hostd.libc`` needs calls that an image may lack.
+The daemon and build steps both use it. ``hostd.linux.libc`` needs calls that an image may lack.
 """
 
 from __future__ import annotations

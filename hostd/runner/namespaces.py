@@ -38,7 +38,7 @@ class Kernel:
         except ImportError:
             raise NotForkable("the image's Python has no ctypes") from None
         self._ctypes = ctypes
-        # Not hostd.libc: containers do not have it, and a fork must keep the GIL, as PyDLL does.
+        # Containers lack hostd.linux, and a fork must keep the GIL, as PyDLL does.
         self._libc = ctypes.PyDLL(None, use_errno=True)
         self._libc.mmap.restype = self._libc.sbrk.restype = ctypes.c_long
         self.pid_namespace = os.open("/proc/self/ns/pid", os.O_RDONLY)

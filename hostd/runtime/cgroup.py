@@ -18,7 +18,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Literal
 
-from hostd import kernel
+from hostd.linux import kernel
 from hostd.runtime.pressure import Pressure, count_runnable
 from hostd.runtime.small_files import read_text, write_bytes
 from hostd.runtime.spec import Usage

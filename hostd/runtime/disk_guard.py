@@ -19,11 +19,11 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from hostd import libc
 from hostd.errors import StorageFullError
 from hostd.fs.rootfs import TRASH
 from hostd.fs.saving.linking import linked_inodes
 from hostd.fs.saving.shedding import BLOCK_BYTES, shed
+from hostd.linux import libc
 from hostd.log import get_logger
 from hostd.runtime import disk_use
 from hostd.runtime.allocation import Allocation, Allocations

@@ -33,7 +33,7 @@ from hostd.fs.fetching.waiting_reads import WaitingRead
 from hostd.ids import Digest, ImageId
 from hostd.runtime.allocation import Allocation, Allocations
 from hostd.runtime.container import Container
-from hostd.units import spell_limit
+from hostd.shared.units import spell_limit
 
 CHECK_EVERY_S: Final = 1.0
 BLOCKED_S: Final = 3.0

@@ -26,7 +26,6 @@ from pathlib import Path
 
 import msgspec
 
-from hostd import libc
 from hostd.clock import Clock
 from hostd.config import RuntimeConfig
 from hostd.errors import (
@@ -37,6 +36,7 @@ from hostd.errors import (
     Error,
     InvalidError,
 )
+from hostd.linux import libc
 from hostd.log import get_logger
 from hostd.runtime import small_files, sweep, syscalls
 from hostd.runtime.adoption import KeptContainer, is_alive, made_before, namespace_of

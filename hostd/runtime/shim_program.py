@@ -4,7 +4,7 @@
 the exit status of a process, and pipes and terminals close with their last descriptor. So this
 process starts the commands, leaves them as zombies until the daemon has seen their end, and holds
 copies of descriptors. No output passes through it. Standard library and
-``hostd.libc`` only.
+``hostd.linux.libc`` only.
 
 Each message is a JSON array with descriptors. An upgraded daemon talks to the old shim, so they
 never change their meaning.
@@ -35,7 +35,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 sys.path.append(str(Path(__file__).parents[2]))  # The shim starts without site-packages.
-from hostd import libc
+from hostd.linux import libc
 
 MESSAGE_BYTES_MAX = 65_536
 DESCRIPTORS_MAX = 8

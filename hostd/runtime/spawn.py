@@ -17,7 +17,7 @@ import struct
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
-from hostd import kernel, libc
+from hostd.linux import kernel, libc
 from hostd.runtime import small_files, syscalls
 
 GROUP_POLL_S = 0.002

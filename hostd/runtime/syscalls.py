@@ -13,7 +13,7 @@ import platform
 import struct
 from collections.abc import Mapping, Sequence
 
-from hostd import libc
+from hostd.linux import libc
 
 MS_RDONLY = 1
 MS_NOSUID = 2

@@ -6,8 +6,8 @@ from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable
 from dataclasses import replace
 
-from hostd.architectures import X86_64
 from hostd.errors import NoCapacityError, ResourceExhaustedError
+from hostd.model.architectures import X86_64
 from hostd.scheduler import feasible
 from hostd.scheduler.ledger import Host
 from hostd.scheduler.request import LAB, AllocationRequest

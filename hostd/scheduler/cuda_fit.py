@@ -10,16 +10,16 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import replace
 
-from hostd import cuda
-from hostd.cuda import Build, Card
 from hostd.errors import NoCapacityError, ResourceExhaustedError
-from hostd.gpu_kinds import is_kind, kind_of
 from hostd.ids import HostId
 from hostd.model import GPU
 from hostd.scheduler import feasible
 from hostd.scheduler.ledger import Host
 from hostd.scheduler.request import LAB, AllocationRequest, Software
 from hostd.scheduler.resources import NOTHING
+from hostd.shared import cuda
+from hostd.shared.cuda import Build, Card
+from hostd.shared.gpu_kinds import is_kind, kind_of
 
 BUILDS_MAX = 100_000
 """More than the different images that the queue can hold, so that none is read over and over."""

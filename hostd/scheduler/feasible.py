@@ -23,7 +23,7 @@ from hostd.scheduler.request import (
 )
 from hostd.scheduler.resources import NOTHING, Resources
 from hostd.scheduler.unified_memory import available_gpus, need_on, taken_with
-from hostd.units import spell_memory
+from hostd.shared.units import spell_memory
 
 
 def matches(constraints: Constraints, host: Host) -> bool:

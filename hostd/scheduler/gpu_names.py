@@ -6,9 +6,9 @@ import re
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
-from hostd.gpu_kinds import kind_of
 from hostd.model import GPU
 from hostd.scheduler.request import AllocationRequest
+from hostd.shared.gpu_kinds import kind_of
 
 NOMINAL_SHARE = 0.9
 """A driver shows at least this of the memory that a card is sold with: 22.5 of an L4's 24."""

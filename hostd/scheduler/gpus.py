@@ -13,12 +13,12 @@ from collections import Counter
 from collections.abc import Sequence
 from functools import lru_cache
 
-from hostd.gpu_kinds import is_kind as is_kind
 from hostd.model import GPU
 from hostd.model.allocations import gpu_memory_of
 from hostd.scheduler.gpu_topology import closest
 from hostd.scheduler.resources import Parts
-from hostd.units import spell_memory
+from hostd.shared.gpu_kinds import is_kind as is_kind
+from hostd.shared.units import spell_memory
 
 
 @lru_cache(maxsize=16_384)

@@ -15,7 +15,7 @@ from typing import Final
 from hostd.ids import HostId
 from hostd.scheduler.pools import Cloud, InstanceState, PoolState
 from hostd.scheduler.request import ALL_POOLS, LAB, AllocationRequest, VolumeUse
-from hostd.units import size_text, spell_duration
+from hostd.shared.units import size_text, spell_duration
 
 ASSUMED_BYTES_PER_S: Final = 12_500_000
 """Until a pool's first instance has measured the link, it counts as 100 Mbit/s."""

@@ -16,7 +16,7 @@ from typing import Final
 from hostd.ids import HostId
 from hostd.model.staging import Presence
 from hostd.scheduler.request import AllocationRequest, Tier, VolumeUse
-from hostd.units import spell_duration, spell_memory
+from hostd.shared.units import spell_duration, spell_memory
 
 KEEP_ROOM_US: Final = 2_000_000
 """For so long a request keeps its room while hosts are asked or data travels. So neither a check

@@ -25,7 +25,6 @@ from typing import Protocol
 import msgspec
 
 from hostd.clock import Clock, scaled
-from hostd.cuda import Build
 from hostd.errors import (
     ConnectionError,
     Error,
@@ -53,6 +52,7 @@ from hostd.scheduler.reclaim import Reclaimable, running_inputs
 from hostd.scheduler.request import ALL_POOLS, AllocationRequest, LiveTie, Software, Tier, VolumeUse
 from hostd.scheduler.rules import Rules, check_caps
 from hostd.scheduler.timers import GuardedTimers, LoopTimers, Timer, Timers
+from hostd.shared.cuda import Build
 
 GATHER_S = 0.005
 """Events within this time share a pass."""

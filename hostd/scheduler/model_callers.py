@@ -21,7 +21,7 @@ from hostd.scheduler.request import AllocationRequest, Shape, title
 from hostd.scheduler.resources import Kind
 from hostd.scheduler.rules import Caps, Rules
 from hostd.scheduler.running_inputs import WORTH_WAITING_S
-from hostd.units import spell_limit
+from hostd.shared.units import spell_limit
 
 NAMED_MAX: Final = 5
 

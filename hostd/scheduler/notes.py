@@ -13,7 +13,7 @@ from hostd.scheduler.resources import Kind, add_to, amount
 from hostd.scheduler.rules import Caps, Rules
 from hostd.scheduler.running_inputs import RunningInputs
 from hostd.scheduler.shares import Shares
-from hostd.units import spell_limit
+from hostd.shared.units import spell_limit
 
 GOES_ON = "it then goes on from its files, so let it save checkpoints"
 STARTS_OVER = (

@@ -15,7 +15,7 @@ from hostd.scheduler.request import SLOTS, AllocationRequest, Shape, title
 from hostd.scheduler.reservation import Reservation
 from hostd.scheduler.resources import CONTAINERS, CPU, MEMORY, NOTHING, SANDBOXES, Kind, Resources
 from hostd.scheduler.unified_memory import need_on, part_by_memory
-from hostd.units import DAY, HOUR, MINUTE, SECOND, spell_duration, spell_memory
+from hostd.shared.units import DAY, HOUR, MINUTE, SECOND, spell_duration, spell_memory
 
 CLOSED_NAMED_MAX = 3
 

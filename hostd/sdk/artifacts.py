@@ -10,7 +10,6 @@ from itertools import islice
 from urllib.parse import quote
 
 from hostd.errors import ConfigError, InvalidError, ResourceExhaustedError
-from hostd.file_names import spell
 from hostd.sdk.asking import ask
 from hostd.sdk.client import Client
 from hostd.sdk.output import PlainOutput
@@ -18,6 +17,7 @@ from hostd.sdk.transfer.resuming import resumed_chunks
 from hostd.sdk.transfer.walk import Found, walk
 from hostd.sdk.twin import both, both_iterate
 from hostd.sdk.upload import Contents
+from hostd.shared.file_names import spell
 
 FILES_MAX = 1_000
 """Of one input; the same figure as in hostd/model."""

@@ -12,12 +12,12 @@ import json
 import time
 from typing import TYPE_CHECKING
 
-from hostd.backoff import backoff_s
 from hostd.errors import ConnectionError, DaemonStoppedError, Error, TimeoutError
 from hostd.ids import new_id
 from hostd.sdk.client import REQUEST_TIMEOUT_S, Client, warn_once
 from hostd.sdk.interrupting import is_final
 from hostd.sdk.waiting import current_deadline_s, finish, pause
+from hostd.shared.backoff import backoff_s
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator

@@ -567,7 +567,7 @@ class Client:
             return
         from copy import copy
 
-        from hostd.sdk.api import lab_release
+        from hostd.shared import lab_release
 
         if lab_release.is_newer(__version__, lab_version):
             # Other threads may use this client meanwhile, so a copy asks for the lab's line.

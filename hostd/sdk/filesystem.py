@@ -16,10 +16,10 @@ from typing import TYPE_CHECKING
 from fsspec.spec import AbstractBufferedFile, AbstractFileSystem
 
 from hostd.errors import InvalidError, NotFoundError
-from hostd.file_names import as_spelled
 from hostd.sdk.options import check_stored_path
 from hostd.sdk.transfer.volume_reader import VolumeReader
 from hostd.sdk.volumes import Volume, _absent
+from hostd.shared.file_names import as_spelled
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator

@@ -6,11 +6,11 @@ A wrong value fails where it is written, in the user's own file, not minutes lat
 from __future__ import annotations
 
 from hostd.errors import InvalidError
-from hostd.file_names import as_spelled
 from hostd.sdk.arguments import NAME_LENGTH_MAX, PATH_LENGTH_MAX, is_name, is_path, path_text
 from hostd.sdk.attached import attached_fields
 from hostd.sdk.context import is_local, is_modal
 from hostd.sdk.retries import Retries, retries_of
+from hostd.shared.file_names import as_spelled
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -455,7 +455,7 @@ def _as_number(name: str, value: object) -> str | None:
     """What to write for an amount that was given as a text, such as ``"16G"`` or ``"2h"``."""
     if not isinstance(value, str):
         return None
-    from hostd import units
+    from hostd.shared import units
 
     keyword = name.split()[0]
     if keyword in ("memory", "ephemeral_disk"):

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from hostd.units import size_text
+from hostd.shared.units import size_text
 
 size = size_text
 

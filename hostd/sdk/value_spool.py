@@ -9,7 +9,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from hostd.errors import ResourceExhaustedError
-from hostd.units import size_text
+from hostd.shared.units import size_text
 
 if TYPE_CHECKING:
     from hostd.sdk.map_call import Item

@@ -9,7 +9,6 @@ import warnings
 from typing import TYPE_CHECKING, Union
 
 from hostd.errors import InvalidError, ResourceExhaustedError
-from hostd.file_names import spell
 from hostd.sdk.arguments import Refused, checked_class
 from hostd.sdk.interrupting import in_thread
 from hostd.sdk.options import check_path, check_stored_path, whole_number
@@ -23,6 +22,7 @@ from hostd.sdk.transfer.volume_put import VolumePut, size_of
 from hostd.sdk.transfer.volume_tree import VolumeTree
 from hostd.sdk.units import is_utf8, plain
 from hostd.sdk.upload import Contents
+from hostd.shared.file_names import spell
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator

@@ -6,9 +6,9 @@ import os
 import re
 import time
 
+from hostd.shared.units import memory_text
 from hostd.slurm import CommandError
 from hostd.slurm.notation import numbers_of
-from hostd.units import memory_text
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

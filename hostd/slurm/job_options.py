@@ -6,11 +6,11 @@ import re
 import time
 from json import dumps
 
+from hostd.shared.units import MOMENT_EXAMPLES, parse_moment
 from hostd.slurm import CommandError
 from hostd.slurm.arguments import USAGE_STATUS, Options
 from hostd.slurm.notation import hosts_of, mebibytes_of, minutes_of
 from hostd.slurm.other_options import OF_ALL
-from hostd.units import MOMENT_EXAMPLES, parse_moment
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -5,8 +5,8 @@ from __future__ import annotations
 import re
 import time
 
+from hostd.shared.units import MIB, MINUTE, parse_duration, parse_size, round_up
 from hostd.slurm import CommandError
-from hostd.units import MIB, MINUTE, parse_duration, parse_size, round_up
 
 HOSTS_MAX = 65_536
 NO_INDEX = "4294967294"

@@ -7,6 +7,7 @@ import os
 import re
 import time
 
+from hostd.shared.units import memory_text
 from hostd.slurm import CommandError, job_list
 from hostd.slurm.arguments import Table
 from hostd.slurm.columns import accounting_lines, show
@@ -18,7 +19,6 @@ from hostd.slurm.notation import (
     moment_of,
     moment_text,
 )
-from hostd.units import memory_text
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

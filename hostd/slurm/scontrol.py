@@ -7,6 +7,7 @@ import re
 import signal
 import time
 
+from hostd.shared.units import memory_text
 from hostd.slurm import SCRIPT, VERSION, CommandError, job_list, warn
 from hostd.slurm.arguments import Options, Table
 from hostd.slurm.job_list import RECENT_S
@@ -22,7 +23,6 @@ from hostd.slurm.notation import (
     moment_text,
 )
 from hostd.slurm.sinfo import gres_text, partitions_of
-from hostd.units import memory_text
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

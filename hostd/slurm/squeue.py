@@ -7,12 +7,12 @@ import re
 import time
 from json import dumps
 
+from hostd.shared.units import memory_text
 from hostd.slurm import VERSION, CommandError, job_list
 from hostd.slurm.arguments import Table
 from hostd.slurm.columns import Format, show
 from hostd.slurm.job_list import OPEN, RECENT_S, STATES, run_s
 from hostd.slurm.notation import duration_text, hosts_of, hosts_text, moment_text
-from hostd.units import memory_text
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

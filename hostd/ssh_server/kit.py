@@ -19,7 +19,7 @@ from importlib.machinery import EXTENSION_SUFFIXES, SourceFileLoader
 from importlib.util import MAGIC_NUMBER
 from pathlib import Path
 
-from hostd import libc
+from hostd.linux import libc
 from hostd.ssh_server import INTERPRETER, LATE_MODULES, LIBRARIES, LOADER, MODULES
 
 LATE_LIBRARIES = ("libgcc_s.so.1", "libnss_files.so.2", "libnss_dns.so.2")

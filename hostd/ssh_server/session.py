@@ -10,7 +10,7 @@ import signal
 import subprocess
 from collections.abc import Callable
 
-from hostd import libc
+from hostd.linux import libc
 from hostd.ssh_server import OOM_MARGIN, terminal
 from hostd.ssh_server.library import asyncssh
 from hostd.ssh_server.locales import with_usable_locales

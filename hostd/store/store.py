@@ -24,7 +24,6 @@ from typing import Self, TypeVar
 import msgspec
 
 from hostd import __version__
-from hostd.backoff import backoff_s
 from hostd.clock import Clock
 from hostd.errors import (
     ConfigError,
@@ -40,6 +39,7 @@ from hostd.errors import (
 from hostd.log import get_logger
 from hostd.model.policy import Policy
 from hostd.model.users import Mounter
+from hostd.shared.backoff import backoff_s
 from hostd.store import domains, snapshot
 from hostd.store.access.image_owners import ImageOwners
 from hostd.store.access.joining import Joining

@@ -20,14 +20,14 @@ from hostd.agent.attempt import HostParts
 from hostd.agent.entry.process import LastingCommand
 from hostd.agent.shells import SavedShell, Shell, ShellOrder
 from hostd.fs import RootFS
-from hostd.gpu_run_protocol import GPU_RUN_GRACE, GPU_RUN_TERMINAL
 from hostd.model import ProcessRequest
 from hostd.model.allocations import HeldAllocation
 from hostd.runtime import Container, ContainerSpec
 from hostd.runtime.allocation import Setup
 from hostd.runtime.attachments import Attached
 from hostd.runtime.volumes.live_mount import copy_mounts
-from hostd.units import MIB
+from hostd.shared.gpu_run_protocol import GPU_RUN_GRACE, GPU_RUN_TERMINAL
+from hostd.shared.units import MIB
 from hostd.workspace.memory_watch import show_own_memory, watch_memory
 from hostd.workspace.workspace import Workspace
 

@@ -10,9 +10,9 @@ from typing import Final
 
 from hostd.clock import Clock, scaled
 from hostd.model.conflicts import KEPT_US, VolumeConflict, conflicts_text
+from hostd.shared.units import spell_duration, spell_moment
 from hostd.store import Store
 from hostd.store.files.workspaces import SavedFiles, WorkspaceRow
-from hostd.units import spell_duration, spell_moment
 
 STALE_S: Final = scaled(1_800.0)
 """A saved copy is stale when it has lacked changes for so long."""

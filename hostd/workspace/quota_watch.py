@@ -11,8 +11,8 @@ from typing import Final
 
 from hostd.clock import scaled
 from hostd.runtime.homes.home_sizes import HomeSizes
+from hostd.shared.units import MIB, size_text
 from hostd.store import Store
-from hostd.units import MIB, size_text
 
 CHECK_EVERY_S: Final = scaled(5.0)
 TOLERANCE_SHARE: Final = 50

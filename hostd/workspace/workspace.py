@@ -53,11 +53,11 @@ from hostd.runtime.saving.source import record_layer
 from hostd.runtime.spec import LIB_TARGET
 from hostd.runtime.volumes.directory_mounts import unbind_directory
 from hostd.runtime.volumes.followed_volume import FollowedVolume
+from hostd.shared.units import MIB, spell_duration
 from hostd.store import Store
 from hostd.store.files import workspace_options
 from hostd.store.files.workspaces import SavedFiles, SaveStatus
 from hostd.store.work.job_records import JobAttemptRow
-from hostd.units import MIB, spell_duration
 from hostd.workspace import furnishing
 from hostd.workspace.file_warnings import TerminalNotices, restart_warning
 from hostd.workspace.homes import Homes

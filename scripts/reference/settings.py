@@ -7,7 +7,7 @@ from collections.abc import Mapping
 
 from hostd import config
 from hostd.control.settings.catalog import SETTINGS
-from hostd.setting_descriptions import DESCRIPTIONS
+from hostd.control.settings.descriptions import DESCRIPTIONS
 from scripts.reference.markdown import table
 
 NO_REAL_LIMIT = 1 << 30
@@ -18,7 +18,9 @@ def lists() -> dict[str, str]:
     """Return a table for each section, by the names of the page's regions."""
     keys = dict.fromkeys([*config.known_keys(), *SETTINGS])
     if differing := keys.keys() ^ DESCRIPTIONS.keys():
-        raise ValueError(f"hostd/setting_descriptions.py and the settings differ in {differing}")
+        raise ValueError(
+            f"hostd/control/settings/descriptions.py and the settings differ in {differing}"
+        )
     sections: dict[str, list[str]] = {}
     for key in keys:
         sections.setdefault(key.rpartition(".")[0] or "general", []).append(key)

@@ -10,8 +10,9 @@ import sys
 from pathlib import Path
 
 import hostd.daemon
-from hostd import architectures, running
+from hostd import running
 from hostd.build.debian import base_archive
+from hostd.model import architectures
 
 MARK_AT = 15
 PROGRAM = [sys.executable, "-m", "tests.fakes.arm_host"]

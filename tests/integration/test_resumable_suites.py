@@ -8,7 +8,7 @@ import sys
 
 import pytest
 
-from hostd import libc
+from hostd.linux import libc
 from tests.daemon_process import ROOT
 from tests.support.resume.journal import PATH, current_revision
 from tests.support.resume.leftovers import environments

@@ -15,7 +15,8 @@ import sys
 from importlib import import_module
 from pathlib import Path
 
-from hostd import daemon, libc
+from hostd import daemon
+from hostd.linux import libc
 
 NAMESPACES = ("net", "uts", "ipc", "mnt")
 REQUEST_BYTES_MAX = 1 << 16

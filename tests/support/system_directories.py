@@ -9,8 +9,8 @@ import subprocess
 import tempfile
 from pathlib import Path
 
-from hostd import libc
 from hostd.fs import mounting
+from hostd.linux import libc
 from tests.daemon_process import ROOT
 
 CLONE_NEWNS = 0x20000

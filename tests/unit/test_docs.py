@@ -33,7 +33,11 @@ def anchors_of(path):
 
 def test_the_architecture_s_table_of_imports_is_what_the_code_does():
     graph = grimp.build_graph("hostd", cache_dir=None)
-    packages = {path.parent.name for path in ROOT.glob("hostd/*/__init__.py")} - {"model"}
+    packages = {path.parent.name for path in ROOT.glob("hostd/*/__init__.py")} - {
+        "model",
+        "shared",
+        "linux",
+    }
     real = {package: set() for package in packages}
     for module in graph.modules - {"hostd"}:
         if (package := module.split(".")[1]) in packages:

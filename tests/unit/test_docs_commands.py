@@ -8,9 +8,10 @@ from pathlib import Path
 import click
 import pytest
 
-from hostd import daemon, manual
+from hostd import daemon
 from hostd.cli.group import CommandGroup, hostctl
 from hostd.cli.settings import Settings
+from hostd.shared import manual
 from tests.support.manual_examples import blocks_of, pages_of
 
 FILE_TYPES = (click.Path, click.File)

@@ -34,9 +34,8 @@ from hostd.scheduler.resources import NOTHING
 from hostd.store import CreateObject, Sealer, Store
 from hostd.store.apps import CreateEnvironment
 from hostd.store.cloud.guests import AdmitGuest
-from hostd.store.files.fences import SCHEMA, Fence
+from hostd.store.files.fences import Fence
 from hostd.store.identity import Issuer
-from hostd.store.versions import RaiseSchema
 from hostd.store.work.attempts import AttemptRow, RecordAttempts
 from tests.state_host import with_parts
 
@@ -179,12 +178,10 @@ async def test_work_that_was_given_up_on_a_guest_gets_no_newer_version(leader, t
             return SimpleNamespace(version=2, image_id=IMAGE)
         return await leader.ask(request.subject, request.key)
 
-    peers = SimpleNamespace(common_schema=lambda: SCHEMA)
     store = await GuestStore.open(tmp_path / "guest.db", clock=CLOCK, ballast_bytes=0)
     try:
-        store.follow(SimpleNamespace(ask=ask, cluster=SimpleNamespace(peers=peers)))
+        store.follow(SimpleNamespace(ask=ask))
         writer = VolumeWriter(store=store, images=None, fs=None, clock=CLOCK)
-        await leader.store.propose(RaiseSchema(at_us=1, version=SCHEMA))
         leader.place("ct-1")
         assert await writer.newest_for("ct-1", "vo-1") == (2, IMAGE)
         await leader.store.propose(RecordAttempts(at_us=1, attempts=(), fences=(Fence("ct-1"),)))

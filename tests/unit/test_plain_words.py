@@ -6,7 +6,7 @@ from pathlib import Path
 from hostd.api.route import V1
 from hostd.api.server import ROUTES
 from hostd.model import PHASES
-from hostd.phase_names import PHASE_NAMES
+from hostd.shared.phase_names import PHASE_NAMES
 
 
 def test_phases_have_the_same_names_in_hostctl_and_the_web_ui():

@@ -2,7 +2,7 @@
 
 import pytest
 
-from hostd.setting_descriptions import DESCRIPTIONS, plain_description
+from hostd.control.settings.descriptions import DESCRIPTIONS, plain_description
 from scripts.reference import markdown, pages, settings
 
 

@@ -6,9 +6,9 @@ from urllib.parse import unquote, urljoin, urlsplit
 
 import pytest
 
-from hostd import manual
 from hostd.api import manual_pages, manual_sidebar
 from hostd.api.manual_pages import BASE
+from hostd.shared import manual
 from tests.daemon_process import ROOT
 
 

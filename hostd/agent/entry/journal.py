@@ -18,7 +18,7 @@ import struct
 
 import msgspec
 
-from hostd import libc
+from hostd.linux import libc
 from hostd.runtime.streams import CHUNK_BYTES
 
 BYTES_MAX = 4 * 2**20

@@ -17,8 +17,8 @@ from collections.abc import Iterator
 
 import msgspec
 
-from hostd import libc
 from hostd.agent.entry.journal import Command, memory_file
+from hostd.linux import libc
 from hostd.runtime.shim import Shim
 
 _LENGTH = struct.Struct("<Q")

@@ -21,33 +21,17 @@ from importlib.machinery import SourceFileLoader
 from pathlib import Path
 
 import hostd
-from hostd import manual
 from hostd.errors import ContainerStartError, NotFoundError
 from hostd.log import get_logger
 from hostd.runner import libraries
 from hostd.runtime.python_hook import AT_PYTHONS_START
 from hostd.runtime.spec import IMPORT_DIRECTORY, MODAL_DIRECTORY
+from hostd.shared import manual
 
 log = get_logger(__name__)
 
-MODULES = (
-    "__init__.py",
-    "backoff.py",
-    "link_protocol.py",
-    "dockerconfig.py",
-    "errors.py",
-    "exception.py",
-    "ids.py",
-    "memory.py",
-    "units.py",
-    "file_names.py",
-    "cuda.py",
-    "gpu_kinds.py",
-    "names.py",
-    "launchers.py",
-    "project_inputs.py",
-)
-PACKAGES = ("sdk", "runner", "slurm")
+MODULES = ("__init__.py", "dockerconfig.py", "errors.py", "exception.py", "ids.py", "memory.py")
+PACKAGES = ("sdk", "runner", "shared", "slurm")
 LIBRARIES = ("cloudpickle",)
 """For values that the standard pickler refuses, also in images that do not have it."""
 _IMPORTER = """\
@@ -84,7 +68,7 @@ _adding = threading.Lock()
 
 FOR_HOSTCTL = "for_hostctl"
 """Below it, from the first workspace on: ``bin/hostctl`` and the library that it needs."""
-HOSTCTL_MODULES = ("clock.py", "gpu_run_protocol.py", "manual.py", "phase_names.py")
+HOSTCTL_MODULES = ("clock.py",)
 _HOSTCTL = Path(__file__).with_name("hostctl.sh")
 
 COMPILE_TIMEOUT_S = 30.0

@@ -15,7 +15,6 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Literal
 
-from hostd import libc
 from hostd.fs import CAS, ImageStore, IndexReader, Node, RootFS, Tree, whiteout
 from hostd.fs.batch import Batch
 from hostd.fs.erofs_format import INLINE_MAX
@@ -23,6 +22,7 @@ from hostd.fs.ingest import Content, Ingester
 from hostd.fs.saving.overlay import LowerLayers
 from hostd.fs.versions.patching import view_of
 from hostd.ids import ImageId
+from hostd.linux import libc
 from hostd.model import ImageConfig
 from hostd.runner import inotify
 from hostd.runtime import syscalls

@@ -1,4 +1,4 @@
-"""Reads the names in a request as its sender means them (``hostd/names.py``)."""
+"""Reads the names in a request as its sender means them (``hostd/shared/names.py``)."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from hostd.control.work.index import WorkIndex
 from hostd.fs import FileSystem
 from hostd.ids import ImageId
 from hostd.model.work import WorkInfo, WorkKind
-from hostd.names import is_colleagues, owner_note
+from hostd.shared.names import is_colleagues, owner_note
 from hostd.store import ImageRow, Store
 
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from aiohttp import web
 
-from hostd.link_protocol import CURRENT, EPOCH_HEADER, FENCED, ISOLATED, PATH, RESTORED
 from hostd.peer import Cluster
+from hostd.shared.link_protocol import CURRENT, EPOCH_HEADER, FENCED, ISOLATED, PATH, RESTORED
 from hostd.store import Store
 
 

@@ -7,7 +7,7 @@ from aiohttp import web
 from hostd.api.auth.admission import is_from_host
 from hostd.api.links.transport import LinkTransport
 from hostd.errors import InvalidError
-from hostd.link_protocol import GRACE_HEADER, GRACE_S_MAX
+from hostd.shared.link_protocol import GRACE_HEADER, GRACE_S_MAX
 
 
 def grace_of(request: web.BaseRequest) -> float | None:

@@ -9,8 +9,8 @@ from aiohttp import web
 
 from hostd.api.links.transport import LinkTransport
 from hostd.errors import ConflictError, InvalidError, NotFoundError
-from hostd.link_protocol import DATA, RECEIVED_HEADER, UPGRADE, ProtocolError, frame_head
 from hostd.peer.listener import serve_through
+from hostd.shared.link_protocol import DATA, RECEIVED_HEADER, UPGRADE, ProtocolError, frame_head
 
 SWEEP_S = 1.0
 EXPIRED_MAX = 10_000

@@ -11,8 +11,15 @@ from collections import deque
 from collections.abc import Callable
 from typing import Any, cast
 
-from hostd.link_protocol import END_FRAME, PING_S, SILENCE_S, WINDOW_BYTES, LinkState, ProtocolError
 from hostd.log import get_logger
+from hostd.shared.link_protocol import (
+    END_FRAME,
+    PING_S,
+    SILENCE_S,
+    WINDOW_BYTES,
+    LinkState,
+    ProtocolError,
+)
 
 log = get_logger(__name__)
 

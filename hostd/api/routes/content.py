@@ -14,7 +14,6 @@ from hostd.api.route import LINES, line_of, route, start_lines
 from hostd.control.storage.accounts.accounts import StorageAccounts, unless_it_fails
 from hostd.control.storage.disk_usage import DiskReport
 from hostd.errors import InvalidError
-from hostd.file_names import spell
 from hostd.fs import FileSystem, ImageStore, StoreKeeper
 from hostd.fs.garbage import GRACE_S
 from hostd.ids import HostId, ImageId
@@ -27,6 +26,7 @@ from hostd.model import (
     VerifyProgress,
 )
 from hostd.model.disk import DiskUsage
+from hostd.shared.file_names import spell
 from hostd.store import Store, TraceRow
 
 _IMAGE_ID = re.compile(r"im-[0-9a-z]{26}")

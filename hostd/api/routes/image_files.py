@@ -13,10 +13,10 @@ from hostd.api.auth.names import readable_image
 from hostd.api.route import route
 from hostd.api.routes.sandbox_files import absolute_path
 from hostd.errors import InvalidError, NotFoundError
-from hostd.file_names import spell, unspell
 from hostd.fs import FileSystem, ImageStore, Total, sums_of
 from hostd.ids import ImageId
 from hostd.model import ImageFile
+from hostd.shared.file_names import spell, unspell
 from hostd.store import Store
 
 KINDS: dict[int, Literal["file", "dir", "symlink"]] = {

@@ -1,4 +1,4 @@
-"""The route that turns a TCP connection into the carrier of a link (``hostd/link_protocol.py``)."""
+"""The route that turns a TCP connection into the carrier of a link (``link_protocol.py``)."""
 
 from __future__ import annotations
 
@@ -15,9 +15,9 @@ from hostd.api.links.table import LINKS
 from hostd.api.links.transport import LinkTransport
 from hostd.api.route import route, whole_number
 from hostd.errors import InvalidError
-from hostd.link_protocol import DATA_HEADER, ID_HEADER, RECEIVED_HEADER, UPGRADE
 from hostd.peer import Cluster
 from hostd.peer.listener import is_on_port
+from hostd.shared.link_protocol import DATA_HEADER, ID_HEADER, RECEIVED_HEADER, UPGRADE
 from hostd.store import Store
 
 

@@ -26,11 +26,11 @@ from hostd.api.terminal_session import FIRST_MESSAGE_TIMEOUT_S, Client, converse
 from hostd.control.hosts.host_client import HERE, host_session
 from hostd.control.work.shells import Placement, ShellClient, ShellControl
 from hostd.errors import ConflictError, ConnectionError, PermissionDeniedError
-from hostd.gpu_run_protocol import GPU_RUN_TICKET
 from hostd.ids import HostId
 from hostd.model import ExecRequest, ShellRequest
 from hostd.model.containers import ShellResumption, SignalRequest
 from hostd.runtime.placed import Requester
+from hostd.shared.gpu_run_protocol import GPU_RUN_TICKET
 
 
 @route(

@@ -13,7 +13,6 @@ import shutil
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
-from hostd import architectures
 from hostd.build import aptsources
 from hostd.build import site as site_settings
 from hostd.build.aptsources import AptSource
@@ -24,6 +23,7 @@ from hostd.build.reference import Reference
 from hostd.build.registry import Registry
 from hostd.build.site import CA_FILE, SITE_DIR, Site
 from hostd.errors import AuthError, ImageBuildError, NotFoundError, RegistryError
+from hostd.model import architectures
 
 _HINT = (
     "build.registries can name a mirror of Docker Hub, and build.mirror one of Debian's packages;"

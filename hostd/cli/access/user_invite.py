@@ -16,7 +16,7 @@ from hostd.cli.settings import Settings
 from hostd.cli.units import moment
 from hostd.errors import InvalidError
 from hostd.sdk.text_files import read_stdin, read_text
-from hostd.units import DAY
+from hostd.shared.units import DAY
 
 ROLES = ("viewer", "user", "operator", "admin")
 _NAME = re.compile(r"[a-z0-9][a-z0-9_.@-]{0,63}")

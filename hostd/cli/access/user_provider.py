@@ -16,7 +16,7 @@ from hostd.cli.settings import Settings
 from hostd.cli.units import age
 from hostd.errors import ConflictError, InvalidError
 from hostd.sdk.text_files import read_stdin, read_text
-from hostd.units import DAY
+from hostd.shared.units import DAY
 
 PROVIDER = "/api/v1/sign-in/provider"
 REQUESTS = "/api/v1/access-requests"

@@ -9,7 +9,7 @@ from typing import Any
 import click
 
 from hostd.cli.amounts import Duration, Size
-from hostd.units import GIB
+from hostd.shared.units import GIB
 
 _LISTS = ("types", "zones", "subnets", "lab_addresses", "users")
 _TIME = Duration(most=1e12)

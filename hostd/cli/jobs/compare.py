@@ -16,7 +16,7 @@ from hostd.cli.units import plain
 from hostd.errors import NotFoundError
 from hostd.sdk.api import routes
 from hostd.sdk.api.replies import ComparedRun, MetricInfo, RunComparison, RunGroup
-from hostd.units import spell_duration
+from hostd.shared.units import spell_duration
 
 METRICS_SHOWN = 3
 CURVES_MAX = 200

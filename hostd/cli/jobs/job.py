@@ -20,14 +20,14 @@ from hostd.cli.output import print_list, print_record
 from hostd.cli.settings import Settings, is_terminal
 from hostd.cli.units import plain
 from hostd.errors import ConflictError, ConnectionError, Error, NotFoundError, VersionMismatchError
-from hostd.names import is_colleagues, meanings, owner_note
 from hostd.sdk.api import routes
 from hostd.sdk.api.replies import JobDetails, JobProvenance
 from hostd.sdk.api.request import Call
 from hostd.sdk.submission import job_update
 from hostd.sdk.submission.job_options import PRIORITY_MAX
 from hostd.sdk.waiting import finish
-from hostd.units import spell_limit
+from hostd.shared.names import is_colleagues, meanings, owner_note
+from hostd.shared.units import spell_limit
 
 Changed = TypeVar("Changed", JobDetails, JobProvenance)
 

@@ -14,7 +14,7 @@ from hostd.cli.progress import clipped
 from hostd.cli.settings import is_terminal
 from hostd.cli.units import moment, plain, size
 from hostd.sdk.api.replies import JobDetails, JobInfo
-from hostd.units import spell_duration, spell_progress, spell_start
+from hostd.shared.units import spell_duration, spell_progress, spell_start
 
 ID_LENGTH_MIN = 13
 """Of a shortened id: its prefix and the millisecond in which it was made."""

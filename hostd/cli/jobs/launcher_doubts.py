@@ -5,7 +5,8 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator, Sequence
 
-from hostd.launchers import (
+from hostd.sdk.submission.job_script import Script
+from hostd.shared.launchers import (
     ACCELERATE,
     DEEPSPEED,
     FABRIC,
@@ -15,7 +16,6 @@ from hostd.launchers import (
     calls_in_shell,
     keeps_ranks_apart,
 )
-from hostd.sdk.submission.job_script import Script
 
 _NEEDED = {
     ACCELERATE: (

@@ -14,7 +14,7 @@ from hostd.sdk.projects.options import KEYS
 from hostd.sdk.submission.job_draft import JobDraft
 from hostd.sdk.submission.job_options import OPTIONS
 from hostd.sdk.submission.job_script import Script
-from hostd.units import spell_limit
+from hostd.shared.units import spell_limit
 
 MEMORY_MIB_DOUBTED = 256
 """A smaller number without a unit was probably meant as gigabytes."""

@@ -11,7 +11,7 @@ from hostd.cli.group import Command
 from hostd.cli.output import print_record
 from hostd.cli.settings import Settings
 from hostd.cli.units import size
-from hostd.units import BYTE
+from hostd.shared.units import BYTE
 
 
 @click.command("quota", cls=Command)

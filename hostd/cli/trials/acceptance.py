@@ -21,7 +21,7 @@ from hostd.cli.trials.lab import PULLED, Lab, Options
 from hostd.cli.trials.report import Report, safe
 from hostd.cli.trials.trial import LOOK_S, SkippedError, Steps, Timer
 from hostd.errors import InvalidError
-from hostd.units import spell_duration
+from hostd.shared.units import spell_duration
 
 PROGRESS_EVERY_S = 15.0
 

@@ -21,11 +21,11 @@ from hostd.cli.trials.trial import (
     python_command,
     side_by_side,
 )
-from hostd.gpu_kinds import kind_of
 from hostd.sdk.api import routes
 from hostd.sdk.api.replies import GPUInfo
 from hostd.sdk.gpus.engine_builds import card_of
 from hostd.sdk.jobs import Job
+from hostd.shared.gpu_kinds import kind_of
 
 STEP_S = 60.0
 """For each thing that is waited for."""

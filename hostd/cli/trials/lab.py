@@ -5,14 +5,14 @@ from __future__ import annotations
 import secrets
 from dataclasses import dataclass
 
-from hostd import cuda
 from hostd.cli.settings import Settings
 from hostd.cli.trials.trial import SkippedError, Timer, Trial
-from hostd.cuda import Build
 from hostd.errors import InvalidError
 from hostd.sdk.api import routes
 from hostd.sdk.api.replies import GPUInfo, HostInfo
 from hostd.sdk.gpus.engine_builds import card_of
+from hostd.shared import cuda
+from hostd.shared.cuda import Build
 
 MODEL = "hf:HuggingFaceTB/SmolLM2-135M-Instruct"
 PULLED = "docker.io/library/busybox:stable"

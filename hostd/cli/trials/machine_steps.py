@@ -5,7 +5,6 @@ from __future__ import annotations
 import re
 from collections.abc import Callable
 
-from hostd import cuda
 from hostd.cli.trials.lab import PULLED, Lab, why_closed
 from hostd.cli.trials.programs import disk, link, shared_counter
 from hostd.cli.trials.trial import (
@@ -21,6 +20,7 @@ from hostd.sdk.api import routes
 from hostd.sdk.api.replies import DoctorCheck, HostInfo
 from hostd.sdk.gpus.engine_builds import card_of
 from hostd.sdk.volumes import Volume
+from hostd.shared import cuda
 
 OPEN_THE_PORT = "let UDP port 7901 through between all hosts, and give their links the same MTU"
 SLOW_DISK_BYTES_PER_S = 50e6

@@ -6,7 +6,6 @@ import re
 from collections.abc import Iterator
 from typing import Any
 
-from hostd import cuda
 from hostd.cli.trials.lab import Lab
 from hostd.cli.trials.machine_steps import OPEN_THE_PORT
 from hostd.cli.trials.programs import all_reduce, training
@@ -19,9 +18,10 @@ from hostd.cli.trials.trial import (
     python_command,
     side_by_side,
 )
-from hostd.cuda import Build
-from hostd.gpu_kinds import kind_of
 from hostd.sdk.api.replies import GPUInfo, HostInfo
+from hostd.shared import cuda
+from hostd.shared.cuda import Build
+from hostd.shared.gpu_kinds import kind_of
 
 FIXES = {
     "is_available|no kernel image": "use a build of PyTorch that suits this driver and GPU, which"

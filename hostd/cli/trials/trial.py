@@ -31,7 +31,7 @@ from hostd.errors import Error, NotFoundError
 from hostd.sdk.api import routes
 from hostd.sdk.api.replies import JobDetails
 from hostd.sdk.jobs import Job
-from hostd.units import spell_duration
+from hostd.shared.units import spell_duration
 
 T = TypeVar("T")
 Status = Literal["ok", "warn", "fail", "skip"]

@@ -14,9 +14,9 @@ from hostd.cli.output import ColumnsOf, print_list, print_warning
 from hostd.cli.settings import Settings, is_terminal
 from hostd.cli.units import moment, plain, size
 from hostd.errors import AlreadyExistsError, InvalidError, NotFoundError
-from hostd.file_names import as_spelled
 from hostd.sdk.api import routes
 from hostd.sdk.api.replies import VolumeAuthor, VolumeConflict
+from hostd.shared.file_names import as_spelled
 
 CAUSES = {
     "replaced": "replaced by {}",

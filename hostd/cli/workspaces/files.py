@@ -9,8 +9,8 @@ from hostd.cli.group import Command
 from hostd.cli.output import print_list, print_record, print_warning
 from hostd.cli.settings import Settings
 from hostd.cli.units import plain
-from hostd.file_names import as_spelled
 from hostd.sdk.api import routes
+from hostd.shared.file_names import as_spelled
 
 SAVE_S = 3_600.0
 """A running workspace is saved first, and may have written much since its last save."""

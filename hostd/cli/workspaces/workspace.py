@@ -224,7 +224,7 @@ def list_workspaces(settings: Settings, everybody: bool, deleted: bool) -> None:
 @click.pass_obj
 def show(settings: Settings, name: str) -> None:
     """Show a workspace."""
-    from hostd.units import spell_duration
+    from hostd.shared.units import spell_duration
 
     record = settings.api.call(routes.show_workspace(name))
     wanted = record["request"]

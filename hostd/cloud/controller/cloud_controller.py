@@ -13,7 +13,6 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import Final, Literal
 
-from hostd.backoff import backoff_s
 from hostd.clock import scaled
 from hostd.cloud.bootstrap.boot import Boot
 from hostd.cloud.controller.cloud_launches import Launches, deadline_us
@@ -31,6 +30,7 @@ from hostd.scheduler.ledger import Host
 from hostd.scheduler.pools import Cloud, InstanceState, Machine, PoolState, machine_of
 from hostd.scheduler.request import VolumeUse
 from hostd.scheduler.resources import Resources
+from hostd.shared.backoff import backoff_s
 from hostd.store.cloud.cloud_records import LaunchRow, PoolRow
 from hostd.store.cloud.cloud_spending import HOUR_US
 from hostd.store.cloud.cloud_state import ChangePool

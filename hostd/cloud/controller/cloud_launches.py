@@ -17,9 +17,9 @@ from hostd.errors import Error
 from hostd.ids import GUEST_PREFIX, HostId, new_id
 from hostd.log import get_logger
 from hostd.model.cloud import LaunchRequest, Moment, Offer, Purpose, Rest
+from hostd.shared.units import spell_duration
 from hostd.store.cloud.cloud_records import LaunchRow
 from hostd.store.cloud.cloud_state import AddLaunch, ChangePool
-from hostd.units import spell_duration
 
 log = get_logger(__name__)
 

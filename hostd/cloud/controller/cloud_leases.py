@@ -13,9 +13,9 @@ from hostd.cloud.controller.cloud_parts import SECOND_US, Parts
 from hostd.cloud.controller.cloud_traffic import Traffic
 from hostd.errors import Error
 from hostd.scheduler.ledger import Allocation
+from hostd.shared.units import spell_duration
 from hostd.store.cloud.cloud_records import LaunchRow
 from hostd.store.cloud.cloud_spending import HOUR_US
-from hostd.units import spell_duration
 
 LEASE_US: Final = 600 * SECOND_US
 """Of an idle host, and the least that is asked for."""

@@ -7,9 +7,9 @@ from hostd.cloud.controller.cloud_troubles import STUCK_US
 from hostd.model import DoctorCheck
 from hostd.model.cloud import Costs, DayCost, LaunchInfo, PoolInfo, Spending, egress_price_of
 from hostd.scheduler.pools import first_cost
+from hostd.shared.units import spell_duration
 from hostd.store.cloud.cloud_records import CloudRecords, LaunchRow, PoolRow
 from hostd.store.cloud.cloud_spending import DAY_US, HOUR_US, date_of
-from hostd.units import spell_duration
 
 GONE_SHOWN = 20
 DAYS_SHOWN = 62

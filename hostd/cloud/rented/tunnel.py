@@ -18,12 +18,12 @@ from dataclasses import dataclass, field
 
 import paramiko
 
-from hostd.backoff import backoff_s
 from hostd.cloud.bootstrap.ssh_client import CONNECT_TIMEOUT_S, FAILURES, Client, fingerprint_of
 from hostd.errors import AuthError, ConnectionError, Error
 from hostd.peer.bulk import GREETING
 from hostd.peer.connection import TCP_NOTSENT_LOWAT
 from hostd.peer.joining import PORT, parse_address
+from hostd.shared.backoff import backoff_s
 
 DAEMON = ("127.0.0.1", PORT)
 """Where the daemon of a rented machine listens."""

@@ -15,12 +15,12 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
-from hostd.architectures import OF_HOSTS
 from hostd.clock import Clock, scaled
 from hostd.errors import Error
 from hostd.ids import ContainerId, HostId, is_guest
 from hostd.log import get_logger
 from hostd.model import FunctionDefinition, HeldInput
+from hostd.model.architectures import OF_HOSTS
 from hostd.runtime.patience import Patience
 from hostd.store.cloud.guests import ExpireGuests, Grant, RecordGrants
 

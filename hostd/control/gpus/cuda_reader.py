@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterator
 
-from hostd import cuda
 from hostd.control.gpus.image_cuda import find_build
 from hostd.errors import Error
 from hostd.fs import FileSystem, ImageStore
@@ -16,6 +15,7 @@ from hostd.model import DoctorCheck
 from hostd.scheduler.cuda_fit import card_of
 from hostd.scheduler.loop import Allocator
 from hostd.scheduler.request import AllocationRequest, Software
+from hostd.shared import cuda
 
 log = get_logger(__name__)
 

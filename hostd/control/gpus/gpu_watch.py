@@ -28,11 +28,11 @@ from hostd.scheduler.ledger import Allocation
 from hostd.scheduler.loop import Allocator
 from hostd.scheduler.monitor import HostMonitor
 from hostd.scheduler.request import AllocationRequest, title
+from hostd.shared.units import spell_duration
 from hostd.store import History, Store
 from hostd.store.alerts import RaiseAlert
 from hostd.store.notifications import Event
 from hostd.store.work.job_records import JobAttemptRow
-from hostd.units import spell_duration
 
 log = get_logger(__name__)
 

@@ -6,9 +6,9 @@ import re
 from collections.abc import Mapping, Sequence
 
 from hostd.build.python.image_files import ImageFiles, ReadBlob
-from hostd.cuda import TORCH, Build, Version, dotted, numbers
 from hostd.fs.tree import Tree
 from hostd.runtime.gpu import cuda_compat
+from hostd.shared.cuda import TORCH, Build, Version, dotted, numbers
 
 TOOLKIT = "/usr/local/cuda"
 _RUNTIME_PACKAGE = r"nvidia_cuda_runtime(?:_cu\d+)?-(\d+\.\d+).*\.dist-info"

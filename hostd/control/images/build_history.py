@@ -12,8 +12,8 @@ from hostd.functions.lookup import whole_id
 from hostd.ids import HostId
 from hostd.model import Explanation
 from hostd.model.builds import BuildInfo
+from hostd.shared.units import spell_microseconds as span
 from hostd.store import History
-from hostd.units import spell_microseconds as span
 
 
 @dataclass(frozen=True)

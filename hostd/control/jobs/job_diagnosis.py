@@ -14,7 +14,7 @@ from hostd.ids import HostId
 from hostd.model.jobs import JobAttemptInfo, JobDetails
 from hostd.peer import Cluster
 from hostd.runtime.load import SERVICE, Load, LoadOf, Loads
-from hostd.units import spell_progress
+from hostd.shared.units import spell_progress
 
 ATTEMPTS_MEASURED: Final = 4
 ASK_TIMEOUT_S: Final = 5.0

@@ -14,13 +14,13 @@ from itertools import islice
 from hostd.control.jobs.job_provenance import git_text, last_reads, options_of, unrecorded
 from hostd.control.jobs.job_views import Found, refuse_unbuilt
 from hostd.control.jobs.jobs import refuse_call
-from hostd.file_names import spell
 from hostd.fs import FileSystem, ImageStore, Node, Tree
 from hostd.fs.tree import merge_layer
 from hostd.fs.versions.compare import FileChange, changed_between, changed_files
 from hostd.ids import ImageId
 from hostd.model import HostMount, VolumeMount
 from hostd.model.job_provenance import Difference, FileDifference, JobDiff
+from hostd.shared.file_names import spell
 from hostd.store import ObjectRow, Store
 from hostd.store.work.job_records import JobRow
 from hostd.store.work.job_volumes import ReadRow

@@ -20,9 +20,9 @@ from hostd.model import (
 from hostd.model.calls import AttemptOutcome
 from hostd.model.jobs import JobAttemptInfo, JobDetails, JobInfo, JobOutcome
 from hostd.scheduler.reasons import ordinal
+from hostd.shared.units import spell_microseconds as span
+from hostd.shared.units import spell_start
 from hostd.store import Store
-from hostd.units import spell_microseconds as span
-from hostd.units import spell_start
 
 _OUTCOMES: dict[JobOutcome, AttemptOutcome] = {
     "out_of_memory": "failed",

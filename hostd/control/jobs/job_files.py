@@ -25,7 +25,6 @@ import msgspec
 
 from hostd.control.storage.leases import Lease
 from hostd.errors import NotFoundError
-from hostd.file_names import spell, unspell
 from hostd.fs import FileSystem, ImageStore, Node, Tree
 from hostd.fs.saving.walk import Scope
 from hostd.fs.tree import directory
@@ -39,6 +38,7 @@ from hostd.jobs.not_results import logins_in
 from hostd.jobs.saving import private_paths, shared_scope
 from hostd.model.job_files import JobFile
 from hostd.runtime.volumes.live.requests import LiveRequests
+from hostd.shared.file_names import spell, unspell
 from hostd.store import Store
 from hostd.store.files.attempt_files import ATTEMPTS_KEPT, KEPT_DAYS
 from hostd.store.work.job_records import JobRow

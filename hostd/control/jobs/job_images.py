@@ -16,7 +16,6 @@ from weakref import WeakValueDictionary
 
 from msgspec.structs import replace
 
-from hostd.backoff import backoff_s
 from hostd.build import Build, Builder
 from hostd.build.replication import Availability
 from hostd.build.service import ABANDONED_S
@@ -48,6 +47,7 @@ from hostd.jobs.waiting import request_for
 from hostd.log import get_logger
 from hostd.model.job_builds import JobBuildEvent
 from hostd.runtime.attachments import Attachments
+from hostd.shared.backoff import backoff_s
 from hostd.store import Store
 from hostd.store.work.job_actions import Revision
 from hostd.store.work.job_records import JobRow

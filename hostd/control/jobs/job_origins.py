@@ -20,7 +20,6 @@ from msgspec.structs import replace
 from hostd.agent.functions.function_spec import OUTPUT_TARGET
 from hostd.clock import scaled
 from hostd.errors import Error, StorageFullError
-from hostd.file_names import spell
 from hostd.fs import FileSystem, ImageStore
 from hostd.fs.saving.walk import Scope
 from hostd.fs.versions.compare import changed_between, content_digest
@@ -31,6 +30,7 @@ from hostd.log import get_logger
 from hostd.model.job_provenance import Origin, OriginList
 from hostd.runtime.spec import default_hostname
 from hostd.runtime.volumes.live.requests import LiveRequests
+from hostd.shared.file_names import spell
 from hostd.store import ObjectRow, Store
 from hostd.store.work.job_outputs import Cursor, LiveWriter
 from hostd.store.work.job_records import JobRow

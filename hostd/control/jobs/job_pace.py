@@ -16,8 +16,8 @@ from hostd.jobs.open_jobs import Running
 from hostd.model.job_progress import JobProgress
 from hostd.model.jobs import TIME_S_MAX, JobState
 from hostd.peer.reports import HostReport
+from hostd.shared.units import spell_duration, spell_limit
 from hostd.store.work.job_records import JobAttemptRow
-from hostd.units import spell_duration, spell_limit
 
 DOUBT_SHARE: Final = 0.03
 """A run that would miss its limit by less than this share of its rest may still make it."""

@@ -27,13 +27,13 @@ from hostd.jobs.waiting import request_of
 from hostd.model import BucketMount, HostMount, Identity, Mount, VolumeMount
 from hostd.model.job_provenance import JobChange, JobProvenance, JobRun, VolumeRead
 from hostd.model.jobs import GitState, JobProgram, Sweep
+from hostd.shared.units import memory_text, spell_limit, spell_moment
 from hostd.store import Store
 from hostd.store.sealing import PREFIX as SEALED
 from hostd.store.work.job_records import JobAttemptRow, JobRow
 from hostd.store.work.job_replays import AddReplay, VolumeCopy
 from hostd.store.work.job_volumes import KeepJob, ReadRow
 from hostd.store.work.jobs import JobStatus
-from hostd.units import memory_text, spell_limit, spell_moment
 
 ATTEMPTS_MAX = 200_000
 """A record covers so many attempts. They are read only for a job that was changed."""

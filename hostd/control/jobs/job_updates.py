@@ -35,10 +35,10 @@ from hostd.jobs.task_options import changed_fields, for_all_tasks, with_task
 from hostd.jobs.waiting import request_of
 from hostd.model.jobs import TIME_S_MAX, JobProgram, JobTerms, JobUpdate, NewJob, given_fields
 from hostd.scheduler.bound_to_lab import cloud_mode
+from hostd.shared.units import spell_duration, spell_limit
 from hostd.store import Store
 from hostd.store.work.job_actions import Revision
 from hostd.store.work.job_records import JobRow
-from hostd.units import spell_duration, spell_limit
 
 NAMED_MAX = 5
 WHILE_RUNNING = frozenset(("time_s", "more_time_s", "retries"))

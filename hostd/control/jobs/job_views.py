@@ -28,13 +28,13 @@ from hostd.model.allocations import StartRange
 from hostd.model.hosts import GPUHold
 from hostd.model.job_causes import FailureCause
 from hostd.model.jobs import JobAttemptInfo, JobDetails, JobInfo, JobList, JobState
-from hostd.names import meanings
 from hostd.peer.reports import HostReport
 from hostd.scheduler.loop import Allocator
 from hostd.scheduler.monitor import HostMonitor
+from hostd.shared.names import meanings
+from hostd.shared.units import spell_duration, spell_moment
 from hostd.store import Store
 from hostd.store.work.job_records import JobAttemptRow, JobRow, TaskRow
-from hostd.units import spell_duration, spell_moment
 
 NAMESAKES_SHOWN = 20
 HOSTS_NAMED, TASKS_NAMED = 3, 8

@@ -52,13 +52,13 @@ from hostd.scheduler.bound_to_lab import cloud_mode
 from hostd.scheduler.loop import Allocator
 from hostd.scheduler.monitor import HostMonitor
 from hostd.scheduler.request import AllocationRequest, volume_ids_of
+from hostd.shared.units import memory_text, spell_limit
 from hostd.store import Store
 from hostd.store.files.live_volumes import Place
 from hostd.store.files.purging import PurgeJob
 from hostd.store.files.workspaces import WorkspaceRow
 from hostd.store.work.job_records import JobRow
 from hostd.store.work.jobs import AddJob, JobStatus
-from hostd.units import memory_text, spell_limit
 
 CANCEL_WAIT_S = 1.0
 """For a running job to end, so that the answer mostly tells its last state."""

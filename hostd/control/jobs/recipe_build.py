@@ -24,9 +24,9 @@ from hostd.model import BuildRequest, From, Recipe, SourceFile
 from hostd.model.images import Step
 from hostd.model.job_builds import BuildPart, JobBuildEvent, JobRecipe, Shortcut
 from hostd.model.projects import SetUpProject
-from hostd.project_inputs import LOOKUPS_MAX, Entry, digest_of, input_digests
 from hostd.runtime.attachments import Attachments
 from hostd.runtime.placed import Requester
+from hostd.shared.project_inputs import LOOKUPS_MAX, Entry, digest_of, input_digests
 
 
 @dataclass(kw_only=True)

@@ -12,7 +12,6 @@ from dataclasses import dataclass
 
 from msgspec.structs import replace
 
-from hostd.backoff import backoff_s
 from hostd.clock import Clock, scaled
 from hostd.config import Config
 from hostd.control.access.expiry import notify_of_expiries
@@ -27,6 +26,7 @@ from hostd.log import get_logger
 from hostd.model import EventInfo
 from hostd.model.conflicts import conflicts_text
 from hostd.model.notifications import Undelivered
+from hostd.shared.backoff import backoff_s
 from hostd.store import History, Store
 from hostd.store.notifications import (
     Event,

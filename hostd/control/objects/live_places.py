@@ -13,9 +13,9 @@ from hostd.scheduler.loop import Allocator
 from hostd.scheduler.monitor import HostMonitor
 from hostd.scheduler.request import LiveTie
 from hostd.scheduler.resources import NOTHING
+from hostd.shared.units import MIB, size_text
 from hostd.store import Store
 from hostd.store.files.live_volumes import LiveRow, Place
-from hostd.units import MIB, size_text
 
 NAMED_MAX = 5
 

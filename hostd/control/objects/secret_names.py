@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from hostd.errors import AlreadyExistsError, InvalidError
 from hostd.model import SecretPut
-from hostd.names import meant_among
+from hostd.shared.names import meant_among
 from hostd.store import ObjectRow, Store
 
 

@@ -12,7 +12,6 @@ from functools import partial
 
 import msgspec
 
-from hostd import libc
 from hostd.control.objects.unfinished_uploads import wrong_hash
 from hostd.errors import InvalidError
 from hostd.fs import CAS
@@ -21,6 +20,7 @@ from hostd.fs.durable import storage_errors
 from hostd.fs.stamps import STAMP
 from hostd.fs.uploaded_files import Checked, Claim, check_and_store
 from hostd.ids import Digest, digest
+from hostd.linux import libc
 from hostd.pool.processes import POOL
 from hostd.pool.tasks import Lane
 from hostd.runtime.finishing import finish_in_thread

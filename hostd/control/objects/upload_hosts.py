@@ -24,8 +24,8 @@ from hostd.fs.volumes import ENTRIES_MAX, FILE_BYTES_MAX, VOLUME_BYTES_MAX
 from hostd.ids import HostId
 from hostd.model.files import UploadLimits
 from hostd.peer import Cluster, Peers
+from hostd.shared.units import spell_memory
 from hostd.store import EMPTIED
-from hostd.units import spell_memory
 
 SERVICE: Final = "upload.room"
 ASK_S, MAKE_ROOM_S = 10.0, 150.0

@@ -9,14 +9,12 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from itertools import repeat
 
-from hostd import libc
 from hostd.clock import Clock, retention_time_us
 from hostd.control.objects.objects import object_info, required
 from hostd.control.objects.repeats import repeatable
 from hostd.control.objects.values import Uploads
 from hostd.control.storage.history_limit import HistoryLimit
 from hostd.errors import AlreadyExistsError, NotFoundError, ResourceExhaustedError
-from hostd.file_names import unspell
 from hostd.fs import ImageStore, Node, Tree
 from hostd.fs.cas import removing_files
 from hostd.fs.image import Described, SourceEntry
@@ -29,6 +27,7 @@ from hostd.fs.volumes import (
     without,
 )
 from hostd.ids import ImageId
+from hostd.linux import libc
 from hostd.model import (
     ObjectInfo,
     VolumeCopy,
@@ -43,6 +42,7 @@ from hostd.model.objects import DeletedVolume, VolumeUndelete
 from hostd.runtime.volumes.live.requests import Request
 from hostd.runtime.volumes.volumes import VolumeWriter
 from hostd.runtime.volumes.writers.commit_waits import CommitWaits
+from hostd.shared.file_names import unspell
 from hostd.store import ObjectRow, Store, VersionRow
 from hostd.store.files import served_weights
 from hostd.store.files.conflicts import DropConflicts

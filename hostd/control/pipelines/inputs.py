@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 from dataclasses import dataclass
 
-from hostd.backoff import backoff_s
 from hostd.clock import Clock, scaled
 from hostd.control.jobs.job_files import JobFiles
 from hostd.control.jobs.job_views import resolve_job
@@ -23,6 +22,7 @@ from hostd.jobs.job import Job
 from hostd.jobs.open_jobs import OpenJobs
 from hostd.model import ImageConfig
 from hostd.peer.storage.copies import Copies
+from hostd.shared.backoff import backoff_s
 from hostd.store import Store
 from hostd.store.pipelines.pipeline_jobs import FillInput
 from hostd.store.work.job_records import JobRow

@@ -16,10 +16,10 @@ from hostd.jobs.options import Condition, Dependency, parse_array, parse_depende
 from hostd.jobs.purged_files import purge_notice
 from hostd.model import Schedule, VolumeMount
 from hostd.model.jobs import JobInput, NewJob
+from hostd.shared.units import spell_moment
 from hostd.store import Store
 from hostd.store.pipelines.pipeline_jobs import AddPipelineJob
 from hostd.store.work.jobs import AddJob
-from hostd.units import spell_moment
 
 
 class AdmittedJob(NewJob, frozen=True, kw_only=True):

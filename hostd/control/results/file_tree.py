@@ -7,9 +7,9 @@ from collections.abc import Sequence
 
 from hostd.agent.functions.function_spec import OUTPUT_TARGET
 from hostd.control.jobs.job_files import CLASHING, Entry
-from hostd.file_names import spell, unspell
 from hostd.fs import Node
 from hostd.fs.tree import directory
+from hostd.shared.file_names import spell, unspell
 from hostd.store.work.job_records import JobRow
 
 

@@ -10,10 +10,10 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 
 from hostd.config import Config, known_keys, with_values
+from hostd.control.settings.descriptions import plain_description
 from hostd.control.work.slurm_site import site_of
 from hostd.errors import ConfigError, InvalidError
-from hostd.setting_descriptions import plain_description
-from hostd.units import DAY, parse_duration
+from hostd.shared.units import DAY, parse_duration
 
 HIDDEN = "(hidden)"
 EVENT_VALUE_MAX = 500

@@ -11,6 +11,7 @@ from hostd.clock import Clock
 from hostd.config import CHOICES, parse_boolean
 from hostd.control.settings import catalog
 from hostd.control.settings.catalog import DEFAULTS, SETTINGS, SWITCHES, shown, text_of
+from hostd.control.settings.descriptions import plain_description
 from hostd.control.settings.follower import SettingsFollower
 from hostd.control.settings.lab_view import LabView
 from hostd.control.settings.retention import Retention
@@ -18,7 +19,6 @@ from hostd.control.usage.shares import Shares
 from hostd.errors import ConflictError, InvalidError
 from hostd.model.lab_settings import LabSetting, SettingEffect
 from hostd.model.policy import PolicyChange
-from hostd.setting_descriptions import plain_description
 from hostd.store import Sealer, Store
 from hostd.store.access.policy import FUNCTION_PREEMPTION, SetPolicy
 from hostd.store.lab.settings import SetLabSetting

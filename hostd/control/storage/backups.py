@@ -34,12 +34,12 @@ from hostd.model import DoctorCheck, EventInfo
 from hostd.model.backups import BackupPlan, BackupRun, BackupSettings, BackupStatus, BackupSummary
 from hostd.peer import Cluster
 from hostd.runtime.volumes.live.requests import LiveRequests
+from hostd.shared.units import spell_duration, spell_moment
 from hostd.store import History, Sealer, Store
 from hostd.store.alerts import RaiseAlert
 from hostd.store.files.backups import BeginBackup, EndBackup, PlanBackups
 from hostd.store.files.workspaces import WorkspaceRow
 from hostd.store.notifications import Event
-from hostd.units import spell_duration, spell_moment
 
 log = get_logger(__name__)
 

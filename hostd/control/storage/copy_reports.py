@@ -25,8 +25,8 @@ from hostd.peer.storage.counting import CopyCounter, Count
 from hostd.peer.storage.holders import Holders
 from hostd.peer.storage.lab_inventory import LabInventory
 from hostd.peer.storage.repair import Repair
+from hostd.shared.units import size_text
 from hostd.store import HostRow, Store
-from hostd.units import size_text
 
 OBJECTS_NAMED_MAX, PATHS_NAMED_MAX = 50, 5
 FIRST_COUNT_S: Final = 2.0

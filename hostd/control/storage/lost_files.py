@@ -6,13 +6,13 @@ from collections.abc import Collection, Mapping, Sequence
 from typing import Final
 
 from hostd.errors import Error
-from hostd.file_names import spell
 from hostd.fs import ImageStore
 from hostd.fs.reclaim import image_parts
 from hostd.fs.reclaim.partitions import is_image
 from hostd.fs.versions.patches import hides
 from hostd.ids import ImageId
 from hostd.model.copies import LostObject
+from hostd.shared.file_names import spell
 
 PATHS_MAX: Final = 100
 

@@ -16,9 +16,9 @@ from hostd.errors import InvalidError
 from hostd.model.served_models import ModelUsageReport
 from hostd.model.usage import UsageReport, UsageRow
 from hostd.runtime.meter import Meter
+from hostd.shared.units import DAY, parse_duration, round_up
 from hostd.store import Store
 from hostd.store.lab.accounting import DAY_US, KEYS
-from hostd.units import DAY, parse_duration, round_up
 
 EPOCH = date(1970, 1, 1)
 SINCE_DEFAULT = "4w"

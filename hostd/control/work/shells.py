@@ -22,12 +22,12 @@ from hostd.control.apps.registration import Registration
 from hostd.control.work.placer import GPU_RUN_WAIT_S, Placer
 from hostd.errors import ConflictError, Error, InvalidError, PermissionDeniedError
 from hostd.fs import ImageStore
-from hostd.gpu_run_protocol import CLIENT_GONE, GPU_RUN_TICKET
 from hostd.ids import HostId, ImageId
 from hostd.log import get_logger
 from hostd.model import ImageConfig, ShellRequest
 from hostd.model.containers import ShellPosition, ShellResumption
 from hostd.runtime.placed import Requester
+from hostd.shared.gpu_run_protocol import CLIENT_GONE, GPU_RUN_TICKET
 from hostd.store import Sealer, Store
 from hostd.store.cloud.guests import Grant
 from hostd.store.files.workspaces import WorkspaceRow

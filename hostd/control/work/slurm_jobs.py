@@ -35,8 +35,8 @@ from hostd.peer import Cluster
 from hostd.scheduler.gpus import choose_first
 from hostd.scheduler.ledger import Host
 from hostd.scheduler.loop import Allocator
+from hostd.shared.units import memory_text
 from hostd.store import Store
-from hostd.units import memory_text
 
 REFUSED = "Batch job submission failed"
 UNAVAILABLE = "Requested node configuration is not available"

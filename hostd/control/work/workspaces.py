@@ -42,6 +42,7 @@ from hostd.model.workspaces import (
     WorkspaceState,
     WorkspaceUpdate,
 )
+from hostd.shared.units import spell_duration
 from hostd.store import Store
 from hostd.store.cloud.guests import Grant
 from hostd.store.files import workspaces
@@ -49,7 +50,6 @@ from hostd.store.files.purging import PurgeWorkspace
 from hostd.store.files.workspace_options import AddWorkspaceNotice, UpdateWorkspace
 from hostd.store.files.workspaces import WorkspaceRow
 from hostd.store.work.job_records import JobAttemptRow
-from hostd.units import spell_duration
 from hostd.workspace.file_warnings import changing_warning, copy_alerts
 from hostd.workspace.furnishing import home_of
 from hostd.workspace.workspace import WorkspaceOrder

@@ -21,7 +21,6 @@ from pathlib import Path
 from typing import BinaryIO, Final
 from weakref import WeakValueDictionary
 
-from hostd import libc
 from hostd.errors import BlobMissingError, StorageFullError
 from hostd.fs.cas import CAS
 from hostd.fs.chunks import CHUNK_BYTES, ChunkStore
@@ -32,6 +31,7 @@ from hostd.fs.fetching.partial_blob import PartialBlob
 from hostd.fs.fetching.threads import run_to_end
 from hostd.fs.readahead import AHEAD_MAX
 from hostd.ids import Digest
+from hostd.linux import libc
 from hostd.log import get_logger
 
 log = get_logger(__name__)

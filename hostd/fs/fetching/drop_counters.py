@@ -15,8 +15,8 @@ from pathlib import Path
 from struct import Struct
 from typing import Final
 
-from hostd import libc
 from hostd.ids import Digest
+from hostd.linux import libc
 
 SLOTS: Final = 4_096
 _COUNTER: Final = Struct("<Q")

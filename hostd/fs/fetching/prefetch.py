@@ -29,7 +29,7 @@ from hostd.fs.versions.census import Census
 from hostd.ids import Digest, ImageId
 from hostd.log import get_logger
 from hostd.model.staging import DataSet, DataState, Presence, StagingOrder, StagingReport
-from hostd.units import spell_memory
+from hostd.shared.units import spell_memory
 
 log = get_logger(__name__)
 

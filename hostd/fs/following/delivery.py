@@ -24,7 +24,6 @@ from typing import Final
 
 import msgspec
 
-from hostd import libc
 from hostd.errors import Error
 from hostd.fs.cas import CAS
 from hostd.fs.following.local_files import LocalFile, local_file
@@ -38,6 +37,7 @@ from hostd.fs.saving.restoring import content_of
 from hostd.fs.tree import Node
 from hostd.fs.versions.pieces import APPENDED_BYTES_MAX, pieces_of
 from hostd.ids import Digest
+from hostd.linux import libc
 
 STAGED_S: Final = 60.0
 """A replaced file is kept so long, because an open that has begun may wait for its content."""

@@ -20,10 +20,10 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
-from hostd import libc
 from hostd.fs.mounts import copy_up_program
 from hostd.fs.mounts.copy_up_program import OPEN_PERM
 from hostd.fs.rootfs import RootFS
+from hostd.linux import libc
 from hostd.log import get_logger
 
 log = get_logger(__name__)

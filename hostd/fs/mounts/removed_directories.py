@@ -15,7 +15,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
-from hostd import kernel, libc
+from hostd.linux import kernel, libc
 
 # linux/fanotify.h
 _CLOEXEC_NONBLOCK, _REPORT_DFID_NAME = 0x3, 0xC00

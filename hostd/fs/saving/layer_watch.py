@@ -5,7 +5,7 @@ from __future__ import annotations
 import threading
 from typing import Final
 
-from hostd import kernel
+from hostd.linux import kernel
 from hostd.log import get_logger
 from hostd.runner import inotify
 

@@ -27,7 +27,7 @@ from hostd.peer.storage.lab_inventory import LabInventory
 from hostd.peer.storage.messages import Nothing, Order
 from hostd.peer.storage.moves import Moves
 from hostd.peer.storage.tally import LISTED_MAX, Move
-from hostd.units import size_text
+from hostd.shared.units import size_text
 
 if TYPE_CHECKING:
     from hostd.peer.peers import Peers

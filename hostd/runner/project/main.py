@@ -12,7 +12,6 @@ import tempfile
 from pathlib import Path
 from typing import Iterator
 
-from hostd.project_inputs import PROGRAMS_INPUT, facts_of
 from hostd.runner.project import (
     REPORT,
     SOURCE,
@@ -30,6 +29,7 @@ from hostd.runner.project.checkout import Checkout
 from hostd.runner.project.compared_files import compared_files
 from hostd.runner.project.cuda_builds import CudaBuilds
 from hostd.runner.project.step import Step, StepError, say
+from hostd.shared.project_inputs import PROGRAMS_INPUT, facts_of
 
 _TOOLS = {
     "uv": python_tools.with_uv,

@@ -2,7 +2,7 @@
 
 The kernel reports no ``stat``, no link that was followed, and no search for a missing file. So the
 links that lead to read files count, and so do the paths that a ``--setup`` and its scripts name.
-``hostd/project_inputs.py`` says what each of these inputs stands for.
+``hostd/shared/project_inputs.py`` says what each of these inputs stands for.
 """
 
 from __future__ import annotations
@@ -13,8 +13,8 @@ import re
 from pathlib import Path
 from typing import Collection, Iterator, Mapping, Sequence
 
-from hostd.project_inputs import Entry, kind_input, names_input
 from hostd.runner.project.compared_files import MAKEFILE
+from hostd.shared.project_inputs import Entry, kind_input, names_input
 
 _WORD = re.compile(r"(?:(?P<enters>\bcd +|-C *)|(?P<includes>-I *))?(?P<path>[\w.+*?/-]+)")
 _SCRIPT_SUFFIXES = (".sh", ".bash")

@@ -25,10 +25,10 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Literal
 
-from hostd import kernel
 from hostd.config import Config
 from hostd.errors import ContainerStartError, Error
 from hostd.fs.probe import WRITABLE_LAYERS_FIX, probe
+from hostd.linux import kernel
 from hostd.log import get_logger
 from hostd.model import DoctorCheck
 from hostd.runtime import syscalls

@@ -17,13 +17,13 @@ import os
 from collections.abc import Awaitable, Callable
 from typing import Final
 
-from hostd import libc
 from hostd.errors import Error, StorageFullError
 from hostd.fs.saving.shedding import BLOCK_BYTES
+from hostd.linux import libc
 from hostd.log import get_logger
 from hostd.model.disk import headroom_of
 from hostd.runtime.homes.home_sizes import HomeSizes
-from hostd.units import MIB
+from hostd.shared.units import MIB
 
 log = get_logger(__name__)
 

@@ -15,13 +15,13 @@ import itertools
 import socket
 from collections.abc import AsyncIterator
 
-from hostd.backoff import backoff_s
 from hostd.errors import ConnectionError
 from hostd.model.gangs import Gang, digest, rank_name
 from hostd.runtime.firewall.firewall import GANG_PORT
 from hostd.runtime.network.gang_network import addresses_of, find_underlay
 from hostd.runtime.network.netns import NetworkNamespace
 from hostd.runtime.network.network import Network
+from hostd.shared.backoff import backoff_s
 
 MEET_S = 30.0
 """For all hosts to have heard of the gang. Images may take longer: whoever started it ends it."""

@@ -8,7 +8,7 @@ import fcntl
 import os
 from pathlib import Path
 
-from hostd import libc
+from hostd.linux import libc
 from hostd.runtime.oci.seccomp_search import with_search
 
 FILTER_ANNOTATION = "run.oci.seccomp_bpf_data"

@@ -22,8 +22,8 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
 
-from hostd import libc
 from hostd.errors import ConfigError, ContainerStartError
+from hostd.linux import libc
 from hostd.log import get_logger
 from hostd.runtime import small_files
 from hostd.runtime.cgroup import CgroupTree

@@ -17,7 +17,6 @@ from pathlib import Path
 from typing import Final
 
 from hostd import errors
-from hostd.backoff import backoff_s
 from hostd.clock import scaled
 from hostd.errors import Error, InvalidError, StorageFullError
 from hostd.fs.durable import storage_errors
@@ -26,6 +25,7 @@ from hostd.ids import HostId, is_guest, now_us
 from hostd.log import get_logger
 from hostd.model.saves import SaveState, SaveSubject
 from hostd.runtime.saving.source import LayerSource, Source
+from hostd.shared.backoff import backoff_s
 from hostd.store import Store
 from hostd.store.files.saves import ReportSaves
 

@@ -6,13 +6,13 @@ from collections import deque
 from collections.abc import Sequence
 from typing import Final
 
-from hostd.file_names import spell
 from hostd.fs import ImageStore, Node, Tree
 from hostd.fs.saving.merging import Loss, content_key, files_in
 from hostd.fs.tree import directory, merge_layer, place
 from hostd.fs.versions.patching import save_with_pieces
 from hostd.ids import ImageId
 from hostd.model import ImageConfig
+from hostd.shared.file_names import spell
 from hostd.store.files.conflicts import LostFile, WrittenPath
 
 WRITTEN_MAX: Final = 32

@@ -20,7 +20,7 @@ import os
 import sys
 
 sys.path.append(__file__.rsplit("/", 4)[0])  # The program starts without site-packages.
-from hostd import libc
+from hostd.linux import libc
 
 OPEN_TREE, MOVE_MOUNT, OPENAT2 = 428, 429, 437  # The same numbers on every architecture.
 OPEN_TREE_CLONE, AT_EMPTY_PATH, AT_FDCWD = 1, 0x1000, -100

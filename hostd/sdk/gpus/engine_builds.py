@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Sequence
 
-from hostd import cuda
-from hostd.cuda import Build, Card
 from hostd.errors import InvalidError
-from hostd.gpu_kinds import is_kind
 from hostd.sdk.api import API, routes
 from hostd.sdk.api.replies import GPU, GPUInfo
 from hostd.sdk.image import Image
+from hostd.shared import cuda
+from hostd.shared.cuda import Build, Card
+from hostd.shared.gpu_kinds import is_kind
 
 VLLM_VERSIONS = {13: "0.36.0", 12: "0.32.0"}
 """The release for each major version of CUDA. vLLM's guide names the last one for CUDA 12."""

@@ -7,8 +7,8 @@ from collections import deque
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from hostd.link_protocol import PATH, RECEIVED_HEADER, UPGRADE
 from hostd.sdk.websocket import HandshakeRefused, parse_head, read_head
+from hostd.shared.link_protocol import PATH, RECEIVED_HEADER, UPGRADE
 
 if TYPE_CHECKING:
     from collections.abc import Callable

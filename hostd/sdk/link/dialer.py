@@ -11,9 +11,15 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, cast
 
-from hostd.backoff import backoff_s
 from hostd.errors import InvalidError, LinkLostError
-from hostd.link_protocol import (
+from hostd.sdk.link import keeper
+from hostd.sdk.link.carrier import Carrier
+from hostd.sdk.link.epochs import EpochCheck, StaleHostError
+from hostd.sdk.link.link import Link
+from hostd.sdk.link.link_socket import LinkSocket
+from hostd.sdk.websocket import HandshakeRefused
+from hostd.shared.backoff import backoff_s
+from hostd.shared.link_protocol import (
     DATA_HEADER,
     EXPIRED_STATUS,
     FIRST_BYTES_MAX,
@@ -22,12 +28,6 @@ from hostd.link_protocol import (
     ID_HEADER,
     RECEIVED_HEADER,
 )
-from hostd.sdk.link import keeper
-from hostd.sdk.link.carrier import Carrier
-from hostd.sdk.link.epochs import EpochCheck, StaleHostError
-from hostd.sdk.link.link import Link
-from hostd.sdk.link.link_socket import LinkSocket
-from hostd.sdk.websocket import HandshakeRefused
 
 if TYPE_CHECKING:
     import socket
@@ -60,7 +60,7 @@ def configured_grace_s() -> float:
     """
     if not (text := os.environ.get(GRACE_VARIABLE)):
         return GRACE_S
-    from hostd.units import parse_duration
+    from hostd.shared.units import parse_duration
 
     if (grace_s := parse_duration(text)) is None or not 0 <= grace_s <= GRACE_S_MAX:
         raise InvalidError(

@@ -15,8 +15,8 @@ import time
 from contextlib import suppress
 from typing import TYPE_CHECKING, NamedTuple
 
-from hostd.link_protocol import CURRENT, EPOCH_HEADER, FENCED, ISOLATED, RESTORED
 from hostd.sdk.websocket import parse_head, read_head
+from hostd.shared.link_protocol import CURRENT, EPOCH_HEADER, FENCED, ISOLATED, RESTORED
 
 if TYPE_CHECKING:
     from hostd.sdk.client import Client

@@ -11,8 +11,8 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from hostd.errors import LinkLostError
-from hostd.link_protocol import SILENCE_S
 from hostd.sdk.platform.sockets import wait_ready
+from hostd.shared.link_protocol import SILENCE_S
 
 if TYPE_CHECKING:
     from hostd.sdk.link.link import Link

@@ -12,7 +12,7 @@ import threading
 import time
 from typing import TYPE_CHECKING
 
-from hostd.link_protocol import END_FRAME, PING, PING_S, SILENCE_S, LinkState, ProtocolError
+from hostd.shared.link_protocol import END_FRAME, PING, PING_S, SILENCE_S, LinkState, ProtocolError
 
 if TYPE_CHECKING:
     from hostd.sdk.link.carrier import Carrier

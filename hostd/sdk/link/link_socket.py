@@ -14,9 +14,9 @@ import sys
 import time
 from typing import TYPE_CHECKING, cast
 
-from hostd.link_protocol import PING_S, SILENCE_S
 from hostd.sdk.link import keeper
 from hostd.sdk.platform.sockets import wait_ready
+from hostd.shared.link_protocol import PING_S, SILENCE_S
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -11,7 +11,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from hostd.errors import LinkLostError
-from hostd.units import spell_limit
+from hostd.shared.units import spell_limit
 
 if TYPE_CHECKING:
     from hostd.sdk.link.link import Link

@@ -12,14 +12,12 @@ from contextlib import suppress
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
-from hostd.cuda import newest_cuda
 from hostd.errors import (
     Error,
     ImageBuildError,
     InvalidError,
     PermissionDeniedError,
 )
-from hostd.project_inputs import LOOKUPS_MAX, digest_of
 from hostd.sdk.api import API, routes
 from hostd.sdk.building import build_steps
 from hostd.sdk.image import Image
@@ -30,6 +28,8 @@ from hostd.sdk.projects.steps import ProjectStep
 from hostd.sdk.recipe import build_request
 from hostd.sdk.source import times_of
 from hostd.sdk.upload import Contents
+from hostd.shared.cuda import newest_cuda
+from hostd.shared.project_inputs import LOOKUPS_MAX, digest_of
 
 if TYPE_CHECKING:
     from hostd.sdk.agents import Agents

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from hostd.cuda import numbers
 from hostd.ids import is_guest
+from hostd.shared.cuda import numbers
 
 if TYPE_CHECKING:
     from hostd.sdk.api.replies import GPUInfo

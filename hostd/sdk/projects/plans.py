@@ -9,13 +9,13 @@ from collections.abc import Sequence
 from typing import Any
 
 from hostd.errors import InvalidError
-from hostd.project_inputs import digest_of
 from hostd.runner.project.locks import names_from_index, normalized
 from hostd.sdk.projects import lists
 from hostd.sdk.projects.finding import Choice, inline_metadata
 from hostd.sdk.projects.packages import PACKAGE_FILES, Package, name_in, text_of
 from hostd.sdk.projects.steps import ProjectStep, Sources
 from hostd.sdk.transfer.walk import lies_in
+from hostd.shared.project_inputs import digest_of
 
 _SETTINGS = ("pyproject.toml", "setup.cfg", "uv.toml", "poetry.toml", ".python-version")
 _INDEX_OPTIONS = ("-i", "--index-url", "--extra-index-url", "--no-index", "--trusted-host", "--pre")

@@ -8,8 +8,8 @@ from collections.abc import Mapping, Sequence
 from functools import cached_property
 from typing import TYPE_CHECKING, Any
 
-from hostd import project_inputs
 from hostd.sdk.source import Entry
+from hostd.shared import project_inputs
 
 if TYPE_CHECKING:
     from hostd.sdk.image import StepRecord

@@ -11,7 +11,6 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from hostd.cuda import CURRENT_CUDA
 from hostd.errors import InvalidError
 from hostd.sdk import model_engine
 from hostd.sdk.app import App
@@ -24,6 +23,7 @@ from hostd.sdk.serving.vllm_kernels import with_kernels
 from hostd.sdk.submission.job_image import job_image
 from hostd.sdk.volumes import Volume
 from hostd.sdk.web import web_server
+from hostd.shared.cuda import CURRENT_CUDA
 
 VLLM, LLAMA_CPP, OWN = "vllm", "llama.cpp", "command"
 MODEL_ROOT = "/model"

@@ -9,12 +9,12 @@ from types import MappingProxyType
 from typing import TYPE_CHECKING, NamedTuple
 
 from hostd.errors import ConflictError
-from hostd.file_names import as_spelled
 from hostd.sdk.api import API, replies, routes
 from hostd.sdk.output import default_observer
 from hostd.sdk.transfer.digests import saved_tags
 from hostd.sdk.transfer.download import fetch_files
 from hostd.sdk.transfer.download_target import Downloaded, RemoteFile, Target, local_errors
+from hostd.shared.file_names import as_spelled
 
 if TYPE_CHECKING:
     from hostd.sdk.client import Client

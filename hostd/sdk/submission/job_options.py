@@ -20,7 +20,7 @@ from hostd.sdk.arguments import is_name
 from hostd.sdk.options import check_owned_name
 from hostd.sdk.projects.options import apt_packages, extra_names, python_version, setup_commands
 from hostd.sdk.units import is_utf8
-from hostd.units import (
+from hostd.shared.units import (
     DURATION_EXAMPLES,
     MIB,
     MINUTE,

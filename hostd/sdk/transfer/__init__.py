@@ -7,7 +7,7 @@ import time
 from collections import deque
 
 from hostd.sdk.units import size
-from hostd.units import spell_duration
+from hostd.shared.units import spell_duration
 
 RATE_WINDOW_S = 10.0
 

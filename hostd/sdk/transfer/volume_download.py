@@ -9,7 +9,6 @@ from itertools import count
 from typing import TYPE_CHECKING
 
 from hostd.errors import AlreadyExistsError, InvalidError
-from hostd.file_names import as_spelled
 from hostd.sdk.api.replies import VolumeFile
 from hostd.sdk.platform.names import download_name
 from hostd.sdk.transfer import Transfer
@@ -24,6 +23,7 @@ from hostd.sdk.transfer.download_target import (
     local_errors,
 )
 from hostd.sdk.transfer.volume_reader import VolumeReader
+from hostd.shared.file_names import as_spelled
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -10,12 +10,12 @@ from itertools import accumulate, dropwhile
 from typing import TYPE_CHECKING
 
 from hostd.errors import InvalidError
-from hostd.file_names import can_spell, spell
 from hostd.sdk.platform.files import upload_mode
 from hostd.sdk.source import Entry
 from hostd.sdk.transfer.outer_links import announce_found, announce_path
 from hostd.sdk.transfer.walk import Found, lies_in, walk
 from hostd.sdk.units import plain
+from hostd.shared.file_names import can_spell, spell
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator

@@ -11,9 +11,9 @@ import sqlite3
 from typing import NamedTuple
 
 from hostd.errors import QuotaExceededError
+from hostd.shared.units import size_text
 from hostd.store.change import Change, Domain, Reject
 from hostd.store.reading import Reader
-from hostd.units import size_text
 
 TABLES = """
 CREATE TABLE storage_quotas (

@@ -7,7 +7,7 @@ import pytest
 
 import hostd
 from hostd.errors import ConflictError, InvalidError, NoCapacityError
-from hostd.units import spell_limit
+from hostd.shared.units import spell_limit
 from tests.cluster.lab import wait_for
 from tests.integration.e2e.test_job_routes_end_to_end import Jobs
 

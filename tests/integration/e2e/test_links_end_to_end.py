@@ -17,8 +17,8 @@ import pytest
 
 import hostd
 from hostd.errors import AuthError, InvalidError, LinkLostError, NotFoundError
-from hostd.link_protocol import GRACE_HEADER, ID_HEADER, PATH, RECEIVED_HEADER, UPGRADE
 from hostd.sdk.client import Client
+from hostd.shared.link_protocol import GRACE_HEADER, ID_HEADER, PATH, RECEIVED_HEADER, UPGRADE
 from tests.cluster.lab import wait_for
 from tests.daemon_process import DaemonProcess, free_port, shared_data_dir
 from tests.support.flaky_network import FlakyNetwork

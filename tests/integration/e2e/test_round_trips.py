@@ -12,9 +12,9 @@ from functools import partial
 import pytest
 
 from hostd.errors import InvalidError, PermissionDeniedError
-from hostd.link_protocol import DATA_HEADER
 from hostd.sdk.client import Client
 from hostd.sdk.link import dialer
+from hostd.shared.link_protocol import DATA_HEADER
 from tests.daemon_process import DaemonProcess, free_port, shared_data_dir
 
 APP = "import hostd\napp = hostd.App('tiny')\n@app.function(cpu=0.1)\ndef f():\n    return {!r}\n"

@@ -16,8 +16,8 @@ from urllib.parse import unquote
 import pytest
 
 import hostd
-from hostd import kernel
 from hostd.errors import ConflictError, InvalidError, NotFoundError, PermissionDeniedError
+from hostd.linux import kernel
 from hostd.model.work import WORK_KINDS
 from tests.cluster.lab import wait_for
 from tests.daemon_process import free_port, shared_data_dir

@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from hostd import kernel
 from hostd.fs import CAS, ImageStore
 from hostd.fs.disks import disk_calls
+from hostd.linux import kernel
 from tests.integration.fs.fs_host import Host
 
 

@@ -19,7 +19,6 @@ from pathlib import Path
 import pytest
 from blake3 import blake3
 
-from hostd import libc
 from hostd.errors import StorageFullError
 from hostd.fs import CAS, Node, Tree, batch, directory, mounting
 from hostd.fs.chunks import BIG_BLOB_MIN, ChunkStore
@@ -34,6 +33,7 @@ from hostd.fs.saving.shedding import shed
 from hostd.fs.saving.walk import Scope
 from hostd.fs.tree import facts_of
 from hostd.ids import digest
+from hostd.linux import libc
 from hostd.pool.processes import Pool
 from hostd.runtime.disk_use import layer_bytes
 from tests.support.layers import read_in_pool

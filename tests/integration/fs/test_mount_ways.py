@@ -9,7 +9,6 @@ from typing import NoReturn
 
 import pytest
 
-from hostd import kernel
 from hostd.errors import ContainerStartError
 from hostd.fs import Tree, directory, ingest_directory, mounting, small_file
 from hostd.fs.erofs import write_index
@@ -17,6 +16,7 @@ from hostd.fs.ownership import Owner
 from hostd.fs.probe import probe
 from hostd.fs.shifted import FIRST_ID
 from hostd.ids import new_id
+from hostd.linux import kernel
 from hostd.model import ImageConfig
 from hostd.runtime.saving.set_aside import keep_unsaved
 from tests.integration.fs.fs_host import Host, until

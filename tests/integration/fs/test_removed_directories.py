@@ -6,7 +6,7 @@ from contextlib import closing
 import pytest
 
 from hostd.fs.mounts.removed_directories import RemovedDirectories
-from hostd.kernel import SWITCH_VARIABLE
+from hostd.linux.kernel import SWITCH_VARIABLE
 
 pytestmark = pytest.mark.root
 

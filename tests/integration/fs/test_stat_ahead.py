@@ -10,10 +10,10 @@ from pathlib import Path
 import psutil
 import pytest
 
-from hostd import libc
 from hostd.fs import Tree, directory
 from hostd.fs.fetching.stat_ahead import ENTRIES_MIN, StatAhead
 from hostd.fs.tree import blob_file
+from hostd.linux import libc
 from hostd.model import ImageConfig
 from tests.cluster.lab import wait_for
 from tests.integration.fs.fs_host import Host, until

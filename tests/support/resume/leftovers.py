@@ -8,7 +8,7 @@ import time
 from contextlib import suppress
 from pathlib import Path
 
-from hostd import libc
+from hostd.linux import libc
 
 VARIABLE = "RESUMABLE_TEST_RUN"
 """Holds the checkout and the pid of the run. Tests hide names with ``HOSTD_`` from daemons."""

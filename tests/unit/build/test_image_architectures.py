@@ -6,13 +6,12 @@ from unittest import mock
 
 import pytest
 
-from hostd import architectures
 from hostd.build.image_architectures import ImageArchitectures
 from hostd.fs import CAS, ImageStore
 from hostd.fs.fetching.away import HolderAwayError
 from hostd.fs.streaming.reader import ContentReader
 from hostd.fs.tree import small_file, symlink
-from hostd.model import ImageConfig
+from hostd.model import ImageConfig, architectures
 from tests.unit.control.test_image_cuda import tree_of
 
 X86_LOADER, ARM_LOADER = "/lib64/ld-linux-x86-64.so.2", "/lib/ld-linux-aarch64.so.1"

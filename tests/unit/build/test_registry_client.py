@@ -12,7 +12,6 @@ from types import SimpleNamespace
 import pytest
 from aiohttp import web
 
-from hostd import architectures
 from hostd.build import finished_layers, http, pulling, registry_auth
 from hostd.build.http import HTTPClient, is_reachable_for_steps
 from hostd.build.layers import Layers
@@ -23,6 +22,7 @@ from hostd.clock import SystemClock
 from hostd.errors import AuthError, InvalidError, NotFoundError, RegistryError
 from hostd.fs import CAS, ImageStore
 from hostd.fs.tree import differences
+from hostd.model import architectures
 from hostd.store import Store
 
 pytestmark = pytest.mark.anyio

@@ -2,11 +2,11 @@
 
 import pytest
 
-from hostd import manual
 from hostd.agent.functions import staging
 from hostd.cli import failures
 from hostd.cli.settings import Settings
 from hostd.errors import InvalidError, NotFoundError
+from hostd.shared import manual
 
 
 @pytest.mark.parametrize("name", ["gangs", "use/gangs", "docs/use/gangs.md#checkpoints"])

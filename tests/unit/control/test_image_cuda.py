@@ -6,12 +6,12 @@ import pytest
 
 from hostd.control.gpus.cuda_reader import CUDAReader
 from hostd.control.gpus.image_cuda import find_build
-from hostd.cuda import Card, is_driver_too_old
 from hostd.errors import BlobMissingError
 from hostd.fs import CAS, ImageStore
 from hostd.fs.tree import Tree, directory, small_file, split, symlink, whiteout
 from hostd.model import ImageConfig
 from hostd.scheduler.request import Software
+from hostd.shared.cuda import Card, is_driver_too_old
 
 SITE = "/usr/local/lib/python3.12/site-packages"
 TORCH = "__version__ = '2.14.1+cu130'\ndebug = False\ncuda: Optional[str] = '13.0'\n"

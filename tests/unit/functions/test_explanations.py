@@ -7,7 +7,7 @@ import pytest
 from hostd.errors import ContainerStartError, NotFoundError
 from hostd.functions.explain import ordinal, snapshot_lines
 from hostd.ids import ContainerId
-from hostd.units import spell_microseconds as span
+from hostd.shared.units import spell_microseconds as span
 from tests.fakes.cluster_of_one import ClusterOfOne
 
 

@@ -57,17 +57,15 @@ async def test_an_upload_leaves_the_host_that_took_it_once_its_owners_have_it(tm
             assert lab.holders(blob) == await lab.owners(blob)
 
 
-@pytest.mark.parametrize("why", ["short of room", "leaving", "a host of 0.5.0"])
-async def test_the_owners_get_all_copies_if_the_writers_cannot_count(tmp_path, why, monkeypatch):
+@pytest.mark.parametrize("why", ["short of room", "leaving"])
+async def test_the_owners_get_all_copies_if_the_writers_cannot_count(tmp_path, why):
     async with storage_lab(tmp_path, 4) as lab:
         writer = lab.hosts[3]
         if why == "short of room":
             writer.set_free(writer.storage.local.working_bytes() * 3 // 2)
-        elif why == "leaving":
+        else:
             lab.rows[writer.id].state = "leaving"
             await lab.lay_out()
-        else:
-            monkeypatch.setattr(lab.store, "all_hosts_know", lambda schema: schema <= 6)
         assert await misplaced(lab, await saved_by(lab, writer)) == []
 
 

@@ -89,21 +89,7 @@ def test_staged_bytecode_is_used_and_names_the_staged_source(lib: Path) -> None:
 def test_nothing_of_the_daemon_is_there(lib: Path) -> None:
     names = {path.name for path in (lib / "hostd").iterdir()} - {"__pycache__"}
     own = {"__init__.py", "dockerconfig.py", "errors.py", "exception.py", "ids.py", "memory.py"}
-    assert names == {
-        *own,
-        "backoff.py",
-        "link_protocol.py",
-        "units.py",
-        "cuda.py",
-        "file_names.py",
-        "launchers.py",
-        "gpu_kinds.py",
-        "names.py",
-        "project_inputs.py",
-        "runner",
-        "sdk",
-        "slurm",
-    }
+    assert names == {*own, "runner", "sdk", "shared", "slurm"}
 
 
 def test_everything_is_readable_by_everybody(lib: Path) -> None:

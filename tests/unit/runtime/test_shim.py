@@ -5,8 +5,8 @@ import signal
 
 import pytest
 
-from hostd import libc
 from hostd.agent.entry.journal import BYTES_MAX, Command, Journal, Ring
+from hostd.linux import libc
 from hostd.runtime.shim import Shim
 from hostd.runtime.spawn import Stdio, spawn
 

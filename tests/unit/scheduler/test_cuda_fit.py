@@ -5,9 +5,9 @@ from dataclasses import replace
 import msgspec
 import pytest
 
-from hostd.cuda import TORCH, Build, Card, newest_cuda, obstacle, trouble_with_defaults
 from hostd.scheduler.request import Constraints, Software
 from hostd.scheduler.resources import NOTHING
+from hostd.shared.cuda import TORCH, Build, Card, newest_cuda, obstacle, trouble_with_defaults
 from tests.fakes.unlike_hosts import UnlikeHosts, host
 
 OLD = Card("NVIDIA H100", "570.10", "12.8", "9.0")

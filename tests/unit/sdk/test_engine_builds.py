@@ -4,7 +4,6 @@ from unittest import mock
 
 import pytest
 
-from hostd.cuda import Card
 from hostd.errors import InvalidError
 from hostd.sdk import model_engine
 from hostd.sdk.gpus import vllm_memory
@@ -16,6 +15,7 @@ from hostd.sdk.gpus.engine_builds import (
     vllm_image,
 )
 from hostd.sdk.projects.building import _Builder
+from hostd.shared.cuda import Card
 from tests.fakes.nvidia_host import build_nvml
 
 OLD = Card("NVIDIA H100", "570.10", "12.8", "9.0")

@@ -50,10 +50,10 @@ def define() -> list[str]:
 def test_defining_an_app_loads_only_small_modules() -> None:
     loaded = set(define())
     assert {name for name in loaded if name.startswith("hostd")} == {
-        "hostd", "hostd.errors", "hostd.file_names", "hostd.sdk", "hostd.sdk.app", "hostd.sdk.arguments", "hostd.sdk.attached", "hostd.sdk.context",
+        "hostd", "hostd.errors", "hostd.sdk", "hostd.sdk.app", "hostd.sdk.arguments", "hostd.sdk.attached", "hostd.sdk.context",
         "hostd.sdk.entry_module", "hostd.sdk.entrypoint", "hostd.sdk.function", "hostd.sdk.generic",
         "hostd.sdk.image", "hostd.sdk.installers", "hostd.sdk.local_files", "hostd.sdk.marks", "hostd.sdk.naming", "hostd.sdk.options", "hostd.sdk.retries",
-        "hostd.sdk.twin",
+        "hostd.sdk.twin", "hostd.shared", "hostd.shared.file_names",
     }  # fmt: skip
     assert loaded.isdisjoint(
         ["asyncio", "collections", "dataclasses", "enum", "functools", "inspect", "json", "pickle",
@@ -73,7 +73,7 @@ def test_importing_hostd_alone_loads_nothing() -> None:
 @pytest.mark.parametrize(
     "path",
     [ROOT / "hostd/__init__.py", ROOT / "hostd/errors.py", ROOT / "hostd/ids.py", ROOT / "hostd/memory.py",
-     ROOT / "hostd/backoff.py", ROOT / "hostd/units.py", *sorted((ROOT / "hostd/sdk").rglob("*.py"))],
+     *sorted((ROOT / "hostd/shared").glob("*.py")), *sorted((ROOT / "hostd/sdk").rglob("*.py"))],
     ids=lambda path: path.name,
 )  # fmt: skip
 def test_sources_parse_as_python_3_9(path: Path) -> None:

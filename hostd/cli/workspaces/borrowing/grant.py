@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING, Any
 
 from hostd.cli.terminal import BINARY, PAUSE_S, RESUME_S, STDERR, STDOUT, TEXT
 from hostd.errors import ConflictError, ConnectionError, DaemonStoppedError, Error, from_problem
-from hostd.gpu_run_protocol import GPU_RUN_TICKET
 from hostd.sdk.client import REOPEN_TIMEOUT_S
+from hostd.shared.gpu_run_protocol import GPU_RUN_TICKET
 
 if TYPE_CHECKING:
     from hostd.sdk.client import Client

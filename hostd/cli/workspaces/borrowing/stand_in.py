@@ -26,7 +26,7 @@ from hostd.cli.workspaces.borrowing.terminals import (
     is_interactive_shell,
 )
 from hostd.errors import ConflictError, ContainerStartError, Error
-from hostd.gpu_run_protocol import GPU_RUN_TERMINAL
+from hostd.shared.gpu_run_protocol import GPU_RUN_TERMINAL
 
 if TYPE_CHECKING:
     from hostd.sdk.client import Client

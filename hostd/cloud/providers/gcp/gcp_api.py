@@ -13,11 +13,11 @@ from typing import Any
 import aiohttp
 import jwt
 
-from hostd.backoff import backoff_s
 from hostd.clock import Clock, scaled
 from hostd.cloud.providers.provider import CloudError, RefusalKind
 from hostd.model.cloud import Pool
 from hostd.model.cloud_setup import ServiceAccount
+from hostd.shared.backoff import backoff_s
 
 COMPUTE = "https://compute.googleapis.com"
 RESOURCE_MANAGER = "https://cloudresourcemanager.googleapis.com"

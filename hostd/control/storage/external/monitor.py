@@ -34,9 +34,9 @@ from hostd.model import DoctorCheck
 from hostd.model.disk import BucketCollected
 from hostd.peer import Cluster
 from hostd.peer.storage.external import Role
+from hostd.shared.units import size_text
 from hostd.store import Store
 from hostd.store.files.external_store import ExternalView, ReportExternalView
-from hostd.units import size_text
 
 log = get_logger(__name__)
 

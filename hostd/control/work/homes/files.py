@@ -15,9 +15,9 @@ from hostd.fs import FileSystem, ImageStore
 from hostd.fs.versions.patching import view_of
 from hostd.ids import ImageId
 from hostd.model.workspaces import WorkspaceFileList
+from hostd.shared.units import spell_moment
 from hostd.store import Store
 from hostd.store.files.workspaces import WorkspaceRow
-from hostd.units import spell_moment
 from hostd.workspace.file_warnings import changing_warning
 from hostd.workspace.furnishing import home_of
 

@@ -24,9 +24,9 @@ from hostd.model.work import WorkContainer, WorkInfo, WorkKind
 from hostd.model.workspaces import CONTAINER_PREFIX, GPU_RUN_PREFIX
 from hostd.scheduler.loop import Allocator
 from hostd.scheduler.reasons import ordinal
+from hostd.shared.units import spell_duration
 from hostd.store import Store
 from hostd.store.work.job_records import JobAttemptRow
-from hostd.units import spell_duration
 
 STOP_WAIT_S, POLL_S = 5.0, 0.05
 """How long a stop waits for the end. Work that takes longer is reported as stopping."""

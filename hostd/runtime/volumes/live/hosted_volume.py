@@ -31,8 +31,8 @@ from hostd.runtime.volumes.live.directory import SQLITE_PAGE_BYTES_MIN
 from hostd.runtime.volumes.live.nfs_server import NFSServer
 from hostd.runtime.volumes.live.parts import LiveParts
 from hostd.runtime.volumes.live.requests import Action, Request
+from hostd.shared.units import MIB, size_text
 from hostd.store.files.live_volumes import LiveRow, LiveStatus, ReportLiveVolume, SaveLiveVolume
-from hostd.units import MIB, size_text
 
 QUOTA_EVERY_S: Final = scaled(10.0)
 """A volume with a quota is saved so often, because a save is what measures it."""

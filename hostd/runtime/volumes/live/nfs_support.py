@@ -9,8 +9,8 @@ import os
 import struct
 from pathlib import Path
 
-from hostd import libc
 from hostd.fs import mounting
+from hostd.linux import libc
 
 _AT_FDCWD, _AT_SYMLINK_FOLLOW, _HANDLE_BYTES = -100, 0x400, 128
 

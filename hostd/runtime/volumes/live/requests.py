@@ -11,9 +11,9 @@ import msgspec
 
 from hostd.errors import ConflictError, ConnectionError, Error
 from hostd.ids import HostId, ImageId, now_us
+from hostd.shared.units import spell_duration
 from hostd.store import Store
 from hostd.store.files.live_volumes import LiveRow
-from hostd.units import spell_duration
 
 if TYPE_CHECKING:
     from hostd.peer import Cluster

@@ -14,9 +14,9 @@ from hostd.ids import now_us
 from hostd.log import get_logger
 from hostd.model.conflicts import path_text
 from hostd.runtime.volumes.writers.host_commits import CommitsQuestion, OutstandingCommit
+from hostd.shared.units import spell_duration
 from hostd.store import Store
 from hostd.store.files.volume_writers import ChangeWriters, MissedCommits, WriterChange
-from hostd.units import spell_duration
 
 log = get_logger(__name__)
 

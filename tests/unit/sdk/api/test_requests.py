@@ -3,7 +3,8 @@
 import pytest
 
 from hostd.errors import AuthError, NotFoundError
-from hostd.sdk.api import lab_release, routes
+from hostd.sdk.api import routes
+from hostd.shared import lab_release
 
 
 def test_names_are_quoted_and_empty_parameters_left_out():

@@ -2,9 +2,9 @@
 
 import pytest
 
-from hostd import kernel
 from hostd.config import Config
 from hostd.fs.stamps import era_of
+from hostd.linux import kernel
 from hostd.runtime.doctor.checks import check_kernel
 from tests.daemon_process import ROOT
 

@@ -4,7 +4,7 @@ import random
 
 import pytest
 
-from hostd.link_protocol import ACK, DATA, WINDOW_BYTES, LinkState, ProtocolError, frame_head
+from hostd.shared.link_protocol import ACK, DATA, WINDOW_BYTES, LinkState, ProtocolError, frame_head
 
 
 @pytest.mark.parametrize("seed", range(5))

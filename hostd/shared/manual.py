@@ -9,7 +9,7 @@ from pathlib import Path
 
 from hostd.errors import NotFoundError
 
-PACKAGE = Path(__file__).resolve().parent
+PACKAGE = Path(__file__).resolve().parents[1]
 FOLDERS = (PACKAGE / "docs", PACKAGE.parent / "docs")
 """Where a wheel has the manual, and where a checkout has it."""
 MENTION = re.compile(r"\bdocs/([\w/-]+)\.md(#[\w-]+)?")

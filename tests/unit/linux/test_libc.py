@@ -6,7 +6,7 @@ import signal
 
 import pytest
 
-from hostd import libc
+from hostd.linux import libc
 
 
 def spawn(*args, stdout=libc.DEVNULL, env=None, default_signals=()):

@@ -20,8 +20,7 @@ from hostd.cli.group import hostctl
 from hostd.errors import ConfigError, InvalidError
 from hostd.jobs.options import parse_dependency, parse_signal
 from hostd.sdk.submission import job_options
-from hostd.slurm import notation
-from hostd.units import (
+from hostd.shared.units import (
     BYTE,
     DAY,
     GIB,
@@ -39,6 +38,7 @@ from hostd.units import (
     spell_microseconds,
     spell_start,
 )
+from hostd.slurm import notation
 
 HALF_HOUR = ["1800s", "30m", "30M", "30 min", ".5h", "0.5 hours", "29m60s", "0h 30m", "1.8e3s",
              "1_800s", "1800000ms", "30:00", "00:30:00", "0-00:30", "0-0:29:60", " 30m "]  # fmt: skip

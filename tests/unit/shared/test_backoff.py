@@ -1,6 +1,6 @@
 """The pauses of the exponential back-off."""
 
-from hostd.backoff import backoff_s
+from hostd.shared.backoff import backoff_s
 
 
 def test_the_pause_doubles_from_the_first_failure_up_to_its_limit() -> None:

@@ -4,8 +4,8 @@ from itertools import product
 
 import pytest
 
-from hostd.file_names import as_spelled, spell, unspell
 from hostd.sdk.platform.names import Disk, LocalNames
+from hostd.shared.file_names import as_spelled, spell, unspell
 
 PARTS = [b"\\", b"x", b"5c", b"e9", b"\\xc3", b"\\xa9", b"\xe9", b"\xc3", b"\xa9", b"/"]
 
