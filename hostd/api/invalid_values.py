@@ -59,7 +59,7 @@ def invalid_request(error: Exception) -> InvalidError:
         if demand := _demand(found[1], field):
             return InvalidError(f"{'each key of ' if found[2] else ''}{place} must {demand}")
     return InvalidError(
-        f"request: {error}", hint="GET /api/v1/openapi.json describes every request"
+        f"request: {error}", hint="GET /api/v1/openapi.json describes the public routes"
     )
 
 

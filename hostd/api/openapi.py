@@ -10,14 +10,14 @@ import msgspec
 
 from hostd import __version__
 from hostd.api.route import Route
-from hostd.model import ClientMessage, Problem, ServerMessage
+from hostd.model import Problem
 
 _PARAMETER = re.compile(r"\{(\w+)(?::[^}]*)?\}")
 
 
 def document(routes: Sequence[Route]) -> dict[str, Any]:
-    """Describe every route; the schemas are those of the records, by name."""
-    types: list[Any] = [Problem, ClientMessage, ServerMessage]
+    """Describe these routes; the schemas are those of the records, by name."""
+    types: list[Any] = [Problem]
     types += [t for route in routes for t in (route.request, route.reply) if t is not None]
     unique = list(dict.fromkeys(types))
     schemas, components = msgspec.json.schema_components(
@@ -28,8 +28,6 @@ def document(routes: Sequence[Route]) -> dict[str, Any]:
     for route in routes:
         path = _PARAMETER.sub(r"{\1}", route.path)
         paths.setdefault(path, {})[route.method.lower()] = _operation(route, by_type)
-    components["ClientMessage"] = by_type[ClientMessage]
-    components["ServerMessage"] = by_type[ServerMessage]
     return {
         "openapi": "3.1.0",
         "info": {"title": "hostd", "version": __version__},
@@ -53,7 +51,7 @@ def _operation(route: Route, by_type: dict[Any, Any]) -> dict[str, Any]:
     operation: dict[str, Any] = {
         "summary": route.summary,
         "operationId": route.handler.__name__,
-        **({} if route.public else {"x-role": route.needs}),
+        **({} if route.without_token else {"x-role": route.needs}),
         "parameters": _parameters(route),
         "responses": {
             "200": {"description": "success", "content": _content(route, by_type)},

@@ -53,6 +53,11 @@ class Route:
     handler: Handler
     summary: str
     _: KW_ONLY
+    public: bool
+    """Users' scripts may rely on the route: the reference lists it, and later releases keep it.
+
+    Any other route may change with each release. This says nothing about who may call the route.
+    """
     request: type | None = None
     """The record in the request's body."""
     reply: type | None = None
@@ -66,8 +71,8 @@ class Route:
     """Query parameters and what they mean."""
     role: Role | None = None
     """The least role of a caller. By default a viewer may GET, and a user may do the rest."""
-    public: bool = False
-    """The route needs neither socket nor token nor session."""
+    without_token: bool = False
+    """The route needs no authentication: neither socket nor token nor session."""
     here: bool = False
     """The host that is asked answers, and does not pass the request on to the leader."""
     state_only: bool = False
@@ -104,7 +109,7 @@ class Route:
 
 
 class _Options(TypedDict, total=False):
-    """The fields of ``Route`` that ``@route`` takes."""
+    """The fields of ``Route`` that ``@route`` takes, and that have a default."""
 
     request: type
     reply: type
@@ -113,7 +118,7 @@ class _Options(TypedDict, total=False):
     media: str
     query: tuple[tuple[str, str], ...]
     role: Role
-    public: bool
+    without_token: bool
     here: bool
     state_only: bool
     without_leader: bool
@@ -134,7 +139,9 @@ DECLARED: list[Route] = []
 """The routes of all modules that have been imported."""
 
 
-def route(operation: str, *, prefix: str = V1, **options: Unpack[_Options]) -> Callable[[H], H]:
+def route(
+    operation: str, *, public: bool, prefix: str = V1, **options: Unpack[_Options]
+) -> Callable[[H], H]:
     """Declare the handler of an operation such as ``"POST /jobs/{id}/hold"``.
 
     The first line of the handler's docstring is the summary. Its first parameters are the parts
@@ -157,7 +164,8 @@ def route(operation: str, *, prefix: str = V1, **options: Unpack[_Options]) -> C
         elif isinstance(result, type) and issubclass(result, msgspec.Struct):
             found["reply"] = result
         summary = (handler.__doc__ or "").partition("\n")[0].removesuffix(".")
-        DECLARED.append(Route(method, prefix + path, handler, summary, **(found | options)))
+        found |= options
+        DECLARED.append(Route(method, prefix + path, handler, summary, public=public, **found))
         return handler
 
     return declare

@@ -56,10 +56,10 @@ GROUP = "hostd"
 """Members may use the unix socket."""
 
 
-@route("GET /openapi.json")
+@route("GET /openapi.json", public=True)
 async def openapi_document() -> web.Response:
-    """This document."""
-    return reply(openapi.document(ROUTES))
+    """The OpenAPI document of the public routes."""
+    return reply(openapi.document(PUBLIC_ROUTES))
 
 
 def _all_routes() -> tuple[Route, ...]:
@@ -72,6 +72,7 @@ def _all_routes() -> tuple[Route, ...]:
 
 
 ROUTES = _all_routes()
+PUBLIC_ROUTES = tuple(each for each in ROUTES if each.public)
 
 
 async def _state_version(request: web.Request, response: web.StreamResponse) -> None:

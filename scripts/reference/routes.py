@@ -1,4 +1,4 @@
-"""The routes of the API, from their ``@route`` declarations."""
+"""The public routes of the API, from their ``@route`` declarations."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import re
 from collections.abc import Iterator
 
 from hostd.api.route import V1, Route
-from hostd.api.server import ROUTES
+from hostd.api.server import PUBLIC_ROUTES
 from scripts.reference.markdown import blocks, prose, table
 
 OUTSIDE = f"Outside `{V1}`"
@@ -19,7 +19,7 @@ def lists() -> dict[str, str]:
 
 def _groups() -> Iterator[str]:
     groups: dict[str, list[Route]] = {}
-    for route in sorted(ROUTES, key=lambda each: (each.path, each.method)):
+    for route in sorted(PUBLIC_ROUTES, key=lambda each: (each.path, each.method)):
         groups.setdefault(_heading(route), []).append(route)
     for heading in sorted(groups, key=lambda each: (each == OUTSIDE, each)):
         yield f"### {heading}"
@@ -36,5 +36,5 @@ def _row(route: Route) -> tuple[str, str, str]:
     path = re.sub(r":[^}]*}", "}", route.path.removeprefix(V1))
     sentences = [prose(route.summary)]
     sentences += [f"`?{name}=`: {prose(text).removesuffix('.')}" for name, text in route.query]
-    role = "anybody" if route.public else route.needs
+    role = "anybody" if route.without_token else route.needs
     return f"`{route.method} {path}`", role, ". ".join(sentences) + "."

@@ -5,6 +5,8 @@ import subprocess
 
 import pytest
 
+from hostd.api import openapi
+from hostd.api.server import ROUTES
 from hostd.errors import Error, NotFoundError
 from tests.cluster.lab import wait_for
 from tests.support.job_logs import files_of, log_of, numbers
@@ -43,7 +45,7 @@ def answer_of(host, path):
 
 def routes_with_key(lab, ids):
     """Return the routes that name no other object, and whose answers contain the key."""
-    document = json.loads(answer_of(lab.host(1), "/api/v1/openapi.json"))
+    document = openapi.document(ROUTES)
     paths = [
         path.replace("{id}", ident) + "?path=key.txt"
         for path, methods in document["paths"].items()

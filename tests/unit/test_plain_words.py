@@ -23,5 +23,7 @@ UNNOTED += ("/functions/{id}/cancel-queued", "/volumes/{id}/fits")
 def test_every_change_has_its_words_for_the_list_of_events():
     for route in ROUTES:
         if route.method != "GET":
-            is_noted = not route.public and not route.path.removeprefix(V1).startswith(UNNOTED)
+            is_noted = not route.without_token and not route.path.removeprefix(V1).startswith(
+                UNNOTED
+            )
             assert bool(route.event) == is_noted, route.path

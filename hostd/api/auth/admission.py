@@ -81,7 +81,7 @@ async def admit(
         request[_CALLER] = container
         welcome(request)
         return await handler(request)
-    if endpoint is None or endpoint.route.public:
+    if endpoint is None or endpoint.route.without_token:
         return await handler(_small(request))
     identity = await _from_socket(request, config.socket)
     if (user := unix_user_of(request)) is not None:
@@ -216,7 +216,7 @@ def workspace_of(request: web.Request) -> str:
 
 
 def identity_of(request: web.Request) -> Identity:
-    """Who asks. Only for routes that are neither public nor for containers."""
+    """Who asks. Only for routes that have neither ``without_token`` nor ``containers``."""
     return request[_IDENTITY]
 
 

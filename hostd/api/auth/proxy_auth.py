@@ -109,19 +109,19 @@ def _is_ours(identities: Identities, credentials: ContainerCredentials, token: s
     )
 
 
-@route("GET /proxy-tokens")
+@route("GET /proxy-tokens", public=False)
 async def list_proxy_tokens(store: Store) -> list[ProxyTokenInfo]:
     """List proxy auth tokens."""
     return await store.proxy_tokens.all()
 
 
-@route("POST /proxy-tokens", status=201, event="made a proxy auth token")
+@route("POST /proxy-tokens", public=False, status=201, event="made a proxy auth token")
 async def create_proxy_token(users: Users, who: Who, wanted: ProxyTokenRequest) -> ProxyTokenInfo:
     """Make a proxy auth token."""
     return await users.create_proxy_token(who, wanted)
 
 
-@route("DELETE /proxy-tokens/{id}", event="revoked proxy auth token {}")
+@route("DELETE /proxy-tokens/{id}", public=False, event="revoked proxy auth token {}")
 async def revoke_proxy_token(
     users: Users, request_id: RequestId, who: Who, key: str
 ) -> ProxyTokenInfo:

@@ -54,6 +54,7 @@ async def _ports_host(entrance: Entrance, request: web.Request) -> web.StreamRes
 
 @route(
     "GET /tunnels",
+    public=False,
     reply=Tunnel,
     media="application/x-ndjson",
     query=(
@@ -95,6 +96,7 @@ async def open_tunnel(
 
 @route(
     "GET /containers/{id}/ports/{port}",
+    public=False,
     without_leader=True,
     media="application/octet-stream",
     role="user",
@@ -131,6 +133,7 @@ async def connect_to_port(
 
 @route(
     "GET /containers/{id}/ssh",
+    public=False,
     without_leader=True,
     media="application/octet-stream",
     role="user",

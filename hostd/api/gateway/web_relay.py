@@ -29,6 +29,7 @@ _PREFIX = b"\0hostd-web/"
 
 @route(
     "GET /web-relay",
+    public=False,
     query=(("port", "on the loopback of the leader"),),
     media="application/octet-stream",
     role="user",

@@ -20,7 +20,14 @@ from hostd.peer.people import PeopleTLS, is_beyond_loopback
 OPEN_THE_API = 'set api.listen = "0.0.0.0:7900" and restart hostd'
 
 
-@route("GET /ca.crt", prefix="", media="application/x-pem-file", public=True, here=True)
+@route(
+    "GET /ca.crt",
+    public=True,
+    prefix="",
+    media="application/x-pem-file",
+    without_token=True,
+    here=True,
+)
 async def show_ca(tls: PeopleTLS) -> web.Response:
     """Certificate of the CA that signs for the hosts."""
     if not tls.ca_certificate:
@@ -28,7 +35,7 @@ async def show_ca(tls: PeopleTLS) -> web.Response:
     return web.Response(text=tls.ca_certificate, content_type="application/x-pem-file")
 
 
-@route("POST /access", here=True, role="admin", event="read the cluster's token")
+@route("POST /access", public=False, here=True, role="admin", event="read the cluster's token")
 async def give_access(
     config: Config,
     cluster: Cluster,
@@ -92,7 +99,7 @@ def _curl_pin(config: Config, tls: PeopleTLS) -> str:
     return tls.curl_pin if is_beyond_loopback(config.api.listen) else ""
 
 
-@route("GET /client", here=True)
+@route("GET /client", public=False, here=True)
 async def show_client_command(
     config: Config, tls: PeopleTLS, request: web.Request
 ) -> ClientCommand:
@@ -107,7 +114,14 @@ async def show_client_command(
     )
 
 
-@route("GET /client.sh", prefix="", media="text/x-shellscript", public=True, here=True)
+@route(
+    "GET /client.sh",
+    public=True,
+    prefix="",
+    media="text/x-shellscript",
+    without_token=True,
+    here=True,
+)
 async def show_client_script(
     config: Config, cluster: Cluster, tls: PeopleTLS, request: web.Request
 ) -> web.Response:
@@ -117,7 +131,9 @@ async def show_client_script(
     return web.Response(text=script, content_type="text/x-shellscript")
 
 
-@route("GET /client.py", prefix="", media="text/x-python", public=True, here=True)
+@route(
+    "GET /client.py", public=True, prefix="", media="text/x-python", without_token=True, here=True
+)
 async def show_windows_client_script(
     config: Config, cluster: Cluster, tls: PeopleTLS, request: web.Request
 ) -> web.Response:
@@ -138,7 +154,14 @@ def _login_at(
     return list(dict.fromkeys(urls)), ca
 
 
-@route("GET /hostd.whl", prefix="", media="application/octet-stream", public=True, here=True)
+@route(
+    "GET /hostd.whl",
+    public=False,
+    prefix="",
+    media="application/octet-stream",
+    without_token=True,
+    here=True,
+)
 async def send_wheel() -> web.Response:
     """This host's version of hostd as a wheel."""
     name = f'attachment; filename="{installer.wheel_name()}"'

@@ -20,7 +20,12 @@ from hostd.store import Store
 
 
 @route(
-    "POST /apps", reads_volumes=True, reply=AppInfo, rule=owner_rules.new_app, event="ran app {}"
+    "POST /apps",
+    public=False,
+    reads_volumes=True,
+    reply=AppInfo,
+    rule=owner_rules.new_app,
+    event="ran app {}",
 )
 async def create_app(apps: Apps, owner: Owner, wanted: ClientAppRequest) -> web.Response:
     """Create an ephemeral app."""
@@ -28,13 +33,13 @@ async def create_app(apps: Apps, owner: Owner, wanted: ClientAppRequest) -> web.
     return reply(info, status=201 if is_new else 200)
 
 
-@route("GET /apps")
+@route("GET /apps", public=False)
 async def list_apps(apps: Apps) -> list[AppInfo]:
     """List apps."""
     return await apps.list_all()
 
 
-@route("GET /apps/{id}", containers=own_app)
+@route("GET /apps/{id}", public=False, containers=own_app)
 async def show_app(store: Store, apps: Apps, ref: str) -> AppInfo:
     """Show an app."""
     try:
@@ -45,13 +50,19 @@ async def show_app(store: Store, apps: Apps, ref: str) -> AppInfo:
         return app_of(job)
 
 
-@route("GET /problems")
+@route("GET /problems", public=False)
 async def list_problems(app_problems: AppProblems, request: web.Request) -> list[AppProblem]:
     """List functions whose containers crash in a loop, and schedules that fail."""
     return await shared_view(request, app_problems.list_problems)
 
 
-@route("PUT /apps/{id}/tags", request=AppTags, rule=owner_rules.app_owner, event="tagged app {}")
+@route(
+    "PUT /apps/{id}/tags",
+    public=False,
+    request=AppTags,
+    rule=owner_rules.app_owner,
+    event="tagged app {}",
+)
 async def set_app_tags(apps: Apps, request: web.Request, ref: str) -> AppInfo:
     """Replace the tags of an app."""
     app = await apps.find_app(ref)

@@ -33,6 +33,7 @@ _PATH = ("path", "as the list has it")
 
 @route(
     "POST /artifacts",
+    public=False,
     grows=True,
     request=NewArtifacts,
     containers=unguarded,
@@ -99,7 +100,13 @@ class CallFiles:
             return None
 
 
-@route("GET /calls/{id}/artifacts", grows=True, containers=own_call, rule=owner_rules.call_reader)
+@route(
+    "GET /calls/{id}/artifacts",
+    public=True,
+    grows=True,
+    containers=own_call,
+    rule=owner_rules.call_reader,
+)
 async def list_artifacts(files: CallFiles, ref: str) -> list[ArtifactInfo]:
     """List the files of a call."""
     return await files.entries(await files.whole_id(ref))
@@ -107,6 +114,7 @@ async def list_artifacts(files: CallFiles, ref: str) -> list[ArtifactInfo]:
 
 @route(
     "GET /calls/{id}/artifacts/file",
+    public=True,
     sends_files=True,
     grows=True,
     media="application/octet-stream",
@@ -122,6 +130,7 @@ async def read_artifact(files: CallFiles, request: web.Request, ref: str) -> web
 
 @route(
     "POST /calls/{id}/artifacts/links",
+    public=False,
     request=ArtifactLinkRequest,
     rule=owner_rules.files_owner,
     event="published a file of call {}",
@@ -145,6 +154,7 @@ async def link_artifact(
 
 @route(
     "GET /artifacts/{id}",
+    public=False,
     grows=True,
     media="application/octet-stream",
     query=(
@@ -153,7 +163,7 @@ async def link_artifact(
         ("by", "with whose access it ends"),
         ("signature", "of the link"),
     ),
-    public=True,
+    without_token=True,
 )
 async def read_linked_artifact(
     clock: Clock,

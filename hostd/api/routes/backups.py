@@ -17,13 +17,20 @@ from hostd.errors import ConflictError
 from hostd.model.backups import BackupRequest, BackupRun, BackupSettings, BackupStatus
 
 
-@route("GET /backups", role="admin")
+@route("GET /backups", public=False, role="admin")
 async def show_backups(backups: Backups) -> BackupStatus:
     """Show the plan of full backups, and the backups."""
     return await backups.show()
 
 
-@route("PATCH /backups", grows=True, role="admin", here=True, event="changed the plan of backups")
+@route(
+    "PATCH /backups",
+    public=False,
+    grows=True,
+    role="admin",
+    here=True,
+    event="changed the plan of backups",
+)
 async def plan_backups(backups: Backups, owner: Owner, wanted: BackupSettings) -> BackupStatus:
     """Set where backups go, how often, and how many stay.
 
@@ -33,7 +40,7 @@ async def plan_backups(backups: Backups, owner: Owner, wanted: BackupSettings) -
     return await show_backups(backups)
 
 
-@route("POST /backups", role="admin", event="asked for a backup")
+@route("POST /backups", public=False, role="admin", event="asked for a backup")
 async def begin_backup(backups: Backups, wanted: BackupRequest) -> BackupRun:
     """Begin a full backup.
 
@@ -42,7 +49,9 @@ async def begin_backup(backups: Backups, wanted: BackupRequest) -> BackupRun:
     return await backups.begin(verify=wanted.verify)
 
 
-@route("POST /backups/restore", role="admin", here=True, event="restored a full backup")
+@route(
+    "POST /backups/restore", public=False, role="admin", here=True, event="restored a full backup"
+)
 async def take_restored(
     config: Config, lifecycle: Lifecycle, backups: Backups, request: web.Request
 ) -> BackupStatus:

@@ -48,13 +48,13 @@ def _sender_of(request: web.Request) -> Sender:
     return Sender(author_of(request), partial(warn, request), is_restore)
 
 
-@route("GET /upload-limits", containers=unguarded)
+@route("GET /upload-limits", public=False, containers=unguarded)
 async def show_upload_limits(hosts: UploadHosts) -> UploadLimits:
     """Show how large a file, a volume and an upload can be."""
     return await hosts.limits()
 
 
-@route("POST /blobs/missing", grows=True, containers=unguarded)
+@route("POST /blobs/missing", public=True, grows=True, containers=unguarded)
 async def list_missing(
     uploads: Uploads,
     content: ContentAccess,
@@ -96,6 +96,7 @@ async def _one_piece(content: bytes) -> AsyncIterator[bytes]:
 
 @route(
     "POST /blobs",
+    public=False,
     grows=True,
     asks_leader=True,
     query=(RESTORE,),
@@ -120,7 +121,7 @@ async def put_blobs(
     return await relay.answer(request, store, size=request.content_length)
 
 
-@route("GET /blobs/{digest}/unfinished", role="user", containers=unguarded)
+@route("GET /blobs/{digest}/unfinished", public=False, role="user", containers=unguarded)
 async def get_unfinished_upload(hosts: UploadHosts, owner: Uploader, name: str) -> UnfinishedUpload:
     """Show where your upload that broke off can go on."""
     return UnfinishedUpload(size_bytes=await hosts.kept_bytes(owner, name))
@@ -128,6 +129,7 @@ async def get_unfinished_upload(hosts: UploadHosts, owner: Uploader, name: str) 
 
 @route(
     "PUT /blobs/{digest}",
+    public=True,
     grows=True,
     asks_leader=True,
     query=(("offset", "the body begins at this byte; what arrives is kept for an hour"), RESTORE),
@@ -173,6 +175,7 @@ async def _batches_of_pieces(request: web.Request) -> AsyncIterator[list[bytes]]
 
 @route(
     "GET /blobs/{digest}",
+    public=False,
     grows=True,
     sends_files=True,
     media="application/octet-stream",

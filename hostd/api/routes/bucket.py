@@ -8,7 +8,10 @@ from hostd.model.disk import BucketCollected, BucketCollection, BucketCollectReq
 
 
 @route(
-    "PUT /bucket/collection", role="admin", event="set whether the bucket's garbage is collected"
+    "PUT /bucket/collection",
+    public=False,
+    role="admin",
+    event="set whether the bucket's garbage is collected",
 )
 async def set_bucket_collection(
     garbage: BucketGarbage, wanted: BucketCollection
@@ -18,7 +21,7 @@ async def set_bucket_collection(
     return wanted
 
 
-@route("POST /bucket/gc", grows=True, role="operator", event="cleaned the bucket")
+@route("POST /bucket/gc", public=False, grows=True, role="operator", event="cleaned the bucket")
 async def collect_bucket_garbage(
     garbage: BucketGarbage, wanted: BucketCollectRequest
 ) -> BucketCollected:

@@ -35,6 +35,7 @@ from hostd.store import Store
 
 @route(
     "POST /builds",
+    public=True,
     grows=True,
     containers=new_build,
     reply=BuildEvent,
@@ -100,20 +101,25 @@ def _bases_of(wanted: BuildRequest) -> list[str]:
     return [first.image] if isinstance(first, From) else []
 
 
-@route("GET /builds", query=(("limit", "how many, 1,000 at most"),))
+@route("GET /builds", public=False, query=(("limit", "how many, 1,000 at most"),))
 async def list_builds(build_history: BuildHistory, request: web.Request) -> list[BuildInfo]:
     """List builds that ran a step or failed, newest first."""
     limit = number_of(request, "limit", LIMIT_DEFAULT, LIMIT_MAX)
     return await build_history.list_builds(limit=limit)
 
 
-@route("GET /builds/{id}")
+@route("GET /builds/{id}", public=False)
 async def show_build(build_history: BuildHistory, ref: str) -> BuildInfo:
     """Show a build."""
     return await build_history.find_build(ref)
 
 
-@route("POST /builds/{id}/agent", request=AgentAnswer, event="lent an SSH agent to build {}")
+@route(
+    "POST /builds/{id}/agent",
+    public=False,
+    request=AgentAnswer,
+    event="lent an SSH agent to build {}",
+)
 async def answer_for_agent(
     build_history: BuildHistory,
     forwarder: Forwarder,

@@ -31,6 +31,7 @@ def number_of(request: web.Request, name: str, default: int, most: int) -> int:
 
 @route(
     "GET /calls",
+    public=False,
     reply=CallInfo,
     many=True,
     query=(
@@ -67,13 +68,13 @@ def _place_of(cursor: str) -> tuple[int, str]:
     return int(at_us), call_id
 
 
-@route("GET /calls/{id}/inputs")
+@route("GET /calls/{id}/inputs", public=False)
 async def list_call_inputs(calls: Calls, call_id: str) -> CallInputs:
     """How each input of a map is."""
     return await calls.inputs_of(call_id)
 
 
-@route("GET /calls/{id}")
+@route("GET /calls/{id}", public=True)
 async def show_call(calls: Calls, jobs: JobExplanations, call_id: str) -> CallDetails:
     """Show a call."""
     try:
@@ -84,7 +85,7 @@ async def show_call(calls: Calls, jobs: JobExplanations, call_id: str) -> CallDe
         raise
 
 
-@route("GET /calls/{id}/graph", containers=own_call)
+@route("GET /calls/{id}/graph", public=False, containers=own_call)
 async def show_graph(calls: Calls, call_id: str) -> CallNode:
     """A call and those that its code made."""
     return await calls.graph_of(call_id)
@@ -92,6 +93,7 @@ async def show_graph(calls: Calls, call_id: str) -> CallNode:
 
 @route(
     "POST /calls/{id}/cancel",
+    public=True,
     containers=own_call,
     rule=owner_rules.call_owner,
     event="cancelled call {}",
@@ -103,6 +105,7 @@ async def cancel_call(calls: Calls, ref: str) -> CallInfo:
 
 @route(
     "POST /calls/{id}/retry",
+    public=False,
     reads_volumes=True,
     rule=owner_rules.call_owner,
     event="retried call {}",

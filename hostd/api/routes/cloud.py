@@ -29,6 +29,7 @@ def _flag(request: web.Request, name: str, *, default: bool) -> bool:
 
 @route(
     "GET /cloud/pools",
+    public=False,
     query=(("cloud", "only of this provider or name"), ("region", "only in it; repeatable")),
 )
 async def list_pools(cloud_pools: CloudPools, request: web.Request) -> list[PoolInfo]:
@@ -37,19 +38,19 @@ async def list_pools(cloud_pools: CloudPools, request: web.Request) -> list[Pool
     return await cloud_pools.list_pools(*wish)
 
 
-@route("POST /cloud/pools", role="admin", event="added cloud pool {}")
+@route("POST /cloud/pools", public=False, role="admin", event="added cloud pool {}")
 async def add_pool(pool_editor: PoolEditor, wanted: PoolRequest) -> PoolSetup:
     """Check and add a cloud pool."""
     return await pool_editor.add(wanted)
 
 
-@route("GET /cloud/pools/{name}")
+@route("GET /cloud/pools/{name}", public=False)
 async def show_pool(cloud_pools: CloudPools, name: str) -> PoolInfo:
     """Show a pool and its instances."""
     return await cloud_pools.show_pool(name)
 
 
-@route("PATCH /cloud/pools/{name}", role="admin", event="changed cloud pool {}")
+@route("PATCH /cloud/pools/{name}", public=False, role="admin", event="changed cloud pool {}")
 async def change_pool(pool_editor: PoolEditor, name: str, wanted: PoolChange) -> PoolSetup:
     """Change, pause or resume a cloud pool."""
     return await pool_editor.change(name, wanted)
@@ -57,6 +58,7 @@ async def change_pool(pool_editor: PoolEditor, name: str, wanted: PoolChange) ->
 
 @route(
     "DELETE /cloud/pools/{name}",
+    public=False,
     query=(("force", "true: also while work runs there"),),
     role="admin",
     event="removed cloud pool {}",
@@ -67,7 +69,7 @@ async def remove_pool(cloud_pools: CloudPools, request: web.Request, name: str) 
     return await cloud_pools.remove_pool(name, force=force)
 
 
-@route("GET /cloud/launches/{id}")
+@route("GET /cloud/launches/{id}", public=False)
 async def show_launch(cloud_pools: CloudPools, ref: str) -> LaunchInfo:
     """Show a launch."""
     return await cloud_pools.show_launch(ref)
@@ -107,6 +109,7 @@ async def _tell_of(
 
 @route(
     "POST /cloud/pools/{name}/check",
+    public=False,
     reply=CloudEvent,
     media=LINES,
     role="admin",
@@ -129,6 +132,7 @@ async def check_pool(
 
 @route(
     "POST /cloud/pools/{name}/bake",
+    public=False,
     reply=CloudEvent,
     media=LINES,
     role="admin",
@@ -142,7 +146,7 @@ async def bake_pool(
     return await _tell_of(cloud_pools, request, lambda tell: pool_trials.bake(name, user, tell))
 
 
-@route("GET /cloud/costs", query=(("user", "only this one beside the pools"),))
+@route("GET /cloud/costs", public=False, query=(("user", "only this one beside the pools"),))
 async def show_costs(cloud_pools: CloudPools, request: web.Request) -> Costs:
     """What pools and users have spent, against their budgets."""
     return await cloud_pools.costs(request.query.get("user"))
@@ -150,6 +154,7 @@ async def show_costs(cloud_pools: CloudPools, request: web.Request) -> Costs:
 
 @route(
     "GET /cloud/policy/{provider}",
+    public=False,
     query=(("setup", "false: without those for the firewall and for baking"),),
 )
 async def show_cloud_policy(request: web.Request, ref: str) -> web.Response:

@@ -44,7 +44,7 @@ RESTART_AFTER_S = 0.2
 STATE = "state.db"
 
 
-@route("GET /cluster/members", state_only=True)
+@route("GET /cluster/members", public=False, state_only=True)
 async def list_members(store: Store) -> list[MemberInfo]:
     """List the copies of the state."""
     view = store.cluster
@@ -61,14 +61,20 @@ async def list_members(store: Store) -> list[MemberInfo]:
     ]
 
 
-@route("GET /cluster/leader", here=True, state_only=True)
+@route("GET /cluster/leader", public=False, here=True, state_only=True)
 async def show_leader(store: Store) -> LeaderInfo:
     """Show who leads."""
     view = store.cluster
     return LeaderInfo(member=view.leader, term=view.term)
 
 
-@route("PUT /cluster/leader", role="operator", state_only=True, event="handed the leadership over")
+@route(
+    "PUT /cluster/leader",
+    public=False,
+    role="operator",
+    state_only=True,
+    event="handed the leadership over",
+)
 async def move_leader(
     store: Store, lifecycle: Lifecycle, request: web.Request, change: LeaderChange
 ) -> LeaderInfo:
@@ -80,6 +86,7 @@ async def move_leader(
 
 @route(
     "GET /cluster/check",
+    public=False,
     grows=True,
     reply=DoctorCheck,
     many=True,
@@ -124,7 +131,10 @@ async def check_cluster(  # noqa: PLR0913 - one for each part that it uses
 
 
 @route(
-    "GET /cluster/copies", grows=True, query=(("fresh", "count now; else the last count is used"),)
+    "GET /cluster/copies",
+    public=False,
+    grows=True,
+    query=(("fresh", "count now; else the last count is used"),),
 )
 async def show_copies(reports: CopyReports, request: web.Request) -> CopyReport:
     """Show how much content lacks copies or is lost, and how far the repair is."""
@@ -133,13 +143,19 @@ async def show_copies(reports: CopyReports, request: web.Request) -> CopyReport:
     return await reports.report(is_fresh="fresh" in request.query, with_paths=is_exempt(request))
 
 
-@route("GET /cluster/policy", state_only=True)
+@route("GET /cluster/policy", public=False, state_only=True)
 async def show_policy(store: Store) -> Policy:
     """Show the cluster's policy."""
     return store.policy
 
 
-@route("PATCH /cluster/policy", role="admin", state_only=True, event="changed the cluster's policy")
+@route(
+    "PATCH /cluster/policy",
+    public=False,
+    role="admin",
+    state_only=True,
+    event="changed the cluster's policy",
+)
 async def change_policy(
     store: Store, settings: LabSettings, request: web.Request, wanted: PolicyChange
 ) -> Policy:
@@ -155,13 +171,19 @@ async def change_policy(
     return await show_policy(store)
 
 
-@route("GET /cluster/settings", role="admin", state_only=True)
+@route("GET /cluster/settings", public=False, role="admin", state_only=True)
 async def list_settings(settings: LabSettings) -> list[LabSetting]:
     """List the lab's settings, and where each value comes from."""
     return await settings.list_all()
 
 
-@route("PUT /cluster/settings/{id}", role="admin", state_only=True, event="changed the setting {}")
+@route(
+    "PUT /cluster/settings/{id}",
+    public=False,
+    role="admin",
+    state_only=True,
+    event="changed the setting {}",
+)
 async def change_setting(
     settings: LabSettings, request: web.Request, key: str, wanted: SettingChange
 ) -> LabSetting:
@@ -169,7 +191,13 @@ async def change_setting(
     return await _change(settings, request, key, wanted.value)
 
 
-@route("DELETE /cluster/settings/{id}", role="admin", state_only=True, event="unset the setting {}")
+@route(
+    "DELETE /cluster/settings/{id}",
+    public=False,
+    role="admin",
+    state_only=True,
+    event="unset the setting {}",
+)
 async def unset_setting(settings: LabSettings, request: web.Request, key: str) -> LabSetting:
     """Return a setting to its default."""
     return await _change(settings, request, key, None)
@@ -186,6 +214,7 @@ async def _change(
 
 @route(
     "GET /cluster/settings/{id}/effect",
+    public=False,
     role="admin",
     state_only=True,
     query=(("value", "the new value; none: the default"),),
@@ -202,6 +231,7 @@ async def show_setting_effect(
 
 @route(
     "GET /cluster/backup",
+    public=False,
     grows=True,
     media="application/vnd.sqlite3",
     role="admin",
@@ -225,6 +255,7 @@ async def create_backup(config: Config, request: web.Request) -> web.StreamRespo
 
 @route(
     "POST /cluster/backup/verify",
+    public=False,
     grows=True,
     role="admin",
     state_only=True,
@@ -238,6 +269,7 @@ async def verify_backup(config: Config, request: web.Request) -> BackupInfo:
 
 @route(
     "POST /cluster/backup/restore",
+    public=False,
     grows=True,
     role="admin",
     state_only=True,

@@ -18,6 +18,7 @@ from hostd.scheduler.loop import Allocator
 
 @route(
     "GET /containers",
+    public=False,
     without_leader=True,
     query=(
         ("all", "1: also those of functions and jobs that ended lately"),
@@ -34,7 +35,7 @@ async def list_containers(
     return await containers.list_containers(everything=everything)
 
 
-@route("GET /containers/{id}")
+@route("GET /containers/{id}", public=False)
 async def show_container(
     index: WorkIndex, containers: Containers, request: web.Request, ref: str
 ) -> ContainerInfo:
@@ -44,7 +45,12 @@ async def show_container(
     return await containers.info_of(found)
 
 
-@route("POST /containers/{id}/stop", rule=owner_rules.container_owner, event="stopped container {}")
+@route(
+    "POST /containers/{id}/stop",
+    public=False,
+    rule=owner_rules.container_owner,
+    event="stopped container {}",
+)
 async def stop_container(
     index: WorkIndex, containers: Containers, request: web.Request, who: Who, ref: str
 ) -> ContainerInfo:
@@ -59,6 +65,7 @@ async def stop_container(
 
 @route(
     "GET /waiting",
+    public=False,
     without_leader=True,
     query=(
         ("limit", "how many, from the head"),

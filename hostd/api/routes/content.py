@@ -32,7 +32,7 @@ from hostd.store import Store, TraceRow
 _IMAGE_ID = re.compile(r"im-[0-9a-z]{26}")
 
 
-@route("GET /images/{ref}/reads", grows=True)
+@route("GET /images/{ref}/reads", public=False, grows=True)
 async def image_reads(
     store: Store, images: ImageStore, fs: FileSystem, request: web.Request, ref: str
 ) -> list[ImageReads]:
@@ -69,7 +69,7 @@ def _reads(images: ImageStore, image: ImageId, rows: Sequence[TraceRow]) -> list
     return found
 
 
-@route("GET /cas", grows=True)
+@route("GET /cas", public=False, grows=True)
 async def show_store(host_id: HostId, keeper: StoreKeeper) -> StoreInfo:
     """What lies in the host's store."""
     use = await keeper.use()
@@ -84,7 +84,7 @@ async def show_store(host_id: HostId, keeper: StoreKeeper) -> StoreInfo:
     )
 
 
-@route("GET /disk", grows=True, role="operator", here=True)
+@route("GET /disk", public=False, grows=True, role="operator", here=True)
 async def show_disk(disk_report: DiskReport) -> DiskUsage:
     """What fills the host's disk, and whose it is.
 
@@ -93,7 +93,7 @@ async def show_disk(disk_report: DiskReport) -> DiskUsage:
     return await disk_report.disk_usage()
 
 
-@route("POST /cas/gc", grows=True, role="operator", event="cleaned the store")
+@route("POST /cas/gc", public=False, grows=True, role="operator", event="cleaned the store")
 async def collect_garbage(
     store: Store,
     host_id: HostId,
@@ -129,6 +129,7 @@ async def collect_garbage(
 
 @route(
     "POST /cas/verify",
+    public=False,
     reply=VerifyProgress,
     media=LINES,
     role="operator",

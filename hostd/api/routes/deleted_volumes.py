@@ -15,7 +15,7 @@ from hostd.model.objects import DeletedVolume, VolumeUndelete
 from hostd.store import Store
 
 
-@route("GET /deleted-volumes", query=(("environment", "only of this environment"),))
+@route("GET /deleted-volumes", public=False, query=(("environment", "only of this environment"),))
 async def list_deleted_volumes(
     store: Store, clock: Clock, request: web.Request
 ) -> list[DeletedVolume]:
@@ -27,6 +27,7 @@ async def list_deleted_volumes(
 
 @route(
     "POST /deleted-volumes/{id}/undelete",
+    public=False,
     rule=owner_rules.deleted_volume_owner,
     event="brought back volume {}",
 )
@@ -39,6 +40,7 @@ async def undelete_volume(
 
 @route(
     "DELETE /deleted-volumes/{id}",
+    public=False,
     grows=True,
     rule=owner_rules.deleted_volume_owner,
     event="gave up deleted volume {}",

@@ -37,6 +37,7 @@ from hostd.store.apps import ENVIRONMENT_DEFAULT
 
 @route(
     "POST /deployments",
+    public=False,
     reads_volumes=True,
     status=201,
     rule=owner_rules.deployment,
@@ -61,6 +62,7 @@ async def deploy(
 
 @route(
     "GET /deployments/{environment}/{name}",
+    public=True,
     query=(("version", "its number; none: the newest"),),
     containers=unguarded,
 )
@@ -86,6 +88,7 @@ async def show_deployment(
 
 @route(
     "PUT /apps/{id}",
+    public=False,
     grows=True,
     request=AppRequest,
     rule=owner_rules.changed_app,
@@ -102,7 +105,7 @@ async def replace_app(
     return await apps.find_app(app.id)
 
 
-@route("GET /apps/{id}/versions")
+@route("GET /apps/{id}/versions", public=False)
 async def list_versions(deployments: Deployments, ref: str) -> list[AppVersion]:
     """List the versions of an app.
 
@@ -112,7 +115,11 @@ async def list_versions(deployments: Deployments, ref: str) -> list[AppVersion]:
 
 
 @route(
-    "POST /apps/{id}/rollback", grows=True, rule=owner_rules.rollback, event="rolled back app {}"
+    "POST /apps/{id}/rollback",
+    public=False,
+    grows=True,
+    rule=owner_rules.rollback,
+    event="rolled back app {}",
 )
 async def roll_back(
     deployments: Deployments, request_id: RequestId, owner: Owner, ref: str, wanted: RollbackRequest
@@ -124,7 +131,13 @@ async def roll_back(
     return await deployments.roll_back(request_id, ref, wanted, owner)
 
 
-@route("POST /apps/{id}/stop", request=AppEnd, rule=owner_rules.app_owner, event="stopped app {}")
+@route(
+    "POST /apps/{id}/stop",
+    public=False,
+    request=AppEnd,
+    rule=owner_rules.app_owner,
+    event="stopped app {}",
+)
 async def stop_app(
     apps: Apps,
     deployments: Deployments,
@@ -149,14 +162,14 @@ async def stop_app(
     return await apps.find_app(app.id)
 
 
-@route("GET /environments")
+@route("GET /environments", public=False)
 async def list_environments(store: Store) -> list[EnvironmentInfo]:
     """List environments."""
     found = await store.apps.environments()
     return [EnvironmentInfo(id=name, created_at_us=at_us, apps=apps) for name, at_us, apps in found]
 
 
-@route("POST /environments", status=201, event="created environment {}")
+@route("POST /environments", public=False, status=201, event="created environment {}")
 async def create_environment(
     deployments: Deployments, request_id: RequestId, wanted: EnvironmentRequest
 ) -> EnvironmentInfo:
@@ -164,7 +177,7 @@ async def create_environment(
     return await deployments.create_environment(request_id, wanted.name)
 
 
-@route("DELETE /environments/{name}", event="deleted environment {}")
+@route("DELETE /environments/{name}", public=False, event="deleted environment {}")
 async def delete_environment(
     deployments: Deployments, guards: WorkGuards, request_id: RequestId, name: str
 ) -> web.Response:

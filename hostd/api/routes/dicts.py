@@ -13,7 +13,7 @@ from hostd.model import DictFound, DictLookup, DictPage, DictPop, DictPut, DictS
 from hostd.store import Store
 
 
-@route("POST /dicts/{id}/get", containers=own_object, role="viewer", state_only=True)
+@route("POST /dicts/{id}/get", public=False, containers=own_object, role="viewer", state_only=True)
 async def get_entry(
     dicts: Dicts, content: ContentAccess, dict_id: str, wanted: DictLookup
 ) -> DictFound:
@@ -23,13 +23,13 @@ async def get_entry(
     return found
 
 
-@route("POST /dicts/{id}/put", containers=own_object, state_only=True)
+@route("POST /dicts/{id}/put", public=False, containers=own_object, state_only=True)
 async def put_entries(dicts: Dicts, dict_id: str, wanted: DictPut) -> Done:
     """Set entries of a dict."""
     return await dicts.put(dict_id, wanted)
 
 
-@route("POST /dicts/{id}/pop", containers=own_object, state_only=True)
+@route("POST /dicts/{id}/pop", public=False, containers=own_object, state_only=True)
 async def pop_entry(
     dicts: Dicts, content: ContentAccess, dict_id: str, wanted: DictPop
 ) -> DictFound:
@@ -39,7 +39,9 @@ async def pop_entry(
     return found
 
 
-@route("POST /dicts/{id}/entries", containers=own_object, role="viewer", state_only=True)
+@route(
+    "POST /dicts/{id}/entries", public=False, containers=own_object, role="viewer", state_only=True
+)
 async def scan_dict(
     store: Store, content: ContentAccess, clock: Clock, dict_id: str, wanted: DictScan
 ) -> DictPage:
@@ -51,7 +53,7 @@ async def scan_dict(
     return page
 
 
-@route("GET /dicts/{id}/count", containers=own_object, state_only=True)
+@route("GET /dicts/{id}/count", public=False, containers=own_object, state_only=True)
 async def count_entries(store: Store, clock: Clock, dict_id: str) -> Done:
     """How many entries a dict has."""
     row = await required(store, dict_id, "dict")
@@ -59,7 +61,7 @@ async def count_entries(store: Store, clock: Clock, dict_id: str) -> Done:
     return Done(count=await store.dicts.length(row.id, now_us=now_us))
 
 
-@route("POST /dicts/{id}/clear", containers=own_object, state_only=True)
+@route("POST /dicts/{id}/clear", public=False, containers=own_object, state_only=True)
 async def clear_dict(dicts: Dicts, request_id: RequestId, dict_id: str) -> Done:
     """Drop all entries of a dict."""
     return Done(count=await dicts.clear(request_id, dict_id))

@@ -61,7 +61,7 @@ def _info(
     )
 
 
-@route("GET /endpoints", containers=unguarded)
+@route("GET /endpoints", public=False, containers=unguarded)
 async def list_endpoints(
     config: Config,
     dispatcher: Scheduler,
@@ -79,7 +79,7 @@ async def list_endpoints(
     ]
 
 
-@route("GET /endpoints/{label}")
+@route("GET /endpoints/{label}", public=False)
 async def show_endpoint(
     config: Config,
     dispatcher: Scheduler,

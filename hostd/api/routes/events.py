@@ -205,6 +205,7 @@ def _made(response: web.StreamResponse) -> _Made:
 
 @route(
     "GET /events",
+    public=False,
     query=(
         ("limit", "how many, 10,000 at most"),
         ("sandboxes", "0: leave out the events of sandboxes; 1: only those"),

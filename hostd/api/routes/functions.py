@@ -23,13 +23,13 @@ def _reference(dispatcher: Scheduler, request: web.Request) -> str:
     return reference
 
 
-@route("GET /functions/{id}", rule=owner_rules.variant)
+@route("GET /functions/{id}", public=True, rule=owner_rules.variant)
 async def show_function(dispatcher: Scheduler, request: web.Request) -> FunctionDetails:
     """What a function needs, and how many containers it may have."""
     return dispatcher.function_details(_reference(dispatcher, request))
 
 
-@route("GET /functions/{id}/stats", containers=unguarded, rule=owner_rules.variant)
+@route("GET /functions/{id}/stats", public=False, containers=unguarded, rule=owner_rules.variant)
 async def show_function_stats(dispatcher: Scheduler, request: web.Request) -> FunctionStats:
     """How many inputs wait and run, and in how many containers."""
     return dispatcher.function_stats(_reference(dispatcher, request))
@@ -37,6 +37,7 @@ async def show_function_stats(dispatcher: Scheduler, request: web.Request) -> Fu
 
 @route(
     "PATCH /functions/{id}/autoscaler",
+    public=False,
     containers=unguarded,
     rule=owner_rules.function_owner,
     event="scaled function {}",
@@ -52,6 +53,7 @@ async def update_autoscaler(
 
 @route(
     "POST /functions/{id}/cancel-queued",
+    public=False,
     query=(("call", "the id of the only call whose inputs are meant"),),
     rule=owner_rules.function_owner,
 )

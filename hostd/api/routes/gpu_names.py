@@ -11,7 +11,7 @@ from hostd.control.usage.shares import Shares
 from hostd.model.gpu_names import GPUMeaning, GPUName
 
 
-@route("GET /gpu-names", containers=unguarded)
+@route("GET /gpu-names", public=False, containers=unguarded)
 async def list_names(gpu_names: GPUNames, shares: Shares) -> list[GPUName]:
     """List the names of GPUs that mean other GPUs here."""
     if names := await gpu_names.list_all():
@@ -19,7 +19,7 @@ async def list_names(gpu_names: GPUNames, shares: Shares) -> list[GPUName]:
     return names
 
 
-@route("PUT /gpu-names/{name}", reply=GPUName, role="operator", event="mapped gpu {}")
+@route("PUT /gpu-names/{name}", public=False, reply=GPUName, role="operator", event="mapped gpu {}")
 async def set_name(
     gpu_names: GPUNames, shares: Shares, request: web.Request, wanted: GPUMeaning
 ) -> web.Response:
@@ -27,7 +27,13 @@ async def set_name(
     return await _change(gpu_names, shares, request, (wanted).means)
 
 
-@route("DELETE /gpu-names/{name}", reply=GPUName, role="operator", event="unmapped gpu {}")
+@route(
+    "DELETE /gpu-names/{name}",
+    public=False,
+    reply=GPUName,
+    role="operator",
+    event="unmapped gpu {}",
+)
 async def delete_name(gpu_names: GPUNames, shares: Shares, request: web.Request) -> web.Response:
     """Let a name of GPUs mean itself again."""
     return await _change(gpu_names, shares, request, [])

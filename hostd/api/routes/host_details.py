@@ -22,7 +22,7 @@ async def _ask(
     return await forwarder.forward(request, HostId(host.id), path=V1 + path)
 
 
-@route("GET /hosts/{id}/status", reply=HostStatus)
+@route("GET /hosts/{id}/status", public=False, reply=HostStatus)
 async def show_host_status(
     store: Store, host_id: HostId, forwarder: Forwarder, request: web.Request, host: str
 ) -> web.StreamResponse:
@@ -30,7 +30,7 @@ async def show_host_status(
     return await _ask(store, host_id, forwarder, request, host, "/status")
 
 
-@route("GET /hosts/{id}/doctor", reply=DoctorCheck, many=True)
+@route("GET /hosts/{id}/doctor", public=False, reply=DoctorCheck, many=True)
 async def show_host_doctor(
     store: Store, host_id: HostId, forwarder: Forwarder, request: web.Request, host: str
 ) -> web.StreamResponse:
@@ -38,7 +38,7 @@ async def show_host_doctor(
     return await _ask(store, host_id, forwarder, request, host, "/doctor")
 
 
-@route("GET /hosts/{id}/cas", grows=True, reply=StoreInfo)
+@route("GET /hosts/{id}/cas", public=False, grows=True, reply=StoreInfo)
 async def show_host_store(
     store: Store, host_id: HostId, forwarder: Forwarder, request: web.Request, host: str
 ) -> web.StreamResponse:
@@ -46,7 +46,7 @@ async def show_host_store(
     return await _ask(store, host_id, forwarder, request, host, "/cas")
 
 
-@route("GET /hosts/{id}/disk", grows=True, reply=DiskUsage, role="operator")
+@route("GET /hosts/{id}/disk", public=False, grows=True, reply=DiskUsage, role="operator")
 async def show_host_disk(
     store: Store, host_id: HostId, forwarder: Forwarder, request: web.Request, host: str
 ) -> web.StreamResponse:
@@ -56,6 +56,7 @@ async def show_host_disk(
 
 @route(
     "POST /hosts/{id}/cas/gc",
+    public=False,
     grows=True,
     request=CollectRequest,
     reply=CollectReply,

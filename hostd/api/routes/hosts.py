@@ -38,7 +38,7 @@ from hostd.scheduler.monitor import HostMonitor
 from hostd.store import Store
 
 
-@route("GET /hosts")
+@route("GET /hosts", public=False)
 async def list_hosts(store: Store, hosts: Hosts, request: web.Request) -> list[HostInfo]:
     """List the cluster's hosts."""
 
@@ -48,7 +48,7 @@ async def list_hosts(store: Store, hosts: Hosts, request: web.Request) -> list[H
     return await shared_view(request, compute)
 
 
-@route("GET /gpus")
+@route("GET /gpus", public=False)
 async def list_gpus(gpu_views: GPUViews, request: web.Request) -> list[GPUInfo]:
     """List GPUs and who has them.
 
@@ -57,7 +57,12 @@ async def list_gpus(gpu_views: GPUViews, request: web.Request) -> list[GPUInfo]:
     return await shared_view(request, gpu_views.gpus)
 
 
-@route("POST /hosts/{id}/gpus/{gpu}/resume", role="operator", event="resumed a GPU of host {}")
+@route(
+    "POST /hosts/{id}/gpus/{gpu}/resume",
+    public=False,
+    role="operator",
+    event="resumed a GPU of host {}",
+)
 async def resume_gpu(
     store: Store,
     host_id: HostId,
@@ -72,7 +77,7 @@ async def resume_gpu(
     return reply({"id": gpu_id})
 
 
-@route("GET /hosts/{id}")
+@route("GET /hosts/{id}", public=False)
 async def show_host(store: Store, hosts: Hosts, ref: str) -> HostInfo:
     """Show a host.
 
@@ -81,7 +86,7 @@ async def show_host(store: Store, hosts: Hosts, ref: str) -> HostInfo:
     return hosts.info_of(await store.hosts.find(ref))
 
 
-@route("PATCH /hosts/{id}", role="operator", event="changed host {}")
+@route("PATCH /hosts/{id}", public=False, role="operator", event="changed host {}")
 async def change_host(hosts: Hosts, ref: str, wanted: HostChange) -> HostInfo:
     """Cordon, drain, take back or label a host."""
     return await hosts.change(ref, wanted)
@@ -89,6 +94,7 @@ async def change_host(hosts: Hosts, ref: str, wanted: HostChange) -> HostInfo:
 
 @route(
     "DELETE /hosts/{id}",
+    public=False,
     query=(("force", "1: also if it has the last copy of some content"),),
     grows=True,
     role="admin",
@@ -104,14 +110,14 @@ async def remove_host(
     return await hosts.remove(request_id, ref, force=request.query.get("force") in ("1", "true"))
 
 
-@route("POST /hosts/{id}/lost", role="admin", event="declared host {} lost")
+@route("POST /hosts/{id}/lost", public=False, role="admin", event="declared host {} lost")
 async def lose_host(hosts: Hosts, request: web.Request, ref: str, wanted: HostLoss) -> HostInfo:
     """Declare a silent host lost: its work starts again elsewhere."""
     loss = wanted if await request.read() else HostLoss()
     return await hosts.declare_lost(ref, loss.reason)
 
 
-@route("GET /host-tokens", role="operator")
+@route("GET /host-tokens", public=False, role="operator")
 async def list_tokens(store: Store, clock: Clock) -> list[JoinTokenInfo]:
     """List join tokens.
 
@@ -130,7 +136,7 @@ async def list_tokens(store: Store, clock: Clock) -> list[JoinTokenInfo]:
     ]
 
 
-@route("POST /host-tokens", role="admin", status=201, event="made a join token")
+@route("POST /host-tokens", public=False, role="admin", status=201, event="made a join token")
 async def make_token(
     store: Store, clock: Clock, cluster: Cluster, request: web.Request, wanted: JoinTokenRequest
 ) -> JoinTokenInfo:
@@ -155,7 +161,7 @@ async def make_token(
     )
 
 
-@route("DELETE /host-tokens/{id}", role="admin", event="revoked join token {}")
+@route("DELETE /host-tokens/{id}", public=False, role="admin", event="revoked join token {}")
 async def drop_token(hosts: Hosts, request_id: RequestId, ref: str) -> web.Response:
     """Make a join token useless."""
     await hosts.drop_token(request_id, ref)
@@ -164,6 +170,7 @@ async def drop_token(hosts: Hosts, request_id: RequestId, ref: str) -> web.Respo
 
 @route(
     "POST /host-additions",
+    public=False,
     reply=HostAdditionEvent,
     media=LINES,
     role="admin",
@@ -213,7 +220,9 @@ async def add_host(
     return response
 
 
-@route("POST /join", role="admin", here=True, event="let this host join another cluster")
+@route(
+    "POST /join", public=False, role="admin", here=True, event="let this host join another cluster"
+)
 async def join(membership: Membership, wanted: JoinOrder) -> JoinOutcome:
     """Let this host join another cluster.
 
@@ -224,6 +233,7 @@ async def join(membership: Membership, wanted: JoinOrder) -> JoinOutcome:
 
 @route(
     "POST /reconnect",
+    public=False,
     role="admin",
     here=True,
     event="let this host look for another one at a new address",
@@ -237,7 +247,14 @@ async def reconnect(cluster: Cluster, order: ReconnectOrder) -> ReconnectOutcome
     return ReconnectOutcome(id=host.id, name=host.name)
 
 
-@route("POST /leave", grows=True, role="admin", here=True, event="let this host leave its cluster")
+@route(
+    "POST /leave",
+    public=False,
+    grows=True,
+    role="admin",
+    here=True,
+    event="let this host leave its cluster",
+)
 async def leave(host_id: HostId, membership: Membership) -> web.Response:
     """Let this host leave its cluster.
 

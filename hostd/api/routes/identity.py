@@ -8,13 +8,15 @@ from hostd.api.route import reply, route
 from hostd.store.identity import Issuer
 
 
-@route("GET /.well-known/openid-configuration", prefix="", public=True, here=True)
+@route(
+    "GET /.well-known/openid-configuration", public=True, prefix="", without_token=True, here=True
+)
 async def show_issuer(issuer: Issuer) -> web.Response:
     """Describe the issuer of identity tokens."""
     return reply(issuer.configuration())
 
 
-@route("GET /.well-known/jwks.json", prefix="", public=True, here=True)
+@route("GET /.well-known/jwks.json", public=True, prefix="", without_token=True, here=True)
 async def show_issuer_keys(issuer: Issuer) -> web.Response:
     """The key of identity tokens."""
     return reply(issuer.keys())

@@ -47,7 +47,9 @@ class ImageTotals:
 TOTALS: web.AppKey[ImageTotals] = web.AppKey("image_totals", ImageTotals)
 
 
-@route("GET /images/{ref}/tree", grows=True, query=(("path", "absolute, in the image"),))
+@route(
+    "GET /images/{ref}/tree", public=False, grows=True, query=(("path", "absolute, in the image"),)
+)
 async def list_image_directory(
     store: Store, images: ImageStore, fs: FileSystem, request: web.Request, ref: str
 ) -> list[ImageFile]:

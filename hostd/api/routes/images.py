@@ -62,7 +62,7 @@ async def _with_owners(store: Store, names: ImageNames, infos: list[ImageInfo]) 
     ]
 
 
-@route("GET /images")
+@route("GET /images", public=True)
 async def list_images(
     store: Store, image_store: ImageStore, request: web.Request
 ) -> list[ImageInfo]:
@@ -75,7 +75,7 @@ async def list_images(
     return await as_visible(request, image_store, await _with_owners(store, names, infos))
 
 
-@route("GET /images/{ref}", containers=image_user)
+@route("GET /images/{ref}", public=True, containers=image_user)
 async def show_image(
     store: Store, image_store: ImageStore, builder: Builder, request: web.Request, ref: str
 ) -> ImageInfo:
@@ -89,6 +89,7 @@ async def show_image(
 
 @route(
     "GET /image-name-check",
+    public=False,
     containers=image_user,
     query=(("name", "the name that an image is to get"),),
 )
@@ -99,7 +100,7 @@ async def check_image_name(request: web.Request) -> ImageNameCheck:
     return ImageNameCheck(id=name, warning=names.replacement_warning(name))
 
 
-@route("DELETE /images/{ref}", event="deleted image {}")
+@route("DELETE /images/{ref}", public=False, event="deleted image {}")
 async def delete_image(
     image_catalog: ImageCatalog,
     image_store: ImageStore,
@@ -122,14 +123,25 @@ async def delete_image(
 
 
 @route(
-    "POST /images/prune", grows=True, role="operator", event="pruned unnamed images and build steps"
+    "POST /images/prune",
+    public=False,
+    grows=True,
+    role="operator",
+    event="pruned unnamed images and build steps",
 )
 async def prune_images(image_expiry: ImageExpiry, wanted: PruneRequest) -> PruneReply:
     """Delete the cached build steps and unnamed images that nothing needs."""
     return await image_expiry.prune(wanted)
 
 
-@route("POST /images/import", grows=True, reply=ImageInfo, many=True, event="imported images")
+@route(
+    "POST /images/import",
+    public=False,
+    grows=True,
+    reply=ImageInfo,
+    many=True,
+    event="imported images",
+)
 async def import_image(
     lifecycle: Lifecycle,
     store: Store,
@@ -166,7 +178,7 @@ async def import_image(
     return await relay.answer(request, unpack, size=None)  # The archive may be compressed.
 
 
-@route("GET /images/{ref}/archive", grows=True, media="application/x-tar")
+@route("GET /images/{ref}/archive", public=False, grows=True, media="application/x-tar")
 async def export_image(
     lifecycle: Lifecycle,
     store: Store,
@@ -190,6 +202,7 @@ async def export_image(
 
 @route(
     "POST /images/{ref}/push",
+    public=False,
     request=PushRequest,
     reply=BuildEvent,
     media=LINES,
@@ -205,7 +218,7 @@ async def push_image(
     return await follow(request, builder.push(row, wanted, owner_of(request)))
 
 
-@route("GET /images/overlap", grows=True)
+@route("GET /images/overlap", public=False, grows=True)
 async def compare_images(
     store: Store, image_store: ImageStore, fs: FileSystem, request: web.Request
 ) -> OverlapReply:

@@ -26,7 +26,12 @@ def _files(container: Container) -> Files:
     return Files(Path(f"/proc/{container.pid}/root"), uid=0, gid=0, rights=rights)
 
 
-@route("GET /containers/{id}/processes", on_host=its_host, rule=owner_rules.container_owner)
+@route(
+    "GET /containers/{id}/processes",
+    public=False,
+    on_host=its_host,
+    rule=owner_rules.container_owner,
+)
 async def list_container_processes(
     entrance: Entrance, request: web.Request, ref: str
 ) -> list[ContainerProcess]:
@@ -37,6 +42,7 @@ async def list_container_processes(
 
 @route(
     "GET /containers/{id}/stacks",
+    public=False,
     on_host=its_host,
     role="user",
     rule=owner_rules.container_owner,
@@ -51,6 +57,7 @@ async def show_container_stacks(
 
 @route(
     "GET /containers/{id}/directory",
+    public=False,
     on_host=its_host,
     query=(_PATH,),
     rule=owner_rules.container_owner,
@@ -66,6 +73,7 @@ async def list_container_directory(
 
 @route(
     "GET /containers/{id}/file",
+    public=False,
     on_host=its_host,
     media="application/octet-stream",
     query=(_PATH,),

@@ -28,6 +28,7 @@ LIMIT_MAX = 10**9
 
 @route(
     "GET /jobs/{id}/files",
+    public=True,
     grows=True,
     query=(
         ("path", "only this file or directory"),
@@ -87,6 +88,7 @@ async def list_job_files(
 
 @route(
     "GET /jobs/{id}/files/content",
+    public=True,
     sends_files=True,
     grows=True,
     media="application/octet-stream",
@@ -120,6 +122,7 @@ async def send_file(
 
 @route(
     "POST /jobs/{id}/files/batch",
+    public=False,
     sends_files=True,
     grows=True,
     media="application/octet-stream",

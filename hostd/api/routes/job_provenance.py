@@ -68,6 +68,7 @@ async def _owned(store: Store, request: web.Request, ref: str) -> Found:
 
 @route(
     "GET /jobs/{id}/provenance",
+    public=False,
     grows=True,
     query=(
         ("attempt", "as this attempt of the task had it"),
@@ -90,6 +91,7 @@ async def show_provenance(
 
 @route(
     "GET /jobs/{id}/diff",
+    public=False,
     grows=True,
     query=(("to", "the other job"),),
     rule=job_reader,
@@ -109,7 +111,11 @@ async def diff_jobs(store: Store, diffs: JobDiffs, request: web.Request, ref: st
 
 
 @route(
-    "POST /jobs/{id}/keep", grows=True, request=JobKeeping, event="changed whether job {} is kept"
+    "POST /jobs/{id}/keep",
+    public=False,
+    grows=True,
+    request=JobKeeping,
+    event="changed whether job {} is kept",
 )
 async def keep_job(
     store: Store, provenance: Provenance, builds: BuildLogs, request: web.Request, ref: str
@@ -124,7 +130,12 @@ async def keep_job(
     return await provenance.of(found)
 
 
-@route("POST /jobs/{id}/share", rule=owner_rules.job_owner, event="changed who may read job {}")
+@route(
+    "POST /jobs/{id}/share",
+    public=False,
+    rule=owner_rules.job_owner,
+    event="changed who may read job {}",
+)
 async def share_job(
     store: Store, shared: SharedJobs, request: web.Request, ref: str, wanted: JobSharing
 ) -> JobReaderList:
@@ -132,7 +143,7 @@ async def share_job(
     return await shared.share(await requested_job(store, request, ref), wanted)
 
 
-@route("GET /kept-jobs", grows=True)
+@route("GET /kept-jobs", public=False, grows=True)
 async def list_kept_jobs(store: Store, job_views: JobViews) -> JobList:
     """List the jobs that are protected from expiry."""
     rows = await store.jobs.by_ids(await store.job_volumes.kept())
@@ -140,7 +151,14 @@ async def list_kept_jobs(store: Store, job_views: JobViews) -> JobList:
     return JobList(items=items, total=len(items))
 
 
-@route("POST /jobs/{id}/replay", grows=True, request=JobReplay, status=201, event="replayed job {}")
+@route(
+    "POST /jobs/{id}/replay",
+    public=False,
+    grows=True,
+    request=JobReplay,
+    status=201,
+    event="replayed job {}",
+)
 async def replay_job(
     store: Store,
     job_views: JobViews,
@@ -179,6 +197,7 @@ async def _origins(origins: JobOrigins, request: web.Request, name: Digest) -> O
 
 @route(
     "GET /origins",
+    public=False,
     grows=True,
     query=(("digest", "blake3: and 64 hexadecimal digits"),),
     role="user",
@@ -191,7 +210,7 @@ async def find_origins(origins: JobOrigins, request: web.Request) -> OriginList:
     return await _origins(origins, request, Digest(name))
 
 
-@route("POST /origins", grows=True, event="looked for the origin of a file")
+@route("POST /origins", public=False, grows=True, event="looked for the origin of a file")
 async def find_origins_of_content(origins: JobOrigins, request: web.Request) -> OriginList:
     """Find the jobs that have written the bytes of the body, which are hashed and not stored."""
     hasher = blake3()
@@ -200,7 +219,7 @@ async def find_origins_of_content(origins: JobOrigins, request: web.Request) -> 
     return await _origins(origins, request, digest(hasher.hexdigest()))
 
 
-@route("PUT /tensorboard", event="chose the jobs of their TensorBoard")
+@route("PUT /tensorboard", public=False, event="chose the jobs of their TensorBoard")
 async def choose_curves(
     store: Store, curves: JobCurves, request: web.Request, wanted: TensorBoardJobs
 ) -> EventFileList:
@@ -209,7 +228,7 @@ async def choose_curves(
     return await curves.show(jobs, owner_of(request), partial(may_use, request))
 
 
-@route("GET /tensorboard", grows=True, role="user")
+@route("GET /tensorboard", public=False, grows=True, role="user")
 async def list_curves(store: Store, curves: JobCurves, request: web.Request) -> EventFileList:
     """List the event files of the jobs that the caller's TensorBoard shows."""
     jobs = []
@@ -222,6 +241,7 @@ async def list_curves(store: Store, curves: JobCurves, request: web.Request) -> 
 
 @route(
     "GET /jobs/{id}/events",
+    public=False,
     grows=True,
     media="application/octet-stream",
     query=(

@@ -81,6 +81,7 @@ def _listed(request: web.Request, name: str) -> list[str]:
 
 @route(
     "GET /jobs/{id}/results",
+    public=False,
     grows=True,
     query=(*_QUERY, ("curves", "so many of the first metrics come with their points")),
 )
@@ -92,7 +93,7 @@ async def compare_runs(
     return await _table(store, comparisons, request, ref, curves)
 
 
-@route("GET /jobs/{id}/results.csv", grows=True, query=_QUERY, media="text/csv")
+@route("GET /jobs/{id}/results.csv", public=False, grows=True, query=_QUERY, media="text/csv")
 async def export_runs(
     store: Store, comparisons: Comparisons, request: web.Request, ref: str
 ) -> web.Response:
@@ -103,6 +104,7 @@ async def export_runs(
 
 @route(
     "GET /scores",
+    public=False,
     grows=True,
     without_leader=True,
     query=(("jobs", "up to 200 whole ids, separated by commas"),),

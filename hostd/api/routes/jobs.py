@@ -62,6 +62,7 @@ WAIT_S_MAX = 55
 
 @route(
     "POST /jobs",
+    public=True,
     reads_volumes=True,
     reply=JobDetails,
     query=(
@@ -103,6 +104,7 @@ async def submit_job(
 
 @route(
     "GET /jobs",
+    public=True,
     without_leader=True,
     query=(
         ("mine", "1: only those of who asks"),
@@ -138,6 +140,7 @@ async def show_queue(store: Store, job_views: JobViews, request: web.Request) ->
 
 @route(
     "GET /jobs/{id}",
+    public=True,
     without_leader=True,
     reports_writes=True,
     query=(("wait_s", "answer when it has ended, or after so many seconds, 55 at most"),),
@@ -177,6 +180,7 @@ async def show_job(
 
 @route(
     "GET /jobs/{id}/build",
+    public=True,
     reply=JobBuildEvent,
     media=LINES,
     rule=job_reader,
@@ -217,7 +221,7 @@ async def _own(store: Store, request: web.Request) -> Found:
     return found
 
 
-@route("POST /jobs/{id}/cancel", containers=own_job, event="cancelled job {}")
+@route("POST /jobs/{id}/cancel", public=True, containers=own_job, event="cancelled job {}")
 async def cancel_job(
     store: Store, job_views: JobViews, jobs: Jobs, request: web.Request
 ) -> JobDetails:
@@ -226,7 +230,7 @@ async def cancel_job(
     return await job_views.details_of(found, forecasts=False)
 
 
-@route("POST /jobs/{id}/purge", grows=True, event="purged job {}")
+@route("POST /jobs/{id}/purge", public=False, grows=True, event="purged job {}")
 async def purge_job(
     store: Store, job_views: JobViews, jobs: Jobs, purges: FilePurges, request: web.Request
 ) -> JobDetails:
@@ -238,7 +242,7 @@ async def purge_job(
     return details
 
 
-@route("POST /jobs/{id}/purge-files", grows=True, event="purged the files of job {}")
+@route("POST /jobs/{id}/purge-files", public=False, grows=True, event="purged the files of job {}")
 async def purge_job_files(
     store: Store, job_views: JobViews, purges: FilePurges, request: web.Request
 ) -> JobDetails:
@@ -248,7 +252,12 @@ async def purge_job_files(
     return replace(await job_views.details_of(found, forecasts=False), notes=notes)
 
 
-@route("POST /jobs/{id}/purge-attempts", grows=True, event="purged the earlier attempts of job {}")
+@route(
+    "POST /jobs/{id}/purge-attempts",
+    public=False,
+    grows=True,
+    event="purged the earlier attempts of job {}",
+)
 async def purge_earlier_attempts(
     store: Store, job_views: JobViews, release: AttemptRelease, request: web.Request
 ) -> JobDetails:
@@ -259,7 +268,7 @@ async def purge_earlier_attempts(
     return replace(details, notes=[] if had_files else ["it had no files of earlier attempts"])
 
 
-@route("POST /jobs/{id}/hold", event="held job {}")
+@route("POST /jobs/{id}/hold", public=False, event="held job {}")
 async def hold_job(
     store: Store, job_views: JobViews, jobs: Jobs, request: web.Request
 ) -> JobDetails:
@@ -268,7 +277,7 @@ async def hold_job(
     return await job_views.details_of(found, forecasts=False)
 
 
-@route("POST /jobs/{id}/release", reads_volumes=True, event="released job {}")
+@route("POST /jobs/{id}/release", public=False, reads_volumes=True, event="released job {}")
 async def release_job(
     store: Store, job_views: JobViews, jobs: Jobs, request: web.Request
 ) -> JobDetails:
@@ -279,7 +288,13 @@ async def release_job(
     return await job_views.details_of(found, forecasts=False)
 
 
-@route("POST /jobs/{id}/rerun", reads_volumes=True, containers=own_job, event="reran job {}")
+@route(
+    "POST /jobs/{id}/rerun",
+    public=False,
+    reads_volumes=True,
+    containers=own_job,
+    event="reran job {}",
+)
 async def rerun_job(
     store: Store, job_views: JobViews, job_updates: JobUpdates, request: web.Request
 ) -> JobDetails:
@@ -290,7 +305,7 @@ async def rerun_job(
     return replace(await job_views.details_of(found, forecasts=False), notes=notes)
 
 
-@route("POST /jobs/{id}/open", grows=True, event="opened job {} in a workspace")
+@route("POST /jobs/{id}/open", public=False, grows=True, event="opened job {} in a workspace")
 async def open_job(
     store: Store, job_workspaces: JobWorkspaces, request: web.Request, who: Who
 ) -> WorkspaceInfo:
@@ -299,7 +314,13 @@ async def open_job(
     return await job_workspaces.open(found, who)
 
 
-@route("POST /jobs/{id}/update", reads_volumes=True, request=JobUpdate, event="changed job {}")
+@route(
+    "POST /jobs/{id}/update",
+    public=False,
+    reads_volumes=True,
+    request=JobUpdate,
+    event="changed job {}",
+)
 async def update_job(
     store: Store, job_views: JobViews, job_updates: JobUpdates, request: web.Request
 ) -> JobDetails:
@@ -322,7 +343,12 @@ async def check_may_change_program(request: web.Request, found: Found) -> None:
         check_account_owner(request, found.row.owner, found.title)
 
 
-@route("POST /jobs/{id}/priority", request=JobPriority, event="changed the priority of job {}")
+@route(
+    "POST /jobs/{id}/priority",
+    public=False,
+    request=JobPriority,
+    event="changed the priority of job {}",
+)
 async def set_job_priority(
     store: Store, job_views: JobViews, jobs: Jobs, request: web.Request
 ) -> JobDetails:
@@ -332,7 +358,7 @@ async def set_job_priority(
     return await job_views.details_of(found, forecasts=False)
 
 
-@route("POST /jobs/cancel", event="cancelled jobs by their owner or name")
+@route("POST /jobs/cancel", public=False, event="cancelled jobs by their owner or name")
 async def cancel_jobs(jobs: Jobs, request: web.Request, chosen: JobSelection) -> JobsCancelled:
     """Cancel the jobs of a user or a name."""
     who = owner_of(request)

@@ -73,7 +73,7 @@ def _record(history: History, clock: Clock, request: web.Request, name: str, tex
     history.record_event(event)
 
 
-@route("POST /invitations", role="admin", event="invited people")
+@route("POST /invitations", public=False, role="admin", event="invited people")
 async def invite_people(
     store: Store,
     clock: Clock,
@@ -108,7 +108,7 @@ async def _confirming_admin(identities: Identities, request: web.Request, token:
     return admin
 
 
-@route("POST /invitations/accept", reply=SignedIn, public=True, here=True)
+@route("POST /invitations/accept", public=False, reply=SignedIn, without_token=True, here=True)
 async def accept_invitation(
     store: Store,
     clock: Clock,
@@ -127,7 +127,7 @@ async def accept_invitation(
     return with_cookie(reply(signed_in), request, clock, session)
 
 
-@route("GET /session/notices", here=True)
+@route("GET /session/notices", public=False, here=True)
 async def list_notices(config: Config, store: Store, clock: Clock, who: Who) -> list[Notice]:
     """List the caller's credentials that expire soon, and for admins whether people wait."""
     found = await notices_for(store, who, clock.wall_us())
@@ -145,7 +145,7 @@ async def _provider(store: Store) -> tuple[ProviderSettings, bytes]:
     return found
 
 
-@route("GET /sign-in/provider", role="admin")
+@route("GET /sign-in/provider", public=False, role="admin")
 async def show_provider(store: Store) -> ProviderInfo:
     """Show the lab's OpenID Connect provider."""
     settings, secret = await _provider(store)
@@ -154,7 +154,7 @@ async def show_provider(store: Store) -> ProviderInfo:
     )
 
 
-@route("PUT /sign-in/provider", role="admin", event="set the sign-in provider")
+@route("PUT /sign-in/provider", public=False, role="admin", event="set the sign-in provider")
 async def set_provider(
     store: Store, clock: Clock, sealer: Sealer, request: web.Request, wanted: ProviderSettings
 ) -> ProviderInfo:
@@ -180,7 +180,7 @@ async def set_provider(
     return await show_provider(store)
 
 
-@route("DELETE /sign-in/provider", role="admin", event="removed the sign-in provider")
+@route("DELETE /sign-in/provider", public=False, role="admin", event="removed the sign-in provider")
 async def remove_provider(store: Store, clock: Clock) -> ProviderInfo:
     """Remove the provider. Its users and their tokens stay."""
     before = await show_provider(store)
@@ -188,7 +188,7 @@ async def remove_provider(store: Store, clock: Clock) -> ProviderInfo:
     return before
 
 
-@route("GET /sign-in", public=True, here=True)
+@route("GET /sign-in", public=False, without_token=True, here=True)
 async def show_sign_in_options(store: Store) -> SignInOptions:
     """Say whether people can sign in at a provider."""
     if (found := await store.joining.provider()) is None:
@@ -196,14 +196,14 @@ async def show_sign_in_options(store: Store) -> SignInOptions:
     return SignInOptions(provider=URL(found[0].issuer).host or "", web_urls=found[0].web_urls)
 
 
-@route("POST /sign-in/start", public=True, here=True)
+@route("POST /sign-in/start", public=False, without_token=True, here=True)
 async def start_sign_in(store: Store, request: web.Request, wanted: SignInStart) -> SignInAttempt:
     """Begin to sign in at the provider."""
     settings, _ = await _provider(store)
     return await request.app[OPENID].begin(settings, wanted.redirect_uri)
 
 
-@route("POST /sign-in/finish", reply=SignedIn, public=True, here=True)
+@route("POST /sign-in/finish", public=False, reply=SignedIn, without_token=True, here=True)
 async def finish_sign_in(
     store: Store,
     clock: Clock,
@@ -235,19 +235,19 @@ async def finish_sign_in(
     return response if token else with_cookie(response, request, clock, session)
 
 
-@route("GET /access-requests", role="admin")
+@route("GET /access-requests", public=False, role="admin")
 async def list_access_requests(store: Store) -> list[AccessRequestInfo]:
     """List the people who have signed in at the provider and wait for an admin."""
     return await store.joining.requests()
 
 
-@route("POST /access-requests/{id}/approve", role="admin", event="approved {}")
+@route("POST /access-requests/{id}/approve", public=False, role="admin", event="approved {}")
 async def approve_access_request(users: Users, request_id: str, wanted: Approval) -> UserInfo:
     """Let somebody in who waits."""
     return await provider_accounts.approve(users, request_id, wanted)
 
 
-@route("DELETE /access-requests/{id}", role="admin", event="rejected request {}")
+@route("DELETE /access-requests/{id}", public=False, role="admin", event="rejected request {}")
 async def reject_access_request(store: Store, clock: Clock, request_id: str) -> web.Response:
     """Take somebody off the waiting list."""
     await provider_accounts.reject(store, clock, request_id)

@@ -24,7 +24,7 @@ WAIT_S_MAX = 55
 """Proxies commonly give up after 60 s."""
 
 
-@route("POST /call/{environment}/{app}/{function}", request=JSONCall, reply=JSONResult)
+@route("POST /call/{environment}/{app}/{function}", public=True, request=JSONCall, reply=JSONResult)
 async def call_function(
     store: Store,
     durable: DurableCalls,
@@ -54,6 +54,7 @@ async def _call_of(request: web.Request) -> JSONCall:
 
 @route(
     "GET /calls/{id}/result",
+    public=True,
     reply=JSONResult,
     query=(("wait_s", "whole seconds to wait for it, 55 at most"),),
     role="user",

@@ -21,7 +21,7 @@ from hostd.shared.link_protocol import DATA_HEADER, ID_HEADER, RECEIVED_HEADER, 
 from hostd.store import Store
 
 
-@route("GET /link", media="application/octet-stream", here=True)
+@route("GET /link", public=False, media="application/octet-stream", here=True)
 async def connect_link(store: Store, cluster: Cluster, request: web.Request) -> web.StreamResponse:
     """Open or resume a connection that outlives a lost network.
 

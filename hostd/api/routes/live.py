@@ -78,7 +78,7 @@ class Notices:
         return changed
 
 
-@route("GET /live", media="application/octet-stream")
+@route("GET /live", public=False, media="application/octet-stream")
 async def watch(
     store: Store, clock: Clock, dispatcher: Scheduler, request: web.Request
 ) -> web.StreamResponse:

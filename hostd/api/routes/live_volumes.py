@@ -9,7 +9,7 @@ from hostd.control.objects.live_volumes import LiveVolumeControl
 from hostd.model.live_volumes import LiveVolumeInfo, VolumeKind, VolumeKindInfo, VolumeMove
 
 
-@route("GET /volumes/{id}/kind", containers=own_object, rule=owner_rules.object_user)
+@route("GET /volumes/{id}/kind", public=False, containers=own_object, rule=owner_rules.object_user)
 async def show_volume_kind(live: LiveVolumeControl, volume_id: str) -> VolumeKindInfo:
     """Show the kind of a volume, and a live one's host, users and warnings."""
     return await live.kind_of(volume_id)
@@ -17,6 +17,7 @@ async def show_volume_kind(live: LiveVolumeControl, volume_id: str) -> VolumeKin
 
 @route(
     "PUT /volumes/{id}/kind",
+    public=False,
     grows=True,
     rule=owner_rules.object_owner,
     event="changed the kind of {}",
@@ -32,7 +33,13 @@ async def set_volume_kind(
     return await live.kind_of(volume_id)
 
 
-@route("POST /volumes/{id}/move", grows=True, rule=owner_rules.object_owner, event="moved {}")
+@route(
+    "POST /volumes/{id}/move",
+    public=False,
+    grows=True,
+    rule=owner_rules.object_owner,
+    event="moved {}",
+)
 async def move_live_volume(
     live: LiveVolumeControl, volume_id: str, wanted: VolumeMove
 ) -> LiveVolumeInfo:

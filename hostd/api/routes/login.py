@@ -48,7 +48,9 @@ def _now_s(clock: Clock) -> int:
     return clock.wall_us() // 1_000_000
 
 
-@route("POST /session/links", role="viewer", here=True, event="made a link to sign in")
+@route(
+    "POST /session/links", public=False, role="viewer", here=True, event="made a link to sign in"
+)
 async def make_link(
     store: Store, clock: Clock, request: web.Request, wanted: LinkRequest
 ) -> LinkReply:
@@ -89,7 +91,14 @@ async def session_for(
     return session, identity
 
 
-@route("POST /session", request=SessionRequest, reply=Identity, public=True, here=True)
+@route(
+    "POST /session",
+    public=False,
+    request=SessionRequest,
+    reply=Identity,
+    without_token=True,
+    here=True,
+)
 async def begin_session(
     store: Store, clock: Clock, identities: Identities, request: web.Request
 ) -> web.Response:
@@ -121,13 +130,13 @@ def with_cookie(
     return response
 
 
-@route("GET /session", here=True)
+@route("GET /session", public=False, here=True)
 async def show_session(who: Who) -> Identity:
     """Who asks, and their role."""
     return who
 
 
-@route("DELETE /session", public=True, here=True)
+@route("DELETE /session", public=False, without_token=True, here=True)
 async def end_session() -> web.Response:
     """Sign this browser out."""
     response = web.Response(status=204)

@@ -67,6 +67,7 @@ async def _ask_leader(
 
 @route(
     "GET /logs/{id}",
+    public=True,
     without_leader=True,
     asks_leader=True,
     reply=LogLine,

@@ -18,7 +18,11 @@ from hostd.scheduler.loop import Allocator
 from hostd.store import Store
 
 
-@route("GET /metrics", query=(("span", "15m, a sample every 2 s, or 24h, one every minute"),))
+@route(
+    "GET /metrics",
+    public=False,
+    query=(("span", "15m, a sample every 2 s, or 24h, one every minute"),),
+)
 async def show_history(metrics: Metrics, request: web.Request) -> MetricsHistory:
     """How busy the hosts were."""
 
@@ -28,7 +32,7 @@ async def show_history(metrics: Metrics, request: web.Request) -> MetricsHistory
     return await shared_view(request, compute)
 
 
-@route("GET /metrics", prefix="", media="text/plain")
+@route("GET /metrics", public=True, prefix="", media="text/plain")
 async def scrape(
     store: Store,
     clock: Clock,

@@ -15,7 +15,7 @@ from hostd.model.served_models import ModelPrompt, ServedModelInfo
 from hostd.peer.people import PeopleTLS
 
 
-@route("GET /models")
+@route("GET /models", public=False)
 async def list_models(
     config: Config,
     models: ServedModels,
@@ -35,7 +35,7 @@ async def list_models(
     return [models.info(each, origin=origin, hint=hint) for _, each in sorted(models.all().items())]
 
 
-@route("POST /models/chat", media=EVENTS, event="tried a model")
+@route("POST /models/chat", public=False, media=EVENTS, event="tried a model")
 async def try_model(
     gate: ModelGate, client: WebClient, request: web.Request, who: Who, wanted: ModelPrompt
 ) -> web.StreamResponse:

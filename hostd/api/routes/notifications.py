@@ -21,7 +21,7 @@ TRIAL_MAIL_S = 75.0
 """``hostctl notify test`` waits 90 s, and shall hear that the mail server is slow."""
 
 
-@route("GET /notifications", role="user")
+@route("GET /notifications", public=False, role="user")
 async def show_notifications(store: Store, request: web.Request) -> NotifySettings:
     """Show your default targets, and what has not reached you."""
     owner = owner_of(request)
@@ -38,7 +38,7 @@ async def _texts_in(config: Config, request: web.Request) -> list[str]:
     return texts
 
 
-@route("PUT /notifications", request=NotifyTargets, event="set where to be notified")
+@route("PUT /notifications", public=False, request=NotifyTargets, event="set where to be notified")
 async def set_notifications(
     config: Config, store: Store, notifier: Notifier, request: web.Request
 ) -> NotifySettings:
@@ -47,7 +47,12 @@ async def set_notifications(
     return await show_notifications(store, request)
 
 
-@route("POST /notifications/test", request=NotifyTargets, event="sent a test notification")
+@route(
+    "POST /notifications/test",
+    public=False,
+    request=NotifyTargets,
+    event="sent a test notification",
+)
 async def try_notifications(
     config: Config, store: Store, webhooks: Webhooks, request: web.Request
 ) -> list[NotifyTrial]:

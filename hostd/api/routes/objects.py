@@ -25,7 +25,14 @@ from hostd.store.pipelines.pipeline_jobs import INPUT_PREFIX
 OF_KIND = (("kind", "dict, queue, secret or volume"), ("environment", "only of this environment"))
 
 
-@route("POST /objects", role="viewer", containers=unguarded, state_only=True, event="opened {}")
+@route(
+    "POST /objects",
+    public=True,
+    role="viewer",
+    containers=unguarded,
+    state_only=True,
+    event="opened {}",
+)
 async def create_object(
     objects: Objects, request: web.Request, request_id: RequestId, wanted: ObjectRequest
 ) -> ObjectInfo:
@@ -43,7 +50,7 @@ async def create_object(
     return object_info(row)
 
 
-@route("GET /objects", query=OF_KIND, containers=unguarded, state_only=True)
+@route("GET /objects", public=True, query=OF_KIND, containers=unguarded, state_only=True)
 async def list_objects(store: Store, request: web.Request) -> list[ObjectInfo]:
     """List the objects of a kind."""
     kind = request.query.get("kind", "")
@@ -55,7 +62,7 @@ async def list_objects(store: Store, request: web.Request) -> list[ObjectInfo]:
     return [object_info(row) for row in rows if row.owner_name != served_weights.OWNER]
 
 
-@route("GET /objects/{id}", containers=own_object, state_only=True)
+@route("GET /objects/{id}", public=True, containers=own_object, state_only=True)
 async def show_object(store: Store, request: web.Request) -> ObjectInfo:
     """Show an object."""
     return object_info(await required(store, request.match_info["id"]))
@@ -63,6 +70,7 @@ async def show_object(store: Store, request: web.Request) -> ObjectInfo:
 
 @route(
     "DELETE /objects/{id}",
+    public=True,
     query=(
         ("force", "1: also if work in the queue needs the volume or secret"),
         ("if_unused", "1: not if any work needs the volume or secret for its next start"),
@@ -84,6 +92,7 @@ async def delete_object(
 
 @route(
     "POST /objects/{id}/rename",
+    public=False,
     containers=own_object,
     state_only=True,
     rule=owner_rules.object_owner,
@@ -104,6 +113,7 @@ async def rename_object(
 
 @route(
     "PUT /objects/{id}/sharing",
+    public=False,
     state_only=True,
     rule=owner_rules.object_owner,
     event="changed who may use {}",
@@ -121,7 +131,7 @@ async def share_object(
     return await show_object(store, request)
 
 
-@route("POST /objects/heartbeat", containers=unguarded, state_only=True)
+@route("POST /objects/heartbeat", public=False, containers=unguarded, state_only=True)
 async def keep_objects(objects: Objects, request: web.Request, wanted: HeartbeatRequest) -> Done:
     """Keep ephemeral objects alive."""
     return Done(count=await objects.keep(wanted.ids, grace_of(request) or 0))

@@ -25,13 +25,13 @@ async def end_waits(queues: Queues, app: web.Application) -> None:
     queues.waiters.close()
 
 
-@route("POST /queues/{id}/put", containers=own_object, state_only=True)
+@route("POST /queues/{id}/put", public=False, containers=own_object, state_only=True)
 async def put_items(queues: Queues, queue_id: str, wanted: QueuePut) -> Done:
     """Append items to a queue, or wait for room."""
     return await queues.put(queue_id, wanted)
 
 
-@route("POST /queues/{id}/take", containers=own_object, state_only=True)
+@route("POST /queues/{id}/take", public=False, containers=own_object, state_only=True)
 async def take_items(
     queues: Queues, content: ContentAccess, queue_id: str, wanted: QueueTake
 ) -> QueueItems:
@@ -41,13 +41,15 @@ async def take_items(
     return found
 
 
-@route("POST /queues/{id}/return", containers=own_object, state_only=True)
+@route("POST /queues/{id}/return", public=False, containers=own_object, state_only=True)
 async def return_items(queues: Queues, queue_id: str, wanted: QueueReturn) -> Done:
     """Put back what a request took."""
     return await queues.give_back(queue_id, wanted)
 
 
-@route("POST /queues/{id}/items", containers=own_object, role="viewer", state_only=True)
+@route(
+    "POST /queues/{id}/items", public=False, containers=own_object, role="viewer", state_only=True
+)
 async def scan_queue(
     queues: Queues, content: ContentAccess, queue_id: str, wanted: QueueScan
 ) -> QueueItems:
@@ -57,7 +59,13 @@ async def scan_queue(
     return found
 
 
-@route("GET /queues/{id}/count", query=OF_PARTITION, containers=own_object, state_only=True)
+@route(
+    "GET /queues/{id}/count",
+    public=False,
+    query=OF_PARTITION,
+    containers=own_object,
+    state_only=True,
+)
 async def count_items(store: Store, clock: Clock, request: web.Request, queue_id: str) -> Done:
     """How many items a queue has."""
     row = await required(store, queue_id, "queue")
@@ -66,7 +74,7 @@ async def count_items(store: Store, clock: Clock, request: web.Request, queue_id
     return Done(count=await store.queues.length(row.id, partition, now_us=now_us))
 
 
-@route("POST /queues/{id}/clear", containers=own_object, state_only=True)
+@route("POST /queues/{id}/clear", public=False, containers=own_object, state_only=True)
 async def clear_queue(
     queues: Queues, request_id: RequestId, queue_id: str, wanted: QueueClear
 ) -> Done:

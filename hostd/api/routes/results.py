@@ -16,7 +16,7 @@ from hostd.model import ResultsRequest
 from hostd.store import Store
 
 
-@route("POST /results", containers=unguarded, media="application/octet-stream")
+@route("POST /results", public=False, containers=unguarded, media="application/octet-stream")
 async def read_results(
     store: Store,
     dispatcher: Scheduler,

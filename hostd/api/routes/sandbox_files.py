@@ -39,6 +39,7 @@ async def _files_of(entrance: Entrance, request: web.Request) -> tuple[Files, st
 
 @route(
     "GET /sandboxes/{id}/file",
+    public=False,
     on_host=its_host,
     media="application/octet-stream",
     query=(_PATH,),
@@ -71,6 +72,7 @@ async def send_file(request: web.Request, files: Files, path: str) -> web.Stream
 
 @route(
     "PUT /sandboxes/{id}/file",
+    public=False,
     on_host=its_host,
     query=(_PATH, ("append", "1: at its end")),
     containers=own_sandbox,
@@ -102,6 +104,7 @@ def _write(fd: int, data: bytes, path: str) -> None:
 
 @route(
     "GET /sandboxes/{id}/directory",
+    public=False,
     on_host=its_host,
     query=(_PATH,),
     containers=own_sandbox,
@@ -115,6 +118,7 @@ async def list_directory(entrance: Entrance, request: web.Request) -> list[FileI
 
 @route(
     "GET /sandboxes/{id}/stat",
+    public=False,
     on_host=its_host,
     query=(_PATH,),
     containers=own_sandbox,
@@ -128,6 +132,7 @@ async def show_file(entrance: Entrance, request: web.Request) -> FileInfo:
 
 @route(
     "POST /sandboxes/{id}/files",
+    public=False,
     grows=True,
     on_host=its_host,
     request=FileRequest,
@@ -144,6 +149,7 @@ async def change_files(entrance: Entrance, request: web.Request) -> web.Response
 
 @route(
     "GET /sandboxes/{id}/watch",
+    public=False,
     on_host=its_host,
     reply=FileEvent,
     media="application/x-ndjson",

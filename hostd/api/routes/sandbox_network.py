@@ -129,6 +129,7 @@ async def open_gate(
 
 @route(
     "POST /sandboxes/{id}/tokens",
+    public=False,
     on_host=its_host,
     status=201,
     containers=own_sandbox,
@@ -158,6 +159,7 @@ async def create_connect_token(
 
 @route(
     "PUT /sandboxes/{id}/network",
+    public=False,
     on_host=its_host,
     containers=own_sandbox,
     rule=owner_rules.sandbox_owner,
@@ -173,6 +175,7 @@ async def set_outbound_policy(
 
 @route(
     "GET /sandboxes/{id}/denials",
+    public=False,
     on_host=its_host,
     containers=own_sandbox,
     rule=owner_rules.sandbox_owner,

@@ -200,6 +200,7 @@ async def _own_snapshot(
 
 @route(
     "POST /sandboxes",
+    public=False,
     reads_volumes=True,
     request=SandboxRequest,
     containers=new_sandbox,
@@ -223,7 +224,7 @@ async def create_sandbox(
     )
 
 
-@route("GET /sandbox-requests/{key}", containers=unguarded)
+@route("GET /sandbox-requests/{key}", public=False, containers=unguarded)
 async def show_sandbox_request(
     allocator: Allocator, sandbox_makers: SandboxMakers, request: web.Request, key: str
 ) -> WaitingRequest:
@@ -236,6 +237,7 @@ async def show_sandbox_request(
 
 @route(
     "POST /memory-snapshots/{snapshot}/sandboxes",
+    public=False,
     grows=True,
     request=RestoreRequest,
     containers=_own_snapshot,
@@ -256,6 +258,7 @@ async def restore_sandbox(
 
 @route(
     "POST /sandboxes/{id}/memory-snapshots",
+    public=False,
     grows=True,
     on_host=its_host,
     request=MemorySnapshotRequest,
@@ -274,7 +277,7 @@ async def snapshot_memory(
     return _info(snapshot)
 
 
-@route("GET /memory-snapshots/{snapshot}", containers=_own_snapshot)
+@route("GET /memory-snapshots/{snapshot}", public=False, containers=_own_snapshot)
 async def show_memory_snapshot(
     store: Store, clock: Clock, request: web.Request
 ) -> MemorySnapshotInfo:

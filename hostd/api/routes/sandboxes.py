@@ -75,6 +75,7 @@ async def _host_with_image(
 
 @route(
     "GET /sandboxes",
+    public=False,
     without_leader=True,
     containers=unguarded,
     query=(
@@ -105,6 +106,7 @@ async def list_sandboxes(
 
 @route(
     "GET /sandboxes/{id}",
+    public=False,
     reply=SandboxInfo,
     query=(("wait_s", "wait so long for its end"),),
     containers=own_sandbox,
@@ -135,6 +137,7 @@ async def show_sandbox(
 
 @route(
     "POST /sandboxes/{id}/terminate",
+    public=False,
     grows=True,
     reply=SandboxInfo,
     containers=own_sandbox,
@@ -167,6 +170,7 @@ async def terminate_sandbox(
 
 @route(
     "POST /sandboxes/{id}/reload",
+    public=False,
     grows=True,
     on_host=its_host,
     containers=own_sandbox,
@@ -184,6 +188,7 @@ async def reload_sandbox_volumes(
 
 @route(
     "PUT /sandboxes/{id}/tags",
+    public=False,
     containers=own_sandbox,
     rule=owner_rules.sandbox_owner,
     event="tagged sandbox {}",
@@ -197,6 +202,7 @@ async def tag_sandbox(
 
 @route(
     "POST /sandboxes/{id}/snapshot",
+    public=False,
     grows=True,
     on_host=its_host,
     request=SnapshotRequest,
@@ -217,6 +223,7 @@ async def snapshot_sandbox(
 
 @route(
     "PUT /sandboxes/{id}/mounts",
+    public=False,
     grows=True,
     on_host=_host_with_image,
     containers=new_mount,
@@ -265,6 +272,7 @@ async def _wait(condition: object, request: web.Request) -> None:
 
 @route(
     "POST /sandboxes/{id}/processes",
+    public=False,
     on_host=_host_with_secrets,
     request=ProcessRequest,
     containers=new_process,
@@ -289,6 +297,7 @@ async def exec_in_sandbox(
 
 @route(
     "GET /sandboxes/{id}/processes/{process}",
+    public=False,
     on_host=its_host,
     query=(("wait_s", "wait so long for its end"),),
     containers=own_sandbox,
@@ -305,6 +314,7 @@ async def show_process(
 
 @route(
     "GET /sandboxes/{id}/processes/{process}/{stream}",
+    public=False,
     on_host=its_host,
     media="application/octet-stream",
     query=(("after", "leave out so many bytes"),),
@@ -335,6 +345,7 @@ async def read_process(
 
 @route(
     "POST /sandboxes/{id}/processes/{process}/stdin",
+    public=False,
     on_host=its_host,
     query=(
         ("eof", "1: this was the last"),
@@ -363,6 +374,7 @@ async def write_process(
 
 @route(
     "POST /sandboxes/{id}/processes/{process}/signal/{number}",
+    public=False,
     on_host=its_host,
     containers=own_sandbox,
     rule=owner_rules.sandbox_owner,

@@ -12,13 +12,13 @@ from hostd.model import CallInfo, FireInfo, ScheduleInfo
 from hostd.store import Store
 
 
-@route("GET /schedules")
+@route("GET /schedules", public=False)
 async def list_schedules(scheduled: ScheduledFunctions) -> list[ScheduleInfo]:
     """List the schedules of deployed functions."""
     return await scheduled.list_all()
 
 
-@route("GET /schedules/{id}/fires")
+@route("GET /schedules/{id}/fires", public=False)
 async def list_fires(store: Store, scheduled: ScheduledFunctions, ref: str) -> list[FireInfo]:
     """The last times at which a schedule was due.
 
@@ -28,13 +28,23 @@ async def list_fires(store: Store, scheduled: ScheduledFunctions, ref: str) -> l
     return await scheduled.fires_of(row.function_id)
 
 
-@route("POST /schedules/{id}/pause", rule=owner_rules.schedule_owner, event="paused schedule {}")
+@route(
+    "POST /schedules/{id}/pause",
+    public=False,
+    rule=owner_rules.schedule_owner,
+    event="paused schedule {}",
+)
 async def pause(scheduled: ScheduledFunctions, ref: str) -> ScheduleInfo:
     """Pause a schedule."""
     return await scheduled.set_paused(ref, is_paused=True)
 
 
-@route("POST /schedules/{id}/resume", rule=owner_rules.schedule_owner, event="resumed schedule {}")
+@route(
+    "POST /schedules/{id}/resume",
+    public=False,
+    rule=owner_rules.schedule_owner,
+    event="resumed schedule {}",
+)
 async def resume(scheduled: ScheduledFunctions, ref: str) -> ScheduleInfo:
     """Resume a schedule."""
     return await scheduled.set_paused(ref, is_paused=False)
@@ -42,6 +52,7 @@ async def resume(scheduled: ScheduledFunctions, ref: str) -> ScheduleInfo:
 
 @route(
     "POST /schedules/{id}/run",
+    public=False,
     status=201,
     rule=owner_rules.schedule_owner,
     event="ran schedule {} by hand",

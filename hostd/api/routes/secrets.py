@@ -40,6 +40,7 @@ async def _show(store: Store, request: web.Request, secret_id: str) -> web.Respo
 
 @route(
     "PUT /secrets",
+    public=False,
     reply=SecretInfo,
     containers=no_code,
     state_only=True,
@@ -70,6 +71,7 @@ async def put_secret(
 
 @route(
     "POST /secrets/seal",
+    public=False,
     containers=unguarded,
     state_only=True,
     event="encrypted variables for a function",
@@ -81,6 +83,7 @@ async def seal_secret(sealer: Sealer, wanted: SecretSeal) -> SealedSecret:
 
 @route(
     "GET /secrets",
+    public=False,
     query=(("environment", "only of this environment"),),
     containers=unguarded,
     state_only=True,
@@ -95,6 +98,7 @@ async def list_secrets(store: Store, request: web.Request) -> list[SecretInfo]:
 
 @route(
     "GET /secrets/{id}",
+    public=False,
     reply=SecretInfo,
     containers=own_object,
     state_only=True,

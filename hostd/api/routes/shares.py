@@ -18,19 +18,21 @@ def _subject(request: web.Request) -> tuple[ShareKind, str]:
     return kind, request.match_info["name"]
 
 
-@route("GET /shares")
+@route("GET /shares", public=False)
 async def list_shares(shares: Shares) -> list[ShareInfo]:
     """List users and groups with their rules, usage, shares and holdings."""
     return await shares.list_all()
 
 
-@route("PATCH /shares/{kind}/{name}", role="operator", event="set the share of {}")
+@route("PATCH /shares/{kind}/{name}", public=False, role="operator", event="set the share of {}")
 async def change_share(shares: Shares, request: web.Request, wanted: ShareChange) -> ShareInfo:
     """Set the weight, guarantee, caps or group of one of the `users` or `groups`."""
     return await shares.change(*_subject(request), wanted)
 
 
-@route("DELETE /shares/{kind}/{name}", role="operator", event="removed the share of {}")
+@route(
+    "DELETE /shares/{kind}/{name}", public=False, role="operator", event="removed the share of {}"
+)
 async def delete_share(shares: Shares, request: web.Request) -> web.Response:
     """Remove a user's rule, or a group."""
     kind, name = _subject(request)

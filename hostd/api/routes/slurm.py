@@ -49,6 +49,7 @@ async def itself(store: Store, request: web.Request, caller: ContainerId) -> Non
 
 @route(
     "POST /slurm/jobs",
+    public=False,
     request=NewJob,
     reply=SlurmSubmitted,
     query=(("dry_run", "1: only check it"),),
@@ -78,6 +79,7 @@ async def submit_slurm_job(
 
 @route(
     "GET /slurm/jobs",
+    public=False,
     query=(
         ("id", "only this job or task; repeatable, as are user and name"),
         ("user", "only those of this user"),
@@ -106,6 +108,7 @@ async def list_slurm_jobs(
 
 @route(
     "GET /slurm/jobs/{id}",
+    public=False,
     query=(("wait", "start or end: answer after that"), ("wait_s", "or after so long, 30 at most")),
 )
 async def show_slurm_job(
@@ -121,7 +124,7 @@ async def show_slurm_job(
     return await slurm_views.progress(found, user, event or "", wait_s)
 
 
-@route("GET /slurm/cluster")
+@route("GET /slurm/cluster", public=False)
 async def show_slurm_cluster(
     config: Config, store: Store, slurm_hosts: SlurmHosts, who: Who
 ) -> SlurmCluster:
@@ -146,7 +149,7 @@ async def _own(store: Store, request: web.Request, ref: str) -> Found:
     return found
 
 
-@route("POST /slurm/jobs/{id}/cancel", containers=itself, event="cancelled job {}")
+@route("POST /slurm/jobs/{id}/cancel", public=False, containers=itself, event="cancelled job {}")
 async def cancel_slurm_job(
     store: Store, slurm_jobs: SlurmJobs, request: web.Request, who: Owner, ref: str
 ) -> SlurmSubmitted:
@@ -156,7 +159,11 @@ async def cancel_slurm_job(
 
 
 @route(
-    "POST /slurm/jobs/{id}/signal", request=SlurmSignal, containers=itself, event="signalled job {}"
+    "POST /slurm/jobs/{id}/signal",
+    public=False,
+    request=SlurmSignal,
+    containers=itself,
+    event="signalled job {}",
 )
 async def signal_slurm_job(
     store: Store, slurm_jobs: SlurmJobs, request: web.Request, ref: str
@@ -167,7 +174,7 @@ async def signal_slurm_job(
     return SlurmSubmitted(id=ref)
 
 
-@route("POST /slurm/jobs/{id}/requeue", containers=itself, event="requeued job {}")
+@route("POST /slurm/jobs/{id}/requeue", public=False, containers=itself, event="requeued job {}")
 async def requeue_slurm_job(
     store: Store, slurm_jobs: SlurmJobs, request: web.Request, who: Owner, ref: str
 ) -> SlurmSubmitted:
@@ -178,7 +185,7 @@ async def requeue_slurm_job(
     return SlurmSubmitted(id=ref)
 
 
-@route("POST /slurm/jobs/{id}/hold", event="held job {}")
+@route("POST /slurm/jobs/{id}/hold", public=False, event="held job {}")
 async def hold_slurm_job(
     store: Store, jobs: Jobs, request: web.Request, who: Owner, ref: str
 ) -> SlurmSubmitted:
@@ -187,7 +194,7 @@ async def hold_slurm_job(
     return SlurmSubmitted(id=ref)
 
 
-@route("POST /slurm/jobs/{id}/release", event="released job {}")
+@route("POST /slurm/jobs/{id}/release", public=False, event="released job {}")
 async def release_slurm_job(
     store: Store, jobs: Jobs, request: web.Request, ref: str
 ) -> SlurmSubmitted:
@@ -199,7 +206,10 @@ async def release_slurm_job(
 
 
 @route(
-    "POST /slurm/jobs/{id}/priority", request=JobPriority, event="changed the priority of job {}"
+    "POST /slurm/jobs/{id}/priority",
+    public=False,
+    request=JobPriority,
+    event="changed the priority of job {}",
 )
 async def set_slurm_priority(
     store: Store, jobs: Jobs, request: web.Request, ref: str
@@ -210,7 +220,7 @@ async def set_slurm_priority(
     return SlurmSubmitted(id=ref)
 
 
-@route("POST /slurm/jobs/{id}/update", request=JobUpdate, event="changed job {}")
+@route("POST /slurm/jobs/{id}/update", public=False, request=JobUpdate, event="changed job {}")
 async def update_slurm_job(
     store: Store, job_updates: JobUpdates, request: web.Request, who: Owner, ref: str
 ) -> SlurmSubmitted:
@@ -224,6 +234,7 @@ async def update_slurm_job(
 
 @route(
     "POST /slurm/jobs/{id}/image",
+    public=False,
     request=SlurmImageWanted,
     containers=itself,
     event="mounted an image in job {}",

@@ -35,7 +35,7 @@ from hostd.scheduler.monitor import HostMonitor
 from hostd.store import Store
 
 
-@route("GET /healthz", prefix="", public=True, here=True)
+@route("GET /healthz", public=True, prefix="", without_token=True, here=True)
 async def healthz(store: Store) -> web.Response:
     """Whether the daemon answers.
 
@@ -44,7 +44,7 @@ async def healthz(store: Store) -> web.Response:
     return reply({"status": "ok" if store.failure is None else "failed"})
 
 
-@route("GET /status", here=True)
+@route("GET /status", public=False, here=True)
 async def show_status(  # noqa: PLR0913 - one for each part that it uses
     config: Config,
     host_id: HostId,
@@ -87,7 +87,7 @@ async def show_status(  # noqa: PLR0913 - one for each part that it uses
     )
 
 
-@route("GET /doctor", here=True)
+@route("GET /doctor", public=False, here=True)
 async def doctor(  # noqa: PLR0913 - one for each part that it uses
     config: Config,
     store: Store,
@@ -112,7 +112,7 @@ async def doctor(  # noqa: PLR0913 - one for each part that it uses
     return [*checks, *policy.findings(store.policy)]
 
 
-@route("GET /clocks", here=True)
+@route("GET /clocks", public=False, here=True)
 async def compare_clocks(host_id: HostId, cluster: Cluster) -> list[DoctorCheck]:
     """Whether the clocks of this host and the others agree."""
     return _clock_findings(host_id, cluster)

@@ -14,7 +14,7 @@ from hostd.model.disk import DiscardedUploads, LabDisk, UploadCheck, UploadVerdi
 from hostd.store import Store
 
 
-@route("GET /cluster/disk", grows=True, role="user")
+@route("GET /cluster/disk", public=False, grows=True, role="user")
 async def show_lab_disk(accounts: StorageAccounts, who: Who) -> LabDisk:
     """Show what you store in the lab; operators see everybody's."""
     return await accounts.report(None if may(who.role, "operator") else who.name)
@@ -22,6 +22,7 @@ async def show_lab_disk(accounts: StorageAccounts, who: Who) -> LabDisk:
 
 @route(
     "PUT /users/{id}/storage-quota",
+    public=False,
     grows=True,
     role="operator",
     event="set the storage quota of user {}",
@@ -34,13 +35,19 @@ async def set_storage_quota(
     return wanted
 
 
-@route("DELETE /unused-uploads", grows=True, event="discarded their unused uploads")
+@route("DELETE /unused-uploads", public=False, grows=True, event="discarded their unused uploads")
 async def discard_uploads(accounts: StorageAccounts, who: Who) -> DiscardedUploads:
     """Give up your uploads that nothing uses."""
     return DiscardedUploads(id=who.name, bytes=await accounts.discard_older_uploads(who.name, 0))
 
 
-@route("POST /volumes/{id}/fits", grows=True, containers=own_object, rule=owner_rules.object_user)
+@route(
+    "POST /volumes/{id}/fits",
+    public=False,
+    grows=True,
+    containers=own_object,
+    rule=owner_rules.object_user,
+)
 async def check_upload(
     store: Store, quotas: UploadQuotas, volume_id: str, wanted: UploadCheck
 ) -> UploadVerdict:

@@ -559,7 +559,9 @@ async def close_streams(app: web.Application) -> None:
         stream.end()
 
 
-@route("GET /stream", media="application/octet-stream", containers=unguarded, role="user")
+@route(
+    "GET /stream", public=False, media="application/octet-stream", containers=unguarded, role="user"
+)
 async def open_stream(
     store: Store,
     launcher: Launcher,

@@ -35,6 +35,7 @@ from hostd.shared.gpu_run_protocol import GPU_RUN_TICKET
 
 @route(
     "GET /containers/{id}/exec",
+    public=False,
     without_leader=True,
     on_host=its_host,
     media="application/octet-stream",
@@ -64,6 +65,7 @@ async def exec_in_container(
 
 @route(
     "POST /containers/{id}/signal",
+    public=False,
     without_leader=True,
     on_host=its_host,
     rule=owner_rules.container_owner,
@@ -85,6 +87,7 @@ async def signal_command(
 
 @route(
     "GET /shell",
+    public=False,
     without_leader=True,
     query=(
         ("resumable", "1: the client can resume the shell after a break"),

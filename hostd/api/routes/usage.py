@@ -54,13 +54,13 @@ def csv_file(name: str, text: str) -> web.Response:
     return web.Response(text=text, content_type="text/csv", headers=headers)
 
 
-@route("GET /usage", query=_QUERY)
+@route("GET /usage", public=False, query=_QUERY)
 async def show_usage(store: Store, clock: Clock, meter: Meter, request: web.Request) -> UsageReport:
     """GPU-hours and core-hours, held and used."""
     return await _report(store, clock, meter, request)
 
 
-@route("GET /usage.csv", media="text/csv", query=_QUERY)
+@route("GET /usage.csv", public=False, media="text/csv", query=_QUERY)
 async def download_usage(
     store: Store, clock: Clock, meter: Meter, request: web.Request
 ) -> web.Response:
@@ -69,20 +69,20 @@ async def download_usage(
     return csv_file(f"usage-{usage.since}-{usage.until}", accounting.as_csv(usage))
 
 
-@route("GET /model-usage", query=_MODEL_QUERY)
+@route("GET /model-usage", public=False, query=_MODEL_QUERY)
 async def show_model_usage(model_usage: ModelUsage, request: web.Request) -> ModelUsageReport:
     """Requests and tokens of served models."""
     return await model_usage.report(**_filters(request))
 
 
-@route("GET /model-usage.csv", media="text/csv", query=_MODEL_QUERY)
+@route("GET /model-usage.csv", public=False, media="text/csv", query=_MODEL_QUERY)
 async def download_model_usage(model_usage: ModelUsage, request: web.Request) -> web.Response:
     """The use of served models as CSV."""
     usage = await model_usage.report(**_filters(request))
     return csv_file(f"model-usage-{usage.since}-{usage.until}", accounting.as_csv(usage, COUNTS))
 
 
-@route("GET /jobs/{id}/curves")
+@route("GET /jobs/{id}/curves", public=False)
 async def list_job_curves(store: Store, usage_curves: UsageCurves, ref: str) -> list[AttemptCurves]:
     """CPU, memory and GPU over each attempt of a job."""
     job, position = await store.jobs.find(ref)

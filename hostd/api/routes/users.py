@@ -14,25 +14,25 @@ from hostd.model.users import RenewalRequest
 from hostd.store import Store
 
 
-@route("GET /users")
+@route("GET /users", public=False)
 async def list_users(users: Users) -> list[UserInfo]:
     """List users."""
     return await users.list_all()
 
 
-@route("POST /users", role="admin", status=201, event="added user {}")
+@route("POST /users", public=False, role="admin", status=201, event="added user {}")
 async def add_user(users: Users, request_id: RequestId, wanted: UserRequest) -> UserInfo:
     """Add a user."""
     return await users.add(request_id, wanted)
 
 
-@route("PATCH /users/{id}", role="admin", event="changed user {}")
+@route("PATCH /users/{id}", public=False, role="admin", event="changed user {}")
 async def change_user(users: Users, ref: str, wanted: UserChange) -> UserInfo:
     """Change a user's role or Unix account, or shut them out."""
     return await users.change(ref, wanted)
 
 
-@route("DELETE /users/{id}", role="admin", event="removed user {}")
+@route("DELETE /users/{id}", public=False, role="admin", event="removed user {}")
 async def delete_user(users: Users, request_id: RequestId, ref: str) -> UserInfo:
     """Remove a user and their tokens.
 
@@ -41,7 +41,7 @@ async def delete_user(users: Users, request_id: RequestId, ref: str) -> UserInfo
     return await users.delete(request_id, ref)
 
 
-@route("GET /tokens")
+@route("GET /tokens", public=False)
 async def list_user_tokens(store: Store, clock: Clock, who: Who) -> list[TokenInfo]:
     """List tokens of users.
 
@@ -56,7 +56,7 @@ async def list_user_tokens(store: Store, clock: Clock, who: Who) -> list[TokenIn
     ]
 
 
-@route("POST /tokens", role="viewer", status=201, event="made token {}")
+@route("POST /tokens", public=False, role="viewer", status=201, event="made token {}")
 async def create_token(users: Users, who: Who, wanted: TokenRequest) -> TokenInfo:
     """Make a token.
 
@@ -65,13 +65,13 @@ async def create_token(users: Users, who: Who, wanted: TokenRequest) -> TokenInf
     return await users.create_token(who, wanted)
 
 
-@route("POST /tokens/{id}/renew", role="admin", event="renewed token {}")
+@route("POST /tokens/{id}/renew", public=False, role="admin", event="renewed token {}")
 async def renew_token(users: Users, who: Who, token_id: str, wanted: RenewalRequest) -> TokenInfo:
     """Renew a token, and let its use renew it from now on."""
     return await users.renew_token(who, token_id, wanted)
 
 
-@route("DELETE /tokens/{id}", role="viewer", event="revoked token {}")
+@route("DELETE /tokens/{id}", public=False, role="viewer", event="revoked token {}")
 async def revoke_token(
     users: Users, request_id: RequestId, who: Who, token_id: str
 ) -> web.Response:

@@ -32,6 +32,7 @@ J = TypeVar("J", bound=JobInfo)
 
 @route(
     "GET /volumes/{id}/conflicts",
+    public=False,
     query=(("limit", "how many, 1,000 at most"), ("cursor", "the next_cursor of the reply before")),
     reply=VolumeConflict,
     many=True,
@@ -50,6 +51,7 @@ async def list_volume_conflicts(store: Store, request: web.Request, volume_id: s
 
 @route(
     "GET /volumes/{id}/conflicts/{conflict}/files",
+    public=False,
     grows=True,
     containers=own_object,
     rule=owner_rules.object_user,
@@ -67,6 +69,7 @@ async def list_conflict_files(
 
 @route(
     "DELETE /volumes/{id}/conflicts/{conflict}",
+    public=False,
     rule=owner_rules.object_reader,
     event="discarded a conflict of {}",
 )

@@ -14,7 +14,7 @@ from hostd.model import Done, VolumeQuota, VolumeUsage
 from hostd.store import Store
 
 
-@route("GET /volumes/{id}/usage", grows=True)
+@route("GET /volumes/{id}/usage", public=False, grows=True)
 async def show_volume_usage(
     store: Store, volumes: Volumes, request: web.Request, volume_id: str
 ) -> VolumeUsage:
@@ -29,7 +29,7 @@ async def show_volume_usage(
     return await volumes.usage([row], subject=row.id, name=row.name)
 
 
-@route("GET /volume-usage", grows=True)
+@route("GET /volume-usage", public=False, grows=True)
 async def list_usage_by_user(volumes: Volumes) -> list[VolumeUsage]:
     """List what the volumes of each user take.
 
@@ -40,6 +40,7 @@ async def list_usage_by_user(volumes: Volumes) -> list[VolumeUsage]:
 
 @route(
     "PUT /volumes/{id}/quota",
+    public=False,
     grows=True,
     request=VolumeQuota,
     reply=VolumeQuota,
@@ -57,6 +58,7 @@ async def set_volume_quota(
 
 @route(
     "PUT /users/{id}/quota",
+    public=False,
     grows=True,
     request=VolumeQuota,
     reply=VolumeQuota,
@@ -79,6 +81,7 @@ async def _set_quota(volumes: Volumes, request: web.Request, subject: str) -> we
 
 @route(
     "POST /volumes/{id}/prune",
+    public=False,
     grows=True,
     rule=owner_rules.object_owner,
     event="dropped earlier versions of {}",

@@ -67,6 +67,7 @@ async def _opened_files(reads: VolumeReads, request: web.Request, volume_id: str
 
 @route(
     "GET /volumes/{id}/files",
+    public=True,
     reads_volumes=True,
     query=(
         *AT,
@@ -125,6 +126,7 @@ def _place_of(cursor: str) -> tuple[int | None, str]:
 
 @route(
     "POST /volumes/{id}/files/batch",
+    public=False,
     sends_files=True,
     grows=True,
     media="application/octet-stream",
@@ -155,6 +157,7 @@ async def read_volume_files(
 
 @route(
     "GET /volumes/{id}/content",
+    public=True,
     sends_files=True,
     reads_volumes=True,
     media="application/octet-stream",
@@ -190,6 +193,7 @@ async def read_volume_file(
 
 @route(
     "POST /volumes/{id}/upload",
+    public=True,
     reads_volumes=True,
     reports_writes=True,
     query=(("skip_equal", "1: a file that the volume has with the same content is no conflict"),),
@@ -216,6 +220,7 @@ async def upload_volume_files(
 
 @route(
     "POST /volumes/{id}/remove",
+    public=True,
     reads_volumes=True,
     reports_writes=True,
     containers=own_object,
@@ -231,6 +236,7 @@ async def remove_volume_file(
 
 @route(
     "POST /volumes/{id}/copy",
+    public=True,
     reads_volumes=True,
     reports_writes=True,
     containers=own_object,
@@ -244,7 +250,9 @@ async def copy_volume_files(
     return VolumeDone(version=await volumes.copy(request_id, volume_id, wanted, user=user))
 
 
-@route("GET /volumes/{id}/versions", containers=own_object, rule=owner_rules.object_user)
+@route(
+    "GET /volumes/{id}/versions", public=True, containers=own_object, rule=owner_rules.object_user
+)
 async def list_volume_versions(volumes: Volumes, volume_id: str) -> list[VolumeVersion]:
     """List the versions of a volume, newest first."""
     return await volumes.versions(volume_id)
@@ -252,6 +260,7 @@ async def list_volume_versions(volumes: Volumes, volume_id: str) -> list[VolumeV
 
 @route(
     "POST /volumes/{id}/restore",
+    public=False,
     reads_volumes=True,
     reports_writes=True,
     containers=own_object,
@@ -276,7 +285,12 @@ def _container(request: web.Request) -> ContainerId:
 
 
 @route(
-    "POST /volumes/{id}/commit", grows=True, here=True, containers=unguarded, event="committed {}"
+    "POST /volumes/{id}/commit",
+    public=False,
+    grows=True,
+    here=True,
+    containers=unguarded,
+    event="committed {}",
 )
 async def commit_volume(
     attachments: Attachments, request: web.Request, volume_id: str
@@ -290,7 +304,12 @@ async def commit_volume(
 
 
 @route(
-    "POST /volumes/{id}/reload", grows=True, here=True, containers=unguarded, event="reloaded {}"
+    "POST /volumes/{id}/reload",
+    public=False,
+    grows=True,
+    here=True,
+    containers=unguarded,
+    event="reloaded {}",
 )
 async def reload_volume(
     attachments: Attachments, request: web.Request, volume_id: str

@@ -31,6 +31,7 @@ def _kinds_of(request: web.Request, parameter: str) -> list[WorkKind]:
 
 @route(
     "GET /work",
+    public=False,
     without_leader=True,
     query=(
         ("all", "1: also work that has ended lately"),
@@ -62,6 +63,7 @@ async def list_work(
 
 @route(
     "GET /work/{id}",
+    public=False,
     without_leader=True,
     query=(
         ("prefer", "the kinds that a name means first, separated by commas"),
@@ -76,14 +78,14 @@ async def show_work(index: WorkIndex, request: web.Request, ref: str) -> WorkInf
     return work
 
 
-@route("GET /work/{id}/container", without_leader=True)
+@route("GET /work/{id}/container", public=False, without_leader=True)
 async def show_work_container(index: WorkIndex, request: web.Request, ref: str) -> WorkContainer:
     """Find the one container in which work runs."""
     work = await show_work(index, request, ref)
     return work.named_container or await index.kind_of(work).container(work)
 
 
-@route("POST /work/{id}/stop", grows=True, event="stopped {}")
+@route("POST /work/{id}/stop", public=False, grows=True, event="stopped {}")
 async def stop_work(index: WorkIndex, request: web.Request, who: Who, ref: str) -> WorkInfo:
     """Stop work of any kind, or one of its containers."""
     work = await requested_work(index, request, ref)
@@ -91,7 +93,7 @@ async def stop_work(index: WorkIndex, request: web.Request, who: Who, ref: str) 
     return await index.stop(work, who.name)
 
 
-@route("GET /explain/{id}")
+@route("GET /explain/{id}", public=False)
 async def explain(index: WorkIndex, request: web.Request, ref: str) -> Explanation:
     """Why something waits, is slow or failed."""
     work = await requested_work(index, request, ref)

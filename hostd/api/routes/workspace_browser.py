@@ -36,7 +36,7 @@ def _zone(config: Config, addresses: ReaderAddresses, request: web.Request) -> s
     return "localhost" if config.web.listen and is_local else ""
 
 
-@route("GET /workspace-access", here=True)
+@route("GET /workspace-access", public=False, here=True)
 async def show_browser_access(
     config: Config, addresses: ReaderAddresses, request: web.Request
 ) -> BrowserAccess:
@@ -45,7 +45,9 @@ async def show_browser_access(
     return BrowserAccess(is_direct=is_direct, hint="" if is_direct else NEEDS_WILDCARD)
 
 
-@route("POST /workspaces/{id}/links", status=201, here=True, event="opened workspace {}")
+@route(
+    "POST /workspaces/{id}/links", public=False, status=201, here=True, event="opened workspace {}"
+)
 async def make_browser_link(
     config: Config,
     addresses: ReaderAddresses,
@@ -89,6 +91,7 @@ async def _workspaces_host(
 
 @route(
     "GET /workspaces/{id}/browser",
+    public=False,
     query=(("local_name", "the host name that the browser asks for, as in the link"),),
     media="application/octet-stream",
     role="user",

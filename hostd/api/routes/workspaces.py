@@ -30,6 +30,7 @@ from hostd.store import Store
 
 @route(
     "GET /workspaces",
+    public=False,
     without_leader=True,
     query=(
         ("deleted", "1: those that can be restored, in place of the others"),
@@ -50,7 +51,7 @@ async def list_workspaces(
     ]
 
 
-@route("POST /workspaces", status=201, event="created workspace {}")
+@route("POST /workspaces", public=False, status=201, event="created workspace {}")
 async def create_workspace(
     workspaces: WorkspaceControl, request: web.Request, who: Who, wanted: WorkspaceRequest
 ) -> WorkspaceInfo:
@@ -59,7 +60,7 @@ async def create_workspace(
     return await workspaces.create(who, wanted)
 
 
-@route("GET /workspaces/{id}", without_leader=True)
+@route("GET /workspaces/{id}", public=False, without_leader=True)
 async def show_workspace(workspaces: WorkspaceControl, who: Who, ref: str) -> WorkspaceInfo:
     """Show a workspace."""
     return await workspaces.info_of((await workspaces.find(who, ref)).id)
@@ -67,6 +68,7 @@ async def show_workspace(workspaces: WorkspaceControl, who: Who, ref: str) -> Wo
 
 @route(
     "POST /workspaces/{id}/start",
+    public=False,
     without_leader=True,
     grows=True,
     event="connected to workspace {}",
@@ -85,13 +87,13 @@ async def start_workspace(
     return await workspaces.start(row.id, who.workspace)
 
 
-@route("POST /workspaces/{id}/stop", grows=True, event="stopped workspace {}")
+@route("POST /workspaces/{id}/stop", public=False, grows=True, event="stopped workspace {}")
 async def stop_workspace(workspaces: WorkspaceControl, who: Who, ref: str) -> WorkspaceInfo:
     """Stop a workspace, and answer when its files are saved."""
     return await workspaces.stop(await workspaces.find(who, ref), f"{who.name} stopped it")
 
 
-@route("POST /workspaces/{id}/move", grows=True, event="moved workspace {}")
+@route("POST /workspaces/{id}/move", public=False, grows=True, event="moved workspace {}")
 async def move_workspace(
     workspaces: WorkspaceControl, who: Who, ref: str, wanted: WorkspaceMove
 ) -> WorkspaceInfo:
@@ -99,26 +101,28 @@ async def move_workspace(
     return await workspaces.move(await workspaces.find(who, ref), wanted)
 
 
-@route("DELETE /workspaces/{id}", grows=True, event="deleted workspace {}")
+@route("DELETE /workspaces/{id}", public=False, grows=True, event="deleted workspace {}")
 async def delete_workspace(workspaces: WorkspaceControl, who: Who, ref: str) -> WorkspaceInfo:
     """Stop and delete a workspace. It can be restored for a day."""
     return await workspaces.mark(await workspaces.find(who, ref), is_deleted=True)
 
 
-@route("POST /workspaces/{id}/restore", grows=True, event="restored workspace {}")
+@route("POST /workspaces/{id}/restore", public=False, grows=True, event="restored workspace {}")
 async def restore_workspace(workspaces: WorkspaceControl, who: Who, ref: str) -> WorkspaceInfo:
     """Bring a deleted workspace back."""
     row = await workspaces.find(who, ref, is_deleted=True)
     return await workspaces.mark(row, is_deleted=False)
 
 
-@route("POST /workspaces/{id}/purge", grows=True, event="gave up deleted workspace {}")
+@route(
+    "POST /workspaces/{id}/purge", public=False, grows=True, event="gave up deleted workspace {}"
+)
 async def purge_workspace(workspaces: WorkspaceControl, who: Who, ref: str) -> WorkspaceInfo:
     """Give up a deleted workspace."""
     return await workspaces.purge(await workspaces.find(who, ref, is_deleted=True))
 
 
-@route("POST /workspaces/{id}/update", event="changed workspace {}")
+@route("POST /workspaces/{id}/update", public=False, event="changed workspace {}")
 async def update_workspace(
     workspaces: WorkspaceControl, request: web.Request, who: Who, ref: str, wanted: WorkspaceUpdate
 ) -> WorkspaceInfo:
@@ -130,6 +134,7 @@ async def update_workspace(
 
 @route(
     "GET /workspaces/{id}/files",
+    public=False,
     grows=True,
     role="user",
     query=(("path", "only this file or directory; relative to the home, or absolute"),),
@@ -143,6 +148,7 @@ async def list_workspace_files(
 
 @route(
     "POST /workspaces/{id}/files/batch",
+    public=False,
     sends_files=True,
     grows=True,
     media="application/octet-stream",
@@ -165,7 +171,13 @@ async def read_workspace_files(
     return await downloads.send_files(request, chosen, lease)
 
 
-@route("POST /workspaces/{id}/image", grows=True, status=201, event="made an image of workspace {}")
+@route(
+    "POST /workspaces/{id}/image",
+    public=False,
+    grows=True,
+    status=201,
+    event="made an image of workspace {}",
+)
 async def make_workspace_image(
     workspaces: WorkspaceControl,
     images: WorkspaceImages,

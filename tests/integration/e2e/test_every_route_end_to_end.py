@@ -92,7 +92,7 @@ def roles_in_turn(lab):
 
 
 def is_forbidden(request: Request, role: str, who: str) -> bool:
-    if request.route.public:
+    if request.route.without_token:
         return False
     if not may(role, request.route.needs):
         return True
@@ -122,7 +122,7 @@ def only_reads(request: Request) -> bool:
 @pytest.mark.parametrize("is_costly", [False, pytest.param(True, marks=pytest.mark.long)])
 def test_what_is_forbidden_or_only_reads_changes_nothing_for_any_role_and_user(lab, is_costly):
     """A viewer's requests are all of one kind or the other."""
-    requests = [lab.request(route) for route in ROUTES if not route.public]
+    requests = [lab.request(route) for route in ROUTES if not route.without_token]
     requests = [each for each in requests if each.key.endswith(COSTLY) == is_costly]
     for role, who in roles_in_turn(lab):
         before, wrong = state_of(lab), []
@@ -153,7 +153,7 @@ def with_each_choice(good: Request):
 
 def test_no_form_of_a_request_that_viewers_may_send_changes_anything(lab):
     """One sample for each route is not enough where the handler decides by the body's fields."""
-    routes = [e for e in ROUTES if e.needs == "viewer" and e.request and not e.public]
+    routes = [e for e in ROUTES if e.needs == "viewer" and e.request and not e.without_token]
     requests = [lab.request(each) for each in routes if "/tokens" not in each.path]
     forms = [form for request in requests for form in with_each_choice(request)]
     assert {"kind": "volume"} in [form.body for form in forms]
@@ -171,7 +171,9 @@ def test_what_is_not_forbidden_is_allowed(lab):
     before, done = state_of(lab), set()
     for role, who in roles_in_turn(lab):
         for request in map(lab.request, filter(is_harmless, ROUTES)):
-            is_left_out = only_reads(request) or ends_something(request) or request.route.public
+            is_left_out = (
+                only_reads(request) or ends_something(request) or request.route.without_token
+            )
             if is_left_out or is_forbidden(request, role, who) or request.key == "POST /artifacts":
                 continue
             if request.key in done and request.key.endswith(("/sandboxes", "/run", "{function}")):
@@ -373,7 +375,8 @@ def without_addresses(value):
 def test_schemathesis_finds_no_error_of_the_server(lab, share, examples):
     import schemathesis  # The collection of other tests need not wait for it.
 
-    schema, faults = schemathesis.openapi.from_dict(lab.root("GET", "/openapi.json")), Faults(lab)
+    of_all_routes = msgspec.to_builtins(openapi.document(ROUTES))
+    schema, faults = schemathesis.openapi.from_dict(of_all_routes), Faults(lab)
     chosen = [each for each in lasting(lab, share) if each.route.request or each.route.query]
     # A recipe names registries; the others take seconds to generate.
     left_out = ("/builds", *(("/apps", "POST /jobs") if share > 1 else ()))

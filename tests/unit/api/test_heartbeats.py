@@ -53,10 +53,10 @@ async def port(disk_answers: threading.Event, stall: threading.Event) -> AsyncIt
     beats = web.middleware(partial(heartbeats.send_heartbeats, probe))
     app = web.Application(middlewares=[answer_problems, beats])
     for route in (
-        Route("GET", "/grows", slow, "", grows=True),
-        Route("POST", "/grows", slow, "", grows=True),
-        Route("GET", "/plain", slow, ""),
-        Route("POST", "/refuse", refuse, "", grows=True),
+        Route("GET", "/grows", slow, "", public=False, grows=True),
+        Route("POST", "/grows", slow, "", public=False, grows=True),
+        Route("GET", "/plain", slow, "", public=False),
+        Route("POST", "/refuse", refuse, "", public=False, grows=True),
     ):
         app.router.add_route(route.method, route.path, Endpoint(route, {}).handle)
     async with TestServer(app) as server:

@@ -259,7 +259,7 @@ def test_every_route_with_which_a_user_changes_something_has_a_rule_or_needs_non
     assert [
         f"{route.method} {route.path}"
         for route in ROUTES
-        if route.needs == "user" and not route.public and route.rule is None
+        if route.needs == "user" and not route.without_token and route.rule is None
         if not route.path.removeprefix(V1).startswith((*FREE, *CHECKED_BY_HANDLER))
     ] == []
 

@@ -48,7 +48,7 @@ def test_every_route_refuses_the_roles_below_its_own(people: dict[str, Client]) 
     """None of these requests reaches its handler."""
     tried = 0
     for route in ROUTES:
-        if route.public or route.needs == "viewer":
+        if route.without_token or route.needs == "viewer":
             continue
         path = re.sub(r"\{[^}]*\}", "x", route.path)
         for role in ROLES[: ROLES.index(route.needs)]:

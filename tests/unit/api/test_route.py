@@ -26,7 +26,7 @@ class Counter:
 def declared(monkeypatch):
     monkeypatch.setattr("hostd.api.route.DECLARED", found := [])
 
-    @route("POST /a/{id}/b/{key}", status=201)
+    @route("POST /a/{id}/b/{key}", public=True, status=201)
     async def one(counter: Counter, first: str, second: str, wanted: RenameRequest) -> Done:
         """Count the letters.
 
@@ -35,7 +35,7 @@ def declared(monkeypatch):
         assert (first, second) == ("x", "yy")
         return Done(count=counter.step + len(wanted.name))
 
-    @route("GET /a", prefix="")
+    @route("GET /a", public=False, prefix="")
     async def many(count: Count) -> list[Done]:
         """List the counts."""
         return [Done(count=count)]
