@@ -20,17 +20,10 @@ from ipaddress import IPv4Address, IPv4Network
 from pathlib import Path
 
 from hostd.runtime import syscalls
+from hostd.runtime.firewall.firewall import Limit
 from hostd.runtime.naming import Names
-
-try:
-    from hostd.runtime.firewall.firewall import Limit
-    from hostd.runtime.network.netns import NetworkNamespace
-    from hostd.runtime.network.network import Network
-except ModuleNotFoundError:  # This program also runs with the code of 0.1.0 and 0.2.0.
-    from hostd.runtime.netns import NetworkNamespace
-
-    from hostd.runtime.firewall import Limit
-    from hostd.runtime.network import Network
+from hostd.runtime.network.netns import NetworkNamespace
+from hostd.runtime.network.network import Network
 
 ROOT = Path(__file__).resolve().parent.parent
 RUN_DIR = Path("/run/site")
@@ -180,12 +173,12 @@ class Container:
 
 
 class Daemon:
-    """This module as a program on the host, with the package hostd of the directory ``source``."""
+    """This module as a program on the host."""
 
-    def __init__(self, site, *kept, source=ROOT):
+    def __init__(self, site, *kept):
         self.site = site
         self.process = site.spawn(
-            "env", f"PYTHONPATH={source}", sys.executable, "-P", __file__,
+            "env", f"PYTHONPATH={ROOT}", sys.executable, "-P", __file__,
             json.dumps([each.kept for each in kept]),
             stdin=subprocess.PIPE, stdout=subprocess.PIPE,
         )  # fmt: skip
