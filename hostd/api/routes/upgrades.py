@@ -14,7 +14,9 @@ from hostd.control.hosts.upgrades import ClusterUpgrades
 from hostd.model import BundleRef, HostUpgrade, HostVersionChange, UpgradePlan
 
 
-@route("POST /upgrade/plan", public=False, of_upgrade=True, role="admin", event="planned an upgrade")
+@route(
+    "POST /upgrade/plan", public=False, of_upgrade=True, role="admin", event="planned an upgrade"
+)
 async def plan_upgrade(upgrades: ClusterUpgrades, request: web.Request) -> UpgradePlan:
     """What an upgrade to the wheel in the body would do, or to the newest version here."""
     return await upgrades.plan(await request.read())
@@ -26,7 +28,13 @@ async def list_host_versions(upgrades: ClusterUpgrades) -> list[HostUpgrade]:
     return await upgrades.list_hosts()
 
 
-@route("POST /upgrade/install", public=False, of_upgrade=True, role="admin", event="installed a version of hostd")
+@route(
+    "POST /upgrade/install",
+    public=False,
+    of_upgrade=True,
+    role="admin",
+    event="installed a version of hostd",
+)
 async def install_version(
     upgrades: ClusterUpgrades, request: web.Request, wanted: BundleRef
 ) -> list[HostUpgrade]:
@@ -40,7 +48,8 @@ async def install_version(
 
 @route(
     "POST /upgrade/change",
-    public=False, of_upgrade=True,
+    public=False,
+    of_upgrade=True,
     role="admin",
     event="switched the hosts to another version",
 )
