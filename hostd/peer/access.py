@@ -144,8 +144,11 @@ def check_access(caller: HostId, service: str, here: HostId) -> None:
 
 
 def is_of_upgrade(service: str) -> bool:
-    """Return whether hosts of different releases offer a service to each other."""
-    return service.startswith("upgrade.")
+    """Return whether hosts of different releases offer a service to each other.
+
+    A cloud instance would power itself off during its upgrade if its lease were not renewed.
+    """
+    return service.startswith("upgrade.") or service == "cloud.lease"
 
 
 def check_other_release(version: str, service: str, here: HostId) -> None:

@@ -171,6 +171,7 @@ class World:
         self.region = SimCloud(self, is_like_gce=is_like_gce)
         self.pools, self.most = {}, Counter()
         self.guests, self.removed, self.saving = {}, set(), set()
+        self.upgrading = set()
         self.jobs, self.events, self.bugs = {}, [], []
         self.alerts, self.sent, self.volumes = [], Counter(), {}
         self.link_bytes_per_s = 12.5e6
@@ -304,6 +305,9 @@ class World:
     def has_removed(self, host_id):
         return host_id in self.removed
 
+    def awaits_upgrade(self, host_id):
+        return host_id in self.upgrading
+
     def is_saving(self, host_id):
         return host_id in self.saving
 
@@ -379,7 +383,8 @@ class World:
 
     def _report(self):
         for host_id, machine in self.guests.items() if self.allocator else ():
-            if self._hosts.get(host_id) != (is_up := self._is_up(host_id)):
+            is_up = self._is_up(host_id) and host_id not in self.upgrading
+            if self._hosts.get(host_id) != is_up:
                 self._hosts[host_id], request = is_up, machine.request
                 made = machine_of(self.pools[request.pool], request.offer, SLOTS, 0.9).host
                 closed = "" if is_up else "not connected"

@@ -386,3 +386,16 @@ async def test_a_trial_gets_no_work_and_ends_without_its_caller(world):
     assert world.launches()[0].phase == "ready"
     assert await world.wait(1_200, world.is_clean)
     assert job.first_s > 1e9
+
+
+@story()
+async def test_a_busy_instance_keeps_its_lease_while_it_waits_for_its_upgrade(world):
+    world.put(pool_of())
+    job, machine = await on_instance(world, time_limit_s=0.0)
+    await world.wait(1_000)
+    lease_s = machine.lease_s
+    world.upgrading.add(machine.host_id)
+    await world.wait(1_200)
+    assert machine.lease_s > world.loop.time() > lease_s
+    assert job.ends == []
+    assert await world.wait(700, lambda: job.ends), "an upgrade that never ends must not be paid"

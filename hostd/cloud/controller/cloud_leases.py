@@ -109,7 +109,7 @@ class Leases:
             return partial(self._pay, row, row.paid_until_us)
         if row.stop_at_us or now_us < self._seen[row.id].renews_at_us:
             return None
-        if away_us:
+        if away_us and not (is_busy and self._parts.lab.awaits_upgrade(row.host_id)):
             is_late = row.lease_until_us - now_us <= NOTICE_US and away_us > AGAIN_US
             return partial(self._run_out, row, "its lease cannot be renewed") if is_late else None
         wanted_us, lease_us = self._wanted_us(row), row.lease_until_us

@@ -41,6 +41,9 @@ class Lab(Protocol):
     def has_removed(self, host_id: HostId) -> bool:
         """Return whether a host was removed from the cluster, so that it cannot come back."""
 
+    def awaits_upgrade(self, host_id: HostId) -> bool:
+        """Return whether a host is connected with another release, and so takes only its lease."""
+
     def is_saving(self, host_id: HostId) -> bool:
         """Whether it still sends files of containers that have ended."""
 

@@ -168,6 +168,10 @@ class LeaderLab:
         """Go by this host's view of the state."""
         return self.cluster.has_removed(host_id)
 
+    def awaits_upgrade(self, host_id: HostId) -> bool:
+        """Go by this host's connections."""
+        return host_id in self.cluster.other_releases()
+
     def is_saving(self, host_id: HostId) -> bool:
         """By its last report."""
         report = self.monitor.reports.get(host_id)
