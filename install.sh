@@ -469,7 +469,7 @@ find_source() {
             die 2 "this install.sh is a checkout's and knows no bundle" "pipe the one that make bundle URL=... writes, or add --source with a git URL"
     fi
     [ -z "$kind" ] || return 0
-    # By content: for an upgrade, hostd 0.1.0 names every bundle as a wheel.
+    # The content decides, because a daemon names every bundle as a wheel for an upgrade.
     if [ -f "$source" ] && tar -xOf "$source" manifest >/dev/null 2>&1; then
         kind=bundle
     elif [ "$source" != "${source%.whl}" ]; then
@@ -663,7 +663,7 @@ check_python() {
 # Runs hostd/installation/__main__.py of the directory in the first argument.
 PYTHON_STEP='import runpy, sys; sys.path.insert(0, sys.argv.pop(1)); runpy.run_module("hostd.installation", run_name="__main__")'
 
-# has_locks PYTHON: sets tree to a directory with the source's files. Releases up to 0.5.0 have no locks.
+# has_locks PYTHON: sets tree to a directory with the source's files.
 has_locks() {
     tree=$source
     if [ -f "$source" ]; then

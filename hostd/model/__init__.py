@@ -2,10 +2,11 @@
 
 Every record is an immutable msgspec struct: decoding checks types and refuses unknown fields of
 requests. The OpenAPI document is generated from these same classes (``hostd/api/openapi.py``).
-Records only grow, with defaults; a rename is a new field. Units are the last word of a name.
+Units are the last word of a name.
 
-``PROTOCOL_VERSION`` history (client stream, REST and runner):
-    1  first version
+A record may change freely, unless it belongs to a public route, is stored, or is spoken by running
+containers (``docs/internals/running-containers.md``). ``PROTOCOL_VERSION`` is that of the client
+stream and the runner.
 """
 
 from hostd.model.apps import (

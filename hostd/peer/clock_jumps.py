@@ -91,7 +91,7 @@ class ClockJumps:
 def _read(data_dir: Path) -> _Record | None:
     with contextlib.suppress(OSError, msgspec.DecodeError):
         return msgspec.json.decode((data_dir / FILE).read_bytes(), type=_Record)
-    # An earlier release has left no record, but its state shows when it last ran.
+    # If the record is missing or damaged, the state shows when the daemon last ran.
     with contextlib.suppress(OSError):
         return _Record((data_dir / "state.db").stat().st_mtime_ns // 1_000)
     return None

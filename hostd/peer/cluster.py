@@ -725,7 +725,6 @@ class Cluster:
             certificate=certificate,
             hosts=self._direct_addresses(),
             files={name: path.read_text() for name, path in paths.items() if path.exists()},
-            engine=self._store.engine,
             name=name,
         )
 

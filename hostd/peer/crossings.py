@@ -85,7 +85,7 @@ class Crossings:
             except builtins.TimeoutError:
                 silent.add(host_id)
             except Error:
-                pass  # It is gone, or of a release before 0.7.0.
+                pass  # It is gone.
 
         # The wait is no silence of the source: the neighbours' signs of life are watched instead.
         async with Watchdog().watch(2 * WAIT_S):

@@ -92,7 +92,6 @@ async def admit_guest(  # noqa: PLR0913 - the guest's row
     Raises:
         AuthError: the request is not a signing request.
         ConflictError: the host was removed.
-        VersionMismatchError: a host of the cluster runs hostd 0.1.0.
     """
     now_us = clock.wall_us()
     if not is_guest(host_id):

@@ -76,7 +76,7 @@ class JoinRequest(msgspec.Struct, frozen=True, kw_only=True):
     engine: str = "embedded"
     """Its ``store.engine``."""
     version: str = ""
-    """Of its hostd. Releases up to 0.4.0 do not send this, or pass it on to their leader."""
+    """The version of its hostd."""
 
 
 class JoinReply(msgspec.Struct, frozen=True, kw_only=True):
@@ -90,8 +90,6 @@ class JoinReply(msgspec.Struct, frozen=True, kw_only=True):
     """Where the others are."""
     files: dict[str, str] = {}
     """Secrets that all hosts of this role share, by their path in the data directory."""
-    engine: str = "embedded"
-    """The cluster's."""
     name: str = ""
     """Its name in the cluster: its host name, with a number if another host has that."""
 
@@ -212,7 +210,6 @@ def request_join(
         ) from error
     finally:
         connection.close()
-    require_engine(engine, reply.engine)  # hostd 0.1.0 does not look.
     return Pending(reply=reply, ca_certificate=ca_certificate, key=key_text(key))
 
 

@@ -11,7 +11,7 @@ a wrong address reaches nobody. A removed host still has a valid certificate: th
 hosts in the state is what refuses it.
 
 Guests' certificates are signed with the CA's key under another issuer name, which only the hosts'
-port trusts. So a guest cannot pose as the cluster to a laptop, a joining machine or hostd 0.1.0.
+port trusts. So a guest cannot pose as the cluster to a laptop or a joining machine.
 
 Standard X.509 with ECDSA P-256 and TLS 1.3 only. The home of the library ``cryptography``.
 """
