@@ -17,7 +17,7 @@ from pathlib import Path
 
 import msgspec
 
-from hostd.errors import InternalError, NotFoundError
+from hostd.errors import InternalError, NotFoundError, StorageFullError, is_disk_full
 from hostd.store import schema, snapshot
 from hostd.store.disk import Disk, chain_of
 from hostd.store.location import state_path
@@ -120,27 +120,55 @@ def restore(copy: Path, path: Path) -> Survivor:
 
     Raises:
         InternalError: the backup is damaged; nothing changed.
+        StorageFullError: there is no space for it.
     """
+    _put_in_place(copy, path)
+    return survey(path)
+
+
+def _put_in_place(copy: Path, path: Path) -> None:
+    """Prepare the new state completely before the present one is moved aside."""
     verify(copy)
     new = path.with_name(path.name + ".restored")
-    shutil.copyfile(copy, new)
-    new.chmod(0o600)
-    identity = os.urandom(6).hex()
-    alone = msgspec.json.encode(Membership(voters=(identity,))).decode()
-    with contextlib.closing(sqlite3.connect(new, isolation_level=None)) as db:
-        db.execute(
-            "UPDATE meta SET identity = ?, vote = '', members = ?, epoch = epoch + 1",
-            (identity, alone),
-        )
-        db.execute(schema.DROP_ETCD_LOG)
-    with new.open("rb") as file:
-        os.fsync(file.fileno())
+    _remove_with_journals(new)  # SQLite would replay the journal of a killed restore.
+    try:
+        shutil.copyfile(copy, new)
+        new.chmod(0o600)
+        snapshot.prepare_for_reading(new)
+        _make_alone(new)
+        with new.open("rb") as file:
+            os.fsync(file.fileno())
+    except (OSError, sqlite3.OperationalError, StorageFullError) as error:
+        _remove_with_journals(new)
+        is_full = getattr(error, "sqlite_errorname", "") == "SQLITE_FULL" or is_disk_full(error)
+        if not is_full and not isinstance(error, StorageFullError):
+            raise
+        raise StorageFullError(
+            f"{path.parent} has no room for the state of the backup",
+            hint="free space there and try again; the present state has not been changed",
+        ) from error
     for suffix in ("", "-wal", "-shm", ".applied"):
         old = path.with_name(path.name + suffix)
         if old.exists():
             old.replace(path.with_name(f"{path.name}.before-restore{suffix}"))
     new.replace(path)
-    return survey(path)
+
+
+def _remove_with_journals(database: Path) -> None:
+    for suffix in ("", "-journal", "-wal", "-shm"):
+        database.with_name(database.name + suffix).unlink(missing_ok=True)
+
+
+def _make_alone(path: Path) -> None:
+    """Make a copy the state of a new member, which is a cluster of its own."""
+    identity = os.urandom(6).hex()
+    alone = msgspec.json.encode(Membership(voters=(identity,))).decode()
+    with contextlib.closing(sqlite3.connect(path, isolation_level=None)) as db:
+        db.execute(
+            "UPDATE meta SET identity = ?, vote = '', members = ?, epoch = epoch + 1",
+            (identity, alone),
+        )
+        db.execute(schema.DROP_ETCD_LOG)
 
 
 def restore_staged(path: Path) -> Survivor | None:
@@ -150,10 +178,13 @@ def restore_staged(path: Path) -> Survivor | None:
 
     Raises:
         InternalError: the backup is damaged.
+        StorageFullError: there is no space for it.
     """
     staged = path.with_name(f"{path.name}.{STAGED}")
     if not staged.exists():
         return None
-    found = restore(staged, state_path(path.parent).with_name(path.name))
+    target = state_path(path.parent).with_name(path.name)
+    _put_in_place(staged, target)
+    # If opening fails, a second restore must not replace the former state that lies beside it.
     staged.unlink()
-    return found
+    return survey(target)
