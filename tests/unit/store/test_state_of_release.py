@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import json
 import os
 import shutil
 import subprocess
 import sys
+from collections.abc import Callable
 from contextlib import closing, suppress
 from functools import partial
 from pathlib import Path
@@ -27,10 +29,12 @@ from tests.releases import COMMITS, LAST, SCHEMAS
 from tests.state_host import StateHost
 from tests.support.databases import definitions, query, replicated_rows, rows_by_table
 from tests.support.disks import ext4_disk
+from tests.support.killed_starts import open_directory
 
 FIRST = next(iter(COMMITS))
+WITH_ENDS_OF_LOGS = "0.2.0"
 FILL = """
-import io, pathlib, sys, tempfile, shutil
+import asyncio, importlib, io, pathlib, sys, tempfile, shutil
 import hostd
 from hostd.model import FunctionSpec
 from hostd.sdk.client import Client
@@ -77,6 +81,25 @@ with StateHost(data) as host:
             ends=(jobs.AttemptEnd("ct-1", 6, "lost"),
                   jobs.AttemptEnd("ct-2", 7, "succeeded", cpu_s=4.0, system_s=1.5)))))
     snapshot.copy_state(data / "state.db", data / "backup")
+
+async def leave_a_long_log():
+    # A daemon that is killed leaves the end of such a log in a file of its own.
+    from hostd.model import LogLine
+    module = "hostd.runtime.logstore" if schema == 3 else "hostd.runtime.logs.logstore"
+    written = pathlib.Path(tempfile.mkdtemp())
+    logs = importlib.import_module(module).LogStore(written, bytes_max=20_000)
+    logs.begin("ct-long", "ap-old")
+    for n in range(1, 501):
+        logs.append(LogLine(at_us=n, container_id="ct-long", stream="stdout", text=f"line {n}"),
+                    "ap-old")
+    while len(list(written.glob("*/ct-long.end")) + list(written.glob("*/ct-long.jsonl"))) < 2:
+        await asyncio.sleep(0.05)
+    await logs._flushed()
+    shutil.copytree(written, data / "logs", dirs_exist_ok=True)
+    shutil.rmtree(written)
+
+if 3 <= schema <= 6:
+    asyncio.run(leave_a_long_log())
 (data / "hostd.sock").unlink(missing_ok=True)
 shutil.move(data, sys.argv[1])
 """
@@ -85,43 +108,6 @@ import pathlib, sys
 from hostd.store.disk import Disk
 
 Disk(pathlib.Path(sys.argv[1]), ballast_bytes=0).open()
-"""
-KILL_AT_STATEMENTS = """
-import itertools, os, pathlib, shutil, signal, sqlite3, sys
-from hostd.store.disk import Disk
-
-source, top = map(pathlib.Path, sys.argv[1:])
-connect = sqlite3.connect
-
-def open_until(path, last):
-    numbers = itertools.count()
-
-    def count(sql):
-        # Of the hundreds of statements that add tables, a sample is enough.
-        is_counted = " IF NOT EXISTS " not in sql or len(sql) % 40 == 0
-        if is_counted and next(numbers) == last:
-            os.kill(os.getpid(), signal.SIGKILL)
-
-    def traced(*arguments, **options):
-        db = connect(*arguments, **options)
-        db.execute("PRAGMA cache_size = 1")  # Uncommitted pages reach the disk.
-        db.set_trace_callback(count)
-        return db
-
-    sqlite3.connect = traced
-    Disk(path, ballast_bytes=0).open()
-
-for last in range(1000):
-    (top / str(last)).mkdir()
-    for each in source.glob("state.db*"):
-        if each.suffix != ".ballast":
-            shutil.copy(each, top / str(last))
-    if (pid := os.fork()) == 0:
-        open_until(top / str(last) / "state.db", last)
-        os._exit(0)
-    if (status := os.waitpid(pid, 0)[1]) != signal.SIGKILL:
-        sys.exit(os.waitstatus_to_exitcode(status))
-sys.exit("the opening has no end")
 """
 
 
@@ -148,7 +134,9 @@ def fill(version: str, top: Path) -> None:
 
 @pytest.fixture(
     params=[
-        pytest.param(each, marks=() if each in (FIRST, LAST) else pytest.mark.long)
+        pytest.param(
+            each, marks=() if each in (FIRST, WITH_ENDS_OF_LOGS, LAST) else pytest.mark.long
+        )
         for each in COMMITS
     ]
 )
@@ -282,53 +270,108 @@ def test_system_times_become_a_column_of_their_attempts(data):
     assert query(opened(data / "state.db"), sql) == [("ct-1", None), ("ct-2", 1.5)]
 
 
-def test_a_replica_that_gets_the_copy_equals_one_that_migrates_its_own_state(data, tmp_path):
-    with closing(Disk(tmp_path / "state.db", ballast_bytes=0, joins=True)) as disk:
-        disk.open()
-        disk.replace(data / "backup")
-    assert replicated_rows(tmp_path / "state.db") == replicated_rows(opened(data / "state.db"))
-
-
 def test_a_copy_that_is_only_read_equals_the_migrated_state(data):
     snapshot.prepare_for_reading(data / "backup")
     assert replicated_rows(data / "backup") == replicated_rows(opened(data / "state.db"))
 
 
+@pytest.mark.parametrize("version", [WITH_ENDS_OF_LOGS])
+def test_the_end_of_a_long_log_follows_its_beginning(data):
+    [log] = logs_of(open_directory(data)).values()
+    texts = [json.loads(line)["text"] for line in log.splitlines()]
+    assert (texts[0], texts[-1], len(set(texts))) == ("line 1", "line 500", len(texts))
+
+
+def logs_of(data: Path) -> dict[str, bytes]:
+    return {each.name: each.read_bytes() for each in data.glob("logs/*/ct-*")}
+
+
+def contents(data: Path) -> tuple[object, ...]:
+    """Return all that a migration changes in a data directory."""
+    state, history = data / "state.db", data / "history.db"
+    tables = definitions(state), definitions(history)
+    return tables, replicated_rows(state), rows_by_table(history), logs_of(data)
+
+
+def with_its_backup_staged(data: Path) -> None:
+    (data / "backup").rename(data / f"state.db.{recovery.STAGED}")
+
+
 @pytest.mark.slow
-def test_a_state_opens_whole_after_a_kill_at_any_statement(data, tmp_path):
-    command = [sys.executable, "-c", KILL_AT_STATEMENTS, data, tmp_path]
+@pytest.mark.parametrize(
+    ("version", "way"),
+    [
+        pytest.param(each, way, marks=() if each == quick else pytest.mark.long)
+        for way, quick in ((as_it_is, WITH_ENDS_OF_LOGS), (with_its_backup_staged, LAST))
+        for each in COMMITS
+    ],
+)
+def test_all_opens_whole_after_a_kill_at_any_step(version, data, tmp_path, way):
+    way(data)
+    old_rows = replicated_rows(data / "state.db")
+    command = [sys.executable, "-m", "tests.support.killed_starts", data, tmp_path]
     subprocess.run(command, cwd=ROOT, check=True, timeout=300)
-    killed = list(tmp_path.glob("*/state.db"))
-    assert len({query(each, "PRAGMA user_version")[0] for each in killed}) == 2
-    whole = rows_by_table(opened(data / "state.db"))
-    for each in killed:
-        assert rows_by_table(opened(each)) == whole, each
+    schemas = [query(each, "PRAGMA user_version")[0][0] for each in tmp_path.glob("*/state.db")]
+    assert set(schemas) == {SCHEMAS[version], SCHEMA_VERSION}
+    whole = contents(open_directory(data))
+    for each in tmp_path.iterdir():
+        assert contents(open_directory(each)) == whole, each
+        assert [replicated_rows(copy) for copy in each.glob("before-upgrade/*.db")] == [old_rows]
+        shutil.rmtree(each)
+
+
+def retry_as_space_is_freed(disk: Path, work: Callable[[], object]) -> None:
+    """Fill a disk, and free it in small steps, so that each try fails at another place."""
+    with (disk / "filler").open("wb", buffering=0) as filler:
+        with suppress(OSError):
+            while True:
+                filler.write(bytes(4096))
+        with pytest.raises(StorageFullError):
+            work()
+        for size in range(filler.tell(), 0, -16 * 1024):
+            filler.truncate(size)
+            os.fsync(filler.fileno())
+            with suppress(StorageFullError):
+                work()
+                break
+        else:
+            pytest.fail("the disk is too small")
+    (disk / "filler").unlink()
+
+
+@pytest.mark.root
+@pytest.mark.parametrize("way", [as_it_is, with_its_backup_staged])
+def test_a_full_disk_is_named_and_all_opens_once_there_is_space(data, tmp_path, way):
+    way(data)
+    old_rows = replicated_rows(data / "state.db")
+    with ext4_disk(tmp_path / "disk", 16) as disk:
+        copy = shutil.copytree(data, disk / "data")
+        retry_as_space_is_freed(disk, partial(open_directory, copy))
+        assert contents(copy) == contents(open_directory(data))
+        if way is with_its_backup_staged:
+            assert replicated_rows(copy / "state.db.before-restore") == old_rows
 
 
 @pytest.mark.root
 @pytest.mark.parametrize(
-    ("name", "migrate"), [("state.db", opened), ("backup", snapshot.prepare_for_reading)]
+    ("name", "migrate"),
+    [
+        ("state.db", opened),
+        ("backup", snapshot.prepare_for_reading),
+        ("history.db", lambda path: migrate_directory(path.parent)),
+        ("backup", lambda path: recovery.restore(path, path)),
+    ],
+    ids=["state", "reading", "directory", "restore"],
 )
-def test_a_full_disk_is_named_and_the_state_opens_once_there_is_space(
+def test_each_migration_goes_on_if_the_disk_fills_after_the_rollback_copy(
     data, tmp_path, name, migrate
 ):
-    with ext4_disk(tmp_path / "disk", 8) as disk:
-        for each in data.glob(f"{name}*"):
-            shutil.copy(each, disk)
-        with (disk / "filler").open("wb", buffering=0) as filler:
-            with suppress(OSError):
-                for _ in range(8 * 256):
-                    filler.write(bytes(4096))
-            with pytest.raises(StorageFullError):
-                migrate(disk / name)
-            # Each try gets further, and so fails at another place.
-            for size in range(filler.tell(), 0, -16 * 1024):
-                filler.truncate(size)
-                os.fsync(filler.fileno())
-                with suppress(StorageFullError):
-                    migrate(disk / name)
-                    break
-        assert replicated_rows(disk / name) == replicated_rows(opened(data / "state.db"))
+    with ext4_disk(tmp_path / "disk", 16) as disk:
+        copy = shutil.copytree(data, disk / "data")
+        retry_as_space_is_freed(disk, partial(migrate, copy / name))
+        migrate(data / name)
+        assert replicated_rows(copy / name) == replicated_rows(data / name)
+        assert logs_of(copy) == logs_of(data)
 
 
 def test_the_release_refuses_a_migrated_state(release, data):
