@@ -72,7 +72,7 @@ def filled_lab(version=None):
             lab.has_workspace = lab.has_logs = version != "0.2.0"
             lab.is_present = version is None
             _fill(lab, ada, bob, source, has_shared=version not in ("0.2.0", "0.3.0"))
-            back_up(daemon, top, "backup")
+            back_up(daemon, top, "backup", daemon.program[:-2])
             if version:
                 daemon.stop()
                 lab.data = top / "data-of-release"

@@ -4,6 +4,7 @@ import json
 import shutil
 import sqlite3
 import subprocess
+import sys
 import tempfile
 from contextlib import closing
 from pathlib import Path
@@ -16,8 +17,8 @@ from hostd.store import SCHEMA_VERSION
 from tests.cluster.jobs import host_id_of
 from tests.cluster.lab import wait_for
 from tests.daemon_process import CACHE, DaemonProcess, free_port
-from tests.releases import SCHEMAS
-from tests.support import data_of_0_6
+from tests.releases import LAST, SCHEMAS
+from tests.support import data_of_0_6, data_of_0_7
 from tests.support.backups import back_up, restored
 from tests.support.released_daemon import released_daemon
 
@@ -56,11 +57,23 @@ TRAIN = "cat /results/rows /results/rows | tee model > /results/model"
 SWEEP = "for n in 1 2 3; do echo epoch $n loss 0.{rate}$n; done"
 FAILS_ONCE = "if test -e model; then echo second > model; else echo first > model; exit 1; fi"
 PASSPHRASE = "a passphrase of the lab"
+TODAYS_DAEMON = [sys.executable, "-m", "hostd.daemon"]
+WAIT_FOR_FILE = "echo $$; until test -e /tmp/go; do sleep 0.1; done; echo $$ | tee pid"
 
 
-@pytest.fixture(scope="module", params=["0.6.0", "0.5.0", "0.4.0", "0.3.0", "0.2.0"])
+def releases_since(oldest):
+    """Return the releases from the newest on, so that each has the same place in all lists."""
+    return [
+        pytest.param(each, marks=() if each in (LAST, "0.3.0") else pytest.mark.long)
+        for each in reversed(SCHEMAS)
+        if SCHEMAS[each] >= SCHEMAS[oldest]
+    ]
+
+
+@pytest.fixture(scope="module", params=releases_since("0.2.0"))
 def release(request):
     version = request.param
+    CACHE.mkdir(parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory(dir=CACHE) as name:
         top = Path(name)
         (top / "passphrase").write_text(PASSPHRASE)
@@ -78,7 +91,8 @@ def release(request):
                 fill_live_volume(daemon, python)
             since_0_5 = fill_since_0_5(daemon, python, image) if SCHEMAS[version] >= 6 else None
             since_0_6 = data_of_0_6.fill(daemon, python) if SCHEMAS[version] >= 7 else None
-            back_up(daemon, top, "old-backup")
+            since_0_7 = data_of_0_7.fill(daemon, python) if SCHEMAS[version] >= 8 else None
+            back_up(daemon, top, "old-backup", python)
             if since_0_6:
                 daemon.stop()
                 data_of_0_6.hold_a_job_for_a_former_name(daemon, python)
@@ -92,6 +106,7 @@ def release(request):
             since_0_3=since_0_3,
             since_0_5=since_0_5,
             since_0_6=since_0_6,
+            since_0_7=since_0_7,
             has_live_volume=has_live_volume,
         )
 
@@ -212,6 +227,11 @@ def assert_jobs_are_replayed(daemon, made):
         assert job_id in [each.object_id for each in origins]
 
 
+def assert_volume_of_0_7_is_whole(daemon, release):
+    job = ("submit", "--no-files", "--wait", "--volume", "tables:/tables", "sh", "-c")
+    assert output(daemon, *job, data_of_0_7.DESCRIBE).strip() == release.since_0_7.files
+
+
 def copy_of_data(release, name):
     """Return a data directory as the release has left it."""
     subprocess.run(["cp", "-a", release.top / "data", release.top / name], check=True)
@@ -231,12 +251,14 @@ def test_its_full_backup_is_restored(release):
             assert_jobs_are_replayed(daemon, release.since_0_3)
             output(daemon, "workspace", "move", "dev", host_id_of(daemon))
             assert output(daemon, "ssh", "dev", DESCRIBE) == release.since_0_3.files
+        if release.since_0_7:
+            assert_volume_of_0_7_is_whole(daemon, release)
 
 
 def test_its_data_directory_opens_and_its_jobs_logs_are_saved(release):
     data = copy_of_data(release, "opened")
     with DaemonProcess(data) as daemon:
-        wait_for("the new schema", lambda: read(data, "PRAGMA user_version") == SCHEMA_VERSION)
+        assert read(data, "PRAGMA user_version") == SCHEMA_VERSION
         wait_for("the saved log", lambda: read(data, "SELECT count(blob) FROM job_logs"))
         assert_whole(daemon, release)
         if release.since_0_3:
@@ -256,7 +278,7 @@ def test_a_backup_after_the_upgrade_has_its_jobs_logs(release):
         assert last_line(daemon, release) == "done"
 
 
-@pytest.mark.parametrize("release", ["0.6.0", "0.5.0", "0.4.0", "0.3.0"], indirect=True)
+@pytest.mark.parametrize("release", releases_since("0.3.0"), indirect=True)
 @pytest.mark.parametrize("source", [pytest.param("home", marks=pytest.mark.long), "saved-copy"])
 def test_its_workspace_starts_and_is_saved_again(release, source):
     data = copy_of_data(release, source)
@@ -274,7 +296,7 @@ def test_its_workspace_starts_and_is_saved_again(release, source):
         assert output(daemon, "ssh", "dev", DESCRIBE) == changed
 
 
-@pytest.mark.parametrize("release", ["0.6.0", "0.5.0"], indirect=True)
+@pytest.mark.parametrize("release", releases_since("0.5.0"), indirect=True)
 def test_its_curves_earlier_attempts_and_users_own_names_open(release, tmp_path):
     data, address = copy_of_data(release, "results"), f"127.0.0.1:{free_port()}"
     with DaemonProcess(data, **{"api.listen": address}) as daemon:
@@ -295,11 +317,11 @@ def upgraded(release):
     assert read(data, "SELECT count(*) FROM former_host_names") == 1
     assert read(data, "SELECT count(*) FROM jobs WHERE name = 'unbuilt' AND NOT ended_at_us") == 1
     with DaemonProcess(data) as daemon:
-        wait_for("the new schema", lambda: read(data, "PRAGMA user_version") == SCHEMA_VERSION)
+        assert read(data, "PRAGMA user_version") == SCHEMA_VERSION
         yield daemon
 
 
-@pytest.mark.parametrize("release", ["0.6.0"], indirect=True)
+@pytest.mark.parametrize("release", releases_since("0.6.0"), indirect=True)
 class TestDataThatIsNewIn06:
     def test_purged_files_stay_purged_and_a_changed_input_is_kept(self, upgraded, tmp_path):
         purged = upgraded.hostctl("job", "get", "tasks_0", "--to", str(tmp_path))
@@ -322,7 +344,10 @@ class TestDataThatIsNewIn06:
     def test_a_queued_job_gets_its_image_from_its_recipe(self, upgraded):
         assert output(upgraded, "attach", "unbuilt").endswith("from the recipe\n")
 
-    def test_the_limit_in_bytes_spares_its_versions_of_a_volume(self, upgraded):
+    def test_the_limit_in_bytes_spares_its_versions_of_a_volume(self, release, upgraded):
+        if release.since_0_7:
+            pytest.skip("this release has applied the limit itself")
+
         def versions():
             items = json.loads(output(upgraded, "--json", "volume", "versions", "models"))["items"]
             return [each["version"] for each in items]
@@ -334,3 +359,64 @@ class TestDataThatIsNewIn06:
             output(upgraded, *job, data_of_0_6.REWRITE, f"new{number}")
         wait_for("the limit", lambda: len(versions()) == len(before) + 3)
         assert versions()[3:] == before
+
+
+@pytest.mark.parametrize("release", releases_since("0.7.0"), indirect=True)
+class TestDataThatIsNewIn07:
+    def test_a_job_keeps_its_time_in_the_kernel(self, release, upgraded):
+        assert data_of_0_7.system_s_of(upgraded, "busy") == release.since_0_7.system_s > 0
+
+    def test_a_stated_score_ranks_the_runs_as_before(self, release, upgraded):
+        assert output(upgraded, "job", "compare", "scored").strip() == release.since_0_7.comparison
+
+    def test_a_file_in_pieces_and_a_name_that_is_not_utf_8_are_read(self, release, upgraded):
+        assert_volume_of_0_7_is_whole(upgraded, release)
+
+
+@pytest.fixture
+def top():
+    CACHE.mkdir(parents=True, exist_ok=True)
+    with tempfile.TemporaryDirectory(dir=CACHE) as name:
+        yield Path(name)
+
+
+def test_a_job_of_the_last_release_keeps_its_process_through_the_migration(top):
+    daemon, python = released_daemon(LAST, top)
+    with daemon:
+        old = data_of_0_6.Client(daemon, python)
+        old.submit("lasting", "sh", "-c", WAIT_FOR_FILE)
+        pid = wait_for("its first line", lambda: old("logs", "lasting"))
+        daemon.kill9()
+        daemon.program = TODAYS_DAEMON
+        daemon.start()
+        output(daemon, "exec", "lasting", "touch", "/tmp/go")
+        assert output(daemon, "attach", "lasting").split() == [pid, pid]
+        assert read(top / "data", "SELECT count(*) FROM job_attempts") == 1
+
+
+@pytest.mark.long
+def test_ended_jobs_of_0_1_are_listed_with_their_logs_and_files_and_a_queued_one_runs(top):
+    daemon, python = released_daemon("0.1.0", top)
+    with daemon:
+
+        def old(*words):
+            command = [*python, "-m", "hostd.cli", "-q", *words]
+            done = subprocess.run(command, env=daemon.environ, capture_output=True, timeout=300)
+            return done.stdout.decode().strip()
+
+        def submit(name, script):
+            return old("submit", "--no-files", "--name", name, "sh", "-c", script)
+
+        old("attach", submit("good", "echo 1 > $HOSTD_OUTPUT/loss; echo said"))
+        old("attach", submit("bad", "exit 3"))
+        unfinished = submit("open", "sleep 5")
+        daemon.stop()
+        daemon.program = TODAYS_DAEMON
+        daemon.start()
+        jobs = json.loads(output(daemon, "--json", "job", "list", "--all"))["items"]
+        ends = {each["name"]: (each["state"], each["exit_status"]) for each in jobs}
+        assert ends == {"good": ("succeeded", 0), "bad": ("failed", 3)}
+        assert output(daemon, "logs", "good") == "said\n"
+        output(daemon, "job", "get", "good", "--to", str(top / "got"))
+        assert (top / "got/loss").read_text() == "1\n"
+        assert hostd.FunctionCall.from_id(unfinished, daemon.client()).get(120).code == 0
