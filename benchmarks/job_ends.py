@@ -49,8 +49,9 @@ def measure(source: Path, tasks: int, seconds: float) -> dict[str, list[float]]:
     with tempfile.TemporaryDirectory(dir=CACHE) as top:
         host = DaemonProcess(Path(top, "data"))
         host.program = installed(Path(top, "opt"), source=source)
+        host.client_source = source
         host.kernel = OWN_KERNEL
-        asyncio.run(give_base_image(host.data_dir))
+        asyncio.run(give_base_image(host.data_dir, source))
         with host:
             waited_s(host, WRITES)
             os.sync()

@@ -81,6 +81,8 @@ class DaemonProcess:
         self.netns: list[str] = []
         """This prefix enters the daemon's network namespace, if that outlasts the daemon."""
         self.program = [sys.executable, "-m", "hostd.daemon"]
+        self.client_source = ROOT
+        """hostctl runs from this tree. The daemon of a release needs the client of that release."""
         self.process: subprocess.Popen[bytes] | None = None
         self.log_path = self.run_dir.parent / f"{self.run_dir.name}.log"
         self._client = Client(socket_path=str(self.socket))
@@ -99,7 +101,15 @@ class DaemonProcess:
     def environ(self) -> dict[str, str]:
         """The environment in which hostctl and the SDK talk to this daemon."""
         kept = {key: value for key, value in os.environ.items() if not key.startswith("HOSTD_")}
-        return {**kept, "HOSTD_SOCKET": str(self.socket), "PYTHONPATH": str(ROOT)}
+        if self.client_source != ROOT:
+            kept["PYTHONSAFEPATH"] = "1"  # The working directory may be this checkout.
+        return {**kept, "HOSTD_SOCKET": str(self.socket), "PYTHONPATH": str(self.client_source)}
+
+    def use_source(self, source: Path) -> None:
+        """Take the next daemon and its clients from a release's tree, or from this checkout."""
+        in_tree = [] if source == ROOT else ["env", "-C", str(source), f"PYTHONPATH={source}"]
+        self.program = [*in_tree, sys.executable, "-m", "hostd.daemon"]
+        self.client_source = source
 
     def client(self) -> Client:
         """A client of this daemon; closed with it."""

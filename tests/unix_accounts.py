@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from hostd.sdk.client import Client
-from tests.daemon_process import DaemonProcess
+from tests.daemon_process import ROOT, DaemonProcess
 
 ADA, BOB, LOVELACE, STAFF = 4101, 1_234_567_890, 4103, 4200
 """Bob's uid is of the size that Active Directory gives. Ada is in the group ``STAFF``."""
@@ -54,4 +54,5 @@ def person(daemon: DaemonProcess, name: str, role: str = "user") -> Iterator[Per
     root.request("POST", "/api/v1/users", {"name": name, "role": role})
     token = root.request("POST", "/api/v1/tokens", {"user": name})["token"]
     with closing(Client(url=url, token=token)) as client:
+        client.accepts_older_lab = daemon.client_source != ROOT
         yield Person(daemon, client, {"HOSTD_URL": url, "HOSTD_TOKEN": token})

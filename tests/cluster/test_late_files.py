@@ -2,12 +2,11 @@
 
 import os
 import signal
-import sys
-from functools import partial
 
 import pytest
 
-from tests.cluster.lab import installed, wait_for
+from tests.cluster.lab import wait_for
+from tests.daemon_process import ROOT
 from tests.releases import unpack_release
 from tests.support.small_lab import SmallLab
 
@@ -43,15 +42,13 @@ def files_of(lab, job, *options):
 
 
 def test_a_volatile_layer_of_release_0_4_0_is_kept_apart(tmp_path):
-    install = partial(
-        installed, version="0.4.0", source=unpack_release("0.4.0", tmp_path, "hostd", "ui")
-    )
-    lab = SmallLab(1, install=install)
+    lab = SmallLab(1)
+    lab.host(1).use_source(unpack_release("0.4.0", tmp_path, "hostd", "ui"))
     lab.host(1).time_scale = 0.05
     with lab:
         job = start_writer(lab, 1)
         with lab.switched_off(1, is_power_cut=False):
-            lab.host(1).program = [sys.executable, "-m", "hostd.daemon"]
+            lab.host(1).use_source(ROOT)
         assert files_of(lab, job)["began-with"] == "saved"
         assert files_of(lab, job, "--attempt", "1")["model"] == "last"
         assert [e.read_text() for e in lab.host(1).data_dir.glob("unsaved/*/own")] == ["last\n"]

@@ -9,6 +9,7 @@ import pytest
 
 from hostd import __version__
 from tests.cluster.lab import installed, wait_for
+from tests.daemon_process import ROOT
 from tests.releases import LAST, unpack_release
 from tests.support.small_lab import MIB, SmallLab
 
@@ -21,15 +22,30 @@ OLD = LAST
 def old_lab(tmp_path, monkeypatch):
     monkeypatch.delenv("PYTHONPATH", raising=False)
     source = unpack_release(OLD, tmp_path, "hostd", "ui")
-    return partial(SmallLab, install=partial(installed, version=OLD, source=source))
+
+    def make(count, **options):
+        install = partial(installed, version=OLD, source=source)
+        lab = SmallLab(count, install=install, **options)
+        lab.hostd = partial(lab.hostd, installed=True)
+        use_client(lab, source)
+        return lab
+
+    return make
+
+
+def use_client(lab, source):
+    for host in lab.hosts:
+        host.client_source = source
 
 
 def upgrade(lab):
     """Restart each host as this version, and return the record of the rollback copy."""
     (lab.programs / "current").unlink()
     installed(lab.programs)
+    use_client(lab, ROOT)
     for host in lab.hosts:
         host.process.send_signal(signal.SIGHUP)
+    for host in lab.hosts:
         status = partial(host.client().request, "GET", "/api/v1/status")
         wait_for("the new version", lambda status=status: status()["version"] == __version__)
     return wait_for("the copy", lambda: rollback_copy(lab))
@@ -64,6 +80,7 @@ def collect_until_gone(lab, content):
 
 def test_two_hosts_return_with_the_files_that_were_purged_after_the_upgrade(old_lab):
     with old_lab(2) as lab:
+        old_client = lab.host(1).client_source
         before = put_volume(lab, "before", 3 * MIB)
         lab.ctl("secret", "create", "keys", "KEY=sesame")
         lab.ctl("volume", "create", "runs", "--live")
@@ -85,10 +102,11 @@ def test_two_hosts_return_with_the_files_that_were_purged_after_the_upgrade(old_
         second.stop()
         (lab.programs / "current").unlink()
         (lab.programs / "current").symlink_to(f"versions/{OLD}")
-        lab.hostd(first, "restore", copy["path"], "--discard-state", installed=True)
+        use_client(lab, old_client)
+        lab.hostd(first, "restore", copy["path"], "--discard-state")
         first.start()
         token = lab.api("POST", "/host-tokens", {})["token"]
-        lab.hostd(second, "join", lab.address(1), token, "--discard-state", installed=True)
+        lab.hostd(second, "join", lab.address(1), token, "--discard-state")
         second.start()
         wait_for("both hosts", lambda: all(map(lab.is_whole, lab.hosts)))
 

@@ -7,14 +7,10 @@ import sys
 from tests.daemon_process import ROOT, DaemonProcess
 
 
-def back_up(daemon, top, name, python=(sys.executable,)):
-    """For the daemon of a release, ``python`` must have the client of that release."""
+def back_up(daemon, top, name):
     plan = ("backup", "set", str(top / name), "--passphrase-file", str(top / "passphrase"))
     for words in (plan, ("backup", "create")):
-        command = [*python, "-m", "hostd.cli", *words]
-        done = subprocess.run(
-            command, env=daemon.environ, capture_output=True, text=True, timeout=600, check=False
-        )
+        done = daemon.hostctl(*words, timeout_s=600)
         assert done.returncode == 0, done.stderr
 
 

@@ -64,29 +64,26 @@ def filled_lab(version=None):
         (top / "passphrase").write_text("a passphrase of the lab")
         source = unpack_release(version, top / "source") if version else ROOT
         daemon = DaemonProcess(top / "data", **{"api.listen": f"127.0.0.1:{free_port()}"})
-        present = daemon.program
-        if version:
-            daemon.program = ["env", "-C", str(source), f"PYTHONPATH={source}", *present]
+        daemon.use_source(source)
         with daemon, person(daemon, "ada") as ada, person(daemon, "bob") as bob:
             lab = SimpleNamespace(top=top, data=top / "data", backup=top / "backup")
             lab.has_workspace = lab.has_logs = version != "0.2.0"
             lab.is_present = version is None
-            _fill(lab, ada, bob, source, has_shared=version not in ("0.2.0", "0.3.0"))
-            back_up(daemon, top, "backup", daemon.program[:-2])
+            _fill(lab, ada, bob, has_shared=version not in ("0.2.0", "0.3.0"))
+            back_up(daemon, top, "backup")
             if version:
                 daemon.stop()
                 lab.data = top / "data-of-release"
                 subprocess.run(["cp", "-a", top / "data", lab.data], check=True)
-                daemon.program = present
+                daemon.use_source(ROOT)
                 daemon.start()
             _fetch(lab, ada, with_attempts=version is None or SCHEMAS[version] >= 6)
         yield lab
 
 
-def _fill(lab, ada, bob, source, *, has_shared):
+def _fill(lab, ada, bob, *, has_shared):
     def run(who, *words):
-        env = {**who.env, "PYTHONPATH": str(source)}
-        done = who.daemon.hostctl("-q", *map(str, words), env=env, cwd=lab.code)
+        done = who.run("-q", *words, cwd=lab.code)
         assert done.returncode == 0, done.stdout + done.stderr
         return done.stdout.strip()
 

@@ -60,6 +60,8 @@ class LargeLab(SmallLab):
         build_nvml(self.work)
         for host in self.hosts:
             host.is_forked = True
+            if release:
+                host.client_source = self.programs.parent / "release"
 
     def _connect(self) -> None:
         """All namespaces share a table of 1,024 neighbours, in which fixed entries do not count."""

@@ -31,5 +31,5 @@ def released_daemon(version, top, **settings):
     if version == "0.1.0":
         subprocess.run([*python, "-c", ADD_KEY_OF_0_1, top / "data", key_of_releases()], check=True)
     daemon = DaemonProcess(top / "data", **settings)
-    daemon.program = [*python, "-m", "hostd.daemon"]
+    daemon.use_source(source)
     return daemon, python

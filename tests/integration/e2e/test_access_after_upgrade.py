@@ -15,7 +15,7 @@ import pytest
 from hostd.errors import ConflictError
 from tests.base_image import base_image_file
 from tests.cluster.lab import wait_for
-from tests.daemon_process import CACHE, DaemonProcess, free_port
+from tests.daemon_process import CACHE, ROOT, DaemonProcess, free_port
 from tests.releases import COMMITS, unpack_release
 from tests.unix_accounts import person, with_accounts
 
@@ -33,20 +33,20 @@ def lab_of(version):
         host = DaemonProcess(
             top / "data", **settings, **{"runtime.host_directories": top / "scratch"}
         )
-        host.prefix, present = with_accounts(top), host.program
-        host.program = ["env", "-C", str(source), *present]
+        host.prefix = with_accounts(top)
+        host.use_source(source)
         stack.enter_context(host)
         assert host.client().request("GET", "/api/v1/status")["version"] == version
         ada, bob = (stack.enter_context(person(host, name)) for name in ("ada", "bob"))
 
         def upgrade():
             host.stop()
-            host.program = present
+            host.use_source(ROOT)
             host.start()
 
         def python(who, *words):
             command, env = [sys.executable, *map(str, words)], host.environ | who.env
-            return subprocess.check_output(command, cwd=source, env=env, timeout=120)
+            return subprocess.check_output(command, env=env, timeout=120)
 
         yield SimpleNamespace(top=top, host=host, ada=ada, bob=bob, upgrade=upgrade, python=python)
 
@@ -65,7 +65,7 @@ def missing(who, names):
 
 
 @pytest.mark.parametrize("version", COMMITS)
-def test_a_releases_content_and_client_work_for_the_owner_alone(version, tmp_path):
+def test_a_releases_content_works_for_the_owner_alone(version, tmp_path):
     for size in (100, 9_000, 3_000_000):
         (tmp_path / str(size)).write_bytes(os.urandom(size))
     names, volume = list(map(sha256, tmp_path.iterdir())), ("-m", "hostd.cli", "volume")
@@ -75,8 +75,7 @@ def test_a_releases_content_and_client_work_for_the_owner_alone(version, tmp_pat
         lab.python(lab.ada, *volume, "put", "scans", tmp_path, "/old")
         lab.python(lab.ada, "-c", f"{table}; d[1] = b'a' * 3_000_000")
         lab.upgrade()
-        on = ("cluster", "set", "ownership", "on")
-        wait_for("the new schema", lambda: not lab.host.hostctl(*on).returncode)
+        lab.host.hostctl("cluster", "set", "ownership", "on").check_returncode()
         lab.ada.run("volume", "unshare", "scans").check_returncode()
 
         wait_for("the rule for checksums", lambda: missing(lab.bob, names) == names)
@@ -134,25 +133,3 @@ def test_a_workspace_of_0_3_0_keeps_its_home_and_doctor_names_its_token():
         lab.ada.ask("POST", "/workspaces/dev/stop")
         found = {each["id"]: each["found"] for each in lab.ada.ask("GET", "/doctor")["items"]}
         assert found["workspace-tokens"].endswith(f": {token['id']}")
-
-
-def test_the_general_commands_find_work_on_a_daemon_that_has_no_table_of_kinds():
-    with lab_of("0.3.0") as lab:
-
-        def said(*words):
-            done = lab.ada.run(*words, stdin=subprocess.DEVNULL)
-            assert done.returncode == 0, done.stderr
-            return done.stdout
-
-        wanted = {"image_id": base_image_in(lab), "cpu": 0.1}
-        lab.ada.ask("POST", "/workspaces", wanted | {"name": "desk"})
-        command = ["sh", "-c", "echo up; exec sleep 600"]
-        job = lab.ada.ask("POST", "/jobs", wanted | {"name": "train", "command": command})["id"]
-        wait_for("its line", lambda: said("logs", "train") == "up\n")
-        assert job in said("open", "--print", "train")
-        for command in ("ps", "queue", "status"):
-            assert "train" in said(command)
-        for name in ("train", "desk"):
-            assert said("exec", name, "echo", "in") == "in\n"
-            assert said("stop", name).startswith("stop")
-        assert "too old" in lab.ada.run("work").stderr

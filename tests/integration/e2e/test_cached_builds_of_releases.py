@@ -36,14 +36,14 @@ def top():
 def test_a_job_gets_the_image_that_the_release_has_built(top, release, options, files):
     project = write_files(top / "project", files)
 
-    def text_in_image(daemon, **variables):
+    def text_in_image(daemon):
         submit = [sys.executable, "-m", "hostd.cli", "-q", "submit", "--wait", "--cpu=0.1"]
-        command, environ = [*submit, *options, *SETUP, "cat /built"], daemon.environ | variables
+        command, environ = [*submit, *options, *SETUP, "cat /built"], daemon.environ
         return subprocess.check_output(command, env=environ, cwd=project, text=True, timeout=600)
 
     released, _ = released_daemon(release, top)
     with released:
-        built = text_in_image(released, PYTHONPATH=str(top / "source"))
+        built = text_in_image(released)
     assert uuid.UUID(built.strip())
     with DaemonProcess(top / "data") as upgraded:
         assert text_in_image(upgraded) == built
@@ -70,15 +70,14 @@ AFFECTED = {
 
 
 class Lab:
-    """A daemon, with a client of this release or of the one in ``top/source``."""
+    """A daemon with its client, and the project in ``top``."""
 
-    def __init__(self, daemon, top, *, has_old_client):
+    def __init__(self, daemon, top):
         self._daemon, self._top = daemon, top
-        self._variables = {"PYTHONPATH": str(top / "source")} if has_old_client else {}
 
     def hostctl(self, *args):
         project = self._top / "project"
-        done = self._daemon.hostctl("-q", *args, cwd=project, env=self._variables, timeout_s=600)
+        done = self._daemon.hostctl("-q", *args, cwd=project, timeout_s=600)
         assert done.returncode == 0, done.stderr
         return done.stdout.strip()
 
@@ -111,10 +110,10 @@ def test_only_dockerfiles_that_0_6_0_may_have_built_wrongly_run_again(top, names
 
     released, _ = released_daemon("0.6.0", top)
     with released:
-        before = Lab(released, top, has_old_client=True).results(dockerfiles)
+        before = Lab(released, top).results(dockerfiles)
     assert [name for name in right if before[name] == right[name]] == []
     with DaemonProcess(top / "data") as upgraded:
-        assert Lab(upgraded, top, has_old_client=False).results(dockerfiles) == before | right
+        assert Lab(upgraded, top).results(dockerfiles) == before | right
 
 
 @pytest.mark.long
@@ -122,10 +121,10 @@ def test_make_in_a_setup_runs_once_more_when_daemon_and_client_are_new(top):
     write_outdated_table(top / "project")
     released, _ = released_daemon("0.6.0", top)
     with released:
-        before = Lab(released, top, has_old_client=True).made_by_setup()
+        before = Lab(released, top).made_by_setup()
     assert before[1] == "old"
     with DaemonProcess(top / "data") as upgraded:
-        lab = Lab(upgraded, top, has_old_client=False)
+        lab = Lab(upgraded, top)
         after = lab.made_by_setup()
         assert after[1] == "new"
         assert lab.made_by_setup() == after

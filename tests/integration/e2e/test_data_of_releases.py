@@ -4,7 +4,6 @@ import json
 import shutil
 import sqlite3
 import subprocess
-import sys
 import tempfile
 from contextlib import closing
 from pathlib import Path
@@ -16,7 +15,7 @@ import hostd
 from hostd.store import SCHEMA_VERSION
 from tests.cluster.jobs import host_id_of
 from tests.cluster.lab import wait_for
-from tests.daemon_process import CACHE, DaemonProcess, free_port
+from tests.daemon_process import CACHE, ROOT, DaemonProcess, free_port
 from tests.releases import LAST, SCHEMAS
 from tests.support import data_of_0_6, data_of_0_7
 from tests.support.backups import back_up, restored
@@ -57,7 +56,6 @@ TRAIN = "cat /results/rows /results/rows | tee model > /results/model"
 SWEEP = "for n in 1 2 3; do echo epoch $n loss 0.{rate}$n; done"
 FAILS_ONCE = "if test -e model; then echo second > model; else echo first > model; exit 1; fi"
 PASSPHRASE = "a passphrase of the lab"
-TODAYS_DAEMON = [sys.executable, "-m", "hostd.daemon"]
 WAIT_FOR_FILE = "echo $$; until test -e /tmp/go; do sleep 0.1; done; echo $$ | tee pid"
 
 
@@ -92,7 +90,7 @@ def release(request):
             since_0_5 = fill_since_0_5(daemon, python, image) if SCHEMAS[version] >= 6 else None
             since_0_6 = data_of_0_6.fill(daemon, python) if SCHEMAS[version] >= 7 else None
             since_0_7 = data_of_0_7.fill(daemon, python) if SCHEMAS[version] >= 8 else None
-            back_up(daemon, top, "old-backup", python)
+            back_up(daemon, top, "old-backup")
             if since_0_6:
                 daemon.stop()
                 data_of_0_6.hold_a_job_for_a_former_name(daemon, python)
@@ -387,7 +385,7 @@ def test_a_job_of_the_last_release_keeps_its_process_through_the_migration(top):
         old.submit("lasting", "sh", "-c", WAIT_FOR_FILE)
         pid = wait_for("its first line", lambda: old("logs", "lasting"))
         daemon.kill9()
-        daemon.program = TODAYS_DAEMON
+        daemon.use_source(ROOT)
         daemon.start()
         output(daemon, "exec", "lasting", "touch", "/tmp/go")
         assert output(daemon, "attach", "lasting").split() == [pid, pid]
@@ -411,7 +409,7 @@ def test_ended_jobs_of_0_1_are_listed_with_their_logs_and_files_and_a_queued_one
         old("attach", submit("bad", "exit 3"))
         unfinished = submit("open", "sleep 5")
         daemon.stop()
-        daemon.program = TODAYS_DAEMON
+        daemon.use_source(ROOT)
         daemon.start()
         jobs = json.loads(output(daemon, "--json", "job", "list", "--all"))["items"]
         ends = {each["name"]: (each["state"], each["exit_status"]) for each in jobs}

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from tests.cluster.lab import wait_for
-from tests.daemon_process import CACHE, DaemonProcess
+from tests.daemon_process import CACHE, ROOT, DaemonProcess
 from tests.releases import LAST, unpack_release
 from tests.support.workspaces import created, workspace_lab
 
@@ -32,11 +32,11 @@ def test_runc_shares_the_process_ids_and_ends_what_is_left(tmp_path_factory):
 
 def test_a_workspace_of_the_last_release_goes_on_borrowing(tmp_path_factory):
     with tempfile.TemporaryDirectory(dir=CACHE) as top:
-        in_release = ["env", "-C", str(unpack_release(LAST, Path(top, "source")))]
+        source = unpack_release(LAST, Path(top, "source"))
 
         def released(settings):
             daemon = DaemonProcess(Path(top, "data"), **settings, **{"runtime.stop_grace_s": 1})
-            daemon.program = [*in_release, *daemon.program]
+            daemon.use_source(source)
             return daemon
 
         with (
@@ -49,7 +49,7 @@ def test_a_workspace_of_the_last_release_goes_on_borrowing(tmp_path_factory):
             wait_for("its first line", lambda: dev.sh("cat out") == "before")
             container = dev.info()["container_id"]
             lab.host.kill9()
-            del lab.host.program[: len(in_release)]
+            lab.host.use_source(ROOT)
             lab.host.start()
             assert lab.ada.ask("GET", "/status")["version"] != LAST
             check_borrowing(dev)

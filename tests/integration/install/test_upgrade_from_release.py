@@ -1,33 +1,40 @@
-"""Hosts that release 0.1.0 installed, with its own install.sh, change to the bundle."""
+"""Hosts that a release has installed with its own install.sh change to the bundle."""
 
+import asyncio
 import json
+import re
+import shutil
 import subprocess
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 
 import pytest
 
 from hostd import __version__
 from tests.bundle import URL, bundle_of, served
-from tests.daemon_process import ROOT
+from tests.cluster.lab import give_base_image
 from tests.kept import kept
 from tests.machine import GONE, Machine, connect
+from tests.releases import COMMITS, LAST, unpack_release
 
 pytestmark = [pytest.mark.root, pytest.mark.slow, pytest.mark.long]
 
-RELEASE = "4e35cd1"
+FIRST = next(iter(COMMITS))
 WAITS = "trap 'exit 5' USR1; echo waiting; while sleep 0.1; do :; done; : marker"
+PIPED_INSTALLER = f"curl -fsS {URL}/install.sh | sh -s -- --yes"
 INSTALLED = "/opt/hostd /etc/hostd /etc/systemd/system/hostd.service /usr/local/bin/host* /srv"
 
 
-def install_release(directory):
+def install_release(version, directory):
     """Keep what the release's installer writes, and a data directory that the release has filled."""
-    files = subprocess.run(["git", "archive", RELEASE], cwd=ROOT, capture_output=True, check=True)
     with Machine(Path("/"), has_network=True) as machine:
-        unpack = machine.command("mkdir /srv/release; tar -xC /srv/release")
-        subprocess.run(unpack, input=files.stdout, check=True)
+        source = unpack_release(version, directory / "srv/release")
+        if version != FIRST:  # That release makes a base image of its own below.
+            asyncio.run(give_base_image(directory / "srv/first", source))
+        subprocess.run(["cp", "-a", directory / "srv", machine.top / "root"], check=True)
+        shutil.rmtree(directory / "srv")
         machine.run("sh /srv/release/install.sh --yes --no-start")
-        # Only this machine has a network, which the release needs to make its base image.
         machine.run(
             "export HOSTD_SOCKET=/run/first/hostd.sock\n"
             "hostd agent --data-dir /srv/first --run-dir /run/first --api-listen '' --web-listen ''"
@@ -41,10 +48,10 @@ def install_release(directory):
 
 
 @contextmanager
-def released():
+def released(version):
     """A machine without a network on which the release is installed, and has not started."""
-    files = kept("release", (RELEASE, INSTALLED), install_release) / "files.tar"
-    with Machine(Path("/")) as machine, files.open("rb") as file:
+    files = kept(f"installed-{COMMITS[version]}", INSTALLED, partial(install_release, version))
+    with Machine(Path("/")) as machine, (files / "files.tar").open("rb") as file:
         unpack = machine.command("tar -xP; groupadd --system hostd; systemctl daemon-reload")
         subprocess.run(unpack, stdin=file, check=True)
         yield machine
@@ -66,58 +73,79 @@ def pid_of_job(machine):
     return machine.run("pgrep -of '^sh -c .*: marke[r]'").stdout.strip()
 
 
-def go_back_and_forth(machine):
-    """While another host runs the release. Its containers get no network through the gate."""
-    change = "ln -sfn versions/{} /opt/hostd/current; systemctl restart hostd"
-    assert "action block" in machine.run("ip xfrm policy").stdout
-    for version in ("0.1.0", __version__):
-        machine.run(change.format(version))
-        assert (machine.run("ip xfrm policy").stdout == "") == (version == "0.1.0")
-        machine.run("timeout 120 sh -c 'until hostctl volume ls kept; do sleep 0.2; done'")
-
-
-@pytest.mark.parametrize("way", ["from the newest host", "from a file"])
-def test_cluster_of_the_release_changes_to_the_bundle_and_keeps_its_data(bundle, way):
-    with released() as first, released() as second:
+@contextmanager
+def lab_of(version):
+    """Yield two hosts that run a release. The first one has its data."""
+    with released(version) as first, released(version) as second:
         connect([first, second])
         first.run("echo 'Defaults secure_path = /sbin:/bin:/usr/sbin:/usr/bin' >/etc/sudoers")
         second.run("echo 'Defaults secure_path=\"/usr/local/bin:/usr/bin\"' >/etc/sudoers")
         first.run("cp -a /srv/first/. /var/lib/hostd; systemctl enable --now hostd")
-        join = first.run("hostctl host token").stdout.partition("--join ")[2].split()
-        second.run(f"hostd join {join[0]} {join[2]}; systemctl enable --now hostd")
-        second.run("timeout 120 sh -c 'until hostctl volume ls kept; do sleep 0.2; done'")
-        assert versions(first) == ["0.1.0", "0.1.0"]
+        token = first.run("hostctl host token").stdout
+        address, secret = re.search(r"--join (\S+) --token (\S+)", token).groups()
+        second.run(f"hostd join {address} {secret}; systemctl enable --now hostd")
+        wait_for_data(second)
+        assert versions(first) == [version, version]
+        yield first, second
+
+
+def wait_for_data(machine):
+    machine.run("timeout 120 sh -c 'until hostctl volume ls kept; do sleep 0.2; done'")
+
+
+def assert_installed_and_whole(first, second):
+    assert versions(first) == [__version__, __version__]
+    for machine in (first, second):
+        machine.run("test -f /opt/hostd/current/share/hostd/bundle.sha256")
+        after = machine.run("systemctl show -P After hostd").stdout.split()
+        assert {"remote-fs.target", "nvidia-fabricmanager.service"} <= set(after)
+        machine.run("grep -q /var/lib/hostd /etc/hostd/data-mount.json")
+        machine.run("hostctl volume get kept README.md - | cmp - /srv/release/README.md")
+    assert "one: 49" in second.run("hostctl run /srv/release/examples/hello.py").stdout
+    first.run("/usr/bin/hostctl status")
+    second.run("test ! -L /usr/bin/hostctl")
+    assert "[y/N]" in first.run("cat /opt/hostd/install.sh").stdout
+
+
+@pytest.mark.parametrize("way", ["from the newest host", "from a file"])
+def test_a_lab_of_the_last_release_changes_to_the_bundle_under_a_job(bundle, way):
+    with lab_of(LAST) as (first, second):
         leader = json.loads(first.run("hostctl status -o json").stdout)["host_id"]
         job = start_job(first, host=leader)
         pid = pid_of_job(first)
 
         with served(bundle.parent, second):
-            if way == "from a file":  # With this checkout's client, as from a laptop.
-                client = "/opt/hostd/current/bin/python -m hostd.cli"
-                second.run(f"{client} upgrade apply {URL}/{bundle.name}")
+            if way == "from a file":
+                second.run(f"hostctl upgrade apply {URL}/{bundle.name}")
             else:
-                second.run(f"curl -fsS {URL}/install.sh | sh -s -- --yes")
-                go_back_and_forth(second)
+                second.run(PIPED_INSTALLER)
                 second.run("hostctl upgrade apply")
 
-        assert versions(first) == [__version__, __version__]
         assert pid_of_job(first) == pid
         first.run(f"kill -USR1 {pid}")
         assert first.run(f"hostctl attach {job}", check=False).returncode == 5
+        assert_installed_and_whole(first, second)
+
+
+def test_a_lab_of_the_first_release_changes_once_its_daemons_have_stopped(bundle):
+    with lab_of(FIRST) as (first, second):
+        with served(bundle.parent, first):
+            refused = first.run(PIPED_INSTALLER, check=False)
+        assert refused.returncode != 0
+        assert "stop hostd on all hosts" in refused.stderr
+        assert versions(first) == [FIRST, FIRST]
+
         for machine in (first, second):
-            machine.run("test -f /opt/hostd/current/share/hostd/bundle.sha256")
-            after = machine.run("systemctl show -P After hostd").stdout.split()
-            assert {"remote-fs.target", "nvidia-fabricmanager.service"} <= set(after)
-            machine.run("grep -q /var/lib/hostd /etc/hostd/data-mount.json")
-            machine.run("hostctl volume get kept README.md - | cmp - /srv/release/README.md")
-        assert "one: 49" in second.run("hostctl run /srv/release/examples/hello.py").stdout
-        first.run("/usr/bin/hostctl status")
-        second.run("test ! -L /usr/bin/hostctl")
-        assert "[y/N]" in first.run("cat /opt/hostd/install.sh").stdout
+            machine.run("systemctl stop hostd")
+        for machine in (first, second):
+            with served(bundle.parent, machine):
+                machine.run(PIPED_INSTALLER)
+        for machine in (first, second):
+            wait_for_data(machine)
+        assert_installed_and_whole(first, second)
 
         # A wheel runs on the bundle's Python, with no package index.
         (first.top / "root/srv/next.whl").write_bytes(bundle_of("9.9.9"))
-        # From here on it is an installation of 0.2.0, which has no drop-in.
         first.run("rm -r /etc/systemd/system/hostd.service.d; systemctl daemon-reload")
         first.run("hostctl upgrade apply /srv/next.whl")
         assert "remote-fs.target" in first.run("systemctl show -P After hostd").stdout
