@@ -74,8 +74,6 @@ class Series(msgspec.Struct):
     def _put_in_bucket(self, point: Point) -> None:
         if not math.isfinite(point[2]):
             return
-        if self.buckets and not self.sums:  # A stored checkpoint may have no sums.
-            self.sums = [math.nan] * len(self.buckets)
         if self.filled % self.bucket_size:
             self.sums[-1] += point[2]
             low, high = self.buckets[-1]
