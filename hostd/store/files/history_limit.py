@@ -16,7 +16,7 @@ from hostd.store.reading import Reader
 
 WHY: Final = "the volume's history had reached its size limit"
 TABLES: Final = """
-CREATE TABLE unlimited_versions (     -- filled when the schema rises to 8 (versions.py)
+CREATE TABLE unlimited_versions (     -- only a migration fills it
     volume_id  TEXT PRIMARY KEY,
     version    INTEGER NOT NULL       -- this one and all before it are from an earlier release
 ) STRICT;
