@@ -22,11 +22,16 @@ SCHEMAS = {"0.1.0": 2, "0.2.0": 3, "0.3.0": 4, "0.4.0": 5, "0.5.0": 6, "0.6.0": 
 LAST = list(COMMITS)[-1]
 
 
+def tree_of_release(version: str) -> Path:
+    """Return the files of a release. All tests share them, so none may change them."""
+    recipe = COMMITS[version], sys.implementation.cache_tag
+    return kept(f"release-{COMMITS[version]}", recipe, partial(_write_compiled, version))
+
+
 def unpack_release(version: str, directory: Path, *paths: str) -> Path:
     """Write the files of a release, or only those below ``paths``, into a directory."""
     directory.mkdir(parents=True, exist_ok=True)
-    recipe = COMMITS[version], sys.implementation.cache_tag
-    source = kept(f"release-{COMMITS[version]}", recipe, partial(_write_compiled, version))
+    source = tree_of_release(version)
     names = paths or [each.name for each in source.iterdir()]
     subprocess.run(["cp", "-a", "--parents", *names, directory.absolute()], cwd=source, check=True)
     return directory

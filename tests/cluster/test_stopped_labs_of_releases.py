@@ -8,7 +8,7 @@ import hostd
 from hostd import __version__
 from tests.cluster.lab import installed
 from tests.daemon_process import DaemonProcess
-from tests.releases import COMMITS, LAST, unpack_release
+from tests.releases import COMMITS, LAST, tree_of_release
 from tests.support.upgrading_lab import UpgradingLab
 
 pytestmark = [pytest.mark.cluster, pytest.mark.root, pytest.mark.long]
@@ -28,9 +28,9 @@ NAMES = ["early", "late"]
     ("version", "engine"),
     [*((each, "embedded") for each in COMMITS), ("0.2.0", "etcd"), (LAST, "etcd")],
 )
-def test_each_host_has_all_data_and_the_replicas_are_equal(tmp_path, monkeypatch, version, engine):
+def test_each_host_has_all_data_and_the_replicas_are_equal(monkeypatch, version, engine):
     monkeypatch.delenv("PYTHONPATH", raising=False)
-    source = unpack_release(version, tmp_path)
+    source = tree_of_release(version)
     with UpgradingLab(3, version, source, engine=engine) as lab, ThreadPoolExecutor(3) as pool:
         lab.python(STORE, "early")
         lab.hosts[-1].stop()

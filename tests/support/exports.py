@@ -12,7 +12,7 @@ from blake3 import blake3
 
 from tests.cluster.lab import wait_for
 from tests.daemon_process import CACHE, ROOT, DaemonProcess, free_port
-from tests.releases import SCHEMAS, unpack_release
+from tests.releases import SCHEMAS, tree_of_release
 from tests.support.backups import back_up
 from tests.support.small_lab import busybox_root
 from tests.unix_accounts import person
@@ -62,7 +62,7 @@ def filled_lab(version=None):
     with tempfile.TemporaryDirectory(dir=CACHE) as name:
         top = Path(name)
         (top / "passphrase").write_text("a passphrase of the lab")
-        source = unpack_release(version, top / "source") if version else ROOT
+        source = tree_of_release(version) if version else ROOT
         daemon = DaemonProcess(top / "data", **{"api.listen": f"127.0.0.1:{free_port()}"})
         daemon.use_source(source)
         with daemon, person(daemon, "ada") as ada, person(daemon, "bob") as bob:

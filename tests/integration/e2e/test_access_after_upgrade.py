@@ -16,7 +16,7 @@ from hostd.errors import ConflictError
 from tests.base_image import base_image_file
 from tests.cluster.lab import wait_for
 from tests.daemon_process import CACHE, ROOT, DaemonProcess, free_port
-from tests.releases import COMMITS, unpack_release
+from tests.releases import COMMITS, tree_of_release
 from tests.unix_accounts import person, with_accounts
 
 pytestmark = pytest.mark.long
@@ -27,14 +27,13 @@ def lab_of(version):
     """Yield a daemon of a release with two people, and a function that upgrades it."""
     with ExitStack() as stack:
         top = Path(stack.enter_context(tempfile.TemporaryDirectory(dir=CACHE)))
-        source = unpack_release(version, top / "source")
         (top / "scratch").mkdir()
         settings = {"api.listen": f"127.0.0.1:{free_port()}"}
         host = DaemonProcess(
             top / "data", **settings, **{"runtime.host_directories": top / "scratch"}
         )
         host.prefix = with_accounts(top)
-        host.use_source(source)
+        host.use_source(tree_of_release(version))
         stack.enter_context(host)
         assert host.client().request("GET", "/api/v1/status")["version"] == version
         ada, bob = (stack.enter_context(person(host, name)) for name in ("ada", "bob"))

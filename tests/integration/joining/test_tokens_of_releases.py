@@ -6,16 +6,16 @@ import pytest
 
 from hostd.sdk.client import Client
 from tests.daemon_process import DaemonProcess, free_port
-from tests.releases import COMMITS, unpack_release
+from tests.releases import COMMITS, tree_of_release
 
 pytestmark = [pytest.mark.root, pytest.mark.long]
 
 
 @pytest.mark.parametrize("version", COMMITS)
 def test_a_releases_token_works_after_the_upgrade_and_a_renewal(tmp_path, version):
-    source, listen = unpack_release(version, tmp_path / "source"), f"127.0.0.1:{free_port()}"
+    listen = f"127.0.0.1:{free_port()}"
     old = DaemonProcess(tmp_path / "data", **{"api.listen": listen})
-    old.use_source(source)
+    old.use_source(tree_of_release(version))
     with old:
         assert old.client().request("GET", "/api/v1/status")["version"] == version
         old.client().request("POST", "/api/v1/users", {"name": "ada"})

@@ -9,7 +9,7 @@ import pytest
 
 from hostd.store import SCHEMA_VERSION
 from tests.integration.store.stores import Stores, until
-from tests.releases import LAST, SCHEMAS, unpack_release
+from tests.releases import LAST, SCHEMAS, tree_of_release
 from tests.support.databases import query
 from tests.support.upgrading_lab import tables_of
 
@@ -118,12 +118,11 @@ async def test_all_take_the_first_leaders_state_and_lose_no_command(
     config = etcd.config() if engine == "etcd" else None
     async with Stores(tmp_path, config) as stores:
         hosts = ahead, behind, furthest = [stores.new() for _ in range(3)]
-        source = unpack_release(version, tmp_path / "source", "hostd")
         arguments = tmp_path, version, SCHEMAS[version], config.endpoints if config else ""
         await asyncio.to_thread(
             subprocess.run,
             [sys.executable, "-c", STOP_ONE_BY_ONE, *map(str, arguments)],
-            cwd=source,
+            cwd=tree_of_release(version),
             env={"PATH": os.environ["PATH"]},
             check=True,
             timeout=120,
