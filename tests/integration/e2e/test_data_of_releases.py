@@ -342,22 +342,6 @@ class TestDataThatIsNewIn06:
     def test_a_queued_job_gets_its_image_from_its_recipe(self, upgraded):
         assert output(upgraded, "attach", "unbuilt").endswith("from the recipe\n")
 
-    def test_the_limit_in_bytes_spares_its_versions_of_a_volume(self, release, upgraded):
-        if release.since_0_7:
-            pytest.skip("this release has applied the limit itself")
-
-        def versions():
-            items = json.loads(output(upgraded, "--json", "volume", "versions", "models"))["items"]
-            return [each["version"] for each in items]
-
-        before = versions()
-        assert len(before) == data_of_0_6.REWRITES
-        job = ("submit", "--no-files", "--wait", "--volume", "models:/models", "sh", "-c")
-        for number in range(4):
-            output(upgraded, *job, data_of_0_6.REWRITE, f"new{number}")
-        wait_for("the limit", lambda: len(versions()) == len(before) + 3)
-        assert versions()[3:] == before
-
 
 @pytest.mark.parametrize("release", releases_since("0.7.0"), indirect=True)
 class TestDataThatIsNewIn07:
@@ -369,6 +353,22 @@ class TestDataThatIsNewIn07:
 
     def test_a_file_in_pieces_and_a_name_that_is_not_utf_8_are_read(self, release, upgraded):
         assert_volume_of_0_7_is_whole(upgraded, release)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("release", ["0.6.0"], indirect=True)
+def test_the_limit_in_bytes_spares_the_versions_from_before_it_existed(upgraded):
+    def versions():
+        items = json.loads(output(upgraded, "--json", "volume", "versions", "models"))["items"]
+        return [each["version"] for each in items]
+
+    before = versions()
+    assert len(before) == data_of_0_6.REWRITES
+    job = ("submit", "--no-files", "--wait", "--volume", "models:/models", "sh", "-c")
+    for number in range(4):
+        output(upgraded, *job, data_of_0_6.REWRITE, f"new{number}")
+    wait_for("the limit", lambda: len(versions()) == len(before) + 3)
+    assert versions()[3:] == before
 
 
 @pytest.fixture
