@@ -13,12 +13,14 @@ import subprocess
 import sys
 from pathlib import Path
 
+from tests.releases import LAST
 from tests.support.resume.journal import current_revision
 
 ROOT = Path(__file__).resolve().parent.parent
 RESULTS = ".test-data/benchmarks"
 LEFT_OUT = (
     "__main__",
+    "client_starts",
     "peer_calls",
     "data_paths",
     "model_sharing",
@@ -53,7 +55,7 @@ OPTIONS = {
     "live_volumes": ["--rounds 4"],
     "logs": ["--lines 70000"],
     "many_hosts": [
-        "idle kills --hosts 3 --seconds 5 --against 0.5.0",
+        f"idle kills --hosts 3 --seconds 5 --against {LAST}",
         "idle --seconds 30",
         "busy --seconds 30",
         "faults --hosts 32",

@@ -1,10 +1,10 @@
 """The latencies of this checkout beside those of a release, or of another commit.
 
-Each side runs its own ``warm_call`` and ``cold_start``, and this checkout's ``work_starts`` and
-``web_requests``. The sides take turns, so that both meet the same load: in the last two, after
-every single measurement.
-Both run from a new directory with new data, and have this checkout's base image. Both use all that
-this machine's kernel offers, because the releases up to 0.4.0 cannot imitate an older one.
+Each side runs its own ``warm_call`` and ``cold_start``, and this checkout's ``client_starts``,
+``work_starts`` and ``web_requests``. The sides take turns, so that both meet the same load: in the
+last three, after every single measurement.
+Both run from a new directory with new data, have this checkout's base image, and use all that this
+machine's kernel offers.
 """
 
 from __future__ import annotations
@@ -23,15 +23,16 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
-from benchmarks import web_requests
+from benchmarks import client_starts, web_requests
 from benchmarks.measure import ratio, report
 from benchmarks.work_starts import WARM_UP
 from hostd.linux.kernel import OWN_KERNEL, SWITCH_VARIABLE
 from tests.base_image import copy_base_image
 from tests.daemon_process import CACHE
+from tests.releases import COMMITS, LAST
 
 ROOT = Path(__file__).resolve().parent.parent
-RELEASE = "c0bfe41"
+RELEASE = COMMITS[LAST]
 TIMEOUT_S = 1_800
 STARTS = (
     "sandbox_start",
@@ -44,7 +45,11 @@ STARTS = (
     "array_with_volume",
     "cached_build",
 )
-IN_TURNS = {"work_starts": STARTS, "web_requests": web_requests.NAMES}
+IN_TURNS = {
+    "client_starts": client_starts.NAMES,
+    "work_starts": STARTS,
+    "web_requests": web_requests.NAMES,
+}
 PATHS = ("feedback_loop", "--parts", "paths", "--hosts", "3", "--turns", "1")
 SETTLE_S = 0.1
 """A side cleans up after a start, which must not slow the other side's."""
@@ -60,6 +65,8 @@ def prepare(tree: Path, commit: str) -> None:
     files = subprocess.check_output(["git", "archive", commit], cwd=ROOT)
     tree.mkdir()
     subprocess.run(["tar", "-x", "-C", tree], input=files, check=True)
+    # With PYTHONDONTWRITEBYTECODE, each start would otherwise compile hostd again.
+    subprocess.run([sys.executable, "-m", "compileall", "-q", tree / "hostd"], check=True)
     for program in IN_TURNS:
         shutil.copy(ROOT / f"benchmarks/{program}.py", tree / "benchmarks")
     _, image = copy_base_image(tree / "base")

@@ -9,7 +9,7 @@ from __future__ import annotations
 import argparse
 
 from benchmarks.measure import ratio, report
-from tests.releases import COMMITS
+from tests.releases import COMMITS, LAST
 from tests.support.lab_machines import CLONE, lab_machine
 
 
@@ -23,7 +23,7 @@ def demo_of(commit: str) -> dict[str, float]:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--against", default=COMMITS["0.6.0"], metavar="COMMIT")
+    parser.add_argument("--against", default=COMMITS[LAST], metavar="COMMIT")
     earlier, ours = demo_of(parser.parse_args().against), demo_of("HEAD")
     ratios = {name.removesuffix("_s"): ratio(ours[name], earlier[name]) for name in ours}
     report("demo", {"earlier": earlier, "ours": ours, "to_earlier": ratios})

@@ -3,7 +3,7 @@
 The figures that end in ``cpu`` are the processor time of the daemon and all that it has started,
 with 16 clients. The others are the time that a single client waits.
 
-``against_release`` runs this file in a release's tree too, so it uses only what 0.2.0 has.
+``against_release`` runs this file in the last release's tree too, so it uses only what that has.
 """
 
 from __future__ import annotations

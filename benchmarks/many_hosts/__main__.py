@@ -1,6 +1,6 @@
 """What a large lab costs, with real daemons that share this machine's cores.
 
-python -m benchmarks.many_hosts [STEP…] [--hosts 20] [--against 0.5.0]
+python -m benchmarks.many_hosts [STEP…] [--hosts 20] [--against RELEASE]
 
     idle    Nothing happens.
     kills   The leader of an idle lab is killed again and again.

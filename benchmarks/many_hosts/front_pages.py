@@ -76,7 +76,7 @@ async def _show(socket: Path, answers: Counter[str]) -> None:
         await live.send_json({"topics": ["state", "work", "metrics"]})
         async for message in live:
             notice = message.json()
-            headers[NOTICED] = str(notice.get("at_us", 0))  # Earlier releases ignore it.
+            headers[NOTICED] = str(notice.get("at_us", 0))
             for path, topics in TOPICS_BY_PATH.items():
                 if not topics.isdisjoint(notice["changed"]):
                     stale[path].set()
