@@ -3,15 +3,12 @@
 from __future__ import annotations
 
 import re
-from functools import lru_cache
-
-from hostd.runner import libraries
 
 
-@lru_cache(maxsize=None)
 def normalized(name: str) -> str:
     """Return the form in which names of projects and extras are compared (PEP 503 and 685)."""
-    return str(libraries.load("packaging.utils").canonicalize_name(name.strip()))
+    # The import of packaging.utils would slow each submission of a project (ADR 6).
+    return re.sub(r"[-_.]+", "-", name.strip()).lower()
 
 
 def names_from_index(file_name: str, text: str) -> set[str]:

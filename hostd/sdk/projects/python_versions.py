@@ -34,6 +34,9 @@ def allows(specifier: str, version: tuple[int, ...]) -> bool:
     """
     if not specifier:
         return True
+    # Most projects state only this bound, and need not wait for the import of packaging (ADR 6).
+    if lowest := re.fullmatch(r">= *([0-9]+(?:\.[0-9]+){0,2})", specifier):
+        return version >= tuple(map(int, lowest[1].split(".")))
     specifiers = libraries.load("packaging.specifiers")
     for alternative in re.split(r"\|+", specifier):
         clauses = ",".join(_as_pep_440(*clause) for clause in _CLAUSE.findall(alternative))

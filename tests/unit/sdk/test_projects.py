@@ -6,6 +6,7 @@ from pathlib import Path
 import msgspec
 import pytest
 import yaml
+from packaging.specifiers import SpecifierSet
 
 from hostd.build.recipe import layer_keys, parse_recipe
 from hostd.control.images.builds import with_own_cache
@@ -138,6 +139,14 @@ def test_what_cannot_work_is_refused_at_submission(draft, files, given, text):
 def test_the_python_is_the_pinned_one_or_the_nearest_to_debians(specifier, pin, version):
     wanted = python_versions.wanted(specifier, pin)
     assert (wanted and wanted.version) == version
+
+
+@pytest.mark.parametrize("bound", ["3", "3.9", "3.11", "3.11.2", "3.11.10", "3.12", "4"])
+def test_a_lower_bound_means_what_packaging_says_and_needs_no_library(bound, monkeypatch):
+    monkeypatch.delattr(python_versions.libraries, "load")
+    for version in ((3, 9, 0), (3, 11, 0), (3, 11, 2), (3, 11, 99)):
+        expected = ".".join(map(str, version)) in SpecifierSet(f">={bound}")
+        assert python_versions.allows(f">= {bound}", version) == expected
 
 
 @pytest.mark.parametrize(
