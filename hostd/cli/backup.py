@@ -17,6 +17,7 @@ from hostd.cli.output import Columns, Item, print_list, print_record
 from hostd.cli.settings import Settings, is_terminal
 from hostd.cli.units import duration, moment, plain, size
 from hostd.errors import ConflictError, ConnectionError, ExecutionError, InvalidError, TimeoutError
+from hostd.runner.text_decoding import HINT
 from hostd.shared.units import DAY
 
 BACKUP = "/api/v1/cluster/backup"
@@ -105,7 +106,11 @@ def set_plan(
     if passphrase_file is not None:
         with click.open_file(passphrase_file, "rb") as file:
             line = file.readline().removesuffix(b"\n").removesuffix(b"\r")
-        wanted["passphrase"] = line.decode(errors="replace")
+        try:
+            # A byte order mark stays, because hostd restore reads the same file in the same way.
+            wanted["passphrase"] = line.decode()
+        except UnicodeDecodeError:
+            raise InvalidError(f"{passphrase_file}, line 1: not UTF-8", hint=HINT) from None
     elif destination and is_terminal(sys.stdin) and not settings.request("GET", BACKUPS)["plan"]:
         wanted["passphrase"] = click.prompt(
             "Passphrase", hide_input=True, confirmation_prompt=True, err=True

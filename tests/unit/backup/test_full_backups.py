@@ -421,6 +421,8 @@ def test_bad_plans_are_refused_and_change_nothing(idle_site):
     other = site.top / "other"
     other.mkdir()
     (other / "hostd-backups.json").write_text('{"format": 1, "lab": "another"}')
+    in_code_page = site.top / "code-page"
+    in_code_page.write_text("kočka na střeše", "cp1250")
     for place, words, told in (
         ("relative", (), "no absolute path"),
         ("s3://", (), "no bucket"),
@@ -434,6 +436,7 @@ def test_bad_plans_are_refused_and_change_nothing(idle_site):
         (None, ("--every", "nan"), "no time"),
         (None, ("--keep", "0"), "--keep"),
         (None, ("--passphrase-file", os.devnull), "at least 12"),
+        (None, ("--passphrase-file", in_code_page), "code-page, line 1: not UTF-8"),
     ):
         status, text = site.set(*words, place=place)
         assert (status != 0, told in text) == (True, True), text
