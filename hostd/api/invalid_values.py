@@ -31,7 +31,7 @@ _FORMS = {
         (workspaces.WorkspaceName, "1 to 40 small letters, digits and inner hyphens"),
         (sandboxes.CIDR, "an IPv4 address or network, such as 10.0.0.0/8"),
         (sandboxes.Domain, "a domain in small letters, such as example.org or *.example.org"),
-        (upgrades.Version, "a version such as 0.3.0"),
+        (upgrades.Version, "a version such as 1.2.0"),
         (apps.GPUWish, "a type in capitals and a number from 1 to 99, such as H100:2 or ANY:1"),
     )
 }  # fmt: skip

@@ -35,7 +35,7 @@ class JobFileList(Reply, frozen=True, kw_only=True):
     """More than the items if the list is cut."""
     saved_at_us: int | None
     """When the job last had new files."""
-    state: JobState | None = None
+    state: JobState
     """Of the job or task before the files were read. They are its last only if it has ended."""
     is_stopping: bool = False
     """It was told to end, and may be saving its last checkpoint."""

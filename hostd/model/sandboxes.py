@@ -208,8 +208,11 @@ class ProcessInfo(Reply, frozen=True, kw_only=True):
     args: list[str]
     returncode: int | None
     """128 + n when signal n ended it, -1 when its time was over; None: it runs."""
-    counts_input: bool = False
-    """Input that comes again with the same ``key`` reaches the command only once."""
+    counts_input: bool = True
+    """Input that comes again with the same ``key`` reaches the command only once.
+
+    This always holds. The clients in running containers read the field.
+    """
 
 
 class FileInfo(Reply, frozen=True, kw_only=True):

@@ -203,7 +203,6 @@ class Commands:
             args=request.args,
             deadline_s=_deadline_s(request),
             is_piped=(request.stdout == "pipe", request.stderr == "pipe"),
-            counts_input=True,
         )
         journal = Journal.new(command)
         self._shim.hold(f"{self._id}/{command_id}", [journal.fd])

@@ -41,8 +41,6 @@ class Command(msgspec.Struct, frozen=True, kw_only=True):
     """On the host's monotonic clock."""
     is_piped: tuple[bool, bool] = (True, True)
     """Whether stdout and stderr are kept."""
-    counts_input: bool = False
-    """The daemon that has started it keeps a ``SentInput``."""
     is_timed_out: bool = False
     """A daemon has begun to kill it at its deadline."""
 

@@ -77,7 +77,6 @@ class LastingCommand:
             id=self.id,
             args=self.command.args,
             returncode=self.returncode,
-            counts_input=self.command.counts_input,
         )
 
     @property

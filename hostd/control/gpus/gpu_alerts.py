@@ -9,7 +9,6 @@ from hostd.clock import Clock
 from hostd.control.notify.notify_targets import targets_for
 from hostd.ids import HostId, is_guest
 from hostd.model import DoctorCheck
-from hostd.runtime.gpu.gpu_health import RESUME
 from hostd.scheduler.loop import Allocator
 from hostd.scheduler.monitor import HostMonitor
 from hostd.store import Store
@@ -48,9 +47,8 @@ def problems(allocator: Allocator, monitor: HostMonitor) -> list[Problem]:
     for host_id, report in monitor.reports.items():
         for gpu in report.gpus if host_id in accounts else ():
             outage = report.gpu_outages.get(gpu.id)
-            if outage is not None and (outage.fix or outage.has_failed) and not outage.is_doubted:
-                reason, fix = outage.reason, outage.fix or f"{RESUME} {gpu.id}"
-                key = host_id, reason[:TEXT_CHARS_MAX], fix[:TEXT_CHARS_MAX]
+            if outage is not None and outage.fix and not outage.is_doubted:
+                key = host_id, outage.reason[:TEXT_CHARS_MAX], outage.fix[:TEXT_CHARS_MAX]
                 minors.setdefault(key, []).append(gpu.minor)
     return [
         Problem(host_id, accounts[host_id].host.name, tuple(numbers), reason, fix)

@@ -976,7 +976,7 @@ class JobFileList(TypedDict):
     items: list[JobFile]
     total: int
     saved_at_us: int | None
-    state: Literal["cancelled", "failed", "held", "queued", "running", "succeeded"] | None
+    state: Literal["cancelled", "failed", "held", "queued", "running", "succeeded"]
     is_stopping: bool
     leased_save: str | None
     attempt: int | None

@@ -58,7 +58,7 @@ class Listing(NamedTuple):
 
     files: list[JobFile]
     saved_at_us: int | None
-    state: str | None
+    state: str
     is_stopping: bool
 
     @property
