@@ -140,7 +140,7 @@ class ClusterUpgrades:
         others = self.cluster.other_releases()
         await asyncio.gather(
             *(
-                self._tell(host_id, CHANGE, bundle)
+                self._restart(host_id, bundle)
                 for host_id, version in self.cluster.versions().items()
                 if version != bundle.version and (is_guest(host_id) or host_id in others)
             )
@@ -156,6 +156,11 @@ class ClusterUpgrades:
                     f" {host.why or 'it is still installing'}",
                     hint="no host was changed; hostctl upgrade apply tries again",
                 )
+
+    async def _restart(self, host_id: HostId, bundle: Bundle) -> None:
+        """A host that came too late for the installation refuses, and gets a late upgrade."""
+        with contextlib.suppress(ConflictError):
+            await self._tell(host_id, CHANGE, bundle)
 
     async def _tell(self, host_id: HostId, what: str, bundle: Bundle) -> None:
         """A host that goes away meanwhile is upgraded when it is back."""
