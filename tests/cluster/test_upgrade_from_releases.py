@@ -8,17 +8,16 @@ import pytest
 
 from hostd import __version__
 from hostd.store import SCHEMA_VERSION
-from tests.bundle import bundle_of
 from tests.cluster.jobs import WAITS, pids_of
 from tests.cluster.lab import wait_for
-from tests.daemon_process import ROOT
-from tests.releases import LAST, unpack_release
+from tests.releases import LAST
 from tests.support.upgrading_lab import (
     LATER,
     UpgradingLab,
     bundle_of_later_schema,
     ended,
     tables_of,
+    upgrade_of,
 )
 
 pytestmark = [
@@ -110,13 +109,6 @@ class RunningWork:
             assert lab.ctl("volume", "get", "data", name, "-") == "before\nafter\n"
 
 
-def upgrade_of(origin, tmp_path):
-    """Return the source of a release, and the version, the wheel and the schema that follow it."""
-    if origin == __version__:
-        return ROOT, LATER, bundle_of_later_schema(), SCHEMA_VERSION + 1
-    return unpack_release(origin, tmp_path), __version__, bundle_of(__version__), SCHEMA_VERSION
-
-
 @pytest.mark.parametrize("engine", ["embedded", "etcd"])
 @pytest.mark.parametrize("origin", [LAST, __version__])
 def test_all_work_goes_on_and_a_host_that_was_off_follows(tmp_path, origin, engine):
@@ -125,7 +117,7 @@ def test_all_work_goes_on_and_a_host_that_was_off_follows(tmp_path, origin, engi
         work, (_, second, off) = RunningWork(lab), lab.members
         off.kill9()
         wait_for("its absence", lambda: lab.versions()[2] == "")
-        waiting_client = lab.begin_ctl("job", "wait", work.jobs[0])
+        waiting_client = lab.begin_ctl("attach", work.jobs[0])
 
         upgrade = lab.begin_ctl("upgrade", "apply", lab.offer(version, wheel))
         if (origin, engine) == (LAST, "embedded"):

@@ -8,10 +8,12 @@ import sqlite3
 import subprocess
 from concurrent.futures import ThreadPoolExecutor
 
+from hostd import __version__
 from hostd.store import SCHEMA_VERSION
 from tests.bundle import bundle_of
 from tests.cluster.lab import Lab, give_base_image, installed, make_environment, wait_for
 from tests.daemon_process import ROOT
+from tests.releases import unpack_release
 
 LATER = "9.9.9"
 GUEST = "hg-" + "a" * 26
@@ -39,12 +41,20 @@ def bundle_of_later_schema(statement="CREATE TABLE later AS SELECT count(*) AS j
     )
 
 
+def upgrade_of(origin, tmp_path):
+    """Return the source of a release, and the version, the wheel and the schema that follow it."""
+    if origin == __version__:
+        return ROOT, LATER, bundle_of_later_schema(), SCHEMA_VERSION + 1
+    return unpack_release(origin, tmp_path), __version__, bundle_of(__version__), SCHEMA_VERSION
+
+
 class UpgradingLab(Lab):
     """Its hosts run ``version``, whose files are in ``source``. The last one may be a guest."""
 
     def __init__(self, count, version, source=ROOT, *, has_guest=False, **options):
         super().__init__(count + has_guest, **options)
         self.version, self.source = version, source
+        self._clients = []
         self.members = self.hosts[:count]
         self.guest = self.hosts[-1] if has_guest else None
         for host in self.hosts:
@@ -78,6 +88,12 @@ class UpgradingLab(Lab):
             raise
         return self
 
+    def __exit__(self, *details):
+        for client in self._clients:
+            with client:
+                client.kill()
+        return super().__exit__(*details)
+
     def _join(self, host):
         token = self.api("POST", "/host-tokens", {})["token"]
         self.hostd(host, "join", self.address(1), token, installed=True)
@@ -97,7 +113,7 @@ class UpgradingLab(Lab):
     def _command(self, host, *arguments):
         host = host or self.hosts[0]
         python = self.prefix_of(host) / f"versions/{self.version}/bin/python"
-        return subprocess.Popen(
+        process = subprocess.Popen(
             [python, *map(str, arguments)],
             env={**host.environ, "PYTHONPATH": str(self.source)},
             cwd=self.source,
@@ -106,6 +122,8 @@ class UpgradingLab(Lab):
             stderr=subprocess.PIPE,
             text=True,
         )
+        self._clients.append(process)
+        return process
 
     def _run_to_end(self, process):
         status, output, errors = ended(process)
@@ -137,6 +155,9 @@ class UpgradingLab(Lab):
             return has_voters and there == [version] * len(self.hosts)
 
         wait_for(f"all hosts run {version}", is_whole, deadline_s=600)
+
+    def wait_running(self, job):
+        wait_for("its start", lambda: self.api("GET", f"/jobs/{job}")["state"] == "running")
 
     def offer(self, version, wheel):
         """Return the file of a bundle. Its libraries are there already, as no host has a network."""

@@ -37,7 +37,8 @@ async def test_nothing_changes_between_the_last_entry_and_the_restart(stores, co
         hosts[-1].store.propose(late, timeout_s=2),
         return_exceptions=True,
     )
-    assert (outcomes[0], type(outcomes[1])) == (None, TimeoutError)
+    assert outcomes[0] is None
+    assert isinstance(outcomes[1], TimeoutError)
     async with asyncio.timeout(DEADLINE_S):
         assert [await host.store.wait_switch() for host in hosts] == [SWITCH] * count
 
