@@ -30,8 +30,10 @@ NAMES = ["early", "late"]
 )
 def test_each_host_has_all_data_and_the_replicas_are_equal(monkeypatch, version, engine):
     monkeypatch.delenv("PYTHONPATH", raising=False)
-    source = tree_of_release(version)
-    with UpgradingLab(3, version, source, engine=engine) as lab, ThreadPoolExecutor(3) as pool:
+    lab = UpgradingLab(3, version, tree_of_release(version), engine=engine)
+    for host in lab.hosts:
+        del host.settings["runtime.patience_min_s"]  # Release 0.1.0 has no such setting.
+    with lab, ThreadPoolExecutor(3) as pool:
         lab.python(STORE, "early")
         lab.hosts[-1].stop()
         lab.python(STORE, "late")

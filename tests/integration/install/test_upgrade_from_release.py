@@ -29,20 +29,21 @@ INSTALLED = "/opt/hostd /etc/hostd /etc/systemd/system/hostd.service /usr/local/
 def install_release(version, directory):
     """Keep what the release's installer writes, and a data directory that the release has filled."""
     with Machine(Path("/"), has_network=True) as machine:
-        source = unpack_release(version, directory / "srv/release")
+        source = unpack_release(version, machine.top / "root/srv/release")
         if version != FIRST:  # That release makes a base image of its own below.
-            asyncio.run(give_base_image(directory / "srv/first", source))
-        subprocess.run(["cp", "-a", directory / "srv", machine.top / "root"], check=True)
-        shutil.rmtree(directory / "srv")
+            asyncio.run(give_base_image(directory / "data", source))
+            subprocess.run(["cp", "-aT", directory / "data", machine.top / "data"], check=True)
+            shutil.rmtree(directory / "data")
         machine.run("sh /srv/release/install.sh --yes --no-start")
         machine.run(
             "export HOSTD_SOCKET=/run/first/hostd.sock\n"
-            "hostd agent --data-dir /srv/first --run-dir /run/first --api-listen '' --web-listen ''"
+            "hostd agent --run-dir /run/first --api-listen '' --web-listen ''"
             " --runtime-subnet 10.251.0.0/24 >/dev/null 2>&1 & trap 'kill $!; wait' EXIT\n"
             "timeout 120 sh -c 'until hostctl -q status; do sleep 0.2; done'\n"
             "hostctl run /srv/release/examples/hello.py\n"
             "hostctl volume create kept; hostctl volume put kept /srv/release/README.md"
         )
+        machine.run("cp -a /var/lib/hostd /srv/first")
         with (directory / "files.tar").open("wb") as file:
             subprocess.run(machine.command(f"tar -cP {INSTALLED}"), stdout=file, check=True)
 
