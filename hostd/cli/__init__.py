@@ -149,7 +149,7 @@ COMMANDS: dict[str, tuple[str, str, str]] = {
     "cluster": ("cluster", "Change the lab's settings, and check its members.", "The cluster"),
     "upgrade": (
         "upgrade",
-        "Change the version of hostd, host by host, while work goes on.",
+        "Switch all hosts to another version of hostd, while work goes on.",
         "The cluster",
     ),
     "backup": ("backup", "Back up the whole lab to a directory or a bucket.", "The cluster"),

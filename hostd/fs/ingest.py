@@ -20,7 +20,7 @@ from __future__ import annotations
 
 import os
 import stat
-from collections.abc import Collection, Container, Iterable
+from collections.abc import Callable, Collection, Container, Iterable
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -125,6 +125,7 @@ class Ingester:
         """Commit the batch, and return the root. That of an upper directory is a layer."""
         walk = _WholeWalk(
             files=self,
+            regular=self.regular,
             pooled=None,
             scope=self.scope,
             saved=Tree(Node(mode=stat.S_IFDIR)),
@@ -224,7 +225,7 @@ class _AllExcept(Scope):
 class _WholeWalk(Walk):
     """Keeps no stamps of regular files, and keeps the hard links within renamed directories."""
 
-    files: Ingester
+    regular: Callable[[OpenDirectory, bytes], Node]
 
     def _read_together(
         self,
@@ -233,9 +234,8 @@ class _WholeWalk(Walk):
         _listing: Listing,
         children: dict[bytes, Node],
     ) -> None:
-        regular = self.files.regular
         for name in [name for name, kind in kinds.items() if kind == stat.S_IFREG]:
-            children[name] = regular(directory, name)
+            children[name] = self.regular(directory, name)
             del kinds[name]
 
     def _from_lower(

@@ -724,7 +724,7 @@ class Store:
         """Refuse everything from now on."""
         self._failure = error
 
-    def _call_soon(self, function: Callable[..., None], *arguments: object) -> None:
+    def _call_soon(self, function: Callable[..., object], *arguments: object) -> None:
         with contextlib.suppress(RuntimeError):  # The loop is closed: nobody waits any more.
             self._loop.call_soon_threadsafe(function, *arguments)
 

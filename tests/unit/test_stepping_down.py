@@ -33,7 +33,7 @@ def host(monkeypatch):
     cluster = SimpleNamespace(wait_elected=elected.get, wait_deposed=lambda _: deposed.wait())
     daemon = SimpleNamespace(
         state=SimpleNamespace(cluster=cluster),
-        work=SimpleNamespace(sandboxes=SimpleNamespace(agreed=begun)),
+        work=SimpleNamespace(agent=SimpleNamespace(adopted=begun)),
     )
     return SimpleNamespace(daemon=daemon, deposed=deposed, woken=woken)
 

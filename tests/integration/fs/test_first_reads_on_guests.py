@@ -45,7 +45,10 @@ async def test_first_reads_of_one_guest_are_sent_ahead_to_the_next(
         BlobServer(lab.cas, lab.images, Fetcher(lab.cas, [], 60), None).offer(leader)
         offer_traces(book, lab.file_system("fuse"), lab.images, leader)
         opened = leader.opened
-        leader.opened = lambda channel: (trips.update([channel.service]), opened(channel))
+        leader.opened = lambda channel, peer: (
+            trips.update([channel.service]),
+            opened(channel, peer),
+        )
         counts = []
         for peers in guests:  # One after the other: neither has a neighbour.
             guest, traces = new_host(tmp_path / str(len(counts))), LabTraces()

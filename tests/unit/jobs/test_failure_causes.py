@@ -191,7 +191,7 @@ def test_a_gang_names_the_rank_that_raised_although_its_peer_ended_first():
 def test_a_rank_that_hangs_after_its_error_has_failed_if_its_peer_only_lost_it(stop, outcome):
     kept = KeptAttempt(
         boot_id="", container=None, held=None, lib="", paths=None, earlier=None,
-        memory_limit_mib=0, deadline_s=0, stop=Stop("stopped", stop, "SIGTERM", 0, 0), is_signalled=True,
+        memory_limit_mib=0, deadline_s=0, time_s=0, stop=Stop("stopped", stop, "SIGTERM", 0, 0), is_signalled=True,
     )  # fmt: skip
     exited = ContainerExit(exit_code=143, signal=None, oom=False, peak_bytes=0)
     assert name_end(job(nodes=2), kept, exited, "", log(raised("KeyError: 1"))).outcome == outcome
@@ -218,7 +218,7 @@ def end_after(name, status, slurm=None, **state):
     program = JobProgram(signal=JobSignal(name=name, before_s=60), slurm=slurm)
     kept = KeptAttempt(
         boot_id="", container=None, held=None, lib="", paths=None, earlier=None,
-        memory_limit_mib=0, deadline_s=0, **state,
+        memory_limit_mib=0, deadline_s=0, time_s=0, **state,
     )  # fmt: skip
     exited = ContainerExit(exit_code=status, signal=None, oom=False, peak_bytes=0)
     return name_end(job()._replace(program=program), kept, exited, "")

@@ -77,6 +77,13 @@ def test_a_file_that_has_the_tables_but_not_the_version_gets_all_steps(old):
     assert old.migrated("SELECT * FROM unlimited_versions") == [("vo-1", 4)]
 
 
+def test_the_dicts_of_the_first_release_get_their_lengths(old):
+    for key in (b"a", b"b"):
+        old.add("dict_entries", dict_id="di-1", key=key)
+    old.db.executescript("DROP TABLE dict_lengths; PRAGMA user_version = 2")
+    assert old.migrated("SELECT * FROM dict_lengths") == [("di-1", 2)]
+
+
 def test_versions_that_were_stored_under_the_limit_are_not_spared(old):
     old.add("volume_versions", volume_id="vo-1", version=4)
     assert old.migrated("SELECT * FROM unlimited_versions") == []

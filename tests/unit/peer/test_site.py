@@ -48,7 +48,7 @@ class Host:
         nothing: Any = None
         BlobServer(self.cas, self.images, self.fetcher, nothing).offer(peers)
         opened = peers.opened
-        peers.opened = lambda channel: (self.opened.append(channel.service), opened(channel))
+        peers.opened = lambda c, peer: (self.opened.append(c.service), opened(c, peer))
         if peers.is_guest:
             self.row.site, self.row.private_address = "near", peers.where
             join_site(peers)

@@ -43,11 +43,8 @@ def test_length_of_a_dict_follows_every_change_at_a_fixed_cost():
     steps = []
     for size in SIZES:
         reader = Counting(db := state())
-        db.executescript("DROP TRIGGER dict_lengths_grow; DROP TABLE dict_lengths")  # As 0.1.0.
         put = "INSERT INTO dict_entries VALUES (NULL, ?, ?, x'', NULL, ?)"
         db.executemany(put, (("di-1", b"%d" % n, 9) for n in range(size)))
-        for _ in range(2):
-            schema.migrate(db, identity="me")
         db.executemany(put, [("di-1", b"old", 1), ("di-1", b"new", 9), ("di-2", b"other", 1)])
         db.execute("DELETE FROM dict_entries WHERE key IN (x'30', x'31')")
         assert asyncio.run(Dicts(reader).length("di-1", now_us=UNUSED_US_MAX + 5)) == size - 1
