@@ -117,4 +117,4 @@ def resume(settings: Settings, function: str, environment: str | None) -> None:
 def run_now(settings: Settings, function: str, environment: str | None) -> None:
     """Call a scheduled function or queue a scheduled job now, regardless of its schedule."""
     record = settings.change("POST", _path(settings, function, environment, "run"))
-    print_record(settings, record, [("call", record["id"])])
+    print_record(settings, record, [(record["kind"], record["id"])])

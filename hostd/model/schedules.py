@@ -44,6 +44,13 @@ class ScheduleInfo(Reply, frozen=True, kw_only=True):
     """The owner of its job or app."""
 
 
+class StartedRun(Reply, frozen=True, kw_only=True):
+    """The run of a schedule that somebody has started by hand."""
+
+    id: str
+    kind: Literal["call", "job"]
+
+
 class FireInfo(Reply, frozen=True, kw_only=True):
     """One time at which a schedule was due."""
 

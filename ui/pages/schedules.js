@@ -48,7 +48,7 @@ function Fires({ id }) {
   return items.length ? html`<span class="fires">${items.map((/** @type {any} */ each) => {
     const text = `${moment(each.due_at_us).slice(0, 16)}: ${[each.outcome, each.state, each.error].filter(Boolean).join(", ")}`;
     const hasFailed = each.state === "failed";
-    return each.id ? html`<a class=${hasFailed ? "state bad" : null} href=${`/calls/${each.id}`} title=${text} aria-label=${text}>${hasFailed ? "✕" : MARKS[each.outcome]}</a>` : html`<span title=${text}>${MARKS[each.outcome]}</span>`;
+    return each.id ? html`<a class=${hasFailed ? "state bad" : null} href=${`/${id.startsWith("fc-") ? "jobs" : "calls"}/${each.id}`} title=${text} aria-label=${text}>${hasFailed ? "✕" : MARKS[each.outcome]}</a>` : html`<span title=${text}>${MARKS[each.outcome]}</span>`;
   })}</span>` : "–";
 }
 

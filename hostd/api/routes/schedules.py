@@ -6,9 +6,9 @@ from hostd.api.auth import owner_rules
 from hostd.api.auth.admission import RequestId
 from hostd.api.route import route
 from hostd.control.apps import schedules
-from hostd.control.apps.calls import Calls
 from hostd.control.apps.schedules import ScheduledFunctions
-from hostd.model import CallInfo, FireInfo, ScheduleInfo
+from hostd.model import FireInfo, ScheduleInfo
+from hostd.model.schedules import StartedRun
 from hostd.store import Store
 
 
@@ -57,9 +57,6 @@ async def resume(scheduled: ScheduledFunctions, ref: str) -> ScheduleInfo:
     rule=owner_rules.schedule_owner,
     event="ran schedule {} by hand",
 )
-async def run_now(
-    scheduled: ScheduledFunctions, calls: Calls, request_id: RequestId, ref: str
-) -> CallInfo:
-    """Call a scheduled function now."""
-    call_id = await scheduled.run_now(request_id, ref)
-    return await calls.find_call(call_id)
+async def run_now(scheduled: ScheduledFunctions, request_id: RequestId, ref: str) -> StartedRun:
+    """Call a scheduled function now, or queue a run of a scheduled job."""
+    return await scheduled.run_now(request_id, ref)

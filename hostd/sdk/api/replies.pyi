@@ -1741,6 +1741,10 @@ class StartRange(TypedDict):
     latest_us: int | None
     cause: str
 
+class StartedRun(TypedDict):
+    id: str
+    kind: Literal["call", "job"]
+
 class StoreInfo(TypedDict):
     id: str
     blobs: int
