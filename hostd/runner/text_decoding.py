@@ -39,15 +39,16 @@ def decode(data: bytes, name: str, *, head: bytes = b"", first_line: int = 1) ->
         InvalidError: a line is not valid in the file's encoding, or is not text.
     """
     encoding = encoding_of(head or data)
+    problem = ""
     try:
         text = data.decode(encoding)
     except UnicodeDecodeError as error:
-        line = first_line + _line_ends(data[: error.start].decode(encoding))
-        raise InvalidError(f"{name}, line {line}: not {encoding.upper()}", hint=HINT) from None
+        text, problem = data[: error.start].decode(encoding), f"not {encoding.upper()}"
     if "\0" in text:
-        line = first_line + _line_ends(text.partition("\0")[0])
+        text = text.partition("\0")[0]
         problem = "a NUL byte; it is not text, or is UTF-16 without a byte order mark"
-        raise InvalidError(f"{name}, line {line}: {problem}", hint=HINT)
+    if problem:
+        raise InvalidError(f"{name}, line {first_line + _line_ends(text)}: {problem}", hint=HINT)
     return text[1:] if text.startswith("\ufeff") else text
 
 

@@ -209,6 +209,8 @@ class JobFiles(LocalCopy):
             git_rules = ()  # A repository of its own, of which the outer one knows nothing.
         if git_rules is not None and os.path.lexists(f"{local}.gitignore"):
             git_rules += job_ignore.read_rules(f"{local}.gitignore", prefix)
+        elif self._obeys_git and os.path.isfile(f"{local}.gitignore"):
+            job_ignore.require_readable_by_git(f"{local}.gitignore")
         self._rules[directory] = _Rules(rules, git_rules)
 
     def _is_ignored(self, found: Found) -> bool:

@@ -8,7 +8,8 @@ from collections.abc import Iterable
 from typing import NamedTuple
 
 from hostd.errors import InvalidError
-from hostd.sdk.text_files import read_text
+from hostd.runner.text_decoding import HINT, decode, encoding_of
+from hostd.sdk.text_files import read_bytes, read_text
 from hostd.sdk.transfer import globs
 
 IGNORE_FILE = ".hostdignore"
@@ -60,6 +61,18 @@ def read_rules(path: str, prefix: str) -> tuple[Rule, ...]:
             raise InvalidError(f"{path}, line {number}: {pattern}: {error.msg}") from None
         rules.append(Rule(regex, keeps, pattern.endswith("/")))
     return tuple(rules)
+
+
+def require_readable_by_git(path: str) -> None:
+    """Refuse a ``.gitignore`` that is not UTF-8, because git would not ignore all that it lists.
+
+    Raises:
+        InvalidError: it cannot be read, or has another encoding.
+    """
+    data = read_bytes(path)
+    if (encoding := encoding_of(data)) != "utf-8":
+        raise InvalidError(f"{path} is {encoding.upper()}, which git cannot read", hint=HINT)
+    decode(data, path)
 
 
 def verdict(rules: Iterable[Rule], path: str, *, is_directory: bool) -> bool | None:

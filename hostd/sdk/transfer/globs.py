@@ -21,6 +21,8 @@ def expression(pattern: str, syntax: str) -> str:
     sections = [[""]]
     for element in re.finditer(syntax, pattern, re.DOTALL):
         if element["deep"]:
+            if sections[-1] == [_DIRECTORIES]:
+                sections.pop()  # A run of ** means what its last one means.
             sections.append([_DIRECTORIES if element[0].endswith("/") else _ANYTHING])
         elif element[0].startswith("*"):
             sections[-1].append(_STAR)

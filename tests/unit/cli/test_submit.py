@@ -178,7 +178,9 @@ def test_a_directive_in_a_code_page_is_refused_with_its_line(refusal, second_lin
 
 
 @pytest.mark.timeout(60)
-@pytest.mark.parametrize("rule", ["*" * 12 + "b", "*a" * 12 + "b", "**/*a*/" * 12 + "*b"])
+@pytest.mark.parametrize(
+    "rule", ["*" * 12 + "b", "*a" * 12 + "b", "**/*a*/" * 12 + "*b", "**/" * 12 + "*b"]
+)
 def test_a_rule_with_twelve_stars_is_matched_at_once(rule):
     stem = "a/" * 40 + "a" * 200
     write(f"{stem}b", f"{stem}c")
@@ -243,6 +245,18 @@ def test_gitignore_and_its_hint(job, monkeypatch):
     assert "2 files that git ignores go along (runs); --gitignore" in job("true")["said"]
     found = job("--gitignore", "true")
     assert (set(found["files"]), found["said"]) == ({".gitignore", "tracked.bin"}, "")
+
+
+@pytest.mark.skipif(not shutil.which("git"), reason="needs git")
+@pytest.mark.parametrize(
+    ("encoding", "cause"),
+    [("utf-16", " is UTF-16-LE, which git cannot read"), ("cp1252", ", line 1: not UTF-8")],
+)
+def test_a_gitignore_that_git_would_misread_is_refused(refusal, encoding, cause):
+    write("a/.gitignore", data="clé.txt\r\n".encode(encoding))
+    write("a/clé.txt")
+    subprocess.run(["git", "init", "-q"], check=True)
+    assert f"a/.gitignore{cause}" in refusal("--gitignore", "true")
 
 
 def test_links(here):

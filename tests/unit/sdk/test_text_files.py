@@ -37,6 +37,7 @@ def test_each_reader_gets_the_same_text(tmp_path, encoding, end):
         ("A=1".encode("utf-16")[:-1], "f, line 1: not UTF-16"),
         ("A=1\rB=é\r".encode("cp1252"), "f, line 2: not UTF-8"),
         ("A=1\n".encode("utf-16-le"), "f, line 1: a NUL byte"),
+        ("A=1\r\nB=é\r\n".encode("utf-16-le"), "f, line 1: a NUL byte"),
     ],
 )
 def test_unmarked_mixed_and_damaged_files_are_refused(data, cause):
