@@ -43,9 +43,10 @@ class HostState(NamedTuple):
 
     def cause(self, finding: Finding) -> str:
         """Return a finding in the words of the attempt's owner."""
+        silence = "waits for its upgrade" if self.has_other_release else "did not answer"
         return {
             "drained": f"its host {self.name} is being drained",
-            "overdue": f"its host {self.name} did not answer",
+            "overdue": f"its host {self.name} {silence}",
             "removed": "its host was removed from the cluster",
         }[finding]
 

@@ -36,7 +36,9 @@ COLUMNS: Columns = (
 def _state(host: Item) -> str:
     if conditions := host.get("conditions"):
         return f"{host['state']}, but {conditions[0]['text']}"
-    return str(host["state"]) if host["is_connected"] else f"{host['state']}, unreachable"
+    if host["is_connected"]:
+        return str(host["state"])
+    return f"{host['state']}, {'of another release' if host.get('version') else 'unreachable'}"
 
 
 def _architecture(host: Item) -> str:

@@ -236,7 +236,8 @@ class Lookup:
             past = await self._history.call(ref)
         if past is None:
             raise NotFoundError(
-                f"call {ref} does not exist", hint="hostctl calls list shows the ids"
+                f"call {ref} does not exist",
+                hint="hostctl calls list shows the ids, and hostctl job list --all those of jobs",
             )
         return past
 

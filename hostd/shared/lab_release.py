@@ -19,6 +19,7 @@ if TYPE_CHECKING:
 INSTALL_HINT = (
     "use the hostctl of a host, or install the lab's client with the line from your invitation"
 )
+_WAIT_HINT = "if the lab is being upgraded, wait until hostctl upgrade status shows that it is done"
 
 
 def release_of(version: str) -> tuple[int, ...]:
@@ -49,5 +50,7 @@ def refusal(lab_version: str, ask_lab: Callable[[], Mapping[str, str]]) -> Versi
     except Error:  # The caller is not signed in, or the host listens on its socket only.
         line = None
     if line and line.isprintable():
-        return mismatch(__version__, lab_version, f"install the lab's client with: {line}")
-    return mismatch(__version__, lab_version, INSTALL_HINT)
+        advice = f"install the lab's client with: {line}"
+    else:
+        advice = INSTALL_HINT
+    return mismatch(__version__, lab_version, f"{_WAIT_HINT}; otherwise {advice}")

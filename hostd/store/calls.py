@@ -351,7 +351,8 @@ class Calls:
         if not found:
             raise NotFoundError(
                 f"call {call_id} is no spawned call that is known here",
-                hint="results of remote() and map() go to their caller alone",
+                hint="results of remote() and map() go to their caller alone, and Job.from_id"
+                " finds a job",
             )
         return _call_row(found[0])
 

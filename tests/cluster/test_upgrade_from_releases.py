@@ -169,6 +169,9 @@ def test_a_failed_trial_changes_nothing_and_a_host_upgraded_by_hand_brings_the_o
             assert not list(host.data_dir.glob("before-upgrade/*"))
 
         ahead = lab.hosts[2]
+        place = ("--cpu", "0.1", "--host", lab.id_of(ahead))
+        job = lab.ctl("submit", "-o", "id", "--no-files", *place, "sleep", "3600").strip()
+        lab.wait_running(job)
         lab.install_beside(ahead, lab.offer(LATER, bundle_of_later_schema()))
         lab.restart_as(ahead, LATER)
         wait_for("its restart", lambda: lab.versions() == [__version__, __version__, LATER])
@@ -176,6 +179,8 @@ def test_a_failed_trial_changes_nothing_and_a_host_upgraded_by_hand_brings_the_o
         status, _, errors = ended(lab.begin_ctl("secret", "create", "no", "KEY=value", host=ahead))
         assert status != 0
         assert "hostctl upgrade apply" in errors
+        assert "active, of another release" in lab.ctl("host", "list")
+        wait_for("its reason", lambda: "until that host is upgraded" in lab.ctl("job", "show", job))
 
         lab.ctl("upgrade", "apply", host=ahead)
         assert lab.versions() == [LATER] * 3

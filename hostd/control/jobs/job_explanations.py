@@ -119,6 +119,9 @@ class JobExplanations:
             created_at_us=job.submitted_at_us,
             finished_at_us=job.ended_at_us,
             inputs_total=sum(job.tasks.values()),
+            inputs_done=job.tasks.get("succeeded", 0) + job.tasks.get("failed", 0),
+            inputs_failed=job.tasks.get("failed", 0),
+            why=f"it is a job; see hostctl job show {job.id}",
             owner=job.owner,
         )
 

@@ -291,13 +291,15 @@ class _Present:
 
     def absence(self, running: Running) -> str:
         """Of an attempt whose host is away."""
-        name = self._job_controller.host(running.row.host_id).name
+        host = self._job_controller.host(running.row.host_id)
+        if host.has_other_release:
+            return f"it waits for host {host.name}, which keeps it until that host is upgraded"
         left_s = ((running.waits_until_us or 0) - self.now_us) / 1e6
         then = f"for {left_s:.0f} s more" if left_s > 0 else "until another host has room"
         if running.ranks:
             then = f"for {max(left_s, 0):.0f} s more"
         doubt = "has its last files" if running.has_exited else "may still run it"
-        return f"it waits for host {name}, which does not answer and {doubt}, {then}"
+        return f"it waits for host {host.name}, which does not answer and {doubt}, {then}"
 
     def _wait(self, job: Job, position: int | None) -> tuple[int | None, str, str | None]:
         """Return the place, the reason and the scheduler's obstacle of what waits of a job."""

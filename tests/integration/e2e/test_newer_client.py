@@ -62,7 +62,9 @@ def test_hostctl_names_both_versions_and_the_line_that_installs_the_labs_client(
     assert (
         error == f"error: this client is hostd {__version__}, which is newer than the lab's {LAST}"
     )
-    assert re.fullmatch(r"hint: install the lab's client with: curl .*/client.sh \| sh -s --", hint)
+    assert re.fullmatch(
+        r"hint: .* install the lab's client with: curl .*/client.sh \| sh -s --", hint
+    )
     assert done.returncode == VersionMismatchError.exit_status
 
 

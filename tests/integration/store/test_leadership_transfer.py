@@ -38,7 +38,7 @@ def offers_of(leader, monkeypatch):
     send = leader.send
 
     def note(member, frame):
-        _epoch, message = replica._decoder.decode(frame)
+        *_, message = replica._decoder.decode(frame)
         if isinstance(message, TakeOver):
             offers.append(member)
         send(member, frame)

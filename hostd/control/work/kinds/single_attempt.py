@@ -123,6 +123,8 @@ class Runs:
         if row.ended_at_us:
             status = "" if row.exit_status is None else f" with status {row.exit_status}"
             state = f"ended{status} after {age} on host {host.name}: {row.reason}"
+        elif host.has_other_release:
+            state = f"waits for its host {host.name}, which keeps it until that host is upgraded"
         elif (until_us := self.attempts.waits_until_us.get(row.container_id)) is not None:
             state = f"waits for its host {host.name}, which is away"
             lines.insert(0, f"it is given up in {_span(until_us - now_us)} unless the host is back")

@@ -41,4 +41,4 @@ def test_a_refusal_has_a_hint_also_if_the_lab_does_not_give_its_line():
     def ask_lab():
         raise AuthError("no token")
 
-    assert lab_release.refusal("0.1.0", ask_lab).hint == lab_release.INSTALL_HINT
+    assert lab_release.refusal("0.1.0", ask_lab).hint.endswith(lab_release.INSTALL_HINT)
