@@ -189,6 +189,7 @@ class Ingester:
         if is_whiteout(status):
             return Found(Node(mode=stat.S_IFCHR) if self._is_upper else GONE, UNKNOWN)
         node = special_node(directory.fd, name, status, kept_xattrs)
+        node = node.replace(mtime_ns=status.st_mtime_ns)
         if status.st_nlink > 1:
             node = self._linked.setdefault((status.st_dev, status.st_ino), node)
         return Found(node, UNKNOWN)
@@ -223,7 +224,7 @@ class _AllExcept(Scope):
 
 @dataclass(kw_only=True)
 class _WholeWalk(Walk):
-    """Keeps no stamps of regular files, and keeps the hard links within renamed directories."""
+    """Keeps hard links within renamed directories and times before 1970, but no files' stamps."""
 
     regular: Callable[[OpenDirectory, bytes], Node]
 
@@ -237,6 +238,17 @@ class _WholeWalk(Walk):
         for name in [name for name, kind in kinds.items() if kind == stat.S_IFREG]:
             children[name] = self.regular(directory, name)
             del kinds[name]
+
+    def _node(
+        self,
+        directory: OpenDirectory,
+        status: os.stat_result,
+        children: dict[bytes, Node],
+        *,
+        is_whole: bool,
+    ) -> Node:
+        node = super()._node(directory, status, children, is_whole=is_whole)
+        return node.replace(mtime_ns=status.st_mtime_ns, children=node.children)
 
     def _from_lower(
         self, _path: bytes, origin: Origin, covered: Collection[bytes] = ()
