@@ -52,7 +52,7 @@ OF_THE_LAB = CONTENT | {
     *("blob.keep", "blob.verify", "bulk.spare"),
     *("traces.find", "traces.record", "traces.related"),
     *("external.read", "external.manifest", "external.sign"),
-    *("guest.request", "guest.api", "web.take", "logs.keep"),
+    *("guest.request", "guest.api", "web.take", "logs.keep", "upgrade.read"),
 }
 PROPOSED = {
     *("ReportJobAttempts", "RecordReadings", "CommitVolume", "RecordConflicts", "RecordImage"),

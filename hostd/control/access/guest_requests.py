@@ -295,7 +295,7 @@ class _Guest:
         allowed = {WriterChange(each, "stop") for each in own}
         allowed.update(WriterChange(each.container_id, "missed") for each in writers)
         changes = tuple(each for each in command.changes if each in allowed)
-        return replace(command, changes=changes, missed=missed, attempts=())
+        return replace(command, changes=changes, missed=missed)
 
     async def _mounted(
         self, volume_id: str, grants: list[Grant], *, writes: bool
