@@ -32,10 +32,7 @@ LEFT_OUT = (
 """The last two need the user's files, and the others are parts of other benchmarks."""
 OPTIONS = {
     "absent_volume": ["--files 10000"],
-    "against_release": [
-        "--rounds 3 --starts 20",
-        "--rounds 0 --starts 12 --only sandbox_cpu command_cpu",
-    ],
+    "against_release": ["--rounds 3 --starts 20"],
     "comparison": ["--rounds 1"],
     "container_create": ["", "--oci crun"],
     "export": ["--files 30000"],
