@@ -126,6 +126,10 @@ def _install_libraries(tree: Path, tools: Path, wheels: Path) -> None:
         "--target",
         tree / SITE_PACKAGES,
     )
+    # With --target, pip replaces a conda package's files, but leaves the record of its version.
+    for name in pins:
+        for record in (tree / SITE_PACKAGES).glob(f"{name}-*.dist-info"):
+            shutil.rmtree(record)
     _run(*install, "--require-hashes", "-r", others)
     (tree / SITE_PACKAGES / "bin/py-spy").rename(tree / "bin/py-spy")
     _run(*install, next(wheels.glob("pyfuse3-*.whl")))
