@@ -44,7 +44,7 @@ def day(tmp_path_factory):
 
 
 def upgrade(lab, source):
-    """Let each host in turn go on with a copy of this code that has a later version."""
+    """Let all hosts go on together with a copy of this code that has a later version."""
     for name in ("hostd", "ui"):
         shutil.copytree(ROOT / name, source / name)
     marked = source / "hostd/__init__.py"
@@ -53,9 +53,10 @@ def upgrade(lab, source):
     installed(lab.programs, version=LATER, source=source)
     for host in lab.hosts:
         host.process.send_signal(signal.SIGHUP)
+    for host in lab.hosts:
         status = partial(host.client().request, "GET", "/api/v1/status")
         wait_for("the later version", lambda status=status: status()["version"] == LATER)
-        wait_for("all hosts are back", lambda: all(map(lab.is_whole, lab.hosts)))
+    wait_for("all hosts are back", lambda: all(map(lab.is_whole, lab.hosts)))
 
 
 def kill_and_start(lab, host):

@@ -14,15 +14,16 @@ from tests.support.databases import query
 from tests.support.upgrading_lab import tables_of
 
 STOP_ONE_BY_ONE = """
-import asyncio, pathlib, sys
+import asyncio, os, pathlib, sys, traceback
 import hostd
 from hostd.clock import SystemClock
 from hostd.store import RecordLayer, RecordSandbox, Store
-from hostd.store.raft import Membership
+from hostd.store.raft import Membership, core
 
 top, version, schema, endpoints = sys.argv[1:]
 assert hostd.__version__ == version
 hosts = []
+core.ELECTION_TICKS *= 100  # The first host must keep the lead, also if its disk stalls.
 
 class Host:
     hears_up_to = float("inf")
@@ -97,7 +98,11 @@ async def main():
     await record("sb-of-one")
     await asyncio.gather(*(each.close() for each in list(hosts)))
 
-asyncio.run(main())
+try:
+    asyncio.run(main())
+except Exception:
+    traceback.print_exc()
+    os._exit(1)  # The threads of open stores would keep this process.
 """
 SANDBOXES = "SELECT id, ended_at_us IS NOT NULL FROM sandboxes ORDER BY id"
 """The migration ends these sandboxes, so the result depends on where in the log it runs."""
