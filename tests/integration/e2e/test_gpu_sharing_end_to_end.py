@@ -166,7 +166,8 @@ def test_a_gang_is_reclaimed_whole_and_only_when_no_rank_computes(lab):
     taker = lab.submit(500, 90, gpu=1, name="taker")
 
     def unused_s():
-        return max(hold["idle_s"] or 0 for gpu in lab.gpus() for hold in gpu["holders"])
+        holders = [hold for gpu in lab.gpus() for hold in gpu["holders"]]
+        return max((hold["idle_s"] or 0 for hold in holders), default=0)
 
     lab.until("rank 1 is unused for long", lambda: unused_s() > 12)
     assert (working.state(), taker.state()) == ("running", "queued")
