@@ -23,6 +23,7 @@ def host_id_of(host: DaemonProcess) -> str:
 
 def pids_of(marker: str) -> set[int]:
     """The shells that wait under this marker; not their forks, which are about to be ``sleep``."""
+    psutil.process_iter.cache_clear()  # Otherwise it leaves out a process whose pid is reused.
     found = {
         each.pid: each.info["ppid"]
         for each in psutil.process_iter(["cmdline", "ppid"])
