@@ -57,6 +57,10 @@ async def resume(scheduled: ScheduledFunctions, ref: str) -> ScheduleInfo:
     rule=owner_rules.schedule_owner,
     event="ran schedule {} by hand",
 )
-async def run_now(scheduled: ScheduledFunctions, request_id: RequestId, ref: str) -> StartedRun:
+async def run_now(
+    store: Store, scheduled: ScheduledFunctions, request_id: RequestId, ref: str
+) -> StartedRun:
     """Call a scheduled function now, or queue a run of a scheduled job."""
-    return await scheduled.run_now(request_id, ref)
+    is_of_job = (await schedules.find(store, ref)).is_of_job
+    run_id = await scheduled.run_now(request_id, ref)
+    return StartedRun(id=run_id, kind="job" if is_of_job else "call")

@@ -12,9 +12,8 @@ from hostd.control.objects.repeats import repeatable
 from hostd.errors import Error, NotFoundError
 from hostd.functions import Scheduler
 from hostd.functions.schedules import Schedules
-from hostd.ids import FunctionId
+from hostd.ids import CallId, FunctionId
 from hostd.model import FireInfo, ScheduleInfo
-from hostd.model.schedules import StartedRun
 from hostd.store import Store
 from hostd.store.calls import CallRow
 from hostd.store.schedules import PauseSchedule, ScheduleRow
@@ -100,16 +99,12 @@ class ScheduledFunctions:
         return self.info_of(await find(self.store, function_id))
 
     @repeatable
-    async def run_now(self, request_id: str, function_id: str) -> StartedRun:
+    async def run_now(self, request_id: str, function_id: str) -> CallId:
         """Call a scheduled function at once, or queue a run of a scheduled job."""
         row = await find(self.store, function_id)
         if row.is_of_job:
-            job_id = await self.schedules.start_job(
-                row, self.clock.wall_us(), "by hand", request_id
-            )
-            return StartedRun(id=job_id, kind="job")
-        call_id = await self.schedules.fire_now(row.function_id, request_id)
-        return StartedRun(id=call_id, kind="call")
+            return await self.schedules.start_job(row, self.clock.wall_us(), "by hand", request_id)
+        return await self.schedules.fire_now(row.function_id, request_id)
 
 
 async def find(store: Store, function_id: str) -> ScheduleRow:
