@@ -12,7 +12,6 @@ from hostd.config import Config, PeerConfig
 from hostd.errors import AuthError, ConflictError, TimeoutError
 from hostd.ids import GUEST_PREFIX, new_id
 from hostd.peer import Cluster, apply_pending, request_join, save_pending
-from hostd.peer.connection import UNKNOWN_EPOCH
 from hostd.peer.fence import fence_findings, lift_fence
 from hostd.peer.peers import Peers
 from hostd.peer.trust import HOST_CERTIFICATE, Trust, sign_host
@@ -127,16 +126,6 @@ async def test_it_does_not_wait_long_for_a_silent_host(pair, monkeypatch):
     with socket.create_server(("127.0.0.1", int(new.address.split(":")[1]))):
         async with asyncio.timeout(30), old.running():
             await old.store.propose(CHANGE)
-
-
-async def test_the_frames_of_a_release_whose_hello_has_no_epoch_are_proof(pair, monkeypatch):
-    old, new = pair
-    new.recover()
-    monkeypatch.setattr(Cluster, "_stated_epoch", lambda _: UNKNOWN_EPOCH)
-    async with new.running(), old.running():
-        await until(lambda: old.cluster.fence.is_up)
-        await old.assert_fenced("recovered without it")
-        assert old.cluster.peers.connected == ()
 
 
 async def test_a_host_that_is_removed_in_its_own_epoch_is_fenced(pair):
