@@ -1,7 +1,13 @@
 #!/bin/sh
-# Runs ESLint and the TypeScript compiler on the web UI. The first run installs them beside this file.
+# Runs ESLint and the TypeScript compiler on the web UI. The first run installs them beside this file,
+# and fetches Node.js 26 from conda-forge if the machine has none that new.
 set -eu
 cd "$(dirname "$0")"
+if ! node -e 'process.exit(+(parseInt(process.versions.node) < 26))' 2>/dev/null; then
+    own=$(cd ../.. && pwd)/.venv/tools/node
+    [ -x "$own/bin/node" ] || ../../.venv/bin/python -m hostd.installation conda "$own" 'nodejs>=26'
+    PATH=$own/bin:$PATH
+fi
 if ! cmp -s package-lock.json node_modules/.installed-lock.json; then
     npm ci --ignore-scripts --loglevel=error
     cp package-lock.json node_modules/.installed-lock.json

@@ -47,7 +47,7 @@ export function NewWorkspace() {
   const [form, setForm] = useState({ name: "", image: "", cpu: "", memory: "" });
   const [isBuilding, setBuilding] = useState(false);
   const [isForJobs, setForJobs] = useState(true);
-  const field = (/** @type {keyof form} */ key) => ({ value: form[key], onInput: (/** @type {any} */ e) => setForm({ ...form, [key]: e.target.value }) });
+  const field = (/** @type {keyof typeof form} */ key) => ({ value: form[key], onInput: (/** @type {any} */ e) => setForm({ ...form, [key]: e.target.value }) });
   const create = async () => {
     setBuilding(!form.image);
     const chosen = images.find((/** @type {any} */ each) => each.names[0] === form.image);
