@@ -28,7 +28,7 @@ Options:
   --base-url URL    where the archive that this script knows is served
   --join ADDRESS    let this machine join the cluster of a host there; needs --token
   --token TOKEN     from hostctl host token, which prints the whole command
-  --python PATH     interpreter to use, 3.11 or newer           (the first suitable one, else the locked one)
+  --python PATH     interpreter to use, 3.15 or newer           (the first suitable one, else the locked one)
   --no-start        install the service, do not start it
   --keep-data       with --uninstall: keep the data directory
   --yes, -y         do not ask
@@ -619,7 +619,7 @@ install_bundle() {
 
 is_new_enough() {
     "$1" -c 'import sqlite3, sys
-sys.exit(not (sys.version_info >= (3, 11) and sqlite3.sqlite_version_info >= (3, 37)))' >/dev/null 2>&1
+sys.exit(not (sys.version_info >= (3, 15) and sqlite3.sqlite_version_info >= (3, 37)))' >/dev/null 2>&1
 }
 
 # Whether an interpreter is new enough and can make environments and compile extensions.
@@ -628,10 +628,10 @@ is_suitable() {
 sys.exit(not os.path.exists(os.path.join(sysconfig.get_path("include"), "Python.h")))' >/dev/null 2>&1
 }
 
-# find_python [CONDITION]: sets python to a suitable interpreter for which a Python expression holds.
+# Sets python to the first suitable interpreter.
 find_python() {
-    for candidate in /usr/bin/python3 python3 python3.11 python3.12 python3.13 python3.14; do
-        if have "$candidate" && is_suitable "$candidate" && "$candidate" -c "import sys; sys.exit(not (${1:-True}))"; then
+    for candidate in /usr/bin/python3 python3 python3.15; do
+        if have "$candidate" && is_suitable "$candidate"; then
             python=$(command -v "$candidate")
             return 0
         fi
@@ -641,7 +641,7 @@ find_python() {
 
 # Prints an interpreter that can run the steps in hostd/installation.
 any_python() {
-    for candidate in /usr/bin/python3 python3 python3.9 python3.10 python3.11 python3.12 python3.13 python3.14; do
+    for candidate in /usr/bin/python3 python3 python3.9 python3.10 python3.11 python3.12 python3.13 python3.14 python3.15; do
         if "$candidate" -c 'import ssl, sys; sys.exit(sys.version_info < (3, 9))' >/dev/null 2>&1; then
             command -v "$candidate"
             return 0
@@ -653,7 +653,7 @@ any_python() {
 # Before packages are installed: whether there is a Python that will do, or they will bring one.
 check_python() {
     if [ -n "$python" ]; then
-        is_suitable "$python" || die 3 "$python is not Python 3.11 or newer with SQLite 3.37 or newer, venv and headers" \
+        is_suitable "$python" || die 3 "$python is not Python 3.15 or newer with SQLite 3.37 or newer, venv and headers" \
             "without --python, hostd fetches a Python of its own"
     elif [ -x /usr/bin/python3 ] && ! any_python >/dev/null; then
         die 3 "this machine has no Python 3.9 or newer" "install one, or install hostd from a bundle, which needs none"
@@ -676,7 +676,7 @@ has_locks() {
 
 # fetch_runtime DIRECTORY: sets python to that of the bundle's locked runtime, which it keeps there.
 fetch_runtime() {
-    say "Python 3.11, SQLite, libfuse and runc: the locked ones from conda-forge, in $1"
+    say "Python 3.15, SQLite, libfuse and runc: the locked ones from conda-forge, in $1"
     if [ "$dry_run" = 1 ]; then
         python=$1/python3
         return 0
@@ -687,7 +687,7 @@ fetch_runtime() {
 }
 
 no_python() {
-    die 3 "no Python 3.11 or newer with SQLite 3.37 or newer, venv and headers is here, and none could be fetched from conda-forge" \
+    die 3 "no Python 3.15 or newer with SQLite 3.37 or newer, venv and headers is here, and none could be fetched from conda-forge" \
         "set CONDA_CHANNEL_ALIAS to your site's mirror, name a Python with --python PATH, or install a bundle that make bundle has written on another machine"
 }
 
@@ -791,6 +791,8 @@ install_program() {
         version=$(project_version)
         # A host that was installed from a bundle may have no other Python.
         if [ -z "$python" ] && [ -f "$prefix/current/$KEPT/bundle.tar" ]; then
+            is_new_enough "$prefix/current/bin/python3" ||
+                die 3 "hostd $version needs Python 3.15, and the bundle on this host has an older one" "upgrade with the bundle of hostd $version, which brings its own"
             runtime=$prefix/current/$KEPT/bundle.tar
         else
             check_python

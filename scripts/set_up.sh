@@ -87,14 +87,11 @@ install_s3_server() {
 
 # --- the environment -----------------------------------------------------------------------------
 
-# A checkout's hostctl and tests send pickled functions to the base image, and the bundle gets this
-# interpreter's bytecode. Both need Python 3.11, so a newer one is only the last choice.
 choose_python_of_checkout() {
     if is_environment "$environment"; then
         python=$environment/bin/python
-    elif ! find_python 'sys.version_info[:2] == (3, 11)' && ! fetch_runtime "$environment-runtime"; then
-        find_python || no_python
-        warn "Python 3.11 could not be fetched from conda-forge, so $python is used; make bundle and some tests need 3.11"
+    else
+        find_python || fetch_runtime "$environment-runtime" || no_python
     fi
 }
 

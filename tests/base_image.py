@@ -17,6 +17,7 @@ from pathlib import Path
 
 from blake3 import blake3
 
+from hostd.shared.default_image import DEBIAN_PYTHON
 from hostd.build import base
 from hostd.build.debian import base_apt, base_archive
 from hostd.build.site import Site
@@ -97,7 +98,7 @@ def _small_image(whole: Path) -> Path:
         tree = Tree(_pruned(root, b""))
         for digest in {node.digest for _, node in tree.walk() if node.digest}:
             cas.put_bytes(source.path(digest).read_bytes(), sync=False)
-        image = ImageStore(cas, small / "images").save(tree, base.CONFIG, python=base.PYTHON)
+        image = ImageStore(cas, small / "images").save(tree, base.CONFIG, python=DEBIAN_PYTHON)
         cas.sync()
     (small / "id").write_text(image)
     return small
@@ -127,6 +128,6 @@ def _make(kept: Path) -> None:
     write_base_image(kept / "base-image.tar.zst")
     cas = CAS(kept / "cas")
     tree = base_archive.read(kept / "base-image.tar.zst", cas)
-    image = ImageStore(cas, kept / "images").save(tree, base.CONFIG, python=base.PYTHON)
+    image = ImageStore(cas, kept / "images").save(tree, base.CONFIG, python=DEBIAN_PYTHON)
     cas.close()
     (kept / "id").write_text(image)

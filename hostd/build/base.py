@@ -28,6 +28,7 @@ from hostd.build.reference import Reference, parse_reference
 from hostd.build.site import Site
 from hostd.build.steps import DEFAULT_PATH
 from hostd.config import BuildConfig
+from hostd.shared.default_image import DEBIAN_PYTHON
 from hostd.errors import Error, ImageBuildError, InvalidError
 from hostd.fs import (
     CAS,
@@ -44,8 +45,6 @@ from hostd.fs import (
 from hostd.model import ImageConfig, architectures
 
 SUITE = "bookworm"
-PYTHON = "3.11"
-"""The release's own interpreter."""
 NAMES = frozenset({"debian_slim", "debian:bookworm-slim", "debian:bookworm", "debian:12-slim"})
 """What a recipe may call this image."""
 PACKAGES = (
@@ -138,10 +137,10 @@ def check_python(version: str | None) -> None:
     Raises:
         InvalidError: with the way out.
     """
-    if version not in (None, "3", PYTHON):
+    if version not in (None, "3", DEBIAN_PYTHON):
         raise InvalidError(
-            f"python_version is {version!r}, debian_slim has {PYTHON}",
-            hint=f"leave python_version out, or run this client with Python {PYTHON}",
+            f"python_version is {version!r}, debian_slim has {DEBIAN_PYTHON}",
+            hint=f"leave python_version out, or run this client with Python {DEBIAN_PYTHON}",
         )
 
 

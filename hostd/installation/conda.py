@@ -66,8 +66,12 @@ def micromamba() -> str:
     """Return the path of the machine's micromamba, or of one in this Python's environment."""
     if found := shutil.which("micromamba"):
         return found
-    prefix = _installed_once(Path(sys.prefix, "tools"), [f"micromamba=={TESTED['micromamba']}"])
-    return str(prefix / "bin/micromamba")
+    return str(tool(f"micromamba=={TESTED['micromamba']}") / "bin/micromamba")
+
+
+def tool(spec: str) -> Path:
+    """Return a prefix in this Python's environment that has a package, installing it once."""
+    return _installed_once(Path(sys.prefix, "tools"), [spec])
 
 
 def _installed_once(parent: Path, specs: Sequence[str]) -> Path:

@@ -14,8 +14,8 @@ from typing import NamedTuple
 
 HERE = Path(__file__).parent
 REQUIREMENTS = HERE / "requirements.lock"
-PYTHON = "3.11"
-"""The base image has this version, so hostd's bytecode and pickles fit its containers."""
+PYTHON = "3.15"
+"""The version that the daemon needs, and that a bundle brings."""
 CONDA_PLATFORMS = {"x86_64": "linux-64", "aarch64": "linux-aarch64"}
 RUNTIME_PACKAGES = (f"python={PYTHON}", "pip", "libfuse3", "runc")
 """A conda lock has these packages and their dependencies."""

@@ -16,6 +16,7 @@ from hostd.sdk.context import is_local, is_modal
 from hostd.sdk.installers import Installers, conda_python, package_words, python_steps, step_fields
 from hostd.sdk.options import check_env, check_name, flag
 from hostd.sdk.twin import also_awaited, both_waiting
+from hostd.shared.default_image import DEBIAN_PYTHON
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -36,8 +37,6 @@ if TYPE_CHECKING:
 
 PYTHON = "python3"
 """Every image with Python has this name; ``python`` alone is missing on Debian."""
-DEBIAN_PYTHON = "3.11"
-"""Of the base image (``hostd/build/base.py``)."""
 SOURCE_ROOT = "/root"
 """Where the user's modules lie in containers."""
 _PLAIN = dict.fromkeys(map(ord, "+-.:=_/"), "a")

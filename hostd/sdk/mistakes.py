@@ -14,7 +14,7 @@ from types import TracebackType
 
 from hostd.runner.missing import UNKNOWN, install_hint, package_of
 from hostd.sdk.failed_input import PREFIX as MAP_PREFIX
-from hostd.sdk.image import DEBIAN_PYTHON
+from hostd.shared.default_image import DEBIAN_PYTHON
 from hostd.sdk.pythons.image_choice import OWN_PYTHON
 
 PREFIX = "hint: "

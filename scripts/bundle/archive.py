@@ -23,10 +23,11 @@ import tempfile
 import zipfile
 from pathlib import Path
 
+from hostd.agent.functions.staging import MODULES, PACKAGES
 from hostd.errors import NotFoundError
 from hostd.peer import installer
 from scripts.bundle.lock import GLIBC
-from scripts.bundle.runtime import SITE_PACKAGES, pack
+from scripts.bundle.runtime import SITE_PACKAGES, compile_for_default_image, pack
 
 RUNTIME, PROGRAM, BASE_IMAGE = "runtime.tar.gz", "program.tar.gz", "base-image.tar.zst"
 HERE = Path(__file__).parent
@@ -80,6 +81,7 @@ def _install(wheel: Path, tree: Path) -> None:
     with zipfile.ZipFile(wheel) as packed:
         packed.extractall(tree / SITE_PACKAGES)
     compileall.compile_dir(tree / SITE_PACKAGES, quiet=1, stripdir=str(tree))
+    compile_for_default_image(tree, [f"hostd/{name}" for name in (*MODULES, *PACKAGES, "cli")])
     (tree / "bin").mkdir()
     for name, module in ENTRY_POINTS.items():
         (tree / "bin" / name).write_text(_LAUNCHER.format(module=module))

@@ -15,15 +15,18 @@ import platform
 import re
 import shutil
 import subprocess
-import sys
+import sysconfig
 import tempfile
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 
+from hostd.agent.functions import staging
 from hostd.errors import ConfigError
-from hostd.installation.conda import micromamba
+from hostd.installation.conda import micromamba, tool
 from hostd.installation.locks import CONDA_PLATFORMS, PYTHON, python_pins
 from hostd.peer.upgrade import PROGRAMS
+from hostd.runner import libraries
+from hostd.shared.default_image import DEBIAN_PYTHON
 from scripts.bundle import debian_programs, lock
 from scripts.bundle.lock import CONDA_OPTIONS, GLIBC
 from scripts.bundle.relocate import LIST, PLACEHOLDER
@@ -51,7 +54,7 @@ def make(archive: Path) -> None:
         ConfigError: this machine does not fit, or the result would not run on others.
         subprocess.CalledProcessError: a step failed.
     """
-    if platform.machine() not in CONDA_PLATFORMS or sys.version_info[:2] != (3, 11):
+    if platform.machine() not in CONDA_PLATFORMS or sysconfig.get_python_version() != PYTHON:
         raise ConfigError(
             f"this is Python {platform.python_version()} on {platform.machine()}",
             hint=f"bundles are made with Python {PYTHON} on {' or '.join(CONDA_PLATFORMS)};"
@@ -77,9 +80,18 @@ def make(archive: Path) -> None:
         from_debian = debian_programs.copy_programs(debian, tree, patchelf=tools / "bin/patchelf")
         _list_parts(tree, specs.values(), from_debian)
         _run(tree / "bin/python3", "-I", "-m", "compileall", "-qq", "-f", "-s", tree, tree / "lib")
+        staged = (*staging.LIBRARIES, *staging.MODAL_LIBRARIES, *libraries.NAMES, "click")
+        compile_for_default_image(tree, staged)
         named = [path for path, data in _files(tree) if PLACEHOLDER.encode() in data]
         (tree / LIST).write_text("".join(f"{path.relative_to(tree)}\n" for path in named))
         pack(tree, archive)
+
+
+def compile_for_default_image(tree: Path, names: Iterable[str]) -> None:
+    """Add the default image's bytecode to packages that the daemon stages for containers."""
+    python = tool(f"python={DEBIAN_PYTHON}") / "bin/python3"
+    paths = [path for name in names if (path := tree / SITE_PACKAGES / name).exists()]
+    _run(python, "-IS", "-m", "compileall", "-q", "-s", tree, *paths)
 
 
 def pack(tree: Path, archive: Path) -> None:

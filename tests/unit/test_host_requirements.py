@@ -19,7 +19,7 @@ def test_old_python_gets_a_sentence_and_no_syntax_error():
     ast.parse((ROOT / "hostd/daemon.py").read_text(), feature_version=(3, 9))
     done = hostd("sys.version_info = (3, 10, 12); sys.version = '3.10.12 (main)'", "doctor")
     assert done.returncode == 1
-    assert done.stderr.startswith("error: this is Python 3.10.12, a host needs 3.11 or newer\nhint")
+    assert done.stderr.startswith("error: this is Python 3.10.12, a host needs 3.15 or newer\nhint")
 
 
 def test_old_sqlite_fails_the_check_and_stops_the_daemon_before_it_writes(tmp_path):

@@ -2,12 +2,14 @@
 
 It holds what the runner and the SDK need and nothing of the daemon. Each start of the daemon makes
 it anew, beside those that containers of earlier daemons still read; a link names the newest.
-Its bytecode is made by interpreters of the host only, because all images share it. An image with
+All images share its bytecode, so that comes from trusted interpreters only: the daemon's, the
+system's, and the one with which the bundle was compiled for the default image. An image with
 another Python gets bytecode of its own (``image_bytecode.py``).
 """
 
 from __future__ import annotations
 
+import contextlib
 import importlib.util
 import marshal
 import os
@@ -16,7 +18,7 @@ import subprocess
 import sys
 import tempfile
 import threading
-from collections.abc import Collection
+from collections.abc import Collection, Iterable, Mapping
 from importlib.machinery import SourceFileLoader
 from pathlib import Path
 
@@ -27,6 +29,7 @@ from hostd.runner import libraries
 from hostd.runtime.python_hook import AT_PYTHONS_START
 from hostd.runtime.spec import IMPORT_DIRECTORY, MODAL_DIRECTORY
 from hostd.shared import manual
+from hostd.shared.default_image import DEBIAN_PYTHON
 
 log = get_logger(__name__)
 
@@ -72,7 +75,7 @@ HOSTCTL_MODULES = ("clock.py",)
 _HOSTCTL = Path(__file__).with_name("hostctl.sh")
 
 COMPILE_TIMEOUT_S = 30.0
-"""Some thirty files; a fraction of a second when the machine is idle."""
+"""The first start after an installation compiles some hundred files, in about two seconds."""
 _UNCHECKED_HASH = b"\x01\0\0\0"
 """Flags of bytecode that is used without a look at its source (PEP 552)."""
 
@@ -95,15 +98,15 @@ def stage(directory: Path, *, in_use: Collection[str] = ()) -> None:
     package.mkdir(parents=True)
     source = Path(hostd.__file__).parent
     for name in MODULES:
-        shutil.copyfile(source / name, package / name)
+        shutil.copy2(source / name, package / name)
     for name in PACKAGES:
         _copy_package(source / name, package / name)
     for name in LIBRARIES:
         _copy_package(_library(name), temporary / name)
-    origins = {"hostd": source, **{name: _library(name) for name in LIBRARIES}}
-    for name, origin in origins.items():
-        _copy_bytecode(origin, temporary / name)
-    _copy_private_libraries(package / "runner" / libraries.COPIES)
+    origins = {package: source, **{temporary / name: _library(name) for name in LIBRARIES}}
+    modules = _modules(origins)
+    modules |= _modules(_copy_private_libraries(package / "runner" / libraries.COPIES))
+    _copy_bytecode(modules)
     (temporary / IMPORT_DIRECTORY).mkdir()
     (temporary / IMPORT_DIRECTORY / "hostd.py").write_text(_IMPORTER)
     (temporary / IMPORT_DIRECTORY / "sitecustomize.py").write_text(AT_PYTHONS_START)
@@ -111,8 +114,6 @@ def stage(directory: Path, *, in_use: Collection[str] = ()) -> None:
     shutil.copyfile(source / "sdk/shim/modal.py", temporary / MODAL_DIRECTORY / "modal.py")
     (package / "sdk/shim/sitecustomize.py").write_text(_SITECUSTOMIZE)
     _make_readable(temporary)
-    if python := _other_interpreter():
-        _compile(python, temporary)
     directory.unlink(missing_ok=True)
     directory.symlink_to(temporary)
 
@@ -123,13 +124,15 @@ def stage_for_modal(directory: Path) -> None:
         if (directory / FOR_MODAL).exists():
             return
         temporary = Path(tempfile.mkdtemp(dir=directory))
+        origins = {}
         for found in filter(None, map(importlib.util.find_spec, MODAL_LIBRARIES)):
             origin = Path(found.origin or "")
             if found.submodule_search_locations:
                 _copy_package(origin.parent, temporary / found.name)
-                _copy_bytecode(origin.parent, temporary / found.name)
+                origins[temporary / found.name] = origin.parent
             else:
                 shutil.copyfile(origin, temporary / origin.name)
+        _copy_bytecode(_modules(origins))
         _make_readable(temporary)
         temporary.rename(directory / FOR_MODAL)
 
@@ -147,7 +150,7 @@ def stage_for_hostctl(directory: Path) -> None:
         }
         for target, origin in origins.items():
             _copy_package(origin, target)
-            _copy_bytecode(origin, target)
+        _copy_bytecode(_modules(origins))
         for name in HOSTCTL_MODULES:
             shutil.copyfile(origins[commands].with_name(name), commands.with_name(name))
             commands.with_name(name).chmod(0o644)
@@ -156,20 +159,19 @@ def stage_for_hostctl(directory: Path) -> None:
         shutil.copyfile(_HOSTCTL, temporary / "bin/hostctl")
         for each in (commands, temporary):
             _make_readable(each)
-            if python := _other_interpreter():
-                _compile(python, each)
         (temporary / "bin/hostctl").chmod(0o755)
         temporary.rename(directory / FOR_HOSTCTL)
 
 
-def _copy_private_libraries(package: Path) -> None:
-    """Make the package from which ``runner/libraries.py`` imports."""
+def _copy_private_libraries(package: Path) -> dict[Path, Path]:
+    """Make the package from which ``runner/libraries.py`` imports; return each copy's original."""
     # PyYAML works without its C half. cyaml.py would import that of the image's own PyYAML.
     unwanted = shutil.ignore_patterns("__pycache__", "*.so", "cyaml.py")
-    for name in libraries.NAMES:
-        shutil.copytree(_library(name), package / name, ignore=unwanted)
-        _copy_bytecode(_library(name), package / name)
+    origins = {package / name: _library(name) for name in libraries.NAMES}
+    for target, origin in origins.items():
+        shutil.copytree(origin, target, ignore=unwanted)
     (package / "__init__.py").touch()
+    return origins
 
 
 def _copy_manual(target: Path) -> None:
@@ -205,30 +207,49 @@ def _make_readable(directory: Path) -> None:
             os.chmod(os.path.join(parent, name), 0o644)
 
 
-def _copy_bytecode(origin: Path, staged: Path) -> None:
-    """Give staged modules the bytecode that this interpreter has of their originals."""
-    for path in list(staged.rglob("*.py")):
-        loader = SourceFileLoader(path.stem, str(origin / path.relative_to(staged)))
+def _modules(origins: Mapping[Path, Path]) -> dict[Path, Path]:
+    """Return the original of each module in these staged packages."""
+    return {
+        path: origin / path.relative_to(staged)
+        for staged, origin in origins.items()
+        for path in staged.rglob("*.py")
+    }
+
+
+def _copy_bytecode(modules: Mapping[Path, Path]) -> None:
+    """Give staged modules the bytecode of their originals, where it outlasts this daemon."""
+    others = {f"python{DEBIAN_PYTHON}"}
+    if python := _other_interpreter():
+        _compile(python, modules.values())
+        others.add(python.name)
+    tags = [f"cpython-{name.removeprefix('python').replace('.', '')}" for name in others]
+    for path, origin in modules.items():
+        (cache := path.with_name("__pycache__")).mkdir(exist_ok=True)
         header = importlib.util.MAGIC_NUMBER + _UNCHECKED_HASH
         header += importlib.util.source_hash(path.read_bytes())
-        cached = path.parent / "__pycache__" / f"{path.stem}.{sys.implementation.cache_tag}.pyc"
-        cached.parent.mkdir(exist_ok=True)
-        cached.write_bytes(header + marshal.dumps(loader.get_code(path.stem)))
+        code = SourceFileLoader(path.stem, str(origin)).get_code(path.stem)
+        own = cache / f"{path.stem}.{sys.implementation.cache_tag}.pyc"
+        own.write_bytes(header + marshal.dumps(code))
+        # Another Python checks its file against the source's size and time, which the copy keeps.
+        for name in (f"{path.stem}.{tag}.pyc" for tag in tags):
+            with contextlib.suppress(FileNotFoundError):
+                shutil.copyfile(origin.with_name("__pycache__") / name, cache / name)
 
 
-def _other_interpreter() -> str | None:
+def _other_interpreter() -> Path | None:
     """The system's own Python, which some images have too, unless its bytecode is ours."""
-    system = shutil.which("python3", path="/usr/bin:/bin")
+    if (found := shutil.which("python3", path="/usr/bin:/bin")) is None:
+        return None
+    system = Path(found).resolve()
     ours = f"python{sys.version_info.major}.{sys.version_info.minor}"
-    return None if system is None or Path(system).resolve().name == ours else system
+    return None if system.name == ours else system
 
 
-def _compile(python: str, directory: Path) -> None:
-    """Write bytecode that is used without a look at the source's time; failing costs speed only."""
-    command = [python, "-I", "-m", "compileall", "-qq", "--invalidation-mode", "unchecked-hash"]
+def _compile(python: Path, sources: Iterable[Path]) -> None:
+    """Write the bytecode that is missing or stale; failing costs speed only."""
     try:
         subprocess.run(
-            [*command, str(directory)],
+            [python, "-IS", "-m", "compileall", "-qq", *sources],
             check=False,
             timeout=COMPILE_TIMEOUT_S,
             stdin=subprocess.DEVNULL,
@@ -236,4 +257,4 @@ def _compile(python: str, directory: Path) -> None:
             umask=0o022,
         )
     except (OSError, subprocess.TimeoutExpired) as error:
-        log.warning("no bytecode for containers", python=python, error=str(error))
+        log.warning("no bytecode for containers", python=str(python), error=str(error))

@@ -51,7 +51,7 @@ from hostd.store.sqlite_version import require_sqlite
 
 log = get_logger(__name__)
 
-PYTHON_MIN = (3, 11)
+PYTHON_MIN = (3, 15)
 KERNEL_MIN = (5, 10)
 """Overlays with ``volatile`` and descriptors of processes; openat2 came with 5.6."""
 
@@ -102,7 +102,7 @@ def check_python(_: Config) -> DoctorCheck:
         "python",
         "fail",
         found,
-        why="the daemon needs Python 3.11 or newer",
+        why="the daemon needs Python 3.15 or newer",
         fix="install hostd from a bundle, which has its own Python",
     )
 

@@ -8,7 +8,8 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
 from hostd.errors import InvalidError
-from hostd.sdk.image import DEBIAN_PYTHON, Image
+from hostd.shared.default_image import DEBIAN_PYTHON
+from hostd.sdk.image import Image
 from hostd.sdk.installers import conda_python, python_steps
 from hostd.sdk.projects import finding, lists, plans, python_versions, readme_lines
 from hostd.sdk.projects.credentials import INSTALL_SSH, Credentials

@@ -9,7 +9,8 @@ from __future__ import annotations
 import sys
 from typing import TYPE_CHECKING
 
-from hostd.sdk.image import DEBIAN_PYTHON, PYTHON, Image
+from hostd.shared.default_image import DEBIAN_PYTHON
+from hostd.sdk.image import PYTHON, Image
 from hostd.sdk.local_files import LocalCopy, ProjectDependencies
 
 if TYPE_CHECKING:

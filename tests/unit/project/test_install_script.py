@@ -91,7 +91,7 @@ def test_an_unsuitable_interpreter_is_refused(tmp_path):
         "--dry-run", "--python", old, "--prefix", tmp_path / "p", "--data-dir", tmp_path / "d"
     )
     assert done.returncode == 3
-    assert "is not Python 3.11 or newer" in done.stderr
+    assert "is not Python 3.15 or newer" in done.stderr
 
 
 def cuts():

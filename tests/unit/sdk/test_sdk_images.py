@@ -11,6 +11,7 @@ import pytest
 
 import hostd
 from hostd import exception, model
+from hostd.shared.default_image import DEBIAN_PYTHON
 from hostd.build import base
 from hostd.sdk.recipe import build_request
 from hostd.sdk.upload import Contents
@@ -37,8 +38,8 @@ def sha256(text: str) -> str:
 
 def test_images_begin_from_a_base() -> None:
     assert steps_of(slim()) == [model.From(image="debian_slim")]
-    assert steps_of(hostd.Image.debian_slim(base.PYTHON)) == [
-        model.From(image="debian_slim", python_version=base.PYTHON)
+    assert steps_of(hostd.Image.debian_slim(DEBIAN_PYTHON)) == [
+        model.From(image="debian_slim", python_version=DEBIAN_PYTHON)
     ]
     assert steps_of(hostd.Image.debian_slim("3.12")) == steps_of(hostd.Image.micromamba("3.12"))
     assert steps_of(hostd.Image.from_name("mine")) == [model.From(image="mine")]
