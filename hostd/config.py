@@ -445,7 +445,7 @@ def _convert(key: str, value: Any, wanted: Any, source: str) -> Any:
     if wanted in (int, float) and not isinstance(value, bool):
         try:
             return wanted(value)
-        except (TypeError, ValueError):
+        except TypeError, ValueError:
             if not isinstance(value, str) or (unit := unit_of(key)) is None:
                 raise problem from None
         amount = unit.parse(value, unit.length)
@@ -465,7 +465,7 @@ def _convert_table(value: Any, problem: ConfigError) -> dict[str, str]:
     if isinstance(value, str):
         try:
             value = tomllib.loads(f"x = {value}")["x"]
-        except (ValueError, RecursionError):  # A huge number, or thousands of nested brackets.
+        except ValueError, RecursionError:  # A huge number, or thousands of nested brackets.
             raise problem from None
     if not isinstance(value, dict) or not all(isinstance(item, str) for item in value.values()):
         raise problem

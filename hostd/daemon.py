@@ -23,7 +23,7 @@ from pathlib import Path
 from typing import Any
 
 # This file keeps to the syntax of Python 3.9, on which a client runs, so that this can be said.
-if sys.version_info < (3, 15):  # noqa: UP036
+if sys.version_info < (3, 15):
     sys.exit(
         f"error: this is Python {sys.version.split()[0]}, a host needs 3.15 or newer\n"
         "hint: install hostd from a bundle, which has its own Python"

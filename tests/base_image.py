@@ -17,13 +17,13 @@ from pathlib import Path
 
 from blake3 import blake3
 
-from hostd.shared.default_image import DEBIAN_PYTHON
 from hostd.build import base
 from hostd.build.debian import base_apt, base_archive
 from hostd.build.site import Site
 from hostd.config import BuildConfig
 from hostd.fs import CAS, ImageStore, Node, Tree, erofs
 from hostd.ids import ImageId
+from hostd.shared.default_image import DEBIAN_PYTHON
 from scripts.base_image import write_base_image
 from tests.daemon_process import CACHE
 

@@ -12,7 +12,6 @@ import contextlib
 import math
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from typing import TypeVar
 
 from hostd.agent.attempt import Attempt, HostParts, Kind
 from hostd.agent.entry.ended import EndedAttempts
@@ -29,7 +28,6 @@ from hostd.store.work.job_records import JobAttemptRow
 
 log = get_logger(__name__)
 
-A = TypeVar("A", bound=Attempt)
 
 DRAIN_GRACE_S = 40.0
 """The longest grace when the daemon stops: systemd waits 60 s, and files must be saved."""
@@ -97,7 +95,7 @@ class Agent:
         for saved in found:
             parts.allocations.hold(saved.held)
 
-    def running(self, kind: type[A]) -> Iterator[A]:
+    def running[A: Attempt](self, kind: type[A]) -> Iterator[A]:
         """Yield the attempts of a class that start, run, or save their last files."""
         return (each for each in self._attempts.values() if isinstance(each, kind))
 
@@ -105,12 +103,12 @@ class Agent:
         """Return how many attempts are not gone yet."""
         return len(self._attempts)
 
-    def find(self, container_id: str, kind: type[A]) -> A | None:
+    def find[A: Attempt](self, container_id: str, kind: type[A]) -> A | None:
         """Return an attempt of a class by its whole id, also one that has ended lately."""
         found = self._attempts.get(container_id) or self._ended.get(container_id)
         return found if isinstance(found, kind) else None
 
-    async def wait_for(self, container_id: str, kind: type[A]) -> A:
+    async def wait_for[A: Attempt](self, container_id: str, kind: type[A]) -> A:
         """Return an attempt that the leader has placed on this host, as soon as it is taken up.
 
         Raises:

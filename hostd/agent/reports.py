@@ -174,7 +174,7 @@ class Reports:
             try:
                 async with asyncio.timeout(PROPOSE_TIMEOUT_S):
                     ends = await self._released(list(sent.ends.values()))
-            except (Error, TimeoutError):  # There is no leader.
+            except Error, TimeoutError:  # There is no leader.
                 return False
             sent.ends = {each.container_id: each for each in ends}
         if not (sent.begun or sent.files or sent.ends or sent.results):

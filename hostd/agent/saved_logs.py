@@ -220,7 +220,7 @@ def _unpacking(saved: SavedLog, cas: CAS) -> Iterator[zstandard.ZstdDecompressio
         yield unpacked
 
 
-def saved_pages(saved: SavedLog, cas: CAS) -> Generator[list[LogLine], None, None]:
+def saved_pages(saved: SavedLog, cas: CAS) -> Generator[list[LogLine]]:
     """Yield all lines of a saved log whose blob is here, from its beginning. Blocking."""
     with _unpacking(saved, cas) as unpacked:
         rest = b""

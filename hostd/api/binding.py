@@ -10,13 +10,11 @@ import inspect
 from collections.abc import Awaitable, Callable, Mapping
 from functools import cache, partial
 from itertools import takewhile
-from typing import Annotated, Any, TypeVar, cast, get_origin
+from typing import Annotated, Any, cast, get_origin
 
 from aiohttp import web
 
 from hostd.model import Record
-
-T = TypeVar("T")
 
 Parts = Mapping[object, object]
 """The parts of a daemon, by the annotation with which a function asks for each."""
@@ -46,11 +44,11 @@ def _is_part(kind: object) -> bool:
     return not is_given and not is_record(kind)
 
 
-def part_of(parts: Parts, kind: type[T]) -> T:
+def part_of[T](parts: Parts, kind: type[T]) -> T:
     """Return the part of this type, for the code that builds the server."""
     return cast(T, parts[kind])
 
 
-def bind(function: Callable[..., Awaitable[T]], parts: Parts) -> Callable[..., Awaitable[T]]:
+def bind[T](function: Callable[..., Awaitable[T]], parts: Parts) -> Callable[..., Awaitable[T]]:
     """Return the function with the parts that it names filled in."""
     return partial(function, *(parts[kind] for kind in parts_named_by(function)))

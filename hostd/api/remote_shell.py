@@ -76,7 +76,7 @@ class _RemoteSession:
     async def write(self, data: bytes) -> bool:
         try:
             await self._socket.send_bytes(STDIN + data)
-        except (aiohttp.ClientError, OSError):
+        except aiohttp.ClientError, OSError:
             return False
         return True
 

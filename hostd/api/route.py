@@ -9,7 +9,7 @@ import asyncio
 import re
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import KW_ONLY, dataclass
-from typing import Any, TypedDict, TypeVar, Unpack, get_args, get_origin
+from typing import Any, TypedDict, Unpack, get_args, get_origin
 
 import msgspec
 from aiohttp import web
@@ -19,14 +19,11 @@ from hostd.api.bodies.sizes import UNCHECKED_BYTES, check_size
 from hostd.errors import InvalidError
 from hostd.model import Record, Role
 
-R = TypeVar("R", bound=Record)
-
 V1 = "/api/v1"
 LINES = "application/x-ndjson"
 """Media type of replies that are records line by line."""
 
 Handler = Callable[..., Awaitable[Any]]
-H = TypeVar("H", bound=Handler)
 Guard = Callable[..., Awaitable[None]]
 """Takes its parts, the request and the calling container; refuses what that code may not do."""
 Rule = Callable[..., Awaitable[None]]
@@ -139,7 +136,7 @@ DECLARED: list[Route] = []
 """The routes of all modules that have been imported."""
 
 
-def route(
+def route[H: Handler](
     operation: str, *, public: bool, prefix: str = V1, **options: Unpack[_Options]
 ) -> Callable[[H], H]:
     """Declare the handler of an operation such as ``"POST /jobs/{id}/hold"``.
@@ -235,14 +232,14 @@ def reply_list(records: list[Any], next_cursor: str | None = None) -> web.Respon
     return reply({"items": records, "next_cursor": next_cursor})
 
 
-async def body_of(request: web.Request, record: type[R]) -> R:
+async def body_of[R: Record](request: web.Request, record: type[R]) -> R:
     """The request's body as a record; what does not fit is refused with its place."""
     if not isinstance(wanted := request.get(_BODY), record):  # A rule may have asked before.
         request[_BODY] = wanted = await decode_body(request, await request.read(), record)
     return wanted
 
 
-async def decode_body(request: web.Request, body: bytes, record: type[R]) -> R:
+async def decode_body[R: Record](request: web.Request, body: bytes, record: type[R]) -> R:
     """Decode and check the JSON that a client has sent, in a request's body or in a message."""
     try:
         if len(body) > UNCHECKED_BYTES:

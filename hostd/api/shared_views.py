@@ -11,13 +11,11 @@ import asyncio
 import time
 from collections.abc import Awaitable, Callable, Hashable
 from dataclasses import dataclass, field
-from typing import Final, TypeVar, cast
+from typing import Final, cast
 
 from aiohttp import web
 
 from hostd.api.route import IS_LEADERLESS, whole_number
-
-T = TypeVar("T")
 
 NOTICED: Final = "Hostd-Noticed"
 KEPT_S: Final = 2.0
@@ -39,7 +37,7 @@ def notice_time_us() -> int:
     return time.monotonic_ns() // 1_000
 
 
-async def shared_view(
+async def shared_view[T](
     request: web.Request, compute: Callable[[], Awaitable[T]], *audience: Hashable
 ) -> T:
     """Return the view for a request's path and query. The caller must not change it.

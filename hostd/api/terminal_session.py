@@ -17,7 +17,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 from aiohttp import WSCloseCode, WSMessage, WSMsgType, web
@@ -44,8 +44,6 @@ MESSAGES_KEPT_MAX = 64
 """Of the client, until the command takes them."""
 CONTROL_C, INTERRUPTED = b"\3", 130
 
-R = TypeVar("R", ExecRequest, ShellRequest, ShellResumption)
-
 
 class Control(Record, frozen=True, kw_only=True):
     """A text message of the client."""
@@ -54,7 +52,7 @@ class Control(Record, frozen=True, kw_only=True):
     eof: bool = False
 
 
-async def converse(
+async def converse[R: (ExecRequest, ShellRequest, ShellResumption)](
     request: web.Request,
     record: type[R],
     start: Callable[[R, Client], AbstractAsyncContextManager[Session]],

@@ -60,7 +60,7 @@ def open_keys(passphrase: str, salt: bytes, sealed: bytes, backup: bytes) -> dic
         shared = private.exchange(X25519PublicKey.from_public_bytes(sender))
         cipher = _cipher(shared, sender, private.public_key().public_bytes_raw())
         text = cipher.decrypt(NONCE, sealed[KEY_BYTES:], backup)
-    except (InvalidTag, ValueError):
+    except InvalidTag, ValueError:
         raise AuthError(
             "the passphrase is wrong, or somebody has changed the backup",
             hint="a backup has the passphrase that was set when it was made",

@@ -16,7 +16,7 @@ import re
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager, suppress
-from typing import Any, BinaryIO, TypeVar
+from typing import Any, BinaryIO
 
 import msgspec
 from blake3 import blake3
@@ -46,7 +46,6 @@ LOCK_US = 600 * 1_000_000
 """A lock that is not renewed ends after this time; its holder trusts it for half as long."""
 _BLOB = re.compile(r"blobs/([0-9a-f]{2})/([0-9a-f]{62})")
 
-T = TypeVar("T")
 Blob = tuple[Digest, int]
 """Name and size."""
 
@@ -118,7 +117,7 @@ class Repository:
         """Drop the work that has not begun."""
         self._threads.shutdown(wait=False, cancel_futures=True)
 
-    async def call(self, work: Callable[..., T], *arguments: Any, size: int = 0) -> T:
+    async def call[T](self, work: Callable[..., T], *arguments: Any, size: int = 0) -> T:
         """Do something with the place, in a thread and within a time limit."""
         limit_s = WAIT_S + size / SLOWEST_BYTES_S
         future = asyncio.get_running_loop().run_in_executor(self._threads, work, *arguments)
@@ -332,7 +331,7 @@ class Repository:
                 text = await self._read_small(path) if size else b""
                 manifest = msgspec.json.decode(text, type=Manifest)
                 backup = msgspec.json.decode(manifest.backup, type=Backup)
-            except (msgspec.DecodeError, UnicodeDecodeError):
+            except msgspec.DecodeError, UnicodeDecodeError:
                 damaged.append(path)
                 continue
             if manifest == manifest.summed() and path == _manifest_path(backup):
@@ -395,7 +394,7 @@ class Repository:
         await self.call(self._place.remove, path)
 
 
-async def for_each(items: Iterable[T], work: Callable[[T], Awaitable[object]]) -> None:
+async def for_each[T](items: Iterable[T], work: Callable[[T], Awaitable[object]]) -> None:
     """Do ``PARALLEL`` at a time; the first error ends all, and is raised."""
     rest = iter(items)
 

@@ -28,7 +28,6 @@ from hostd.build.reference import Reference, parse_reference
 from hostd.build.site import Site
 from hostd.build.steps import DEFAULT_PATH
 from hostd.config import BuildConfig
-from hostd.shared.default_image import DEBIAN_PYTHON
 from hostd.errors import Error, ImageBuildError, InvalidError
 from hostd.fs import (
     CAS,
@@ -43,6 +42,7 @@ from hostd.fs import (
     whiteout,
 )
 from hostd.model import ImageConfig, architectures
+from hostd.shared.default_image import DEBIAN_PYTHON
 
 SUITE = "bookworm"
 NAMES = frozenset({"debian_slim", "debian:bookworm-slim", "debian:bookworm", "debian:12-slim"})

@@ -248,7 +248,7 @@ def _json_form(text: str) -> tuple[str, ...] | None:
         return None
     try:
         value = json.loads(text)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
     if not isinstance(value, list) or not all(isinstance(item, str) for item in value):
         return None

@@ -123,7 +123,7 @@ def _time_ns(last_modified: str) -> int | None:
     """Return the time of a ``Last-Modified`` header, which the file gets as under Docker."""
     try:
         seconds = int(parsedate_to_datetime(last_modified).timestamp())
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return None
     return min(max(seconds * 10**9, 0), TIME_NS_MAX)
 
@@ -138,7 +138,7 @@ async def follow(client: HTTPClient, url: str, headers: dict[str, str]) -> tuple
                 if answer.status not in REDIRECTS:
                     return url, answer.status
                 url = joined(url, answer.headers.get("Location", ""))
-        except (aiohttp.ClientError, TimeoutError, OSError):
+        except aiohttp.ClientError, TimeoutError, OSError:
             return url, 0  # The download says what is wrong, after it has tried again.
     raise RegistryError(f"{url[:80]} is redirected too often")
 

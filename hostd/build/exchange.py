@@ -126,7 +126,7 @@ class Exchange:
 
     # --- out --------------------------------------------------------------------------------------
 
-    async def files(self, row: ImageRow) -> AsyncGenerator[bytes, None]:
+    async def files(self, row: ImageRow) -> AsyncGenerator[bytes]:
         """The files of an image as a plain archive."""
         await self._fs.have_index(row.id)
         tree, reader = await self._layers.tree(row.id), BlockingReader(self._fs.reader)
@@ -136,7 +136,7 @@ class Exchange:
             async for piece in pieces:
                 yield piece
 
-    async def archive(self, row: ImageRow) -> AsyncGenerator[bytes, None]:
+    async def archive(self, row: ImageRow) -> AsyncGenerator[bytes]:
         """An image as an archive that docker, podman and skopeo take."""
         parts, reader = await self._split(row), BlockingReader(self._fs.reader)
         layers = [await asyncio.to_thread(self._measured, part.tree, reader) for part in parts]

@@ -257,7 +257,7 @@ class HTTPClient:
         authorize: Callable[[aiohttp.ClientResponse], Awaitable[bool]] | None = None,
         on_outage: Callable[[str], None] | None = None,
         is_hashed: bool = False,
-    ) -> AsyncGenerator[bytes, None]:
+    ) -> AsyncGenerator[bytes]:
         """A body in pieces; a connection that breaks is made again and goes on where it was.
 
         Args:

@@ -83,7 +83,7 @@ class ImageArchitectures:
         try:
             async with asyncio.timeout(READ_TIMEOUT_S):
                 found = self._known[image] = await self._read(image)
-        except (HolderAwayError, TimeoutError):
+        except HolderAwayError, TimeoutError:
             return None
         except (Error, OSError) as error:  # Whoever uses the image will meet the cause.
             log.warning("an image's architecture is not known", image=image, why=repr(error))

@@ -116,7 +116,7 @@ class Layers:
     def _is_there(self, image: ImageId) -> bool:
         try:
             return self._cas.has(Digest(self._images.manifest(image).index))
-        except (NotFoundError, BlobError):
+        except NotFoundError, BlobError:
             return False
 
     async def forget(self, image: ImageId) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -24,7 +24,6 @@ MANIFEST_BYTES_MAX = 8 << 20
 LAYERS_MAX = 1_000
 """Docker stops at 127."""
 
-_T = TypeVar("_T")
 _PORTS = re.compile(r"(\d{1,5})(?:-(\d{1,5}))?(?:/(\w+))?")
 
 
@@ -128,7 +127,7 @@ def decode_config(data: bytes) -> Config:
     return _decode(data, Config, "configuration")
 
 
-def _decode(data: bytes, kind: type[_T], what: str) -> _T:
+def _decode[T](data: bytes, kind: type[T], what: str) -> T:
     try:
         return msgspec.json.decode(data, type=kind)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:

@@ -11,9 +11,6 @@ import threading
 from collections import deque
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from typing import TypeVar
-
-_T = TypeVar("_T")
 
 PIECES_MAX = 8
 """Under way at one time; a piece has up to 1 MiB."""
@@ -71,9 +68,9 @@ class _Ended(Exception):
     """The side that writes has gone."""
 
 
-async def consume(
-    pieces: AsyncIterator[bytes], work: Callable[[Iterator[bytes]], _T], threads: ThreadPoolExecutor
-) -> _T:
+async def consume[T](
+    pieces: AsyncIterator[bytes], work: Callable[[Iterator[bytes]], T], threads: ThreadPoolExecutor
+) -> T:
     """What ``work`` makes of the pieces, in a thread; errors of both sides are raised here.
 
     The threads must be for this alone: a pool whose threads all wait for pieces that other work in
@@ -81,7 +78,7 @@ async def consume(
     """
     pipe = _Pipe()
 
-    def run() -> _T:
+    def run() -> T:
         try:
             return work(pipe.read())
         finally:
@@ -107,7 +104,7 @@ async def consume(
 
 async def produce(
     make: Callable[[], Iterator[bytes]], threads: ThreadPoolExecutor
-) -> AsyncGenerator[bytes, None]:
+) -> AsyncGenerator[bytes]:
     """Pieces that a generator makes in a thread, one ahead of the reader."""
     loop = asyncio.get_running_loop()
     source = make()

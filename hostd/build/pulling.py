@@ -88,7 +88,7 @@ class Puller:
             registry = Registry(client, reference, credentials)
             try:
                 manifest, digest = await registry.image(architecture)
-            except (NotFoundError, AuthError):  # Some do not say which repositories they lack.
+            except NotFoundError, AuthError:  # Some do not say which repositories they lack.
                 if not reference.official_path:
                     raise
                 reference = replace(reference, path=reference.official_path)

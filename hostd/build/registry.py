@@ -76,7 +76,7 @@ class Registry:
 
     async def blob(
         self, wanted: Descriptor, on_outage: Callable[[str], None] | None = None
-    ) -> AsyncGenerator[bytes, None]:
+    ) -> AsyncGenerator[bytes]:
         """A blob in pieces. Only after the last one it is known to be what its digest says.
 
         Raises:
@@ -127,7 +127,7 @@ class Registry:
             await self._end(place, digest, data)
         return Descriptor(digest=digest, size=len(data))
 
-    async def put_stream(self, make: Callable[[], AsyncGenerator[bytes, None]]) -> Descriptor:
+    async def put_stream(self, make: Callable[[], AsyncGenerator[bytes]]) -> Descriptor:
         """Store a blob whose digest is known only at its end; it is made anew for each attempt."""
         total, place = Sum(), ""
 

@@ -175,7 +175,7 @@ class Bases:
         if build.pull:
             try:
                 return await self._find_remote(request.image, build, architecture, is_here=True)
-            except (AuthError, NotFoundError):
+            except AuthError, NotFoundError:
                 # A name of one word that Docker Hub lacks is a local one.
                 if "/" in request.image or self._config.registry:
                     raise
@@ -206,7 +206,7 @@ class Bases:
                 return await self._of_row(row, named.history)
             if not await self._is_pulled(name, named, build):
                 return None
-        except (InvalidError, NotFoundError, AuthError, RegistryError):
+        except InvalidError, NotFoundError, AuthError, RegistryError:
             return None
         try:
             found = await self._find_remote(name, build, architecture, is_here=True)

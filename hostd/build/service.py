@@ -122,9 +122,7 @@ class Build:
         """The names that the image gets in the end."""
         return {name for claim in self.claims for name in claim.names}
 
-    async def events(
-        self, after: int = 0, *, follow: bool = True
-    ) -> AsyncGenerator[BuildEvent, None]:
+    async def events(self, after: int = 0, *, follow: bool = True) -> AsyncGenerator[BuildEvent]:
         """Events from number ``after`` on; ends after ``done`` or ``failed``.
 
         Close the iterator (``contextlib.aclosing``) when you stop early: the build counts it as a

@@ -113,7 +113,7 @@ class Download:
         """Whether a new reader can still ``open`` it."""
         return not self._is_checked and self.error is None
 
-    async def follow(self, descriptor: int, offset: int) -> AsyncGenerator[bytes, None]:
+    async def follow(self, descriptor: int, offset: int) -> AsyncGenerator[bytes]:
         """Yield the file from an offset on. The last byte comes only when all are found right.
 
         Raises:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
@@ -16,7 +16,6 @@ if TYPE_CHECKING:
 
 TIMEOUT_S: Final = 3.0
 """A host that is slower counts as having nothing, which costs a download at most."""
-T = TypeVar("T", bound=msgspec.Struct)
 
 
 class Lab:
@@ -30,7 +29,9 @@ class Lab:
         """Ask over these connections from now on."""
         self._peers = None if is_guest(self.host_id) else peers
 
-    async def ask(self, service: str, question: msgspec.Struct, kind: type[T]) -> dict[HostId, T]:
+    async def ask[T: msgspec.Struct](
+        self, service: str, question: msgspec.Struct, kind: type[T]
+    ) -> dict[HostId, T]:
         """Return the replies of the hosts that give one."""
         told: dict[HostId, T] = {}
 

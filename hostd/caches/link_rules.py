@@ -64,7 +64,7 @@ class LinkRules:
             try:
                 answer = await self.answers.ask(path, credentials)
                 directories = await asyncio.to_thread(_directories_with_graphs, answer.body)
-            except (ConnectionError, msgspec.DecodeError):
+            except ConnectionError, msgspec.DecodeError:
                 return False
             self._graphs[path] = directories
             if len(self._graphs) > COMMITS_MAX:

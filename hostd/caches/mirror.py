@@ -204,7 +204,7 @@ class Mirror:
                 pieces = self.supply.fetcher.stream(digest, file.size_bytes, offset, end)
                 try:
                     return await self._stream(request, offer, part, pieces)
-                except (BlobError, HolderAwayError):
+                except BlobError, HolderAwayError:
                     continue  # The copy was damaged, and is in quarantine. The hub has the file.
             with self.supply.download(file, credentials) as (download, descriptor):
                 offer.download = download
@@ -224,7 +224,7 @@ class Mirror:
         request: web.Request,
         offer: _Offer,
         part: range | None,
-        pieces: AsyncGenerator[bytes, None],
+        pieces: AsyncGenerator[bytes],
     ) -> web.StreamResponse:
         """Send the pieces. An error before the first is raised, and a later one cuts the reply."""
         response = web.StreamResponse(
@@ -242,7 +242,7 @@ class Mirror:
                     await response.write(piece[:left])
                     left -= min(left, len(piece))
                     piece = await anext(pieces, b"") if left else b""
-            except (Error, OSError):
+            except Error, OSError:
                 cut_off(request)
             finally:
                 if left or offer.is_in_parts:
@@ -303,7 +303,7 @@ def _without_xet(listing: bytes) -> bytes:
         for entry in entries:
             if entry.get("size", 0) <= HTTP_BYTES_MAX:
                 entry.pop("xetHash", None)
-    except (ValueError, TypeError, AttributeError):  # It is no list of files.
+    except ValueError, TypeError, AttributeError:  # It is no list of files.
         return listing
     return json.dumps(entries).encode()
 

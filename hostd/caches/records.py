@@ -5,18 +5,15 @@ from __future__ import annotations
 import os
 import tempfile
 from pathlib import Path
-from typing import TypeVar
 
 import msgspec
 
-T = TypeVar("T")
 
-
-def read_record(path: Path, kind: type[T]) -> T | None:
+def read_record[T](path: Path, kind: type[T]) -> T | None:
     """Return the record in a file, or None if there is no whole one. Blocks."""
     try:
         return msgspec.msgpack.decode(path.read_bytes(), type=kind)
-    except (OSError, msgspec.DecodeError):
+    except OSError, msgspec.DecodeError:
         return None
 
 

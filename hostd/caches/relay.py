@@ -63,6 +63,6 @@ async def relay(request: web.Request, hub: Hub, own_url: str) -> web.StreamRespo
                     theirs.popall(name, None)
                 return web.Response(status=answer.status, headers=theirs, body=text)
             return await pass_answer(request, answer, theirs)
-        except (aiohttp.ClientError, OSError):
+        except aiohttp.ClientError, OSError:
             cut_off(request)
     return web.Response(status=502)

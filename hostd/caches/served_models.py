@@ -38,7 +38,7 @@ async def pass_to_models(
     try:
         async with unix_session(web_socket, carrier) as session:
             return await Upstream(session).pass_on(request, target, headers)
-    except (aiohttp.ClientError, OSError):
+    except aiohttp.ClientError, OSError:
         return _error(502, "this host cannot reach the lab's models")
 
 

@@ -200,7 +200,7 @@ class Carrier:
                     sent = [undo.enter_context(_copy(each)) for each in (source, sink)]
                     process.link.send(Carry(slot, stream), sent)
                     undo.pop_all()
-            except (OSError, ValueError):
+            except OSError, ValueError:
                 return None
             process.free_slots.pop()
             ending = process.streams[slot] = asyncio.get_running_loop().create_future()
@@ -235,7 +235,7 @@ class Carrier:
                     process.link.send(Certificate(identity.port, name, pem, identity.authority))
                     process.pems[identity.port, name] = pem
             plain, theirs = socket.socketpair()
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return None
         plain.setblocking(False)
         number = next(self._numbers)

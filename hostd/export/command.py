@@ -180,7 +180,7 @@ def _list_items(items: list[Item]) -> None:
         rows.append((plain(each.owner or "-"), kind, plain(each.name), each.id, created))
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     for row in rows:
-        print("  ".join(map(str.ljust, row, widths)).rstrip())
+        print("  ".join(map(str.ljust, row, widths, strict=True)).rstrip())
 
 
 def _list_files(folders: Iterator[tuple[Item, Folder]]) -> None:

@@ -233,7 +233,7 @@ def _write_lines(lines: Iterable[bytes], target: BinaryIO) -> None:
     for line in lines:
         try:
             target.write(f"{_decode_line(line).text}\n".encode())
-        except (msgspec.DecodeError, UnicodeDecodeError):  # A crash has cut the line short.
+        except msgspec.DecodeError, UnicodeDecodeError:  # A crash has cut the line short.
             target.write(line)
 
 

@@ -37,7 +37,7 @@ async def _have_index(
     """``wanted`` is the image itself, or one that consists of it and some patches."""
     try:
         manifest = await asyncio.to_thread(images.manifest, image)
-    except (NotFoundError, BlobCorruptError):  # A power cut can tear a fetched manifest.
+    except NotFoundError, BlobCorruptError:  # A power cut can tear a fetched manifest.
         if not fetcher.sources:
             raise
         text = await fetcher.fetch_manifest(image)

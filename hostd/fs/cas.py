@@ -380,7 +380,7 @@ class CAS:
         """Whether ``open`` succeeds."""
         try:
             os.close(self.open(name))
-        except (BlobMissingError, BlobCorruptError):
+        except BlobMissingError, BlobCorruptError:
             return False
         return True
 
@@ -686,7 +686,7 @@ class CAS:
             if time.monotonic() - self._proved.seen_at_s(file) < PROVED_S:
                 return True
             is_whole = self.verify(name)
-        except (FileNotFoundError, BlobMissingError):
+        except FileNotFoundError, BlobMissingError:
             return False
         if is_whole:
             self._proved.add(file)

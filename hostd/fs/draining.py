@@ -65,5 +65,5 @@ def _is_stopped(pid: int) -> bool:
     """Return whether the main thread, which alone reads requests, is stopped."""
     try:
         return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] == "T"
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return False

@@ -30,7 +30,7 @@ from collections.abc import (
 )
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
-from typing import Any, TypeVar
+from typing import Any
 
 from blake3 import blake3
 
@@ -72,7 +72,6 @@ waits for the fetch of its blob."""
 _WHOLE = -1
 """In place of a chunk's number: the work of making a blob of them."""
 
-T = TypeVar("T")
 _Key = Digest | tuple[Digest, int]
 Progress = Callable[[int, int], None]
 """Is told how many more bytes, and how many more whole blobs, have arrived."""
@@ -593,7 +592,7 @@ class Fetcher:
         if not self._cas.has(d):
             raise BlobMissingError(f"blob {d} was deleted while it arrived", blob=d)
 
-    async def _in_thread(self, call: Callable[[], T]) -> T:
+    async def _in_thread[T](self, call: Callable[[], T]) -> T:
         return await asyncio.get_running_loop().run_in_executor(self._threads, call)
 
     def statistics(self) -> FetchStatistics:
@@ -601,7 +600,7 @@ class Fetcher:
         return FetchStatistics(**self._count, running=len(self._running))
 
 
-async def _in_parallel(
+async def _in_parallel[T](
     work: Callable[[T], Awaitable[object]], items: Iterable[T], count: int
 ) -> None:
     """Work on the items in their order, so many at a time. The first error ends all of it."""

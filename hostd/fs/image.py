@@ -22,7 +22,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from tempfile import TemporaryFile
 from types import MappingProxyType
-from typing import BinaryIO, Final, Literal, TypeVar
+from typing import BinaryIO, Final, Literal
 
 import msgspec
 from blake3 import blake3
@@ -67,7 +67,6 @@ SOURCE_MTIME_NS: Final = 1_577_836_800_000_000_000
 that zip files can hold it."""
 MTIME_SPREAD_HEX: Final = 5
 """Hexadecimal digits of a file's digest that are added as seconds: up to 12 days."""
-_V = TypeVar("_V")
 _ID: Final = re.compile(r"im-[0-9a-z]{26}")
 
 SourceEntry = tuple[str, Digest | None, int, Literal["file", "dir", "symlink"], str | None]
@@ -624,7 +623,7 @@ def _content_of(path: Path) -> bytes | None:
         return None
 
 
-def _remember(cache: OrderedDict[ImageId, _V], name: ImageId, value: _V, limit: int) -> None:
+def _remember[V](cache: OrderedDict[ImageId, V], name: ImageId, value: V, limit: int) -> None:
     cache[name] = value
     cache.move_to_end(name)
     while len(cache) > limit:

@@ -141,7 +141,7 @@ class StoreKeeper:
         """Confirm copies to a guest, which drops its own."""
         return set(map(Digest, await self._local.in_sync_thread(self._local.confirm, digests)))
 
-    def verify(self) -> AsyncGenerator[Scrubbed, None]:
+    def verify(self) -> AsyncGenerator[Scrubbed]:
         """Hash every blob now, as fast as the disk allows."""
         return self._scrubber.scrub()
 

@@ -138,7 +138,7 @@ class ImageLayers:
             is_wanted = entry.fstype == mode and image != whiteouts.NAME
             try:
                 reader = self._images.open_index(image) if is_wanted else None
-            except (Error, OSError):
+            except Error, OSError:
                 reader = None
             if reader is None:
                 self._unmount(image)

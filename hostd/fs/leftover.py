@@ -44,7 +44,7 @@ def find(pid_file: Path, run_dir: Path) -> Leftover | None:
     try:
         pid = int(pid_file.read_text())
         pidfd = libc.pidfd_open(pid)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
     command = _command(pid)
     if "hostd.fs.server" not in command or str(run_dir) not in command:

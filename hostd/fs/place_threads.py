@@ -8,15 +8,13 @@ import errno
 import threading
 from collections.abc import Awaitable, Callable, Iterable
 from concurrent.futures import Future
-from typing import Final, TypeVar
+from typing import Final
 
 from hostd.fs.fetching.progress import Watchdog
 
 THREADS: Final = 16
 """One small request takes some 20 ms, whatever its size."""
 SILENCE_S: Final = 30.0
-
-T = TypeVar("T")
 
 
 class PlaceThreads:
@@ -31,7 +29,7 @@ class PlaceThreads:
         self._slots = asyncio.Semaphore(THREADS)
         self._watchdog = Watchdog()
 
-    async def run(self, call: Callable[[Callable[[], None]], T]) -> T:
+    async def run[T](self, call: Callable[[Callable[[], None]], T]) -> T:
         """Return the result of a call, or raise OSError if it falls silent."""
         is_abandoned = False
         try:
@@ -51,7 +49,7 @@ class PlaceThreads:
         finally:
             is_abandoned = True
 
-    def _start(self, call: Callable[[], T]) -> Future[T]:
+    def _start[T](self, call: Callable[[], T]) -> Future[T]:
         loop, future = asyncio.get_running_loop(), Future[T]()
 
         def work() -> None:
@@ -68,7 +66,7 @@ class PlaceThreads:
         return future
 
 
-async def for_all(items: Iterable[T], act: Callable[[T], Awaitable[object]]) -> None:
+async def for_all[T](items: Iterable[T], act: Callable[[T], Awaitable[object]]) -> None:
     """Act on ``THREADS`` items at a time. The first error cancels the rest, and is raised."""
     waiting = iter(items)
 

@@ -32,7 +32,7 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
-from typing import Literal, NamedTuple, TypeVar
+from typing import Literal, NamedTuple
 
 from hostd.errors import (
     AlreadyExistsError,
@@ -90,8 +90,6 @@ _GONE = (errno.ENOTCONN, errno.ECONNABORTED, errno.ENOENT, errno.ESTALE, errno.E
 
 TRASH = "rootfs-trash"
 """Beside the scratch directory; emptied in the background."""
-
-T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
@@ -904,7 +902,7 @@ class FileSystem:
             path.rename(trash)
             self._janitor.submit(_remove_layer, trash, self._cas)
 
-    async def _in_thread(self, call: Callable[[], T]) -> T:
+    async def _in_thread[T](self, call: Callable[[], T]) -> T:
         return await asyncio.get_running_loop().run_in_executor(self._threads, call)
 
 

@@ -70,7 +70,7 @@ class Scrubber:
 
     async def scrub(
         self, *, first: int = 0, rate_bytes_s: float = float("inf")
-    ) -> AsyncGenerator[Scrubbed, None]:
+    ) -> AsyncGenerator[Scrubbed]:
         """Verify all blobs; yields what was found so far after each of 256 parts."""
         found = Scrubbed()
         for part in range(first, PARTS):
@@ -109,7 +109,7 @@ def verify_quietly(cas: CAS, d: Digest) -> int | None:
     try:
         was_cached = cas.is_cached(d)
         return _forget_pages(cas.path(d), keep=was_cached) if cas.verify(d) else None
-    except (BlobMissingError, FileNotFoundError):
+    except BlobMissingError, FileNotFoundError:
         return 0
 
 
@@ -138,5 +138,5 @@ def _forget_pages(path: Path, *, keep: bool) -> int:
 def _read_number(path: Path) -> int:
     try:
         return int(path.read_text()) % PARTS
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return 0

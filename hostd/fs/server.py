@@ -33,7 +33,7 @@ import sys
 from collections import Counter
 from collections.abc import Callable, Coroutine, Sequence
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import pyfuse3
 import trio
@@ -83,11 +83,10 @@ IDLE_FILE_S = 120.0
 OOM_SCORE_ADJ = "-900"
 """The kernel should choose a container before the process that serves all of them."""
 
-T = TypeVar("T")
-Handler = Callable[..., Coroutine[Any, Any, T]]
+type Handler[T] = Callable[..., Coroutine[Any, Any, T]]
 
 
-def guarded(handler: Handler[T]) -> Handler[T]:
+def guarded[T](handler: Handler[T]) -> Handler[T]:
     """Let nothing but FUSEError out of a handler, and count the request."""
     kind = handler.__name__
 

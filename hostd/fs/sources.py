@@ -15,7 +15,7 @@ import threading
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, Protocol, TypeVar, runtime_checkable
+from typing import TYPE_CHECKING, Final, Protocol, runtime_checkable
 
 from hostd.errors import BlobMissingError, Error
 from hostd.fs.fetching.progress import Watch, current_watch
@@ -35,7 +35,6 @@ not take the threads of others."""
 
 
 Bytes = bytes | bytearray | memoryview
-T = TypeVar("T")
 
 
 def may_return(error: Error) -> bool:
@@ -174,7 +173,7 @@ class DirectorySource:
         except FileNotFoundError:
             raise BlobMissingError(f"{self.name} lacks image {image}") from None
 
-    async def _in_thread(self, call: Callable[[], T]) -> T:
+    async def _in_thread[T](self, call: Callable[[], T]) -> T:
         return await asyncio.get_running_loop().run_in_executor(self._threads, call)
 
     def _open(self, d: Digest) -> int:

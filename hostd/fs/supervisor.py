@@ -34,7 +34,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from itertools import count
 from pathlib import Path
-from typing import Protocol, TypeVar, assert_never
+from typing import Protocol, assert_never
 
 import msgspec
 from blake3 import blake3
@@ -86,8 +86,6 @@ HEALTHY_AFTER_S = 30.0
 
 TAKEOVERS_MAX = 4
 """Times in a row that the next hostd-fs goes on with the mount of one that died."""
-
-T = TypeVar("T")
 
 
 class Provider(Protocol):
@@ -499,7 +497,7 @@ class Supervisor:
     # --- steps in a thread: they touch files, mounts and processes
     # ---------------------------------
 
-    async def _in_thread(self, call: Callable[[], T]) -> T:
+    async def _in_thread[T](self, call: Callable[[], T]) -> T:
         return await asyncio.get_running_loop().run_in_executor(self._threads, call)
 
     def _find_leftover(self) -> Leftover | None:

@@ -27,7 +27,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import count
-from typing import Final, Literal, Protocol, TypeVar
+from typing import Final, Literal, Protocol
 
 from hostd.errors import Error
 from hostd.fs.arrival import have_index
@@ -74,7 +74,6 @@ KNOWN_MAX: Final = 256
 
 _FIRST_MAX: Final = 90_000_000
 
-T = TypeVar("T")
 Related = Sequence[tuple[ImageId, Reads]]
 Records = Literal["always", "large", "never"]
 """On which images the first start of some work gets a recording root."""
@@ -427,7 +426,7 @@ class Tracer:
             finally:
                 os.close(fd)
 
-    async def _in_thread(self, call: Callable[[], T]) -> T:
+    async def _in_thread[T](self, call: Callable[[], T]) -> T:
         return await asyncio.get_running_loop().run_in_executor(self._threads, call)
 
     def close(self) -> None:

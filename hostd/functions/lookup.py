@@ -10,7 +10,6 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from itertools import islice
 from operator import attrgetter
-from typing import TypeVar
 
 from hostd.clock import Clock
 from hostd.errors import ConflictError, NotFoundError
@@ -33,8 +32,6 @@ from hostd.store import History
 PREFIX_CHARS_MIN = 7
 """``fc-`` and four characters: shorter ones would soon stop to be unique."""
 LIST_MAX = 1_000
-
-T = TypeVar("T")
 
 
 def whole_id(ref: str, ids: Iterable[str], kind: str) -> str | None:

@@ -52,7 +52,7 @@ class DurableExits:
             if LayerRecord(root).has_failed_save():
                 end = msgspec.msgpack.decode(root.with_name(NOTE).read_bytes(), type=AttemptEnd)
                 self.found[end.container_id] = end
-        except (OSError, msgspec.DecodeError):
+        except OSError, msgspec.DecodeError:
             return  # The attempt has no note, and counts as lost.
 
 

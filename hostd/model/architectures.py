@@ -54,7 +54,7 @@ def emulated(directory: Path = _BINFMT) -> tuple[str, ...]:
     for name in sorted(set(_OF_ELF_MACHINES.values())):
         try:
             state, *lines = (directory / f"qemu-{name}").read_text().splitlines()
-        except (OSError, ValueError):
+        except OSError, ValueError:
             continue
         # Without the flag F, the kernel would look for QEMU in the container's own files.
         if state == "enabled" and any(each.startswith("flags:") and "F" in each for each in lines):

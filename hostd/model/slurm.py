@@ -60,7 +60,7 @@ class SlurmWishes(Record, frozen=True, kw_only=True, omit_defaults=True):
         """Return whether ``--requeue`` was written out, and is not merely Slurm's default."""
         try:
             return json.loads(self.launch).get("asks_for_requeue") is True
-        except (ValueError, AttributeError, RecursionError):
+        except ValueError, AttributeError, RecursionError:
             return False  # The supervisor reports that it cannot read this.
 
 

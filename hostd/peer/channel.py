@@ -17,7 +17,7 @@ import struct
 from collections import deque
 from collections.abc import Callable
 from enum import IntEnum
-from typing import TYPE_CHECKING, Protocol, TypeVar
+from typing import TYPE_CHECKING, Protocol
 
 import msgspec
 
@@ -84,7 +84,6 @@ class Link(Protocol):
         """Both halves have ended."""
 
 
-T = TypeVar("T")
 _decode_problem = msgspec.json.Decoder(dict[str, object])
 
 

@@ -43,7 +43,7 @@ from contextlib import AbstractContextManager
 from contextvars import ContextVar
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 import msgspec
 
@@ -115,8 +115,6 @@ VERIFY_WAIT_S = 2.0
 CHUNKS = "blob.chunks"
 """Takes a digest. Empty messages show progress while the holder hashes; the list comes last."""
 
-K = TypeVar("K")
-V = TypeVar("V")
 
 _guest = ContextVar[HostId | None]("guest", default=None)
 
@@ -483,7 +481,7 @@ class PeerSource:
                             return message
             finally:
                 channel.reset()
-        except (ConnectionError, builtins.TimeoutError):
+        except ConnectionError, builtins.TimeoutError:
             return None
         except Error:
             return b""
@@ -518,7 +516,7 @@ class PeerSource:
             with tally.noting(host_id, senders):
                 async with self._transfer(host_id):
                     await self._read(host_id, Part(d, 0, BULK_MIN), tally, is_large=False)
-        except (ConnectionError, BlobMissingError):
+        except ConnectionError, BlobMissingError:
             return False
         if self._peers.is_guest and not is_guest(host_id):  # A question would double the wait.
             self._latest = host_id, asyncio.get_running_loop().time() + LATEST_S
@@ -939,7 +937,7 @@ class _Tally:
         senders.add(host_id)
         try:
             yield
-        except (ConnectionError, BlobMissingError):
+        except ConnectionError, BlobMissingError:
             if self.size == before:
                 senders.discard(host_id)
             raise
@@ -959,7 +957,7 @@ class _Pieces:
         self.pieces.append(bytes(data))
 
 
-def _remember(table: OrderedDict[K, V], key: K, value: V, limit: int) -> V:
+def _remember[K, V](table: OrderedDict[K, V], key: K, value: V, limit: int) -> V:
     table[key] = value
     table.move_to_end(key)
     if len(table) > limit:

@@ -407,7 +407,7 @@ class Listener:
         for _ in range(ACCEPTED_AT_ONCE):
             try:
                 connection, peer = listening.accept()
-            except (BlockingIOError, ConnectionAbortedError):
+            except BlockingIOError, ConnectionAbortedError:
                 return
             except OSError as error:  # Too many open files: the next sweep listens again.
                 log.warning("connection not accepted", why=str(error))

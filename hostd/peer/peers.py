@@ -28,7 +28,6 @@ import ssl
 import time
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from dataclasses import dataclass
-from typing import TypeVar
 
 import msgspec
 
@@ -82,9 +81,6 @@ Service = Callable[[Channel], Awaitable[None]]
 other side breaks off."""
 Watcher = Callable[[HostId, bool], None]
 """Told when a host is reachable (True) and when it is not any more."""
-
-Q = TypeVar("Q", bound=msgspec.Struct)
-R = TypeVar("R", bound=msgspec.Struct)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -208,7 +204,7 @@ class Peers:
         """The names of what this host offers; ``access.py`` says who may open each."""
         return sorted(self._services)
 
-    def answer(
+    def answer[Q: msgspec.Struct](
         self, name: str, request: type[Q], reply: Callable[[HostId, Q], Awaitable[msgspec.Struct]]
     ) -> None:
         """Serve requests: one record in, one record out."""
@@ -239,7 +235,7 @@ class Peers:
             raise ConnectionError(f"host {host_id} cannot be reached from host {self.host_id}")
         return connection.open(service, priority)
 
-    async def request(
+    async def request[R: msgspec.Struct](
         self,
         host_id: HostId,
         service: str,

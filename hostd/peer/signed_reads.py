@@ -106,7 +106,7 @@ class SignedSource:
                 if await self._read(url, buffer, 0, None):
                     deliver(d, b"".join(buffer.pieces))
 
-        await asyncio.gather(*map(bring, digests, await self._addresses(digests)))
+        await asyncio.gather(*map(bring, digests, await self._addresses(digests), strict=False))
 
     async def fetch_manifest(self, image: ImageId) -> bytes:
         """Leave manifests to the lab: an address would cost the same round trip."""
@@ -119,7 +119,7 @@ class SignedSource:
             answer = await self._peers.request(
                 lab[0], SIGN, Blobs(list(digests)), Addresses, timeout_s=SILENCE_S
             )
-        except (ConnectionError, TimeoutError):
+        except ConnectionError, TimeoutError:
             return []  # That says nothing about the bucket.
         except Error as error:
             self._pause(str(error))

@@ -132,7 +132,7 @@ def name_in_certificate(path: Path, host_name: str) -> str:
     try:
         extensions = x509.load_pem_x509_certificate(path.read_bytes()).extensions
         alternatives = extensions.get_extension_for_class(x509.SubjectAlternativeName).value
-    except (OSError, ValueError, x509.ExtensionNotFound):
+    except OSError, ValueError, x509.ExtensionNotFound:
         return host_name
     short = host_name.partition(".")[0].lower()
     names = [each.replace("*", short) for each in alternatives.get_values_for_type(x509.DNSName)]

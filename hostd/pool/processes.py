@@ -15,7 +15,7 @@ import threading
 from collections import Counter, deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from hostd.log import get_logger
 from hostd.pool.child import Child
@@ -32,8 +32,6 @@ STALL_S: Final = 600.0
 """A sync of a busy disk can take minutes."""
 KILL_WAIT_S: Final = 5.0
 TRIES: Final = 3
-
-T = TypeVar("T")
 
 
 @dataclass(eq=False)
@@ -57,7 +55,7 @@ class Pool:
         self._running: Counter[Lane] = Counter()
         self._idle: list[_Slot] = []
 
-    def submit(
+    def submit[T](
         self,
         call: Callable[..., T],
         lane: Lane,
@@ -78,7 +76,7 @@ class Pool:
             self._dispatch()
         return task
 
-    async def run(
+    async def run[T](
         self,
         call: Callable[..., T],
         lane: Lane,
@@ -96,7 +94,7 @@ class Pool:
             await asyncio.gather(outcome, return_exceptions=True)
             raise
 
-    def compute(self, call: Callable[[], T], lane: Lane) -> T:
+    def compute[T](self, call: Callable[[], T], lane: Lane) -> T:
         """Wait for a function without side effects. If the pool loses it, this thread runs it."""
         try:
             return self.submit(call, lane).result()

@@ -7,12 +7,10 @@ import pickle
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future
 from contextlib import ExitStack
-from typing import Generic, NamedTuple, TypeVar
+from typing import NamedTuple
 
 from hostd.errors import Error
 from hostd.pool.worker import DESCRIPTORS_MAX
-
-T = TypeVar("T")
 
 
 class Lane(NamedTuple):
@@ -28,7 +26,7 @@ class TaskLostError(Error):
     """A task has no result, because it hung, was cancelled, or lost its process too often."""
 
 
-class Task(Generic[T]):
+class Task[T]:
     """A call that was handed to the pool. It has its own copies of arguments and descriptors."""
 
     def __init__(

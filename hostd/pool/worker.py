@@ -56,7 +56,7 @@ def _reply_to(request: bytearray, descriptors: list[int]) -> bytes:
         error.add_note(f"In a process of the pool:\n{trace}")
         try:
             return pickle.dumps((None, error))
-        except (pickle.PicklingError, TypeError, AttributeError):
+        except pickle.PicklingError, TypeError, AttributeError:
             return pickle.dumps((None, RuntimeError(trace)))
     finally:
         for each in descriptors:

@@ -43,7 +43,7 @@ async def pass_answer(
         await response.prepare(request)
         await Passage(request, answer, response, stall_s=stall_s).run()
         await response.write_eof()
-    except (aiohttp.ClientError, OSError):
+    except aiohttp.ClientError, OSError:
         cut_off(request)
         raise
     return response

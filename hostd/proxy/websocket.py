@@ -34,7 +34,7 @@ class _Direction:
                     await self._target.send_str(message.data)
                 else:
                     break
-        except (OSError, aiohttp.ClientError):
+        except OSError, aiohttp.ClientError:
             return
         if message.type is WSMsgType.CLOSE:
             self._code, self._reason = message.data, (message.extra or "").encode()

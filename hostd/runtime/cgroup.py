@@ -434,7 +434,7 @@ def _remove_tree(top: Path) -> bool:
 def _read_int(path: Path) -> int:
     try:
         return int(read_text(path))
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return 0
 
 

@@ -185,5 +185,5 @@ def read_pid(path: Path) -> int:
     """Return the number in a file that an OCI runtime writes, or 0 if it has not done so."""
     try:
         return int(path.read_text())
-    except (FileNotFoundError, ValueError):
+    except FileNotFoundError, ValueError:
         return 0

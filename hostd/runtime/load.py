@@ -157,7 +157,7 @@ def _state(thread: str) -> str:
 def _queued_ns(thread: str) -> int:
     try:
         return int(read_text(f"{thread}/schedstat").split()[1])
-    except (OSError, IndexError):
+    except OSError, IndexError:
         return 0
 
 

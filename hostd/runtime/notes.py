@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import os
 from pathlib import Path
-from typing import TypeVar
 
 import msgspec
 
@@ -15,8 +14,6 @@ from hostd.log import get_logger
 from hostd.runtime.small_files import write_bytes
 
 log = get_logger(__name__)
-
-T = TypeVar("T")
 
 
 def write_note(path: Path, record: object) -> None:
@@ -26,7 +23,7 @@ def write_note(path: Path, record: object) -> None:
     os.replace(temporary, path)
 
 
-def read_note(path: Path, kind: type[T]) -> T | None:
+def read_note[T](path: Path, kind: type[T]) -> T | None:
     """The record; None when there is none, or it is damaged."""
     try:
         return msgspec.msgpack.decode(path.read_bytes(), type=kind)
@@ -37,7 +34,7 @@ def read_note(path: Path, kind: type[T]) -> T | None:
         return None
 
 
-def read_notes(directory: Path, kind: type[T]) -> dict[str, T]:
+def read_notes[T](directory: Path, kind: type[T]) -> dict[str, T]:
     """All records of a directory that only root reads, by name; what is none is deleted."""
     directory.mkdir(mode=0o700, parents=True, exist_ok=True)
     found = {}

@@ -337,7 +337,7 @@ class Runtime:
         try:
             program = await asyncio.to_thread(find_program, GVISOR)
             options = await asyncio.to_thread(gvisor_options, program)
-        except (ConfigError, OSError, subprocess.SubprocessError):
+        except ConfigError, OSError, subprocess.SubprocessError:
             return False
         problem = None
         for network in GVISOR_NETWORKS:

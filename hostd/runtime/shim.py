@@ -75,7 +75,7 @@ class Shim:
                 else:
                     self._process = Process(pid)
             connection.settimeout(SEND_TIMEOUT_S)
-        except (OSError, ValueError):  # There is none, or it ends.
+        except OSError, ValueError:  # There is none, or it ends.
             self._end()
             for name in list(self.found):
                 self.forget(name)

@@ -6,7 +6,7 @@ import asyncio
 import secrets
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from contextlib import AbstractAsyncContextManager
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from hostd.agent.attempt import HostParts
 from hostd.agent.entry.files import Files
@@ -24,8 +24,6 @@ from hostd.runtime.spec import Isolation
 from hostd.runtime.streams import Pipes
 from hostd.sandbox.mounts import Mounts
 from hostd.sandbox.policy import NetworkPolicy
-
-T = TypeVar("T")
 
 GATES_MAX = 16
 """Ports of one sandbox with connect tokens: as many as it may have tunnels of a kind."""
@@ -142,7 +140,7 @@ class Sandbox(InteractiveAttempt):
                 self.changed()
             return self.gates[port]
 
-    async def with_mounts(self, work: Callable[[Mounts], Awaitable[T]]) -> T:
+    async def with_mounts[T](self, work: Callable[[Mounts], Awaitable[T]]) -> T:
         """Do something with its mounts, alone and to its end, also if the client goes.
 
         Raises:

@@ -130,6 +130,6 @@ def able(request: AllocationRequest, hosts: Iterable[Host], *, with_all: bool = 
 def _is_possible(request: AllocationRequest, hosts: Collection[Host]) -> bool:
     try:
         feasible.check_possible(request, hosts)
-    except (NoCapacityError, ResourceExhaustedError):
+    except NoCapacityError, ResourceExhaustedError:
         return False
     return True

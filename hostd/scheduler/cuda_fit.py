@@ -164,7 +164,7 @@ def _restricted(
         return request  # A new leader may not have heard from the suitable hosts yet.
     try:
         feasible.check_possible(request, [each for each in lab if offered[each.id]])
-    except (NoCapacityError, ResourceExhaustedError):
+    except NoCapacityError, ResourceExhaustedError:
         return None
     return request
 

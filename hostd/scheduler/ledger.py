@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field, replace
 from functools import reduce
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from hostd.ids import HostId
 from hostd.model.allocations import HeldAllocation
@@ -29,7 +29,6 @@ from hostd.scheduler.unified_memory import certain_share, with_gpu_memory
 IMAGES_MAX = 1_000
 """Remembered for each host."""
 SHAPES_MAX = 10_000
-N = TypeVar("N", int, float)
 
 
 class HandUse(NamedTuple):
@@ -475,7 +474,7 @@ class Ledger:
             assert set(held.gpus).isdisjoint(account.free.gpus), (held, account.free)
 
 
-def _bump(counts: dict[str, N], key: str, more: N) -> N:
+def _bump[N: (int, float)](counts: dict[str, N], key: str, more: N) -> N:
     """Change a count, which is kept only while it is not zero; the new one."""
     if count := round(counts.pop(key, 0) + more, CPU_DIGITS):
         counts[key] = count

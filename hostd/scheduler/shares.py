@@ -11,14 +11,13 @@ import math
 from collections import defaultdict
 from collections.abc import Mapping
 from functools import cached_property
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from hostd.scheduler.ledger import Ledger
 from hostd.scheduler.queue import Queue
 from hostd.scheduler.resources import Amounts, Kind, add_to, amount, amounts_of
 from hostd.scheduler.rules import Party, Rules
 
-K = TypeVar("K")
 DIGITS = 6
 """Sums of cores are not exact."""
 
@@ -31,7 +30,7 @@ class Claim(NamedTuple):
     guaranteed: float
 
 
-def divide(total: float, claims: Mapping[K, Claim]) -> dict[K, float]:
+def divide[K](total: float, claims: Mapping[K, Claim]) -> dict[K, float]:
     """Guarantees first, the rest by weight; nobody gets more than is wanted."""
     given = {key: min(each.wanted, each.guaranteed) for key, each in claims.items()}
     if (promised := sum(given.values())) > total:
@@ -170,5 +169,5 @@ class Shares:
         return gpus if most is None else min(gpus, most)
 
 
-def _insatiable(claims: Mapping[K, Claim]) -> dict[K, Claim]:
+def _insatiable[K](claims: Mapping[K, Claim]) -> dict[K, Claim]:
     return {key: each._replace(wanted=math.inf) for key, each in claims.items()}

@@ -14,8 +14,8 @@ from types import TracebackType
 
 from hostd.runner.missing import UNKNOWN, install_hint, package_of
 from hostd.sdk.failed_input import PREFIX as MAP_PREFIX
-from hostd.shared.default_image import DEBIAN_PYTHON
 from hostd.sdk.pythons.image_choice import OWN_PYTHON
+from hostd.shared.default_image import DEBIAN_PYTHON
 
 PREFIX = "hint: "
 _MISSING_NAMES = (

@@ -17,7 +17,6 @@ from hostd.sdk.client import Client
 from hostd.sdk.context import environment_of
 from hostd.sdk.early_stream import EarlyStream
 from hostd.sdk.entry_module import bring_script, container_name
-from hostd.shared.default_image import DEBIAN_PYTHON
 from hostd.sdk.image_entrypoint import warn_if_unused
 from hostd.sdk.interrupting import if_unwanted, in_steps
 from hostd.sdk.mistakes import print_notes_of_uncaught_errors
@@ -30,6 +29,7 @@ from hostd.sdk.steady import SteadyStream
 from hostd.sdk.upload import Contents
 from hostd.sdk.waiting import finish
 from hostd.sdk.work_needs import WorkNeeds
+from hostd.shared.default_image import DEBIAN_PYTHON
 
 if TYPE_CHECKING:
     from types import TracebackType

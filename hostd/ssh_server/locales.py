@@ -47,7 +47,7 @@ def _installed(container: Mapping[str, str]) -> list[str]:
             timeout=LISTING_TIMEOUT_S,
             check=True,
         )
-    except (OSError, subprocess.SubprocessError):
+    except OSError, subprocess.SubprocessError:
         return [FALLBACK]  # Images with musl lack the program, and musl has this locale built in.
     return done.stdout.decode(errors="replace").split()
 

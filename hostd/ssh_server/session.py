@@ -153,7 +153,7 @@ class _Command:
             try:
                 target.write(data)
                 await target.drain()
-            except (OSError, asyncssh.Error):  # The client has left.
+            except OSError, asyncssh.Error:  # The client has left.
                 return
             await asyncio.sleep(0)  # Keys and other sessions get a turn during endless output.
 
@@ -169,7 +169,7 @@ class _Command:
                     os.killpg(self._process.pid, signal.Signals[f"SIG{received.signal}"])
             except asyncssh.BreakReceived:
                 continue
-            except (asyncssh.Error, OSError):  # The connection is lost.
+            except asyncssh.Error, OSError:  # The connection is lost.
                 return
             else:
                 if not data:

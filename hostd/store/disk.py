@@ -25,7 +25,6 @@ import struct
 import zlib
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import TypeVar
 
 import msgspec
 
@@ -62,8 +61,6 @@ _LOG_COLUMNS = "log_index, term, kind, proposal, command, chain"
 _INSERT = f"INSERT INTO log ({_LOG_COLUMNS}) VALUES (?, ?, ?, ?, ?, ?)"  # noqa: S608
 _OF_MEMBER = "applied, chain, identity, term, vote, base_term"
 """The columns of ``meta`` that describe this member and its log."""
-
-T = TypeVar("T")
 
 
 def chain_of(previous: bytes, log_index: int, term: int, command: bytes) -> bytes:
@@ -189,7 +186,7 @@ class Disk:
         try:
             data = self._applied_path.read_bytes()[: _APPLIED.size]
             index, checksum = _APPLIED.unpack(data)
-        except (FileNotFoundError, struct.error):
+        except FileNotFoundError, struct.error:
             return
         if zlib.crc32(data[:8]) == checksum and index > self.log_last:
             lost = index - self.log_last
@@ -375,7 +372,7 @@ class Disk:
             self._open_db().execute(f"PRAGMA synchronous = {'FULL' if is_synced else 'NORMAL'}")
             self._is_synced = is_synced
 
-    def _transact(self, write: Callable[[bool], T]) -> T:
+    def _transact[T](self, write: Callable[[bool], T]) -> T:
         try:
             return self._transact_once(write)
         except StorageFullError:
@@ -385,11 +382,11 @@ class Disk:
             self._checkpoint()
             return self._transact_once(write)
 
-    def _transact_once(self, write: Callable[[bool], T]) -> T:
+    def _transact_once[T](self, write: Callable[[bool], T]) -> T:
         try:
             try:
                 return write(False)
-            except (sqlite3.OperationalError, VersionMismatchError):
+            except sqlite3.OperationalError, VersionMismatchError:
                 raise
             except Exception:  # one bad command must not fail those beside it
                 self._rollback()

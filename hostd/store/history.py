@@ -20,7 +20,6 @@ from contextlib import suppress
 from dataclasses import dataclass
 from itertools import chain, groupby, islice
 from pathlib import Path
-from typing import TypeVar
 from urllib.parse import quote
 
 import msgspec
@@ -140,7 +139,6 @@ _LATEST_OF_APP = {
         "SELECT record FROM containers WHERE app_id = ? ORDER BY at_us DESC, id DESC LIMIT ?"
     ),
 }
-R = TypeVar("R", AppInfo, BuildInfo, CallInfo, ContainerInfo, EventInfo)
 Past = AppInfo | BuildInfo | CallInfo | ContainerInfo | EventInfo
 _BUDGETS = (
     ("apps WHERE 1", APPS_MAX),
@@ -418,18 +416,24 @@ class History:
         """The build with this id, or the only one whose id begins so; ConflictError."""
         return await asyncio.to_thread(self._one, BuildInfo, ref)
 
-    def _latest(self, kind: type[R], limit: int, app_id: str | None) -> list[R]:
+    def _latest[R: (AppInfo, BuildInfo, CallInfo, ContainerInfo, EventInfo)](
+        self, kind: type[R], limit: int, app_id: str | None
+    ) -> list[R]:
         if app_id is None:
             return self._select(kind, _LATEST[kind], (limit,))
         return self._select(kind, _LATEST_OF_APP[kind], (app_id, limit))
 
-    def _one(self, kind: type[R], ref: str) -> R | None:
+    def _one[R: (AppInfo, BuildInfo, CallInfo, ContainerInfo, EventInfo)](
+        self, kind: type[R], ref: str
+    ) -> R | None:
         found = self._select(kind, _BY_ID[kind], (ref, ref + "{"))
         if not found or found[0].id == ref or len(found) == 1:
             return found[0] if found else None
         raise ConflictError(f"{ref} begins several ids: {found[0].id}, {found[1].id}, …")
 
-    def _select(self, kind: type[R], sql: str, parameters: tuple[object, ...]) -> list[R]:
+    def _select[R: (AppInfo, BuildInfo, CallInfo, ContainerInfo, EventInfo)](
+        self, kind: type[R], sql: str, parameters: tuple[object, ...]
+    ) -> list[R]:
         """Rows of a query, after everything that was recorded before it is on the disk."""
         self._flush()
         reader = sqlite3.connect(f"file:{quote(str(self._path))}?mode=ro", uri=True)

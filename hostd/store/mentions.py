@@ -188,7 +188,7 @@ def _references_of(rows: Sequence[Sequence[Any]]) -> set[str]:
     for row in rows:
         try:
             found.update(_references_in(json.loads(row[0])))
-        except (ValueError, RecursionError):  # What is not understood counts, which loses nothing.
+        except ValueError, RecursionError:  # What is not understood counts, which loses nothing.
             found |= _names_of([row])
     return found
 

@@ -14,7 +14,7 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import Future, InvalidStateError
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Generic, Protocol, TypeVar
+from typing import Any, Protocol
 
 import msgspec
 import psutil
@@ -65,7 +65,6 @@ RETRY_S = 0.25
 DELAY_KEPT_S = 60.0
 """A slow write counts as this disk's speed for so long, plus twice its own duration."""
 
-T = TypeVar("T")
 
 _encoder = msgspec.msgpack.Encoder()
 _decoder = msgspec.msgpack.Decoder(tuple[int, int, Message | Request])
@@ -119,7 +118,7 @@ class Proposal:
     number: int = 0
 
 
-class Job(Generic[T]):
+class Job[T]:
     """Something to be done in the thread, and who waits for it."""
 
     def __init__(self, function: Callable[[], T]) -> None:
@@ -142,7 +141,7 @@ class Job(Generic[T]):
             self.future.set_exception(error)
 
 
-def finish(future: Future[T], result: T) -> None:
+def finish[T](future: Future[T], result: T) -> None:
     """Answer, unless nobody waits any more: that can change at any moment."""
     with contextlib.suppress(InvalidStateError):
         future.set_result(result)
@@ -267,7 +266,7 @@ class Replica:
                 self._frames.append((sender, frame))
                 self._wake.notify()
 
-    def call(self, function: Callable[[], T]) -> Future[T]:
+    def call[T](self, function: Callable[[], T]) -> Future[T]:
         """Run something in the thread, between two writes."""
         job = Job(function)
         with self._wake:

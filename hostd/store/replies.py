@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import sqlite3
 from collections.abc import Iterable
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -31,10 +31,8 @@ CREATE INDEX replies_by_time ON replies (at_us);
 
 DOMAIN = Domain(tables=TABLES, commands={})
 
-T = TypeVar("T")
 
-
-def recall(db: sqlite3.Connection, request_id: str, kind: type[T]) -> T | None:
+def recall[T](db: sqlite3.Connection, request_id: str, kind: type[T]) -> T | None:
     """The answer this request got before, or None.
 
     Raises:

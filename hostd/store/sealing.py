@@ -64,7 +64,7 @@ class Sealer:
         """Undo ``seal_bytes``, or raise InvalidError as ``open`` does."""
         try:
             return self._cipher.decrypt(sealed[:NONCE_BYTES], sealed[NONCE_BYTES:], purpose)
-        except (InvalidTag, ValueError):
+        except InvalidTag, ValueError:
             raise InvalidError(
                 "a secret cannot be decrypted: it was made with another key",
                 hint="every host needs the same secret-key in its data directory",

@@ -19,7 +19,7 @@ from concurrent.futures import Future
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
-from typing import Self, TypeVar
+from typing import Self
 
 import msgspec
 
@@ -124,7 +124,6 @@ from hostd.store.work.rank_findings import RankFindings
 
 log = get_logger(__name__)
 
-T = TypeVar("T")
 
 QUEUE_MAX = 10_000
 """Proposals that wait or are being written: some seconds of work for a slow disk."""
@@ -456,7 +455,7 @@ class Store:
                 raise self._late(command, waited_s, withdrawn=withdrawn) from None
             raise
 
-    async def _wait(self, answer: Awaitable[T], timeout_s: float | None) -> T:
+    async def _wait[T](self, answer: Awaitable[T], timeout_s: float | None) -> T:
         if timeout_s is not None:
             async with asyncio.timeout(timeout_s):
                 return await answer
@@ -659,7 +658,7 @@ class Store:
                 hint="run the command again",
             )
 
-    async def _ask(self, answer: Future[T]) -> T:
+    async def _ask[T](self, answer: Future[T]) -> T:
         try:
             return await asyncio.wrap_future(answer)
         except RefusedError as error:

@@ -53,7 +53,7 @@ class Activity:
             self._touched_ns = max(self._touches(), default=0)
             self._traffic_bytes = carried_bytes + self._network_bytes()
             is_waiting = self._is_connected_to_api()
-        except (Error, OSError):
+        except Error, OSError:
             return True
         span_s = self._looked_s - looked_s
         self._had_traffic = self._traffic_bytes - traffic_bytes > BUSY_BYTES_PER_S * span_s

@@ -16,7 +16,7 @@ import time
 from abc import abstractmethod
 from collections.abc import Coroutine, Sequence
 from dataclasses import dataclass
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 from msgspec.structs import replace
@@ -36,8 +36,6 @@ from hostd.runtime import Container
 from hostd.runtime.rules.ending import signal_group
 from hostd.store.work.job_records import JobAttemptRow
 from hostd.store.work.jobs import AttemptEnd
-
-T = TypeVar("T")
 
 TIMED_OUT, TERMINATED = 124, 137
 """The return codes of an attempt that did not end by itself."""
@@ -421,7 +419,7 @@ def _first(group: BaseExceptionGroup[Error | OSError], kind: str) -> Error:
     return inner if isinstance(inner, Error) else unforeseen(inner, f"the {kind} failed: {inner}")
 
 
-async def orders_of(
+async def orders_of[T](
     parts: HostParts, rows: Sequence[JobAttemptRow], kind: type[T]
 ) -> list[tuple[JobAttemptRow, HeldAllocation, T]]:
     """Read and decode the orders of single attempts, leaving out those that have ended."""

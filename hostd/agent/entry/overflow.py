@@ -107,7 +107,7 @@ class Overflow:
             return False
         try:
             file, count = await asyncio.to_thread(self._write, self._file, data)
-        except (OSError, StorageFullError):
+        except OSError, StorageFullError:
             return False
         if self._file is None:
             self._file = file

@@ -171,7 +171,7 @@ class Spool:
             kept_from=self._memory.begin,
         )
 
-    async def read(self, after: int = 0) -> AsyncGenerator[bytes, None]:
+    async def read(self, after: int = 0) -> AsyncGenerator[bytes]:
         """Everything from this byte on, then what comes, until the end.
 
         Raises:

@@ -197,7 +197,7 @@ async def _dump(
         root = cleanup.enter_context(_empty_root(runtime))
         try:
             spec = _tracer_spec(container, process, root)
-        except (FileNotFoundError, ProcessLookupError):
+        except FileNotFoundError, ProcessLookupError:
             return b"", "the process has ended"
         with contextlib.closing(Pipes()) as pipes:
             tracer = await runtime.create(replace(spec, stdio=pipes.stdio), Silence())

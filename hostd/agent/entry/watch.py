@@ -87,9 +87,7 @@ class _Watcher:
             return  # Gone again.
 
 
-async def changes(
-    files: Files, path: str, *, recursive: bool
-) -> AsyncGenerator[list[FileEvent], None]:
+async def changes(files: Files, path: str, *, recursive: bool) -> AsyncGenerator[list[FileEvent]]:
     """Changes below a directory as they happen; the first (empty) list says that it is watched.
 
     Raises:

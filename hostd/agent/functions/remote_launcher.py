@@ -281,7 +281,7 @@ class RemoteContainer:
             await self._peers.wait_connected(self.host_id, timeout_s=patience_s)
             if not self._is_left:
                 self.resume()
-        except (ConnectionError, TimeoutError):
+        except ConnectionError, TimeoutError:
             return
 
     def _catch_up(self, tokens: list[int], events: ContainerEvents) -> None:

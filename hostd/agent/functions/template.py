@@ -114,7 +114,7 @@ class Template(Workload):
         self._sponsor = sponsor
         self.allocation.disk_mib = self.blueprint.disk_mib
         stack, attachments = self.allocation.stack, self._shop.allocations.attachments
-        stack.push_async_callback(asyncio.to_thread, shutil.rmtree, self._io.parent, True)
+        stack.push_async_callback(lambda: asyncio.to_thread(shutil.rmtree, self._io.parent, True))
         if attachments is not None:
             attachments.stand_ins[sponsor] = StandIn(self.id, self._watch_again)
         try:

@@ -268,7 +268,7 @@ class _Copy(Workload):
         before = self.template.container.spec.env
         try:
             await self.fork.enter(container, before, self.blueprint.arguments)
-        except (Error, OSError):
+        except Error, OSError:
             await self._refuse_outdated()  # A file that the template has open may be gone.
             raise
         await self._refuse_outdated()

@@ -80,7 +80,7 @@ class WebHub:
                     if not data:
                         break
                     key += data
-        except (OSError, TimeoutError):
+        except OSError, TimeoutError:
             pass
         except BaseException:
             connection.close()

@@ -278,7 +278,7 @@ async def _ask(
     """
     try:
         context = ssl.create_default_context(cadata=settings.ca_certificates or None)
-    except (ssl.SSLError, ValueError, TypeError):
+    except ssl.SSLError, ValueError, TypeError:
         raise InvalidError("the provider's CA file holds no certificates in PEM format") from None
     timeout, content = aiohttp.ClientTimeout(total=TIMEOUT_S), b""
     try:
@@ -302,7 +302,7 @@ async def _ask(
         ) from None
     try:
         found = msgspec.json.decode(content, type=dict[str, Any])
-    except (msgspec.DecodeError, UnicodeError, RecursionError):
+    except msgspec.DecodeError, UnicodeError, RecursionError:
         found = {"error": "it is not a JSON object"}
     if answer.status != web.HTTPOk.status_code or "error" in found:
         why = _plain(found.get("error_description") or found.get("error"))

@@ -65,7 +65,7 @@ class Sessions:
             if not hmac.compare_digest(mac, self._mac(data)):
                 return None
             statement = msgspec.json.decode(data, type=Statement)
-        except (ValueError, msgspec.DecodeError):
+        except ValueError, msgspec.DecodeError:
             return None
         return statement if statement.use == use and statement.ends_at_s > now_s else None
 

@@ -37,7 +37,7 @@ def conversation_of(body: bytes, route: str) -> tuple[str, str]:
     try:
         request = msgspec.json.decode(body, type=_Request)
         beginning = _beginning(request, route)
-    except (msgspec.DecodeError, UnicodeError, RecursionError):
+    except msgspec.DecodeError, UnicodeError, RecursionError:
         return "", ""
     name = hashlib.blake2b(beginning, digest_size=8).hexdigest() if beginning else ""
     return name, (request.previous_response_id or "") if route == "/v1/responses" else ""

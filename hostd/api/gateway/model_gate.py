@@ -438,6 +438,6 @@ async def _pass_stream(
                 {"type": "error", "error": {**error, "type": "server_error"}}
             )
             await response.write(b"\nevent: error\ndata: %b\n\n" % event)
-    except (aiohttp.ClientError, ConnectionError):  # The client must not take a part for all.
+    except aiohttp.ClientError, ConnectionError:  # The client must not take a part for all.
         cut_off(request)
     return response

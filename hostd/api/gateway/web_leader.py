@@ -11,7 +11,7 @@ import asyncio
 import json
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -40,9 +40,6 @@ LEADERS_MAX = 4
 ANSWER_TIMEOUT_S = 60.0
 """A new leader answers when it has brought back all apps."""
 POLL_S = 0.05
-
-Q = TypeVar("Q")
-A = TypeVar("A")
 
 
 class LeaderLostError(ConnectionError):
@@ -94,7 +91,7 @@ class _Packed(msgspec.Struct, frozen=True):
 
 
 @dataclass(frozen=True)
-class Question(Generic[Q, A]):
+class Question[Q, A]:
     """Something that only the leader can answer."""
 
     service: str
@@ -122,7 +119,7 @@ class WebLeader:
 
     # --- questions -----------------------------------------------------------------------------
 
-    def offer(self, question: Question[Q, A]) -> None:
+    def offer[Q, A](self, question: Question[Q, A]) -> None:
         """Answer a question for other hosts whenever this one leads."""
 
         async def answer(_asker: HostId, packed: _Packed) -> _Packed:
@@ -133,14 +130,14 @@ class WebLeader:
 
         self._cluster.offer(register)
 
-    async def _answer(self, question: Question[Q, A], asked: Q) -> A:
+    async def _answer[Q, A](self, question: Question[Q, A], asked: Q) -> A:
         while not self._is_here:
             if not self._cluster.leads:
                 raise ConnectionError("the leader has changed")
             await asyncio.sleep(POLL_S)
         return await question.answer(asked)
 
-    async def ask(self, question: Question[Q, A], asked: Q) -> A:
+    async def ask[Q, A](self, question: Question[Q, A], asked: Q) -> A:
         """Return the leader's answer. If the leader is lost meanwhile, ask the next one.
 
         Raises:
@@ -154,13 +151,13 @@ class WebLeader:
             await self._cluster.wait_leader()
             try:
                 return await self.ask_once(question, asked, timeout_s=ANSWER_TIMEOUT_S)
-            except (ConnectionError, DaemonStoppedError):
+            except ConnectionError, DaemonStoppedError:
                 deadline_s = min(deadline_s, loop.time() + LEADER_WAIT_S)
                 if loop.time() > deadline_s:
                     raise
             await asyncio.sleep(POLL_S)
 
-    async def ask_once(self, question: Question[Q, A], asked: Q, *, timeout_s: float) -> A:
+    async def ask_once[Q, A](self, question: Question[Q, A], asked: Q, *, timeout_s: float) -> A:
         """Return the answer of the present leader; ConnectionError if there is none."""
         if self._cluster.leads:
             return await self._answer(question, asked)
@@ -300,7 +297,7 @@ async def _follow(
             else:
                 sink.done(call_id, report.problem, {}, None)
                 return
-    except (ConnectionError, DaemonStoppedError):
+    except ConnectionError, DaemonStoppedError:
         pass
     except Error as error:
         sink.done(call_id, to_problem(error), {}, None)

@@ -89,7 +89,7 @@ class _Gate:
         server = Upstream(self.session, f"{self.policy.address}:{self.port}")
         try:
             return await server.pass_on(request, request.raw_path, headers)
-        except (aiohttp.ClientError, OSError):
+        except aiohttp.ClientError, OSError:
             return web.Response(status=502, text=f"port {self.port} of the sandbox does not answer")
 
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
-from typing import TypeVar
 
 import msgspec
 from aiohttp import web
@@ -27,7 +26,6 @@ from hostd.model.jobs import JobInfo
 from hostd.store import ObjectRow, Store
 
 LIMIT_MAX = 1_000
-J = TypeVar("J", bound=JobInfo)
 
 
 @route(
@@ -92,7 +90,9 @@ async def _conflict(store: Store, volume: ObjectRow, number: str) -> VolumeConfl
     return found
 
 
-async def with_conflicts(store: Store, request: web.Request, jobs: Sequence[J]) -> list[J]:
+async def with_conflicts[J: JobInfo](
+    store: Store, request: web.Request, jobs: Sequence[J]
+) -> list[J]:
     """Return jobs with a warning for conflicts, unsaved or missed files, and a hidden crash."""
     warnings: dict[str, list[str]] = {job.id.partition("_")[0]: [] for job in jobs}
     for work_id, latest, files in await store.conflicts.of_work(warnings):

@@ -12,7 +12,6 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import TypeVar
 
 from hostd.build.python import wheel_files
 from hostd.errors import Error, InvalidError
@@ -26,8 +25,6 @@ from hostd.ids import digest
 from hostd.pool.processes import POOL
 from hostd.pool.tasks import Lane
 from hostd.runtime.finishing import finish_in_thread
-
-T = TypeVar("T")
 
 LIMITS = Limits(wheel_files.FILES_MAX, wheel_files.BYTES_MAX, wheel_files.DEPTH_MAX)
 SMALL = Limits(100, 8 << 20, wheel_files.DEPTH_MAX)
@@ -91,7 +88,7 @@ class UnpackedFiles:
         nodes = [node for each in parts for node in each.result()]
         return await asyncio.to_thread(_tree_of, files, nodes)
 
-    async def _in_pool(self, call: Callable[[int], T], root: int) -> T:
+    async def _in_pool[T](self, call: Callable[[int], T], root: int) -> T:
         return await POOL.run(call, self._lane, descriptors=[root])
 
     async def _copy(

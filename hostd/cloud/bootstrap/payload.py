@@ -91,7 +91,7 @@ def _of_archive(architecture: str, bundle_dir: str) -> Payload | None:
             head_bytes = archive.getmember(BASE_IMAGE).offset
             manifest = archive.extractfile("manifest")
             facts = set(manifest.read().decode().split()) if manifest else set()
-    except (OSError, tarfile.TarError, KeyError, ValueError):
+    except OSError, tarfile.TarError, KeyError, ValueError:
         facts = set()
         head_bytes = 0
     if not facts >= {f"version={installer.VERSION}", f"architecture={machine}"}:

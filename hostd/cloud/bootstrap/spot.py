@@ -44,7 +44,7 @@ async def _of_ec2(session: aiohttp.ClientSession, now_us: int) -> Notice | None:
     try:
         at = datetime.datetime.fromisoformat(json.loads(text)["time"])
         left_s = min(max(at.timestamp() - now_us / 1e6, 0.0), EC2_NOTICE_S)
-    except (ValueError, KeyError, TypeError):
+    except ValueError, KeyError, TypeError:
         left_s = 0.0  # It is a notice all the same.
     return Notice(left_s=left_s, text="EC2's interruption notice")
 

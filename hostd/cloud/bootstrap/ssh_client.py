@@ -119,7 +119,7 @@ class Client(paramiko.MissingHostKeyPolicy):  # type: ignore[misc]  # paramiko h
                 allow_agent=key is None,
                 look_for_keys=key is None,
             )
-        except (paramiko.BadHostKeyException, paramiko.AuthenticationException):
+        except paramiko.BadHostKeyException, paramiko.AuthenticationException:
             raise
         except paramiko.SSHException as error:
             # Without a usable key, paramiko raises no AuthenticationException.

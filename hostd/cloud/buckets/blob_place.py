@@ -48,7 +48,7 @@ class BlobPlace(Protocol):
 
     def pieces(
         self, path: str, offset: int, length: int | None, on_size: Callable[[int], None]
-    ) -> Generator[bytes, None, None]:
+    ) -> Generator[bytes]:
         """Yield a range of a file. If that has no length, ``on_size`` learns it first."""
 
     def write(self, path: str, data: bytes) -> None:

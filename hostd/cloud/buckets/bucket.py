@@ -144,7 +144,7 @@ class Bucket:
 
     def pieces(
         self, path: str, offset: int, length: int | None, on_size: Callable[[int], None]
-    ) -> Generator[bytes, None, None]:
+    ) -> Generator[bytes]:
         """Yield a range of a file (``BlobPlace``), and resume an answer that breaks off."""
         if length == 0:
             return

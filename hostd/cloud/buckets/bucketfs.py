@@ -23,7 +23,7 @@ import time
 from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
-from typing import Any, BinaryIO, Final, TypeVar
+from typing import Any, BinaryIO, Final
 
 import msgspec
 import pyfuse3
@@ -40,7 +40,6 @@ AHEAD_MAX: Final = 8 << 20
 """Bytes of one request: doubled while a file is read in order."""
 THREADS: Final = 16
 BLOCK: Final = 4096
-T = TypeVar("T")
 
 
 @dataclass(slots=True)
@@ -77,7 +76,7 @@ class BucketFS(pyfuse3.Operations):
         self._born_ns = time.time_ns()
         self._threads = trio.CapacityLimiter(THREADS)
 
-    async def _ask(self, call: Callable[..., T], *arguments: Any) -> T:
+    async def _ask[T](self, call: Callable[..., T], *arguments: Any) -> T:
         """The service's answer, from a thread; its errors become the program's."""
         try:
             return await trio.to_thread.run_sync(call, *arguments, limiter=self._threads)

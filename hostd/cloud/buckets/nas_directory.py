@@ -45,7 +45,7 @@ class NASDirectory(Directory):
         try:
             with self._open(MOUNT_MARK) as file:
                 found = file.read(64).decode(errors="replace").strip()
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             lacks = f"lacks the file {MOUNT_MARK}" if self.top.is_dir() else "does not exist"
             raise OSError(errno.ENOMEDIUM, f"it {lacks}, so it is probably not mounted") from None
         if not found.isalnum() or self.store_id not in ("", found):
@@ -75,7 +75,7 @@ class NASDirectory(Directory):
 
     def pieces(
         self, path: str, offset: int, length: int | None, on_size: Callable[[int], None]
-    ) -> Generator[bytes, None, None]:
+    ) -> Generator[bytes]:
         """Yield a range of a file."""
         try:
             file = self._open(path)

@@ -10,7 +10,6 @@ import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
-from typing import TypeVar
 
 from hostd.clock import Clock, scaled
 from hostd.cloud.controller import cloud_setup
@@ -26,7 +25,6 @@ from hostd.model.cloud_setup import CloudEvent
 from hostd.store import Store
 from hostd.store.cloud.cloud_records import PHASES
 
-T = TypeVar("T")
 Tell = Callable[[CloudEvent], None]
 
 LOOK_S = 0.25
@@ -98,7 +96,7 @@ class _Trial:
             hint=f"hostctl cloud show {launch.pool} {self.id}" if launch.console else None,
         )
 
-    async def meanwhile(self, work: Awaitable[T], within_s: float, what: str) -> T:
+    async def meanwhile[T](self, work: Awaitable[T], within_s: float, what: str) -> T:
         """Do work that needs the instance, and give it up when that ends."""
 
         async def do() -> T:

@@ -176,7 +176,7 @@ class InstanceBoot:
             await self._peers().request(
                 host_id, instance.SEAL, nothing, instance.Nothing, timeout_s=timeout_s
             )
-        except (ConnectionError, TimeoutError):
+        except ConnectionError, TimeoutError:
             await asyncio.sleep(0.1)
             raise
         except Error as error:

@@ -8,14 +8,11 @@ import hashlib
 import re
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable
 from datetime import datetime
-from typing import Any, ParamSpec, TypeVar
+from typing import Any
 
 from hostd import __version__
 from hostd.cloud.providers.provider import CloudError
 from hostd.model.cloud import Finding, Pool
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 CLUSTER_TAG, LAUNCH_TAG, POOL_TAG = "hostd-cluster", "hostd-launch", "hostd-pool"
 CONSOLE_CHARACTERS = 16_384
@@ -77,7 +74,7 @@ def check_disk(pool: Pool, image: str, image_gib: int) -> None:
         )
 
 
-def guarded(call: Callable[P, Awaitable[T]]) -> Callable[P, Coroutine[Any, Any, T]]:
+def guarded[**P, T](call: Callable[P, Awaitable[T]]) -> Callable[P, Coroutine[Any, Any, T]]:
     """An answer of the wrong form, such as a proxy's page, counts as no answer."""
 
     @functools.wraps(call)

@@ -41,7 +41,7 @@ class CredentialFiles:
             found: Credentials = msgspec.json.decode(
                 self._path(name).read_bytes(), type=AccessKey | ServiceAccount
             )
-        except (FileNotFoundError, msgspec.DecodeError):
+        except FileNotFoundError, msgspec.DecodeError:
             return None
         return found
 

@@ -31,7 +31,7 @@ async def public_address(pool: Pool) -> IPv4Address:
             session.get(url, allow_redirects=False) as answer,
         ):
             return IPv4Address((await answer.content.read(64)).decode().strip())
-    except (aiohttp.ClientError, OSError, ValueError):
+    except aiohttp.ClientError, OSError, ValueError:
         raise ConnectionError(
             f"{url} does not tell the lab's public address, which the firewall must let in",
             hint="give it with --lab-address; the lab's hosts must reach instances without a proxy",

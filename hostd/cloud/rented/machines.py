@@ -169,7 +169,7 @@ class RentedMachines:
             rental = self._rental(steps, wanted, known)
             try:
                 await self._set_up(steps, facts, host_id, rental, say)
-            except (Error, asyncio.CancelledError):
+            except Error, asyncio.CancelledError:
                 if known is None:
                     with suppress(builtins.TimeoutError):
                         async with asyncio.timeout(UNDO_S):

@@ -78,7 +78,7 @@ def certificate_notices(path: str, now_us: int) -> list[Notice]:
     """Return a warning if the site's certificate expires soon. Blocks on the file system."""
     try:
         certificate = x509.load_pem_x509_certificate(Path(path).read_bytes())
-    except (OSError, ValueError):  # The host keeps its old certificate, and logs why.
+    except OSError, ValueError:  # The host keeps its old certificate, and logs why.
         return []
     begins_at_us = round(certificate.not_valid_before_utc.timestamp() * 1e6)
     ends_at_us = round(certificate.not_valid_after_utc.timestamp() * 1e6)

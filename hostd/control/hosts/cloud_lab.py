@@ -200,7 +200,7 @@ class LeaderLab:
         try:
             async with asyncio.timeout(INDEX_TIMEOUT_S):
                 return await asyncio.to_thread(size_in, await self.volumes.tree(row.image_id))
-        except (Error, OSError):
+        except Error, OSError:
             return row.size_bytes
 
     async def alert(self, pool: str, kind: str, text: str) -> None:

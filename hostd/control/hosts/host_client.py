@@ -42,5 +42,5 @@ async def post_to(
             session.post(url, json=body, headers=headers, timeout=silence) as reply,
         ):
             return await reply.json()
-    except (aiohttp.ClientError, OSError, Error):
+    except aiohttp.ClientError, OSError, Error:
         return None

@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import itertools
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 import aiohttp
 import msgspec
@@ -37,8 +37,6 @@ LATEST = 1_000
 TIMEOUT_S = 30.0
 EVENTS_EVERY_LOOKS, EVENTS_LATEST = 5, 100
 """Hosts that follow have events of their own as well, such as a restored firewall."""
-
-R = TypeVar("R")
 
 
 @dataclass(frozen=True)
@@ -121,7 +119,7 @@ class Past:
             self.metrics.merge(span, charts)
 
 
-async def _listed(
+async def _listed[R](
     session: aiohttp.ClientSession, name: str, kind: type[R], limit: int, query: str = ""
 ) -> list[R]:
     async with session.get(f"http://localhost/api/v1/{name}?limit={limit}{query}") as reply:

@@ -37,7 +37,7 @@ class ImageCopies:
             blobs = (await asyncio.to_thread(difference, self.images, image, None)).added
         except HolderAwayError:
             return Availability.AWAY
-        except (BlobError, NotFoundError):
+        except BlobError, NotFoundError:
             return Availability.LOST
         found = await self.holders.find(blobs)
         if found.names >= blobs.keys():

@@ -65,7 +65,7 @@ class BuildLog:
         """End the log with a problem, unless it has ended."""
         self.add(JobBuildEvent(is_last=True, problem=to_problem(error)))
 
-    async def read(self, *, follow: bool = True) -> AsyncGenerator[list[JobBuildEvent], None]:
+    async def read(self, *, follow: bool = True) -> AsyncGenerator[list[JobBuildEvent]]:
         """Yield the events so far, and with ``follow`` the later ones up to the last."""
         seen = 0
         while True:

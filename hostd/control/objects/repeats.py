@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from functools import wraps
-from typing import Concatenate, ParamSpec, Protocol, TypeVar, get_type_hints
+from typing import Concatenate, Protocol, get_type_hints
 
 import msgspec
 
@@ -23,12 +23,7 @@ class _Area(Protocol):
     def clock(self) -> Clock: ...
 
 
-A = TypeVar("A", bound=_Area)
-P = ParamSpec("P")
-T = TypeVar("T")
-
-
-def repeatable(
+def repeatable[A: _Area, **P, T](
     change: Callable[Concatenate[A, str, P], Awaitable[T]],
 ) -> Callable[Concatenate[A, str, P], Awaitable[T]]:
     """Give a repeated request the answer to its first attempt that took effect.

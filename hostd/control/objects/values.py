@@ -8,7 +8,7 @@ from collections.abc import AsyncIterable, Callable, Collection, Iterable, Mappi
 from contextlib import aclosing, suppress
 from dataclasses import dataclass
 from functools import cached_property
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from hostd.clock import Clock
 from hostd.control.objects.unfinished_uploads import UnfinishedUploads
@@ -33,7 +33,6 @@ LOOKS_ON_LOOP = 100
 """Checking whether more than this many blobs are here would hold up the event loop."""
 CACHED_BYTES_MAX = 1 << 20
 """A smaller upload is mostly code or a value, which this host will soon read, so its copy stays."""
-T = TypeVar("T")
 
 
 class Sender(NamedTuple):
@@ -134,7 +133,7 @@ class Uploads:
             uploaders.RecordUploadsOf(uploader=key, uploads=uploads, at_us=at_us)
         )
 
-    async def with_entries(
+    async def with_entries[T](
         self, files: Sequence[SourceFile], make: Callable[[list[SourceEntry], Described], T]
     ) -> T:
         """Return what ``make``, in a thread, makes of a client's files with their blobs.

@@ -14,9 +14,6 @@ from __future__ import annotations
 import asyncio
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Hashable
-from typing import TypeVar
-
-T = TypeVar("T")
 
 
 class Waiters:
@@ -41,7 +38,7 @@ class Waiters:
                 place.set_result(None)
                 count = None if count is None else count - 1
 
-    async def until(
+    async def until[T](
         self, key: Hashable, look: Callable[[], Awaitable[T | None]], *, timeout_s: float
     ) -> T | None:
         """What ``look`` finds, asked again after each wake-up; None when the time is over."""

@@ -23,7 +23,7 @@ def settings_in(text: str) -> dict[str, str]:
     """Return the values by names such as ``optimizer.lr``."""
     try:
         pairs = list(_of_json(json.loads(text), []))
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         pairs = list(_of_lines(text))
     found: dict[str, list[str]] = {}
     for path, value in pairs:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from hostd.clock import Clock
 from hostd.errors import Error
@@ -19,7 +19,6 @@ LEASE_US = 3_600 * 1_000_000
 """A reader may pause for this long."""
 RENEW_EVERY_S = 600.0
 """A lease is written this much longer, so most reads need not write to the state."""
-T = TypeVar("T")
 
 
 class Lease(NamedTuple):
@@ -66,7 +65,7 @@ class Leases:
         if ended:
             await self.store.propose(DropExpiredReadLeases(at_us=1))  # No other lease is that old.
 
-    async def during(self, lease: Lease, send: Callable[[], Awaitable[T]]) -> T:
+    async def during[T](self, lease: Lease, send: Callable[[], Awaitable[T]]) -> T:
         """Keep a lease for as long as an answer is being sent."""
         await self.renew(lease)
         try:

@@ -11,7 +11,6 @@ import asyncio
 from collections import Counter
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import suppress
-from typing import TypeVar
 
 from hostd.clock import Clock, scaled
 from hostd.control.storage.holdings import UPLOADS_KEPT_US
@@ -29,7 +28,6 @@ from hostd.store.rollback.records import ReleaseRollbackContent
 
 log = get_logger(__name__)
 
-K = TypeVar("K")
 
 WORTH_BYTES = 1 << 20
 """A volume's versions stay if releasing them would free less than this."""
@@ -176,7 +174,9 @@ class VersionRelease:
         done = await self._keeper.collect(deleted=[each.image_id for each in chosen])
         log.info("versions for replays released", count=len(chosen), freed_bytes=done.bytes)
 
-    def _own_blobs(self, images: dict[K, ImageId], others: Mentioned) -> dict[K, dict[Digest, int]]:
+    def _own_blobs[K](
+        self, images: dict[K, ImageId], others: Mentioned
+    ) -> dict[K, dict[Digest, int]]:
         """Return each image's local blobs that nothing later or more lasting needs. Blocks."""
         seen, has = set(others.blobs), self._images.cas.has
         census = Census(self._images, seen.__contains__)

@@ -144,7 +144,7 @@ class AttemptLogs:
         wanted: Lines,
         *,
         follow: bool,
-    ) -> AsyncGenerator[list[LogLine], None]:
+    ) -> AsyncGenerator[list[LogLine]]:
         """The last lines of all hosts; with ``follow`` then new ones, until the work has ended."""
         places = await self._places(log)
         running = frozenset(e.container_id for e in places if follow and not e.ended_at_us)
@@ -190,7 +190,7 @@ class AttemptLogs:
     def _saved_reader(self) -> SavedLogReader:
         return SavedLogReader(self.cas, self.fetcher, self._scratch)
 
-    async def _follow(self, log: WorkLog, at: _Followed) -> AsyncGenerator[list[LogLine], None]:
+    async def _follow(self, log: WorkLog, at: _Followed) -> AsyncGenerator[list[LogLine]]:
         heard_s = time.monotonic()
         with self.job_controller.watch([log.work_id]) as news:
             while True:

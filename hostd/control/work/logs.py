@@ -66,7 +66,7 @@ class LogReader:
     attempt_logs: AttemptLogs
     build_logs: BuildLogs
 
-    async def read(self, query: LogQuery) -> AsyncGenerator[Sequence[LogLine], None]:
+    async def read(self, query: LogQuery) -> AsyncGenerator[Sequence[LogLine]]:
         """Yield the last lines of a job, sandbox, shell, container, call, function, app or build.
 
         With ``follow``, new lines come after them until the work has ended.
@@ -104,7 +104,7 @@ class LogReader:
         log = await self.attempt_logs.find_log(log_id)
         return log is not None and await self.build_logs.in_place_of_output(log.work_id) is None
 
-    async def _of_build(self, query: LogQuery) -> AsyncGenerator[LogLine, None]:
+    async def _of_build(self, query: LogQuery) -> AsyncGenerator[LogLine]:
         """Yield the whole log of one of the last builds."""
         try:
             build = self.builder.find(BuildId(query.ref))
@@ -125,7 +125,7 @@ class LogReader:
                         text=event.text,
                     )
 
-    async def _of_functions(self, query: LogQuery) -> AsyncGenerator[LogLine, None]:
+    async def _of_functions(self, query: LogQuery) -> AsyncGenerator[LogLine]:
         ident, wanted = query.ref, query.lines
         if await self.logs.is_of_job(ident):  # The state lacks it, and its files are about to go.
             raise NotFoundError(f"there is no log of {ident}: its job was purged or has expired")
@@ -179,7 +179,7 @@ class LogReader:
                     session.get(url) as answer,
                 ):
                     return _decoder.decode_lines(await answer.read())
-            except (aiohttp.ClientError, OSError):
+            except aiohttp.ClientError, OSError:
                 return None  # It has no such log, or has just been lost.
 
         return [each for each in await asyncio.gather(*map(ask, peers.lab)) if each is not None]
@@ -187,7 +187,7 @@ class LogReader:
 
 async def _of_job_build(
     build: BuildLog, job_id: str, query: LogQuery
-) -> AsyncGenerator[Sequence[LogLine], None]:
+) -> AsyncGenerator[Sequence[LogLine]]:
     """Yield the log of the build that a job waits for. No line counts as the job's own output."""
     wanted, is_first = query.lines, True
     async with aclosing(build.read(follow=query.follow)) as pages:
@@ -210,7 +210,7 @@ async def _of_job_build(
             is_first = False
 
 
-async def _one_by_one(lines: AsyncGenerator[LogLine, None]) -> AsyncGenerator[list[LogLine], None]:
+async def _one_by_one(lines: AsyncGenerator[LogLine]) -> AsyncGenerator[list[LogLine]]:
     async with aclosing(lines):
         async for line in lines:
             yield [line]

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 import msgspec
 
@@ -34,20 +34,17 @@ from hostd.scheduler.monitor import HostMonitor
 from hostd.store import Store
 from hostd.store.work.job_records import JobAttemptRow
 
-T = TypeVar("T")
-T_co = TypeVar("T_co", covariant=True)
 
-
-class Answers(Protocol[T_co]):
+class Answers[T](Protocol):
     """The ways in which a client gets its answer."""
 
-    async def here(self, sandbox: Sandbox) -> T_co:
+    async def here(self, sandbox: Sandbox) -> T:
         """Let a sandbox of this host start, and answer when it runs."""
 
-    async def ask(self, host_id: HostId, query: Mapping[str, str | Sequence[str]]) -> T_co:
+    async def ask(self, host_id: HostId, query: Mapping[str, str | Sequence[str]]) -> T:
         """Pass the client's request on to the chosen host, with this query."""
 
-    async def from_state(self, sandbox_id: str) -> T_co:
+    async def from_state(self, sandbox_id: str) -> T:
         """Answer with what the state knows of a sandbox."""
 
 
@@ -63,7 +60,7 @@ class SandboxStarter:
     agent: Agent
     makers: SandboxMakers
 
-    async def start(self, order: SandboxOrder, creation: Creation, answers: Answers[T]) -> T:
+    async def start[T](self, order: SandboxOrder, creation: Creation, answers: Answers[T]) -> T:
         """Wait in the queue, and return the answer of the host that gets the sandbox."""
         with self.makers.during(creation):
             while (earlier := await self._made_for(creation.request_id)) is not None:
@@ -92,12 +89,12 @@ class SandboxStarter:
             return None
         return await self.store.jobs.attempt(msgspec.json.decode(answer, type=str))
 
-    async def _claim(self, sandbox_id: str, host_id: HostId, answers: Answers[T]) -> T:
+    async def _claim[T](self, sandbox_id: str, host_id: HostId, answers: Answers[T]) -> T:
         if host_id == self.placer.cluster.host_id:
             return await answers.here(await self.agent.wait_for(sandbox_id, Sandbox))
         return await answers.ask(host_id, {"attempt": sandbox_id})
 
-    async def _place(self, order: SandboxOrder, creation: Creation, answers: Answers[T]) -> T:
+    async def _place[T](self, order: SandboxOrder, creation: Creation, answers: Answers[T]) -> T:
         def note_id(sandbox_id: str) -> None:
             _check_wanted(creation)
             creation.sandbox_id = sandbox_id
@@ -119,7 +116,7 @@ class SandboxStarter:
                     self.single_attempts.abandon(held.id, creation.stop_reason)
                     _check_wanted(creation)
                 return await self._claim(held.id, host_id, answers)
-            except (asyncio.CancelledError, ConnectionError, TimeoutError):
+            except asyncio.CancelledError, ConnectionError, TimeoutError:
                 if creation.request_id:  # The client may be back. If not, the host ends it.
                     self.placer.hand_over(held.id)
                 else:

@@ -12,7 +12,6 @@ import os
 from collections.abc import Sequence
 from dataclasses import dataclass
 from dataclasses import replace as changed
-from typing import TypeVar
 
 from msgspec.structs import replace
 
@@ -32,8 +31,6 @@ from hostd.scheduler.request import AllocationRequest
 from hostd.store import CommitVolume, Store
 from hostd.store.files.live_volumes import CreateLiveVolume, Place
 from hostd.store.work.jobs import AddJob
-
-J = TypeVar("J", bound=AddJob)
 
 
 @dataclass(frozen=True)
@@ -92,7 +89,7 @@ class SharedDirectories:
             host.disk_free_mib,
         )
 
-    async def renew(self, run: J, template_id: str) -> J:
+    async def renew[J: AddJob](self, run: J, template_id: str) -> J:
         """Give a schedule's run a directory of its own, if its template has one."""
         if (shared := await self.store.live_volumes.of_job(template_id)) is None:
             return run
@@ -101,7 +98,7 @@ class SharedDirectories:
         place = Place(shared.host_id, shared.is_one_host, shared.is_shared)
         return await self.add_to(run, place, now_us=run.at_us)
 
-    async def add_to(self, job: J, place: Place, *, now_us: int) -> J:
+    async def add_to[J: AddJob](self, job: J, place: Place, *, now_us: int) -> J:
         """Create the volume, and return the job with its mount. Without the job, it expires."""
         for layer in job.layers:
             await self.fs.have_index(layer)

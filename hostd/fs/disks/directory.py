@@ -8,7 +8,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from hostd.fs.disks.disk_calls import DiskCalls
 from hostd.fs.durable import sync_directory
@@ -18,7 +18,6 @@ from hostd.ids import Digest, hex_of
 FAN_OUT: Final = tuple(f"{number:02x}" for number in range(256))
 OWNER: Final = "owner"
 """The file in an added directory that names its store."""
-T = TypeVar("T")
 
 
 class Space(NamedTuple):
@@ -59,7 +58,7 @@ class StoreDirectory:
         self.scratch = Scratch(root / "tmp")
         self.device = os.fstat(self.scratch.fd).st_dev
 
-    def ask(self, call: Callable[[], T], default: T) -> T:
+    def ask[T](self, call: Callable[[], T], default: T) -> T:
         """Return the result of a short call, or the default if an added disk hangs or fails."""
         if not self.tolerated:
             return call()

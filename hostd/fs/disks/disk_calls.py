@@ -14,15 +14,13 @@ import threading
 import time
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 LOOP_WAIT_S: Final = 0.5
 THREAD_WAIT_S: Final = 10.0
 """Other threads hold nobody up, so they give a busy disk more time."""
 DOUBT_S: Final = 5.0
 """For this long after an unanswered call, a blob that was not found may still be on the disk."""
-
-T = TypeVar("T")
 
 
 class DiskCalls:
@@ -42,7 +40,7 @@ class DiskCalls:
         """Whether a caller has lately gone without an answer."""
         return time.monotonic() - self._unanswered_at_s < DOUBT_S
 
-    def ask(self, call: Callable[[], T], default: T) -> T:
+    def ask[T](self, call: Callable[[], T], default: T) -> T:
         """Return the result of a short call, or the default if the disk does not answer."""
         is_loop = threading.current_thread() is threading.main_thread()
         if self._is_stuck(0 if is_loop else THREAD_WAIT_S):
@@ -58,7 +56,7 @@ class DiskCalls:
             self._overdue = future, self._unanswered_at_s
             return default
 
-    async def wait_answer(self, call: Callable[[], T], default: T) -> T:
+    async def wait_answer[T](self, call: Callable[[], T], default: T) -> T:
         """Do what ``ask`` does, while the daemon's loop goes on."""
         async with self._turn:
             if not self._is_stuck(0):

@@ -9,7 +9,7 @@ import errno
 import time
 from collections import defaultdict
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
-from typing import Final, TypeVar
+from typing import Final
 
 from hostd.errors import BlobCorruptError, BlobError, BlobMissingError, Error
 from hostd.fs.fetching.away import HolderAwayError
@@ -24,8 +24,6 @@ PARALLEL_MAX: Final = 64
 """Requests to one source at once; 64 overlapping 300 ms requests took 0.96 s (measured)."""
 DEMERIT_S: Final = 30.0
 """A source that failed is asked last for this long."""
-
-T = TypeVar("T")
 
 
 class SourceList:
@@ -57,7 +55,7 @@ class SourceList:
             yield watch
             watch.note()
 
-    async def ask(
+    async def ask[T](
         self, what: str, ask: Callable[[BlobSource], Awaitable[T]], missing: BlobError
     ) -> T:
         """Return the first answer. The silent sources share ``timeout_s`` between them.
@@ -100,7 +98,7 @@ class SourceList:
             raise HolderAwayError.of(what, away, detail)
         raise failure
 
-    async def ask_for_bytes(
+    async def ask_for_bytes[T](
         self, d: Digest, offset: int, ask: Callable[[BlobSource], Awaitable[T]]
     ) -> T:
         """Like ``ask``, but a source that sent wrong bytes is asked for its other copies."""

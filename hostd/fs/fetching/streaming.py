@@ -130,7 +130,7 @@ class BlobReader:
         if file is not None:
             try:
                 return await run_to_end(self._threads, partial(read_here, file))
-            except (BlobCorruptError, OSError):
+            except BlobCorruptError, OSError:
                 with contextlib.suppress(BlobError):  # A damaged copy goes to quarantine.
                     await run_to_end(self._threads, partial(self._cas.verify, d))
         return await self._sources.ask_for_bytes(d, offset, ask)

@@ -6,12 +6,9 @@ import asyncio
 import contextlib
 from collections.abc import Callable
 from concurrent.futures import Executor
-from typing import TypeVar
-
-T = TypeVar("T")
 
 
-async def run_to_end(threads: Executor, call: Callable[[], T]) -> T:
+async def run_to_end[T](threads: Executor, call: Callable[[], T]) -> T:
     """Call a function in a thread. A caller that is cancelled waits until the call has ended."""
     future = asyncio.get_running_loop().run_in_executor(threads, call)
     try:

@@ -6,12 +6,10 @@ import asyncio
 import contextlib
 from collections import deque
 from collections.abc import AsyncGenerator, Callable, Coroutine, Iterable
-from typing import Any, TypeVar
-
-T = TypeVar("T")
+from typing import Any
 
 
-async def in_order(
+async def in_order[T](
     read: Callable[[int], Coroutine[Any, Any, T]], numbers: Iterable[int], window: int
 ) -> AsyncGenerator[T]:
     """Yield the result for each number. Closing the generator cancels the reads under way.

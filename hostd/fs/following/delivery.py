@@ -228,7 +228,7 @@ class Delivery:
     def _steps_of(self, number: int) -> list[Step]:
         try:
             return msgspec.msgpack.decode(self._note_of(number).read_bytes(), type=list[Step])
-        except (FileNotFoundError, msgspec.DecodeError):
+        except FileNotFoundError, msgspec.DecodeError:
             return []  # The note was not finished, so none of its steps was taken.
 
 

@@ -9,7 +9,7 @@ import time
 from collections.abc import Callable, Collection, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
-from typing import Final, Literal, TypeVar
+from typing import Final, Literal
 
 from hostd.errors import Error
 from hostd.fs.cas import WANTED_S
@@ -29,7 +29,6 @@ CLOCK_TICK_NS: Final = 50_000_000
 Check = Literal["name", "stamp", "hash"]
 """A blob is found if a file has its name, if that file is unchanged since it was last hashed
 (``CAS.invalid``), or if its bytes still have the right hash (``CAS.unproved``)."""
-T = TypeVar("T")
 
 
 class LocalStore:
@@ -57,11 +56,11 @@ class LocalStore:
         self._sync_threads = ThreadPoolExecutor(6, "hostd-durable")
         self._hash_threads = ThreadPoolExecutor(6, "hostd-prove")
 
-    async def in_thread(self, call: Callable[..., T], *arguments: object) -> T:
+    async def in_thread[T](self, call: Callable[..., T], *arguments: object) -> T:
         """Run a blocking call that stores no blob."""
         return await asyncio.get_running_loop().run_in_executor(self._threads, call, *arguments)
 
-    async def in_sync_thread(self, call: Callable[..., T], *arguments: object) -> T:
+    async def in_sync_thread[T](self, call: Callable[..., T], *arguments: object) -> T:
         """Run a call that syncs. While syncs stall, the host can still say what it has."""
         loop = asyncio.get_running_loop()
         return await loop.run_in_executor(self._sync_threads, call, *arguments)

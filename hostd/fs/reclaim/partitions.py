@@ -5,12 +5,11 @@ from __future__ import annotations
 import time
 import zlib
 from collections.abc import Iterable, Iterator
-from typing import Final, TypeVar
+from typing import Final
 
 PARTITIONS: Final = 256
 """A blob's partition is the first byte of its digest, and so its directory in a store."""
 PAUSE_EVERY: Final = 200
-T = TypeVar("T")
 
 
 def is_image(name: str) -> bool:
@@ -23,7 +22,7 @@ def partition_of(name: str) -> int:
     return zlib.crc32(name.encode()) % PARTITIONS if is_image(name) else int(name[7:9], 16)
 
 
-def paced(items: Iterable[T]) -> Iterator[T]:
+def paced[T](items: Iterable[T]) -> Iterator[T]:
     """Yield the items, and release the GIL about every millisecond.
 
     Beside a thread that only computes, the event loop waits 5 ms after each of its system calls.

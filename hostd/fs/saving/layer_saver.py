@@ -150,7 +150,7 @@ class LayerSaver:
             return None
         try:
             change = change_of(view_of(self._images, image), difference)
-        except (BlobMissingError, BlobCorruptError):
+        except BlobMissingError, BlobCorruptError:
             return None
         return save_patched(self._images, image, change, "") if change.patch else image
 

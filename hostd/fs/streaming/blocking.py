@@ -7,15 +7,12 @@ import concurrent.futures
 import threading
 from collections.abc import Awaitable, Callable, Generator, Iterable
 from contextlib import suppress
-from typing import TypeVar
 
 from hostd.errors import BlobError, BlobMissingError, DaemonStoppedError
 from hostd.fs.chunks import ChunkList
 from hostd.fs.streaming.reader import SMALL_BYTES, ContentReader, blob_sizes, groups
 from hostd.fs.tree import Node, Tree
 from hostd.ids import Digest
-
-T = TypeVar("T")
 
 
 class BlockingReader:
@@ -72,7 +69,7 @@ class BlockingReader:
         """Return ``files_of`` for a walk through a tree."""
         return self.files_of(node for _, node in tree.walk())
 
-    def _wait(self, work: Callable[[], Awaitable[T]]) -> T:
+    def _wait[T](self, work: Callable[[], Awaitable[T]]) -> T:
         async def run() -> T:
             return await work()
 

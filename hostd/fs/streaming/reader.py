@@ -8,7 +8,7 @@ from collections.abc import AsyncGenerator, Callable, Iterable, Iterator, Mappin
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import aclosing, suppress
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 from blake3 import blake3
 
@@ -35,10 +35,8 @@ LAST_TRY_S: Final = 10.0
 FAILED_S: Final = 3.0
 """A client whose download broke off asks again within this time, and is not kept waiting twice."""
 
-T = TypeVar("T")
 
-
-def groups(
+def groups[T](
     items: Iterable[T], size_of: Callable[[T], int], count_max: int = GROUP_FILES
 ) -> Iterator[list[T]]:
     """Divide small files, in their order, into groups that are worth reading together."""
@@ -197,7 +195,7 @@ class ContentReader:
             await sources.reject_all(source, delivered.keys() - found.keys())
         return found
 
-    async def _in_thread(self, call: Callable[[], T]) -> T:
+    async def _in_thread[T](self, call: Callable[[], T]) -> T:
         return await asyncio.get_running_loop().run_in_executor(self._threads, call)
 
 

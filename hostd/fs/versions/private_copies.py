@@ -7,7 +7,7 @@ from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from functools import partial, reduce
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 from msgspec import UNSET
 from msgspec.structs import replace
@@ -32,8 +32,6 @@ AMENDED_ENTRIES_MIN: Final = 2_000
 """A smaller index is written anew within milliseconds."""
 POOLED_PATCH_BYTES: Final = 1 << 20
 """Shorter patches, of about 8,000 files, are applied sooner than a process starts."""
-
-T = TypeVar("T")
 
 
 def save_plain_copy(images: ImageStore, image: ImageId, label: bytes) -> ImageId:
@@ -80,7 +78,7 @@ def save_owned_copy(images: ImageStore, image: ImageId, owner: Owner, label: byt
     return images.save_manifest(replace(copy, owned_copy=OwnedCopy(image, owner)), sync=False)
 
 
-def _derive_index(
+def _derive_index[T](
     cas: CAS, manifest: ImageManifest, write: Callable[[int, int], T], *, is_pooled: bool
 ) -> tuple[ImageManifest, T]:
     """Store what ``write`` makes of an index. Return a manifest that names it, and the result."""

@@ -96,6 +96,6 @@ def _sample(cas: CAS, node: Node, offset: int) -> bytes:
             try:
                 with cas.path(piece.digest).open("rb") as file:
                     return os.pread(file.fileno(), SAMPLE_BYTES, offset)
-            except (BlobError, OSError):
+            except BlobError, OSError:
                 break
     return b""

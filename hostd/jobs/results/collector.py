@@ -16,7 +16,7 @@ from concurrent.futures import Future
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 
 import msgspec
 
@@ -57,8 +57,6 @@ BUSY_WAIT_S: Final = 300.0
 """The end waits so long for a reader that computes, or waits for its turn in the pool."""
 LAST_LINES: Final = 500
 CLOCK_ERROR_US: Final = 2_000_000
-
-T = TypeVar("T")
 
 
 class ResultsOf(msgspec.Struct, frozen=True):
@@ -214,7 +212,7 @@ class Collector:
             log.exception("a job's results cannot be read", container=self._id)
         return False
 
-    def _start(self, read: Callable[[], T]) -> _ThreadStep[T]:
+    def _start[T](self, read: Callable[[], T]) -> _ThreadStep[T]:
         runners = (self._reading.steps, self._progress.steps)
         self._step = step = _ThreadStep(read, lambda: any(each.is_waiting for each in runners))
         return step
@@ -290,7 +288,7 @@ class Collector:
             if isinstance(mount, VolumeMount) and not mount.read_only:
                 try:
                     places.append(self._volume_place(mount))
-                except (Error, IndexError):  # It was lost or detached while hostd was away.
+                except Error, IndexError:  # It was lost or detached while hostd was away.
                     self._lacks_volume = True
         return sorted(places, key=lambda each: bool(each.live_volume_id))
 
@@ -317,7 +315,7 @@ class Collector:
         return earlier_file(self._host.saving.images, layers, top, path)
 
 
-class _ThreadStep(Generic[T]):
+class _ThreadStep[T]:
     """Runs one step in a thread of its own.
 
     A hung mount or a busy pool must neither take the loop's threads nor delay the daemon's end.

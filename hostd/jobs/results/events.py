@@ -54,7 +54,7 @@ def _read_record(into: SeriesSet, record: bytes, expected: bytes) -> None:
         event = dict(_fields(record))
         values = [dict(_fields(each)) for _, each in _fields(event.get(_EVENT_SUMMARY))]
         scalars = [scalar for each in values for scalar in _scalar(into, each)]
-    except (IndexError, ValueError, struct.error):
+    except IndexError, ValueError, struct.error:
         raise UnreadableError("it is damaged") from None
     step = event.get(_EVENT_STEP, 0)
     if not scalars or not isinstance(step, int):

@@ -8,13 +8,10 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Sequence
-from typing import TypeVar
 
 from hostd.jobs.results.followed_file import FollowedFile, Piece
 from hostd.jobs.results.printed import PrintedLines
 from hostd.jobs.results.series import SeriesSet
-
-T = TypeVar("T")
 
 
 def parse_lines(
@@ -32,7 +29,7 @@ def parse_piece(file: FollowedFile, piece: Piece) -> tuple[FollowedFile, bool]:
     return file, file.parse(piece)
 
 
-def timed(step: Callable[[], T]) -> tuple[T, float]:
+def timed[T](step: Callable[[], T]) -> tuple[T, float]:
     """Return the result of a step, and its processor time."""
     started_s = time.thread_time()
     return step(), time.thread_time() - started_s

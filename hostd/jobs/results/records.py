@@ -26,7 +26,7 @@ def decoded(text: str | bytes) -> object:
     """Return a JSON value, which may have Python's ``NaN``. Return None if the text is none."""
     try:
         return json.loads(text, parse_int=float)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 from hostd.jobs.results.parsing import timed
 from hostd.pool.processes import POOL
@@ -16,8 +16,6 @@ BURST_S: Final = 0.03
 CORE_SHARE: Final = 0.003
 """A reader regains its allowance at this rate, which covers about twenty lines a second."""
 STALL_S: Final = 60.0
-
-T = TypeVar("T")
 
 
 class StepRunner:
@@ -42,7 +40,7 @@ class StepRunner:
         self._load_at_s = now_s
         return self._load_s < BURST_S
 
-    def run(self, step: Callable[[], T], *, is_small: bool) -> T:
+    def run[T](self, step: Callable[[], T], *, is_small: bool) -> T:
         """Return the result of a step. Raises TaskLostError."""
         if self.has_allowance() and is_small:
             result, used_s = timed(step)

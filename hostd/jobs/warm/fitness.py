@@ -10,7 +10,6 @@ import os
 import posixpath
 import stat
 from collections.abc import Iterator, Sequence
-from typing import TypeAlias
 
 import msgspec
 
@@ -20,7 +19,7 @@ from hostd.jobs.warm.container_files import ContainerFiles
 
 MODULE_SUFFIXES = (".py", ".pyc", ".so")
 DISTRIBUTION_SUFFIXES = (".dist-info", ".egg-info", ".egg", ".egg-link")
-_Tree: TypeAlias = "dict[bytes, _Tree]"
+type _Tree = "dict[bytes, _Tree]"
 
 
 class ImportReport(msgspec.Struct, frozen=True):

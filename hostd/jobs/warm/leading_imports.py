@@ -144,7 +144,7 @@ def _statements(source: bytes) -> Iterator[tuple[int, ast.stmt | None]]:
                 words.append(token)
             else:
                 break
-    except (SyntaxError, ValueError, LookupError, RecursionError, MemoryError, tokenize.TokenError):
+    except SyntaxError, ValueError, LookupError, RecursionError, MemoryError, tokenize.TokenError:
         pass  # The job's own interpreter reports it.
     yield line, None
 

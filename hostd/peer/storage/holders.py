@@ -7,7 +7,7 @@ import builtins
 import contextlib
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 import msgspec
 
@@ -44,9 +44,6 @@ SURVEY_S: Final = 1.0
 """A writer does not wait longer to learn which hosts have copies, since others can make them."""
 BRING_S: Final = 3600.0
 """A host that fetches whole images reports no progress."""
-Q = TypeVar("Q", bound=msgspec.Struct)
-R = TypeVar("R", bound=msgspec.Struct)
-T = TypeVar("T")
 
 
 class Found(NamedTuple):
@@ -72,7 +69,7 @@ class Holders:
             raise ConnectionError("this host is not connected to others")
         return peers
 
-    async def _ask(
+    async def _ask[Q: msgspec.Struct, R: msgspec.Struct](
         self, host: HostId, service: str, asked: Q, reply: type[R], own: Callable[[Q], Awaitable[R]]
     ) -> R:
         if host == self.host_id:
@@ -80,7 +77,7 @@ class Holders:
         request = self.peers.request(host, service, asked, reply, timeout_s=ANSWER_S)
         return await self.unless_unwell(host, request)
 
-    async def unless_unwell(self, host: HostId, request: Awaitable[T]) -> T:
+    async def unless_unwell[T](self, host: HostId, request: Awaitable[T]) -> T:
         """Wait for an answer. Raise ConnectionError if the host is unwell and others will do."""
         loop = asyncio.get_running_loop()
         deadline = asyncio.timeout(None)
@@ -173,7 +170,7 @@ class Holders:
             if placements.external is not None and (rest := [e for e in batch if e not in found]):
                 try:
                     found |= await _find_in(placements.external, rest, check)
-                except (Error, OSError):
+                except Error, OSError:
                     is_certain = False
         return Found(found, is_certain)
 
@@ -211,7 +208,7 @@ async def _find_in(external: ExternalStore, names: list[str], check: Check) -> s
     return await external.without_damaged(found) if check == "hash" else found
 
 
-async def ask_all(
+async def ask_all[T](
     hosts: Iterable[HostId], ask: Callable[[HostId], Awaitable[T]]
 ) -> dict[HostId, T]:
     """Ask hosts at the same time, and return the answers of those that gave one."""

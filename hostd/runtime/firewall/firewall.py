@@ -377,7 +377,7 @@ def _program_version() -> tuple[int, ...]:
         said = subprocess.run(
             ["nft", "--version"], capture_output=True, timeout=NFT_TIMEOUT_S, check=False
         ).stdout
-    except (OSError, subprocess.TimeoutExpired):
+    except OSError, subprocess.TimeoutExpired:
         return ()
     found = re.search(rb"v(\d+)\.(\d+)\.(\d+)", said)
     return tuple(map(int, found.groups())) if found else ()

@@ -49,7 +49,7 @@ def find_process(pid: int) -> Process | None:
         process = psutil.Process(pid)
         program = process.name().encode(errors="replace").decode()
         return Process(pid, process.uids().real, program[:64])
-    except (psutil.Error, OSError):
+    except psutil.Error, OSError:
         return None
 
 

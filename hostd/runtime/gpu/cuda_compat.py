@@ -82,6 +82,6 @@ def _supported_branches(root_fd: int, path: str) -> tuple[int, ...] | None:
                 )
                 if (branches := branches_in(note)) is not None:
                     return branches
-    except (OSError, OverflowError, struct.error, ValueError):
+    except OSError, OverflowError, struct.error, ValueError:
         return None  # The image's file, which may be anything.
     return None

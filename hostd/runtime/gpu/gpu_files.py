@@ -100,7 +100,7 @@ def _cache_with(root_fd: int, paths: Sequence[str]) -> bytes:
     try:
         with rootfs.opened_file(root_fd, linker_cache.PATH) as fd:
             cache = LinkerCache.parse(os.read(fd, linker_cache.BYTES_MAX))
-    except (FileNotFoundError, ValueError):
+    except FileNotFoundError, ValueError:
         cache = LinkerCache()  # The linker has no use for that file either.
     except OSError as error:
         raise ContainerStartError(

@@ -103,7 +103,7 @@ class SavedDirectory:
         reader = BlockingReader(fs.reader)
         try:
             await finish_in_thread(lambda: self.make(images, copy, reader))
-        except (Error, OSError):
+        except Error, OSError:
             await asyncio.to_thread(shutil.rmtree, self.directory, ignore_errors=True)
             raise
 

@@ -229,7 +229,7 @@ class LineStream:
         try:
             content = path.read_bytes()
             origin, start, self.size, first_us = _HEADER.unpack_from(content)
-        except (OSError, struct.error):
+        except OSError, struct.error:
             return b""
         data = content[_HEADER.size :]
         lines = self.splitter.feed(data[start - origin : self.size - origin])

@@ -75,7 +75,7 @@ def next_lines(part: Part, held: Sequence[bytes], cursor: Cursor) -> tuple[list[
         with part.path.open("rb") as file:
             file.seek(cursor.offset)
             data = file.read(size)
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         data = b""
     offset = cursor.offset + (data.rfind(b"\n") + 1 or size)
     raw = [*data.split(b"\n")[:-1], *(held if offset >= part.end else ())]
@@ -172,7 +172,7 @@ def _end_at(part: Part, until_us: int) -> int:
     """Where the lines of a file until then end, and at most a block more: they are in order."""
     try:
         file = part.path.open("rb")
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return 0
     with file:
         _, high = _bisect(file, part.end, until_us, BISECTED_BYTES)
@@ -206,7 +206,7 @@ def _backwards(part: Part) -> Iterator[bytes]:
     """Lines of a file, the last first, without their ends."""
     try:
         file = part.path.open("rb")
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return  # Deleted by retention meanwhile.
     with file:
         yield from _lines_backwards(file, min(part.end, file.seek(0, 2)), part.start)
@@ -239,5 +239,5 @@ def decoded(raw: bytes) -> LogLine | None:
     """None for a line that was cut by a full disk or a crash."""
     try:
         return _decoder.decode(raw)
-    except (msgspec.DecodeError, UnicodeDecodeError):
+    except msgspec.DecodeError, UnicodeDecodeError:
         return None

@@ -562,7 +562,7 @@ class LogStore:
         """Return whether an id, or its beginning, names lines that a job has left here."""
         try:
             names = self._sources_of(self._whole(ref))
-        except (NotFoundError, ConflictError):
+        except NotFoundError, ConflictError:
             return False
         return bool(await self._jobs_among({self._sources[name].app_id: name for name in names}))
 
@@ -642,7 +642,7 @@ class LogStore:
         text: str = "",
         function_id: str = "",
         ask_elsewhere: Callable[[Lines], Awaitable[Sequence[Sequence[LogLine]]]] | None = None,
-    ) -> AsyncGenerator[LogLine, None]:
+    ) -> AsyncGenerator[LogLine]:
         """The last lines of an app, container or call; then new ones until it ends.
 
         Every line appears once. A reader that is too slow gets a ``system`` line with the number of

@@ -54,7 +54,7 @@ def within_bytes(lines: list[LogLine], wanted: Lines) -> list[LogLine]:
 
 async def tail_pages(
     wanted: Lines, newest: list[LogLine], read: ReadPage, scratch: Callable[[], Path]
-) -> AsyncGenerator[list[LogLine], None]:
+) -> AsyncGenerator[list[LogLine]]:
     """Yield the wanted lines in one page or more.
 
     Args:

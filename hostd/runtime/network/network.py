@@ -18,7 +18,6 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import TypeVar
 
 from hostd.errors import ConfigError, ContainerStartError, ResourceExhaustedError
 from hostd.log import get_logger
@@ -35,7 +34,6 @@ from hostd.runtime.network_sweep import leave_host_firewalls, remove_leftovers
 from hostd.runtime.spec import NetworkMode
 
 log = get_logger(__name__)
-T = TypeVar("T")
 
 BLOCK_PREFIX = 22
 """Addresses of one daemon: 1,021 containers, as many as one bridge has ports (1,023). A /16 has
@@ -383,7 +381,7 @@ class Network:
         """Give containers other name servers, those that run already included."""
         await self._call(lambda: self._load_rules(resolver))
 
-    async def _call(self, function: Callable[[], T], timeout_s: float = STEP_TIMEOUT_S) -> T:
+    async def _call[T](self, function: Callable[[], T], timeout_s: float = STEP_TIMEOUT_S) -> T:
         loop = asyncio.get_running_loop()
         async with asyncio.timeout(timeout_s):
             return await loop.run_in_executor(self._thread, function)

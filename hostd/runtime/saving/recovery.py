@@ -52,7 +52,7 @@ async def find_layers(
 def _is_readable(record: LayerRecord) -> bool:
     try:
         msgspec.msgpack.decode(record.read(), type=LayerOrigin)
-    except (OSError, msgspec.DecodeError):
+    except OSError, msgspec.DecodeError:
         return False
     return True
 

@@ -22,7 +22,7 @@ from contextlib import AbstractAsyncContextManager, nullcontext, suppress
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final
 
 from hostd.clock import Clock, scaled
 from hostd.errors import (
@@ -59,7 +59,6 @@ if TYPE_CHECKING:
 
 log = get_logger(__name__)
 
-T = TypeVar("T")
 
 COMMIT_EVERY_S: Final = scaled(5.0)
 READ_SHARE: Final = 20
@@ -259,7 +258,7 @@ class AttachedVolume:
 
     # --- commits -------------------------------------------------------------------------------
 
-    async def _alone(self, work: Callable[[], Awaitable[T]]) -> T:
+    async def _alone[T](self, work: Callable[[], Awaitable[T]]) -> T:
         """Do work under the lock, and to its end even if the caller leaves: its threads go on."""
         await self._lock.acquire()
         task = asyncio.ensure_future(work())  # noqa: TID251 - its caller gets the result
@@ -351,7 +350,7 @@ class AttachedVolume:
             reading = await self._read(
                 overlay, is_background=is_background, allows_partial=is_draft or self._is_closing
             )
-        except (Error, OSError):
+        except Error, OSError:
             with suppress(Error):  # Without a leader, the notice gives the volume's id.
                 await self._look_up_volume()
             raise
@@ -406,7 +405,7 @@ class AttachedVolume:
         """
         try:
             return await asyncio.to_thread(overlay.read, **options)
-        except (NotFoundError, BlobError):
+        except NotFoundError, BlobError:
             base = await self._parts.writer.fetch_base(overlay.image)
             if base != overlay.image:
                 if self.follows and not self._is_closing:

@@ -6,13 +6,10 @@ import errno
 from collections import defaultdict
 from collections.abc import Callable, Collection, Sequence
 from pathlib import PurePosixPath
-from typing import TypeVar
 
 from hostd.errors import ConnectionError, Error
 from hostd.fs.place_threads import PlaceThreads
 from hostd.runtime.volumes.host_directories import AllowedDirectory
-
-T = TypeVar("T")
 
 
 class DirectoryThreads:
@@ -23,7 +20,7 @@ class DirectoryThreads:
         self._threads = defaultdict[frozenset[PurePosixPath], PlaceThreads](PlaceThreads)
         """By the entries of the setting that a call touches."""
 
-    async def run(self, paths: Collection[str], call: Callable[[], T]) -> T:
+    async def run[T](self, paths: Collection[str], call: Callable[[], T]) -> T:
         """Return the result of a call that touches these directories.
 
         Raises:

@@ -8,7 +8,6 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
 from hostd.errors import InvalidError
-from hostd.shared.default_image import DEBIAN_PYTHON
 from hostd.sdk.image import Image
 from hostd.sdk.installers import conda_python, python_steps
 from hostd.sdk.projects import finding, lists, plans, python_versions, readme_lines
@@ -26,6 +25,7 @@ from hostd.sdk.projects.packages import Package, name_in
 from hostd.sdk.projects.shortcut import with_shortcut
 from hostd.sdk.projects.steps import ProjectStep, Sources
 from hostd.sdk.submission.job_image import job_image
+from hostd.shared.default_image import DEBIAN_PYTHON
 
 if TYPE_CHECKING:
     from hostd.sdk.image import StepRecord

@@ -9,9 +9,9 @@ from __future__ import annotations
 import sys
 from typing import TYPE_CHECKING
 
-from hostd.shared.default_image import DEBIAN_PYTHON
 from hostd.sdk.image import PYTHON, Image
 from hostd.sdk.local_files import LocalCopy, ProjectDependencies
+from hostd.shared.default_image import DEBIAN_PYTHON
 
 if TYPE_CHECKING:
     from typing import Any

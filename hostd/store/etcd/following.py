@@ -135,7 +135,7 @@ class Follower:
         now = await self._take(keys, seen.batches)
         try:
             head = await self._check(keys, seen.head, before, now)
-        except (NotFoundError, ConflictError):
+        except NotFoundError, ConflictError:
             self._gateway.leave(endpoint)  # It may belong to another etcd.
             await self._resign()
             raise

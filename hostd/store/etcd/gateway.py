@@ -12,7 +12,6 @@ import ssl
 import time
 from collections.abc import AsyncGenerator
 from pathlib import Path
-from typing import Generic, TypeVar
 
 import aiohttp
 import msgspec
@@ -27,8 +26,6 @@ from hostd.errors import (
     PayloadTooLargeError,
     StorageFullError,
 )
-
-T = TypeVar("T")
 
 SILENT_S = 1.5
 """An endpoint that says nothing for so long is left: the next must be reached within a lease."""
@@ -90,7 +87,7 @@ class Events(msgspec.Struct, frozen=True):
     canceled: bool = False
 
 
-class Streamed(msgspec.Struct, Generic[T], frozen=True):
+class Streamed[T](msgspec.Struct, frozen=True):
     """One line of a streamed answer."""
 
     result: T | None = None
@@ -129,7 +126,7 @@ class Gateway:
             with contextlib.suppress(ConfigError):  # Half of them, so far.
                 self._tls, self._tls_made = _tls_context(self._config), changed
 
-    async def ask(self, path: str, request: object, kind: type[T]) -> T:
+    async def ask[T](self, path: str, request: object, kind: type[T]) -> T:
         """Put a request to one endpoint after the other, until one answers.
 
         Raises:
@@ -160,7 +157,7 @@ class Gateway:
     def _silent_s(self) -> float:
         return self._patience[0] if time.monotonic() < self._patience[1] else SILENT_S
 
-    async def ask_one(self, endpoint: str, path: str, request: object, kind: type[T]) -> T:
+    async def ask_one[T](self, endpoint: str, path: str, request: object, kind: type[T]) -> T:
         """``ask`` of this endpoint alone."""
         if self._password and not self._token:
             await self._sign_in(endpoint)
@@ -177,7 +174,7 @@ class Gateway:
         request = {"name": self._config.user, "password": self._password}
         self._token = (await self._exchange(endpoint, "auth/authenticate", request, Answer)).token
 
-    async def _exchange(self, endpoint: str, path: str, request: object, kind: type[T]) -> T:
+    async def _exchange[T](self, endpoint: str, path: str, request: object, kind: type[T]) -> T:
         timeout = aiohttp.ClientTimeout(total=REQUEST_S, connect=SILENT_S, sock_read=self._silent_s)
         try:
             async with await self._post(endpoint, path, request, timeout) as response:
@@ -221,7 +218,7 @@ class Gateway:
                         line.clear()
                         yield [event.kv for event in told.result.events]
                     line += rest
-        except (aiohttp.ClientError, OSError, msgspec.DecodeError):
+        except aiohttp.ClientError, OSError, msgspec.DecodeError:
             return  # Requests meet the same fault, and tell it.
 
 
@@ -270,7 +267,7 @@ def _refusal(endpoint: str, status: int, body: bytes) -> Error:
     """The error for an answer that is no success; etcd's errors are known by their words."""
     try:
         text = str(msgspec.json.decode(body, type=dict[str, object])["message"])
-    except (msgspec.DecodeError, KeyError):
+    except msgspec.DecodeError, KeyError:
         text = body[:200].decode(errors="replace").strip()
     if "database space exceeded" in text:
         return StorageFullError("etcd is over its quota and takes no writes", hint=FULL_HINT)

@@ -11,13 +11,11 @@ import sqlite3
 import threading
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from pathlib import Path
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 import msgspec
 
 from hostd.errors import StorageFullError
-
-T = TypeVar("T")
 
 TABLES = """
 CREATE TABLE IF NOT EXISTS sources (
@@ -173,7 +171,7 @@ class OriginIndex:
         sql = _SELECT.format(index and f"INDEXED BY {index}", where)
         return await self._run(lambda db: list(map(WrittenFile._make, db.execute(sql, values))))
 
-    async def _run(self, work: Callable[[sqlite3.Connection], T]) -> T:
+    async def _run[T](self, work: Callable[[sqlite3.Connection], T]) -> T:
         """Run a transaction; StorageFullError if the file cannot be used now."""
 
         def run() -> T:

@@ -1,4 +1,4 @@
-"""hostctl and the SDK on the oldest and the newest Python, with only the client's dependencies."""
+"""hostctl and the SDK on older Pythons than the daemon's, with only the client's dependencies."""
 
 import subprocess
 import tomllib
@@ -6,7 +6,7 @@ import tomllib
 import pytest
 
 from tests.daemon_process import ROOT, DaemonProcess, shared_data_dir
-from tests.support.pythons import NEWEST, OLDEST_CLIENT, python_of
+from tests.support.pythons import OLDEST_CLIENT, python_of
 
 pytestmark = pytest.mark.root
 IMPORT_ALL = """
@@ -29,7 +29,7 @@ def host():
 
 
 @pytest.fixture(
-    scope="module", params=[OLDEST_CLIENT, pytest.param("3.13", marks=pytest.mark.long), NEWEST]
+    scope="module", params=[OLDEST_CLIENT, pytest.param("3.13", marks=pytest.mark.long), "3.11"]
 )
 def python(request, host, tmp_path_factory):
     program, libraries = python_of(request.param), tmp_path_factory.mktemp("libraries")

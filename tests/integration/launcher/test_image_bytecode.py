@@ -11,7 +11,7 @@ from hostd.agent.functions.image_bytecode import ImageBytecode
 from hostd.fs import ingest_directory
 from hostd.model import ImageConfig, RunnerInput
 from tests.small_rootfs import put_program
-from tests.support.pythons import NEWEST, OLDEST_IN_IMAGES, python_of
+from tests.support.pythons import OLDEST_IN_IMAGES, python_of
 
 NOTES_COMPILATIONS = """
 import sys
@@ -42,7 +42,7 @@ async def compiled_at_a_start(host, image):
 
 
 @pytest.mark.parametrize(
-    "version", [OLDEST_IN_IMAGES, pytest.param(NEWEST, marks=pytest.mark.long)]
+    "version", [OLDEST_IN_IMAGES, pytest.param("3.14", marks=pytest.mark.long)]
 )
 async def test_later_starts_of_that_image_alone_compile_only_the_script(host, tmp_path, version):
     tree = tree_with_python(version, tmp_path, host.cas)

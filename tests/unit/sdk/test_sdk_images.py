@@ -11,10 +11,9 @@ import pytest
 
 import hostd
 from hostd import exception, model
-from hostd.shared.default_image import DEBIAN_PYTHON
-from hostd.build import base
 from hostd.sdk.recipe import build_request
 from hostd.sdk.upload import Contents
+from hostd.shared.default_image import DEBIAN_PYTHON
 from tests.fakes.fake_api import FakeAPI
 
 

@@ -119,7 +119,7 @@ class Api:
         try:
             key = await asyncio.to_thread(jwt.Key.load, account.private_key, "RS256")
             signed = await asyncio.to_thread(jwt.encode, claims | claims_of_time, key, "RS256")
-        except (jwt.PyJWTError, ValueError, TypeError, AttributeError):
+        except jwt.PyJWTError, ValueError, TypeError, AttributeError:
             raise CloudError(
                 "setup",
                 f"the private key of {account.email} is no RSA key",

@@ -44,7 +44,7 @@ def version_below(root: RootFS) -> ImageId:
     """
     try:
         origin = msgspec.msgpack.decode(LayerRecord(root.upper).read(), type=VolumeOrigin)
-    except (OSError, msgspec.DecodeError):
+    except OSError, msgspec.DecodeError:
         return root.images[0]
     return origin.images[0]
 

@@ -153,7 +153,7 @@ class AttachedLiveVolume:
                 rootfs.make_directory(top_fd, inside)
             try:
                 source = syscalls.open_in_root(top_fd, inside, os.O_PATH | os.O_DIRECTORY)
-            except (FileNotFoundError, NotADirectoryError):
+            except FileNotFoundError, NotADirectoryError:
                 raise ContainerStartError(
                     f"{row.title} has no directory {self.mount.sub_path}",
                     hint="a mount that may write creates it",
