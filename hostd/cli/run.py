@@ -112,14 +112,13 @@ def _with_class_parameters(target: Target, kwargs: dict[str, Any]) -> Target:
     """Of a method: that of an object with the parameters among the arguments, which lose them."""
     if not getattr(target, "method_name", None):
         return target
-    import inspect
-
+    from hostd.runner.user_annotations import signature_of
     from hostd.sdk.cls import Cls
     from hostd.sdk.entrypoint import class_parameters
 
     method: Any = target
     names = {each.name for each in class_parameters(method)} & kwargs.keys()
-    own = inspect.signature(method.get_raw_f()).parameters
+    own = signature_of(method.get_raw_f()).parameters
     values = {name: kwargs[name] if name in own else kwargs.pop(name) for name in names}
     return Cls(method.base.get_raw_f(), method.base)(**values).method(method.method_name)
 

@@ -105,11 +105,11 @@ def _as_lists(function, inputs):
 
 def _bound(function, inputs):
     """The same arguments in the same form: some callers name what others give by position."""
-    from inspect import signature
+    from hostd.runner.user_annotations import signature_of
 
     found = []
     for token, args, kwargs in inputs:
-        bound = signature(function).bind(*args, **kwargs)
+        bound = signature_of(function).bind(*args, **kwargs)
         bound.apply_defaults()
         found.append((token, (), bound.arguments))
     return found

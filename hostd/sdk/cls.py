@@ -284,9 +284,11 @@ _SIMPLE = {"str": str, "int": int, "float": (int, float), "bool": bool, "bytes":
 
 
 def _check_types(user_class: type, values: dict[str, Any]) -> None:
+    from hostd.runner.user_annotations import annotations_of
+
     hints: dict[str, Any] = {}
     for base in reversed(user_class.__mro__):
-        hints.update(getattr(base, "__annotations__", {}))
+        hints.update(annotations_of(base))
     for name, value in values.items():
         hint = hints.get(name)
         wanted = _SIMPLE.get(hint if isinstance(hint, str) else getattr(hint, "__name__", ""))
@@ -306,10 +308,10 @@ def _of_constructor(
     """Parameters of a class with a constructor of its own."""
     if not args and not kwargs and not has_constructor(user_class):
         return {}
-    import inspect
+    from hostd.runner.user_annotations import signature_of
 
     try:
-        bound = inspect.signature(user_class).bind(*args, **kwargs)
+        bound = signature_of(user_class).bind(*args, **kwargs)
     except TypeError as error:
         raise InvalidError(
             f"{user_class.__name__}: {error}",

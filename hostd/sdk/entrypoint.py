@@ -104,12 +104,12 @@ def parameters_of(function: Callable[..., Any]) -> list[Parameter]:
     Raises:
         InvalidError: one has a type that a command line cannot give.
     """
-    import inspect
+    from hostd.runner.user_annotations import signature_of
 
     raw = getattr(function, "_raw", None) or getattr(function, "raw", None) or function
     hints = _hints(raw)
     found = []
-    parameters = list(inspect.signature(raw).parameters.values())
+    parameters = list(signature_of(raw).parameters.values())
     if getattr(function, "method_name", None):
         del parameters[0]  # self
     for parameter in parameters:
@@ -218,10 +218,12 @@ def _known(flags: dict[str, Parameter]) -> str:
 def _hints(raw: Callable[..., Any]) -> dict[str, Any]:
     import typing
 
+    from hostd.runner.user_annotations import annotations_of
+
     try:
         return typing.get_type_hints(raw)
     except Exception:  # noqa: BLE001 - annotations are code: what cannot be evaluated is no type
-        return dict(getattr(raw, "__annotations__", {}))
+        return annotations_of(raw)
 
 
 def _parameter(parameter: Any, hint: Any) -> Parameter:
@@ -267,9 +269,10 @@ def _type_of(
 
 def _without_none(hint: Any) -> Any:
     """``X`` for ``Optional[X]`` and ``X | None``."""
+    import types
     import typing
 
-    if str(typing.get_origin(hint)) in ("typing.Union", "<class 'types.UnionType'>"):
+    if typing.get_origin(hint) in (typing.Union, getattr(types, "UnionType", typing.Union)):
         kept = [part for part in typing.get_args(hint) if part is not type(None)]
         if len(kept) == 1:
             return kept[0]

@@ -21,6 +21,8 @@ from pathlib import Path, PurePath
 from typing import Any, Literal, Union, get_args, get_origin
 from uuid import UUID
 
+from hostd.runner.user_annotations import annotations_of, signature_of
+
 _SCALARS = {type(None): "null", bool: "boolean", int: "integer", float: "number", str: "string"}
 _TEXTS: dict[type, tuple[str, abc.Callable[[str], object]]] = {
     datetime: ("date-time", lambda text: datetime.fromisoformat(text.replace("Z", "+00:00"))),
@@ -41,7 +43,7 @@ def hints_of(owner: Any, is_batched: bool = False) -> dict[str, Any]:
     found = {}
     for part in reversed(owner.__mro__) if isinstance(owner, type) else [inspect.unwrap(owner)]:
         module = sys.modules.get(getattr(part, "__module__", ""), typing)
-        for name, hint in getattr(part, "__annotations__", {}).items():
+        for name, hint in annotations_of(part).items():
             one = types.SimpleNamespace(__annotations__={name: hint})
             with suppress(Exception):  # Evaluating a hint runs the user's code.
                 found.update(typing.get_type_hints(one, getattr(part, "__globals__", vars(module))))
@@ -104,9 +106,9 @@ def _fields_of(kind: Any) -> dict[str, bool]:
         # A TypedDict does not see NotRequired in annotations that are still text.
         return {
             name: name in kind.__required_keys__ and "NotRequired[" not in str(hint)
-            for name, hint in kind.__annotations__.items()
+            for name, hint in annotations_of(kind).items()
         }
-    parameters = inspect.signature(kind).parameters
+    parameters = signature_of(kind).parameters
     return {name: each.default is each.empty for name, each in parameters.items()}
 
 
@@ -114,7 +116,7 @@ def arguments_of(
     function: Any, args: list[Any], kwargs: dict[str, Any], *, is_batched: bool
 ) -> tuple[tuple[Any, ...], dict[str, Any]]:
     """JSON arguments as the function's hints want them; raises what their constructors raise."""
-    signature, hints = inspect.signature(function), hints_of(function, is_batched)
+    signature, hints = signature_of(function), hints_of(function, is_batched)
     bound = signature.bind(*args, **kwargs)
     for name, value in bound.arguments.items():
         hint, kind = hints.get(name), signature.parameters[name].kind

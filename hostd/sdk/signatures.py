@@ -11,6 +11,7 @@ import inspect
 import textwrap
 from typing import TYPE_CHECKING, Any
 
+from hostd.runner.user_annotations import signature_of
 from hostd.sdk.hints import hints_of, schema_of
 from hostd.sdk.service import methods_of
 
@@ -51,7 +52,7 @@ def _signature(raw: Any, hints: dict[str, Any]) -> dict[str, object]:
             annotation=written.get(name, empty),
             default=empty if each.default is empty else defaults.get(name, _Source("...")),
         )
-        for name, each in inspect.signature(raw).parameters.items()
+        for name, each in signature_of(raw).parameters.items()
     ]
     return {
         "text": str(inspect.Signature(parameters, return_annotation=written.get("return", empty))),

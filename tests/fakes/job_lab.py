@@ -1,7 +1,6 @@
 """The leader's jobs over a real scheduler and the real tables, with hosts that the test plays."""
 
 import itertools
-import sqlite3
 from types import SimpleNamespace
 
 from msgspec.structs import replace
@@ -19,6 +18,7 @@ from hostd.store import domains, schema
 from hostd.store.work import job_actions, jobs
 from hostd.store.work.job_records import JobRecords
 from tests.fakes.unlike_hosts import UnlikeHosts
+from tests.support.databases import in_memory
 
 PATIENCE = Patience(60, 1_800)
 
@@ -38,7 +38,7 @@ class JobLab:
     def __init__(self, *hosts):
         self.hosts = UnlikeHosts(*hosts)
         self.clock, self.allocator = self.hosts.clock, self.hosts.allocator
-        self.db = sqlite3.connect(":memory:")
+        self.db = in_memory()
         schema.migrate(self.db, identity="lab")
         self.records = JobRecords(self)
         self.actions = job_actions.JobActions(self)

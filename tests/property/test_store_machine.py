@@ -47,6 +47,7 @@ from hostd.store import (
 )
 from hostd.store.change import Reject
 from hostd.store.disk import Disk
+from tests.support.databases import in_memory
 
 pytestmark = pytest.mark.slow
 
@@ -187,7 +188,7 @@ any_command: st.SearchStrategy[Change] = st.one_of(
 
 
 def database() -> sqlite3.Connection:
-    db = sqlite3.connect(":memory:", isolation_level=None)
+    db = in_memory(isolation_level=None)
     schema.migrate(db, identity="test")
     return db
 

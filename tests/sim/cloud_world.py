@@ -11,7 +11,6 @@ import itertools
 import json
 import math
 import random
-import sqlite3
 import sys
 from collections import Counter
 from dataclasses import dataclass, field, replace
@@ -41,6 +40,7 @@ from hostd.store.cloud.cloud_spending import DAY_US, date_of
 from tests.fakes.unlike_hosts import host
 from tests.sim.cloud_provider import SimCloud
 from tests.sim.virtual_loop import VirtualLoop
+from tests.support.databases import in_memory
 
 SLOTS = Resources(containers=100, sandboxes=100, shells=10, starts=100)
 NOON_US = 20_800 * DAY_US + DAY_US // 2
@@ -164,7 +164,7 @@ class World:
         """A factor on the chances of all faults; the chance of a kill at each step."""
         self.steps = self.kill_at = 0
         self.boot_s = lambda: 30.0
-        self.db = sqlite3.connect(":memory:", isolation_level=None)
+        self.db = in_memory(isolation_level=None)
         self.db.executescript(cloud.TABLES)
         self.cloud = CloudRecords(self)
         self.lab = [host("lab", "NVIDIA L4", cpu=4.0, is_leader=True)] if lab is None else lab

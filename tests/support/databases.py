@@ -1,8 +1,19 @@
-"""Compares SQLite databases by their tables and their rows."""
+"""Makes SQLite databases in memory, and compares databases by their tables and their rows."""
 
 import re
 import sqlite3
 from contextlib import closing
+
+
+class _ClosedWhenDropped(sqlite3.Connection):
+    def __del__(self):
+        self.close()
+
+
+def in_memory(**options):
+    """Return a database that nobody needs to close."""
+    options = {"factory": _ClosedWhenDropped, "check_same_thread": False, **options}
+    return sqlite3.connect(":memory:", **options)
 
 
 def definitions(path):

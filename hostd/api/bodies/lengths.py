@@ -6,9 +6,9 @@ rows may exceed them and are decoded with the same types.
 
 from __future__ import annotations
 
-import os
 from collections.abc import Sequence
-from itertools import pairwise
+from itertools import pairwise, starmap, takewhile
+from operator import eq
 
 import msgspec
 
@@ -55,6 +55,6 @@ def _has_too_many_directories(paths: Sequence[str]) -> bool:
     # In sorted order, a path's new directories are those that its predecessor does not have.
     count = 0
     for before, path in pairwise(["", *sorted({e.rpartition("/")[0] + "/" for e in paths})]):
-        shared = os.path.commonprefix([before, path])  # noqa: RUF071 - only slashes are counted
-        count += path.count("/", len(shared))
+        pairs = zip(before.split("/")[:-1], path.split("/")[:-1], strict=False)
+        count += path.count("/") - len(list(takewhile(bool, starmap(eq, pairs))))
     return count > DIRECTORIES_MAX

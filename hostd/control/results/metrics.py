@@ -55,11 +55,20 @@ def by_name(curves: Sequence[StoredCurve]) -> dict[str, list[StoredCurve]]:
         if len({(each.last, each.packed) for each in chosen}) == 1:
             del chosen[1:]  # They are copies.
         writers = {_writer(each) for each in chosen}
-        common = posixpath.commonprefix(list(writers)).rfind("/") + 1
+        common = _shared_directory_length(writers)
         for each in sorted(chosen, key=lambda each: each.last[0]):
             prefix = f"{_writer(each)[common:]}/" if len(writers) > 1 else ""
             named.setdefault(prefix.join(split_part(name)), []).append(each)
     return named
+
+
+def _shared_directory_length(paths: set[str]) -> int:
+    """Return the length of the longest beginning of all paths that ends with a slash."""
+    first, last = min(paths), max(paths)  # What these two share, all share.
+    length = first.rfind("/") + 1
+    while not last.startswith(first[:length]):
+        length = first.rfind("/", 0, length - 1) + 1
+    return length
 
 
 def split_part(name: str) -> tuple[str, str]:

@@ -77,7 +77,8 @@ auth: {json.dumps(auth)}
         try:
             urllib.request.urlopen(f"http://{self.address}/v2/", timeout=5)
         except urllib.error.HTTPError as error:
-            return error.code == 401
+            with error:
+                return error.code == 401
         except OSError:
             return False
         return True

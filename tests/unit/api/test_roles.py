@@ -108,8 +108,9 @@ def test_a_revoked_token_ends_the_browser_session_it_began(host: StateHost, root
     cookie = cookie.partition(";")[0]
     assert ask("GET", cookie)[0]["name"] == "bob"
     root.request("DELETE", f"/api/v1/tokens/{made['id']}")
-    with pytest.raises(urllib.error.HTTPError, match="401"):
+    with pytest.raises(urllib.error.HTTPError, match="401") as refused:
         ask("GET", cookie)
+    refused.value.close()
 
 
 def test_nobody_makes_more_of_themselves(people: dict[str, Client]) -> None:

@@ -66,7 +66,8 @@ class RunnerProcess:
         self.outputs.put_nowait((token, status, list(fields), timings))
 
     def link_closed(self, violation: str | None) -> None:
-        self.closed.set_result(violation)
+        if not self.closed.cancelled():  # The end of an aborted link can come after ``close``.
+            self.closed.set_result(violation)
 
     # what tests use
 

@@ -41,7 +41,11 @@ def test_defaults_leave_the_choice_to_the_host(api: FakeAPI) -> None:
     app.function()(plain)
     spec = spec_of(api, app)
     assert spec == FunctionSpec(
-        name="plain", image_id=spec.image_id, module=plain.__module__, qualname="plain"
+        name="plain",
+        image_id=spec.image_id,
+        module=plain.__module__,
+        qualname="plain",
+        python_version="3.15",
     )
 
 

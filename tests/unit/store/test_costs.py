@@ -10,6 +10,7 @@ import pytest
 from hostd.store import History, schema
 from hostd.store.dicts import UNUSED_US_MAX, Dicts
 from hostd.store.work.job_records import JobRecords
+from tests.support.databases import in_memory
 
 SIZES = (200, 10_000)
 
@@ -34,7 +35,7 @@ class Counting:
 
 
 def state() -> sqlite3.Connection:
-    db = sqlite3.connect(":memory:", isolation_level=None)
+    db = in_memory(isolation_level=None)
     schema.migrate(db, identity="me")
     return db
 
