@@ -12,6 +12,7 @@ import platform
 import re
 import shutil
 import subprocess
+import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -21,15 +22,23 @@ from hostd.build import base
 from hostd.build.debian import base_apt, base_archive
 from hostd.build.site import Site
 from hostd.config import BuildConfig
-from hostd.fs import CAS, ImageStore, Node, Tree, erofs
+from hostd.fs import CAS, ImageStore, Node, Tree, erofs, ingest_directory, merge_layer
 from hostd.ids import ImageId
+from hostd.sdk.pythons.image_choice import OWN_PYTHON
 from hostd.shared.default_image import DEBIAN_PYTHON
 from scripts.base_image import write_base_image
 from tests.daemon_process import CACHE
+from tests.support.pythons import python_of
 
 KEPT_MAX = 5
 GIVES_SMALL_IMAGE = False
 """Tests turn this on, because a lab copies its base image to other hosts, which check each file."""
+HAS_OWN_PYTHON = False
+"""The small image then runs the tests' version of Python, to which they can send bytecode."""
+NOT_IN_OWN_PYTHON = (
+    *("test", "idlelib", "tkinter", "turtledemo", "ensurepip", "pydoc_data", "site-packages"),
+    *("config-*", "_test*", "_tkinter*"),
+)
 NOT_IN_SMALL_IMAGE = re.compile(
     rb"""/usr/include | /var/lib/(apt|dpkg/info) | /usr/lib/(gcc|git-core|apt) | .*\.a
     | /usr/share/(doc|perl5?|lintian|bash-completion|python-wheels|zoneinfo/(?!Etc|UTC).*)
@@ -88,7 +97,8 @@ def _kept() -> Iterator[Path]:
 
 def _small_image(whole: Path) -> Path:
     """Return the directory of a store with the small image. The caller holds the lock."""
-    small = whole / f"small-{blake3(NOT_IN_SMALL_IMAGE.pattern).hexdigest()[:8]}"
+    python = OWN_PYTHON if HAS_OWN_PYTHON else DEBIAN_PYTHON
+    small = whole / f"small-{python}-{blake3(NOT_IN_SMALL_IMAGE.pattern).hexdigest()[:8]}"
     if (small / "id").exists():
         return small
     shutil.rmtree(small, ignore_errors=True)
@@ -98,10 +108,32 @@ def _small_image(whole: Path) -> Path:
         tree = Tree(_pruned(root, b""))
         for digest in {node.digest for _, node in tree.walk() if node.digest}:
             cas.put_bytes(source.path(digest).read_bytes(), sync=False)
-        image = ImageStore(cas, small / "images").save(tree, base.CONFIG, python=DEBIAN_PYTHON)
+        if HAS_OWN_PYTHON:
+            tree = merge_layer(tree, _layer_of_own_python(cas))
+        image = ImageStore(cas, small / "images").save(tree, base.CONFIG, python=python)
         cas.sync()
     (small / "id").write_text(image)
     return small
+
+
+def _layer_of_own_python(cas: CAS) -> Tree:
+    """Return conda-forge's interpreter in /usr/local, as a lab without a network cannot build it."""
+    prefix, name = Path(python_of(OWN_PYTHON)).parents[1], f"python{OWN_PYTHON}"
+    with tempfile.TemporaryDirectory(dir=CACHE) as top:
+        Path(top).chmod(0o755)
+        (local := Path(top, "usr/local")).joinpath("bin").mkdir(parents=True)
+        shutil.copy(prefix / "bin" / name, local / "bin")
+        for alias in ("python", "python3"):
+            (local / "bin" / alias).symlink_to(name)
+        unwanted = shutil.ignore_patterns("__pycache__", *NOT_IN_OWN_PYTHON)
+        shutil.copytree(prefix / "lib" / name, local / "lib" / name, ignore=unwanted)
+        programs = [prefix / "bin" / name, *(prefix / "lib" / name).glob("lib-dynload/[!x]*.so")]
+        needed = subprocess.check_output(["ldd", *programs], text=True)
+        for library in set(re.findall(rf"=> ({re.escape(str(prefix))}/\S+)", needed)):
+            shutil.copy(library, local / "lib")
+        compiling = ("-m", "compileall", "-qq", "--invalidation-mode", "unchecked-hash")
+        subprocess.run([local / "bin" / name, "-I", *compiling, local / "lib"], check=True)
+        return ingest_directory(Path(top), cas, sync=False)
 
 
 def _pruned(node: Node, path: bytes) -> Node:

@@ -7,7 +7,8 @@
 - A test may leave no mount below its own folder and no process behind, except a daemon that it has
   restarted. A module must end its daemons, and a daemon must remove all that it has made.
 - Daemons are forked after their imports, and labs get a small base image. The marks ``real_start``
-  and ``whole_image`` turn that off for a module.
+  and ``whole_image`` turn that off for a module. A module that sends bytecode to such a lab needs
+  the mark ``own_python``.
 - Tests see /usr read-only and a private copy of /etc, and may not change the permissions of either.
 - Modules run side by side, each whole in one worker, in any order. So a test takes nothing that the
   machine has once: ports come from ``free_port``, and names of links and namespaces hold the pid.
@@ -191,6 +192,9 @@ def _stands_alone(request: pytest.FixtureRequest) -> Iterator[None]:
         options.setattr(DaemonProcess, "is_forked", not mark("real_start"))
         options.setattr(DaemonProcess, "checks_leaks", True)
         options.setattr(base_image, "GIVES_SMALL_IMAGE", not mark("whole_image"))
+        if mark("own_python"):
+            options.setattr(base_image, "HAS_OWN_PYTHON", True)
+            options.setattr("hostd.sdk.pythons.image_choice.DEBIAN_PYTHON", base_image.OWN_PYTHON)
         yield
     os.environ.clear()
     os.environ.update(environ)

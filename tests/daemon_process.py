@@ -36,6 +36,8 @@ from tests.support import forked_daemons
 
 # Tests and benchmarks take the code paths of a lab's kernel, in this process and in its daemons.
 os.environ.setdefault(kernel.SWITCH_VARIABLE, "6.8")
+# install.sh then finds a suitable Python, also if this one was fetched for the checkout.
+os.environ["PATH"] += f":{sys.base_prefix}/bin"
 
 ROOT = Path(__file__).resolve().parent.parent
 CACHE = Path(os.environ.get("HOSTD_TEST_CACHE", f"/var/tmp/hostd-test-{os.getuid()}-v1"))
@@ -80,7 +82,8 @@ class DaemonProcess:
         """Runs the daemon in another namespace."""
         self.netns: list[str] = []
         """This prefix enters the daemon's network namespace, if that outlasts the daemon."""
-        self.program = [sys.executable, "-m", "hostd.daemon"]
+        self.python = sys.executable
+        self.program = [self.python, "-m", "hostd.daemon"]
         self.client_source = ROOT
         """hostctl runs from this tree. The daemon of a release needs the client of that release."""
         self.process: subprocess.Popen[bytes] | None = None
@@ -107,8 +110,11 @@ class DaemonProcess:
 
     def use_source(self, source: Path) -> None:
         """Take the next daemon and its clients from a release's tree, or from this checkout."""
+        from tests.releases import python_for  # It imports this module.
+
+        self.python = python_for(source)
         in_tree = [] if source == ROOT else ["env", "-C", str(source), f"PYTHONPATH={source}"]
-        self.program = [*in_tree, sys.executable, "-m", "hostd.daemon"]
+        self.program = [*in_tree, self.python, "-m", "hostd.daemon"]
         self.client_source = source
 
     def client(self) -> Client:
@@ -205,7 +211,7 @@ class DaemonProcess:
     def begin(self, *args: str) -> subprocess.Popen[bytes]:
         """Start hostctl against this daemon; the caller ends it."""
         return subprocess.Popen(
-            [sys.executable, "-m", "hostd.cli", *args], env=self.environ,
+            [self.python, "-m", "hostd.cli", *args], env=self.environ,
             stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL,
         )  # fmt: skip
 
@@ -214,7 +220,7 @@ class DaemonProcess:
     ) -> subprocess.CompletedProcess[str]:
         """Run hostctl against this daemon."""
         return subprocess.run(
-            [sys.executable, "-m", "hostd.cli", *args], env={**self.environ, **kwargs.pop("env", {})},
+            [self.python, "-m", "hostd.cli", *args], env={**self.environ, **kwargs.pop("env", {})},
             capture_output=True, text=True, timeout=timeout_s, **kwargs,
         )  # fmt: skip
 

@@ -19,10 +19,8 @@ import resource
 import shutil
 import subprocess
 import sys
-import sysconfig
 import tempfile
 import time
-import venv
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -33,6 +31,7 @@ from hostd.errors import Error
 from tests.base_image import copy_base_image, key_of_releases
 from tests.daemon_process import CACHE, ROOT, DaemonProcess, record_layers
 from tests.etcd import Etcd
+from tests.releases import python_for
 from tests.support.forked_daemons import CHECKOUT_MARK
 
 DEADLINE_S = 180.0
@@ -365,9 +364,10 @@ def installed(prefix: Path, *, version: str = __version__, source: Path = ROOT) 
 def make_environment(prefix: Path, version: str, *places: Path) -> Path:
     """An environment that has the packages of this one, so that nothing needs to be downloaded."""
     environment = prefix / "versions" / version
-    venv.create(environment, symlinks=True)
+    python = Path(python_for(places[0] if places else ROOT))
+    subprocess.run([python, "-m", "venv", "--without-pip", environment], check=True)
     for site in environment.glob("lib/python3*/site-packages"):
-        paths = (*places, sysconfig.get_path("purelib"))
+        paths = (*places, python.parents[1] / site.relative_to(environment))
         (site / "packages.pth").write_text("".join(f"{path}\n" for path in paths))
     return environment
 

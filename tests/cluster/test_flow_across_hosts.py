@@ -12,7 +12,7 @@ import hostd
 from tests.cluster.jobs import host_id_of
 from tests.cluster.lab import wait_for
 
-pytestmark = [pytest.mark.cluster, pytest.mark.root, pytest.mark.long]
+pytestmark = [pytest.mark.own_python, pytest.mark.cluster, pytest.mark.root, pytest.mark.long]
 
 PROGRAM = """
 import itertools, os, signal, sys, uuid, hostd

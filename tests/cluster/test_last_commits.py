@@ -11,7 +11,7 @@ from tests.cluster.jobs import only_open
 from tests.cluster.lab import wait_for
 from tests.support.small_lab import SmallLab
 
-pytestmark = [pytest.mark.cluster, pytest.mark.root]
+pytestmark = [pytest.mark.own_python, pytest.mark.cluster, pytest.mark.root]
 
 WRITE = "head -c 4000000 /dev/urandom >/v/weights; echo today >/v/model"
 SLOW_MBIT_PER_S = 8

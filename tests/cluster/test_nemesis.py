@@ -22,7 +22,7 @@ from tests.cluster.nemesis import Nemesis, settle
 from tests.daemon_process import ROOT
 
 MINUTES = float(os.environ.get("HOSTD_SOAK_MINUTES", "0"))
-pytestmark = [pytest.mark.cluster, pytest.mark.root, pytest.mark.long]
+pytestmark = [pytest.mark.own_python, pytest.mark.cluster, pytest.mark.root, pytest.mark.long]
 
 SEED = int(os.environ.get("HOSTD_SOAK_SEED", "1"))
 SETS_CLOCKS = True

@@ -8,7 +8,7 @@ from tests.cluster.lab import wait_for
 from tests.support.returning_hosts import wait_for_last_saves
 from tests.support.small_lab import SmallLab
 
-pytestmark = [pytest.mark.cluster, pytest.mark.root, pytest.mark.long]
+pytestmark = [pytest.mark.own_python, pytest.mark.cluster, pytest.mark.root, pytest.mark.long]
 
 # The first run writes its file once the test has written the final one. Later runs do nothing.
 WRITER = """mkdir /s/$0 || exit 0; until [ -e /s/write ]; do sleep 0.1; done

@@ -12,7 +12,7 @@ from tests.cluster.lab import wait_for
 from tests.support.returning_hosts import given_up, wait_for_last_saves
 from tests.support.small_lab import SmallLab
 
-pytestmark = [pytest.mark.cluster, pytest.mark.root, pytest.mark.long]
+pytestmark = [pytest.mark.own_python, pytest.mark.cluster, pytest.mark.root, pytest.mark.long]
 
 KINDS = ("job", "sandbox", "workspace", "function")
 WRITER = """cd /v; [ -e $0.pt ] && exit; echo first | tee $0.pt $0.old

@@ -14,7 +14,7 @@ from tests.daemon_process import ROOT
 from tests.fakes.nvidia_host import gpu_uuid
 from tests.fakes.simulated_driver import SimulatedDriver, take
 
-pytestmark = [pytest.mark.cluster, pytest.mark.root, pytest.mark.long]
+pytestmark = [pytest.mark.own_python, pytest.mark.cluster, pytest.mark.root, pytest.mark.long]
 
 GPU = gpu_uuid(400)
 

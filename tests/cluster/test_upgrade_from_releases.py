@@ -27,16 +27,21 @@ pytestmark = [
     pytest.mark.timeout(1_800),
 ]
 
-SPAWN = """
-import sys, hostd
+WAITING = """
+import subprocess, hostd
 app = hostd.App("waiting")
 
-@app.function(serialized=True, timeout=3_600, cpu=0.1)
+@app.function(timeout=3_600, cpu=0.1)
 def wait(*command):
-    import subprocess
     return subprocess.call(command)
-
-app.deploy()
+"""
+SPAWN = f"""
+import pathlib, sys, tempfile
+with tempfile.TemporaryDirectory() as directory:
+    pathlib.Path(directory, "waiting.py").write_text({WAITING!r})
+    sys.path.insert(0, directory)
+    from waiting import app, wait
+    app.deploy()
 print(wait.spawn("sh", "-c", *sys.argv[1:]).object_id)
 """
 SANDBOX = """

@@ -2,12 +2,11 @@
 
 import asyncio
 import subprocess
-import sys
 
 from tests.base_image import key_of_releases
 from tests.cluster.lab import give_base_image
 from tests.daemon_process import DaemonProcess
-from tests.releases import tree_of_release
+from tests.releases import python_for, tree_of_release
 
 ADD_KEY_OF_0_1 = """
 import asyncio, pathlib, sqlite3, sys
@@ -26,7 +25,7 @@ asyncio.run(record_layers(data, {base.recipe_key(site_of_this_machine()): image}
 def released_daemon(version, top, **settings):
     """Return a daemon for ``top/data`` that has not started, and a Python with its release."""
     source = tree_of_release(version)
-    python = ["env", "-C", str(source), f"PYTHONPATH={source}", sys.executable]
+    python = ["env", "-C", str(source), f"PYTHONPATH={source}", python_for(source)]
     asyncio.run(give_base_image(top / "data", source))
     if version == "0.1.0":
         subprocess.run([*python, "-c", ADD_KEY_OF_0_1, top / "data", key_of_releases()], check=True)

@@ -207,7 +207,7 @@ def a_mapping_has_the_present_bytes(a, b):
 
 @check
 def sqlite_loses_no_update(a, b):
-    at_once(a, b, "db = sqlite3.connect('db', 120, isolation_level=None)", "None")
+    at_once(a, b, "db = sqlite3.connect('db', timeout=120, isolation_level=None)", "None")
     a("db.execute('CREATE TABLE trials AS SELECT 0 AS done')")
     at_once(a, b, f"[db.execute('UPDATE trials SET done = done + 1') for _ in range({ROUNDS})]")
     assert b("db.execute('SELECT done FROM trials').fetchall()") == [[2 * ROUNDS]]

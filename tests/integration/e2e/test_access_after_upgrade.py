@@ -4,7 +4,6 @@ import hashlib
 import json
 import os
 import subprocess
-import sys
 import tempfile
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
@@ -44,7 +43,7 @@ def lab_of(version):
             host.start()
 
         def python(who, *words):
-            command, env = [sys.executable, *map(str, words)], host.environ | who.env
+            command, env = [host.python, *map(str, words)], host.environ | who.env
             return subprocess.check_output(command, env=env, timeout=120)
 
         yield SimpleNamespace(top=top, host=host, ada=ada, bob=bob, upgrade=upgrade, python=python)

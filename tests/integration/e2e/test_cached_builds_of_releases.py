@@ -1,7 +1,6 @@
 """What a release has built stays cached after the upgrade, unless its result may be wrong."""
 
 import subprocess
-import sys
 import tempfile
 import uuid
 from pathlib import Path
@@ -37,7 +36,7 @@ def test_a_job_gets_the_image_that_the_release_has_built(top, release, options, 
     project = write_files(top / "project", files)
 
     def text_in_image(daemon):
-        submit = [sys.executable, "-m", "hostd.cli", "-q", "submit", "--wait", "--cpu=0.1"]
+        submit = [daemon.python, "-m", "hostd.cli", "-q", "submit", "--wait", "--cpu=0.1"]
         command, environ = [*submit, *options, *SETUP, "cat /built"], daemon.environ
         return subprocess.check_output(command, env=environ, cwd=project, text=True, timeout=600)
 

@@ -65,7 +65,7 @@ def test_release_has_checksums_a_wheel_notices_and_the_sources_of_its_parts(bund
     checked = subprocess.check_output(["sha256sum", "--check", sums], cwd=bundle.parent, text=True)
     assert set(re.findall(r"(.*): OK", checked)) == {*os.listdir(bundle.parent)} - {sums.name}
     assert "hostd/installation/requirements.lock" in zipfile.ZipFile(wheel).namelist()
-    for part in ("debian crun", "debian libc6 .* glibc=", "debian gcc-12", "conda-forge readline"):
+    for part in ("debian crun", "debian libc6 .* glibc=", "debian gcc-12", "conda-forge libfuse3"):
         assert re.search(f"(?m)^{part}", sources.read_text())
     for notice in ("debian-crun.txt", "doc/bash/copyright", "GPL-3", "pyfuse3", "ui/vendor"):
         assert notice in notices.read_text()
