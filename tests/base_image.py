@@ -28,6 +28,7 @@ from hostd.sdk.pythons.image_choice import OWN_PYTHON
 from hostd.shared.default_image import DEBIAN_PYTHON
 from scripts.base_image import write_base_image
 from tests.daemon_process import CACHE
+from tests.small_rootfs import put_python
 from tests.support.pythons import python_of
 
 KEPT_MAX = 5
@@ -35,10 +36,6 @@ GIVES_SMALL_IMAGE = False
 """Tests turn this on, because a lab copies its base image to other hosts, which check each file."""
 HAS_OWN_PYTHON = False
 """The small image then runs the tests' version of Python, to which they can send bytecode."""
-NOT_IN_OWN_PYTHON = (
-    *("test", "idlelib", "tkinter", "turtledemo", "ensurepip", "pydoc_data", "site-packages"),
-    *("config-*", "_test*", "_tkinter*"),
-)
 NOT_IN_SMALL_IMAGE = re.compile(
     rb"""/usr/include | /var/lib/(apt|dpkg/info) | /usr/lib/(gcc|git-core|apt) | .*\.a
     | /usr/share/(doc|perl5?|lintian|bash-completion|python-wheels|zoneinfo/(?!Etc|UTC).*)
@@ -118,21 +115,11 @@ def _small_image(whole: Path) -> Path:
 
 def _layer_of_own_python(cas: CAS) -> Tree:
     """Return conda-forge's interpreter in /usr/local, as a lab without a network cannot build it."""
-    prefix, name = Path(python_of(OWN_PYTHON)).parents[1], f"python{OWN_PYTHON}"
     with tempfile.TemporaryDirectory(dir=CACHE) as top:
         Path(top).chmod(0o755)
-        (local := Path(top, "usr/local")).joinpath("bin").mkdir(parents=True)
-        shutil.copy(prefix / "bin" / name, local / "bin")
-        for alias in ("python", "python3"):
-            (local / "bin" / alias).symlink_to(name)
-        unwanted = shutil.ignore_patterns("__pycache__", *NOT_IN_OWN_PYTHON)
-        shutil.copytree(prefix / "lib" / name, local / "lib" / name, ignore=unwanted)
-        programs = [prefix / "bin" / name, *(prefix / "lib" / name).glob("lib-dynload/[!x]*.so")]
-        needed = subprocess.check_output(["ldd", *programs], text=True)
-        for library in set(re.findall(rf"=> ({re.escape(str(prefix))}/\S+)", needed)):
-            shutil.copy(library, local / "lib")
-        compiling = ("-m", "compileall", "-qq", "--invalidation-mode", "unchecked-hash")
-        subprocess.run([local / "bin" / name, "-I", *compiling, local / "lib"], check=True)
+        put_python(Path(top), Path(python_of(OWN_PYTHON)).parents[1])
+        compiling = ("-I", "-m", "compileall", "-qq", "--invalidation-mode", "unchecked-hash")
+        subprocess.run([f"{top}/usr/local/bin/python3", *compiling, f"{top}/usr"], check=True)
         return ingest_directory(Path(top), cas, sync=False)
 
 

@@ -6,6 +6,8 @@ Each program comes with the libraries that ``ldd`` names. Python is the one that
 
 from __future__ import annotations
 
+import os
+import re
 import shutil
 import subprocess
 import sys
@@ -30,7 +32,7 @@ TOOLS = (
 DIRECTORIES = ("bin", "etc", "root", "home/ana", "tmp", "proc", "sys", "dev", "usr/local/bin")
 LEFT_OUT = shutil.ignore_patterns(
     *"test tests idlelib tkinter lib2to3 ensurepip site-packages dist-packages".split(),
-    *"__pycache__ config-* turtledemo *.a".split(),
+    *"__pycache__ config-* turtledemo pydoc_data *.a _test* _tkinter*".split(),
 )
 PASSWD = "root:x:0:0:root:/root:/bin/sh\nana:x:1001:1002::/home/ana:/bin/sh\n"
 GROUP = "root:x:0:\nana:x:1002:\nwheel:x:10:ana\n"
@@ -56,20 +58,26 @@ def build(root: Path) -> Path:
             _put(Path(path), root / "bin" / name, root)
     (root / "etc/passwd").write_text(PASSWD)
     (root / "etc/group").write_text(GROUP)
-    _put_python(root)
+    for library in put_python(root, Path(sys.base_prefix)):
+        _put_library(library, root)
     return root
 
 
-def _put_python(root: Path) -> None:
-    version = f"{sys.version_info.major}.{sys.version_info.minor}"
-    executable = Path(sys.base_prefix, "bin", f"python{version}")
-    _put(executable, root / "usr/local/bin" / f"python{version}", root)
+def put_python(root: Path, prefix: Path) -> set[Path]:
+    """Copy the Python of a prefix to /usr/local, and return the C libraries that it needs."""
+    name, local = f"python{sysconfig.get_python_version()}", root / "usr/local"
+    (local / "bin").mkdir(parents=True, exist_ok=True)
+    shutil.copy2(prefix / "bin" / name, local / "bin")
     for alias in ("python3", "python"):
-        (root / "usr/local/bin" / alias).symlink_to(f"python{version}")
-    library = root / "usr/local/lib" / f"python{version}"
-    shutil.copytree(sysconfig.get_path("stdlib"), library, ignore=LEFT_OUT, symlinks=True)
-    for module in (library / "lib-dynload").glob("*.so"):
-        _put_libraries(module, root)
+        (local / "bin" / alias).symlink_to(name)
+    shutil.copytree(prefix / "lib" / name, local / "lib" / name, ignore=LEFT_OUT, symlinks=True)
+    modules = [prefix / each.relative_to(local) for each in local.glob("lib/*/lib-dynload/*.so")]
+    needed = _libraries_of(prefix / "bin" / name, *modules)
+    # conda's Python looks for its own libraries beside itself.
+    for library in needed:
+        if library.parent.resolve() == (prefix / "lib").resolve():
+            shutil.copy2(library, local / "lib")
+    return needed
 
 
 def put_program(name: str, root: Path) -> None:
@@ -82,14 +90,18 @@ def put_program(name: str, root: Path) -> None:
 def _put(source: Path, target: Path, root: Path) -> None:
     target.parent.mkdir(parents=True, exist_ok=True)
     shutil.copy2(source.resolve(), target)
-    _put_libraries(source, root)
+    for library in _libraries_of(source):
+        _put_library(library, root)
 
 
-def _put_libraries(program: Path, root: Path) -> None:
+def _libraries_of(*programs: Path) -> set[Path]:
     listed = subprocess.run(
-        ["ldd", program], capture_output=True, text=True, timeout=30, check=False
+        ["ldd", *programs], capture_output=True, text=True, timeout=30, check=False
     )
-    for word in listed.stdout.split():
-        if word.startswith("/") and not (target := root / word[1:]).exists():
-            target.parent.mkdir(parents=True, exist_ok=True)
-            shutil.copy2(Path(word).resolve(), target)
+    return {Path(os.path.normpath(each)) for each in re.findall(r"(/\S+) \(0x", listed.stdout)}
+
+
+def _put_library(library: Path, root: Path) -> None:
+    if not (target := root / library.relative_to("/")).exists():
+        target.parent.mkdir(parents=True, exist_ok=True)
+        shutil.copy2(library, target)

@@ -148,7 +148,7 @@ def test_failure_cancels_an_earlier_pass(suite):
 def test_list_names_the_commit_of_the_last_pass(suite):
     suite.run()
     first = current_revision(suite.root)
-    (suite.root / "code.py").touch()
+    (suite.root / "product.py").touch()
     suite.commit()
     listed = suite.run("--pending", *WORKERS)
     assert f"passed on earlier code: test_it.py::test[a] (last passed on {first})" in listed.stdout
@@ -165,7 +165,7 @@ def test_prose_voids_no_pass_during_a_run_or_after_it(suite):
 
 def test_list_tells_an_earlier_failure_from_an_earlier_pass(suite):
     suite.run("-x", in_b="assert False")
-    (suite.root / "code.py").touch()
+    (suite.root / "product.py").touch()
     total = "In total: 1 failed on earlier code, 1 not run, 1 passed on earlier code."
     assert total in suite.run("--pending").stdout
 

@@ -29,7 +29,7 @@ def host():
 
 
 @pytest.fixture(
-    scope="module", params=[OLDEST_CLIENT, pytest.param("3.13", marks=pytest.mark.long), "3.11"]
+    scope="module", params=[OLDEST_CLIENT, pytest.param("3.13", marks=pytest.mark.long), "3.14"]
 )
 def python(request, host, tmp_path_factory):
     program, libraries = python_of(request.param), tmp_path_factory.mktemp("libraries")

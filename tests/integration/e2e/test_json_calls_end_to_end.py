@@ -193,7 +193,7 @@ def test_concurrent_inputs_keep_their_files_apart(host, method):
 
 @pytest.mark.parametrize("user", ["root", "1000"])
 def test_function_without_source_has_its_output_directory(host, user):
-    app = hostd.App(image=hostd.Image.debian_slim().dockerfile_commands(f"USER {user}"))
+    app = hostd.App(image=hostd.Image.debian_slim("3.15").dockerfile_commands(f"USER {user}"))
 
     @app.function(serialized=True, include_source=False, name="write")
     def write():

@@ -6,12 +6,11 @@ import asyncio
 import json
 import os
 import pickle
-import sys
+import subprocess
 import time
 from typing import Any
 
 import cloudpickle
-import pytest
 
 from hostd.agent.functions.events import DECLINED
 from hostd.model import PHASES, RunnerInput
@@ -158,18 +157,21 @@ async def test_a_withdrawn_input_never_begins_and_one_that_has_begun_goes_on(hos
 
 
 async def test_serialized_closure_runs_with_a_cloudpickle_of_ours(host: Any) -> None:
-    offset = 2
-    blob = cloudpickle.dumps(lambda x: x + offset)
-    version = f"{sys.version_info.major}.{sys.version_info.minor}"
+    program = (
+        "import sys, cloudpickle; print('%d.%d' % sys.version_info[:2], flush=True)\n"
+        "cloudpickle.dump((lambda offset: lambda x: x + offset)(2), sys.stdout.buffer)"
+    )
+    # The image has the system's Python, so that one has to make the bytecode.
+    libraries = {"PYTHONPATH": os.path.dirname(os.path.dirname(cloudpickle.__file__))}
+    command = ["/usr/bin/python3", "-B", "-c", program]
+    output = await asyncio.to_thread(subprocess.check_output, command, env=libraries, timeout=60)
+    line, _, blob = output.partition(b"\n")
+    version = line.decode()
     function = host.function(
         serialized_digest=host.cas.put_bytes(blob), module="", python_version=version
     )
     handle, events = host.launch(function)
-    await asyncio.wait({events.ready, events.exited}, return_when="FIRST_COMPLETED")
-    if events.exited.done():
-        error, _ = events.exited.result()
-        assert error.code == "version_mismatch"  # the image has another Python than the tests
-        pytest.skip("not here: the system's python3 has another version than the tests")
+    await events.ready
     handle.send_input(RunnerInput(1, arguments(40)))
     assert await events.value() == 42
 
