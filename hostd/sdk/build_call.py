@@ -51,6 +51,13 @@ class BuildCall:
         self._fields = fields
         self._force = force
 
+    @property
+    def is_sent_as_bytecode(self) -> bool:
+        """Whether the step cannot import the function, as with one of a notebook or nested one."""
+        from hostd.sdk.entry_module import container_name
+
+        return not container_name(self._raw.__module__) or "<locals>" in self._raw.__qualname__
+
     def describe(self) -> str:
         """What a message calls it."""
         return f"run_function({self._raw.__name__})"
@@ -69,16 +76,17 @@ class BuildCall:
         """
         from hostd.sdk.entry_module import container_name
 
-        module = container_name(self._raw.__module__) or ""
-        is_nested = "<locals>" in self._raw.__qualname__
+        module = "" if self.is_sent_as_bytecode else container_name(self._raw.__module__)
         try:
-            if module and not is_nested:
+            if module:
                 data = pickle.dumps((self._args, self._kwargs), protocol=4)
             else:
                 import cloudpickle
 
-                module = ""
+                from hostd.sdk.reference import ByValue
+
                 data = cloudpickle.dumps((self._raw, self._args, self._kwargs), protocol=4)
+                data = pickle.dumps(ByValue(data), protocol=4)
         except (pickle.PicklingError, TypeError, AttributeError) as error:
             text = f"the arguments of {self.describe()} cannot be pickled: {error}"
             raise SerializationError(text) from None

@@ -35,12 +35,19 @@ class ImageChoice:
     def of(self, function: Function[Any, Any, Any]) -> Image:
         """Return the image in which a function runs."""
         image = function.image or self._default
-        if self._python == DEBIAN_PYTHON or not (function.is_serialized and _has_default(image)):
+        if not function.is_serialized:
             return image
         if image not in self._changed:
-            steps = Image.debian_slim(self._python).steps + image.steps[1:]
-            self._changed[image] = Image(steps, image.attached, force_all=image.force_all)
+            self._changed[image] = for_bytecode(image, self._python)
         return self._changed[image]
+
+
+def for_bytecode(image: Image, python: str = OWN_PYTHON) -> Image:
+    """Return the image with this version of Python in the place of Debian's, or else as it is."""
+    if python == DEBIAN_PYTHON or not _has_default(image):
+        return image
+    steps = Image.debian_slim(python).steps + image.steps[1:]
+    return Image(steps, image.attached, force_all=image.force_all)
 
 
 def _has_default(image: Image) -> bool:

@@ -119,7 +119,7 @@ def test_whatever_builds_an_image_waits_for_it_without_a_thread(box):
         return await asyncio.gather(*tasks)
 
     seconds = f"300.{time.time_ns()}"  # No other process has this command, and no cache the step.
-    image = hostd.Image.debian_slim().run_commands(f"sleep {seconds} || true")
+    image = hostd.Image.debian_slim("3.15").run_commands(f"sleep {seconds} || true")
     result, deployed, built, _, _, job = asyncio.run(main())
     assert (result, deployed.app_id[:3], job.wait()["state"]) == (1, "ap-", "succeeded")
     assert hostd.Image.from_name("waited-for").hydrate().object_id == built.object_id

@@ -50,6 +50,16 @@ def test_build_steps_fill_volumes_which_are_no_part_of_the_image(daemon):
         assert b"".join(volume.read_file("weights")) == b"heavy", "once for each volume"
 
 
+def test_a_build_step_refuses_the_bytecode_of_another_python(daemon):
+    def nested():
+        pass
+
+    with pytest.raises(ImageBuildError) as refused:
+        hostd.Image.debian_slim().run_commands("true").run_function(nested).build()
+    assert "are of Python 3.15, here runs 3.11" in str(refused.value)
+    assert 'python_version="3.15"' in str(refused.value)
+
+
 @pytest.mark.long
 def test_add_python_brings_a_version_that_the_distribution_does_not_have(daemon):
     image = hostd.Image.from_registry("debian:bookworm-slim", add_python="3.12").pip_install("six")
