@@ -3,7 +3,8 @@
 Each side runs its own ``warm_call`` and ``cold_start``, and this checkout's ``client_starts``,
 ``work_starts`` and ``web_requests``. The sides take turns, so that both meet the same load: in the
 last three, after every single measurement.
-Both run from a new directory with new data, have this checkout's base image, and use all that this
+Each runs on the Python of its own bundle, from a new directory with new data.
+Both have this checkout's base image, and use all that this
 machine's kernel offers.
 """
 
@@ -29,7 +30,7 @@ from benchmarks.work_starts import WARM_UP
 from hostd.linux.kernel import OWN_KERNEL, SWITCH_VARIABLE
 from tests.base_image import copy_base_image
 from tests.daemon_process import CACHE
-from tests.releases import COMMITS, LAST
+from tests.releases import COMMITS, LAST, python_for
 
 ROOT = Path(__file__).resolve().parent.parent
 RELEASE = COMMITS[LAST]
@@ -66,7 +67,7 @@ def prepare(tree: Path, commit: str) -> None:
     tree.mkdir()
     subprocess.run(["tar", "-x", "-C", tree], input=files, check=True)
     # With PYTHONDONTWRITEBYTECODE, each start would otherwise compile hostd again.
-    subprocess.run([sys.executable, "-m", "compileall", "-q", tree / "hostd"], check=True)
+    subprocess.run([python_for(tree), "-m", "compileall", "-q", tree / "hostd"], check=True)
     for program in IN_TURNS:
         shutil.copy(ROOT / f"benchmarks/{program}.py", tree / "benchmarks")
     _, image = copy_base_image(tree / "base")
@@ -103,7 +104,7 @@ def starts_in_turns(
         sides = []
         for tree in (other, own):
             side = subprocess.Popen(
-                [sys.executable, "-m", f"benchmarks.{program}", "--in-turns"],
+                [python_for(tree), "-m", f"benchmarks.{program}", "--in-turns"],
                 cwd=tree,
                 env=environment(tree),
                 stdin=subprocess.PIPE,
@@ -126,7 +127,7 @@ def starts_in_turns(
 def run(tree: Path, name: str, *options: str) -> Any:
     """What one benchmark of a tree prints."""
     done = subprocess.run(
-        [sys.executable, "-m", f"benchmarks.{name}", *options],
+        [python_for(tree), "-m", f"benchmarks.{name}", *options],
         cwd=tree,
         env=environment(tree),
         stdout=subprocess.PIPE,

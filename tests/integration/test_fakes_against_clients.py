@@ -77,7 +77,8 @@ def test_a_refusal_has_them(ask):
 def test_the_hubs_client_reads_a_files_description_from_the_stand_in(name):
     with ModelHub() as hub:
         commit = hub.add("lab/model", FILES)
-        found = get_hf_file_metadata(hf_hub_url("lab/model", name, endpoint=hub.url), token=False)
+        url = hf_hub_url("lab/model", name, endpoint=hub.url)
+        found = get_hf_file_metadata(url, token=False, timeout=60)
     assert (found.commit_hash, found.etag) == (commit, etag_of(FILES[name]))
 
 
