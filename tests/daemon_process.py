@@ -141,8 +141,10 @@ class DaemonProcess:
         environ[kernel.SWITCH_VARIABLE] = self.kernel
         start: Callable[..., subprocess.Popen[bytes]]
         start = forked_daemons.start if self.is_forked else forked_daemons.spawn
+        # In this checkout, an installed release would start our modules with ``python -m``.
+        cwd = Path("/") if program[0].endswith("/bin/hostd") else ROOT
         return start(
-            self.prefix, program, arguments, cwd=ROOT, env=environ, stdout=stdout, stderr=stderr
+            self.prefix, program, arguments, cwd=cwd, env=environ, stdout=stdout, stderr=stderr
         )
 
     def _disk_settings(self) -> dict[str, int]:
