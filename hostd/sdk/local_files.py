@@ -12,6 +12,7 @@ from hostd.errors import InvalidError
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from collections.abc import Callable
     from typing import Union
 
     from hostd.sdk.image import Ignore
@@ -110,7 +111,10 @@ class LocalCopy:
 class LocalDockerfile:
     """A Dockerfile, or some instructions of one, and the directory that COPY takes from."""
 
-    __slots__ = ("_build_args", "_context_dir", "_files", "_ignore", "_path", "_target", "_text")
+    __slots__ = (
+        *("_build_args", "_context_dir", "_files", "_ignore", "_path", "_target", "_text"),
+        "leaves_out",
+    )
 
     def __init__(
         self,
@@ -131,6 +135,8 @@ class LocalDockerfile:
         self._context_dir = context_dir
         self._build_args = build_args
         self._ignore = ignore
+        self.leaves_out: Callable[[str], bool] = lambda _: False
+        """Says which paths of the context a job's own rules exclude, beside ``.dockerignore``."""
 
     def describe(self) -> str:
         """What a message calls it."""
@@ -145,7 +151,9 @@ class LocalDockerfile:
             names = context_names(self._content())
         found = source.build_context(self._context_dir, self._path, self._ignore, names)
         more = {name.lstrip("/"): local for name, local in self._files.items()}
-        found = [entry for entry in found if entry.remote not in more]
+        found = [
+            entry for entry in found if not (entry.remote in more or self.leaves_out(entry.remote))
+        ]
         return found + [source.one_file(local, name) for name, local in more.items()]
 
     @property

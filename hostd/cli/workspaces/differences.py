@@ -6,6 +6,7 @@ import os
 import posixpath
 import re
 from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
 from itertools import islice
 
 from hostd.errors import InvalidError
@@ -93,9 +94,9 @@ def _ignored_results(job: JobDraft) -> list[str]:
 
 def _ignored(root: str) -> frozenset[str]:
     """An image may lack git, and then the topmost .gitignore decides."""
-    ignored = job_ignore.ignored_by_git(root)
-    if ignored is not None:
-        return ignored
+    with suppress(InvalidError):
+        if (ignored := job_ignore.ignored_by_git(root)) is not None:
+            return ignored
     try:
         rules = job_ignore.read_rules(os.path.join(root, ".gitignore"), "")
         names = os.listdir(root)

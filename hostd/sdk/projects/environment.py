@@ -120,7 +120,7 @@ class Environment:
             for text in readme_lines.of_setup(command, self._tools):
                 self._warn(text)
         self._equip([each for each in steps if isinstance(each, ProjectStep)])
-        first = job_image(base, (), ())
+        first = job_image(base, (), (), gitignore=bool(options.get("gitignore")))
         below = Image(first.steps).apt_install(apt_packages(options.get("apt", ())))
         if options.get("build_ssh"):
             below = below.run_commands(INSTALL_SSH)

@@ -7,14 +7,14 @@ import posixpath
 import stat
 from collections import Counter
 from collections.abc import Collection, Sequence
-from typing import NamedTuple
 
 from hostd.errors import InvalidError
 from hostd.sdk.local_files import LocalCopy
 from hostd.sdk.platform.files import upload_mode
 from hostd.sdk.source import FILES_MAX, Entry
 from hostd.sdk.submission import job_ignore
-from hostd.sdk.submission.job_ignore import IGNORE_FILE, Rule
+from hostd.sdk.submission.ignore_rules import IgnoreRules
+from hostd.sdk.submission.job_ignore import IGNORE_FILE
 from hostd.sdk.submission.job_script import (
     READ_BY_SHELLS,
     SCRIPT_BYTES_MAX,
@@ -23,7 +23,7 @@ from hostd.sdk.submission.job_script import (
     converted_helper,
     is_below,
 )
-from hostd.sdk.transfer.outer_links import announce_found, announce_path
+from hostd.sdk.transfer.outer_links import announce_found, announce_path, repository_of
 from hostd.sdk.transfer.walk import Found, lies_in, walk
 from hostd.sdk.units import is_utf8, plain, size
 
@@ -36,14 +36,6 @@ MUCH_BYTES, MUCH_FILES = 20 * 2**20, 1_000
 _LEAVE_OUT = f"a line in {IGNORE_FILE} leaves it out; --no-files brings nothing"
 _UID = os.geteuid() if hasattr(os, "geteuid") else None
 _RENAME = f"rename it, or leave it out with a line in {IGNORE_FILE}"
-
-
-class _Rules(NamedTuple):
-    """The ignore rules that hold in a directory."""
-
-    own: tuple[Rule, ...]
-    of_git: tuple[Rule, ...] | None
-    """Those of ``.gitignore`` files, where git itself cannot be asked."""
 
 
 class JobFiles(LocalCopy):
@@ -64,12 +56,11 @@ class JobFiles(LocalCopy):
         self._entries: dict[str, Entry] = {}
         self._mounts = mounts
         self._warn = warn
-        self._git_ignored: frozenset[str] = frozenset()
-        self._obeys_git = False
+        self._rules = IgnoreRules(self.root, obeys_git=False)
+        self._tracked: dict[str, frozenset[str]] = {}
+        """The paths that git tracks, for each repository with a link that leads out of it."""
         self._links: list[tuple[Found, str]] = []
         """Links to something in the directory, each with the path of its target."""
-        self._rules: dict[Found | None, _Rules] = {}
-        """For each directory; under None, what the top inherits."""
         self._converted: list[str] = []
 
     def entries(self) -> list[Entry]:
@@ -90,14 +81,10 @@ class JobFiles(LocalCopy):
         Raises:
             InvalidError: something in it cannot be read or named, or it has too many files.
         """
-        ignored = job_ignore.ignored_by_git(self.root) if gitignore else frozenset()
-        self._git_ignored = ignored or frozenset()
         self._entries[DIRECTORY] = Entry(DIRECTORY, self.root, "dir", 0o755)
-        self._obeys_git = gitignore
-        self._rules[None] = _Rules((), () if ignored is None else None)
+        self._rules = IgnoreRules(self.root, obeys_git=gitignore)
         try:
-            self._read_rules(top := Found(self.root))
-            self._read(top)
+            self._read(Found(self.root))
             while self._links:
                 self._add_inner_link(*self._links.pop())
         except OSError as error:
@@ -168,7 +155,10 @@ class JobFiles(LocalCopy):
         """A sentence on what goes along although git ignores it, if that is much."""
         if sum(self.sizes.values()) < MUCH_BYTES and len(self.sizes) < MUCH_FILES:
             return None  # Most directories: git is not started.
-        ignored = job_ignore.ignored_by_git(self.root) or frozenset()
+        try:
+            ignored = job_ignore.ignored_by_git(self.root) or frozenset()
+        except InvalidError:
+            return None
         sizes: Counter[str] = Counter()
         count = 0
         for remote, size_bytes in self.sizes.items():
@@ -199,30 +189,15 @@ class JobFiles(LocalCopy):
             else:
                 self._add(found)
 
-    def _read_rules(self, directory: Found) -> None:
-        rules, git_rules = self._rules[directory.parent]
-        prefix = directory.path and f"{directory.path}/"
-        local = self._prefix + prefix
-        if os.path.lexists(local + IGNORE_FILE):
-            rules += job_ignore.read_rules(local + IGNORE_FILE, prefix)
-        if self._obeys_git and prefix and os.path.lexists(f"{local}.git"):
-            git_rules = ()  # A repository of its own, of which the outer one knows nothing.
-        if git_rules is not None and os.path.lexists(f"{local}.gitignore"):
-            git_rules += job_ignore.read_rules(f"{local}.gitignore", prefix)
-        elif self._obeys_git and os.path.isfile(f"{local}.gitignore"):
-            job_ignore.require_readable_by_git(f"{local}.gitignore")
-        self._rules[directory] = _Rules(rules, git_rules)
-
     def _is_ignored(self, found: Found) -> bool:
-        path, is_directory, rules = found.path, found.is_directory(), self._rules[found.parent]
-        own = job_ignore.verdict(rules.own, path, is_directory=is_directory)
-        if own is not None:
-            return own
+        path, is_directory = self._rules.root + found.path, found.is_directory()
+        if (verdict := self._rules.verdict(path, is_directory=is_directory)) is not None:
+            return verdict
+        is_behind_link = not found.is_link and found.real_path().replace(os.sep, "/") != path
         return (
             found.name in job_ignore.NAMES
-            or path in job_ignore.TOP_NAMES
-            or path in self._git_ignored
-            or bool(job_ignore.verdict(rules.of_git or (), path, is_directory=is_directory))
+            or found.path in job_ignore.TOP_NAMES
+            or (is_behind_link and self._rules.leaves_out(found.real_path()))
             or (is_directory and job_ignore.is_environment(found.local))
         )
 
@@ -237,7 +212,6 @@ class JobFiles(LocalCopy):
         mode = upload_mode(path, status) & 0o777
         if stat.S_ISDIR(status.st_mode):
             self._put(Entry(remote, path, "dir", mode), status)
-            self._read_rules(found)
             found.enter()
         elif not stat.S_ISREG(status.st_mode):
             self._warn(f"{plain(path)} is a socket, a pipe or a device: it does not go along")
@@ -255,6 +229,9 @@ class JobFiles(LocalCopy):
         path, target = link.path, os.readlink(link.local)
         if os.path.isabs(target) and self.is_mounted(posixpath.normpath(target)):
             self._put_link(path, target)
+        elif os.path.exists(link.local) and self._rules.leaves_out(link.real_path()):
+            self._put_link(path, target)
+            self._warn(f"{plain(path)} is a link to {plain(target)}, which is left out")
         elif (inside := link.path_inside()) is not None:
             self._links.append((link, inside))
         elif not os.path.exists(link.local):
@@ -266,12 +243,28 @@ class JobFiles(LocalCopy):
         elif any(lies_in(each, link.real_path()) for each in link.ancestors()):
             self._put_link(path, target)
             self._warn(f"{plain(path)} is a link to a directory above it: it goes as a link")
+        elif self._leaves_its_repository(link):
+            self._put_link(path, target)
+            self._warn(
+                f"git tracks the link {plain(path)}, which leads out of the repository, so its"
+                f" target is not sent; --host-dir or --volume can put it at {plain(target)}"
+            )
         else:
             announce_found(link)
             self._add(link)
 
+    def _leaves_its_repository(self, link: Found) -> bool:
+        """Return whether a link came with a clone, and so may be a stranger's way to our files."""
+        directory = link.ancestors()[-1]
+        if (top := repository_of(directory)) is None or lies_in(link.real_path(), top):
+            return False
+        if top not in self._tracked:
+            self._tracked[top] = job_ignore.tracked_by_git(top)
+        path = os.path.relpath(os.path.join(directory, link.name), top)
+        return path.replace(os.sep, "/") in self._tracked[top]
+
     def _add_inner_link(self, link: Found, target: str) -> None:
-        """A link stays one, unless what it leads to is left out: then that takes its place."""
+        """A link stays one, unless it leads into a cache or an environment: that is copied."""
         remote = posixpath.normpath(f"{DIRECTORY}/{target}")
         path, is_loop = link.path, link.real_path() in link.ancestors()
         if remote not in self._entries and os.path.exists(link.local) and not is_loop:

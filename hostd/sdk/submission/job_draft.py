@@ -57,7 +57,7 @@ class JobDraft:
         self.values = {each.key: _value(each, options[each.key], places) for each in OPTIONS}
         self._check_values(script)
         self.name: str = self.values["name"] or _default_name(words)
-        self.image = job_image(options["image"], (), ())
+        self.image = job_image(options["image"], (), (), gitignore=options["gitignore"])
         environment = _environment(options, script, warn)
         self.directory = "/root" if options["no_files"] else DIRECTORY
         paths = [each.path for each in (*self.values["volume"], *self.values["host_dir"])]

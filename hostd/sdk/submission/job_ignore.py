@@ -90,20 +90,48 @@ def is_environment(path: str) -> bool:
 
 
 def ignored_by_git(directory: str) -> frozenset[str] | None:
-    """The topmost paths below a directory that git ignores; None: git does not look after it."""
+    """The topmost paths below a directory that git ignores; None: git does not look after it.
+
+    Raises:
+        InvalidError: git fails, as in the repository of another user.
+    """
+    paths = _list_files(directory, "--others", "--ignored", "--exclude-standard", "--directory")
+    return None if paths is None or "." in paths else paths
+
+
+def tracked_by_git(directory: str) -> frozenset[str]:
+    """Return the paths below a directory that git tracks.
+
+    Raises:
+        InvalidError: git fails, as in the repository of another user.
+    """
+    return _list_files(directory) or frozenset()
+
+
+def _list_files(directory: str, *options: str) -> frozenset[str] | None:
+    """Return the answer of ``git ls-files``, or None without git or a repository."""
     import subprocess
 
-    command = ["git", "ls-files", "-z", "--others", "--ignored", "--exclude-standard"]
     try:
         done = subprocess.run(
-            [*command, "--directory"],
+            ["git", "ls-files", "-z", *options],
             cwd=directory,
+            env={**os.environ, "LC_ALL": "C"},
             stdin=subprocess.DEVNULL,
             capture_output=True,
             timeout=GIT_TIMEOUT_S,
-            check=True,
+            check=False,
         )
-    except (OSError, subprocess.SubprocessError):
+    except OSError:
         return None
-    paths = frozenset(os.fsdecode(path).rstrip("/") for path in done.stdout.split(b"\0") if path)
-    return None if "." in paths else paths
+    except subprocess.TimeoutExpired:
+        raise InvalidError(f"git has not listed {directory} in {GIT_TIMEOUT_S:.0f} s") from None
+    if done.returncode == 0:
+        return frozenset(os.fsdecode(each).rstrip("/") for each in done.stdout.split(b"\0") if each)
+    if b"not a git repository" in done.stderr:
+        return None
+    reason = done.stderr.decode(errors="replace").partition("\n")[0].removeprefix("fatal: ")
+    raise InvalidError(
+        f"git cannot list the files of {directory}: {reason}",
+        hint="run git status there, which says what to do",
+    )

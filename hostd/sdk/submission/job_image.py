@@ -8,6 +8,8 @@ from collections.abc import Sequence
 
 from hostd.errors import InvalidError
 from hostd.sdk.image import Image
+from hostd.sdk.local_files import LocalDockerfile
+from hostd.sdk.submission.ignore_rules import IgnoreRules
 
 
 def job_image(
@@ -15,6 +17,8 @@ def job_image(
     requirements: Sequence[str],
     packages: Sequence[str],
     pip_options: str = "",
+    *,
+    gitignore: bool = False,
 ) -> Image:
     """The recipe; the files that it names are checked, and nothing is built.
 
@@ -26,7 +30,7 @@ def job_image(
     elif isinstance(ref, Image):
         image = ref
     elif os.path.isfile(ref):
-        image = Image.from_dockerfile(ref)
+        image = _from_dockerfile(ref, gitignore=gitignore)
     else:
         image = Image.from_id(ref) if ref.startswith("im-") else Image.from_name(ref)
     attached, image = image.attached, Image(image.steps, force_all=image.force_all)
@@ -38,6 +42,15 @@ def job_image(
         _refuse_list(package)
     image = image.pip_install(*packages, extra_options=pip_options)
     return Image(image.steps, attached, force_all=image.force_all)
+
+
+def _from_dockerfile(path: str, *, gitignore: bool) -> Image:
+    """Its ``COPY`` gets no file that the job's directory leaves out."""
+    image, rules = Image.from_dockerfile(path), IgnoreRules(".", obeys_git=gitignore)
+    (step,) = image.steps
+    assert isinstance(step, LocalDockerfile)
+    step.leaves_out = lambda name: rules.leaves_out(rules.root + name)
+    return image
 
 
 def _refuse_list(package: str) -> None:

@@ -50,12 +50,16 @@ def _upwards(path: str) -> Iterator[str]:
         path = os.path.dirname(path)
 
 
+def repository_of(directory: str) -> str | None:
+    """Return the top of the nearest git repository that an absolute directory lies in."""
+    tops = (each for each in _upwards(directory) if os.path.lexists(os.path.join(each, ".git")))
+    return next(tops, None)
+
+
 def _project_of(link: str) -> str | None:
     """Return the link's git repository, or else the current directory if the link lies in it."""
-    for directory in _upwards(os.path.dirname(link)):
-        if os.path.lexists(os.path.join(directory, ".git")):
-            return directory
-    return os.getcwd() if lies_in(link, os.getcwd()) else None
+    here = os.getcwd()
+    return repository_of(os.path.dirname(link)) or (here if lies_in(link, here) else None)
 
 
 def _announce(link: str, target: str) -> None:

@@ -52,7 +52,6 @@ def random_tree(place, chance):
         else:
             os.mkfifo(path)
         paths.append(path)
-    (chance.choice(folders) / ".hostdignore").write_text("c\n")
     return folders[0]
 
 
