@@ -132,9 +132,13 @@ def test_all_work_goes_on_and_a_host_that_was_off_follows(tmp_path, origin, engi
                 return states.count("installed") == 2
 
             wait_for("the installations", are_installed, deadline_s=600)
+            # Its client takes a restart before its next look for a failed installation.
+            upgrade.kill()
             lab.restart_as(second, version)
-        status, _, errors = ended(upgrade)
-        assert status == 0, errors
+            wait_for("the switch", lambda: lab.versions()[:2] == [version] * 2, deadline_s=600)
+        else:
+            status, _, errors = ended(upgrade)
+            assert status == 0, errors
         assert lab.versions()[:3] == [version, version, ""]
         lab.ctl("secret", "create", "missed", "KEY=value")
         work.assert_untouched()
