@@ -28,6 +28,7 @@ from hostd.errors import (
 )
 from hostd.sdk.api.jobs import ENDED, details, find_job, is_whole_array
 from hostd.sdk.api.replies import JobDetails
+from hostd.shared.terminal_text import harmless_output
 
 LOGS_JOIN_S = 2.0
 """After the result: for each of the last lines, which were written before it."""
@@ -183,7 +184,10 @@ class _Log:
                 self._steps += 1
                 self.last_note = line["text"] if line["stream"] == "system" else self.last_note
                 target = sys.stdout if line["stream"] == "stdout" else sys.stderr
-                print(prefix(line, task=self._is_array) + line["text"], file=target, flush=True)
+                text = prefix(line, task=self._is_array) + line["text"]
+                if target.isatty():
+                    text = harmless_output(text, may_move_up=True)
+                print(text, file=target, flush=True)
                 self._steps += 1
 
 

@@ -178,7 +178,8 @@ def doctor(settings: Settings, host: str) -> int:
 def token(settings: Settings, role: str, uses: int, valid: float, labels: tuple[str, ...]) -> None:
     """Make a join token, and print what to type on the new machine.
 
-    A member may hold the cluster's state and lead it; a worker only runs containers.
+    A member may vote and lead. A worker does neither, but it has the lab's state and keys too.
+    Add a machine that you do not trust that far with `host add --role guest`.
     """
     body = {"role": role, "uses": uses, "valid_s": valid, "labels": parse_labels(labels)}
     client = settings.client()

@@ -18,6 +18,7 @@ from hostd.cli.work_refs import find_work
 from hostd.errors import InvalidError, NotFoundError
 from hostd.sdk.api import work
 from hostd.sdk.api.jobs import find_job, is_whole_array
+from hostd.shared.terminal_text import harmless_output
 
 TAIL_DEFAULT = 100
 
@@ -67,11 +68,12 @@ def command(
         print(f"note: job {job['name']} is {job['state']}: {plain(job['reason'])}", file=sys.stderr)
     lines = read_lines(settings.client(), ref, tail=tail, follow=follow, text=grep, rank=rank)
     count = 0
+    is_terminal = sys.stdout.isatty()
     for line in lines:
         count += 1
         if settings.output == "table":
             line["text"] = prefix(line, task=is_array, rank=rank is None) + line["text"]
-        print(_text(settings, line, timestamps))
+        print(_text(settings, line, timestamps, is_terminal))
         if follow:
             sys.stdout.flush()
     if count == tail == TAIL_DEFAULT and not settings.quiet:
@@ -86,9 +88,10 @@ def prefix(line: Mapping[str, Any], *, task: bool, rank: bool = True) -> str:
     return f"[{', '.join(parts)}] " if parts else ""
 
 
-def _text(settings: Settings, line: Mapping[str, Any], timestamps: bool) -> str:
+def _text(settings: Settings, line: Mapping[str, Any], timestamps: bool, is_terminal: bool) -> str:
     if settings.output in ("json", "jsonl"):
         return json.dumps(line)
     if settings.output == "id":
         return str(line["container_id"])
-    return f"{moment(line['at_us'])} {line['text']}" if timestamps else str(line["text"])
+    text = harmless_output(line["text"]) if is_terminal else str(line["text"])
+    return f"{moment(line['at_us'])} {text}" if timestamps else text

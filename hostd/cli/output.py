@@ -84,3 +84,11 @@ def print_record(settings: Settings, record: Item, lines: Sequence[tuple[str, ob
 def print_warning(text: str) -> None:
     """Print a warning that ``--quiet`` must not hide."""
     print(f"warning: {text}", file=sys.stderr)
+
+
+def print_csv(content: bytes) -> None:
+    """Print a table exactly for a file or a pipe, and without control sequences at a terminal."""
+    if sys.stdout.isatty():
+        print(*map(plain, content.decode().splitlines()), sep="\n")
+    else:
+        sys.stdout.buffer.write(content)

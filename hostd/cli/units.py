@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import time
 
-from hostd.sdk.units import plain as plain
 from hostd.sdk.units import size as size
+from hostd.shared.terminal_text import plain as plain
 from hostd.shared.units import spell_duration, spell_microseconds
 
 duration = spell_microseconds

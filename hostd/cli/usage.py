@@ -9,7 +9,7 @@ from urllib.parse import urlencode
 import click
 
 from hostd.cli.group import Command
-from hostd.cli.output import Columns, Item, print_list, print_table
+from hostd.cli.output import Columns, Item, print_csv, print_list, print_table
 from hostd.cli.settings import Settings
 
 
@@ -91,9 +91,7 @@ def command(  # noqa: PLR0913 - its options
     base = "/api/v1/model-usage" if models else "/api/v1/usage"
     if is_csv:
         path = f"{base}.csv?{query}"
-        sys.stdout.buffer.write(
-            settings.client().request_bytes("GET", path, timeout=settings.timeout_s)
-        )
+        print_csv(settings.client().request_bytes("GET", path, timeout=settings.timeout_s))
         return
     usage = settings.request("GET", f"{base}?{query}")
     _print(settings, usage, TOKENS if models else HOURS)

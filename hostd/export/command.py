@@ -33,8 +33,9 @@ from hostd.export.writer import Writer, open_destination
 from hostd.fs import Tree
 from hostd.fs.durable import syncfs
 from hostd.fs.tree import directory, split
-from hostd.sdk.units import plain, size
+from hostd.sdk.units import size
 from hostd.shared.file_names import spell, unspell
+from hostd.shared.terminal_text import plain
 from hostd.shared.units import spell_moment
 
 REPORT: Final = "@report.txt"

@@ -22,7 +22,8 @@ from typing import TYPE_CHECKING
 
 from hostd.sdk.transfer import Transfer
 from hostd.sdk.transfer.walk import Found, walk
-from hostd.sdk.units import plain, size
+from hostd.sdk.units import size
+from hostd.shared.terminal_text import plain
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator

@@ -422,6 +422,11 @@ class Image(Installers):
             )
         return Image(self.steps + steps, force_all=self.force_all)
 
+    def _for_bytecode(self) -> Image:
+        from hostd.sdk.pythons.image_choice import for_bytecode
+
+        return for_bytecode(self)
+
     def _with_uv(self, lines: list[str]) -> Image:
         """Modal's ``debian_slim`` has uv; ours gets it before the first command that names it."""
         first = self.steps[0]

@@ -144,6 +144,9 @@ class Installers:
     def _then(self: Self, *steps: Any) -> Self:
         raise NotImplementedError
 
+    def _for_bytecode(self: Self) -> Self:
+        raise NotImplementedError
+
     def uv_pip_install(  # noqa: PLR0913 - Modal's keywords
         self: Self,
         *packages: str | Sequence[str],
@@ -347,7 +350,6 @@ class Installers:
         an argument changes. It fails after ``timeout`` seconds, and after a day at the latest.
         """
         from hostd.sdk.build_call import BuildCall
-        from hostd.sdk.pythons.image_choice import for_bytecode
 
         ignore("run_function", cpu=cpu, memory=memory)
         if not include_source or (timeout or 0) > STEP_S_MAX:
@@ -362,7 +364,7 @@ class Installers:
             env["HOSTD_STEP_TIMEOUT_S"] = str(number("timeout", timeout, 0.01, STEP_S_MAX))
         own = step_fields("run_function", env, secrets, volumes=volumes, gpu=gpu)
         call = BuildCall(raw_f, tuple(args), dict(kwargs or {}), fields=own, force=force_build)
-        return (for_bytecode(self) if call.is_sent_as_bytecode else self)._then(call)
+        return (self._for_bytecode() if call.is_sent_as_bytecode else self)._then(call)
 
 
 def _instructions(text: str) -> LocalDockerfile:

@@ -20,9 +20,10 @@ from hostd.sdk.transfer.outer_links import announce_path
 from hostd.sdk.transfer.quota_check import check_quotas
 from hostd.sdk.transfer.volume_put import VolumePut, size_of
 from hostd.sdk.transfer.volume_tree import VolumeTree
-from hostd.sdk.units import is_utf8, plain
+from hostd.sdk.units import is_utf8
 from hostd.sdk.upload import Contents
 from hostd.shared.file_names import spell
+from hostd.shared.terminal_text import plain
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator

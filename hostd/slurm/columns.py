@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 
+from hostd.shared.terminal_text import plain
 from hostd.slurm import CommandError
 
 TYPE_CHECKING = False
@@ -47,7 +48,7 @@ class Format:
         """One for each row."""
         lines = [self._prefix] * (len(rows) + 1)
         for dot, width, (_, name, heading, value), suffix in self._columns:
-            cells = [heading, *(str(value(row)) for row in rows)]
+            cells = [heading, *(plain(value(row)) for row in rows)]
             size = max(map(len, cells)) if width == "#" else int(width or 0)
             for at, cell in enumerate(cells):
                 cut = cell if at and name.startswith("time") else cell[: size or None]
@@ -73,7 +74,7 @@ def accounting_lines(
             hint = f"hostd has {', '.join(widths)}"
             raise CommandError(f'Invalid field requested: "{each}"', hint=hint)
         columns.append((names[0], int(width or 0) or widths[names[0]]))
-    table = [[str(row.get(name, "")) for name, _ in columns] for row in rows]
+    table = [[plain(row.get(name, "")) for name, _ in columns] for row in rows]
     has_heading = "noheader" not in options
     if "parsable" in options or "parsable2" in options:
         between = options.get("delimiter", "|")

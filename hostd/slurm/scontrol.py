@@ -7,6 +7,7 @@ import re
 import signal
 import time
 
+from hostd.shared.terminal_text import plain
 from hostd.shared.units import memory_text
 from hostd.slurm import SCRIPT, VERSION, CommandError, job_list, warn
 from hostd.slurm.arguments import Options, Table
@@ -173,7 +174,7 @@ def _show(client: Client, kind: str, given: str, *, is_one_line: bool) -> None:
         records = [_partition(name, partitions[name]) for name in names]
     else:
         raise _unsupported(f"show {kind}")
-    for lines in records:
+    for lines in (list(map(plain, each)) for each in records):
         print(" ".join(lines) if is_one_line else "\n   ".join(lines) + "\n")
 
 

@@ -28,6 +28,7 @@ import msgspec
 import hostd
 from hostd.errors import ConnectionError, Error, TimeoutError
 from hostd.sdk.client import Client
+from hostd.sdk.pythons import image_choice
 from tests.cluster.history import Event
 from tests.cluster.programs import steady
 
@@ -313,6 +314,7 @@ def prepare() -> None:
 
 
 if __name__ == "__main__":
+    image_choice.DEBIAN_PYTHON = image_choice.OWN_PYTHON  # The lab has the mark own_python.
     prepare()
     print("ready", flush=True)
     Load(int(sys.argv[1]), sys.argv[2], float(sys.argv[3]), Path(sys.argv[4])).run()

@@ -10,7 +10,14 @@ from functools import partial
 import click
 
 from hostd.cli.group import Command
-from hostd.cli.output import ColumnsOf, print_list, print_notes, print_table, print_warning
+from hostd.cli.output import (
+    ColumnsOf,
+    print_csv,
+    print_list,
+    print_notes,
+    print_table,
+    print_warning,
+)
 from hostd.cli.settings import Settings
 from hostd.cli.units import plain
 from hostd.errors import NotFoundError
@@ -73,7 +80,7 @@ def command(
     if is_csv:
         path = routes.export_runs(jobs[0], **query).path
         content = settings.client().request_bytes("GET", path, timeout=settings.timeout_s)
-        sys.stdout.buffer.write(content)
+        print_csv(content)
     elif mean_over and settings.output == "table":
         _print_groups(table)
     elif mean_over and settings.output == "jsonl":

@@ -15,7 +15,7 @@ from functools import cached_property
 from typing import TYPE_CHECKING
 
 from hostd.sdk.platform.names import Disk
-from hostd.sdk.units import plain
+from hostd.shared.terminal_text import plain
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection

@@ -17,8 +17,8 @@ import unicodedata
 from contextlib import ExitStack, suppress
 from typing import TYPE_CHECKING, NamedTuple
 
-from hostd.sdk.units import plain
 from hostd.shared.file_names import unspell
+from hostd.shared.terminal_text import plain
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -25,7 +25,8 @@ from hostd.sdk.submission.job_script import (
 )
 from hostd.sdk.transfer.outer_links import announce_found, announce_path, repository_of
 from hostd.sdk.transfer.walk import Found, lies_in, walk
-from hostd.sdk.units import is_utf8, plain, size
+from hostd.sdk.units import is_utf8, size
+from hostd.shared.terminal_text import plain
 
 DIRECTORY = "/root/job"
 """Where the current directory's files lie in the container."""

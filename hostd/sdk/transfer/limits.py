@@ -8,7 +8,8 @@ from typing import TYPE_CHECKING
 
 from hostd.errors import PermissionDeniedError, ResourceExhaustedError
 from hostd.sdk.asking import ask
-from hostd.sdk.units import plain, size
+from hostd.sdk.units import size
+from hostd.shared.terminal_text import plain
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -11,7 +11,7 @@ import sys
 from typing import TYPE_CHECKING
 
 from hostd.sdk.transfer.walk import Found, lies_in
-from hostd.sdk.units import plain
+from hostd.shared.terminal_text import plain
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

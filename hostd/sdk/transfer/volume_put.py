@@ -16,8 +16,8 @@ from hostd.sdk.transfer.limits import UploadSize
 from hostd.sdk.transfer.outer_links import announce_path
 from hostd.sdk.transfer.quota_check import check_quotas
 from hostd.sdk.transfer.volume_tree import VolumeTree
-from hostd.sdk.units import plain
 from hostd.sdk.upload import Contents
+from hostd.shared.terminal_text import plain
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator

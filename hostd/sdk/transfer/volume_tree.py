@@ -14,8 +14,8 @@ from hostd.sdk.platform.files import upload_mode
 from hostd.sdk.source import Entry
 from hostd.sdk.transfer.outer_links import announce_found, announce_path
 from hostd.sdk.transfer.walk import Found, lies_in, walk
-from hostd.sdk.units import plain
 from hostd.shared.file_names import can_spell, spell
+from hostd.shared.terminal_text import plain
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
