@@ -24,6 +24,7 @@ from benchmarks.measure import ratio, report, timed
 from hostd.runner.project.tool_versions import TESTED
 from tests.cluster.lab import Lab
 from tests.daemon_process import ROOT
+from tests.support.pythons import python_of_default_image
 
 PARTS = ("laptop", "dataset", "paths", "requirements", "uv-project", "project")
 ROUND_TRIP_S = 0.05
@@ -173,7 +174,7 @@ def environments(laptop: Laptop, given: argparse.Namespace, part: str) -> Rows:
     options = ["--requirements", "requirements.txt"] if part == "requirements" else ["--project"]
     laptop.run(sys.executable, "-m", "pip", "install", "-q", "--target", top / "uv", "uv")
     uv = (top / "uv/bin/uv", "--no-config", "--cache-dir", top / "uv-cache")
-    laptop.run(*uv, "venv", "--python", sys.executable, top / "venv")
+    laptop.run(*uv, "venv", "--python", python_of_default_image(), top / "venv")
 
     def build(packages: list[str], host: int = 1) -> dict[str, float]:
         if part == "uv-project":
@@ -328,7 +329,15 @@ def main() -> None:
     given = parser.parse_args()
     with tempfile.TemporaryDirectory(prefix="loop-wheels-") as wheels:
         if set(given.parts) - {"laptop", "dataset", "paths"}:
-            download = [sys.executable, "-m", "pip", "download", "-q", "-d", f"{wheels}/files"]
+            download = [
+                python_of_default_image(),
+                "-m",
+                "pip",
+                "download",
+                "-q",
+                "-d",
+                f"{wheels}/files",
+            ]
             packages = [*given.packages, *given.more, *given.more_elsewhere]
             subprocess.run([*download, f"uv=={TESTED['uv']}", *packages], check=True)
             offer_wheels(Path(wheels))

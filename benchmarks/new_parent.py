@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import argparse
 import subprocess
-import sys
 import tempfile
 import uuid
 from collections.abc import Callable
@@ -17,6 +16,7 @@ from pathlib import Path
 
 from benchmarks.measure import daemon, ratio, report, summary, timed
 from tests.daemon_process import CACHE, DaemonProcess
+from tests.support.pythons import python_of_default_image
 
 APP = """
 import hostd
@@ -37,10 +37,12 @@ METHODS = {"pip": "pip_install", "uv": "uv_pip_install"}
 def plain_import() -> None:
     folder = CACHE / "kept" / "scikit-learn"
     if not (folder / "sklearn").exists():
-        install = [sys.executable, "-m", "pip", "install", "-q", "--target", str(folder)]
+        install = [python_of_default_image(), "-m", "pip", "install", "-q", "--target", str(folder)]
         subprocess.run([*install, "scikit-learn"], check=True)
     subprocess.run(
-        [sys.executable, "-S", "-c", "import sklearn.linear_model"], check=True, cwd=folder
+        [python_of_default_image(), "-S", "-c", "import sklearn.linear_model"],
+        check=True,
+        cwd=folder,
     )
 
 

@@ -14,7 +14,6 @@ import json
 import os
 import statistics
 import subprocess
-import sys
 import tempfile
 from pathlib import Path
 
@@ -24,6 +23,7 @@ from hostd.fs import CAS
 from hostd.sdk.volumes import Volume
 from tests.cluster.jobs import host_id_of
 from tests.cluster.lab import Lab
+from tests.support.pythons import python_of_default_image
 from tests.unit.peer.hosts_on_loopback import trusts
 
 TENSOR_BYTES = 16 << 20
@@ -74,7 +74,7 @@ def after_curl(data: bytes, packages: Path, mib: int) -> float:
             assert fetch is not None, "nginx and curl are needed"
             fetch(cas.put_bytes(b"until nginx listens"))
             fetch_s = timed(lambda: fetch(blob))
-        command = [sys.executable, "-c", LOAD, str(top / "model")]
+        command = [python_of_default_image(), "-c", LOAD, str(top / "model")]
         printed = subprocess.check_output(command, env={"PYTHONPATH": str(packages)}, text=True)
     return fetch_s + load_s(printed, mib)
 
@@ -91,7 +91,7 @@ def main() -> None:
     lab.hosts[1].settings["peer.capacity_bytes"] = 0
     with lab:
         lab.join_all()
-        pip = [sys.executable, "-m", "pip", "install", "-q", "--target", str(lab.shared)]
+        pip = [python_of_default_image(), "-m", "pip", "install", "-q", "--target", str(lab.shared)]
         subprocess.run([*pip, "numpy", "safetensors"], check=True, timeout=600)
         for number in range(options.rounds):
             data, name = model(options.mib), f"model-{number}"

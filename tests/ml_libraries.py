@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import os
 import subprocess
-import sys
 from pathlib import Path
 
+from hostd.shared.default_image import DEBIAN_PYTHON
 from tests.kept import kept
+from tests.support.pythons import python_of_default_image
 
 PACKAGES = ("torch==2.13.0", "scikit-learn", "transformers")
 MODEL = "sentence-transformers/all-MiniLM-L6-v2"
@@ -31,13 +32,21 @@ def trainer_libraries() -> Path:
 
 def _libraries(name: str, packages: tuple[str, ...], model: str) -> Path:
     def make(top: Path) -> None:
-        pip = [sys.executable, "-m", "pip", "install", "--quiet", "--target", str(top / "lib")]
+        pip = [
+            python_of_default_image(),
+            "-m",
+            "pip",
+            "install",
+            "--quiet",
+            "--target",
+            str(top / "lib"),
+        ]
         subprocess.run([*pip, *packages], check=True, timeout=1_800)
         env = {**os.environ, "PYTHONPATH": str(top / "lib")}
-        download = [sys.executable, "-c", _DOWNLOAD, model, str(top / "model")]
+        download = [python_of_default_image(), "-c", _DOWNLOAD, model, str(top / "model")]
         subprocess.run(download, env=env, check=True, timeout=600)
 
-    return kept(name, (packages, model, sys.version_info[:2]), make)
+    return kept(name, (packages, model, DEBIAN_PYTHON), make)
 
 
 def further_trainers() -> Path:
@@ -45,7 +54,16 @@ def further_trainers() -> Path:
     packages = ("pytorch-lightning", "lightning-utilities", "torchmetrics", "accelerate", "psutil")
 
     def make(top: Path) -> None:
-        pip = [sys.executable, "-m", "pip", "install", "--quiet", "--no-deps", "--target", str(top)]
+        pip = [
+            python_of_default_image(),
+            "-m",
+            "pip",
+            "install",
+            "--quiet",
+            "--no-deps",
+            "--target",
+            str(top),
+        ]
         subprocess.run([*pip, *packages], check=True, timeout=1_800)
 
-    return kept("further-trainers", (packages, sys.version_info[:2]), make)
+    return kept("further-trainers", (packages, DEBIAN_PYTHON), make)

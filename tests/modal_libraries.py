@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import subprocess
-import sys
 from pathlib import Path
 
 from tests.kept import kept
 from tests.support.programs import micromamba
+from tests.support.pythons import python_of_default_image
 
-OF_THIS_PYTHON = (
+OF_DEFAULT_PYTHON = (
     "dagster-modal==0.0.5",
     "hydra-modal-launcher==0.3.0",
     "joblib-modal==0.1.1",
@@ -31,13 +31,13 @@ INSTALL_TIMEOUT_S = 1_800
 
 
 def libraries() -> Path:
-    """Return the environment with the libraries that run on this Python."""
+    """Return the environment with the libraries for the default image's Python. Some lack 3.15."""
 
     def make(top: Path) -> None:
-        _install(sys.executable, top / "venv", OF_THIS_PYTHON)
+        _install(python_of_default_image(), top / "venv", OF_DEFAULT_PYTHON)
         _pip(top / "venv", "install", "--no-deps", *WITHOUT_DEPENDENCIES)
 
-    recipe = (OF_THIS_PYTHON, WITHOUT_DEPENDENCIES, sys.version, sys.base_prefix)
+    recipe = (OF_DEFAULT_PYTHON, WITHOUT_DEPENDENCIES, python_of_default_image())
     return kept("modal-libraries", recipe, make) / "venv"
 
 

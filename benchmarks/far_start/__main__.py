@@ -34,9 +34,11 @@ from pathlib import Path
 from benchmarks.far_start.link import Link, long_link
 from benchmarks.far_start.pulls import docker_pull, streamed_layer
 from benchmarks.measure import new_daemon, ratio, report, timed
+from hostd.shared.default_image import DEBIAN_PYTHON
 from tests.cluster.guests import GuestLab, _daemon, lab_with_guests
 from tests.cluster.lab import give_base_image
 from tests.daemon_process import CACHE
+from tests.support.pythons import python_of_default_image
 from tests.support.small_lab import SmallLab
 
 IMPORTS = (
@@ -95,10 +97,10 @@ def far_lab(options: argparse.Namespace, work: Path) -> Iterator[FarLab]:
 
 
 def install(root: Path, packages: Sequence[str]) -> None:
-    """Add packages to an unpacked image. Its Python must be of the same version as this one."""
-    version = "python{}.{}".format(*sys.version_info)
+    """Add packages to an unpacked image."""
+    version = f"python{DEBIAN_PYTHON}"
     target = root / "usr/local/lib" / version / "dist-packages"
-    pip = [sys.executable, "-m", "pip", "install", "--quiet", "--target", str(target)]
+    pip = [python_of_default_image(), "-m", "pip", "install", "--quiet", "--target", str(target)]
     subprocess.run([*pip, *packages], check=True, stdout=sys.stderr)
 
 

@@ -8,13 +8,14 @@ from __future__ import annotations
 import json
 import os
 import subprocess
-import sys
 
 import pytest
 
+from hostd.shared.default_image import DEBIAN_PYTHON
 from tests.cluster.lab import Lab, wait_for
 from tests.daemon_process import CACHE, ROOT, free_port
 from tests.kept import kept
+from tests.support.pythons import python_of_default_image
 
 pytestmark = [pytest.mark.cluster, pytest.mark.root, pytest.mark.long]
 
@@ -41,16 +42,16 @@ READ_BY_ALL = "rank0 read 3 MiB, rank1 read 3 MiB, rank2 read 3 MiB"
 
 def installed(name):
     def install(directory):
-        pip = [sys.executable, "-m", "pip", "install", "-q", "--target", directory]
+        pip = [python_of_default_image(), "-m", "pip", "install", "-q", "--target", directory]
         subprocess.run([*pip, PACKAGES[name]], check=True, timeout=1_800)
         for program in (directory / "bin").iterdir():
             program.write_bytes(
                 program.read_bytes().replace(
-                    os.fsencode(sys.executable), b"/usr/bin/env python3", 1
+                    os.fsencode(python_of_default_image()), b"/usr/bin/env python3", 1
                 )
             )
 
-    return kept(name, (PACKAGES[name], sys.version_info[:2]), install)
+    return kept(name, (PACKAGES[name], DEBIAN_PYTHON), install)
 
 
 @pytest.fixture(scope="module")
@@ -83,7 +84,7 @@ def output_of(lab, job):
 
 def run_here(name, script, directory, **env):
     env = {"PYTHONPATH": str(installed(name)), "HOME": str(directory), **TOKEN, **env}
-    command = [sys.executable, EXAMPLES / script]
+    command = [python_of_default_image(), EXAMPLES / script]
     return subprocess.check_output(command, cwd=directory, env=env, text=True, timeout=DEADLINE_S)
 
 
@@ -126,7 +127,7 @@ def test_a_client_on_a_laptop_uses_the_cluster(lab, tmp_path, name, port, variab
 
     wait_for("the cluster", is_ready, deadline_s=DEADLINE_S)
     command = [
-        sys.executable,
+        python_of_default_image(),
         "-m",
         "hostd.cli",
         "forward",

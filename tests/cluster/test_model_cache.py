@@ -2,7 +2,6 @@
 
 import os
 import subprocess
-import sys
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
@@ -13,6 +12,7 @@ from tests.cluster.lab import Lab, wait_for
 from tests.fakes.model_hub import ModelHub
 from tests.firewall_site import socket_in
 from tests.model_loading import LOAD, copy, link, told
+from tests.support.pythons import python_of_default_image
 
 pytestmark = [pytest.mark.root, pytest.mark.cluster, pytest.mark.long]
 
@@ -20,7 +20,7 @@ pytestmark = [pytest.mark.root, pytest.mark.cluster, pytest.mark.long]
 def test_two_hosts_share_one_download_and_what_the_hub_has_said():
     at_once, gated = os.urandom(20 << 20), os.urandom(2 << 20)
     with Lab(2) as lab:
-        pip = (sys.executable, "-m", "pip", "install", "--quiet", "--target", lab.shared)
+        pip = (python_of_default_image(), "-m", "pip", "install", "--quiet", "--target", lab.shared)
         subprocess.run([*pip, "huggingface_hub"], check=True, timeout=600)
         outside = partial(socket_in, lab.outside[1].removeprefix("--net="))
         with ModelHub(lab.address(254), outside) as hub, ThreadPoolExecutor() as pool:

@@ -2,6 +2,7 @@
 
 import subprocess
 
+from hostd.shared.default_image import DEBIAN_PYTHON
 from scripts.bundle.lock import CONDA_OPTIONS
 from tests.kept import kept
 from tests.support.programs import micromamba
@@ -18,3 +19,8 @@ def python_of(version):
         subprocess.run([micromamba(), "create", *options, *packages], check=True, timeout=900)
 
     return str(kept(f"python-{version.replace('.', '-')}", version, make) / "env/bin/python")
+
+
+def python_of_default_image():
+    """Return an interpreter whose pip fetches packages that containers can import."""
+    return python_of(DEBIAN_PYTHON)

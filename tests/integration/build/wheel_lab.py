@@ -2,7 +2,6 @@
 
 import shlex
 import subprocess
-import sys
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 
@@ -19,6 +18,7 @@ from tests.integration.build.test_build_private_mirror import serving
 from tests.integration.build.wheel_index import PACKAGES, differences, index_of
 from tests.integration.build.workshop import Workshop, open_workshop
 from tests.support.addresses import addresses_on_a_device
+from tests.support.pythons import python_of_default_image
 
 WITHOUT = "hostd: installing without the wheel store: "
 
@@ -68,7 +68,7 @@ class Lab:
         """Put a package of the site's registry into the index."""
         folder = CACHE / "kept" / f"wheel-{requirement}"
         if not list(folder.glob("*.whl")):
-            download = [sys.executable, "-m", "pip", "download", "-q", "-d", folder]
+            download = [python_of_default_image(), "-m", "pip", "download", "-q", "-d", folder]
             download += [] if with_dependencies else ["--no-deps"]
             subprocess.run([*download, requirement], check=True, timeout=300)
         self.packages.update({path.name: path.read_bytes() for path in folder.glob("*.whl")})

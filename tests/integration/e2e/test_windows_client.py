@@ -123,7 +123,8 @@ def test_a_download_keeps_every_content_and_finds_it_again(laptop):
         names
     )
     assert "aux.log is saved as aux_.log" in said
-    Path("got/.hostd-999996.part").touch()
+    own_name = "from hostd.sdk.transfer.part_files import own_name; print(own_name())"
+    Path("got", laptop.run(f"python -c '{own_name}'").stdout.strip()).touch()
     assert f"{len(names)} there already" in laptop.run(get).stdout
     assert list(Path("got").glob(".hostd*")) == []
 
