@@ -1,5 +1,6 @@
-"""A host works on each newer Python that ``--python`` may name, with the locked libraries."""
+"""A machine with only an older Python fetches 3.15, and works with the locked libraries."""
 
+import os
 import subprocess
 
 import pytest
@@ -11,12 +12,19 @@ from tests.support.pythons import python_of
 pytestmark = [pytest.mark.root, pytest.mark.slow, pytest.mark.long]
 
 
-@pytest.mark.parametrize("version", ["3.12", "3.14"])
-def test_job_runs_and_takes_ssh(tmp_path, version):
-    options = ["demo", tmp_path / "env", "--python", python_of(version)]
-    done = subprocess.run(
-        ["sh", ROOT / "scripts/set_up.sh", *options], capture_output=True, text=True
-    )
+def set_up(tmp_path, *options):
+    command = ["sh", ROOT / "scripts/set_up.sh", "demo", tmp_path / "env", *options]
+    environ = {**os.environ, "PATH": "/usr/sbin:/usr/bin:/sbin:/bin"}
+    return subprocess.run(command, env=environ, capture_output=True, text=True)
+
+
+def test_an_older_python_is_refused(tmp_path):
+    done = set_up(tmp_path, "--python", python_of("3.14"))
+    assert (done.returncode, "is not Python 3.15 or newer" in done.stderr) == (3, True)
+
+
+def test_job_runs_and_takes_ssh(tmp_path):
+    done = set_up(tmp_path)
     assert done.returncode == 0, done.stderr
     assert "requirements.lock" not in done.stderr
     daemon = DaemonProcess(tmp_path / "data")

@@ -37,9 +37,11 @@ def install_release(version, directory):
         machine.run("sh /srv/release/install.sh --yes --no-start")
         machine.run(
             "export HOSTD_SOCKET=/run/first/hostd.sock\n"
+            "cd /  # In this checkout, the release would start our modules with python -m.\n"
             "hostd agent --run-dir /run/first --api-listen '' --web-listen ''"
-            " --runtime-subnet 10.251.0.0/24 >/dev/null 2>&1 & trap 'kill $!; wait' EXIT\n"
-            "timeout 120 sh -c 'until hostctl -q status; do sleep 0.2; done'\n"
+            " --runtime-subnet 10.251.0.0/24 >/run/first.log 2>&1 &"
+            " trap 'tail -n 20 /run/first.log >&2; kill $!; wait' EXIT\n"
+            "timeout 120 sh -c 'until hostctl -q status 2>/dev/null; do sleep 0.2; done'\n"
             "hostctl run /srv/release/examples/hello.py\n"
             "hostctl volume create kept; hostctl volume put kept /srv/release/README.md"
         )

@@ -86,6 +86,15 @@ def test_staged_bytecode_is_used_and_names_the_staged_source(lib: Path) -> None:
     assert f"code object from '{lib}/hostd/__pycache__/ids." in done.stderr
 
 
+def test_the_systems_python_compiles_nothing_of_the_staged_files(lib: Path) -> None:
+    code = f"import sys; sys.path.insert(0, {str(lib)!r}); import hostd.ids, hostd.runner.serve"
+    command = ["/usr/bin/python3", "-ISBv", "-c", code]
+    said = subprocess.run(command, capture_output=True, text=True, check=True).stderr
+    sources = re.findall(rf"code object from '?{re.escape(str(lib))}(\S+?)'?$", said, re.MULTILINE)
+    assert len(sources) > 3
+    assert [each for each in sources if not each.endswith(".pyc")] == []
+
+
 def test_nothing_of_the_daemon_is_there(lib: Path) -> None:
     names = {path.name for path in (lib / "hostd").iterdir()} - {"__pycache__"}
     own = {"__init__.py", "dockerconfig.py", "errors.py", "exception.py", "ids.py", "memory.py"}
