@@ -11,8 +11,9 @@ set -eu
 
 install_from_the_clone() {
     cp -R /share/clone /root/clone
+    tar -xf /share/python.tar -C /opt
     # Emulated, the optimisation of pyfuse3 would take longer than all other steps.
-    PIP_NO_INDEX=1 PIP_FIND_LINKS=/share/packages CFLAGS=-O0 sh /root/clone/install.sh
+    PIP_NO_INDEX=1 PIP_FIND_LINKS=/share/packages CFLAGS=-O0 sh /root/clone/install.sh --python /opt/python/bin/python3
     install -D /share/base-image.tar.zst /opt/hostd/current/share/hostd/base-image.tar.zst
     ok installed
 }

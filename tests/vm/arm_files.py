@@ -1,4 +1,4 @@
-"""What the Arm guest would download if it had a network: Python's packages, and a base image."""
+"""What the Arm guest would download if it had a network: Python, its packages, and a base image."""
 
 from __future__ import annotations
 
@@ -11,15 +11,29 @@ from pathlib import Path
 import zstandard
 
 from hostd.installation import locks
+from hostd.installation.locks import PYTHON
+from scripts.bundle.lock import CONDA_OPTIONS
 from tests import debian
 from tests.kept import kept
+from tests.support.programs import micromamba
 
-PYTHON = "3.13"
-"""This is the Python of Debian 13, which the guest runs."""
 PLATFORMS = [f"manylinux_2_{minor}_aarch64" for minor in range(17, 42)] + ["manylinux2014_aarch64"]
 BUILD_TOOLS = ("hatchling", "setuptools", "setuptools-scm", "cython")
 """pip builds hostd and pyfuse3 with these."""
 IMAGE_PACKAGES = ("python3", "python-is-python3")
+
+
+def python_archive() -> Path:
+    """Return a tar file with conda-forge's Python for aarch64, which belongs into /opt/python."""
+
+    def make(directory: Path) -> None:
+        place = ("--prefix", directory / "python", "--relocate-prefix", "/opt/python")
+        create = [micromamba(), "create", *CONDA_OPTIONS, "--no-pyc", "--platform=linux-aarch64"]
+        subprocess.run([*create, *place, f"python={PYTHON}", "pip"], check=True, timeout=900)
+        subprocess.run(["tar", "-cf", "python.tar", "python"], cwd=directory, check=True)
+        shutil.rmtree(directory / "python")
+
+    return kept("arm-python", PYTHON, make) / "python.tar"
 
 
 def python_packages() -> Path:

@@ -81,6 +81,7 @@ def test_a_clone_gives_a_working_arm_host_under_yama_and_apparmor(tmp_path):
     share = tmp_path / "share"
     shutil.copytree(arm_files.python_packages(), share / "packages")
     shutil.copy(arm_files.base_image(), share)
+    shutil.copy(arm_files.python_archive(), share)
     lab_machines.clone("HEAD", share / "clone")
     shutil.copy(HERE / "arm.sh", share / "scenario.sh")
     for name in ("steps.sh", "host.sh", "security_modules.sh", "limits.py"):

@@ -94,6 +94,18 @@ def test_an_unsuitable_interpreter_is_refused(tmp_path):
     assert "is not Python 3.15 or newer" in done.stderr
 
 
+@pytest.mark.root
+def test_a_bundle_with_an_older_python_refuses_the_source(tmp_path):
+    (current := tmp_path / "opt/current").joinpath("share/hostd").mkdir(parents=True)
+    (current / "share/hostd/bundle.tar").touch()
+    (current / "bin").mkdir()
+    (current / "bin/python3").symlink_to("/bin/false")
+    places = ("--prefix", tmp_path / "opt", "--data-dir", tmp_path / "data")
+    done = install("--beside", "--dry-run", "--source", SCRIPT.parent, *places)
+    assert done.returncode == 3
+    assert "the bundle on this host has an older one" in done.stderr
+
+
 def cuts():
     """Ends of all lines, and every place in the last one."""
     ends = [i for i, character in enumerate(TEXT) if character == "\n"]
