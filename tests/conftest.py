@@ -51,6 +51,9 @@ if signal.getsignal(signal.SIGHUP) == signal.SIG_IGN:
 
 # Whoever runs the tests may be logged in to a real cluster.
 os.environ["HOSTD_CONFIG"] = os.devnull
+# A site may set this to years, which overflows the selector in the hub's HTTP client.
+if int(os.environ.get("HF_HUB_ETAG_TIMEOUT", "0")) > 86_400:
+    os.environ["HF_HUB_ETAG_TIMEOUT"] = "86400"
 
 # The same examples in every run: what passed here passes there. `make fuzz` looks for new ones.
 settings.register_profile("same", derandomize=True, deadline=None, print_blob=True)

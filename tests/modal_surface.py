@@ -38,14 +38,24 @@ CONSTRUCTED = ("App", "CloudBucketMount", "Cron", "Period", "Retries", "FilePatt
 def real_client() -> Path:
     """The directory that has the real client and python-dotenv."""
     from tests.daemon_process import CACHE
+    from tests.support.pythons import python_of_default_image
 
-    directory = CACHE / "-".join(PACKAGES).replace("==", "-")
+    directory = CACHE / "-".join(("default-python", *PACKAGES)).replace("==", "-")
     if not directory.exists():
         import tempfile
 
         CACHE.mkdir(parents=True, exist_ok=True)
         fresh = tempfile.mkdtemp(dir=CACHE)
-        pip = [sys.executable, "-m", "pip", "install", "-q", "--no-compile", "--target", fresh]
+        pip = [
+            python_of_default_image(),
+            "-m",
+            "pip",
+            "install",
+            "-q",
+            "--no-compile",
+            "--target",
+            fresh,
+        ]
         subprocess.run([*pip, *PACKAGES], check=True, capture_output=True, timeout=600)
         Path(fresh).rename(directory)
     return directory
@@ -53,10 +63,13 @@ def real_client() -> Path:
 
 def compare() -> dict:
     """``unexplained``: sentences about differences that no table has; ``table``: for the docs."""
-    here = [sys.executable, str(ROOT / "tests/modal_surface.py")]
+    from tests.support.pythons import python_of_default_image
+
+    here = ROOT / "tests/modal_surface.py"
     run = partial(subprocess.run, stdout=subprocess.PIPE, check=True, timeout=300, cwd="/")
-    real = run([*here, "describe", str(real_client())]).stdout
-    return json.loads(run([*here, "hold", str(ROOT)], input=real).stdout)
+    # Some annotations of the real client cannot be evaluated on Python 3.14 and later.
+    real = run([python_of_default_image(), here, "describe", str(real_client())]).stdout
+    return json.loads(run([sys.executable, here, "hold", str(ROOT)], input=real).stdout)
 
 
 def page_with(table: str) -> str:

@@ -9,6 +9,7 @@ import pytest
 
 from tests.daemon_process import ROOT
 from tests.kept import kept
+from tests.support.pythons import python_of_default_image
 
 pytestmark = pytest.mark.long
 UV = "uv==0.13.15"
@@ -32,7 +33,8 @@ class Environment:
 
     def __init__(self, folder: Path) -> None:
         self.folder, home = folder, folder / ".venv"
-        subprocess.run([sys.executable, "-m", "venv", home], check=True)
+        # Modal's own client refuses Python 3.15.
+        subprocess.run([python_of_default_image(), "-m", "venv", home], check=True)
         self.env = {
             **{key: value for key, value in os.environ.items() if key != "PYTHONPATH"},
             "VIRTUAL_ENV": str(home),

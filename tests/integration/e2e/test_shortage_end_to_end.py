@@ -15,6 +15,7 @@ import hostd
 from hostd.errors import OutOfMemoryError, StorageFullError
 from hostd.runtime.cgroup import CgroupTree
 from hostd.runtime.naming import Names
+from hostd.sdk.pythons.image_choice import OWN_PYTHON
 from tests.cluster.jobs import WAITS, pids_of
 from tests.daemon_process import DaemonProcess, shared_data_dir
 from tests.fakes.webhook import webhook
@@ -210,6 +211,8 @@ def test_a_build_step_and_a_shell_that_fill_it_are_told(small, tmp_path):
 
 
 def test_of_functions_the_one_most_over_its_ephemeral_disk_ends(tmp_path, monkeypatch):
+    with DaemonProcess(shared_data_dir()) as large:  # The small disk has no room for this build.
+        hostd.Image.debian_slim(OWN_PYTHON).build(client=large.client())
     with small_daemon(tmp_path, shares_images=True) as daemon:
         monkeypatch.setenv("HOSTD_SOCKET", str(daemon.socket))
         app = hostd.App("disk")
