@@ -212,7 +212,8 @@ def test_a_build_step_and_a_shell_that_fill_it_are_told(small, tmp_path):
 
 def test_of_functions_the_one_most_over_its_ephemeral_disk_ends(tmp_path, monkeypatch):
     with DaemonProcess(shared_data_dir()) as large:  # The small disk has no room for this build.
-        hostd.Image.debian_slim(OWN_PYTHON).build(client=large.client())
+        monkeypatch.setenv("HOSTD_SOCKET", str(large.socket))
+        hostd.Image.debian_slim(OWN_PYTHON).build()
     with small_daemon(tmp_path, shares_images=True) as daemon:
         monkeypatch.setenv("HOSTD_SOCKET", str(daemon.socket))
         app = hostd.App("disk")
