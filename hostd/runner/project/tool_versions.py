@@ -13,7 +13,7 @@ from hostd.runner.project import SOURCE
 if TYPE_CHECKING:
     from hostd.runner.project.step import Step
 
-TESTED = {"uv": "0.14.0", "poetry": "2.5.4", "pixi": "0.69.0", "micromamba": "2.9.0"}
+TESTED = {"uv": "0.14.1", "poetry": "2.5.4", "pixi": "0.69.0", "micromamba": "2.9.0"}
 """Run the long tests of projects after you change one of these."""
 NEWEST_TESTED = {"py-rattler": "0.30.2", "tomlkit": "0.15.3", "ninja": "1.13.2"}
 """An image with an old Python gets the newest release up to these that supports it."""
