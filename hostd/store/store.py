@@ -39,6 +39,7 @@ from hostd.errors import (
 from hostd.log import get_logger
 from hostd.model.policy import Policy
 from hostd.model.users import Mounter
+from hostd.pool.in_order import in_order
 from hostd.shared.backoff import backoff_s
 from hostd.store import domains, snapshot
 from hostd.store.access.image_owners import ImageOwners
@@ -320,7 +321,7 @@ class Store:
             raise
         store = cls(disk, reader, clock=clock, transport=transport)
         try:
-            await asyncio.wrap_future(store._replica.started)
+            await in_order(store._replica.started)
         except BaseException:
             await store.close()
             raise
@@ -504,7 +505,7 @@ class Store:
     async def _is_given_up(self, answer: Future[bool]) -> bool:
         with contextlib.suppress(Error, builtins.TimeoutError):
             async with asyncio.timeout(WITHDRAW_S):
-                return await asyncio.wrap_future(answer)
+                return await in_order(answer)
         return False  # The disk is slow or gone: nobody knows.
 
     def _late(self, command: Change, timeout_s: float, *, withdrawn: bool) -> TimeoutError:
@@ -597,7 +598,7 @@ class Store:
         done: Future[None] = Future()
         self._replica.call(lambda: self._replica.barrier(done))
         try:
-            await self._wait(asyncio.wrap_future(done), timeout_s)
+            await self._wait(in_order(done), timeout_s)
         except builtins.TimeoutError:
             raise self._late_read("no majority of the voters answered", timeout_s) from None
 
@@ -628,7 +629,7 @@ class Store:
         await self._ask(replica.call(lambda: replica.change_members(previous_index, new, done)))
         try:
             async with asyncio.timeout(timeout_s):
-                await asyncio.wrap_future(done)
+                await in_order(done)
         except builtins.TimeoutError:
             text = f"no majority agreed to the members within {timeout_s} s"
             raise TimeoutError(text, certain=False) from None
@@ -660,7 +661,7 @@ class Store:
 
     async def _ask[T](self, answer: Future[T]) -> T:
         try:
-            return await asyncio.wrap_future(answer)
+            return await in_order(answer)
         except RefusedError as error:
             raise ConflictError(str(error)) from error
 
@@ -691,7 +692,7 @@ class Store:
             with path.open("wb") as file:
                 async for chunk in chunks:
                     await asyncio.to_thread(file.write, chunk)
-            await asyncio.wrap_future(self._replica.call(lambda: self._replica.install(path)))
+            await in_order(self._replica.call(lambda: self._replica.install(path)))
         except OSError as error:
             raise StorageFullError(f"no space for a copy of the state: {error}") from error
         finally:

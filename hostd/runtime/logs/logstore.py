@@ -45,6 +45,7 @@ from hostd.clock import Clock, SystemClock, retention_time_us
 from hostd.errors import ConflictError, NotFoundError
 from hostd.log import get_logger
 from hostd.model import LogLine
+from hostd.pool.in_order import in_order
 from hostd.runtime.logs.logread import Cursor, Lines, Part, decoded, last_lines, merged
 from hostd.runtime.logs.long_tails import first_page, tail_pages, within_bytes
 from hostd.runtime.logs.segments import ID, SegmentedLog, find_logs, note_like
@@ -355,7 +356,7 @@ class LogStore:
             return {}
         self._unwritten.update(sources.values())
         # Without the shield, a reader that is cancelled would cancel the write of these lines.
-        written = await asyncio.shield(self._hand_over())
+        written = await in_order(asyncio.shield(self._hand_over()))
         return {name: written[source] for name, source in sources.items() if source in written}
 
     def prune(self) -> None:

@@ -15,6 +15,7 @@ from functools import partial
 from hostd.config import StoreConfig
 from hostd.errors import ConflictError, Error, NotFoundError
 from hostd.log import get_logger
+from hostd.pool.in_order import in_order
 from hostd.store.etcd.gateway import Gateway, Pair
 from hostd.store.etcd.keys import Batch, Head, Keys, Leader, Reading
 from hostd.store.etcd.leading import LEASE_S, RETRY_S, Compactor, Term
@@ -115,7 +116,7 @@ class Follower:
         self.write_problem = problem
 
     async def _feed(self, function: Callable[[], None]) -> Position:
-        await asyncio.wrap_future(self._replica.feed(function))
+        await in_order(self._replica.feed(function))
         return self._replica.position
 
     async def _look(self) -> bool:
@@ -153,7 +154,7 @@ class Follower:
         keys = Keys(self._gateway, name)
         if not position.log:
             await keys.begin(Head(position.index, position.chain))
-            await asyncio.wrap_future(self._replica.call(lambda: self._replica.disk.bind(name)))
+            await in_order(self._replica.call(lambda: self._replica.disk.bind(name)))
             log.info("a new log begins in etcd", log=name, log_index=position.index)
         self._keys = keys
         self._tasks.create_task(self._watch(keys))

@@ -11,6 +11,7 @@ from functools import partial
 from hostd.clock import scaled
 from hostd.errors import AuthError, Error
 from hostd.log import get_logger
+from hostd.pool.in_order import in_order
 from hostd.store.etcd.gateway import COMPACTION_HINT
 from hostd.store.etcd.keys import PART_BYTES, Batch, Head, Keys, Leader
 from hostd.store.etcd.replica import EtcdReplica
@@ -117,7 +118,7 @@ class Term:
             if not await self._append(batch):
                 return
             self._head = batch.head_after(self._head)
-            await asyncio.wrap_future(self._replica.feed(partial(self._replica.core.take, [batch])))
+            await in_order(self._replica.feed(partial(self._replica.core.take, [batch])))
 
     def _next_entries(self) -> list[Entry]:
         entries = [self._waiting.popleft()]

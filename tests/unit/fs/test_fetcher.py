@@ -75,7 +75,11 @@ async def test_late_fetch_links_the_blob_into_late(cas: CAS) -> None:
 async def test_many_callers_make_one_fetch(cas: CAS) -> None:
     source = Source(CONTENT)
     fetcher = Fetcher(cas, [source], 5.0)
-    await asyncio.gather(*(fetcher.fetch(BLOB) for _ in range(20)))
+    source.gate.clear()
+    callers = asyncio.gather(*(fetcher.fetch(BLOB) for _ in range(20)))
+    await source.called.wait()
+    source.gate.set()
+    await callers
     assert source.asked == 1
     assert fetcher.statistics().joined == 19
 
