@@ -106,7 +106,9 @@ async def test_ordinary_programs_find_what_they_need(ward):
         "tempfile.TemporaryFile().write(b'x')\n"
         "q = mp.SimpleQueue(); p = mp.Process(target=q.put, args=(5,)); p.start()\n"
         "assert q.get() == 5; p.join()\n"
-        "lock = mp.Lock(); os.sched_getaffinity(0); os.getrandom(4); os.memfd_create('x')\n"
+        "lock = mp.Lock(); os.sched_getaffinity(0); os.getrandom(4)\n"
+        # conda-forge's Python lacks os.memfd_create.
+        "import ctypes; assert ctypes.CDLL(None).memfd_create(b'x', 0) >= 0\n"
         "print('fine')"
     )
     ended, sink = await ward.run("python3", "-c", code)
