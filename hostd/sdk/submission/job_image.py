@@ -45,7 +45,7 @@ def job_image(
 
 
 def _from_dockerfile(path: str, *, gitignore: bool) -> Image:
-    """Its ``COPY`` gets no file that the job's directory leaves out."""
+    """Return a Dockerfile's image, whose ``COPY`` gets no file that the job leaves out."""
     image, rules = Image.from_dockerfile(path), IgnoreRules(".", obeys_git=gitignore)
     (step,) = image.steps
     assert isinstance(step, LocalDockerfile)
