@@ -52,6 +52,7 @@ from hostd.control.storage.away_data import AwayData
 from hostd.control.usage.usage import keep_usage, restore_usage
 from hostd.errors import Error
 from hostd.log import configure, get_logger
+from hostd.migrations.online.privacy import begin_privacy
 from hostd.peer import program
 from hostd.peer.agreed_clock import AgreedClock
 from hostd.peer.storage.layout_updates import keep_layout
@@ -261,6 +262,7 @@ async def _work_as_leader(daemon: Assembly, ready: asyncio.Event) -> None:
     state.lifecycle.restored.set()
     ready.set()
     async with asyncio.TaskGroup() as tasks:
+        tasks.create_task(begin_privacy(state.store, state.clock.wall_us()))
         for part in _leader_loops(daemon):
             tasks.create_task(_run_part(part))
 

@@ -18,6 +18,7 @@ from hostd.cloud.controller.cloud_trials import PoolTrials
 from hostd.cloud.rented.machines import RentedMachines
 from hostd.control.access.guest_requests import GuestRequests
 from hostd.control.access.job_rights import JobRights
+from hostd.control.access.sharing import Sharing
 from hostd.control.access.users import Users
 from hostd.control.apps.apps import Apps
 from hostd.control.apps.artifacts import Artifacts
@@ -435,7 +436,7 @@ class Control:
             self.build_logs,
             self.build_targets,
         )
-        self.shared_jobs = SharedJobs(store, clock)
+        self.shared_jobs = SharedJobs(store)
         self.job_rights = JobRights(store, self.host_directories)
         runs = ScheduledJobs(store, self.jobs, self.job_rights)
         self.schedules = Schedules(store=store, durable=work.durable, jobs=runs, clock=clock)
@@ -497,6 +498,9 @@ class Control:
         self.json_calls = JSONCalls(store, host.attachments, work.dispatcher, work.durable)
         self.results = Results(store, clock, work.dispatcher, work.durable)
         self.callbacks = Callbacks(store, clock, host.attachments, self.webhooks, self.json_calls)
+        self.sharing = Sharing(
+            state.store, state.clock, work.dispatcher, self.apps, self.calls, self.shared_jobs
+        )
 
     def _wire_cloud(self, state: State, scheduling: Scheduling) -> None:
         """Wire the cloud pools."""

@@ -112,13 +112,13 @@ class Exchange:
         images = []
         for number, image in enumerate(found):
             own = (name,) if name is not None and number == 0 else ()
-            claim = Claim(owner, self._clock.wall_us(), (*image.names, *own))
+            claim = Claim(owner, (*image.names, *own))
             images.append(await self._save(image, claim))
         return images
 
     async def _save(self, found: Imported, claim: Claim) -> ImageId:
         image = await self._layers.save(found.tree, found.config, [])
-        await self._layers.record(image, found.history)
+        await self._layers.record(image, found.history, owner=claim.owner)
         await self._layers.keep(image)
         await self._secure(image)
         await record_claim(self._store, image, claim, self._clock.wall_us())

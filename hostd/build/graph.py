@@ -16,6 +16,7 @@ from hostd.build.stage import Shop, Stage
 from hostd.errors import BlobError
 from hostd.ids import ImageId
 from hostd.log import get_logger
+from hostd.model import From
 
 log = get_logger(__name__)
 
@@ -70,7 +71,10 @@ class _Graph:
             # The first one ended the others; each of them is told by its own type.
             raise failures.exceptions[0] from None
         image = await target.wait_image()
-        await self._shop.layers.record(image, target.history)
+        # A recipe that only names its base makes nothing.
+        is_made = not all(isinstance(step, From) for step in self._shop.request.recipe.steps)
+        owner = self._shop.requester.owner if is_made else ""
+        await self._shop.layers.record(image, target.history, owner=owner)
         return image
 
     def _check_architectures(self, target: Stage) -> None:

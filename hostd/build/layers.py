@@ -15,6 +15,8 @@ import re
 from collections import defaultdict
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
 
+from msgspec.structs import replace
+
 from hostd.build.copying import Source
 from hostd.build.expiry import kept_key, parent_key, use_key
 from hostd.build.steps import PlannedStep
@@ -176,13 +178,17 @@ class Layers:
         return await asyncio.to_thread(self._images.tree, image)
 
     async def record(
-        self, image: ImageId, history: Sequence[str], *, expires_at_us: int | None = None
+        self,
+        image: ImageId,
+        history: Sequence[str],
+        *,
+        owner: str,
+        expires_at_us: int | None = None,
     ) -> None:
-        """Make an image known to the cluster."""
+        """Make an image known to the cluster. One command records its owner too, if it has one."""
         manifest = await asyncio.to_thread(self._images.manifest, image)
-        await self._store.propose(
-            _record(image, manifest, history, self._clock.wall_us(), expires_at_us)
-        )
+        command = _record(image, manifest, history, self._clock.wall_us(), expires_at_us)
+        await self._store.propose(replace(command, owner=owner))
 
     async def keep(self, image: ImageId) -> None:
         """Exempt a snapshot or an import from expiry, in case a step has made the same files."""

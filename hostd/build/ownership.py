@@ -6,11 +6,14 @@ import re
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from hostd.errors import PermissionDeniedError
+from hostd.errors import NotFoundError, PermissionDeniedError
 from hostd.ids import ImageId
-from hostd.shared.names import meanings
+from hostd.shared.names import is_same_person
 from hostd.store import ImageRow, NameImage, Store
-from hostd.store.access.image_owners import NameOwnImage, OwnImage
+from hostd.store.access import rule
+from hostd.store.access.grants import image_subject
+from hostd.store.access.image_owners import ImageName, NameOwnImage, OwnImage
+from hostd.store.access.rule import Thing
 
 
 @dataclass(frozen=True, slots=True)
@@ -18,56 +21,76 @@ class Claim:
     """What one person wants of the image that a build or an import ends in."""
 
     owner: str
-    since_us: int
-    """When the work began. An older image has been made by somebody else."""
     names: Sequence[str] = ()
-    is_maker: bool = True
-    """It is false for a request that only finds or pulls an image."""
-    is_unlisted: bool = False
 
 
 async def record_claim(store: Store, image: ImageId, claim: Claim, now_us: int) -> None:
     """Record the owner and the names. Raises NotFoundError if the image to name is gone."""
     owner = claim.owner
-    if owner and claim.is_maker and await _changes_owners(store, image, claim):
-        await store.propose(
-            OwnImage(at_us=now_us, image_id=image, owner=owner, is_unlisted=claim.is_unlisted)
-        )
+    if owner and not await may_use_image(store, image, owner):  # A colleague has made it first.
+        await store.propose(OwnImage(at_us=now_us, image_id=image, owner=owner))
     for name in claim.names:
-        if owner and "/" not in name:
+        if owner:
             await store.propose(NameOwnImage(at_us=now_us, name=name, image_id=image, owner=owner))
         else:
             await store.propose(NameImage(at_us=now_us, name=name, image_id=image))
 
 
-async def _changes_owners(store: Store, image: ImageId, claim: Claim) -> bool:
-    makers = (await store.image_owners.makers(image)).get(image, {})
-    if claim.owner in makers:
-        return makers[claim.owner] and not claim.is_unlisted
-    if makers:  # Whoever gets an unlisted image from the cache must find it in their own list.
-        return all(makers.values())
-    row = await store.images.find(image)
-    return row is not None and row.created_at_us >= claim.since_us
+def thing_of(image_id: str, makers: Sequence[str], name: str = "") -> Thing:
+    """Describe an image. People whose builds have given the same image own it together."""
+    first, *others = makers or [""]
+    subjects = tuple(image_subject(image_id, each) for each in (*makers, ""))
+    return Thing("image", image_id, name, first, subjects=subjects, co_owners=tuple(others))
+
+
+async def image_thing(store: Store, image_id: str, name: str = "") -> Thing:
+    """Describe an image with the makers that the state records."""
+    return thing_of(image_id, await store.image_owners.makers_of(image_id), name)
+
+
+async def may_use_image(store: Store, image_id: str, who: str) -> bool:
+    """Return whether an image is a person's own, or is shared with them."""
+    return rule.access_of(store, await image_thing(store, image_id), [who]) != "none"
+
+
+def is_name_shared(store: Store, given: ImageName, who: str) -> bool:
+    """Return whether the person who has named an image shares it with another one."""
+    subject = image_subject(given.image_id, given.owner)
+    return not store.policy.ownership or store.grants.access(subject, who) != "none"
 
 
 async def find_image(
     store: Store, ref: str, who: str, spellings: Sequence[str] = ()
 ) -> ImageRow | None:
-    """Return the image that an id or a name means to a person.
+    """Return the image that an id or a name means to a person. This checks no rights.
+
+    A name means the person's own image, then everybody's, then the shared one that has got the name
+    last, and then ``OWNER/NAME``. So an image such as ``nvidia/cuda`` keeps its name.
 
     Args:
         spellings: other forms of the name, under which a registry's image may be here.
     """
-    for name, owner in meanings(ref, "" if _is_whole_id(ref) else who):
-        if owner is None:
-            candidates = [name, *spellings]
-        else:
-            image = await store.image_owners.named(name, owner)
-            candidates = [image] if image else []
-        for each in candidates:
-            if (row := await store.images.find(each)) is not None:
-                return row
+    if _is_whole_id(ref):
+        return await store.images.find(ref)
+    owners = store.image_owners
+    named = [each for name in (ref, *spellings) for each in await owners.named(name)]
+    candidates: list[str] = [each.image_id for each in named if is_same_person(each.owner, who)]
+    candidates += [ref, *spellings]
+    candidates += [each.image_id for each in named if is_name_shared(store, each, who)]
+    owner, _, name = ref.partition("/")
+    if name:
+        candidates += [each.image_id for each in await owners.named(name) if each.owner == owner]
+    for each in candidates:
+        if (row := await store.images.find(each)) is not None:
+            return row
     return None
+
+
+async def private_namesake(store: Store, ref: str, who: str) -> NotFoundError | None:
+    """Return the error for a name that only colleagues' private images have, if they have it."""
+    named = await store.image_owners.named(ref)
+    namesakes = [Thing("image", each.image_id, each.name, each.owner) for each in named]
+    return rule.not_shared(namesakes, who, "hostctl build --name makes your own") if named else None
 
 
 def refuse_shortened_id(ref: str) -> None:

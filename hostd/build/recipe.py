@@ -479,23 +479,12 @@ def request_key(recipe: Recipe, *, force: bool, pull: bool = False) -> str:
     return _hash(b"request", [steps, force, pull])
 
 
-def may_have_cache_mounts(recipe: Recipe) -> bool:
-    """Return whether a recipe may name a cache mount, without parsing it."""
-    texts = (
-        " ".join([step.text, *step.build_args.values()]).lower()
-        for step in recipe.steps
-        if isinstance(step, Dockerfile)
-    )
-    return any("--mount" in text and "cache" in text for text in texts)
-
-
 __all__ = [
     "BaseRequest",
     "Plan",
     "base_key",
     "image_key",
     "layer_keys",
-    "may_have_cache_mounts",
     "parse_recipe",
     "request_key",
 ]

@@ -19,7 +19,14 @@ from hostd.build import base, reach
 from hostd.build.image_architectures import ImageArchitectures
 from hostd.build.layers import Layers
 from hostd.build.lines import problem
-from hostd.build.ownership import find_image, refuse_shortened_id
+from hostd.build.ownership import (
+    Claim,
+    find_image,
+    image_thing,
+    private_namesake,
+    record_claim,
+    refuse_shortened_id,
+)
 from hostd.build.pulling import Puller, RemoteImage, credentials_for
 from hostd.build.recipe import BaseRequest
 from hostd.build.reference import Reference, hub_spellings, parse_reference
@@ -39,8 +46,11 @@ from hostd.ids import ImageId, new_id
 from hostd.log import get_logger
 from hostd.migrations.online import base_image
 from hostd.model import BuildRequest, ImageConfig, architectures
+from hostd.model.sharing import LAB
 from hostd.runtime.placed import Requester
-from hostd.store import ImageRow, NameImage, Store
+from hostd.store import ImageRow, Store
+from hostd.store.access import rule
+from hostd.store.access.grants import Share, image_subject
 
 log = get_logger(__name__)
 
@@ -70,6 +80,8 @@ class FoundBase:
     """That name belongs to this image, which is the same one for another architecture."""
     architecture: str = ""
     """Of its programs; it is empty if there are none."""
+    owner: str = ""
+    """Whose credentials the registry has got for a remote image. Without any, it is everybody's."""
 
     @property
     def is_empty(self) -> bool:
@@ -151,9 +163,18 @@ class Bases:
         if who.parent:
             refuse_shortened_id(request.image)
         try:
-            return await self._find(request, build, who.owner, architecture)
+            found = await self._find(request, build, who.owner, architecture)
         except (InvalidError, NotFoundError, RegistryError) as error:
             raise _placed(error, request) from error
+        return replace(found, owner=who.owner) if self._has_login(found, build) else found
+
+    def _has_login(self, base: FoundBase, build: BuildRequest) -> bool:
+        """Return whether a build brings credentials of its own for the registry of its base."""
+        if base.remote is None or not build.registry_auth:
+            return False
+        return (
+            "" in build.registry_auth or self.reference(base.name).registry in build.registry_auth
+        )
 
     async def _find(
         self, request: BaseRequest, build: BuildRequest, who: str, architecture: str
@@ -171,7 +192,12 @@ class Bases:
         spellings = () if self._config.registry else tuple(hub_spellings(request.image))
         row = await find_image(self._store, request.image, who, spellings)
         if row is None:
-            return await self._find_remote(request.image, build, architecture, is_here=False)
+            try:
+                return await self._find_remote(request.image, build, architecture, is_here=False)
+            except NotFoundError as error:
+                raise await private_namesake(self._store, request.image, who) or error from None
+        name = "" if row.id.startswith(request.image) else request.image
+        rule.check(self._store, await image_thing(self._store, row.id, name), who, "read")
         if build.pull:
             try:
                 return await self._find_remote(request.image, build, architecture, is_here=True)
@@ -218,7 +244,7 @@ class Bases:
         assert named.image is not None, name
         if await self._layers.find(self._pulled_key(name, named.image)) is not None:
             return True
-        if (await self._store.image_owners.makers(named.image)).get(named.image):
+        if await self._store.image_owners.makers_of(named.image):
             return False
         # A pulled image may lack the mark, but its tag may still lead to this very image.
         remote = (await self._find_remote(name, build, named.architecture, is_here=True)).remote
@@ -307,14 +333,19 @@ class Bases:
         return found
 
     async def _give_name(self, image: ImageId, base: FoundBase) -> None:
-        await self._layers.record(image, base.history)
+        await self._layers.record(image, base.history, owner=base.owner)
+        at_us = self._clock.wall_us()
+        if not base.owner and await self._store.image_owners.makers_of(image):
+            # Somebody has pulled it with a login, but the registry gives it to anybody.
+            subjects = (image_subject(image, ""),)
+            opened = Share(at_us=at_us, subjects=subjects, grantees=(LAB,), access="read")
+            await self._store.propose(opened)
         if base.named is not None:
             key = self._pulled_key(base.name, base.named, base.architecture)
             await self._layers.note(image, [key])
             return
         await self._layers.note(image, [self._pulled_key(base.name, image)])
-        at_us = self._clock.wall_us()
-        await self._store.propose(NameImage(name=base.name, image_id=image, at_us=at_us))
+        await record_claim(self._store, image, Claim(base.owner, [base.name]), at_us)
 
     async def find_debian(self, architecture: str) -> ImageId | None:
         """The base image of Debian, if the cluster has it."""

@@ -38,7 +38,7 @@ from hostd.build.layers import Layers
 from hostd.build.ownership import Claim, record_claim
 from hostd.build.projects import Reports
 from hostd.build.pulling import Puller
-from hostd.build.recipe import may_have_cache_mounts, request_key
+from hostd.build.recipe import request_key
 from hostd.build.replication import Availability, LabImages, Replication
 from hostd.build.repositories import Repositories
 from hostd.build.resolution import Bases
@@ -290,16 +290,12 @@ class Builder:
         request: BuildRequest,
         requester: Requester | None = None,
         *,
-        has_own_names: bool = False,
-        is_unlisted: bool = False,
         mode: Mode = Mode.REPLICATED,
         targets: Targets | None = None,
     ) -> Build:
         """Begin a build, or join the identical one that runs; failures are events of its log.
 
         Args:
-            has_own_names: a name in the recipe may mean another image to other people.
-            is_unlisted: the image is of a project, so other members' lists leave it out.
             mode: a build that gives its image a name always waits for the copies.
             targets: by default, the image is for this host's architecture.
 
@@ -308,9 +304,8 @@ class Builder:
         """
         key = request_key(request.recipe, force=request.force, pull=request.pull)
         who = requester or Requester()
-        steps = request.recipe.steps
-        if has_own_names or may_have_cache_mounts(request.recipe):
-            key += f" of {who.owner}"
+        # Names and rights are each person's own. A step that two builds have still runs only once.
+        key += f" of {who.owner}"
         if mode is Mode.LOCAL and request.name:
             mode = Mode.REPLICATED
         targets = targets or Targets()
@@ -318,14 +313,7 @@ class Builder:
         key += f" {mode.value} {targets.able} {sorted(usable)}"
         work = partial(self._make, request=request, requester=who, mode=mode, targets=targets)
         build = self._begin(key, work, who.owner)
-        claim = Claim(
-            who.owner,
-            since_us=build.summary.info.created_at_us,
-            names=[request.name] if request.name else [],
-            is_maker=not all(isinstance(step, From) for step in steps),
-            is_unlisted=is_unlisted or isinstance(steps[-1], SetUpProject),
-        )
-        build.claims.append(claim)
+        build.claims.append(Claim(who.owner, [request.name] if request.name else []))
         build.agents.offered.update(request.ssh)
         return build
 
@@ -358,6 +346,7 @@ class Builder:
         root: RootFS,
         spec: ContainerSpec | None,
         *,
+        owner: str,
         history: str,
         directory: str | None,
         expires_at_us: int,
@@ -386,7 +375,7 @@ class Builder:
                 )
             tree, config = Tree(node), ImageConfig()
         image = await self._layers.save(tree, config, ())
-        await self._layers.record(image, (history,), expires_at_us=expires_at_us)
+        await self._layers.record(image, (history,), owner=owner, expires_at_us=expires_at_us)
         await self._layers.keep(image)
         await self._secure(image)
         return image
@@ -395,10 +384,10 @@ class Builder:
         self, tree: Tree, parent: ImageId, *, name: str, owner: str, history: str
     ) -> ImageId:
         """Store a tree as a named image with the configuration of the one that it was made from."""
-        claim = Claim(owner, self._clock.wall_us(), [name])
+        claim = Claim(owner, [name])
         image = await self._layers.save(tree, await self._layers.config(parent), ())
         await self._secure(image)
-        await self._layers.record(image, (history,))
+        await self._layers.record(image, (history,), owner=owner)
         await self._layers.keep(image)
         await record_claim(self._store, image, claim, self._clock.wall_us())
         return image

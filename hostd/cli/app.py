@@ -8,6 +8,7 @@ from urllib.parse import quote
 
 import click
 
+from hostd.cli.access.sharing import add_sharing
 from hostd.cli.group import CommandGroup
 from hostd.cli.output import Columns, print_list, print_record
 from hostd.cli.settings import Settings, environment_option
@@ -140,3 +141,14 @@ def stop(settings: Settings, app: str, environment: str | None) -> None:
     """Stop an app and its containers. A deployed app is stopped permanently."""
     record = stop_app(settings, app, environment)
     print_record(settings, record, [("stopped", f"{record['id']} {record['name']}")])
+
+
+add_sharing(
+    command,
+    "app",
+    app_id,
+    read="read its log and its runs, call its functions, and open its web endpoints",
+    change="deploy, roll back, scale and stop it, run its schedules, and get its alerts",
+    metavar="APP",
+    options=(environment_option,),
+)

@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING
 
 import click
 
-from hostd.cli.colleagues import confirm_image_name
 from hostd.cli.group import Command
 from hostd.cli.output import print_record
 from hostd.cli.progress import progress
@@ -88,7 +87,6 @@ def command(  # noqa: PLR0913 - one for each option
         named = _of_file(source)
     if name is not None and len(named) > 1:
         raise InvalidError(f"--name {name} is one name for {len(named)} images", hint="add ::NAME")
-    confirm_image_name(settings, name)
     own = Agents(agents)
     more = {"force": no_cache, "secrets": _secrets(secrets), "ssh": list(own.sockets)}
     shown = progress(settings)

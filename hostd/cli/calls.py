@@ -8,6 +8,7 @@ from urllib.parse import quote, urlencode
 
 import click
 
+from hostd.cli.access.sharing import add_sharing
 from hostd.cli.amounts import Duration
 from hostd.cli.group import CommandGroup
 from hostd.cli.output import Columns, print_list, print_record, print_warning
@@ -207,3 +208,13 @@ def retry(settings: Settings, call: str) -> None:
 
     record = settings.api.call(routes.retry_call(call))
     print_record(settings, record, [("retried", record["id"]), ("inputs", f"{record['inputs']:,}")])
+
+
+add_sharing(
+    command,
+    "call",
+    lambda _, ref: ref,
+    read="read its log, its result and its files",
+    change="cancel and retry it",
+    metavar="CALL",
+)

@@ -39,14 +39,6 @@ def confirmed_job(settings: Settings, ref: str) -> str:
     return job["id"]
 
 
-def confirm_image_name(settings: Settings, name: str | None) -> None:
-    """Ask if giving an image this name would replace a colleague's image."""
-    if name and can_ask(settings):
-        check = settings.api.call(routes.check_image_name(name=name))
-        if check["warning"]:
-            click.confirm(plain(f"warning: {check['warning']}. Go on?"), abort=True, err=True)
-
-
 def confirm_image_deletion(settings: Settings, ref: str) -> str:
     """Ask before an image is deleted, naming its owners and users. Return the image to delete."""
     if not can_ask(settings):

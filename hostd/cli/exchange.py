@@ -11,7 +11,6 @@ from urllib.parse import quote, urlencode
 
 import click
 
-from hostd.cli.colleagues import confirm_image_name
 from hostd.cli.group import Command
 from hostd.cli.output import print_list, print_record, print_table
 from hostd.cli.progress import Progress, progress
@@ -46,7 +45,6 @@ def pull(settings: Settings, reference: str, name: str | None) -> None:
     """
     from hostd.sdk.registries import registry_auth
 
-    confirm_image_name(settings, name)
     steps = [{"op": "from", "image": reference}]
     request: dict[str, Any] = {"recipe": {"steps": steps}, "pull": True}
     request["registry_auth"] = registry_auth([reference])
@@ -91,7 +89,6 @@ def import_(settings: Settings, source: str, name: str | None, files: bool) -> N
 
     Archives may be compressed with gzip, zstd, bzip2 or xz.
     """
-    confirm_image_name(settings, name)
     known = os.path.getsize(source) if os.path.isfile(source) else None
     if os.path.isdir(source):
         files = files or not all(os.path.exists(os.path.join(source, part)) for part in LAYOUT)

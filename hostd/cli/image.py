@@ -9,8 +9,9 @@ from urllib.parse import quote
 
 import click
 
+from hostd.cli.access.sharing import add_sharing, grants_text
 from hostd.cli.amounts import Duration
-from hostd.cli.colleagues import confirm_image_deletion, confirm_image_name
+from hostd.cli.colleagues import confirm_image_deletion
 from hostd.cli.exchange import COMMANDS as EXCHANGE
 from hostd.cli.group import CommandGroup
 from hostd.cli.output import Columns, print_list, print_record
@@ -26,6 +27,7 @@ COLUMNS: Columns = (
     (">SIZE", lambda item: size(item["size_bytes"])),
     (">AGE", lambda item: age(item["created_at_us"])),
     ("OWNER", lambda item: ",".join(item.get("owners", ())) or "-"),
+    ("SHARED WITH", lambda item: grants_text(item["shared_with"]) if item["shared_with"] else "-"),
     ("USED BY", lambda item: _some(item.get("used_by", []))),
     ("MADE OF", lambda item: item.get("title") or "-"),
 )
@@ -119,7 +121,6 @@ def name_image(settings: Settings, image: str, name: str) -> None:
     from hostd.cli.progress import progress
     from hostd.sdk.image import Image
 
-    confirm_image_name(settings, name)
     known = Image.from_id(settings.request("GET", image_path(image))["id"])
     shown = progress(settings)
     with shown.shown():
@@ -204,3 +205,13 @@ def show_tree(settings: Settings, image: str, path: str) -> None:
 
 for _command in EXCHANGE:
     command.add_command(_command)
+
+
+add_sharing(
+    command,
+    "image",
+    lambda _, ref: ref,
+    read="run it, build on it and look into it. Later images of the same name are shared too",
+    change="delete it",
+    metavar="IMAGE",
+)

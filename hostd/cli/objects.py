@@ -9,6 +9,7 @@ from typing import Any, TypeVar
 import click
 
 from hostd.cli import settings as common
+from hostd.cli.access.sharing import add_sharing, grants_text
 from hostd.cli.colleagues import confirm_change
 from hostd.cli.group import CommandGroup
 from hostd.cli.output import ColumnsOf, print_list, print_record
@@ -25,22 +26,23 @@ COLUMNS: ColumnsOf[ObjectInfo] = (
 )
 OWNER_COLUMNS: ColumnsOf[ObjectInfo | SecretInfo] = (
     ("OWNER", lambda item: item["owner"] or "-"),
-    ("ACCESS", lambda item: _access(item)),
+    (
+        "SHARED WITH",
+        lambda item: grants_text(item["shared_with"]) if item["owner"] else "everybody",
+    ),
 )
 KIND_COLUMNS: ColumnsOf[ObjectInfo] = (
     ("KIND", lambda item: "live" if item["is_live"] else "versioned"),
 )
-OWNED = ("secret", "volume")
+NEEDED_BY_WORK = ("secret", "volume")
 C = TypeVar("C", bound=Callable[..., Any])
-
-
-READ_ONLY_HELP = "Let all users read it, and only its owner write it."
-
-
-def _access(item: ObjectInfo | SecretInfo) -> str:
-    if item["is_private"]:
-        return "private"
-    return "shared read-only" if item.get("is_protected") else "shared"
+RIGHTS = {
+    "volume": ("download its files, and mount it read-only", "write to it"),
+    "dict": ("read its entries", "set and delete entries"),
+    "queue": ("count and look at its items", "put and take items"),
+    "secret": ("give it to their work", "replace its values"),
+}
+"""What the readers of each kind may do, and what ``--change`` adds."""
 
 
 def environment_option(command: C) -> C:
@@ -55,10 +57,9 @@ def find(settings: Settings, kind: str, name: str, environment: str) -> ObjectIn
 
 
 def find_to_change(settings: Settings, kind: str, name: str, environment: str) -> ObjectInfo:
-    """Do the same, and ask at a terminal if the name has led to a colleague's secret."""
+    """Do the same, and ask at a terminal if the name has led to a colleague's object."""
     record = find(settings, kind, name, environment)
-    if kind == "secret":
-        confirm_change(settings, kind, name, name=record["name"], owner=record["owner"])
+    confirm_change(settings, kind, name, name=record["name"], owner=record["owner"])
     return record
 
 
@@ -97,8 +98,7 @@ def add_shared_commands(
     def list_all(settings: Settings, environment: str) -> None:
         request = routes.list_objects(kind=kind, environment=environment)
         columns = (*COLUMNS, *KIND_COLUMNS) if kind == "volume" else COLUMNS
-        columns = (*columns, *OWNER_COLUMNS) if kind in OWNED else columns
-        print_list(settings, settings.api.call(request), columns)
+        print_list(settings, settings.api.call(request), (*columns, *OWNER_COLUMNS))
         if after_list is not None:
             after_list(settings)
 
@@ -111,7 +111,7 @@ def add_shared_commands(
     ) -> None:
         delete(settings, kind, names, environment, force=force)
 
-    if kind in OWNED:
+    if kind in NEEDED_BY_WORK:
         text = "Also if a job, a deployed app or a workspace needs it for its next start."
         click.option("--force", is_flag=True, help=text)(delete_some)
 
@@ -126,8 +126,7 @@ def add_shared_commands(
         record = settings.api.call(request, retry=True)
         print_record(settings, record, [("name", record["name"]), ("id", record["id"])])
 
-    if kind in OWNED:
-        _add_sharing(group, kind)
+    _add_sharing(group, kind)
     if not can_create:
         return
 
@@ -146,53 +145,33 @@ def create_object(
     wanted = {"kind": kind, "name": name, "environment": environment, "create": "new"}
     record = settings.api.call(routes.create_object(body={**wanted, **more}), retry=True)
     print_record(settings, record, [("name", record["name"]), ("id", record["id"])])
-    _warn_if_all_is_shared(settings, record)
+    if more.get("is_private") or more.get("is_protected"):
+        _warn_if_all_is_shared(settings)
     return record
 
 
 def with_access_options(command: C) -> C:
     """Add the options that say who may use a new volume."""
-    command = click.option("--read-only", "is_protected", is_flag=True, help=READ_ONLY_HELP)(
-        command
-    )
-    return click.option("--private", "is_private", is_flag=True, help="Only you may use it.")(
-        command
-    )
+    text = "Share it with the lab for reading."
+    command = click.option("--read-only", "is_protected", is_flag=True, help=text)(command)
+    return click.option(
+        "--private", "is_private", is_flag=True, help="Only you may use it, as by default."
+    )(command)
 
 
 def _add_sharing(group: CommandGroup, kind: str) -> None:
-    def add(verb: str, text: str) -> None:
-        @group.command(verb, help=text)
-        @click.argument("name")
-        @click.option("--owner", metavar="USER", help="Make this user the owner (for operators).")
-        @environment_option
-        @click.pass_obj
-        def change(
-            settings: Settings,
-            /,
-            name: str,
-            owner: str | None,
-            environment: str,
-            **access: bool | None,
-        ) -> None:
-            object_id = find_to_change(settings, kind, name, environment)["id"]
-            more = {key: value for key, value in access.items() if value is not None}
-            wanted = {"is_private": verb == "unshare", "owner": owner, **more}
-            record = settings.api.call(routes.share_object(object_id, body=wanted), retry=True)
-            lines = [(title.lower(), show(record)) for title, show in OWNER_COLUMNS]
-            print_record(settings, record, [("name", name), *lines])
-            _warn_if_all_is_shared(settings, record)
+    def find_id(settings: Settings, name: str, environment: str) -> str:
+        return find_to_change(settings, kind, name, environment)["id"]
 
-        if (verb, kind) == ("share", "volume"):
-            text = f"{READ_ONLY_HELP} --writable lets all write it again."
-            click.option("--read-only/--writable", "is_protected", default=None, help=text)(change)
-
-    add("share", f"Let all users use a {kind}.")
-    add("unshare", f"Make a {kind} private. Work that already uses it keeps its access.")
+    owner = click.option(
+        "--owner", metavar="USER", help="Make this user the owner (for operators)."
+    )
+    read, change = RIGHTS[kind]
+    add_sharing(group, kind, find_id, read=read, change=change, options=(owner, environment_option))
 
 
-def _warn_if_all_is_shared(settings: Settings, record: ObjectInfo) -> None:
-    if _access(record) != "shared" and not settings.api.call(routes.show_policy())["ownership"]:
+def _warn_if_all_is_shared(settings: Settings) -> None:
+    if not settings.api.call(routes.show_policy())["ownership"]:
         print(
             "all is shared in this cluster: everybody can use it until an admin runs"
             " hostctl cluster set ownership on",

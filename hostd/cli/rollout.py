@@ -22,6 +22,7 @@ NOTE_AFTER_S = 2.0
 def wait_for_rollout(settings: Settings, deployment: Deployment, limit_s: float) -> Deployment:
     """Return a deployment as it is when it has rolled out, has failed, or the time is up."""
     app, began_s, is_noted = deployment["app"], time.monotonic(), False
+    full_name = "/".join(filter(None, (app["owner"], app["name"])))
     while (names := _pending(deployment)) and not deployment["failed_starts"]:
         waited_s = time.monotonic() - began_s
         if waited_s >= limit_s:
@@ -35,9 +36,7 @@ def wait_for_rollout(settings: Settings, deployment: Deployment, limit_s: float)
             )
         time.sleep(POLL_S)
         try:
-            now = settings.api.call(
-                routes.show_deployment(app["environment"] or "main", app["name"])
-            )
+            now = settings.api.call(routes.show_deployment(app["environment"] or "main", full_name))
         except Error as error:
             print(
                 f"warning: whether the version starts is not known: {error.text}", file=sys.stderr

@@ -12,6 +12,7 @@ from urllib.parse import quote, urlencode
 import click
 
 from hostd.cli import execute
+from hostd.cli.access.sharing import add_sharing
 from hostd.cli.amounts import Duration, Size
 from hostd.cli.colleagues import own_name
 from hostd.cli.group import CommandGroup
@@ -379,3 +380,18 @@ def _stop_matching(settings: Settings, filters: dict[str, Any]) -> None:
 def _is_of(record: dict[str, Any], owner: str) -> bool:
     """Return whether a sandbox belongs to somebody. One without an owner belongs to everybody."""
     return record.get("owner", "") in (owner, "")
+
+
+def _shared_id(settings: Settings, ref: str) -> str:
+    """Return the id of a sandbox, or of a snapshot of its files or its memory."""
+    return ref if ref.startswith(("sn-", "im-")) else _path(settings, ref).rpartition("/")[2]
+
+
+add_sharing(
+    command,
+    "sandbox",
+    _shared_id,
+    read="read its output and its files. With the id of a snapshot, they may start from that",
+    change="run commands in it, connect to its ports and end it",
+    metavar="SANDBOX",
+)

@@ -12,7 +12,6 @@ from hostd.cli.objects import (
     OWNER_COLUMNS,
     add_shared_commands,
     environment_option,
-    find,
     find_to_change,
 )
 from hostd.cli.output import ColumnsOf, print_list, print_record
@@ -58,7 +57,7 @@ def list_secrets(settings: Settings, environment: str) -> None:
 @click.option("--force", is_flag=True, help="Replace a secret that exists.")
 @click.option("--update", is_flag=True, help="Change only these variables of an existing secret.")
 @click.option(
-    "--shared", is_flag=True, help="Let all users use the secret. By default only you may use it."
+    "--shared", is_flag=True, help="Share the secret with the lab. By default only you may use it."
 )
 @environment_option
 @click.pass_obj
@@ -95,24 +94,8 @@ def create(
             found = find_to_change(settings, "secret", name, environment)
             if is_colleagues(name, own_name(settings), name=found["name"], owner=found["owner"]):
                 name = f"{found['owner']}/{name}"  # The person has agreed to change that one.
-    elif update:
-        _refuse_colleagues(settings, name, environment)
     mode = "update" if update else "replace" if force else "new"
     wanted = {"name": name, "environment": environment, "env": env, "mode": mode}
     more = {"is_shared": True} if shared else {}
     record = settings.change("PUT", "/api/v1/secrets", {**wanted, **more})
     print_record(settings, record, [("name", name), ("variables", ", ".join(record["keys"]))])
-
-
-def _refuse_colleagues(settings: Settings, name: str, environment: str) -> None:
-    """Keep an operator's script from changing a colleague's private secret by its bare name."""
-    with suppress(NotFoundError, PermissionDeniedError):  # The change itself reports these.
-        found = find(settings, "secret", name, environment)
-        owner = found["owner"]
-        if found["is_private"] and is_colleagues(
-            name, own_name(settings), name=found["name"], owner=owner
-        ):
-            raise InvalidError(
-                f"you have no secret {name}, and that of {owner} is private",
-                hint=f"write {owner}/{name} to change it, or leave out --update to make yours",
-            )

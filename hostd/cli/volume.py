@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 import click
 
 from hostd.cli.amounts import Size
+from hostd.cli.colleagues import own_name
 from hostd.cli.group import CommandGroup
 from hostd.cli.objects import add_shared_commands, environment_option
 from hostd.cli.output import ColumnsOf, print_list, print_record, print_warning
@@ -19,6 +20,7 @@ from hostd.errors import InvalidError
 from hostd.sdk.api import routes
 from hostd.sdk.api.replies import DeletedVolume, VolumeFile, VolumeUsage, VolumeVersion
 from hostd.shared.file_names import as_spelled, spell
+from hostd.shared.names import is_same_person
 from hostd.shared.units import BYTE
 
 if TYPE_CHECKING:
@@ -297,11 +299,17 @@ def list_deleted(settings: Settings, environment: str) -> None:
 
 
 def _deleted(settings: Settings, ref: str, environment: str) -> DeletedVolume:
-    """The one with this id, or the last that had this name."""
+    """The one with this id, or the last that had this name: one's own, or as ``OWNER/NAME``."""
     from hostd.errors import NotFoundError
 
+    owner, _, name = ref.rpartition("/")
+    owners: tuple[str, ...] = (owner,) if owner else ("", own_name(settings))
+    if not settings.api.call(routes.show_policy())["ownership"] and not owner:
+        owners = ()
     for each in settings.api.call(routes.list_deleted_volumes())["items"]:
-        if ref == each["id"] or (ref, environment) == (each["name"], each["environment"]):
+        is_meant = not owners or any(is_same_person(each["owner"], one) for one in owners)
+        is_named = (name, environment) == (each["name"], each["environment"])
+        if ref == each["id"] or (is_meant and is_named):
             return each
     raise NotFoundError(
         f"no volume {ref} was deleted within the last day",

@@ -137,8 +137,7 @@ class AttemptSaves:
         for volume_id in sorted(volume_ids):
             if volume_id not in self._prefixes:
                 row = await self._parts.store.objects.find(volume_id)
-                is_named = row is not None and row.name and not row.is_private
-                self._prefixes[volume_id] = f"{row.name}:".encode() if row and is_named else None
+                self._prefixes[volume_id] = f"{row.name}:".encode() if row and row.name else None
             overlays = (
                 attachments.overlays_of(self._row.container_id, volume_id) if attachments else ()
             )

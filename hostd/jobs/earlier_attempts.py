@@ -98,17 +98,13 @@ async def shrunk_notices(parts: SavingParts, job: JobRow, row: JobAttemptRow) ->
     if last is None or last.outcome != "lost":
         return []
     await store.barrier()  # A live volume's host may just have recorded its files.
-    shared = await store.live_volumes.of_job(job.id)
     notices = []
     for mount in job.program.mounts:
         if not isinstance(mount, VolumeMount):
             continue
         kept = await store.conflicts.of_recovery(mount.volume_id, since_us=last.started_at_us)
-        volume = await store.objects.find(mount.volume_id)
-        if kept and volume is not None:
-            # Colleagues read the log, so it names no file of a private volume.
-            is_named = not volume.is_private or (shared is not None and shared.id == volume.id)
-            notices.append(conflicts_text(kept, names_files=is_named))
+        if kept:
+            notices.append(conflicts_text(kept))
     if notice := await _shrunk_in_directory(parts, job, last):
         notices.append(notice)
     return notices

@@ -20,11 +20,12 @@ from hostd.errors import PermissionDeniedError
 from hostd.fs.disks.roster import STORE
 from hostd.model import HostMount
 from hostd.model.slurm import UnixUser
-from hostd.model.users import ROOT_NAMES, Mounter
+from hostd.model.users import Mounter
 from hostd.runtime.oci import rootfs
 from hostd.runtime.spec import BindMount, DeviceNode
 from hostd.runtime.volumes.host_directories import allowed_directories, entry_for
 from hostd.runtime.volumes.real_paths import may_exist, real_path
+from hostd.shared.names import ROOT_NAMES
 from hostd.slurm import IN_JOB
 from hostd.slurm.stubs import SYSTEM_DIRECTORIES
 

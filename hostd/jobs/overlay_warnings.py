@@ -27,7 +27,7 @@ from hostd.jobs.saved_state import SavedPaths
 from hostd.jobs.saving import scope_of
 from hostd.log import get_logger
 from hostd.model import VolumeMount
-from hostd.model.conflicts import files_text, path_text
+from hostd.model.conflicts import files_text
 from hostd.model.jobs import JobProgram
 from hostd.runtime.allocation import Allocation
 from hostd.runtime.finishing import finish_in_thread
@@ -162,14 +162,11 @@ class OverlayWarnings:
         }
 
     async def _files_text(self, place: _Place, files: Sequence[bytes], paths: SavedPaths) -> str:
-        """Name the files, except private ones: colleagues may read the log."""
+        """Name the files, except those of the home, which a shared job's readers do not get."""
         if not place.volume_id:
             scope = scope_of(paths)  # Its optional part is the home.
             return files_text([each for each in files if not scope.is_optional(each)], len(files))
-        volume = await self._store.objects.find(place.volume_id)
-        if volume is not None and not volume.is_private:
-            return files_text(files)
-        return f"{files_text((), len(files))} in {path_text(place.target)}"
+        return files_text(files)
 
 
 def _absolute(path: str) -> bytes:

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from typing import Final
+from collections.abc import Callable
+from typing import Any, Final
 
 import msgspec
 
@@ -15,6 +16,38 @@ _WITHOUT_EFFECT: Final = frozenset(
         "EndSandboxes",
     }
 )
+
+
+def _share_object(old: dict[str, Any]) -> dict[str, Any]:
+    """A volume whose protection was to stay is shared for reading, which never gives too much."""
+    if old["is_private"]:
+        return {"kind": "Share", "subjects": [old["id"]], "grantees": [], "access": "none"}
+    is_writable = old["id"].startswith("vo-") and old.get("is_protected") is False
+    access = "change" if is_writable else "read"
+    return {"kind": "Share", "subjects": [old["id"]], "grantees": ["*"], "access": access}
+
+
+def _share_job(old: dict[str, Any]) -> dict[str, Any]:
+    ends_all = not old["is_shared"] and "*" in old["user_ids"]
+    return {
+        "kind": "Share",
+        "subjects": [old["job_id"]],
+        "grantees": [] if ends_all else old["user_ids"],
+        "access": "read" if old["is_shared"] else "none",
+    }
+
+
+def _write_secret(old: dict[str, Any]) -> dict[str, Any]:
+    """The names of secrets had a suffix after a slash, if several people had the same one."""
+    return {"name": old["name"].partition("/")[0], "is_shared": not old.get("is_private")}
+
+
+_TRANSLATIONS: Final[dict[str, Callable[[dict[str, Any]], dict[str, Any]]]] = {
+    "ShareObject": _share_object,
+    "ShareJob": _share_job,
+    "WriteSecret": _write_secret,
+}
+"""Each function returns the fields that differ today. Decoding ignores those that are left over."""
 
 
 class _Command(msgspec.Struct):
@@ -33,6 +66,12 @@ def translated(data: bytes) -> bytes | None:
     kind = msgspec.json.decode(data, type=_Command).kind
     if kind in _WITHOUT_EFFECT:
         return None
+    if kind in _TRANSLATIONS:
+        old = msgspec.json.decode(data, type=dict[str, Any])
+        try:
+            return msgspec.json.encode(old | _TRANSLATIONS[kind](old))
+        except KeyError as error:
+            raise msgspec.DecodeError(f"this command {kind} lacks the field {error}") from None
     raise msgspec.DecodeError(f"no earlier release wrote a command {kind} in this form")
 
 

@@ -13,6 +13,7 @@ from hostd.model.files import FileTimes, SourceFile
 from hostd.model.gangs import NODES_MAX
 from hostd.model.objects import Mount
 from hostd.model.projects import ProjectReport, SetUpProject
+from hostd.model.sharing import Grant
 
 
 class From(Record, frozen=True, kw_only=True, tag_field="op", tag="from"):
@@ -323,16 +324,8 @@ class ImageInfo(Reply, frozen=True, kw_only=True):
     """What it was made of, for people: ``debian_slim + torch, numpy``."""
     owners: list[str] = []
     """Those who have made it or named it. An image without any belongs to everybody."""
+    shared_with: list[Grant] = []
     used_by: list[str] = []
     """Those who have built or run it, or have it in a workspace or in an open or kept job."""
     architecture: str = ""
     """Its programs run on such processors. Lists leave it empty, and so does an image of data."""
-
-
-class ImageNameCheck(Reply, frozen=True, kw_only=True):
-    """What would happen if the caller gave an image a name."""
-
-    id: str
-    """The name."""
-    warning: str
-    """It is empty unless a colleague's image would be replaced."""

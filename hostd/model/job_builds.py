@@ -46,7 +46,7 @@ class JobRecipe(Record, frozen=True, kw_only=True):
     times_ns: Annotated[list[FileTimes], Meta(max_length=500)] | UnsetType = UNSET
     """The modification times for each list of files."""
     is_unlisted: bool = False
-    """The image is of a project, so other members' lists leave it out."""
+    """It has no effect, since every image is private. Stored recipes have the field."""
 
     def __post_init__(self) -> None:
         if self.times_ns is not UNSET and len(self.times_ns) != len(self.files):

@@ -8,6 +8,7 @@ from msgspec import Meta
 
 from hostd.model.base import EnvMap, Record, Reply
 from hostd.model.jobs import GitState, JobInput, JobState
+from hostd.model.sharing import Grant
 
 
 class VolumeRead(Reply, frozen=True, kw_only=True):
@@ -72,7 +73,7 @@ class JobProvenance(Reply, frozen=True, kw_only=True):
     inputs: list[JobInput] = []
     submitted_by: str = ""
     """The job, function or schedule that has submitted it; empty for a person."""
-    shared_with: list[str] = []
+    shared_with: list[Grant] = []
     """The names of users, or ``*`` for all."""
 
 
@@ -118,25 +119,6 @@ class JobReplay(Record, frozen=True, kw_only=True):
     """Is added to the job's variables."""
     secrets: Annotated[list[str], Meta(max_length=100)] = []
     """Are added to the job's secrets, and stand in for those that the caller may not use."""
-
-
-class JobSharing(Record, frozen=True, kw_only=True):
-    """Let colleagues read and replay a job, or end that."""
-
-    users: Annotated[list[Annotated[str, Meta(max_length=253)]], Meta(max_length=200)] = []
-    """Without any, all users are meant."""
-    is_shared: bool = True
-    with_variables: bool = False
-    """Their replays get the values of the job's variables."""
-
-
-class JobReaderList(Reply, frozen=True, kw_only=True):
-    """With whom a job is shared."""
-
-    id: str
-    shared_with: list[str]
-    """The names of users, or ``*`` for all."""
-    notes: list[str]
 
 
 class JobKeeping(Record, frozen=True, kw_only=True):

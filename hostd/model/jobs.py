@@ -23,6 +23,7 @@ from hostd.model.job_causes import FailureCause
 from hostd.model.job_progress import JobProgress
 from hostd.model.objects import Mount, VolumeMount
 from hostd.model.schedules import Schedule
+from hostd.model.sharing import Access
 from hostd.model.slurm import SlurmJob, SlurmWishes
 
 GRACE_S, GRACE_S_MAX = 30.0, 3_600.0
@@ -447,6 +448,10 @@ class JobInfo(Reply, frozen=True, kw_only=True):
     """A sentence for each volume in which it has conflicts."""
     schedule: Schedule | None = None
     """The job is the template of this schedule. It is held, and only its copies run."""
+    template_id: str = ""
+    """The job whose schedule has queued it."""
+    is_withheld: bool = False
+    """It is not shared with the caller, so its command, errors and progress are left out."""
 
 
 class JobDetails(JobInfo, frozen=True, kw_only=True):
@@ -477,6 +482,8 @@ class JobDetails(JobInfo, frozen=True, kw_only=True):
     """Its owner has named the caller as a reader, which lets a viewer open it too."""
     is_shared_with_you: bool = False
     """The job is another user's, who has let the caller read it."""
+    access: Access = "own"
+    """What the caller may do with it."""
     attempts: list[JobAttemptInfo]
     """Oldest first; of a large array those that run or had trouble, and the first others."""
     task_states: list[tuple[JobState, str]] = []

@@ -10,6 +10,7 @@ from msgspec import Meta
 from hostd.model.base import AbsolutePath, DigestText, EnvMap, Name, OwnedName, Record, Reply
 from hostd.model.files import SourceFile
 from hostd.model.live_volumes import LiveSettings
+from hostd.model.sharing import Grant
 
 ObjectKind = Literal["dict", "queue", "secret", "volume"]
 
@@ -41,9 +42,9 @@ class ObjectRequest(Record, frozen=True, kw_only=True):
     environment: Name = "main"
     create: Literal["never", "if_missing", "new"] = "never"
     is_private: bool = False
-    """Of a new volume: only its owner uses it."""
+    """The explicit form of the default: only its owner uses a new object."""
     is_protected: bool = False
-    """Of a new volume: everybody may read it, and only its owner may write it."""
+    """A new object is shared with the lab for reading."""
     live: LiveSettings | None = None
     """Makes a new volume live. A versioned volume of this name is then refused."""
 
@@ -63,26 +64,18 @@ class ObjectInfo(Reply, frozen=True, kw_only=True):
     created_at_us: int
     is_ephemeral: bool = False
     owner: str = ""
-    """Of a secret or volume; empty: it is everybody's."""
+    """Empty: it is everybody's."""
     is_private: bool = False
+    """It is shared with nobody."""
     is_protected: bool = False
-    """Of a volume: only its owner may write it."""
+    """It is shared, but only for reading."""
+    shared_with: list[Grant] = []
     is_live: bool = False
     """The volume is a directory that all work shares, and not a series of commits."""
     kept_until_us: int | None = None
     """Of a volume that was just deleted: until when it can be brought back."""
     notes: list[str] = []
     """In the reply to its deletion: what that means for the work that refers to it."""
-
-
-class ObjectSharing(Record, frozen=True, kw_only=True):
-    """Who may use a secret or volume."""
-
-    is_private: bool
-    owner: Annotated[str, Meta(min_length=1, max_length=64)] | None = None
-    """Its new owner; operators may name one."""
-    is_protected: bool | None = None
-    """Of a volume: only its owner may write it. None leaves that as it is."""
 
 
 class RenameRequest(Record, frozen=True, kw_only=True):
@@ -246,6 +239,7 @@ class SecretInfo(Reply, frozen=True, kw_only=True):
     changed_at_us: int
     owner: str = ""
     is_private: bool = False
+    shared_with: list[Grant] = []
 
 
 VolumePath = Annotated[str, Meta(min_length=1, max_length=4096, pattern=r"^[^\0]*$")]

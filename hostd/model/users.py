@@ -19,9 +19,6 @@ UserName = Annotated[str, Meta(pattern=r"^[a-z0-9][a-z0-9_.@-]{0,63}$")]
 UnixName = Annotated[str, Meta(pattern=r"^([^\s:/,\0-][^:/,\0\n\r]{0,255})?$")]
 """The name of a Unix account; empty means that the user has none."""
 
-ROOT_NAMES = ("root", "api-token")
-"""The owners of work that a host's administrator starts, on its socket or with its own token."""
-
 
 class Mounter(Reply, frozen=True, kw_only=True):
     """The owner of work that mounts directories of a host, as that host needs to know them."""

@@ -44,6 +44,7 @@ class Images(Protocol):
         root: RootFS,
         spec: ContainerSpec | None,
         *,
+        owner: str,
         history: str,
         directory: str | None,
         expires_at_us: int,
@@ -161,10 +162,14 @@ class Snapshots:
         self, sandbox: Sandbox, mounts: Mounts, path: str | None, end_us: int
     ) -> ImageId:
         part = mounts.part_at(path or "/")
+        row = await self.store.sandboxes.find(sandbox.id)
+        if row is None:
+            raise ConflictError(f"sandbox {sandbox.id} has ended")
         return await self.builder.snapshot(
             part.image,
             part.root,
             sandbox.spec if part.root is sandbox.allocation.root else None,
+            owner=row.owner,
             history=f"snapshot of {sandbox.id}",
             directory=part.directory if path else None,
             expires_at_us=end_us,

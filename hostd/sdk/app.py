@@ -6,6 +6,7 @@ import os
 import sys
 
 from hostd.errors import InvalidError
+from hostd.sdk.api.sharing import Shareable
 from hostd.sdk.arguments import checked, refusing, with_modal_keywords
 from hostd.sdk.attached import attached_fields
 from hostd.sdk.context import is_interactive, is_local
@@ -105,7 +106,7 @@ def _checked_tags(tags: Mapping[str, str]) -> dict[str, str]:
 
 
 @refusing("info", "sandboxes", "stats")
-class App:
+class App(Shareable):
     """A group of functions, with an image that those without their own get.
 
     Its ``function`` decorators register functions; ``with app.run():`` or ``hostctl run`` makes
@@ -483,6 +484,13 @@ class App:
         from hostd.sdk.deploying import ask_about
 
         ask_about(self, client, "POST", "/stop", {})
+
+    def _shared_thing(self) -> tuple[Client, str]:
+        from hostd.sdk.deploying import ask_about
+        from hostd.sdk.shared import shared_client
+
+        client = (self.session.client if self.session else self.client) or shared_client()
+        return client, ask_about(self, client, "GET", "")["id"]
 
     @both
     def get_dashboard_url(self) -> str:

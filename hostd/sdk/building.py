@@ -37,7 +37,6 @@ def build_steps(  # noqa: PLR0913 - the options of one request
     image: int = 1,
     images: int = 1,
     agents: Agents | None = None,
-    is_unlisted: bool = False,
     mode: Literal["local", "lookup"] | None = None,
     work: WorkNeeds | None = None,
 ) -> Steps[str]:
@@ -51,7 +50,6 @@ def build_steps(  # noqa: PLR0913 - the options of one request
         image: the number of this image among ``images``, for the observer.
         images: how many are built one after another.
         agents: of SSH, that the steps may use.
-        is_unlisted: the image is of a project, so other members' lists leave it out.
         mode: ``local`` does not wait for the copies of a new image, and ``lookup`` builds none.
         work: the image is made for the processors of hosts that can take it.
 
@@ -60,8 +58,7 @@ def build_steps(  # noqa: PLR0913 - the options of one request
         Error: the host refused the recipe, or the connection broke.
     """
     place = (image, images)
-    query = "&".join(f"{flag}=1" for flag in ("unlisted" if is_unlisted else None, mode) if flag)
-    path = f"/api/v1/builds?{query}" if query else "/api/v1/builds"
+    path = f"/api/v1/builds?{mode}=1" if mode else "/api/v1/builds"
 
     def send(wanted: dict[str, object]) -> Steps[str]:
         # Steps that were finished are cached: a build goes on where a lost host had left it.

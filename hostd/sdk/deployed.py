@@ -13,7 +13,7 @@ from hostd.sdk.asking import ask
 from hostd.sdk.calling import Target
 from hostd.sdk.context import current_input_id, environment_of, is_local
 from hostd.sdk.function import Function
-from hostd.sdk.options import check_name, whole_number
+from hostd.sdk.options import check_name, check_owned_name, whole_number
 from hostd.sdk.shared import shared_client, shared_stream
 
 if TYPE_CHECKING:
@@ -54,6 +54,7 @@ class DeployedFunction(Function["Any", "Any", "Any"]):
     ) -> None:
         if version is not None:
             whole_number("version", version, 1, 1 << 53)
+        self._app_ref = check_owned_name("app name", app_name)
         self._version = version
         self._environment = environment
         self._client = client
@@ -62,7 +63,7 @@ class DeployedFunction(Function["Any", "Any", "Any"]):
         self._found_at = 0.0
         super().__init__(
             self._refuse,
-            app=App(check_name("app name", app_name)),
+            app=App(app_name.rpartition("/")[2]),
             name=check_name("function name", name),
             is_generator=False,
         )
@@ -79,7 +80,7 @@ class DeployedFunction(Function["Any", "Any", "Any"]):
             if self._info and time.monotonic() - self._found_at < FRESH_S:
                 return self._info
             environment = environment_of(self._environment)
-            app_name = str(self.app.name)
+            app_name = self._app_ref
             client = self._client or shared_client()
             deployment = find_deployment(client, environment, app_name, self._version)
             functions = {each["name"]: each for each in deployment["app"]["functions"]}

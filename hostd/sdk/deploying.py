@@ -11,7 +11,7 @@ from hostd.sdk.asking import ask
 from hostd.sdk.client import Client
 from hostd.sdk.context import environment_of, is_local
 from hostd.sdk.deployed import find_deployment
-from hostd.sdk.options import check_name, flag
+from hostd.sdk.options import check_name, check_owned_name, flag
 from hostd.sdk.output import default_observer
 from hostd.sdk.session import Session
 from hostd.sdk.shared import shared_client
@@ -86,11 +86,11 @@ def look_up(
         NotFoundError: there is none, and none was to be made.
     """
     client, environment = client or shared_client(), environment_of(environment)
-    app = App(name)
+    app = App(check_owned_name("app name", name).rpartition("/")[2])
     try:
         app.deployment = find_deployment(client, environment, name)
     except NotFoundError:
-        if not flag("create_if_missing", create_if_missing):
+        if not flag("create_if_missing", create_if_missing) or "/" in name:
             raise
         if not is_local():
             return app  # Code cannot deploy, and sandboxes need no more of an app than its name.

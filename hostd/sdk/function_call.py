@@ -19,6 +19,7 @@ from hostd.errors import (
     TimeoutError,
     from_problem,
 )
+from hostd.sdk.api.sharing import Shareable
 from hostd.sdk.arguments import checked, checked_class
 from hostd.sdk.context import current_input_id
 from hostd.sdk.generic import Generic, R_co
@@ -81,13 +82,16 @@ class InputInfo(dict[str, "Any"]):
 
 
 @checked_class
-class FunctionCall(Generic[R_co]):
+class FunctionCall(Shareable, Generic[R_co]):
     """A call that runs to its end, with its results kept for a week (``limits.results_days``)."""
 
     def __init__(self, object_id: str, *, client: Client | None = None) -> None:
         self.object_id = object_id
         """Give it to ``FunctionCall.from_id`` in any process."""
         self._client = client
+
+    def _shared_thing(self) -> tuple[Client, str]:
+        return self.client, self.object_id
 
     @property
     def client(self) -> Client:

@@ -11,6 +11,7 @@ import os
 import sys
 
 from hostd.errors import InvalidError
+from hostd.sdk.api.sharing import Shareable
 from hostd.sdk.arguments import checked, checked_class, path_text, refusing
 from hostd.sdk.context import is_local, is_modal
 from hostd.sdk.installers import Installers, conda_python, package_words, python_steps, step_fields
@@ -47,7 +48,7 @@ WORDS_LENGTH_MAX = 100_000
 
 @refusing("from_aws_ecr", "from_gcp_artifact_registry", "logs", "objects")
 @checked_class
-class Image(Installers):
+class Image(Installers, Shareable):
     """The steps of an image; every method returns a new Image with one more."""
 
     __slots__ = ("_built_id", "attached", "force_all", "import_error", "steps")
@@ -81,6 +82,14 @@ class Image(Installers):
         from hostd.sdk.client import Client
 
         return Client.shared()
+
+    def _shared_thing(self) -> tuple[Client, str]:
+        """An image with steps is built first."""
+        first = self.steps[0]
+        name = str(first.get("image", "")) if isinstance(first, dict) else ""
+        if len(self.steps) == 1 and not self.attached and name:
+            return self.client, name
+        return self.client, str(self.hydrate().object_id)
 
     # --- where images begin -------------------------------------------------------------------
 

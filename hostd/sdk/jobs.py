@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from hostd.errors import InvalidError, TimeoutError
 from hostd.sdk.api import API, routes
 from hostd.sdk.api.jobs import ENDED, details, details_steps, replay
+from hostd.sdk.api.sharing import Shareable, change_sharing
 from hostd.sdk.arguments import checked_class
 from hostd.sdk.client import Client
 from hostd.sdk.twin import both, both_static, both_static_waiting, both_waiting
@@ -37,13 +38,16 @@ WAIT_S = 50.0
 
 
 @checked_class
-class Job:
+class Job(Shareable):
     """A batch job, or one task of an array. It goes on without this process."""
 
     def __init__(self, object_id: str, *, client: Client | None = None) -> None:
         self.object_id = object_id
         """Give it to ``Job.from_id`` in any process."""
         self._client = client
+
+    def _shared_thing(self) -> tuple[Client, str]:
+        return self.client, self.object_id
 
     @property
     def client(self) -> Client:
@@ -309,10 +313,18 @@ class Job:
         return Job(new["id"], client=self._client)
 
     @both
-    def share(self, *users: str, variables: bool = False, undo: bool = False) -> None:
-        """Let these users, or else all, read and replay it, as ``hostctl job share`` does."""
-        body = {"users": users, "is_shared": not undo, "with_variables": variables}
-        self._call(routes.share_job(self.object_id, body=body))
+    def share(
+        self, *who: str, change: bool = False, variables: bool = False, undo: bool = False
+    ) -> None:
+        """Let these users and ``"@groups"`` read and replay it, or the whole lab if none is named.
+
+        Args:
+            change: they may cancel and rerun it too.
+            variables: their replays get the values of its ``env``.
+            undo: do the same as ``unshare``.
+        """
+        access = "none" if undo else "change" if change else "read"
+        change_sharing(self.client, self.object_id, who, access, variables=variables)
 
     @both
     def keep(self, is_kept: bool = True) -> None:

@@ -7,10 +7,11 @@ module that containers import, too.
 from __future__ import annotations
 
 from hostd.errors import InvalidError, NotFoundError
+from hostd.sdk.api.sharing import Shareable
 from hostd.sdk.arguments import checked, checked_class
 from hostd.sdk.context import environment_of
 from hostd.sdk.generic import Generic
-from hostd.sdk.options import check_name, flag
+from hostd.sdk.options import check_owned_name, flag
 from hostd.sdk.twin import also_in_loops, both, both_of_class
 
 TYPE_CHECKING = False
@@ -52,7 +53,7 @@ class ObjectInfo:
 
 
 @checked_class
-class StoredObject:
+class StoredObject(Shareable):
     """Base of the classes. Use their ``from_name``, ``from_id`` and ``ephemeral``."""
 
     _kind = ""
@@ -92,14 +93,14 @@ class StoredObject:
         """The object with this name; looked up when it is used first.
 
         Args:
-            name: unique in its environment and kind.
+            name: means your own, and then one that is shared with you; or ``OWNER/NAME``.
             environment_name: where it is; default: where the app that uses it runs, and outside of
                 functions HOSTD_ENVIRONMENT, else ``main``.
             create_if_missing: make an empty one when there is none.
             client: of another host than the environment names.
         """
         return cls(
-            name=check_name(cls._kind, name),
+            name=check_owned_name(cls._kind, name),
             environment=environment_name,
             create_if_missing=create_if_missing,
             client=client,
@@ -193,6 +194,9 @@ class StoredObject:
 
             return Client.shared()
         return self._given_client
+
+    def _shared_thing(self) -> tuple[Client, str]:
+        return self._client, self.object_id
 
     def _ask(self, method: str, path: str, body: object = None) -> Any:
         from hostd.sdk.asking import ask

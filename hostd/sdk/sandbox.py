@@ -19,6 +19,7 @@ from hostd.errors import (
     SandboxTerminatedError,
     SandboxTimeoutError,
 )
+from hostd.sdk.api.sharing import Shareable
 from hostd.sdk.arguments import checked_class, path_text, refusing
 from hostd.sdk.asking import RELOAD_WAIT_S, ask_sandbox_steps, sandbox_steps
 from hostd.sdk.attached import attached_fields, resolved
@@ -97,7 +98,7 @@ WORD_LENGTH_MAX = 131_071
 
 @refusing("events", "logs", "processes", "set_outbound_policy", "status")
 @checked_class
-class Sandbox:
+class Sandbox(Shareable):
     """A running container; ``Sandbox.create`` starts one."""
 
     def __init__(self, client: Client, record: Mapping[str, Any]) -> None:
@@ -263,6 +264,9 @@ class Sandbox:
         if app is not None:
             words.append(f"app={quote(_app_name(app))}")
         return _listed(client, "&".join(words))
+
+    def _shared_thing(self) -> tuple[Client, str]:
+        return self.client, self.object_id
 
     @property
     def client(self) -> Client:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from urllib.parse import quote
 
+from hostd.sdk.api.sharing import Shareable
 from hostd.sdk.arguments import checked_class, refusing
 from hostd.sdk.client import Client
 from hostd.sdk.twin import both, both_static
@@ -16,12 +17,15 @@ def path_of(snapshot_id: str) -> str:
 
 @refusing("get_dashboard_url")
 @checked_class
-class SandboxSnapshot:
+class SandboxSnapshot(Shareable):
     """Made by ``Sandbox.snapshot_memory``, for ``Sandbox.from_snapshot``."""
 
     def __init__(self, object_id: str, client: Client | None = None) -> None:
         self.object_id = object_id
         self._client = client
+
+    def _shared_thing(self) -> tuple[Client, str]:
+        return self.client, self.object_id
 
     @property
     def client(self) -> Client:

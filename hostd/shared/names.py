@@ -1,4 +1,4 @@
-"""The one rule for the names of jobs, schedules, images and secrets: a name means mine first.
+"""Reads the names of jobs and schedules, which everybody sees: a name means mine first.
 
 The daemon and the client both use this module, so it must run on Python 3.9.
 """
@@ -9,6 +9,14 @@ from collections.abc import Callable, Sequence
 from typing import NamedTuple, TypeVar
 
 T = TypeVar("T")
+
+ROOT_NAMES = ("root", "api-token")
+"""The owners of work that a host's administrator starts, on its socket or with its own token."""
+
+
+def is_same_person(name: str, other: str) -> bool:
+    """Return whether two owners are one person. A host's administrator has two names."""
+    return name == other or (name in ROOT_NAMES and other in ROOT_NAMES)
 
 
 class Meaning(NamedTuple):
@@ -51,7 +59,7 @@ def is_colleagues(ref: str, who: str, *, name: str, owner: str) -> bool:
 
     A name may be followed by the index of a task, as in ``sweep_3``.
     """
-    return name in (ref, ref.rpartition("_")[0]) and owner not in ("", who)
+    return name in (ref, ref.rpartition("_")[0]) and bool(owner) and not is_same_person(owner, who)
 
 
 def owner_note(kind: str, name: str, owner: str) -> str:

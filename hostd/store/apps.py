@@ -1,9 +1,9 @@
 """Environments, the apps that outlive their client, their versions and their functions.
 
-An app is *deployed* (has a name that is unique in its environment, and versions) or *detached* (ran
-with ``--detach`` or ``hostctl submit``: it lives until its calls are done). Apps that live only as
-long as their client are not here. A function keeps its id in all versions of its app, so that
-whoever holds one calls the newest.
+An app is *deployed* (has a name that is unique for its owner and environment, and versions) or
+*detached* (ran with ``--detach`` or ``hostctl submit``: it lives until its calls are done). Apps
+that live only as long as their client are not here. A function keeps its id in all versions of its
+app, so that whoever holds one calls the newest.
 """
 
 from __future__ import annotations
@@ -18,7 +18,9 @@ import msgspec
 from hostd.errors import AlreadyExistsError, ConflictError, NotFoundError
 from hostd.ids import AppId, FunctionId
 from hostd.model import FunctionSpec, SourceFile
-from hostd.store.access.owners import OWNER, set_owner
+from hostd.model.sharing import LAB
+from hostd.store.access.grants import copy_grants, grant
+from hostd.store.access.owners import OWNER, set_owner, share_names
 from hostd.store.change import Change, Domain, Reject
 from hostd.store.pipelines.pipeline_jobs import INPUT_PREFIX
 from hostd.store.reading import Reader
@@ -44,7 +46,7 @@ CREATE TABLE apps (
     reason         TEXT NOT NULL,        -- why it stopped
     tags           TEXT NOT NULL         -- JSON object; no part of a version
 ) STRICT;
-CREATE UNIQUE INDEX apps_deployed ON apps (environment, name) WHERE state = 'deployed';
+CREATE INDEX apps_deployed ON apps (environment, name) WHERE state = 'deployed';
 CREATE INDEX apps_stopped ON apps (stopped_at_us);
 
 CREATE TABLE app_versions (
@@ -114,7 +116,7 @@ class DeleteEnvironment(Change, frozen=True, kw_only=True):
 
 
 class PublishApp(Change, frozen=True, kw_only=True):
-    """A new app, or a new version of the deployed one with this name. Answers ``Published``."""
+    """A new app, or a new version of the one with this id or name. Answers ``Published``."""
 
     id: AppId
     """For an app that is new."""
@@ -130,6 +132,10 @@ class PublishApp(Change, frozen=True, kw_only=True):
     strategy: Literal["rolling", "recreate"] = "rolling"
     owner: str = ""
     """Who publishes; the app is theirs if this is a new version."""
+    is_for_lab: bool = False
+    """A new app is shared with the lab, as a served model is."""
+    shared_as: str = ""
+    """A new app gets the grants of this one, of which it runs an earlier version."""
 
 
 class TagApp(Change, frozen=True, kw_only=True):
@@ -218,11 +224,7 @@ def _delete_environment(db: sqlite3.Connection, _index: int, command: DeleteEnvi
 def _publish_app(db: sqlite3.Connection, _index: int, command: PublishApp) -> Published:
     if not _has_environment(db, command.environment):
         raise Reject(no_environment(command.environment))
-    current = db.execute(
-        "SELECT id, version FROM apps WHERE id = ?1"
-        " OR (?2 = 'deployed' AND environment = ?3 AND name = ?4 AND state = 'deployed')",
-        (command.id, command.state, command.environment, command.name),
-    ).fetchone()
+    current = _current(db, command)
     app_id, version = current or (command.id, 0)
     if version and _fingerprint(db, app_id, version) == command.fingerprint:
         return Published(
@@ -236,11 +238,28 @@ def _publish_app(db: sqlite3.Connection, _index: int, command: PublishApp) -> Pu
             "INSERT INTO apps VALUES (?, ?, ?, ?, 1, ?, 0, '', '{}')",
             (app_id, command.environment, command.name, command.state, command.at_us),
         )
+        copy_grants(db, command.shared_as, app_id)
+        if command.is_for_lab:
+            grant(db, app_id, LAB, "see")
     version = _add_version(db, app_id, command)
     set_owner(db, app_id, command.owner)
     return Published(
         app_id=AppId(app_id), version=version, is_changed=True, functions=_functions(db, app_id)
     )
+
+
+def _current(db: sqlite3.Connection, command: PublishApp) -> tuple[str, int] | None:
+    """Return the id and the version of the app to which a publication adds a version."""
+    rows = db.execute(
+        f"SELECT id, version, {OWNER} FROM apps WHERE id = ?1"  # noqa: S608
+        " OR (?2 = 'deployed' AND environment = ?3 AND name = ?4 AND state = 'deployed')"
+        " ORDER BY id != ?1, id",
+        (command.id, command.state, command.environment, command.name),
+    )
+    for app_id, version, owner in rows.fetchall():
+        if app_id == command.id or share_names(db, command.owner, owner):
+            return app_id, version
+    return None
 
 
 def _fingerprint(db: sqlite3.Connection, app_id: str, version: int) -> str:
@@ -402,22 +421,19 @@ class Apps:
         rows = await self._reader.rows(_APPS + "WHERE id = ?", (app_id,))
         return AppRow(*rows[0]) if rows else None
 
-    async def deployed(self, environment: str, name: str) -> AppRow:
-        """The deployed app of this name.
+    async def deployed(self, environment: str, name: str) -> list[AppRow]:
+        """Return everybody's deployed apps of a name, the oldest first."""
+        where = "WHERE environment = ? AND name = ? AND state = 'deployed' ORDER BY created_at_us"
+        return [AppRow(*row) for row in await self._reader.rows(_APPS + where, (environment, name))]
 
-        Raises:
-            NotFoundError: there is none.
-        """
+    async def running_earlier_versions(self, app_id: str) -> list[str]:
+        """Return the detached apps that run earlier versions of a deployed one."""
         rows = await self._reader.rows(
-            _APPS + "WHERE environment = ? AND name = ? AND state = 'deployed'",
-            (environment, name),
+            "SELECT id FROM apps JOIN app_versions ON app_id = id"
+            " WHERE state = 'detached' AND tag GLOB 'version * of ' || ?",
+            (app_id,),
         )
-        if not rows:
-            raise NotFoundError(
-                f"app {name} is not deployed in environment {environment}",
-                hint="hostctl app list shows what is; hostctl deploy FILE deploys",
-            )
-        return AppRow(*rows[0])
+        return [row[0] for row in rows]
 
     async def versions(self, app_id: str) -> list[VersionRow]:
         """The versions of an app, newest first."""

@@ -18,7 +18,7 @@ import msgspec
 
 from hostd.errors import NotFoundError
 from hostd.ids import AppId, CallId, Digest, FunctionId
-from hostd.store.access.owners import OWNER, set_owner
+from hostd.store.access.owners import OWNER, set_owner, share_names
 from hostd.store.callbacks import Callback, add_callback
 from hostd.store.change import Change, Domain
 from hostd.store.reading import Reader
@@ -175,6 +175,18 @@ def _change_calls(
 _InputRow = tuple[CallId, int, bytes | None, Digest | None]
 
 
+def _stored_key(db: sqlite3.Connection, call: NewCall) -> str | None:
+    """Return a call's idempotency key. It never leads to the call of another person."""
+    if call.key is None:
+        return None
+    key = f"{call.function_id}/{call.key}"
+    own_key = f"{call.owner} {key}"
+    query = f"SELECT key, {OWNER} FROM calls WHERE key IN (?, ?)"  # noqa: S608
+    holders = dict(db.execute(query, (key, own_key)).fetchall())
+    is_taken = key in holders and not share_names(db, call.owner, holders[key])
+    return own_key if is_taken or own_key in holders else key
+
+
 def _open_call(
     db: sqlite3.Connection,
     call: NewCall,
@@ -184,7 +196,7 @@ def _open_call(
 ) -> CallId:
     """Write a new call, or find the one that it is. Takes the first part of its inputs along."""
     first = inputs[0] if inputs and inputs[0].first == 0 else None
-    key = f"{call.function_id}/{call.key}" if call.key is not None else None
+    key = _stored_key(db, call)
     written = db.execute(
         "INSERT INTO calls (id, app_id, function_id, function, kind, key, parent, created_at_us,"
         " inputs, is_last, answered, failed, ended_at_us, is_expired)"

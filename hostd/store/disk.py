@@ -32,6 +32,7 @@ from hostd.errors import Error, InternalError, StorageFullError, VersionMismatch
 from hostd.log import get_logger
 from hostd.model.policy import Policy
 from hostd.store import schema, snapshot
+from hostd.store.access.grants import Grants, current_grants
 from hostd.store.access.policy import policy_of
 from hostd.store.change import Change
 from hostd.store.engine.applying import Outcome, apply_command, apply_entry
@@ -92,6 +93,8 @@ class Disk:
         self.switch_begun: Callable[[BeginSwitch], None] = lambda _: None
         """Called in the writing thread when a new switch has been applied."""
         self.policy = Policy()
+        """As of ``applied``."""
+        self.grants = Grants()
         """As of ``applied``."""
         self.etcd_log = ""
         """The name in etcd of the log that this state follows; empty: the embedded engine's."""
@@ -169,12 +172,14 @@ class Disk:
         ).fetchone()
         self.etcd_log = schema.etcd_log_of(db)
         self._check_log()
+        self.grants = current_grants(db, Grants())  # Another state may have the same count.
         self._read_changes()
 
     def _read_changes(self) -> None:
         """Read what commands change and what others need without I/O."""
         db, before = self._open_db(), self.switch
         self.policy, self.switch = policy_of(db), switch_of(db)
+        self.grants = current_grants(db, self.grants)
         if self.switch is not None and self.switch != before:
             self.switch_begun(self.switch)
 

@@ -10,6 +10,7 @@ from typing import Any, Union
 
 import msgspec
 
+from hostd.migrations.commands import translated
 from hostd.store import (
     alerts,
     apps,
@@ -36,6 +37,7 @@ from hostd.store import (
     volumes,
 )
 from hostd.store.access import (
+    grants,
     id_blocks,
     image_owners,
     joining,
@@ -76,7 +78,7 @@ from hostd.store.files import (
     workspaces,
 )
 from hostd.store.lab import accounting, former_names, model_usage, settings, shares, usage
-from hostd.store.pipelines import job_readers, pipeline_jobs
+from hostd.store.pipelines import pipeline_jobs
 from hostd.store.rollback import records as rollback_records
 from hostd.store.work import (
     attempt_orders,
@@ -138,7 +140,6 @@ DOMAINS: tuple[Domain, ...] = (
     job_logs.DOMAIN,
     job_actions.DOMAIN,
     attempt_orders.DOMAIN,
-    owners.PROTECTION_DOMAIN,
     workspaces.DOMAIN,
     workspace_ties.DOMAIN,
     uploaders.DOMAIN,
@@ -149,7 +150,6 @@ DOMAINS: tuple[Domain, ...] = (
     job_import_times.DOMAIN,
     job_replays.DOMAIN,
     pipeline_jobs.DOMAIN,
-    job_readers.DOMAIN,
     conflicts.DOMAIN,
     fences.DOMAIN,
     volume_writers.DOMAIN,
@@ -177,7 +177,8 @@ DOMAINS: tuple[Domain, ...] = (
     gang_files.DOMAIN,
     rank_findings.DOMAIN,
     history_limit.DOMAIN,
-    once.domain(lambda db, index, data: apply(db, index, decode(data))),
+    grants.DOMAIN,
+    once.domain(lambda db, index, data: apply(db, index, decode_stored(data))),
 )
 
 TABLES = "\n".join(domain.tables for domain in DOMAINS)
@@ -206,6 +207,18 @@ def decode(data: bytes) -> Change:
     """
     command: Change = _decoder.decode(data)
     return command
+
+
+def decode_stored(data: bytes) -> Change:
+    """Read a command back that this or an earlier release has written.
+
+    Raises:
+        msgspec.DecodeError: no release up to this one has it, or it has no effect any more.
+    """
+    try:
+        return decode(data)
+    except msgspec.DecodeError:
+        return decode(translated(data) or data)
 
 
 def apply(db: sqlite3.Connection, index: int, command: Change) -> object:

@@ -34,7 +34,7 @@ CREATE TABLE images (
 ) STRICT;
 
 CREATE TABLE image_names (
-    name      TEXT PRIMARY KEY,        -- chosen by the user; moves from image to image
+    name      TEXT PRIMARY KEY,        -- everybody's, as that of a pulled image; it can move
     image_id  TEXT NOT NULL,           -- images.id
     at_us     INTEGER NOT NULL         -- when the name was given to this image
 ) STRICT;
@@ -72,6 +72,8 @@ class RecordImage(Change, frozen=True, kw_only=True):
     python: str | None = None
     expires_at_us: int | None = None
     """Of an image that is there the later time counts. None: as it is; never for a new one."""
+    owner: str = ""
+    """Who has made it. An image that is there without an owner stays everybody's."""
 
 
 class ExpireImages(Change, frozen=True, kw_only=True):
@@ -162,6 +164,12 @@ def _record_image(db: sqlite3.Connection, _index: int, command: RecordImage) -> 
         "UPDATE images SET expires_at_us = ?1 WHERE id = ?2 AND expires_at_us < ?1",
         (command.expires_at_us, command.id),
     )
+    if command.owner:
+        db.execute(
+            "INSERT OR IGNORE INTO image_owners SELECT ?1, ?2, ?3"
+            " WHERE ?4 OR ?1 IN (SELECT image_id FROM image_owners)",
+            (command.id, command.owner, command.at_us, found.rowcount),
+        )
     return found.rowcount == 1
 
 

@@ -1,12 +1,9 @@
 """Named objects: what dicts, queues, secrets and volumes have in common.
 
-An object has an id for ever and a name that is unique in its environment and kind. What belongs to
-an object lies in the tables of its own domain, which drop it by a trigger when the object goes.
-Ephemeral objects have their id as name and end some minutes after the last heartbeat of their
-holder.
-
-Several people can each have a secret of one name. The later ones are stored as ``NAME/SUFFIX``,
-which commands use, and are read without that suffix.
+An object has an id for ever, and a name that is unique for its owner, environment and kind. What
+belongs to an object lies in the tables of its own domain, which drop it by a trigger when the
+object goes. Ephemeral objects have their id as name and end some minutes after the last heartbeat
+of their holder.
 """
 
 from __future__ import annotations
@@ -20,7 +17,9 @@ import msgspec
 
 from hostd.errors import AlreadyExistsError, NotFoundError
 from hostd.model import ObjectKind
-from hostd.store.access.owners import set_protection, set_sharing
+from hostd.model.sharing import LAB
+from hostd.store.access.grants import grant
+from hostd.store.access.owners import OWNER, set_owner, share_names
 from hostd.store.change import Change, Domain, Reject
 from hostd.store.reading import Reader
 
@@ -34,7 +33,7 @@ CREATE TABLE objects (
     expires_at_us  INTEGER NOT NULL,   -- ephemeral: when the holder counts as gone; 0: never
     created_at_us  INTEGER NOT NULL
 ) STRICT;
-CREATE UNIQUE INDEX objects_by_name ON objects (kind, environment, name);
+CREATE INDEX objects_by_name ON objects (kind, environment, name);
 CREATE INDEX objects_by_expiry ON objects (expires_at_us) WHERE expires_at_us > 0;
 """
 
@@ -42,7 +41,7 @@ CREATE INDEX objects_by_expiry ON objects (expires_at_us) WHERE expires_at_us > 
 
 
 class CreateObject(Change, frozen=True, kw_only=True):
-    """Make an object unless one of this name is there; its proposer learns the id of either."""
+    """Make an object unless its owner has one of this name. Answers with the id of either."""
 
     id: str
     object_kind: ObjectKind
@@ -55,7 +54,9 @@ class CreateObject(Change, frozen=True, kw_only=True):
     owner_name: str = ""
     """As in ``owners``; ``owner`` is whose quota a volume counts against."""
     is_private: bool = False
+    """Otherwise the lab may change it from the start."""
     is_protected: bool = False
+    """The lab may only read it."""
 
 
 class RenameObject(Change, frozen=True, kw_only=True):
@@ -102,16 +103,25 @@ def missing(kind: ObjectKind, ref: str, environment: str = "main") -> NotFoundEr
     )
 
 
+def find_namesake(
+    db: sqlite3.Connection, kind: str, environment: str, name: str, owner: str
+) -> str | None:
+    """Return the id of the object that keeps an owner from giving this name to another one."""
+    rows = db.execute(
+        f"SELECT id, {OWNER} FROM objects WHERE kind = ? AND environment = ? AND name = ?"  # noqa: S608
+        " ORDER BY created_at_us, id",
+        (kind, environment, name),
+    )
+    return next((key for key, other in rows.fetchall() if share_names(db, owner, other)), None)
+
+
 def create_object(db: sqlite3.Connection, _index: int, command: CreateObject) -> str:
     """Do ``CreateObject``; also for domains whose commands make an object with its content."""
-    row = db.execute(
-        "SELECT id FROM objects WHERE kind = ? AND environment = ? AND name = ?",
-        (command.object_kind, command.environment, command.name),
-    ).fetchone()
-    if row is not None:
-        if command.must_be_new and row[0] != command.id:
-            raise Reject(AlreadyExistsError(f"{command.object_kind} {command.name} exists already"))
-        return str(row[0])
+    kind, owner = command.object_kind, command.owner_name
+    if (found := find_namesake(db, kind, command.environment, command.name, owner)) is not None:
+        if command.must_be_new and found != command.id:
+            raise Reject(AlreadyExistsError(f"{kind} {command.name} exists already"))
+        return found
     known = db.execute("SELECT 1 FROM environments WHERE name = ?", (command.environment,))
     if known.fetchone() is None:
         raise Reject(
@@ -136,22 +146,19 @@ def create_object(db: sqlite3.Connection, _index: int, command: CreateObject) ->
             command.at_us,
         ),
     )
-    set_sharing(db, command.id, command.owner_name, is_private=command.is_private)
-    if command.is_protected:
-        set_protection(db, command.id, is_protected=True)
+    set_owner(db, command.id, owner)
+    if owner and not command.is_private:
+        grant(db, command.id, LAB, "read" if command.is_protected else "change")
     return command.id
 
 
 def _rename(db: sqlite3.Connection, _index: int, command: RenameObject) -> object:
-    row = db.execute("SELECT kind, environment FROM objects WHERE id = ?", (command.id,)).fetchone()
-    if row is None:
+    query = f"SELECT kind, environment, {OWNER} FROM objects WHERE id = ?"  # noqa: S608
+    if (row := db.execute(query, (command.id,)).fetchone()) is None:
         raise Reject(NotFoundError(f"object {command.id} does not exist"))
-    taken = db.execute(
-        "SELECT 1 FROM objects WHERE kind = ? AND environment = ? AND name = ? AND id != ?",
-        (*row, command.name, command.id),
-    ).fetchone()
-    if taken is not None:
-        raise Reject(AlreadyExistsError(f"{row[0]} {command.name} exists already"))
+    kind, environment, owner = row
+    if find_namesake(db, kind, environment, command.name, owner) not in (None, command.id):
+        raise Reject(AlreadyExistsError(f"{kind} {command.name} exists already"))
     db.execute("UPDATE objects SET name = ? WHERE id = ?", (command.name, command.id))
     return None
 
@@ -196,7 +203,6 @@ DOMAIN = Domain(
 _SELECT = """
 SELECT id, kind, environment, name, expires_at_us, created_at_us, owner,
 coalesce((SELECT owner FROM owners WHERE subject = o.id), ''),
-id IN private_objects, id IN protected_volumes,
 id IN (SELECT volume_id FROM live_volumes) FROM objects o
 """
 
@@ -213,12 +219,8 @@ class ObjectRow:
     created_at_us: int
     owner: str
     owner_name: str
-    """Of a secret or volume; empty: it is everybody's."""
-    is_private: bool
-    is_protected: bool
+    """Empty: it is everybody's."""
     is_live: bool = False
-    stored_name: str = ""
-    """The name with the suffix that tells a secret from its namesakes."""
 
 
 class Objects:
@@ -231,20 +233,10 @@ class Objects:
         """The object with this id."""
         return _one(await self._reader.rows(_SELECT + "WHERE id = ?", (object_id,)))
 
-    async def named(self, kind: ObjectKind, name: str, environment: str) -> ObjectRow | None:
-        """The object with this name."""
-        where = "WHERE kind = ? AND environment = ? AND name = ?"
-        return _one(await self._reader.rows(_SELECT + where, (kind, environment, name)))
-
-    async def secrets_named(self, name: str, environment: str) -> list[ObjectRow]:
-        """Return everybody's secrets of a name: a shared one first, and then the oldest."""
-        # The character after "/" is "0", so this range holds the name with any suffix.
-        where = (
-            "WHERE kind = 'secret' AND environment = ?1 AND name >= ?2 AND name < ?2 || '0'"
-            " ORDER BY id IN private_objects, created_at_us"
-        )
-        rows = map(_row, await self._reader.rows(_SELECT + where, (environment, name)))
-        return [row for row in rows if row.name == name]
+    async def named(self, kind: ObjectKind, name: str, environment: str) -> list[ObjectRow]:
+        """Return everybody's objects of a name, the oldest first."""
+        where = "WHERE kind = ? AND environment = ? AND name = ? ORDER BY created_at_us, id"
+        return list(map(_row, await self._reader.rows(_SELECT + where, (kind, environment, name))))
 
     async def names_with_line_break(self) -> set[str]:
         """Return the names of objects, environments and apps that end with a line break."""
@@ -266,9 +258,7 @@ class Objects:
 
 
 def _row(row: Any) -> ObjectRow:
-    stored_name = row[3]
-    name = stored_name.partition("/")[0] if row[1] == "secret" else stored_name
-    values: tuple[Any, ...] = (*row[:3], name, *row[4:-3], *map(bool, row[-3:]), stored_name)
+    values: tuple[Any, ...] = (*row[:-1], bool(row[-1]))
     return ObjectRow(*values)
 
 

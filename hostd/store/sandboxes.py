@@ -12,7 +12,7 @@ import msgspec
 from hostd.errors import AlreadyExistsError, ConflictError, NotFoundError
 from hostd.ids import HostId, ImageId
 from hostd.model.sandboxes import SandboxEnd
-from hostd.store.access.owners import OWNER, set_owner
+from hostd.store.access.owners import OWNER, set_owner, share_names
 from hostd.store.change import Change, Domain, Reject
 from hostd.store.reading import Reader
 
@@ -23,7 +23,7 @@ TABLES = """
 CREATE TABLE sandboxes (
     id             TEXT PRIMARY KEY,   -- sb-…
     environment    TEXT NOT NULL,      -- code in containers uses those of its own only
-    app            TEXT NOT NULL,      -- the names of its sandboxes are unique while they run
+    app            TEXT NOT NULL,      -- an owner's running sandboxes in it have different names
     name           TEXT,               -- chosen by the user; NULL: none
     tags           TEXT NOT NULL,      -- JSON object of texts
     image_id       TEXT NOT NULL,      -- images.id; the image may be deleted by now
@@ -34,7 +34,7 @@ CREATE TABLE sandboxes (
     returncode     INTEGER,            -- of its command, 124 or 137; NULL: it runs
     reason         TEXT NOT NULL       -- why it ended; empty: it runs
 ) STRICT;
-CREATE UNIQUE INDEX sandboxes_by_name ON sandboxes (environment, app, name)
+CREATE INDEX sandboxes_by_name ON sandboxes (environment, app, name)
     WHERE name IS NOT NULL AND ended_at_us IS NULL;
 CREATE INDEX sandboxes_by_end ON sandboxes (ended_at_us);
 """
@@ -62,7 +62,7 @@ class Maker(NamedTuple):
 
 
 class RecordSandbox(Change, frozen=True, kw_only=True):
-    """A sandbox starts. Rejected when a running one of its app has the name."""
+    """A sandbox starts. Rejected when a running one of its owner and app has the name."""
 
     id: str
     app: str
@@ -89,11 +89,12 @@ class TagSandbox(Change, frozen=True, kw_only=True):
 def _record(db: sqlite3.Connection, _index: int, command: RecordSandbox) -> object:
     if db.execute("SELECT 1 FROM sandboxes WHERE id = ?", (command.id,)).fetchone() is not None:
         return None
-    taken = db.execute(
-        "SELECT id FROM sandboxes "
+    namesakes = db.execute(
+        f"SELECT id, {OWNER} FROM sandboxes "  # noqa: S608
         "WHERE environment = ? AND app = ? AND name = ? AND ended_at_us IS NULL",
         (command.environment, command.app, command.name),
-    ).fetchone()
+    ).fetchall()
+    taken = next((row for row in namesakes if share_names(db, command.owner, row[1])), None)
     if taken is not None:
         text = f"sandbox {command.name} of app {command.app} runs already ({taken[0]})"
         raise Reject(AlreadyExistsError(text))

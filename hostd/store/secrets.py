@@ -9,7 +9,7 @@ import msgspec
 
 from hostd.errors import AlreadyExistsError, ConflictError
 from hostd.store.change import Change, Domain, Reject
-from hostd.store.objects import CreateObject, create_object
+from hostd.store.objects import CreateObject, create_object, find_namesake
 from hostd.store.reading import Reader
 
 TABLES = """
@@ -33,7 +33,7 @@ class WriteSecret(Change, frozen=True, kw_only=True):
     """
 
     id: str
-    """Of a new one."""
+    """Of the secret whose variables are replaced, or of a new one."""
     environment: str
     name: str
     keys: tuple[str, ...]
@@ -43,16 +43,15 @@ class WriteSecret(Change, frozen=True, kw_only=True):
     based_on: str | None = None
     """The revision that the variables were made from; None: whatever is there is replaced."""
     owner: str = ""
-    is_private: bool = False
-    """Both count for a new one only."""
+    is_shared: bool
+    """The lab may use it. Both count for a new one only."""
 
 
 def _write(db: sqlite3.Connection, index: int, command: WriteSecret) -> str:
-    row = db.execute(
-        "SELECT o.id, s.revision FROM objects o JOIN secrets s ON s.secret_id = o.id"
-        " WHERE o.kind = 'secret' AND o.environment = ? AND o.name = ?",
-        (command.environment, command.name),
-    ).fetchone()
+    query = "SELECT secret_id, revision FROM secrets WHERE secret_id = ?"
+    if (row := db.execute(query, (command.id,)).fetchone()) is None:
+        namesake = find_namesake(db, "secret", command.environment, command.name, command.owner)
+        row = db.execute(query, (namesake,)).fetchone()
     revision = row[1] if row is not None else None
     if revision == command.revision:
         return str(row[0])
@@ -64,19 +63,17 @@ def _write(db: sqlite3.Connection, index: int, command: WriteSecret) -> str:
         )
     if command.based_on is not None and command.based_on != revision:
         raise Reject(ConflictError(f"secret {command.name} was changed meanwhile"))
-    secret_id = create_object(
-        db,
-        index,
-        CreateObject(
-            at_us=command.at_us,
-            id=command.id,
-            object_kind="secret",
-            environment=command.environment,
-            name=command.name,
-            owner_name=command.owner,
-            is_private=command.is_private,
-        ),
+    new = CreateObject(
+        at_us=command.at_us,
+        id=command.id,
+        object_kind="secret",
+        environment=command.environment,
+        name=command.name,
+        owner_name=command.owner,
+        is_private=not command.is_shared,
+        is_protected=True,
     )
+    secret_id = create_object(db, index, new) if row is None else str(row[0])
     keys = msgspec.json.encode(command.keys).decode()
     db.execute(
         "INSERT INTO secrets (secret_id, keys, sealed, revision, changed_at_us)"
@@ -121,11 +118,6 @@ class Secrets:
         rows = await self._rows("WHERE s.secret_id = ?", secret_id)
         return rows[0] if rows else None
 
-    async def named(self, name: str, environment: str) -> SecretRow | None:
-        """The secret with this name."""
-        rows = await self._rows("WHERE o.name = ? AND o.environment = ?", name, environment)
-        return rows[0] if rows else None
-
     async def all(self, environment: str | None = None) -> list[SecretRow]:
         """All secrets, by name."""
         where = "WHERE ?1 IS NULL OR o.environment = ?1 ORDER BY o.environment, o.name"
@@ -136,5 +128,5 @@ class Secrets:
         for row in await self._reader.rows(_SELECT + where, parameters):
             secret_id, name, environment, keys, *others = row
             names = msgspec.json.decode(keys, type=tuple[str, ...])
-            found.append(SecretRow(secret_id, name.partition("/")[0], environment, names, *others))
+            found.append(SecretRow(secret_id, name, environment, names, *others))
         return found

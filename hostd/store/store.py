@@ -42,6 +42,7 @@ from hostd.model.users import Mounter
 from hostd.pool.in_order import in_order
 from hostd.shared.backoff import backoff_s
 from hostd.store import domains, snapshot
+from hostd.store.access.grants import Grants
 from hostd.store.access.image_owners import ImageOwners
 from hostd.store.access.joining import Joining
 from hostd.store.access.unix_accounts import UnixAccounts
@@ -97,7 +98,6 @@ from hostd.store.mentions import Mentions
 from hostd.store.notifications import Notifications
 from hostd.store.objects import Objects
 from hostd.store.once import Answers, Once
-from hostd.store.pipelines.job_readers import JobReaders
 from hostd.store.proxy_tokens import ProxyTokens
 from hostd.store.queues import Queues
 from hostd.store.raft import Membership, RefusedError
@@ -186,7 +186,6 @@ class Store:
         self.accounting = Accounting(reader)
         self.callbacks = Callbacks(reader)
         self.artifacts = Artifacts(reader)
-        self.job_readers = JobReaders(reader)
         self.schedules = Schedules(reader)
         self.objects = Objects(reader)
         self.dicts = Dicts(reader)
@@ -341,6 +340,11 @@ class Store:
     def policy(self) -> Policy:
         """The cluster's policy as of the last command that was applied here; without I/O."""
         return self._disk.policy
+
+    @property
+    def grants(self) -> Grants:
+        """With whom things are shared, as of the last command applied here; without I/O."""
+        return self._disk.grants
 
     async def mounter(self, owner: str) -> Mounter:
         """Return what a host must know of the owner of work that mounts its directories."""

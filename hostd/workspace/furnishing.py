@@ -11,12 +11,12 @@ from hostd.agent.functions.function_spec import API_TARGET
 from hostd.agent.functions.staging import FOR_HOSTCTL
 from hostd.fs.ownership import Owner
 from hostd.model import HostMount
-from hostd.model.users import ROOT_NAMES
 from hostd.model.workspaces import WorkspaceRequest
 from hostd.runtime.network.site_network import CA_VARIABLES, MORE_CA_VARIABLES
 from hostd.runtime.oci import rootfs
 from hostd.runtime.oci.bundle import DEFAULT_PATH, LOGIN_SCRIPT
 from hostd.runtime.spec import IMPORT_DIRECTORY, LIB_TARGET
+from hostd.shared.names import ROOT_NAMES
 
 SKELETON = (".bashrc", ".profile")
 SUDO_SETTINGS = "/etc/sudoers.d/00-hostd"

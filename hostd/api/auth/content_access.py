@@ -13,8 +13,9 @@ from dataclasses import dataclass, field
 from aiohttp import web
 
 from hostd.api.auth.admission import caller_of
-from hostd.api.auth.ownership import is_exempt, may_use
+from hostd.api.auth.ownership import is_exempt, may_access, may_use
 from hostd.api.auth.unix_identity import author_of, is_admin
+from hostd.build.ownership import thing_of
 from hostd.control.access.tree_search import TreeSearch
 from hostd.errors import NotFoundError
 from hostd.functions import Scheduler
@@ -32,19 +33,20 @@ ENTRIES_OF_JOB = 500
 
 @dataclass(frozen=True)
 class ContentAccess:
-    """Applies that rule, from the moment when all hosts can record uploaders."""
+    """Applies that rule."""
 
     store: Store
     dispatcher: Scheduler
     search: TreeSearch
-    _shown: OrderedDict[str, None] = field(default_factory=OrderedDict)
+    _shown: OrderedDict[str, set[str]] = field(default_factory=OrderedDict)
+    """The dicts and queues from which each of the latest large values was read."""
     _confirmed: dict[str, str] = field(default_factory=dict)
     """The uploaders of names that a client has just asked about, and is about to use."""
 
-    def note_shown(self, values: Iterable[Value | None]) -> None:
-        """Let clients fetch these values of a dict or queue, even if they are replaced first."""
+    def note_shown(self, object_id: str, values: Iterable[Value | None]) -> None:
+        """Let the readers of a dict or queue fetch these values, even if they are replaced."""
         for blob in (each.blob for each in values if each is not None and each.blob):
-            self._shown[blob] = None
+            self._shown.setdefault(blob, set()).add(object_id)
             self._shown.move_to_end(blob)
         while len(self._shown) > SHOWN_MAX:
             self._shown.popitem(last=False)
@@ -82,14 +84,20 @@ class ContentAccess:
         """
         if is_admin(request):
             return set()
-        blobs = {each for each in names if each.startswith("blake3:") and each not in self._shown}
+        blobs = {each for each in names if each.startswith("blake3:")}
+        shown = [(blob, holder) for blob in blobs for holder in self._shown.get(blob, ())]
+        blobs -= await self._in_readable_objects(request, shown)
         # Operators may read all that was uploaded, but not the homes, which have only BLAKE3 names.
         sha256s = [] if is_exempt(request) else [e for e in names if e.startswith("sha256:")]
         if not (blobs or sha256s):
             return set()
         uploader = await self.store.user_names.cache_key(author_of(request))
         if blobs:
-            blobs -= await self.store.uploaders.sent_or_stored(uploader, blobs)
+            blobs -= await self.store.uploaders.blobs_sent_by(uploader, blobs)
+        if blobs:
+            blobs -= await self._in_readable_objects(
+                request, await self.store.uploaders.holders_of(blobs)
+            )
         sha256s = [each for each in sha256s if self._confirmed.pop(each, None) != uploader]
         others = await self.store.uploaders.not_sent_by(uploader, sha256s)
         hidden = blobs.union(others)
@@ -105,6 +113,22 @@ class ContentAccess:
         rest = set(sought.values()) - found
         found |= await self.search.find(rest, await self._readable(request), entries)
         return {name for name in hidden if sought.get(name) not in found}
+
+    async def _in_readable_objects(
+        self, request: web.Request, held: Collection[tuple[str, str]]
+    ) -> set[str]:
+        """Return the blobs that are values of a dict or queue that who asks may read.
+
+        Args:
+            held: pairs of a blob and the id of an object. Without an id, the value has been taken
+                out within the last minutes, and only the answer to its taker names it.
+        """
+        readable = {""}
+        for object_id in {each for _, each in held if each}:
+            row = await self.store.objects.find(object_id)
+            if row is None or may_use(request, row):
+                readable.add(object_id)
+        return {blob for blob, object_id in held if object_id in readable}
 
     async def _code_of_apps(self, owner: str) -> set[str]:
         """Return the blobs of a person's deployed and detached apps."""
@@ -124,9 +148,14 @@ class ContentAccess:
         rows = await self.store.objects.all("volume", environment)
         volumes = [row for row in rows if row.id in newest and may_use(request, row)]
         layers = await self.store.uploaders.job_layers(person)
+        makers = await self.store.image_owners.makers()
         return {
             **dict(newest[row.id] for row in volumes if row.owner_name == person),
             **dict.fromkeys(layers, ENTRIES_OF_JOB),
             **dict(newest[row.id] for row in volumes),
-            **{row.id: row.entries for row in await self.store.images.all()},
+            **{
+                row.id: row.entries
+                for row in await self.store.images.all()
+                if may_access(request, thing_of(row.id, makers.get(row.id, ())), "read")
+            },
         }

@@ -10,11 +10,12 @@ from msgspec.structs import asdict, replace
 from hostd.api.auth.admission import caller_of, identity_of, is_viewer, owner_of
 from hostd.api.auth.border import check_environment
 from hostd.api.auth.names import requested_job
-from hostd.api.auth.ownership import acts_for, check_objects, is_exempt
+from hostd.api.auth.ownership import check_access, check_objects, is_exempt, may_access
 from hostd.api.auth.parts import auth_parts
 from hostd.api.auth.sandbox_border import check_given
 from hostd.api.auth.unix_identity import author_of
 from hostd.api.route import body_of
+from hostd.control.access import things
 from hostd.control.jobs.job_views import Found
 from hostd.control.pipelines.submission import AdmittedJob
 from hostd.errors import ConflictError, InvalidError, NotFoundError, PermissionDeniedError
@@ -22,26 +23,33 @@ from hostd.functions import Scheduler
 from hostd.ids import ContainerId
 from hostd.jobs.options import parse_dependency
 from hostd.model.jobs import JobProgram, JobTerms, NewJob
+from hostd.model.sharing import Access
 from hostd.scheduler.bound_to_lab import wish_of
 from hostd.store import Store
 from hostd.store.work.job_records import JobRow
 
 
-async def may_read(request: web.Request, row: JobRow) -> bool:
+def may_read(request: web.Request, row: JobRow) -> bool:
     """Return whether who asks may read the files, the code and the record of a job."""
-    readers = auth_parts(request).store.job_readers
-    return acts_for(request, row.owner) or await readers.has(row, owner_of(request))
+    return may_access(request, things.of_job(row), "read")
+
+
+async def checked_job(store: Store, request: web.Request, ref: str, needed: Access) -> Found:
+    """Return a job that is the caller's own or is shared far enough; PermissionDeniedError."""
+    found = await requested_job(store, request, ref)
+    check_access(request, things.of_job(found.row), needed)
+    return found
 
 
 async def readable_job(store: Store, request: web.Request, ref: str) -> Found:
-    """Return a job that is the caller's own or is shared with them; PermissionDeniedError."""
-    found = await requested_job(store, request, ref)
-    if not await may_read(request, row := found.row):
-        raise PermissionDeniedError(
-            f"{found.title} belongs to {row.owner}",
-            hint=f"only {row.owner} and operators may do this, until hostctl job share {row.id}",
-        )
-    return found
+    """Return a job whose files the caller may read; PermissionDeniedError."""
+    return await checked_job(store, request, ref, "read")
+
+
+def is_named_reader(store: Store, request: web.Request, row: JobRow) -> bool:
+    """Return whether a job is shared with who asks by their name or group, and not as the lab."""
+    subjects, name = things.of_job(row).all_subjects, owner_of(request)
+    return any(store.grants.for_user(each, name, with_lab=False) for each in subjects)
 
 
 async def opened_job(store: Store, request: web.Request, ref: str) -> Found:
@@ -50,13 +58,12 @@ async def opened_job(store: Store, request: web.Request, ref: str) -> Found:
     Handlers call this themselves, because it also holds in a cluster where all is shared.
     """
     found = await readable_job(store, request, ref)
-    if is_viewer(request):
+    if is_viewer(request) and not is_named_reader(store, request, found.row):
         name = identity_of(request).name
-        if name not in await store.job_readers.of(found.row):
-            raise PermissionDeniedError(
-                f"this needs the role user, {name} is viewer",
-                hint=f"its owner can run hostctl job share {found.row.id} --with {name}",
-            )
+        raise PermissionDeniedError(
+            f"this needs the role user, {name} is viewer",
+            hint=f"its owner can run hostctl job share {found.row.id} --with {name}",
+        )
     return found
 
 

@@ -7,7 +7,9 @@ from collections.abc import Sequence
 from aiohttp import web
 
 from hostd.api.auth.admission import identity_of, owner_of, warn
+from hostd.api.auth.image_access import check_image
 from hostd.api.auth.parts import auth_parts
+from hostd.control.access import things
 from hostd.control.images.image_names import ImageNames
 from hostd.control.images.images import image_row
 from hostd.control.jobs.job_views import Found, resolve_job
@@ -16,13 +18,25 @@ from hostd.fs import FileSystem
 from hostd.ids import ImageId
 from hostd.model.work import WorkInfo, WorkKind
 from hostd.shared.names import is_colleagues, owner_note
-from hostd.store import ImageRow, Store
+from hostd.store import ImageRow, ObjectRow, Store
+from hostd.store.access import rule
 
 
 def note_owner(request: web.Request, kind: str, ref: str, *, name: str, owner: str) -> None:
     """Let the client print a line if a bare name has led to something of a colleague."""
-    if is_colleagues(ref, owner_of(request), name=name, owner=owner):
+    who = owner_of(request)
+    if is_colleagues(ref, who, name=name, owner=owner):
         warn(request, owner_note(kind, name, owner))
+
+
+async def warn_of_shared_namesake(store: Store, request: web.Request, new: ObjectRow) -> None:
+    """Let the client print a line if a new object takes a name from one that is shared."""
+    for other in await store.objects.named(new.kind, new.name, new.environment):
+        if other.id != new.id and rule.allows(
+            store, things.of_object(other), new.owner_name, "read"
+        ):
+            shared = f"{other.owner_name}/{other.name}"
+            warn(request, f"{new.name} means your own {new.kind} now; the shared one is {shared}")
 
 
 async def requested_job(store: Store, request: web.Request, ref: str) -> Found:
@@ -44,8 +58,8 @@ async def requested_work(
 ) -> WorkInfo:
     """Return the work of any kind that an id or a name means to the sender."""
     work = await index.resolve(ref, identity_of(request), prefer=prefer, environment=environment)
-    if work.kind == "job":
-        note_owner(request, "job", ref, name=work.name, owner=work.owner)
+    if work.kind in ("job", "app"):
+        note_owner(request, work.kind, ref, name=work.name, owner=work.owner)
     return work
 
 
@@ -60,15 +74,10 @@ def note_image_owner(request: web.Request, names: ImageNames, ref: str) -> None:
     note_owner(request, "image", ref, name=ref, owner=names.colleague_behind(ref))
 
 
-def warn_of_replacement(request: web.Request, names: ImageNames, name: str) -> None:
-    """Let the client print a warning if the request takes a name from a colleague's image."""
-    if text := names.replacement_warning(name):
-        warn(request, text)
-
-
 async def requested_image(store: Store, request: web.Request, ref: str) -> ImageRow:
-    """Return the image that an id or a name means to the sender."""
+    """Return the image that an id or a name means to the sender, if they may read it."""
     row = await image_row(store, ref, owner_of(request))
+    await check_image(request, row.id, name="" if row.id.startswith(ref) else ref)
     if not row.id.startswith(ref):
         note_image_owner(request, await image_names_for(request, with_makers=False), ref)
     return row

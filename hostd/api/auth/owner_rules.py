@@ -12,30 +12,36 @@ from contextlib import suppress
 from aiohttp import web
 
 from hostd.api.auth.admission import caller_of, is_from_host, owner_of
-from hostd.api.auth.job_access import may_read
 from hostd.api.auth.names import requested_job
 from hostd.api.auth.ownership import (
     acts_for,
+    check_access,
+    check_function,
     check_objects,
     check_owner,
     check_use,
     check_variant,
     check_write,
     is_exempt,
+    may_access,
 )
+from hostd.api.auth.parts import auth_parts
 from hostd.api.auth.unix_identity import check_new_code
 from hostd.api.problems import Handler
 from hostd.api.route import body_of, endpoint_of
 from hostd.clock import Clock
+from hostd.control.access import things
+from hostd.control.access.object_rights import objects_in, written_volumes
 from hostd.control.apps import schedules
+from hostd.control.apps.app_names import find_deployed
 from hostd.control.apps.apps import Apps
 from hostd.control.apps.calls import Calls
 from hostd.control.apps.registration import with_address
 from hostd.control.hosts.host_client import HERE
-from hostd.control.objects.secret_names import secret_to_write
+from hostd.control.objects.object_names import secret_to_write
 from hostd.control.work.containers import Containers
 from hostd.control.work.sandboxes import row_of
-from hostd.errors import AlreadyExistsError, NotFoundError, PermissionDeniedError
+from hostd.errors import NotFoundError, PermissionDeniedError
 from hostd.functions import Scheduler
 from hostd.functions.variants import Reference
 from hostd.model import (
@@ -51,7 +57,9 @@ from hostd.model import (
 )
 from hostd.model.images import CommandStep
 from hostd.model.projects import SetUpProject
+from hostd.model.sharing import Access
 from hostd.store import Store
+from hostd.store.access import rule
 from hostd.store.apps import AppRow
 
 
@@ -78,15 +86,19 @@ async def keep_owners(request: web.Request, handler: Handler) -> web.StreamRespo
 # --- apps, calls and containers -------------------------------------------------------------------
 
 
-async def job_owner(store: Store, request: web.Request) -> None:
-    """Allow only the owner of the job."""
+async def _check_job(store: Store, request: web.Request, needed: Access) -> None:
     found = await requested_job(store, request, request.match_info["id"])
-    check_owner(request, found.row.owner, found.title)
+    check_access(request, things.of_job(found.row), needed)
 
 
-async def _check_app(apps: Apps, request: web.Request, ref: str) -> None:
-    app = await apps.find_app(ref)
-    check_owner(request, app.owner, f"app {app.name} ({app.id})")
+async def job_watcher(store: Store, request: web.Request) -> None:
+    """Allow only those who may see the log of the job."""
+    await _check_job(store, request, "see")
+
+
+async def _check_app(store: Store, apps: Apps, request: web.Request, needed: Access) -> None:
+    app = await apps.find_app(request.match_info["id"])
+    check_access(request, things.of_app(store, app), needed)
 
 
 async def _check_specs(request: web.Request, specs: Sequence[FunctionSpec]) -> None:
@@ -94,9 +106,14 @@ async def _check_specs(request: web.Request, specs: Sequence[FunctionSpec]) -> N
     await check_objects(request, secrets, [mount for spec in specs for mount in spec.mounts])
 
 
-async def app_owner(apps: Apps, request: web.Request) -> None:
-    """Allow only the owner of the app."""
-    await _check_app(apps, request, request.match_info["id"])
+async def app_reader(store: Store, apps: Apps, request: web.Request) -> None:
+    """Allow only those who may see the log of the app."""
+    await _check_app(store, apps, request, "see")
+
+
+async def app_changer(store: Store, apps: Apps, request: web.Request) -> None:
+    """Allow only those who may change the app."""
+    await _check_app(store, apps, request, "change")
 
 
 async def new_app(request: web.Request) -> None:
@@ -104,45 +121,48 @@ async def new_app(request: web.Request) -> None:
     await _check_specs(request, (await body_of(request, ClientAppRequest)).functions)
 
 
-async def changed_app(apps: Apps, request: web.Request) -> None:
-    """Allow only the owner of the app, and only secrets and volumes that they may use."""
-    await app_owner(apps, request)
+async def changed_app(store: Store, apps: Apps, request: web.Request) -> None:
+    """Allow only those who may change the app, and only secrets and volumes that they may use."""
+    await app_changer(store, apps, request)
     await _check_specs(request, (await body_of(request, AppRequest)).functions)
 
 
 async def deployment(store: Store, dispatcher: Scheduler, request: web.Request) -> None:
     """Refuse to replace another user's app or web endpoint, or to use their private objects."""
-    await _check_deployed(store, dispatcher, request, await body_of(request, DeployRequest))
-
-
-async def _check_deployed(
-    store: Store, dispatcher: Scheduler, request: web.Request, wanted: DeployRequest
-) -> None:
+    wanted = await body_of(request, DeployRequest)
     await _check_specs(request, wanted.functions)
     if wanted.kind != "deployed":
         return
-    with suppress(NotFoundError):
-        row = await store.apps.deployed(wanted.environment, wanted.name)
-        if not acts_for(request, row.owner):
-            raise PermissionDeniedError(
-                f"app {row.name} ({row.id}) belongs to {row.owner}",
-                hint="deploy yours under another name, or to another environment",
-            )
+    row = await find_deployed(store, wanted.environment, wanted.name, owner_of(request))
+    if row is not None and not may_access(request, app := things.of_app(store, row), "change"):
+        error = rule.refusal(store, app, owner_of(request), "change")
+        hint = f"{error.hint}; or deploy yours under another name, or to another environment"
+        raise PermissionDeniedError(error.text, hint=hint)
+    _check_addresses(dispatcher, request, wanted)
+
+
+def _check_addresses(dispatcher: Scheduler, request: web.Request, wanted: DeployRequest) -> None:
     for spec in (with_address(each, wanted, is_deployed=True) for each in wanted.functions):
         for each in filter(None, (spec.web, *(method.web for method in spec.methods))):
             if (other := dispatcher.endpoints.find(each.label or "")) is not None:
-                check_owner(request, other.pool.owner, f"web endpoint {other.label}")
+                check_function(dispatcher, request, other.pool.function, "change")
 
 
 async def rollback(store: Store, dispatcher: Scheduler, apps: Apps, request: web.Request) -> None:
-    """Allow only the owner of the app, and only if they could deploy that version now."""
-    await app_owner(apps, request)
+    """Allow those who may change the app, if they or its owner could deploy that version now."""
+    await app_changer(store, apps, request)
     wanted = await body_of(request, RollbackRequest)
     row = await store.apps.get((await apps.find_app(request.match_info["id"])).id)
     if row is not None and (version := wanted.version or row.version - 1):
         specs = (await store.apps.definition(row.id, version)).specs()
         again = DeployRequest(name=row.name, environment=row.environment, functions=specs)
-        await _check_deployed(store, dispatcher, request, again)
+        mounts = [mount for spec in specs for mount in spec.mounts]
+        for object_id in sorted(objects_in((e for spec in specs for e in spec.secrets), mounts)):
+            needed: Access = "change" if object_id in written_volumes(mounts) else "read"
+            found = await store.objects.find(object_id)
+            if found and not rule.allows(store, things.of_object(found), row.owner, needed):
+                check_access(request, things.of_object(found), needed)
+        _check_addresses(dispatcher, request, again)
 
 
 async def check_restart(request: web.Request, app: AppRow, wanted: DeployRequest) -> None:
@@ -152,30 +172,47 @@ async def check_restart(request: web.Request, app: AppRow, wanted: DeployRequest
     check_new_code(request, app.owner, wanted.functions)
 
 
-async def variant(request: web.Request) -> None:
-    """Refuse options that give a function what the caller may not use."""
-    await check_variant(request, request.match_info["id"])  # Asking for one makes it.
+async def _check_function(dispatcher: Scheduler, request: web.Request, needed: Access) -> None:
+    reference = request.match_info["id"]
+    function = dispatcher.definition(Reference.parse(reference).function_id)
+    check_function(dispatcher, request, function, needed)
+    await check_variant(request, reference)  # Asking for a variant makes it.
 
 
-async def function_owner(dispatcher: Scheduler, apps: Apps, request: web.Request) -> None:
-    """Allow only the owner of the function's app."""
-    function_id = Reference.parse(request.match_info["id"]).function_id
-    await _check_app(apps, request, dispatcher.definition(function_id).app_id)
-    await variant(request)
+async def function_reader(dispatcher: Scheduler, request: web.Request) -> None:
+    """Allow only those who may call the function, with the options that the request gives it."""
+    await _check_function(dispatcher, request, "see")
 
 
-async def schedule_owner(store: Store, request: web.Request) -> None:
-    """Allow only the owner of the schedule's app or job."""
+async def function_changer(dispatcher: Scheduler, request: web.Request) -> None:
+    """Allow only those who may change the function's app."""
+    await _check_function(dispatcher, request, "change")
+
+
+async def _check_schedule(store: Store, request: web.Request, needed: Access) -> None:
     row = await schedules.find(store, request.match_info["id"])
     if row.is_of_job:
-        await job_owner(store, request)
+        await _check_job(store, request, needed)
     elif (app := await store.apps.get(row.app_id)) is not None:
-        check_owner(request, app.owner, f"app {app.name} ({app.id})")
+        check_access(request, things.of_app(store, app), needed)
 
 
-async def call_owner(store: Store, calls: Calls, request: web.Request) -> None:
-    """Allow only the user who made the call, and the owner of its app."""
+async def schedule_reader(store: Store, request: web.Request) -> None:
+    """Allow only those who may see the log of the schedule's app or job."""
+    await _check_schedule(store, request, "see")
+
+
+async def schedule_changer(store: Store, request: web.Request) -> None:
+    """Allow only those who may change the schedule's app or job."""
+    await _check_schedule(store, request, "change")
+
+
+async def _check_call(store: Store, calls: Calls, request: web.Request, needed: Access) -> None:
+    """The routes of calls also take the id of a job."""
     ref = request.match_info["id"]
+    with suppress(NotFoundError):
+        check_access(request, things.of_job((await store.jobs.find(ref))[0]), needed)
+        return
     try:
         call = await calls.find_call(ref)
     except NotFoundError:  # The files of a call outlast its history.
@@ -183,9 +220,27 @@ async def call_owner(store: Store, calls: Calls, request: web.Request) -> None:
             await _check_recorded_owner(store, request, ref)
             return
         raise
-    owners = await calls.owners_of(call)
-    if not any(acts_for(request, each) for each in owners):
-        check_owner(request, owners[-1], f"call {call.id} of {call.function}")
+    check_access(request, things.of_call(store, calls.dispatcher, call), needed)
+
+
+async def call_watcher(store: Store, calls: Calls, request: web.Request) -> None:
+    """Allow only those who may see the result of the call."""
+    await _check_call(store, calls, request, "see")
+
+
+async def call_reader(store: Store, calls: Calls, request: web.Request) -> None:
+    """Allow only those who may read the files of the call."""
+    await _check_call(store, calls, request, "read")
+
+
+async def call_changer(store: Store, calls: Calls, request: web.Request) -> None:
+    """Allow only those who may cancel and retry the call."""
+    await _check_call(store, calls, request, "change")
+
+
+async def call_owner(store: Store, calls: Calls, request: web.Request) -> None:
+    """Allow only the user who made the call, and the owner of its app."""
+    await _check_call(store, calls, request, "own")
 
 
 async def _check_recorded_owner(store: Store, request: web.Request, call_id: str) -> None:
@@ -198,28 +253,13 @@ async def _check_recorded_owner(store: Store, request: web.Request, call_id: str
     )
 
 
-async def files_owner(store: Store, calls: Calls, request: web.Request) -> None:
-    """Allow only the owners of the call, or the owner of the job, whose files are meant."""
-    try:
-        await store.jobs.find(request.match_info["id"])
-    except NotFoundError:
-        await call_owner(store, calls, request)
-    else:
-        await job_owner(store, request)
-
-
-async def call_reader(store: Store, calls: Calls, request: web.Request) -> None:
-    """Allow the same users, and for a job also those with whom it is shared."""
-    with suppress(NotFoundError):
-        if await may_read(request, (await store.jobs.find(request.match_info["id"]))[0]):
-            return
-    await files_owner(store, calls, request)
-
-
 async def _check_container(containers: Containers, request: web.Request, ref: str) -> None:
-    """A function's container has its app's secrets, whoever has called it."""
+    """A container has its owner's secrets, so sharing lets nobody in, except into a sandbox."""
     found = await containers.locate(ref)
     work = found.work
+    if work.kind == "sandbox":
+        check_access(request, things.of_work(auth_parts(request).store, work), "change")
+        return
     what = (
         f"{work.kind} {found.id}" if work.id == found.id else f"container {found.id} of {work.name}"
     )
@@ -255,10 +295,10 @@ async def check_build(request: web.Request, wanted: BuildRequest) -> None:
 # --- sandboxes ------------------------------------------------------------------------------------
 
 
-async def sandbox_owner(store: Store, request: web.Request) -> None:
-    """Allow only the owner of the sandbox."""
+async def sandbox_user(store: Store, request: web.Request) -> None:
+    """Allow only those who may read the sandbox, and for a change those who may change it."""
     row = await row_of(store, request.match_info["id"])
-    check_owner(request, row.owner, f"sandbox {row.id}")
+    check_access(request, things.of_sandbox(row), "read" if request.method == "GET" else "change")
 
 
 async def new_sandbox(request: web.Request) -> None:
@@ -268,20 +308,25 @@ async def new_sandbox(request: web.Request) -> None:
 
 
 async def new_process(store: Store, request: web.Request) -> None:
-    """Allow only the owner of the sandbox, and only secrets that they may use."""
-    await sandbox_owner(store, request)
+    """Allow only those who may change the sandbox, and only secrets that they may use."""
+    await sandbox_user(store, request)
     await check_objects(request, (await body_of(request, ProcessRequest)).secrets)
 
 
+async def snapshot_reader(store: Store, clock: Clock, request: web.Request) -> None:
+    """Allow only those who may read the snapshot."""
+    snapshot = await store.memory_snapshots.get(request.match_info["snapshot"], clock.wall_us())
+    check_access(request, things.of_snapshot(snapshot), "read")
+
+
 async def restored_sandbox(store: Store, clock: Clock, request: web.Request) -> None:
-    """Allow only the owner of the snapshot, if they may still use its secrets and volumes."""
-    ref, now_us = request.match_info["snapshot"], clock.wall_us()
-    snapshot = await store.memory_snapshots.get(ref, now_us)
-    check_owner(request, snapshot.owner, f"snapshot {snapshot.id}")
+    """Allow only the readers of the snapshot, if they may use its secrets and volumes."""
+    await snapshot_reader(store, clock, request)
+    snapshot = await store.memory_snapshots.get(request.match_info["snapshot"], clock.wall_us())
     await check_objects(request, snapshot.request.secrets, snapshot.request.mounts)
 
 
-# --- secrets and volumes --------------------------------------------------------------------------
+# --- objects --------------------------------------------------------------------------------------
 
 
 async def object_owner(store: Store, request: web.Request) -> None:
@@ -293,9 +338,7 @@ async def object_owner(store: Store, request: web.Request) -> None:
 async def object_user(store: Store, request: web.Request) -> None:
     """Refuse another user's private object, and changes to one that is shared read-only."""
     if (row := await store.objects.find(request.match_info["id"])) is not None:
-        check_use(request, row)
-        if request.method not in ("GET", "HEAD"):
-            check_write(request, row)
+        (check_use if request.method in ("GET", "HEAD") else check_write)(request, row)
 
 
 async def object_reader(store: Store, request: web.Request) -> None:
@@ -312,12 +355,8 @@ async def deleted_volume_owner(store: Store, clock: Clock, request: web.Request)
         check_owner(request, row.owner, f"volume {row.name}")
 
 
-async def secret_owner(store: Store, request: web.Request) -> None:
-    """Refuse to replace or change another user's secret."""
+async def secret_changer(store: Store, request: web.Request) -> None:
+    """Refuse to replace or change a secret that is not shared for that."""
     wanted = await body_of(request, SecretPut)
-    row = await secret_to_write(store, wanted, owner_of(request))
-    if row is not None and not acts_for(request, row.owner_name):
-        raise (AlreadyExistsError if wanted.mode == "new" else PermissionDeniedError)(
-            f"secret {row.name} exists already and belongs to {row.owner_name}",
-            hint=f"hostctl secret create {row.name} KEY=VALUE makes a private one of your own",
-        )
+    if (row := await secret_to_write(store, wanted, owner_of(request))) is not None:
+        check_access(request, things.of_object(row), "own" if wanted.is_shared else "change")

@@ -1,6 +1,6 @@
-"""Owners' rules: who may change a thing, and who may use a private one (docs/reference/access.md).
+"""Applies the rule of access (``store/access/rule.py``) to the sender of a request.
 
-They hold while the cluster's policy says so. What has no owner is everybody's, and operators and
+It holds while the cluster's policy says so. What has no owner is everybody's, and operators and
 admins may do what owners may. Code in a container has the rights of its app's owner and of those
 whose inputs it works on, and never an operator's. ``owner_rules`` applies this to the routes.
 """
@@ -14,10 +14,9 @@ from aiohttp import web
 from hostd.api.auth.admission import caller_of, identity_of, is_from_host, owner_of
 from hostd.api.auth.parts import auth_parts
 from hostd.api.auth.unix_identity import check_account_owner, has_host_directories, is_admin
+from hostd.control.access import things
 from hostd.control.access.object_rights import (
     objects_in,
-    private_error,
-    read_only_error,
     written_volumes,
 )
 from hostd.control.apps.deployments import Deployments
@@ -25,9 +24,13 @@ from hostd.control.hosts.host_client import HERE
 from hostd.errors import PermissionDeniedError
 from hostd.functions import Scheduler
 from hostd.functions.variants import Reference, variant_of
-from hostd.model import HostMount, Mount, may
+from hostd.model import FunctionDefinition, HostMount, Mount, may
 from hostd.model.apps import JOB_MODULE
+from hostd.model.sharing import Access, covers
+from hostd.shared.names import is_same_person
 from hostd.store import ObjectRow
+from hostd.store.access import rule
+from hostd.store.access.rule import Thing
 
 
 def is_exempt(request: web.Request) -> bool:
@@ -39,12 +42,40 @@ def is_exempt(request: web.Request) -> bool:
     return may(identity_of(request).role, "operator")
 
 
+def _people_of(request: web.Request) -> set[str]:
+    """Return those whose rights who asks has."""
+    if (caller := caller_of(request)) is None:
+        return {identity_of(request).name}
+    return {owner_of(request), *auth_parts(request).dispatcher.owners_of(caller)}
+
+
 def acts_for(request: web.Request, owner: str) -> bool:
     """Whether who asks may do what this owner may."""
-    if not owner or is_exempt(request) or owner_of(request) == owner:
+    if not owner or is_exempt(request):
         return True
-    caller = caller_of(request)
-    return caller is not None and owner in auth_parts(request).dispatcher.owners_of(caller)
+    return any(is_same_person(each, owner) for each in _people_of(request))
+
+
+def access_to(request: web.Request, thing: Thing) -> Access:
+    """Return what who asks may do with a thing, as far as their role lets them."""
+    if is_exempt(request):
+        return "own"
+    return rule.access_of(auth_parts(request).store, thing, _people_of(request))
+
+
+def may_access(request: web.Request, thing: Thing, needed: Access) -> bool:
+    """Return whether a thing is shared far enough with who asks, or is theirs."""
+    return covers(access_to(request, thing), needed)
+
+
+def check_access(request: web.Request, thing: Thing, needed: Access) -> None:
+    """Refuse a thing that is not shared far enough with who asks.
+
+    Raises:
+        PermissionDeniedError: names the owner, and the command that would share the thing.
+    """
+    if not may_access(request, thing, needed):
+        raise rule.refusal(auth_parts(request).store, thing, owner_of(request), needed)
 
 
 def check_owner(request: web.Request, owner: str, what: str) -> None:
@@ -59,31 +90,32 @@ def check_owner(request: web.Request, owner: str, what: str) -> None:
         )
 
 
-def may_use(request: web.Request, row: ObjectRow) -> bool:
-    """Whether who asks may use a secret or volume; code may use what its container was given."""
-    if not row.is_private or acts_for(request, row.owner_name):
-        return True
+def given_objects(request: web.Request) -> set[str]:
+    """Return the ids of the secrets and volumes that the asking container has, if one asks."""
     if (caller := caller_of(request)) is None:
-        return False
+        return set()
     spec = auth_parts(request).dispatcher.function_of(caller).spec
-    return row.id in objects_in(spec.secrets, spec.mounts)
+    return objects_in(spec.secrets, spec.mounts)
+
+
+def may_use(request: web.Request, row: ObjectRow) -> bool:
+    """Whether who asks may read an object; code may use what its container was given."""
+    return may_access(request, things.of_object(row), "read") or row.id in given_objects(request)
 
 
 def check_use(request: web.Request, row: ObjectRow) -> None:
-    """Refuse another user's private secret or volume; PermissionDeniedError."""
+    """Refuse another user's private object; PermissionDeniedError."""
     if not may_use(request, row):
-        raise private_error(row)
+        check_access(request, things.of_object(row), "read")
 
 
 def check_write(request: web.Request, row: ObjectRow) -> None:
-    """Refuse to change a volume that its owner shares for reading only; PermissionDeniedError."""
-    if not row.is_protected or acts_for(request, row.owner_name):
-        return
-    if (caller := caller_of(request)) is not None:  # Code may write what it has mounted so.
+    """Refuse to change an object that is not shared for that; PermissionDeniedError."""
+    if (caller := caller_of(request)) is not None and not is_exempt(request):
         mounts = auth_parts(request).dispatcher.function_of(caller).spec.mounts
-        if row.id in written_volumes(mounts):
+        if row.id in written_volumes(mounts):  # Code may write what it has mounted so.
             return
-    raise read_only_error(row)
+    check_access(request, things.of_object(row), "change")
 
 
 async def check_objects(
@@ -95,9 +127,7 @@ async def check_objects(
     written = written_volumes(mounts)
     for object_id in sorted(objects_in(secrets, mounts)):
         if (row := await auth_parts(request).store.objects.find(object_id)) is not None:
-            check_use(request, row)
-            if object_id in written:
-                check_write(request, row)
+            (check_write if object_id in written else check_use)(request, row)
 
 
 async def check_attachments(
@@ -116,10 +146,11 @@ async def check_attachments(
 def check_callee(
     dispatcher: Scheduler, deployments: Deployments, request: web.Request, reference: str
 ) -> None:
-    """Refuse to call a function that another user has not published: of a job, or of ``run``."""
+    """Refuse to call a function of an app that is not shared, or of another user's job."""
     if is_admin(request):
         return
     function = dispatcher.definition(Reference.parse(reference).function_id)
+    check_function(dispatcher, request, function, "see")
     if function.spec.module == JOB_MODULE or function.app_id not in deployments.running_versions:
         owner = dispatcher.owner_of_app(function.app_id) or ""
         what = f"function {function.spec.name}, which is not deployed,"
@@ -128,10 +159,19 @@ def check_callee(
             check_account_owner(request, owner, what)
 
 
+def check_function(
+    dispatcher: Scheduler, request: web.Request, function: FunctionDefinition, needed: Access
+) -> None:
+    """Refuse a function whose app is not shared far enough with who asks."""
+    if not acts_for(request, dispatcher.owner_of_app(function.app_id) or ""):
+        app = things.of_app(auth_parts(request).store, dispatcher.app(function.app_id))
+        check_access(request, app, needed)
+
+
 async def check_variant(request: web.Request, reference: str) -> None:
     """Refuse options that bring a function together with what who asks may not use.
 
-    Anybody may call a function as it was defined, also with other resources or parameters. Whoever
+    A reader may call a function as it was defined, also with other resources or parameters. Whoever
     changes its variables, secrets, mounts or callback must be allowed all that it then has.
     """
     parts = Reference.parse(reference)

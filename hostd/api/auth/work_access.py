@@ -1,6 +1,6 @@
-"""Applies what the table of kinds says about who may see work, read its log and stop it.
+"""Applies the rule of access to work of any kind, as the table of kinds describes it.
 
-Handlers call these checks themselves. Private work is closed to operators too, and in a cluster
+Handlers call these checks themselves. A workspace is closed to operators too, and in a cluster
 where all is shared, so an owner's rule, which is skipped for both, would not do.
 """
 
@@ -9,9 +9,11 @@ from __future__ import annotations
 from aiohttp import web
 
 from hostd.api.auth.admission import identity_of
-from hostd.api.auth.ownership import acts_for, check_owner
+from hostd.api.auth.ownership import check_access
+from hostd.api.auth.parts import auth_parts
 from hostd.control.work.index import WorkIndex
 from hostd.errors import PermissionDeniedError
+from hostd.model.sharing import Access
 from hostd.model.work import WorkInfo
 
 
@@ -24,16 +26,9 @@ def check_may_see(index: WorkIndex, request: web.Request, work: WorkInfo) -> Non
         )
 
 
-def check_may_read_log(index: WorkIndex, request: web.Request, work: WorkInfo) -> None:
-    """Refuse a log that only the owner of the work may read."""
+async def check_work(
+    index: WorkIndex, request: web.Request, work: WorkInfo, needed: Access
+) -> None:
+    """Refuse work that is not shared far enough, such as to ``see`` its log or to ``change`` it."""
     check_may_see(index, request, work)
-    if index.kind_of(work).privacy == "private_log":
-        check_owner(request, work.owner, work.title)
-
-
-async def check_may_stop(index: WorkIndex, request: web.Request, work: WorkInfo) -> None:
-    """Refuse to stop another user's work."""
-    check_may_see(index, request, work)
-    owners = await index.kind_of(work).owners(work)
-    if not any(acts_for(request, each) for each in owners):
-        check_owner(request, owners[-1], work.title)
+    check_access(request, await index.kind_of(work).thing(auth_parts(request).store, work), needed)

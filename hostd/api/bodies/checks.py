@@ -7,6 +7,7 @@ import asyncio
 from aiohttp import web
 
 from hostd.api.auth.content_access import ContentAccess
+from hostd.api.auth.image_access import check_images_in
 from hostd.api.bodies.lengths import PATH_MAX, check_lengths
 from hostd.api.bodies.patterns import (
     check_line_breaks,
@@ -30,6 +31,7 @@ async def check_body(
         check_lengths(wanted)
     if may_have_final_line_break(body):
         check_line_breaks(wanted, await store.objects.names_with_line_break())
+    await check_images_in(request, wanted)
     if isinstance(wanted, MissingRequest) or not may_have_digests(body):
         return
     if names := await asyncio.to_thread(digests_in, wanted) if is_large else digests_in(wanted):

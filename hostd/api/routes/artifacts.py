@@ -132,7 +132,7 @@ async def read_artifact(files: CallFiles, request: web.Request, ref: str) -> web
     "POST /calls/{id}/artifacts/links",
     public=False,
     request=ArtifactLinkRequest,
-    rule=owner_rules.files_owner,
+    rule=owner_rules.call_owner,
     event="published a file of call {}",
 )
 async def link_artifact(

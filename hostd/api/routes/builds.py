@@ -11,7 +11,8 @@ from aiohttp import web
 
 from hostd.api.auth import owner_rules
 from hostd.api.auth.admission import caller_of, owner_of
-from hostd.api.auth.names import image_names_for, note_image_owner, warn_of_replacement
+from hostd.api.auth.names import image_names_for, note_image_owner
+from hostd.api.auth.redaction import build_for
 from hostd.api.auth.sandbox_border import new_build
 from hostd.api.forwarding import Forwarder, outlast_lead_if
 from hostd.api.route import LINES, body_of, line_of, route, start_lines
@@ -41,7 +42,6 @@ from hostd.store import Store
     reply=BuildEvent,
     media=LINES,
     query=(
-        ("unlisted", "1: it is of a project, so leave it out of other members' lists"),
         ("local", "1: answer when a new image is on one host, while its copies are made"),
         ("lookup", "1: fail with the field needs_build, unless the cache has the image"),
     ),
@@ -59,24 +59,19 @@ async def build_image(
 ) -> web.StreamResponse:
     """Build an image and follow its log.
 
-    Identical builds that run at the same time share one log.
+    One person's identical builds that run at the same time share one log.
     """
     if caller_of(request) is not None:
         wanted = of_code(wanted, owner_of(request))
     requester = Requester(owner_of(request), parent=caller_of(request) or "")
     wanted = with_own_cache(await with_secrets(attachments, wanted), requester.owner)
-    names = await image_names_for(request, with_makers=bool(wanted.name))
+    names = await image_names_for(request, with_makers=False)
     for ref in _bases_of(wanted):
         note_image_owner(request, names, ref)
-    if wanted.name:
-        warn_of_replacement(request, names, wanted.name)
-    is_unlisted = request.query.get("unlisted") == "1"
     targets = await build_targets.of_work(wanted.work or None, requester.owner)
     build = builder.build(
         wanted,
         requester,
-        has_own_names=bool(names.own),
-        is_unlisted=is_unlisted,
         mode=_mode_of(request),
         targets=targets,
     )
@@ -105,13 +100,13 @@ def _bases_of(wanted: BuildRequest) -> list[str]:
 async def list_builds(build_history: BuildHistory, request: web.Request) -> list[BuildInfo]:
     """List builds that ran a step or failed, newest first."""
     limit = number_of(request, "limit", LIMIT_DEFAULT, LIMIT_MAX)
-    return await build_history.list_builds(limit=limit)
+    return [build_for(request, each) for each in await build_history.list_builds(limit=limit)]
 
 
 @route("GET /builds/{id}", public=False)
-async def show_build(build_history: BuildHistory, ref: str) -> BuildInfo:
+async def show_build(build_history: BuildHistory, request: web.Request, ref: str) -> BuildInfo:
     """Show a build."""
-    return await build_history.find_build(ref)
+    return build_for(request, await build_history.find_build(ref))
 
 
 @route(

@@ -9,6 +9,7 @@ from aiohttp import web
 from hostd.api.auth import owner_rules
 from hostd.api.auth.border import own_call
 from hostd.api.auth.ownership import check_variant
+from hostd.api.auth.redaction import call_for
 from hostd.api.route import reply_list, route, whole_number
 from hostd.api.shared_views import shared_view
 from hostd.control.apps.call_retries import CallRetries
@@ -58,7 +59,7 @@ async def list_calls(calls: Calls, request: web.Request) -> web.Response:
     found = await shared_view(request, lambda: calls.list_calls(wanted, limit=limit))
     is_whole = not found or len(found) < limit or found[-1].finished_at_us is None
     last = None if is_whole else f"{found[-1].created_at_us}.{found[-1].id}"
-    return reply_list(found, last)
+    return reply_list([call_for(request, each) for each in found], last)
 
 
 def _place_of(cursor: str) -> tuple[int, str]:
@@ -68,24 +69,26 @@ def _place_of(cursor: str) -> tuple[int, str]:
     return int(at_us), call_id
 
 
-@route("GET /calls/{id}/inputs", public=False)
+@route("GET /calls/{id}/inputs", public=False, rule=owner_rules.call_watcher)
 async def list_call_inputs(calls: Calls, call_id: str) -> CallInputs:
     """How each input of a map is."""
     return await calls.inputs_of(call_id)
 
 
 @route("GET /calls/{id}", public=True)
-async def show_call(calls: Calls, jobs: JobExplanations, call_id: str) -> CallDetails:
+async def show_call(
+    calls: Calls, jobs: JobExplanations, request: web.Request, call_id: str
+) -> CallDetails:
     """Show a call."""
     try:
-        return await calls.details_of(call_id)
+        return call_for(request, await calls.details_of(call_id))
     except NotFoundError:
         with suppress(NotFoundError):
             return await jobs.brief_record(call_id)
         raise
 
 
-@route("GET /calls/{id}/graph", public=False, containers=own_call)
+@route("GET /calls/{id}/graph", public=False, containers=own_call, rule=owner_rules.call_watcher)
 async def show_graph(calls: Calls, call_id: str) -> CallNode:
     """A call and those that its code made."""
     return await calls.graph_of(call_id)
@@ -95,7 +98,7 @@ async def show_graph(calls: Calls, call_id: str) -> CallNode:
     "POST /calls/{id}/cancel",
     public=True,
     containers=own_call,
-    rule=owner_rules.call_owner,
+    rule=owner_rules.call_changer,
     event="cancelled call {}",
 )
 async def cancel_call(calls: Calls, ref: str) -> CallInfo:
@@ -107,7 +110,7 @@ async def cancel_call(calls: Calls, ref: str) -> CallInfo:
     "POST /calls/{id}/retry",
     public=False,
     reads_volumes=True,
-    rule=owner_rules.call_owner,
+    rule=owner_rules.call_changer,
     event="retried call {}",
 )
 async def retry_call(retries: CallRetries, request: web.Request, ref: str) -> RetriedCall:

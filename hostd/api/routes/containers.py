@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from aiohttp import web
 
-from hostd.api.auth import owner_rules
 from hostd.api.auth.admission import Who
-from hostd.api.auth.work_access import check_may_see
+from hostd.api.auth.redaction import container_for
+from hostd.api.auth.work_access import check_may_see, check_work
 from hostd.api.route import route
 from hostd.api.routes.calls import LIMIT_DEFAULT, LIMIT_MAX, number_of
 from hostd.control.work.containers import Containers
@@ -31,8 +31,10 @@ async def list_containers(
     """List containers."""
     everything = request.query.get("all") == "1"
     if request.query.get("every_kind") == "1":
-        return await containers.of_all_kinds(who, everything=everything)
-    return await containers.list_containers(everything=everything)
+        found = await containers.of_all_kinds(who, everything=everything)
+    else:
+        found = await containers.list_containers(everything=everything)
+    return [container_for(request, each) for each in found]
 
 
 @route("GET /containers/{id}", public=False)
@@ -42,13 +44,12 @@ async def show_container(
     """Show a container."""
     found = await containers.locate(ref)
     check_may_see(index, request, found.work)
-    return await containers.info_of(found)
+    return container_for(request, await containers.info_of(found))
 
 
 @route(
     "POST /containers/{id}/stop",
     public=False,
-    rule=owner_rules.container_owner,
     event="stopped container {}",
 )
 async def stop_container(
@@ -59,7 +60,7 @@ async def stop_container(
     Its input, if it has one, is run again elsewhere.
     """
     found = await containers.locate(ref)
-    check_may_see(index, request, found.work)
+    await check_work(index, request, found.work, "change")
     return await containers.info_of(found._replace(work=await index.stop(found.work, who.name)))
 
 

@@ -6,6 +6,7 @@ from aiohttp import web
 
 from hostd.api.auth import owner_rules
 from hostd.api.auth.admission import RequestId
+from hostd.api.auth.ownership import acts_for
 from hostd.api.route import route
 from hostd.clock import Clock
 from hostd.control.objects.volumes import Volumes
@@ -19,10 +20,11 @@ from hostd.store import Store
 async def list_deleted_volumes(
     store: Store, clock: Clock, request: web.Request
 ) -> list[DeletedVolume]:
-    """List the deleted volumes that can be brought back, the latest first."""
+    """List the deleted volumes that the caller can bring back, the latest first."""
     environment = request.query.get("environment")
     found = await store.deleted_volumes.all(clock.wall_us())
-    return [each for each in found if environment in (None, each.environment)]
+    own = [each for each in found if acts_for(request, each.owner)]
+    return [each for each in own if environment in (None, each.environment)]
 
 
 @route(

@@ -2,23 +2,25 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
-
 from aiohttp import web
 from msgspec.structs import replace
 
 from hostd.api.auth import owner_rules
-from hostd.api.auth.admission import Owner, RequestId, check_may, owner_of, warn
+from hostd.api.auth.admission import Owner, RequestId, caller_of, check_may, owner_of, warn
 from hostd.api.auth.border import check_environment, unguarded
-from hostd.api.auth.unix_identity import check_new_code
+from hostd.api.auth.names import note_owner
+from hostd.api.auth.ownership import check_access
+from hostd.api.auth.unix_identity import author_of, check_new_code
 from hostd.api.route import body_of, route, whole_number
+from hostd.control.access import things
+from hostd.control.apps.app_names import deployed_app, find_deployed
 from hostd.control.apps.apps import Apps
 from hostd.control.apps.deployments import Deployments
 from hostd.control.apps.pinned import EarlierVersions
+from hostd.control.apps.replaced_objects import check_same_objects
 from hostd.control.work.guards import WorkGuards
 from hostd.control.work.kinds.kind import Resource
 from hostd.control.work.sandbox_makers import SandboxMakers
-from hostd.errors import NotFoundError
 from hostd.ids import AppId
 from hostd.model import (
     AppEnd,
@@ -53,10 +55,11 @@ async def deploy(
 ) -> Deployment:
     """Publish an app, or a new version of it."""
     owner = owner_of(request)
-    if wanted.kind == "deployed" and store.policy.ownership:  # The app keeps its owner.
-        with suppress(NotFoundError):
-            row = await store.apps.deployed(wanted.environment, wanted.name)
-            check_new_code(request, row.owner, wanted.functions)
+    keeps_owner = wanted.kind == "deployed" and store.policy.ownership
+    if keeps_owner and (row := await find_deployed(store, wanted.environment, wanted.name, owner)):
+        check_new_code(request, row.owner, wanted.functions)
+        await check_same_objects(store, row, wanted.functions, owner)
+        note_owner(request, "app", wanted.name, name=row.name, owner=row.owner)
     return await deployments.deploy(request_id, wanted, owner)
 
 
@@ -76,7 +79,10 @@ async def show_deployment(
 ) -> Deployment:
     """Show the deployed app of a name; with a version that one, which runs beside the newest."""
     check_environment(request, environment)
-    row = await store.apps.deployed(environment, name)
+    row = await deployed_app(store, environment, name, author_of(request))
+    check_access(request, things.of_app(store, row), "see")
+    if caller_of(request) is None:
+        note_owner(request, "app", name, name=row.name, owner=row.owner)
     if text := request.query.get("version"):
         if (version := whole_number("version", text)) != row.version:
             check_may(request, "user")  # Asking for an earlier version makes it run.
@@ -105,7 +111,7 @@ async def replace_app(
     return await apps.find_app(app.id)
 
 
-@route("GET /apps/{id}/versions", public=False)
+@route("GET /apps/{id}/versions", public=False, rule=owner_rules.app_reader)
 async def list_versions(deployments: Deployments, ref: str) -> list[AppVersion]:
     """List the versions of an app.
 
@@ -135,7 +141,7 @@ async def roll_back(
     "POST /apps/{id}/stop",
     public=False,
     request=AppEnd,
-    rule=owner_rules.app_owner,
+    rule=owner_rules.app_changer,
     event="stopped app {}",
 )
 async def stop_app(

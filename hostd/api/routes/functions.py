@@ -23,13 +23,18 @@ def _reference(dispatcher: Scheduler, request: web.Request) -> str:
     return reference
 
 
-@route("GET /functions/{id}", public=True, rule=owner_rules.variant)
+@route("GET /functions/{id}", public=True, rule=owner_rules.function_reader)
 async def show_function(dispatcher: Scheduler, request: web.Request) -> FunctionDetails:
     """What a function needs, and how many containers it may have."""
     return dispatcher.function_details(_reference(dispatcher, request))
 
 
-@route("GET /functions/{id}/stats", public=False, containers=unguarded, rule=owner_rules.variant)
+@route(
+    "GET /functions/{id}/stats",
+    public=False,
+    containers=unguarded,
+    rule=owner_rules.function_reader,
+)
 async def show_function_stats(dispatcher: Scheduler, request: web.Request) -> FunctionStats:
     """How many inputs wait and run, and in how many containers."""
     return dispatcher.function_stats(_reference(dispatcher, request))
@@ -39,7 +44,7 @@ async def show_function_stats(dispatcher: Scheduler, request: web.Request) -> Fu
     "PATCH /functions/{id}/autoscaler",
     public=False,
     containers=unguarded,
-    rule=owner_rules.function_owner,
+    rule=owner_rules.function_changer,
     event="scaled function {}",
 )
 async def update_autoscaler(
@@ -55,7 +60,7 @@ async def update_autoscaler(
     "POST /functions/{id}/cancel-queued",
     public=False,
     query=(("call", "the id of the only call whose inputs are meant"),),
-    rule=owner_rules.function_owner,
+    rule=owner_rules.function_changer,
 )
 async def cancel_queued_inputs(dispatcher: Scheduler, request: web.Request) -> FunctionStats:
     """Cancel the inputs that wait for a container, and let the running ones finish."""

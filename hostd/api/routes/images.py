@@ -9,14 +9,13 @@ from aiohttp import web
 from msgspec.structs import replace
 
 from hostd.api.auth.admission import RequestId, owner_of, warn
-from hostd.api.auth.image_access import as_visible, check_may_export
+from hostd.api.auth.image_access import check_image
 from hostd.api.auth.names import (
     image_names_for,
     readable_image,
     requested_image,
-    warn_of_replacement,
 )
-from hostd.api.auth.ownership import is_exempt
+from hostd.api.auth.ownership import is_exempt, may_access
 from hostd.api.auth.sandbox_border import image_user
 from hostd.api.file_stream import send_stream
 from hostd.api.forwarding import outlast_lead
@@ -25,6 +24,7 @@ from hostd.api.routes.builds import follow
 from hostd.api.upload_relay import UploadRelay
 from hostd.build import Builder
 from hostd.build.overlap import IMAGES_MAX, overlap
+from hostd.build.ownership import find_image
 from hostd.control.images.build_targets import BuildTargets
 from hostd.control.images.image_expiry import ImageExpiry
 from hostd.control.images.image_names import ImageNames
@@ -35,8 +35,8 @@ from hostd.fs import FileSystem, ImageStore
 from hostd.memory import PIECE_BYTES
 from hostd.model import BuildEvent, ImageInfo, OverlapReply, PushRequest
 from hostd.model.disk import PruneReply, PruneRequest
-from hostd.model.images import ImageNameCheck
 from hostd.store import Store
+from hostd.store.access.rule import grants_of
 
 NAME = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_./:-]{0,255}")
 
@@ -49,14 +49,17 @@ def _is_files(request: web.Request) -> bool:
     return content == "files"
 
 
-async def _with_owners(store: Store, names: ImageNames, infos: list[ImageInfo]) -> list[ImageInfo]:
+async def _with_owners(
+    store: Store, request: web.Request, names: ImageNames, infos: list[ImageInfo]
+) -> list[ImageInfo]:
     users = await store.image_owners.users()
     return [
         replace(
             each,
-            names=names.names_of(each.id),
+            names=names.names_of(each.id, with_private=is_exempt(request)),
             owners=names.owners_of(each.id),
             used_by=users.get(each.id, []),
+            shared_with=grants_of(store, names.thing(each.id)),
         )
         for each in infos
     ]
@@ -66,13 +69,12 @@ async def _with_owners(store: Store, names: ImageNames, infos: list[ImageInfo]) 
 async def list_images(
     store: Store, image_store: ImageStore, request: web.Request
 ) -> list[ImageInfo]:
-    """List images."""
+    """List the images that the caller may use."""
     rows = await store.images.all()
     names = await image_names_for(request)
-    if not is_exempt(request):
-        rows = [row for row in rows if names.is_listed(row.id)]
+    rows = [row for row in rows if may_access(request, names.thing(row.id), "read")]
     infos = await asyncio.to_thread(lambda: [image_info(row, image_store) for row in rows])
-    return await as_visible(request, image_store, await _with_owners(store, names, infos))
+    return await _with_owners(store, request, names, infos)
 
 
 @route("GET /images/{ref}", public=True, containers=image_user)
@@ -83,27 +85,13 @@ async def show_image(
     row = await requested_image(store, request, ref)
     info = await asyncio.to_thread(image_info, row, image_store)
     info = replace(info, architecture=await builder.image_architectures.of(row.id))
-    infos = await _with_owners(store, await image_names_for(request), [info])
-    return (await as_visible(request, image_store, infos))[0]
-
-
-@route(
-    "GET /image-name-check",
-    public=False,
-    containers=image_user,
-    query=(("name", "the name that an image is to get"),),
-)
-async def check_image_name(request: web.Request) -> ImageNameCheck:
-    """Say whether giving an image this name would replace a colleague's image."""
-    name = request.query.get("name", "")
-    names = await image_names_for(request)
-    return ImageNameCheck(id=name, warning=names.replacement_warning(name))
+    return (await _with_owners(store, request, await image_names_for(request), [info]))[0]
 
 
 @route("DELETE /images/{ref}", public=False, event="deleted image {}")
 async def delete_image(
+    store: Store,
     image_catalog: ImageCatalog,
-    image_store: ImageStore,
     request: web.Request,
     request_id: RequestId,
     ref: str,
@@ -113,13 +101,17 @@ async def delete_image(
     This is refused while any work uses the image, or a kept job needs it.
     """
     who = owner_of(request)
+    if (row := await find_image(store, ref, who)) is not None:
+        names = await image_names_for(request)
+        if who not in names.owners_of(row.id):
+            await check_image(request, row.id, "change")
     info = await image_catalog.delete(request_id, ref, who)
     colleagues = " and ".join(each for each in info.owners if each != who)
     if colleagues and who in info.owners:
         warn(request, f"image {info.id} is no longer yours, and stays for {colleagues}")
     elif colleagues:
         warn(request, f"the deleted image {ref} belonged to {colleagues}")
-    return (await as_visible(request, image_store, [info]))[0]
+    return info
 
 
 @route(
@@ -161,18 +153,13 @@ async def import_image(
 
     async def unpack() -> web.Response:
         pieces = request.content.iter_chunked(PIECE_BYTES)
-        before = await image_names_for(request)
         owner = owner_of(request)
         preferred = (await build_targets.of_work(None, owner)).able[0]
         images = await builder.exchange.read(
             pieces, name=name, is_files=is_files, owner=owner, architecture=preferred
         )
         infos = [image_info(await image_row(store, image)) for image in images]
-        infos = await _with_owners(store, await image_names_for(request), infos)
-        for info in infos:  # An archive brings names of its own.
-            for given in sorted(set(info.names).difference(before.names_of(info.id))):
-                warn_of_replacement(request, before, given)
-        return reply_list(infos)
+        return reply_list(await _with_owners(store, request, await image_names_for(request), infos))
 
     outlast_lead(lifecycle, request)
     return await relay.answer(request, unpack, size=None)  # The archive may be compressed.
@@ -182,7 +169,6 @@ async def import_image(
 async def export_image(
     lifecycle: Lifecycle,
     store: Store,
-    image_store: ImageStore,
     builder: Builder,
     request: web.Request,
     ref: str,
@@ -192,7 +178,6 @@ async def export_image(
     The archive is one for docker, podman and skopeo, or holds only the image's files.
     """
     row = await requested_image(store, request, ref)
-    await check_may_export(request, image_store, row.id)
     exchange = builder.exchange
     response = web.StreamResponse(headers={"Content-Type": "application/x-tar"})
     source = exchange.files(row) if _is_files(request) else exchange.archive(row)

@@ -11,7 +11,6 @@ from aiohttp import web
 from blake3 import blake3
 from msgspec.structs import replace
 
-from hostd.api.auth import owner_rules
 from hostd.api.auth.admission import Who, owner_of
 from hostd.api.auth.job_access import check_rights, job_reader, may_read, opened_job, readable_job
 from hostd.api.auth.names import requested_job
@@ -22,6 +21,7 @@ from hostd.api.auth.ownership import (
     is_exempt,
     may_use,
 )
+from hostd.api.auth.redaction import job_for
 from hostd.api.auth.unix_identity import check_home_owner
 from hostd.api.file_stream import send_content
 from hostd.api.route import body_of, route, whole_number
@@ -45,9 +45,7 @@ from hostd.model.job_provenance import (
     JobDiff,
     JobKeeping,
     JobProvenance,
-    JobReaderList,
     JobReplay,
-    JobSharing,
     OriginList,
     TensorBoardJobs,
 )
@@ -130,25 +128,12 @@ async def keep_job(
     return await provenance.of(found)
 
 
-@route(
-    "POST /jobs/{id}/share",
-    public=False,
-    rule=owner_rules.job_owner,
-    event="changed who may read job {}",
-)
-async def share_job(
-    store: Store, shared: SharedJobs, request: web.Request, ref: str, wanted: JobSharing
-) -> JobReaderList:
-    """Let colleagues read, plot and replay a job, or end that."""
-    return await shared.share(await requested_job(store, request, ref), wanted)
-
-
 @route("GET /kept-jobs", public=False, grows=True)
-async def list_kept_jobs(store: Store, job_views: JobViews) -> JobList:
+async def list_kept_jobs(store: Store, job_views: JobViews, request: web.Request) -> JobList:
     """List the jobs that are protected from expiry."""
     rows = await store.jobs.by_ids(await store.job_volumes.kept())
     items = job_views.infos_of(sorted(rows, key=lambda row: -row.number))
-    return JobList(items=items, total=len(items))
+    return JobList(items=[job_for(request, each) for each in items], total=len(items))
 
 
 @route(
@@ -235,7 +220,7 @@ async def list_curves(store: Store, curves: JobCurves, request: web.Request) -> 
     for ref in await store.job_workspaces.curves_of(owner_of(request)):
         with suppress(NotFoundError):  # It has expired.
             jobs.append(await requested_job(store, request, ref))
-    readable = [each for each in jobs if await may_read(request, each.row)]
+    readable = [each for each in jobs if may_read(request, each.row)]
     return await curves.files_of(readable, partial(may_use, request))
 
 

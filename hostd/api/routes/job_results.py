@@ -5,13 +5,13 @@ from __future__ import annotations
 from aiohttp import web
 
 from hostd.api.auth.admission import is_viewer, owner_of
-from hostd.api.auth.job_access import opened_job
-from hostd.api.auth.names import requested_job
-from hostd.api.auth.ownership import acts_for, may_use
+from hostd.api.auth.job_access import checked_job, opened_job
+from hostd.api.auth.ownership import acts_for, may_access, may_use
 from hostd.api.auth.unix_identity import check_home_owner
 from hostd.api.route import IS_LEADERLESS, route
 from hostd.api.routes.calls import number_of
 from hostd.api.routes.usage import csv_file
+from hostd.control.access import things
 from hostd.control.results.comparison import CODE, VARIABLES, Comparisons, MayRead
 from hostd.control.results.job_scores import JOBS_MAX, ListedScores
 from hostd.control.results.table import Query, as_csv
@@ -39,9 +39,9 @@ def _rights(store: Store, request: web.Request) -> MayRead:
         return verdicts[row.id, access]
 
     async def check(row: JobRow, access: str) -> bool:
-        """A curve has the readers of its source. Everybody may read a job's log."""
+        """A curve has the readers of its source."""
         if access == LOG:
-            return True
+            return may_access(request, things.of_job(row), "see")
         if access == VARIABLES:  # As in job diff, not even an operator sees their values.
             return row.owner == owner_of(request) and not is_viewer(request)
         try:
@@ -62,9 +62,8 @@ def _rights(store: Store, request: web.Request) -> MayRead:
 async def _table(
     store: Store, comparisons: Comparisons, request: web.Request, ref: str, curves: int
 ) -> RunComparison:
-    jobs = [
-        await requested_job(store, request, each) for each in [ref, *_listed(request, "others")]
-    ]
+    refs = [ref, *_listed(request, "others")]
+    jobs = [await checked_job(store, request, each, "see") for each in refs]
     query = Query(
         texts=_listed(request, "metrics"),
         curves=curves,
@@ -117,4 +116,5 @@ async def list_scores(store: Store, scores: ListedScores, request: web.Request) 
     if IS_LEADERLESS in request:  # A list of jobs must not wait for a leader.
         return JobScores(items=[], pending=ids)
     rows = sorted(await store.jobs.by_ids(ids), key=lambda row: -row.number)
+    rows = [row for row in rows if may_access(request, things.of_job(row), "see")]
     return await scores.of(rows, owner_of(request), _rights(store, request))

@@ -12,10 +12,18 @@ from msgspec.structs import replace
 
 from hostd.api.auth.admission import Who, caller_of, owner_of
 from hostd.api.auth.border import own_job
-from hostd.api.auth.job_access import admitted, check_may_queue, job_reader, new_job
+from hostd.api.auth.job_access import (
+    admitted,
+    check_may_queue,
+    checked_job,
+    is_named_reader,
+    job_reader,
+    new_job,
+)
 from hostd.api.auth.names import requested_job
 from hostd.api.auth.owner_rules import check_build
-from hostd.api.auth.ownership import check_objects, check_owner
+from hostd.api.auth.ownership import access_to, check_objects, check_owner
+from hostd.api.auth.redaction import job_for
 from hostd.api.auth.unix_identity import (
     author_of,
     check_account_owner,
@@ -27,6 +35,7 @@ from hostd.api.routes.calls import number_of
 from hostd.api.routes.volume_conflicts import with_conflicts
 from hostd.api.shared_views import shared_view
 from hostd.config import Config
+from hostd.control.access import things
 from hostd.control.jobs.build_logs import BuildLog, BuildLogs
 from hostd.control.jobs.file_purges import FilePurges
 from hostd.control.jobs.job_updates import JobUpdates, changes_program
@@ -53,6 +62,7 @@ from hostd.model.jobs import (
     JobUpdate,
     NewJob,
 )
+from hostd.model.sharing import Access
 from hostd.model.workspaces import WorkspaceInfo
 from hostd.store import Store
 
@@ -135,7 +145,8 @@ async def show_queue(store: Store, job_views: JobViews, request: web.Request) ->
         ),
         wanted.owner,
     )
-    return replace(found, items=await with_conflicts(store, request, found.items))
+    items = await with_conflicts(store, request, found.items)
+    return replace(found, items=[job_for(request, each) for each in items])
 
 
 @route(
@@ -168,14 +179,14 @@ async def show_job(
     (details,) = await with_conflicts(store, request, [await job_views.details_of(found)])
     if not wait_s and details.owner == owner_of(request):
         details = replace(details, notes=await notes_on(store, found.row))
-    elif not wait_s and await store.job_readers.has(found.row, owner_of(request)):
-        is_by_name = owner_of(request) in await store.job_readers.of(found.row)
-        details = replace(details, is_shared_with_you=True, is_shared_by_name=is_by_name)
     if deleted := await store.earlier_attempts.notices(found.row.id, found.position):
         details = replace(details, notes=[*details.notes, *deleted])
     if purged := await purge_notice(store, *found):
         details = replace(details, notes=[*details.notes, purged])
-    return details
+    access = access_to(request, things.of_job(found.row))
+    is_by_name = is_named_reader(store, request, found.row)
+    details = replace(details, access=access, is_shared_by_name=is_by_name)
+    return job_for(request, replace(details, is_shared_with_you=access in ("read", "change")))
 
 
 @route(
@@ -215,10 +226,8 @@ async def follow_job_build(
     return response
 
 
-async def _own(store: Store, request: web.Request) -> Found:
-    found = await requested_job(store, request, request.match_info["id"])
-    check_owner(request, found.row.owner, found.title)
-    return found
+async def _job(store: Store, request: web.Request, needed: Access) -> Found:
+    return await checked_job(store, request, request.match_info["id"], needed)
 
 
 @route("POST /jobs/{id}/cancel", public=True, containers=own_job, event="cancelled job {}")
@@ -226,7 +235,7 @@ async def cancel_job(
     store: Store, job_views: JobViews, jobs: Jobs, request: web.Request
 ) -> JobDetails:
     """Cancel a job."""
-    await jobs.cancel(found := await _own(store, request), owner_of(request))
+    await jobs.cancel(found := await _job(store, request, "change"), owner_of(request))
     return await job_views.details_of(found, forecasts=False)
 
 
@@ -235,7 +244,9 @@ async def purge_job(
     store: Store, job_views: JobViews, jobs: Jobs, purges: FilePurges, request: web.Request
 ) -> JobDetails:
     """Delete a job that has ended, with its files and its log. Of a task, only the files go."""
-    details = await job_views.details_of(found := await _own(store, request), forecasts=False)
+    details = await job_views.details_of(
+        found := await _job(store, request, "own"), forecasts=False
+    )
     if found.position is not None:
         return replace(details, notes=await purges.purge(found, owner_of(request)))
     await jobs.purge(found.row.id)
@@ -247,7 +258,7 @@ async def purge_job_files(
     store: Store, job_views: JobViews, purges: FilePurges, request: web.Request
 ) -> JobDetails:
     """Delete the files of a job or task that has ended. Its numbers and its log stay."""
-    found = await _own(store, request)
+    found = await _job(store, request, "own")
     notes = await purges.purge(found, owner_of(request))
     return replace(await job_views.details_of(found, forecasts=False), notes=notes)
 
@@ -262,7 +273,7 @@ async def purge_earlier_attempts(
     store: Store, job_views: JobViews, release: AttemptRelease, request: web.Request
 ) -> JobDetails:
     """Delete the files of a job's earlier attempts. Its newest files and its log stay."""
-    found = await _own(store, request)
+    found = await _job(store, request, "own")
     had_files = await release.purge(found.row.id, found.position, owner_of(request) or "an admin")
     details = await job_views.details_of(found, forecasts=False)
     return replace(details, notes=[] if had_files else ["it had no files of earlier attempts"])
@@ -273,7 +284,7 @@ async def hold_job(
     store: Store, job_views: JobViews, jobs: Jobs, request: web.Request
 ) -> JobDetails:
     """Keep a job from starting."""
-    await jobs.hold(found := await _own(store, request), owner_of(request))
+    await jobs.hold(found := await _job(store, request, "change"), owner_of(request))
     return await job_views.details_of(found, forecasts=False)
 
 
@@ -282,7 +293,7 @@ async def release_job(
     store: Store, job_views: JobViews, jobs: Jobs, request: web.Request
 ) -> JobDetails:
     """Let a held job start."""
-    found = await _own(store, request)
+    found = await _job(store, request, "change")
     await check_may_queue(request, found)
     await jobs.release(found)
     return await job_views.details_of(found, forecasts=False)
@@ -299,7 +310,7 @@ async def rerun_job(
     store: Store, job_views: JobViews, job_updates: JobUpdates, request: web.Request
 ) -> JobDetails:
     """Run a job again, with what was changed in its workspace if it has one."""
-    found = await _own(store, request)
+    found = await _job(store, request, "change")
     await check_may_queue(request, found)
     notes = await job_updates.update(found, JobUpdate(rerun=True), owner_of(request))
     return replace(await job_views.details_of(found, forecasts=False), notes=notes)
@@ -310,7 +321,7 @@ async def open_job(
     store: Store, job_workspaces: JobWorkspaces, request: web.Request, who: Who
 ) -> WorkspaceInfo:
     """Create a workspace with the image, files and mounts of an ended job, without starting it."""
-    await check_may_change_program(request, found := await _own(store, request))
+    await check_may_change_program(request, found := await _job(store, request, "own"))
     return await job_workspaces.open(found, who)
 
 
@@ -325,7 +336,7 @@ async def update_job(
     store: Store, job_views: JobViews, job_updates: JobUpdates, request: web.Request
 ) -> JobDetails:
     """Change the time limit or other options of a job, and perhaps run it again."""
-    found, wanted = await _own(store, request), await body_of(request, JobUpdate)
+    found, wanted = await _job(store, request, "change"), await body_of(request, JobUpdate)
     if changes_program(wanted):
         await check_may_change_program(request, found)
     if wanted.rerun:
@@ -337,6 +348,7 @@ async def update_job(
 async def check_may_change_program(request: web.Request, found: Found) -> None:
     """Refuse to run other code with secrets, volumes or an account that the caller may not use."""
     program = found.row.program
+    check_owner(request, found.row.owner, f"the code of {found.title}")
     check_home_owner(request, found.row)
     await check_objects(request, program.secrets, program.mounts)
     if has_host_directories(program.mounts):
@@ -353,7 +365,7 @@ async def set_job_priority(
     store: Store, job_views: JobViews, jobs: Jobs, request: web.Request
 ) -> JobDetails:
     """Change the priority of a job."""
-    found, wanted = await _own(store, request), await body_of(request, JobPriority)
+    found, wanted = await _job(store, request, "change"), await body_of(request, JobPriority)
     await jobs.set_priority(found, wanted.priority)
     return await job_views.details_of(found, forecasts=False)
 

@@ -10,8 +10,11 @@ from msgspec.structs import replace
 
 from hostd.api import cbor
 from hostd.api.auth.admission import RequestId, owner_of
+from hostd.api.auth.ownership import check_access
 from hostd.api.route import V1, decode_body, reply, route
 from hostd.api.routes.calls import number_of
+from hostd.control.access import things
+from hostd.control.apps.app_names import deployed_app
 from hostd.control.apps.json_calls import JSONCalls
 from hostd.errors import InvalidError
 from hostd.functions.durable import DurableCalls
@@ -34,7 +37,9 @@ async def call_function(
 ) -> web.Response:
     """Call a deployed function with JSON."""
     path = request.match_info
-    target = await json_calls.find_function(path["environment"], path["app"], path["function"])
+    app = await deployed_app(store, path["environment"], path["app"], owner_of(request))
+    check_access(request, things.of_app(store, app), "see")
+    target = json_calls.find_function(app, path["function"])
     try:
         call = await _call_of(request)
         payload = JSON_MAGIC + msgspec.json.encode((call.args, call.kwargs))
@@ -77,6 +82,7 @@ async def _answer(
 ) -> web.Response:
     async with durable.watch([call_id]) as changed:
         row = await store.calls.find(call_id)
+        check_access(request, things.of_call(store, json_calls.dispatcher, row), "see")
         if wait_s and not row.ended_at_us:
             await changed(wait_s)
             row = await store.calls.find(call_id)

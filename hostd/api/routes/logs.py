@@ -14,7 +14,8 @@ from aiohttp import web
 
 from hostd.api.auth.admission import is_from_host
 from hostd.api.auth.names import requested_work
-from hostd.api.auth.work_access import check_may_read_log
+from hostd.api.auth.ownership import is_exempt
+from hostd.api.auth.work_access import check_work
 from hostd.api.forwarding import ITSELF, REFER, Forwarder, Referral, wants_referral
 from hostd.api.route import IS_LEADERLESS, LEADER_TO_ASK, LINES, V1, line_of, route, start_lines
 from hostd.api.routes.calls import number_of
@@ -34,7 +35,7 @@ LINES_AT_ONCE = 1_000
 CATCH_UP_S = 2.0
 """If this host's copy of the state is not current within this time, the leader reads the log."""
 _OPEN_WITHOUT_RECORD = re.compile(r"(ap|fc|fu|ct|bd)-(?!w)")
-"""Logs that everybody may read even if the leader has no record of their work, because that has
+"""Logs that operators may read even if the leader has no record of their work, because that has
 expired, or comes back with its client. The ids of private containers begin with ``ct-w``."""
 
 
@@ -45,10 +46,10 @@ async def _log_id(index: WorkIndex, request: web.Request, ref: str) -> str | Non
     try:
         work = await requested_work(index, request, ref)
     except NotFoundError:
-        if _OPEN_WITHOUT_RECORD.match(ref):
+        if _OPEN_WITHOUT_RECORD.match(ref) and is_exempt(request):
             return ref
         raise
-    check_may_read_log(index, request, work)
+    await check_work(index, request, work, "see")
     return await index.kind_of(work).log_id(work)
 
 

@@ -9,15 +9,14 @@ from aiohttp import web
 from hostd.api.auth import owner_rules
 from hostd.api.auth.admission import RequestId, caller_of, check_may, identity_of
 from hostd.api.auth.border import check_environment, own_object, unguarded
-from hostd.api.auth.names import note_owner
-from hostd.api.auth.ownership import check_use
+from hostd.api.auth.names import note_owner, warn_of_shared_namesake
+from hostd.api.auth.ownership import check_use, given_objects, may_use
 from hostd.api.auth.unix_identity import author_of
 from hostd.api.links.grace import grace_of
 from hostd.api.route import route
 from hostd.control.objects.objects import PREFIXES, Objects, object_info, required
 from hostd.errors import InvalidError
 from hostd.model import Done, HeartbeatRequest, ObjectInfo, ObjectKind, ObjectRequest, RenameRequest
-from hostd.model.objects import ObjectSharing
 from hostd.store import Store
 from hostd.store.files import served_weights
 from hostd.store.pipelines.pipeline_jobs import INPUT_PREFIX
@@ -34,38 +33,53 @@ OF_KIND = (("kind", "dict, queue, secret or volume"), ("environment", "only of t
     event="opened {}",
 )
 async def create_object(
-    objects: Objects, request: web.Request, request_id: RequestId, wanted: ObjectRequest
+    store: Store,
+    objects: Objects,
+    request: web.Request,
+    request_id: RequestId,
+    wanted: ObjectRequest,
 ) -> ObjectInfo:
     """Find a dict, queue, secret or volume by name, or make one."""
     check_environment(request, wanted.environment)
     if wanted.may_create:
         check_may(request, "user")
     user_id = "" if caller_of(request) else identity_of(request).user_id
-    row = await objects.find_or_create(request_id, wanted, user_id, author_of(request))
+    row = await objects.find_or_create(
+        request_id, wanted, user_id, author_of(request), given_objects(request)
+    )
     check_use(request, row)
-    if row.kind == "secret" and caller_of(request) is None:
-        note_owner(request, "secret", wanted.name or "", name=row.name, owner=row.owner_name)
+    if wanted.name is not None and caller_of(request) is None:
+        note_owner(request, row.kind, wanted.name, name=row.name, owner=row.owner_name)
+        if wanted.create == "new":
+            await warn_of_shared_namesake(store, request, row)
     if wanted.name is None and (grace_s := grace_of(request)):
         await objects.keep([row.id], grace_s)
-    return object_info(row)
+    return object_info(store, row)
 
 
 @route("GET /objects", public=True, query=OF_KIND, containers=unguarded, state_only=True)
 async def list_objects(store: Store, request: web.Request) -> list[ObjectInfo]:
-    """List the objects of a kind."""
+    """List the objects of a kind that the caller may read."""
     kind = request.query.get("kind", "")
     if kind not in PREFIXES:
         raise InvalidError(f"kind is {kind[:40]!r}, expected {', '.join(get_args(ObjectKind))}")
     environment = check_environment(request, request.query.get("environment"))
     rows = await store.objects.all(kind, environment)
     rows = [row for row in rows if not row.name.startswith(INPUT_PREFIX)]
-    return [object_info(row) for row in rows if row.owner_name != served_weights.OWNER]
+    rows = [row for row in rows if row.owner_name != served_weights.OWNER]
+    return [object_info(store, row) for row in rows if may_use(request, row)]
 
 
-@route("GET /objects/{id}", public=True, containers=own_object, state_only=True)
+@route(
+    "GET /objects/{id}",
+    public=True,
+    containers=own_object,
+    state_only=True,
+    rule=owner_rules.object_reader,
+)
 async def show_object(store: Store, request: web.Request) -> ObjectInfo:
     """Show an object."""
-    return object_info(await required(store, request.match_info["id"]))
+    return object_info(store, await required(store, request.match_info["id"]))
 
 
 @route(
@@ -108,26 +122,6 @@ async def rename_object(
 ) -> ObjectInfo:
     """Give an object another name."""
     await objects.rename(request_id, object_id, wanted.name)
-    return await show_object(store, request)
-
-
-@route(
-    "PUT /objects/{id}/sharing",
-    public=False,
-    state_only=True,
-    rule=owner_rules.object_owner,
-    event="changed who may use {}",
-)
-async def share_object(
-    store: Store, objects: Objects, request: web.Request, object_id: str, wanted: ObjectSharing
-) -> ObjectInfo:
-    """Make a secret or volume private or shared."""
-    owner = wanted.owner or ""
-    if owner:
-        check_may(request, "operator")
-        if owner != identity_of(request).name:
-            owner = (await store.users.find(owner)).name
-    await objects.share(object_id, wanted, owner=owner)
     return await show_object(store, request)
 
 

@@ -7,6 +7,7 @@ from aiohttp import web
 from hostd.api.auth.admission import RequestId
 from hostd.api.auth.border import own_object
 from hostd.api.auth.content_access import ContentAccess
+from hostd.api.auth.owner_rules import object_reader, object_user
 from hostd.api.route import route
 from hostd.clock import Clock
 from hostd.control.objects.objects import required
@@ -25,43 +26,59 @@ async def end_waits(queues: Queues, app: web.Application) -> None:
     queues.waiters.close()
 
 
-@route("POST /queues/{id}/put", public=False, containers=own_object, state_only=True)
+@route(
+    "POST /queues/{id}/put", public=False, rule=object_user, containers=own_object, state_only=True
+)
 async def put_items(queues: Queues, queue_id: str, wanted: QueuePut) -> Done:
     """Append items to a queue, or wait for room."""
     return await queues.put(queue_id, wanted)
 
 
-@route("POST /queues/{id}/take", public=False, containers=own_object, state_only=True)
+@route(
+    "POST /queues/{id}/take", public=False, rule=object_user, containers=own_object, state_only=True
+)
 async def take_items(
     queues: Queues, content: ContentAccess, queue_id: str, wanted: QueueTake
 ) -> QueueItems:
     """Take items from a queue, or wait for one."""
     found = await queues.take(queue_id, wanted)
-    content.note_shown(found.items)
+    content.note_shown(queue_id, found.items)
     return found
 
 
-@route("POST /queues/{id}/return", public=False, containers=own_object, state_only=True)
+@route(
+    "POST /queues/{id}/return",
+    public=False,
+    rule=object_user,
+    containers=own_object,
+    state_only=True,
+)
 async def return_items(queues: Queues, queue_id: str, wanted: QueueReturn) -> Done:
     """Put back what a request took."""
     return await queues.give_back(queue_id, wanted)
 
 
 @route(
-    "POST /queues/{id}/items", public=False, containers=own_object, role="viewer", state_only=True
+    "POST /queues/{id}/items",
+    public=False,
+    rule=object_reader,
+    containers=own_object,
+    role="viewer",
+    state_only=True,
 )
 async def scan_queue(
     queues: Queues, content: ContentAccess, queue_id: str, wanted: QueueScan
 ) -> QueueItems:
     """Read items of a queue, which stay there."""
     found = await queues.scan(queue_id, wanted)
-    content.note_shown(found.items)
+    content.note_shown(queue_id, found.items)
     return found
 
 
 @route(
     "GET /queues/{id}/count",
     public=False,
+    rule=object_reader,
     query=OF_PARTITION,
     containers=own_object,
     state_only=True,
@@ -74,7 +91,13 @@ async def count_items(store: Store, clock: Clock, request: web.Request, queue_id
     return Done(count=await store.queues.length(row.id, partition, now_us=now_us))
 
 
-@route("POST /queues/{id}/clear", public=False, containers=own_object, state_only=True)
+@route(
+    "POST /queues/{id}/clear",
+    public=False,
+    rule=object_user,
+    containers=own_object,
+    state_only=True,
+)
 async def clear_queue(
     queues: Queues, request_id: RequestId, queue_id: str, wanted: QueueClear
 ) -> Done:

@@ -9,7 +9,9 @@ from aiohttp import web
 
 from hostd.api.auth.admission import caller_of
 from hostd.api.auth.border import check_apps, unguarded
+from hostd.api.auth.ownership import check_access, is_exempt
 from hostd.api.route import route
+from hostd.control.access import things
 from hostd.control.apps.results import Results
 from hostd.functions import Scheduler
 from hostd.model import ResultsRequest
@@ -29,8 +31,11 @@ async def read_results(
     The answer is a length (4 bytes, big-endian), a ResultsHeader, and the results' fields.
     """
     caller = caller_of(request)
-    if caller is not None:
-        await check_apps(store, dispatcher, caller, *await results.apps_of(wanted))
+    if caller is not None or not is_exempt(request):
+        rows = await store.calls.find_all([each.call for each in wanted.wanted])
+        await check_apps(store, dispatcher, caller, *(row.app_id for row in rows))
+        for row in rows:
+            check_access(request, things.of_call(store, dispatcher, row), "see")
     header, fields = await results.wait_for(wanted, caller)
     text = msgspec.json.encode(header)
     body = b"".join((struct.pack(">I", len(text)), text, *fields))

@@ -44,7 +44,7 @@ async def _files_of(entrance: Entrance, request: web.Request) -> tuple[Files, st
     media="application/octet-stream",
     query=(_PATH,),
     containers=own_sandbox,
-    rule=owner_rules.sandbox_owner,
+    rule=owner_rules.sandbox_user,
 )
 async def read_file(entrance: Entrance, request: web.Request) -> web.StreamResponse:
     """Read a file of a sandbox."""
@@ -76,7 +76,7 @@ async def send_file(request: web.Request, files: Files, path: str) -> web.Stream
     on_host=its_host,
     query=(_PATH, ("append", "1: at its end")),
     containers=own_sandbox,
-    rule=owner_rules.sandbox_owner,
+    rule=owner_rules.sandbox_user,
     event="wrote a file in sandbox {}",
 )
 async def write_file(entrance: Entrance, request: web.Request) -> FileInfo:
@@ -108,7 +108,7 @@ def _write(fd: int, data: bytes, path: str) -> None:
     on_host=its_host,
     query=(_PATH,),
     containers=own_sandbox,
-    rule=owner_rules.sandbox_owner,
+    rule=owner_rules.sandbox_user,
 )
 async def list_directory(entrance: Entrance, request: web.Request) -> list[FileInfo]:
     """List a directory of a sandbox."""
@@ -122,7 +122,7 @@ async def list_directory(entrance: Entrance, request: web.Request) -> list[FileI
     on_host=its_host,
     query=(_PATH,),
     containers=own_sandbox,
-    rule=owner_rules.sandbox_owner,
+    rule=owner_rules.sandbox_user,
 )
 async def show_file(entrance: Entrance, request: web.Request) -> FileInfo:
     """Show a file."""
@@ -137,7 +137,7 @@ async def show_file(entrance: Entrance, request: web.Request) -> FileInfo:
     on_host=its_host,
     request=FileRequest,
     containers=own_sandbox,
-    rule=owner_rules.sandbox_owner,
+    rule=owner_rules.sandbox_user,
     event="changed files in sandbox {}",
 )
 async def change_files(entrance: Entrance, request: web.Request) -> web.Response:
@@ -155,7 +155,7 @@ async def change_files(entrance: Entrance, request: web.Request) -> web.Response
     media="application/x-ndjson",
     query=(_PATH, ("recursive", "1: and in those below")),
     containers=own_sandbox,
-    rule=owner_rules.sandbox_owner,
+    rule=owner_rules.sandbox_user,
 )
 async def watch_directory(entrance: Entrance, request: web.Request) -> web.StreamResponse:
     """Changes below a directory as JSON lines."""

@@ -133,7 +133,7 @@ async def open_gate(
     on_host=its_host,
     status=201,
     containers=own_sandbox,
-    rule=owner_rules.sandbox_owner,
+    rule=owner_rules.sandbox_user,
     event="made a connect token for sandbox {}",
 )
 async def create_connect_token(
@@ -162,7 +162,7 @@ async def create_connect_token(
     public=False,
     on_host=its_host,
     containers=own_sandbox,
-    rule=owner_rules.sandbox_owner,
+    rule=owner_rules.sandbox_user,
     event="changed the network of sandbox {}",
 )
 async def set_outbound_policy(
@@ -178,7 +178,7 @@ async def set_outbound_policy(
     public=False,
     on_host=its_host,
     containers=own_sandbox,
-    rule=owner_rules.sandbox_owner,
+    rule=owner_rules.sandbox_user,
 )
 async def list_denials(
     runtime: Runtime, agent: Agent, entrance: Entrance, request: web.Request, ref: str

@@ -264,7 +264,7 @@ async def restore_sandbox(
     request=MemorySnapshotRequest,
     status=201,
     containers=own_sandbox,
-    rule=owner_rules.sandbox_owner,
+    rule=owner_rules.sandbox_user,
     event="saved the memory of sandbox {}",
 )
 async def snapshot_memory(
@@ -277,7 +277,12 @@ async def snapshot_memory(
     return _info(snapshot)
 
 
-@route("GET /memory-snapshots/{snapshot}", public=False, containers=_own_snapshot)
+@route(
+    "GET /memory-snapshots/{snapshot}",
+    public=False,
+    containers=_own_snapshot,
+    rule=owner_rules.snapshot_reader,
+)
 async def show_memory_snapshot(
     store: Store, clock: Clock, request: web.Request
 ) -> MemorySnapshotInfo:

@@ -12,11 +12,15 @@ from aiohttp import web
 from hostd.agent.entry.interactive import TERMINATED
 from hostd.agent.entry.sent_input import KEY_PATTERN
 from hostd.api.auth import owner_rules
+from hostd.api.auth.admission import owner_of
 from hostd.api.auth.border import check_environment, own_sandbox, unguarded
+from hostd.api.auth.ownership import may_access
 from hostd.api.auth.sandbox_border import new_mount, new_process
+from hostd.api.auth.unix_identity import author_of
 from hostd.api.entrance import Entrance, its_host
 from hostd.api.reader_address import ReaderAddresses
 from hostd.api.route import body_of, reply, route, whole_number
+from hostd.control.access import things
 from hostd.control.access.guest_grants import GuestGrants
 from hostd.control.apps.registration import Registration
 from hostd.control.hosts.host_client import HERE
@@ -37,6 +41,7 @@ from hostd.model import (
 from hostd.runtime.attachments import Attachments
 from hostd.sandbox.snapshots import Snapshots
 from hostd.store import SandboxRow, Store
+from hostd.store.access import rule
 
 WAIT_S_MAX = 55.0
 """Of one request; clients ask again."""
@@ -69,7 +74,9 @@ async def _host_with_image(
     if (row := await _guest_of(store, request)) is not None:
         ref = (await body_of(request, ImageMountRequest)).image_id
         if ref is not None:
-            await guests.extend(row.host_id, row.id, (), [await registration.known_image(ref)])
+            await guests.extend(
+                row.host_id, row.id, (), [await registration.known_image(ref, owner_of(request))]
+            )
     return await its_host(entrance, request)
 
 
@@ -89,11 +96,16 @@ async def _host_with_image(
 async def list_sandboxes(
     store: Store, addresses: ReaderAddresses, sandbox_control: SandboxControl, request: web.Request
 ) -> list[SandboxInfo]:
-    """List sandboxes."""
+    """List the sandboxes that the caller may read."""
     rows = await store.sandboxes.all(ended=request.query.get("all") == "1")
     environment = check_environment(request, request.query.get("environment"))
     app, name = request.query.get("app"), request.query.get("name")
     wanted = [text.partition("=")[::2] for text in request.query.getall("tag", [])]
+    rows = [row for row in rows if may_access(request, things.of_sandbox(row), "read")]
+    if name is not None:  # A name means one's own first, also to an operator.
+        who = author_of(request)
+        rows = [e for e in rows if rule.allows(store, things.of_sandbox(e), who, "read")]
+        rows.sort(key=lambda row: row.owner != who)
     return [
         addresses.sandbox_for(request, sandbox_control.info_of(row))
         for row in rows
@@ -110,6 +122,7 @@ async def list_sandboxes(
     reply=SandboxInfo,
     query=(("wait_s", "wait so long for its end"),),
     containers=own_sandbox,
+    rule=owner_rules.sandbox_user,
 )
 async def show_sandbox(
     store: Store,
@@ -141,7 +154,7 @@ async def show_sandbox(
     grows=True,
     reply=SandboxInfo,
     containers=own_sandbox,
-    rule=owner_rules.sandbox_owner,
+    rule=owner_rules.sandbox_user,
     event="ended sandbox {}",
 )
 async def terminate_sandbox(
@@ -174,7 +187,7 @@ async def terminate_sandbox(
     grows=True,
     on_host=its_host,
     containers=own_sandbox,
-    rule=owner_rules.sandbox_owner,
+    rule=owner_rules.sandbox_user,
     event="reloaded the volumes of sandbox {}",
 )
 async def reload_sandbox_volumes(
@@ -190,7 +203,7 @@ async def reload_sandbox_volumes(
     "PUT /sandboxes/{id}/tags",
     public=False,
     containers=own_sandbox,
-    rule=owner_rules.sandbox_owner,
+    rule=owner_rules.sandbox_user,
     event="tagged sandbox {}",
 )
 async def tag_sandbox(
@@ -208,7 +221,7 @@ async def tag_sandbox(
     request=SnapshotRequest,
     status=201,
     containers=own_sandbox,
-    rule=owner_rules.sandbox_owner,
+    rule=owner_rules.sandbox_user,
     event="made an image of sandbox {}",
 )
 async def snapshot_sandbox(
@@ -227,7 +240,7 @@ async def snapshot_sandbox(
     grows=True,
     on_host=_host_with_image,
     containers=new_mount,
-    rule=owner_rules.sandbox_owner,
+    rule=owner_rules.sandbox_user,
     event="changed the mounts of sandbox {}",
 )
 async def mount_in_sandbox(
@@ -245,7 +258,7 @@ async def mount_in_sandbox(
         await sandbox.with_mounts(lambda mounts: mounts.unmount_image(wanted.path))
     else:
         await store.barrier()  # The image may be brand new.
-        image = await registration.known_image(wanted.image_id)
+        image = await registration.known_image(wanted.image_id, author_of(request))
         await fs.prepare_image(image)
         await sandbox.with_mounts(lambda mounts: mounts.mount_image(wanted.path, image))
     return Done(count=1)
@@ -301,7 +314,7 @@ async def exec_in_sandbox(
     on_host=its_host,
     query=(("wait_s", "wait so long for its end"),),
     containers=own_sandbox,
-    rule=owner_rules.sandbox_owner,
+    rule=owner_rules.sandbox_user,
 )
 async def show_process(
     entrance: Entrance, request: web.Request, ref: str, process_text: str
@@ -319,7 +332,7 @@ async def show_process(
     media="application/octet-stream",
     query=(("after", "leave out so many bytes"),),
     containers=own_sandbox,
-    rule=owner_rules.sandbox_owner,
+    rule=owner_rules.sandbox_user,
 )
 async def read_process(
     entrance: Entrance, request: web.Request, ref: str, process_text: str, stream: str
@@ -352,7 +365,7 @@ async def read_process(
         ("key", "letters, digits and '-'; a request that comes again with it writes nothing twice"),
     ),
     containers=own_sandbox,
-    rule=owner_rules.sandbox_owner,
+    rule=owner_rules.sandbox_user,
     event="wrote to a command in sandbox {}",
 )
 async def write_process(
@@ -377,7 +390,7 @@ async def write_process(
     public=False,
     on_host=its_host,
     containers=own_sandbox,
-    rule=owner_rules.sandbox_owner,
+    rule=owner_rules.sandbox_user,
     event="signalled a command in sandbox {}",
 )
 async def signal_process(

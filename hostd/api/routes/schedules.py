@@ -18,7 +18,7 @@ async def list_schedules(scheduled: ScheduledFunctions) -> list[ScheduleInfo]:
     return await scheduled.list_all()
 
 
-@route("GET /schedules/{id}/fires", public=False)
+@route("GET /schedules/{id}/fires", public=False, rule=owner_rules.schedule_reader)
 async def list_fires(store: Store, scheduled: ScheduledFunctions, ref: str) -> list[FireInfo]:
     """The last times at which a schedule was due.
 
@@ -31,7 +31,7 @@ async def list_fires(store: Store, scheduled: ScheduledFunctions, ref: str) -> l
 @route(
     "POST /schedules/{id}/pause",
     public=False,
-    rule=owner_rules.schedule_owner,
+    rule=owner_rules.schedule_changer,
     event="paused schedule {}",
 )
 async def pause(scheduled: ScheduledFunctions, ref: str) -> ScheduleInfo:
@@ -42,7 +42,7 @@ async def pause(scheduled: ScheduledFunctions, ref: str) -> ScheduleInfo:
 @route(
     "POST /schedules/{id}/resume",
     public=False,
-    rule=owner_rules.schedule_owner,
+    rule=owner_rules.schedule_changer,
     event="resumed schedule {}",
 )
 async def resume(scheduled: ScheduledFunctions, ref: str) -> ScheduleInfo:
@@ -54,7 +54,7 @@ async def resume(scheduled: ScheduledFunctions, ref: str) -> ScheduleInfo:
     "POST /schedules/{id}/run",
     public=False,
     status=201,
-    rule=owner_rules.schedule_owner,
+    rule=owner_rules.schedule_changer,
     event="ran schedule {} by hand",
 )
 async def run_now(

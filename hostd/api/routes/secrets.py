@@ -5,37 +5,42 @@ from __future__ import annotations
 from aiohttp import web
 
 from hostd.api.auth import owner_rules
-from hostd.api.auth.admission import RequestId, owner_of, warn
+from hostd.api.auth.admission import RequestId, owner_of
 from hostd.api.auth.border import check_environment, no_code, own_object, unguarded
-from hostd.api.auth.names import note_owner
+from hostd.api.auth.names import note_owner, warn_of_shared_namesake
 from hostd.api.auth.ownership import may_use
 from hostd.api.route import reply, route
-from hostd.control.objects.objects import Objects, required
+from hostd.control.access import things
+from hostd.control.access.sharing import Sharing
+from hostd.control.objects.objects import object_info, required
 from hostd.control.objects.secrets import Secrets, checked
 from hostd.model import SealedSecret, SecretInfo, SecretPut, SecretSeal
-from hostd.model.objects import ObjectSharing
+from hostd.model.sharing import LAB, SharingChange
 from hostd.store import ObjectRow, Sealer, SecretRow, Store
+from hostd.store.access import rule
 from hostd.store.objects import missing
 
 
-def _info(request: web.Request, row: SecretRow, named: ObjectRow) -> SecretInfo:
+def _info(store: Store, row: SecretRow, named: ObjectRow) -> SecretInfo:
+    shown = object_info(store, named)
     return SecretInfo(
         id=row.id,
         name=row.name,
         environment=row.environment,
-        keys=list(row.keys) if may_use(request, named) else [],
+        keys=list(row.keys),
         created_at_us=row.created_at_us,
         changed_at_us=row.changed_at_us,
         owner=named.owner_name,
-        is_private=named.is_private,
+        is_private=shown.is_private,
+        shared_with=shown.shared_with,
     )
 
 
-async def _show(store: Store, request: web.Request, secret_id: str) -> web.Response:
+async def _show(store: Store, secret_id: str) -> web.Response:
     row, named = await store.secrets.find(secret_id), await store.objects.find(secret_id)
     if row is None or named is None:
         raise missing("secret", secret_id)
-    return reply(_info(request, row, named))
+    return reply(_info(store, row, named))
 
 
 @route(
@@ -44,13 +49,13 @@ async def _show(store: Store, request: web.Request, secret_id: str) -> web.Respo
     reply=SecretInfo,
     containers=no_code,
     state_only=True,
-    rule=owner_rules.secret_owner,
+    rule=owner_rules.secret_changer,
     claims_name=True,
     event="saved secret {}",
 )
 async def put_secret(
     store: Store,
-    objects: Objects,
+    sharing: Sharing,
     secret_store: Secrets,
     request: web.Request,
     request_id: RequestId,
@@ -60,13 +65,12 @@ async def put_secret(
     secret_id = await secret_store.put(request_id, wanted, owner_of(request))
     row = await required(store, secret_id)
     note_owner(request, "secret", wanted.name, name=row.name, owner=row.owner_name)
-    for other in await store.objects.secrets_named(row.name, row.environment):
-        if wanted.mode == "new" and other.id != row.id and not other.is_private:
-            shared = f"{other.owner_name}/{other.name}"
-            warn(request, f"{row.name} means your own secret now; the shared one is {shared}")
-    if wanted.is_shared and row.is_private:
-        await objects.share(secret_id, ObjectSharing(is_private=False), owner="")
-    return await _show(store, request, secret_id)
+    if wanted.mode == "new":
+        await warn_of_shared_namesake(store, request, row)
+    secret = things.of_object(row)
+    if wanted.is_shared and not rule.allows(store, secret, LAB, "read"):
+        await sharing.change(secret, SharingChange(access="read"), owner_of(request))
+    return await _show(store, secret_id)
 
 
 @route(
@@ -89,11 +93,12 @@ async def seal_secret(sealer: Sealer, wanted: SecretSeal) -> SealedSecret:
     state_only=True,
 )
 async def list_secrets(store: Store, request: web.Request) -> list[SecretInfo]:
-    """List secrets and the names of their variables."""
+    """List the secrets that the caller may use, and the names of their variables."""
     environment = check_environment(request, request.query.get("environment"))
     rows = await store.secrets.all(environment)
     named = {row.id: row for row in await store.objects.all("secret", environment)}
-    return [_info(request, row, named[row.id]) for row in rows if row.id in named]
+    usable = [row for row in rows if row.id in named and may_use(request, named[row.id])]
+    return [_info(store, row, named[row.id]) for row in usable]
 
 
 @route(
@@ -104,6 +109,6 @@ async def list_secrets(store: Store, request: web.Request) -> list[SecretInfo]:
     state_only=True,
     rule=owner_rules.object_user,
 )
-async def show_secret(store: Store, request: web.Request, secret_id: str) -> web.Response:
+async def show_secret(store: Store, secret_id: str) -> web.Response:
     """Show a secret without its values."""
-    return await _show(store, request, secret_id)
+    return await _show(store, secret_id)

@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 from aiohttp import web
+from msgspec.structs import replace
 
 from hostd.api.auth.admission import Owner, Who, caller_of, identity_of
 from hostd.api.auth.job_access import check_may_queue
+from hostd.api.auth.ownership import acts_for, may_access
+from hostd.api.auth.redaction import slurm_task_for
 from hostd.api.route import body_of, reply, route, whole_number
 from hostd.clock import Clock
 from hostd.config import Config
+from hostd.control.access import things
 from hostd.control.jobs.job_updates import JobUpdates
 from hostd.control.jobs.job_views import Found
 from hostd.control.jobs.jobs import Jobs
@@ -90,7 +94,7 @@ async def submit_slurm_job(
     containers=itself,
 )
 async def list_slurm_jobs(
-    clock: Clock, slurm_views: SlurmViews, request: web.Request
+    store: Store, clock: Clock, slurm_views: SlurmViews, request: web.Request
 ) -> list[SlurmTask]:
     """List jobs, for squeue and sacct."""
     query = request.query
@@ -103,7 +107,13 @@ async def list_slurm_jobs(
     )
     if query.get("forecast") == "1":
         tasks = await slurm_views.with_forecasts(tasks)
-    return tasks
+    others = {each.hostd_id for each in tasks if not acts_for(request, each.user)}
+    jobs = {row.id: things.of_job(row) for row in await store.jobs.by_ids(others)}
+    return [
+        slurm_task_for(request, each, jobs[each.hostd_id]) if each.hostd_id in others else each
+        for each in tasks
+        if each.hostd_id in jobs or each.hostd_id not in others
+    ]
 
 
 @route(
@@ -121,7 +131,9 @@ async def show_slurm_job(
     wait_s = whole_number("wait_s", request.query.get("wait_s", str(WAIT_S_MAX)), WAIT_S_MAX)
     found = await find(store, ref)
     user = identity_of(request).unix
-    return await slurm_views.progress(found, user, event or "", wait_s)
+    progress = await slurm_views.progress(found, user, event or "", wait_s)
+    is_reader = may_access(request, things.of_job(found.row), "see")
+    return progress if is_reader else replace(progress, why="")
 
 
 @route("GET /slurm/cluster", public=False)

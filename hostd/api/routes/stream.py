@@ -31,7 +31,13 @@ from hostd.agent.functions.shared_memory import Mailbox
 from hostd.api.auth.admission import caller_of, owner_of
 from hostd.api.auth.border import check_apps, unguarded
 from hostd.api.auth.open_access import IS_ENDED
-from hostd.api.auth.ownership import check_callee, check_owner, check_variant, is_exempt
+from hostd.api.auth.ownership import (
+    check_access,
+    check_callee,
+    check_owner,
+    check_variant,
+    is_exempt,
+)
 from hostd.api.auth.unix_identity import is_admin
 from hostd.api.bodies.patterns import check_line_breaks, may_have_final_line_break
 from hostd.api.bodies.sizes import check_size
@@ -39,6 +45,7 @@ from hostd.api.forwarding import RELAYED
 from hostd.api.problems import problem_of
 from hostd.api.route import route
 from hostd.api.websocket import Buffer, ServerSocket
+from hostd.control.access import things
 from hostd.control.apps.deployments import Deployments
 from hostd.errors import (
     ConnectionError,
@@ -477,9 +484,9 @@ class ClientStream:
     def _attach(self, app_id: AppId, *, owns: bool) -> None:
         if self._caller is not None:
             raise PermissionDeniedError("code in containers cannot own an app")
-        if owns and not is_exempt(self._request):  # It would end with this stream.
-            app = self._dispatcher.app(app_id)
-            check_owner(self._request, app.owner, f"app {app.name} ({app.id})")
+        if not is_exempt(self._request):  # An app ends with the stream that owns it.
+            app = things.of_app(self._store, self._dispatcher.app(app_id))
+            check_access(self._request, app, "own" if owns else "see")
         self._dispatcher.attach(app_id, self)
         self._apps.add(app_id)
         if owns:

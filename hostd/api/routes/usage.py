@@ -7,6 +7,7 @@ from typing import Any
 from aiohttp import web
 
 from hostd.api.auth.admission import identity_of
+from hostd.api.auth.owner_rules import job_watcher
 from hostd.api.route import route
 from hostd.clock import Clock
 from hostd.control.usage import accounting
@@ -82,7 +83,7 @@ async def download_model_usage(model_usage: ModelUsage, request: web.Request) ->
     return csv_file(f"model-usage-{usage.since}-{usage.until}", accounting.as_csv(usage, COUNTS))
 
 
-@route("GET /jobs/{id}/curves", public=False)
+@route("GET /jobs/{id}/curves", public=False, rule=job_watcher)
 async def list_job_curves(store: Store, usage_curves: UsageCurves, ref: str) -> list[AttemptCurves]:
     """CPU, memory and GPU over each attempt of a job."""
     job, position = await store.jobs.find(ref)

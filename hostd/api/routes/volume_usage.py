@@ -14,7 +14,7 @@ from hostd.model import Done, VolumeQuota, VolumeUsage
 from hostd.store import Store
 
 
-@route("GET /volumes/{id}/usage", public=False, grows=True)
+@route("GET /volumes/{id}/usage", public=False, grows=True, rule=owner_rules.object_reader)
 async def show_volume_usage(
     store: Store, volumes: Volumes, request: web.Request, volume_id: str
 ) -> VolumeUsage:

@@ -5,7 +5,6 @@ from __future__ import annotations
 from aiohttp import web
 
 from hostd.api.auth.admission import Who, check_may
-from hostd.api.auth.names import image_names_for, warn_of_replacement
 from hostd.api.auth.ownership import check_attachments
 from hostd.api.downloads import Downloads
 from hostd.api.file_stream import OFFSET_QUERY, StoredFile
@@ -188,5 +187,4 @@ async def make_workspace_image(
 ) -> WorkspaceImage:
     """Make an image of what is installed in a workspace, without its home."""
     row = await workspaces.find(who, ref)
-    warn_of_replacement(request, await image_names_for(request), wanted.name)
     return await images.make(row, wanted.name, who.name)

@@ -412,6 +412,7 @@ for _each in (
     job_open.command,
     job_provenance.diff,
     job_provenance.replay,
-    share.command,
+    share.share,
+    share.unshare,
 ):
     command.add_command(_each)

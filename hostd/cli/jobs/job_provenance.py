@@ -8,6 +8,7 @@ from collections.abc import Sequence
 
 import click
 
+from hostd.cli.access.sharing import grants_text
 from hostd.cli.group import Command
 from hostd.cli.output import print_record
 from hostd.cli.settings import Settings
@@ -51,7 +52,7 @@ def provenance_lines(record: JobProvenance | None) -> list[tuple[str, object]]:
     if record["submitted_by"]:
         lines.append(("submitted by", record["submitted_by"]))
     if record["shared_with"]:
-        lines.append(("shared with", readers_text(record["shared_with"])))
+        lines.append(("shared with", grants_text(record["shared_with"])))
     lines += [("input", f"{e['job']} ({e['name']}) at {e['path']}") for e in record["inputs"]]
     lines += [("volume", _read(each)) for each in record["volumes"][:VERSIONS_SHOWN]]
     if (more := len(record["volumes"]) - VERSIONS_SHOWN) > 0:
@@ -65,11 +66,6 @@ def provenance_lines(record: JobProvenance | None) -> list[tuple[str, object]]:
     elif record["expires_at_us"]:
         lines.append(("expires", f"{moment(record['expires_at_us'])[:10]}, unless you keep it"))
     return lines
-
-
-def readers_text(names: Sequence[str]) -> str:
-    """Name the users with whom a job is shared."""
-    return "everybody" if "*" in names else ", ".join(names) or "nobody"
 
 
 def _run(run: JobRun, record: JobProvenance) -> str:

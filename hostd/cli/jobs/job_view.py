@@ -94,8 +94,14 @@ def _where(job: JobInfo) -> str:
     return f"place {job['place']}" if job["place"] else "-"
 
 
+def _withheld(job: JobInfo) -> str:
+    """Say why a colleague's job lacks its command and its errors."""
+    command = f"hostctl job share {job['id'].partition('_')[0]} --with USER"
+    return f"private, like its log and its errors; {job['owner']} can share it: {command}"
+
+
 def _command(job: JobInfo, width: int) -> str:
-    return clipped(plain(shlex.join(job["command"])), width)
+    return "(private)" if job["is_withheld"] else clipped(plain(shlex.join(job["command"])), width)
 
 
 def _columns(
@@ -175,7 +181,7 @@ def facts(job: JobDetails) -> list[tuple[str, object]]:
         ("id", job["id"]),
         ("name", job["name"]),
         ("owner", job["owner"]),
-        ("command", shlex.join(job["command"])),
+        ("command", _withheld(job) if job["is_withheld"] else shlex.join(job["command"])),
         ("values", shlex.join(map("=".join, job["values"].items()))),
         ("state", state(job)),
         ("progress", progress(job)),

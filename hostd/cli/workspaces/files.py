@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import click
 
-from hostd.cli.colleagues import confirm_image_name
 from hostd.cli.group import Command
 from hostd.cli.output import print_list, print_record, print_warning
 from hostd.cli.settings import Settings
@@ -65,7 +64,6 @@ def to_image(settings: Settings, name: str, image: str) -> None:
     Everybody in the lab can use and read the image. It has all files of the workspace except its
     home, /tmp, its volumes and its host directories, and none of its secrets.
     """
-    confirm_image_name(settings, image)
     request = routes.make_workspace_image(name, body={"name": image})
     made = settings.api.call(request, wait_s=SAVE_S)
     warnings = [("warning", text) for text in made["warnings"]]

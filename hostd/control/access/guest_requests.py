@@ -383,7 +383,8 @@ class _Guest:
 
     async def record_image(self, command: RecordImage) -> Change:
         """The snapshot of a sandbox's files."""
-        if not any(each.sandbox for each in await self._running("sandbox")):
+        owners = {each.held.owner for each in await self._running("sandbox") if each.sandbox}
+        if command.owner not in owners:
             raise self._refusal("to record an image")
         await self._take(command.id)
         manifest = self._leader.images.manifest(command.id)

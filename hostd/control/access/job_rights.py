@@ -10,11 +10,10 @@ import asyncio
 from contextlib import suppress
 from dataclasses import dataclass
 
+from hostd.control.access import things
 from hostd.control.access.new_names import is_host_admin
 from hostd.control.access.object_rights import (
     objects_in,
-    private_error,
-    read_only_error,
     written_volumes,
 )
 from hostd.control.hosts.host_directories import HostDirectories
@@ -23,7 +22,9 @@ from hostd.control.pipelines.submission import check_input_shared
 from hostd.errors import NotFoundError, PermissionDeniedError
 from hostd.model import HostMount, Role, may
 from hostd.model.jobs import JobProgram, JobTerms
+from hostd.model.sharing import Access
 from hostd.store import Store
+from hostd.store.access import rule
 
 _BUILT_IN_ADMINS = ("root", "api-token")
 _OWNER_HINT = "hostctl job replay runs it as a job of your own"
@@ -86,16 +87,12 @@ class JobRights:
     async def _check_objects(self, owner: str, program: JobProgram) -> None:
         written = written_volumes(program.mounts)
         for object_id in sorted(objects_in(program.secrets, program.mounts)):
-            row = await self.store.objects.find(object_id)
-            if row is None or row.owner_name in ("", owner):
-                continue
-            if row.is_private:
-                raise private_error(row)
-            if row.is_protected and object_id in written:
-                raise read_only_error(row)
+            if (row := await self.store.objects.find(object_id)) is not None:
+                needed: Access = "change" if object_id in written else "read"
+                rule.check(self.store, things.of_object(row), owner, needed)
 
     async def _check_inputs(self, owner: str, program: JobProgram) -> None:
         for each in program.inputs:
             with suppress(NotFoundError):  # A job keeps its copy of an input that has expired.
                 source = await resolve_job(self.store, each.job)
-                await check_input_shared(self.store, source, owner)
+                check_input_shared(self.store, source, owner)

@@ -12,8 +12,8 @@ from contextlib import asynccontextmanager
 
 from hostd.clock import Clock
 from hostd.errors import ConflictError
-from hostd.model.users import ROOT_NAMES
 from hostd.runtime.accounts import find_account, gid_of_group
+from hostd.shared.names import ROOT_NAMES
 from hostd.store import Store
 from hostd.store.access import user_names
 from hostd.store.access.unix_accounts import LinkUnixAccount

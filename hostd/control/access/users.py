@@ -34,7 +34,8 @@ from hostd.model import (
     UserRequest,
     may,
 )
-from hostd.model.users import ROOT_NAMES, RenewalRequest
+from hostd.model.users import RenewalRequest
+from hostd.shared.names import ROOT_NAMES
 from hostd.store import (
     AddUser,
     AddUserToken,

@@ -14,7 +14,7 @@ from hostd.functions.attempt_log import AttemptRecords
 from hostd.functions.durable import DurableCalls
 from hostd.functions.explain import attempt_line, past_call
 from hostd.functions.variants import Reference
-from hostd.ids import AppId, CallId
+from hostd.ids import CallId
 from hostd.model import (
     CallbackInfo,
     CallDetails,
@@ -73,19 +73,6 @@ class Calls:
         attempts = await self.attempts.of_work(call.origin or call.id)
         lines = [attempt_line(each, is_map=call.kind == "map") for each in attempts]
         return replace(found, lines=[*found.lines, *lines], attempts=attempts)
-
-    async def owners_of(self, call: CallInfo) -> list[str]:
-        """Return the owner of the call's app, if it has one, and then the user who made the call.
-
-        A host's history has calls of users who are long gone, and whose names others have now.
-        """
-        author = self.dispatcher.owner_of_app(AppId(call.app_id))
-        return [
-            f"an earlier user named {name}"
-            if call.created_at_us < await self.store.user_names.since_us(name)
-            else name
-            for name in (*filter(None, [author]), call.owner)
-        ]
 
     async def graph_of(self, ref: str) -> CallNode:
         """A call, those that its code made, and theirs: level by level, two queries for each."""

@@ -16,8 +16,10 @@ from typing import Literal
 import msgspec
 
 from hostd.clock import Clock, scaled
+from hostd.control.apps.app_names import find_deployed
 from hostd.control.apps.apps import Apps
 from hostd.control.apps.custom_domains import CustomDomains
+from hostd.control.apps.model_weights import NAME as MODEL_NAME
 from hostd.control.apps.model_weights import bind_weights, with_weights
 from hostd.control.apps.registration import Registration
 from hostd.control.notify.webhook import check_keys
@@ -117,6 +119,8 @@ class Deployments:
             tag=f"as version {version}",
             strategy=wanted.strategy,
         )
+        if self.store.policy.ownership:  # The name must mean this app, and not the caller's own.
+            owner = row.owner or owner
         return await self.publish(request_id, request, owner)
 
     async def _deployed(self, published: Published) -> Deployment:
@@ -126,8 +130,13 @@ class Deployments:
         return await self.deployment_of(row, is_changed=published.is_changed)
 
     @repeatable
-    async def publish(self, request_id: str, request: DeployRequest, owner: str) -> Published:
+    async def publish(
+        self, request_id: str, request: DeployRequest, owner: str, shared_as: str = ""
+    ) -> Published:
         """Make a version of an app and run it; nothing happens when it runs already.
+
+        Args:
+            shared_as: the app whose sharing a new app gets.
 
         Raises:
             NotFoundError: the environment, an image or a file is not there.
@@ -135,9 +144,9 @@ class Deployments:
         """
         await check_keys(self.attachments, request)
         async with self.deploying:
-            known_id, known = await self._known(request)
+            known_id, known = await self._known(request, owner)
             if self.store.policy.ownership and known_id is not None:
-                earlier = await self.store.apps.get(known_id)  # An operator does not take it away.
+                earlier = await self.store.apps.get(known_id)  # A teammate does not take it away.
                 owner = (earlier.owner if earlier is not None else "") or owner
             functions = {
                 spec.name: known.get(spec.name) or FunctionId(new_id("fu"))
@@ -168,6 +177,8 @@ class Deployments:
                 commit_info=request.commit_info,
                 strategy=request.strategy,
                 owner=owner,
+                is_for_lab=any(MODEL_NAME in spec.env for spec in request.functions),
+                shared_as=shared_as,
             )
             published = await self.store.propose_once(with_weights(command, weights), request_id)
             assert isinstance(published, Published)
@@ -176,14 +187,14 @@ class Deployments:
                 self._run(row, definitions, request.strategy, is_resumed=False)
             return published
 
-    async def _known(self, request: DeployRequest) -> tuple[AppId | None, dict[str, FunctionId]]:
-        """The deployed app of this name, and the ids of its functions."""
+    async def _known(
+        self, request: DeployRequest, who: str
+    ) -> tuple[AppId | None, dict[str, FunctionId]]:
+        """The deployed app that this name means to a person, and the ids of its functions."""
         if request.kind == "deployed":
-            try:
-                row = await self.store.apps.deployed(request.environment, request.name)
-            except NotFoundError:
-                return None, {}
-            return row.id, await self.store.apps.functions(row.id)
+            row = await find_deployed(self.store, request.environment, request.name, who)
+            if row is not None:
+                return row.id, await self.store.apps.functions(row.id)
         return None, {}
 
     async def _settled(self, specs: list[FunctionSpec]) -> list[FunctionSpec]:

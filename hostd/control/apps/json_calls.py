@@ -35,6 +35,7 @@ from hostd.model import FunctionDefinition, FunctionSpec, JSONCall, JSONResult, 
 from hostd.runner.envelope import JSON_MAGIC
 from hostd.runtime.attachments import Attachments
 from hostd.store import Store
+from hostd.store.apps import AppRow
 from hostd.store.calls import CallRow, ResultRow
 
 
@@ -47,11 +48,8 @@ class JSONCalls:
     dispatcher: Scheduler
     durable: DurableCalls
 
-    async def find_function(
-        self, environment: str, app: str, name: str
-    ) -> tuple[FunctionDefinition, str]:
+    def find_function(self, row: AppRow, name: str) -> tuple[FunctionDefinition, str]:
         """The function or class that a name means, and the method."""
-        row = await self.store.apps.deployed(environment, app)
         known: dict[str, tuple[FunctionDefinition, FunctionSpec | MethodSpec]] = {}
         for info in self.dispatcher.app(row.id).functions:
             function = self.dispatcher.definition(FunctionId(info.id))
@@ -60,7 +58,7 @@ class JSONCalls:
                 known[info.name] = (function, function.spec)
         if name not in known:
             raise NotFoundError(
-                f"app {app} in environment {environment} has no function {name[:200]}",
+                f"app {row.name} in environment {row.environment} has no function {name[:200]}",
                 hint=f"it has {', '.join(sorted(known)) or 'none'}",
             )
         function, spec = known[name]

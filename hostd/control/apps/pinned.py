@@ -48,7 +48,7 @@ class EarlierVersions:
                 kind="detached",
                 tag=tag,
             )
-            published = await self.deployments.publish("", request, newest.owner)
+            published = await self.deployments.publish("", request, newest.owner, newest.id)
             row = await self.store.apps.get(published.app_id)
             if row is None:
                 raise InternalError(f"{tag} was published and is not there")

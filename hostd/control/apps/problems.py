@@ -15,6 +15,7 @@ from hostd.ids import AppId, new_id
 from hostd.log import get_logger
 from hostd.model import EventInfo
 from hostd.model.problems import AppProblem
+from hostd.model.sharing import LAB
 from hostd.store import History, Store
 from hostd.store.alerts import RaiseAlert
 from hostd.store.notifications import Event
@@ -29,7 +30,7 @@ QUIET_US = 12 * 3_600 * 1_000_000
 
 @dataclass(frozen=True)
 class AppProblems:
-    """Finds what is wrong with deployed apps, and notifies their owners."""
+    """Finds what is wrong with deployed apps, and notifies their owners and teams."""
 
     store: Store
     clock: Clock
@@ -89,24 +90,9 @@ class AppProblems:
         return now
 
     async def _raise(self, key: str, problem: AppProblem) -> None:
-        default = await self.store.notifications.default_of(problem.owner)
-        event = Event(
-            event="failed",
-            job_id=problem.app_id,
-            name=problem.function,
-            owner=problem.owner,
-            reason=problem.text,
-            exit_status=None,
-            at_us=problem.at_us,
-            subject="function",
-        )
-        command = RaiseAlert(
-            at_us=self.clock.wall_us(),
-            key=key,
-            event=event,
-            targets=tuple(each.text for each in targets_for("failed", (), default)),
-            quiet_us=QUIET_US,
-        )
+        for name in self._team_of(problem):
+            await self.store.propose(await self._alert_for(name, f"{key} {name}", problem))
+        command = await self._alert_for(problem.owner, key, problem)
         if await self.store.propose(command):
             self.history.record_event(
                 EventInfo(
@@ -120,3 +106,34 @@ class AppProblems:
                     request="",
                 )
             )
+
+    def _team_of(self, problem: AppProblem) -> list[str]:
+        """Return the people and the groups' members who may change the app, without its owner."""
+        grants = self.store.grants
+        team = {
+            name
+            for each in grants.of(problem.app_id).values()
+            if each.access == "change" and each.grantee != LAB
+            for name in grants.members_of(each.grantee)
+        }
+        return sorted(team - {problem.owner})
+
+    async def _alert_for(self, name: str, key: str, problem: AppProblem) -> RaiseAlert:
+        default = await self.store.notifications.default_of(name)
+        event = Event(
+            event="failed",
+            job_id=problem.app_id,
+            name=problem.function,
+            owner=name,
+            reason=problem.text,
+            exit_status=None,
+            at_us=problem.at_us,
+            subject="function",
+        )
+        return RaiseAlert(
+            at_us=self.clock.wall_us(),
+            key=key,
+            event=event,
+            targets=tuple(each.text for each in targets_for("failed", (), default)),
+            quiet_us=QUIET_US,
+        )

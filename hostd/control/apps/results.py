@@ -30,11 +30,6 @@ class Results:
     dispatcher: Scheduler
     durable: DurableCalls
 
-    async def apps_of(self, wanted: ResultsRequest) -> list[str]:
-        """The ids of the apps whose results are wanted."""
-        rows = await self.store.calls.find_all([each.call for each in wanted.wanted])
-        return [each.app_id for each in rows]
-
     async def wait_for(
         self, wanted: ResultsRequest, caller: ContainerId | None
     ) -> tuple[ResultsHeader, list[bytes]]:

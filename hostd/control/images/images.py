@@ -8,7 +8,7 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from hostd.build.ownership import find_image
+from hostd.build.ownership import find_image, private_namesake
 from hostd.clock import Clock
 from hostd.control.images.image_expiry import ImageExpiry
 from hostd.control.images.image_names import ImageNames
@@ -42,7 +42,10 @@ async def image_row(store: Store, ref: str, who: str = "") -> ImageRow:
     """An image by id, unique prefix or name; NotFoundError."""
     row = await find_image(store, ref, who)
     if row is None:
-        raise NotFoundError(f"image {ref} is not known here", hint="hostctl image list shows all")
+        unknown = NotFoundError(
+            f"image {ref} is not known here", hint="hostctl image list shows all"
+        )
+        raise await private_namesake(store, ref, who) or unknown
     return row
 
 

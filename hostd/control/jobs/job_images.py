@@ -21,7 +21,6 @@ from hostd.build.replication import Availability
 from hostd.build.service import ABANDONED_S
 from hostd.clock import Clock, scaled
 from hostd.control.images.build_targets import BuildTargets
-from hostd.control.images.image_names import ImageNames
 from hostd.control.jobs.build_logs import BuildLog, BuildLogs
 from hostd.control.jobs.job_recipes import StoredRecipe
 from hostd.control.jobs.job_updates import JobUpdates
@@ -254,13 +253,11 @@ class JobImages:
         def on_step(build: Build) -> None:
             work.wait.reason = f"{reason} ({build.id})"
 
-        names = await ImageNames.read(self.store, owner, with_makers=False)
         builds = work.builds = RecipeBuild(
             builder=self.builder,
             attachments=self.attachments,
             recipe=stored.recipe,
             owner=owner,
-            has_own_names=bool(names.own),
             targets=await self.build_targets.of_request(request_for(work.job)),
             log=work.log,
             on_step=on_step,

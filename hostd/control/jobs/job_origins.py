@@ -19,6 +19,7 @@ from msgspec.structs import replace
 
 from hostd.agent.functions.function_spec import OUTPUT_TARGET
 from hostd.clock import scaled
+from hostd.control.access import things
 from hostd.errors import Error, StorageFullError
 from hostd.fs import FileSystem, ImageStore
 from hostd.fs.saving.walk import Scope
@@ -32,6 +33,7 @@ from hostd.runtime.spec import default_hostname
 from hostd.runtime.volumes.live.requests import LiveRequests
 from hostd.shared.file_names import spell
 from hostd.store import ObjectRow, Store
+from hostd.store.access import rule
 from hostd.store.work.job_outputs import Cursor, LiveWriter
 from hostd.store.work.job_records import JobRow
 from hostd.store.work.origins import Files, OriginIndex, Source, WrittenFile
@@ -105,11 +107,15 @@ class JobOrigins:
         )
 
     async def _in_shared_jobs(self, key: bytes, name: str) -> list[WrittenFile]:
-        readers, found = self.store.job_readers, []
-        for owner in set(await readers.owners_sharing_with(name)) - {name}:
+        store, found = self.store, []
+        ids = [key for key in store.grants.by_subject if key.startswith("fc-")]
+        ids = [each for each in ids if store.grants.access(each, name) != "none"]
+        for owner in {job.owner for job in await store.jobs.by_ids(ids)} - {name}:
             files = await self.index.find(key, owner=owner, limit=LOOKED_AT_MAX)
             jobs = await self.store.jobs.by_ids({each.job_id for each in files})
-            shared = {job.id for job in jobs if await readers.has(job, name)}
+            shared = {
+                job.id for job in jobs if rule.allows(store, things.of_job(job), name, "read")
+            }
             found += [each for each in files if each.job_id in shared and not each.volume_id]
         return found
 

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from hostd.clock import Clock
 from hostd.config import Config
+from hostd.control.access import things
 from hostd.control.jobs.job_views import Found, refuse_unbuilt
 from hostd.control.jobs.jobs import Jobs, check_program, refuse_call
 from hostd.control.pipelines.submission import refuse_template
@@ -29,6 +30,7 @@ from hostd.model.job_provenance import JobChange, JobProvenance, JobRun, VolumeR
 from hostd.model.jobs import GitState, JobProgram, Sweep
 from hostd.shared.units import memory_text, spell_limit, spell_moment
 from hostd.store import Store
+from hostd.store.access import rule
 from hostd.store.sealing import PREFIX as SEALED
 from hostd.store.work.job_records import JobAttemptRow, JobRow
 from hostd.store.work.job_replays import AddReplay, VolumeCopy
@@ -160,7 +162,7 @@ class Provenance:
             submitted_by=f"the schedule of job {template}"
             if template
             else row.program.submitted_by,
-            shared_with=list(await store.job_readers.of(row)),
+            shared_with=rule.grants_of(store, things.of_job(row)),
         )
 
     async def attempt_read_by(self, found: Found, reader: Found) -> int:

@@ -13,6 +13,7 @@ from msgspec.structs import asdict, replace
 
 from hostd.clock import Clock
 from hostd.config import Config
+from hostd.control.access import things
 from hostd.control.gpus.gpus import UNUSED_S_MAX, holds_by_container
 from hostd.control.jobs import job_pace
 from hostd.errors import ConflictError, NotFoundError
@@ -34,6 +35,7 @@ from hostd.scheduler.monitor import HostMonitor
 from hostd.shared.names import meanings
 from hostd.shared.units import spell_duration, spell_moment
 from hostd.store import Store
+from hostd.store.access import rule
 from hostd.store.work.job_records import JobAttemptRow, JobRow, TaskRow
 
 NAMESAKES_SHOWN = 20
@@ -76,6 +78,8 @@ async def jobs_named(store: Store, ref: str, who: str) -> list[JobRow]:
     """Return the jobs that ``NAME`` or ``OWNER/NAME`` means to a person, with the latest first."""
     for name, owner in meanings(ref, who):
         rows = await store.jobs.named(name, owner, limit=NAMESAKES_SHOWN + 1)
+        if owner is None and who:  # Everybody sees all jobs, but shared ones come first.
+            rows = [e for e in rows if rule.allows(store, things.of_job(e), who, "read")] or rows
         if rows:
             return rows
     return []
@@ -183,6 +187,7 @@ class _Present:
             tasks=status.counts,
             dependency=row.dependency,
             schedule=terms.schedule,
+            template_id=row.program.template_id,
             begin_at_us=terms.begin_at_us or None,
         )
         if found.position is not None:
@@ -329,12 +334,9 @@ class _Present:
         running = job.count("running")
         if "%" in job.terms.array and running and running + job.wanted >= job.array.at_once:
             return None, f"--array {job.terms.array} lets {job.array.at_once} run at once", None
-        again = next((each for each in job.tasks.values() if each.state == "queued"), None)
-        return (
-            None,
-            f"it {again.reason}, and runs again in a moment" if again and again.reason else "",
-            None,
-        )
+        # Everybody sees why a job waits, so this does not quote how its last attempt has ended.
+        is_repeated = any(each.state == "queued" and each.reason for each in job.tasks.values())
+        return None, "it runs again in a moment" if is_repeated else "", None
 
     def attempt(self, row: JobAttemptRow, *, is_of_array: bool) -> JobAttemptInfo:
         """An attempt as the API shows it."""

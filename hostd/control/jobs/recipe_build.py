@@ -37,7 +37,6 @@ class RecipeBuild:
     attachments: Attachments
     recipe: JobRecipe
     owner: str
-    has_own_names: bool
     targets: Targets
     log: BuildLog
     on_step: Callable[[Build], None]
@@ -116,8 +115,6 @@ class RecipeBuild:
         self.last = build = self.builder.build(
             with_own_cache(await with_secrets(self.attachments, request), self.owner),
             Requester(self.owner),
-            has_own_names=self.has_own_names,
-            is_unlisted=self.recipe.is_unlisted,
             mode=Mode.LOCAL,
             targets=self.targets,
         )

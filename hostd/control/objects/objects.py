@@ -2,31 +2,31 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from typing import Final
 
 from msgspec.structs import asdict, replace
 
 from hostd.clock import Clock
+from hostd.control.access import things
 from hostd.control.objects.live_places import LivePlaces
+from hostd.control.objects.object_names import check_not_in_lab, find_object, no_object
 from hostd.control.objects.repeats import repeatable
-from hostd.control.objects.secret_names import check_name_free, find_secret
 from hostd.control.objects.volume_users import VolumeUsers
 from hostd.control.work.guards import Objectors, WorkGuards
 from hostd.control.work.kinds.kind import Resource
 from hostd.errors import (
-    AlreadyExistsError,
     ConflictError,
     InvalidError,
     NotFoundError,
 )
 from hostd.ids import new_id
 from hostd.model import ObjectInfo, ObjectKind, ObjectRequest
-from hostd.model.objects import ObjectSharing
+from hostd.model.sharing import LAB, covers
 from hostd.runtime.volumes.live.requests import LiveRequests
 from hostd.store import CreateObject, DeleteObject, KeepObjects, ObjectRow, RenameObject, Store
-from hostd.store.access.owners import ShareObject
+from hostd.store.access import rule
 from hostd.store.change import Change
 from hostd.store.files.deleted_volumes import KEPT_US, DeleteVolume
 from hostd.store.files.live_volumes import CreateLiveVolume
@@ -42,8 +42,9 @@ HOLDER_SILENT_US_MAX: Final = 300 * 1_000_000
 """Holders send a heartbeat each minute."""
 
 
-def object_info(row: ObjectRow) -> ObjectInfo:
+def object_info(store: Store, row: ObjectRow) -> ObjectInfo:
     """An object as the API shows it."""
+    grants = rule.grants_of(store, things.of_object(row))
     return ObjectInfo(
         id=row.id,
         kind=row.kind,
@@ -52,8 +53,9 @@ def object_info(row: ObjectRow) -> ObjectInfo:
         created_at_us=row.created_at_us,
         is_ephemeral=row.expires_at_us > 0,
         owner=row.owner_name,
-        is_private=row.is_private,
-        is_protected=row.is_protected,
+        is_private=bool(row.owner_name) and not grants,
+        is_protected=bool(grants) and all(each.access != "change" for each in grants),
+        shared_with=grants,
         is_live=row.is_live,
     )
 
@@ -74,7 +76,7 @@ async def required(store: Store, object_id: str, kind: ObjectKind | None = None)
 
 @dataclass(frozen=True)
 class Objects:
-    """Creates, renames, shares and deletes dicts, queues, secrets and volumes."""
+    """Creates, renames and deletes dicts, queues, secrets and volumes."""
 
     store: Store
     clock: Clock
@@ -84,32 +86,28 @@ class Objects:
     live: LiveRequests
 
     async def find_or_create(
-        self, request_id: str, wanted: ObjectRequest, user_id: str, owner: str
+        self,
+        request_id: str,
+        wanted: ObjectRequest,
+        user_id: str,
+        owner: str,
+        given: Collection[str] = (),
     ) -> ObjectRow:
-        """The object of a name, or a new one, as ``wanted.create`` says.
+        """The object that a name means to ``owner``, or a new one, as ``wanted.create`` says.
 
-        A new volume belongs to ``owner``, and counts against the quota of the user with that id.
+        A new volume counts against the quota of the user with that id. ``given`` is as in
+        ``find_object``.
         """
-        if wanted.live is not None and wanted.kind != "volume":
-            raise InvalidError(f"only a volume can be live, and this is a {wanted.kind}")
-        row = await self._named(wanted, owner)
-        if row is not None and wanted.create == "new":
-            if row.owner_name not in ("", owner):
-                raise AlreadyExistsError(
-                    f"{row.kind} {row.name} exists already and belongs to {row.owner_name}",
-                    hint="all users of an environment share its names: give yours another one",
-                )
-            row = None
+        kind, name, environment = wanted.kind, wanted.name, wanted.environment
+        if wanted.live is not None and kind != "volume":
+            raise InvalidError(f"only a volume can be live, and this is a {kind}")
+        row = None
+        if name is not None and wanted.create != "new":
+            row = await find_object(self.store, kind, name, environment, owner, given)
         if row is None:
             if not wanted.may_create:
-                raise missing(wanted.kind, wanted.name or "", wanted.environment)
-            if wanted.kind == "secret":
-                raise InvalidError("a secret is made with its content: PUT /api/v1/secrets")
-            owner = owner if wanted.kind == "volume" else ""
-            if wanted.is_private and not owner:
-                raise InvalidError(f"this {wanted.kind} would have no owner: it cannot be private")
-            if wanted.is_protected:
-                self._check_protectable(wanted.kind, wanted.name or "", owner)
+                raise await no_object(self.store, kind, name or "", environment, owner)
+            await self._check_new(wanted, owner)
             row = await required(self.store, await self._create(request_id, wanted, user_id, owner))
         if wanted.live is not None and not row.is_live:
             raise ConflictError(
@@ -118,29 +116,23 @@ class Objects:
             )
         return row
 
-    async def _named(self, wanted: ObjectRequest, who: str) -> ObjectRow | None:
-        if wanted.name is None:
-            return None
-        if wanted.kind == "secret":
-            return await find_secret(self.store, wanted.name, wanted.environment, who)
-        if "/" in wanted.name:
+    async def _check_new(self, wanted: ObjectRequest, owner: str) -> None:
+        kind, name = wanted.kind, wanted.name or ""
+        if kind == "secret":
+            raise InvalidError("a secret is made with its content: PUT /api/v1/secrets")
+        if "/" in name:
             raise InvalidError(
-                f"the name of a {wanted.kind} cannot have a slash",
-                hint=f"all users of an environment share the names of its {wanted.kind}s",
+                f"there is no {kind} {name}, and the name of a new one cannot have a slash",
+                hint="OWNER/NAME names one that its owner has made",
             )
-        return await self.store.objects.named(wanted.kind, wanted.name, wanted.environment)
-
-    def _check_protectable(self, kind: ObjectKind, name: str, owner: str) -> None:
-        if kind != "volume":
-            raise InvalidError(
-                f"only volumes can be shared for reading only, and {name} is a {kind}"
-            )
-        if not owner:
-            raise InvalidError(
-                f"volume {name} has no owner, so nobody could write it",
-                hint="an operator gives it one:"
-                f" hostctl volume share {name} --read-only --owner USER",
-            )
+        if not owner and (wanted.is_private or wanted.is_protected):
+            raise InvalidError(f"this {kind} would have no owner, so it belongs to everybody")
+        for row in await self.store.objects.named(kind, name, wanted.environment) if name else ():
+            # A script that creates the lab's volume if it can must not get an empty namesake.
+            of_lab = rule.access_of(self.store, things.of_object(row), [LAB])
+            is_taken = covers(of_lab, "read" if wanted.is_protected else "change")
+            if is_taken and row.owner_name not in ("", owner):
+                raise rule.taken_in_lab(things.of_object(row))
 
     @repeatable
     async def _create(
@@ -157,7 +149,7 @@ class Objects:
             name=wanted.name or new,
             owner=user_id,
             owner_name=owner,
-            is_private=wanted.is_private,
+            is_private=not wanted.is_protected,
             is_protected=wanted.is_protected,
             expires_at_us=now_us + HOLDER_SILENT_US_MAX if is_ephemeral else 0,
             must_be_new=wanted.create == "new",
@@ -179,7 +171,7 @@ class Objects:
                 or secret later. An ephemeral object ends with its holder's block.
         """
         row = await required(self.store, object_id)
-        info, is_kept = object_info(row), row.kind == "volume" and not row.expires_at_us
+        info, is_kept = object_info(self.store, row), row.kind == "volume" and not row.expires_at_us
         if is_kept:
             await self.volume_users.check_unused(row)
         if row.kind in ("volume", "secret") and not row.expires_at_us:
@@ -199,42 +191,10 @@ class Objects:
     async def rename(self, request_id: str, object_id: str, name: str) -> None:
         """Give an object another name."""
         row = await required(self.store, object_id)
-        if row.kind == "secret":
-            name = await self._check_secret_name(row, name, row.owner_name, row.is_private)
+        if rule.allows(self.store, things.of_object(row), LAB, "read"):
+            await check_not_in_lab(self.store, row.kind, name, row.environment, row.id)
         command = RenameObject(at_us=self.clock.wall_us(), id=object_id, name=name)
         await self.store.propose_once(command, request_id)
-
-    async def _check_secret_name(
-        self, row: ObjectRow, name: str, owner: str, is_private: bool
-    ) -> str:
-        return await check_name_free(
-            self.store, name, row.environment, owner=owner, is_private=is_private, own_id=row.id
-        )
-
-    async def share(self, object_id: str, wanted: ObjectSharing, *, owner: str) -> None:
-        """Make a secret or volume private or shared, and perhaps give it to another owner."""
-        row, is_private = await required(self.store, object_id), wanted.is_private
-        if row.kind not in ("secret", "volume"):
-            raise InvalidError(f"{row.kind} {row.name} is everybody's, as all {row.kind}s are")
-        if not (owner := owner or row.owner_name) and is_private:
-            raise InvalidError(
-                f"{row.kind} {row.name} has no owner, so it cannot be private",
-                hint="an operator gives it one:"
-                f" hostctl {row.kind} unshare {row.name} --owner USER",
-            )
-        if wanted.is_protected:
-            self._check_protectable(row.kind, row.name, owner)
-        if row.kind == "secret":
-            await self._check_secret_name(row, row.name, owner, is_private)
-        await self.store.propose(
-            ShareObject(
-                at_us=self.clock.wall_us(),
-                id=row.id,
-                is_private=is_private,
-                owner=owner,
-                is_protected=wanted.is_protected,
-            )
-        )
 
     async def keep(self, ids: Sequence[str], grace_s: float = 0) -> int:
         """Prolong the life of ephemeral objects; how many of them are still there."""

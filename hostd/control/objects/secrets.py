@@ -6,14 +6,13 @@ from contextlib import suppress
 from dataclasses import dataclass
 
 from hostd.clock import Clock
+from hostd.control.objects.object_names import check_not_in_lab, no_object, secret_to_write
 from hostd.control.objects.objects import PREFIXES
 from hostd.control.objects.repeats import repeatable
-from hostd.control.objects.secret_names import check_name_free, secret_to_write
-from hostd.errors import AlreadyExistsError, ConflictError, PayloadTooLargeError
+from hostd.errors import AlreadyExistsError, ConflictError, InvalidError, PayloadTooLargeError
 from hostd.ids import new_id
 from hostd.model import SecretPut
 from hostd.store import Sealer, Store, WriteSecret
-from hostd.store.objects import missing
 
 VALUES_BYTES_MAX = 128 * 1024
 """Of one secret: what the kernel passes to a program in one variable (MAX_ARG_STRLEN)."""
@@ -45,7 +44,7 @@ class Secrets:
         """Make a secret of this owner, or replace or update its variables, and return its id."""
         checked(wanted.env)
         for _ in range(TRIES - 1):
-            # A colleague may have taken the stored name between the look-up and the write.
+            # Another request may have written the secret between the look-up and the write.
             with suppress(ConflictError, AlreadyExistsError):
                 return await self._write(request_id, wanted, owner)
         return await self._write(request_id, wanted, owner)
@@ -53,34 +52,35 @@ class Secrets:
     async def _write(self, request_id: str, wanted: SecretPut, owner: str) -> str:
         store = self.store
         known = await secret_to_write(store, wanted, owner)
-        row = await store.secrets.named(known.stored_name, known.environment) if known else None
+        row = await store.secrets.find(known.id) if known else None
         env = wanted.env
         if wanted.mode == "update":
             if row is None:
-                raise missing("secret", wanted.name, wanted.environment)
+                raise await no_object(store, "secret", wanted.name, wanted.environment, owner)
             env = checked({**self.sealer.open(row.sealed), **env})
         if known and wanted.mode == "new":
             hint = "--force replaces its variables"
             raise AlreadyExistsError(f"secret {wanted.name} exists already", hint=hint)
-        free_name = await check_name_free(
-            store,
-            known.name if known else wanted.name,
-            wanted.environment,
-            owner=known.owner_name if known else owner,
-            is_private=not wanted.is_shared,
-            own_id=known.id if known else "",
-        )
+        name = known.name if known else wanted.name
+        if "/" in name:
+            raise InvalidError(
+                f"there is no secret {name}, and the name of a new one cannot have a slash",
+                hint="an operator gives one away with hostctl secret unshare NAME --owner USER",
+            )
+        if wanted.is_shared:
+            own_id = known.id if known else ""
+            await check_not_in_lab(store, "secret", name, wanted.environment, own_id)
         command = WriteSecret(
             at_us=self.clock.wall_us(),
-            id=new_id(PREFIXES["secret"]),
+            id=known.id if known else new_id(PREFIXES["secret"]),
             environment=wanted.environment,
-            name=known.stored_name if known else free_name,
+            name=name,
             keys=tuple(sorted(env)),
             sealed=self.sealer.seal(env),
             revision=new_id("rv"),
             must_be_new=row is None,
             based_on=row.revision if row and wanted.mode == "update" else None,
             owner=owner,
-            is_private=bool(owner) and not wanted.is_shared,
+            is_shared=wanted.is_shared,
         )
         return str(await self.store.propose_once(command, request_id))

@@ -260,7 +260,7 @@ class Volumes:
     async def undelete(self, request_id: str, volume_id: str, wanted: VolumeUndelete) -> ObjectInfo:
         """Bring a deleted volume back."""
         await self._undelete(request_id, volume_id, wanted)
-        return object_info(await required(self.store, volume_id, "volume"))
+        return object_info(self.store, await required(self.store, volume_id, "volume"))
 
     @repeatable
     async def _undelete(self, request_id: str, volume_id: str, wanted: VolumeUndelete) -> None:

@@ -1,4 +1,4 @@
-"""Carries out ``hostctl job share``, and decides what a colleague's replay gets of a job."""
+"""Decides what a colleague's replay gets of a job that is shared with them."""
 
 from __future__ import annotations
 
@@ -7,14 +7,14 @@ from dataclasses import dataclass
 
 from msgspec.structs import replace
 
-from hostd.clock import Clock
+from hostd.control.access import things
 from hostd.control.jobs.job_views import Found
-from hostd.errors import ConflictError, InvalidError, PermissionDeniedError
+from hostd.errors import PermissionDeniedError
 from hostd.model import BucketMount, Mount, VolumeMount
-from hostd.model.job_provenance import JobReaderList, JobReplay, JobSharing
+from hostd.model.job_provenance import JobReplay
 from hostd.model.jobs import JobProgram
 from hostd.store import ObjectRow, Store
-from hostd.store.pipelines.job_readers import EVERYBODY, ShareJob
+from hostd.store.access import rule
 from hostd.store.work.job_records import JobRow
 
 MayUse = Callable[[ObjectRow], bool]
@@ -22,40 +22,17 @@ MayUse = Callable[[ObjectRow], bool]
 
 @dataclass(frozen=True)
 class SharedJobs:
-    """Shares jobs. A reader gets a job's code, files and record, and none of its owner's rights."""
+    """A reader gets a job's code, files and record, and none of its owner's rights."""
 
     store: Store
-    clock: Clock
 
-    async def share(self, found: Found, wanted: JobSharing) -> JobReaderList:
-        """Change who may read a job, and return its readers with what a replay of theirs lacks."""
-        row = found.row
-        if found.position is not None:
-            raise InvalidError("an array is only shared whole", hint=f"hostctl job share {row.id}")
-        users = [await self.store.users.find(each) for each in wanted.users]
-        await self.store.propose(
-            ShareJob(
-                at_us=self.clock.wall_us(),
-                job_id=row.id,
-                user_ids=tuple(each.id for each in users) or (EVERYBODY,),
-                is_shared=wanted.is_shared,
-                has_variables=wanted.with_variables,
-            )
-        )
-        readers = await self.store.job_readers.of(row)
-        notes, names = [], [each.name for each in users]
-        if not self.store.policy.ownership:
-            notes.append("everybody may read every job until hostctl cluster set ownership on")
-        elif wanted.is_shared:
-            name = names[0] if names else EVERYBODY
-            if missing := await self._missing(row, name, lambda e: not e.is_private, JobReplay()):
-                notes.append(f"this stays yours, so a replay lacks it: {'; '.join(missing)}")
-        elif readers.keys() & {EVERYBODY, *(names or readers)}:
-            raise ConflictError(
-                f"{found.title} is still shared, with everybody or through its schedule",
-                hint=f"hostctl job share --undo {row.id} {row.program.template_id}".strip(),
-            )
-        return JobReaderList(id=row.id, shared_with=list(readers), notes=notes)
+    async def missing_for(self, row: JobRow, name: str) -> list[str]:
+        """Return what a person's replay of a job would lack."""
+
+        def may_use(found: ObjectRow) -> bool:
+            return rule.allows(self.store, things.of_object(found), name, "read")
+
+        return await self._missing(row, name, may_use, JobReplay())
 
     async def program_for(
         self, found: Found, name: str, may_use: MayUse, wanted: JobReplay
@@ -83,7 +60,9 @@ class SharedJobs:
         missing = [f"the home of {row.owner}'s workspace"] if program.workspace else []
         missing += await self._missing_secrets(program.secrets, wanted.secrets, may_use)
         missing += [await self._missing_at(row, each, name, may_use) for each in program.mounts]
-        if not await self.store.job_readers.has(row, name, with_variables=True):
+        subjects = things.of_job(row).all_subjects
+        grants = [each for key in subjects for each in self.store.grants.for_user(key, name)]
+        if not any(each.has_variables for each in grants):
             names = program.variable_names()
             missing += [f"the value of --env {key}" for key in names if key not in wanted.env]
             missing += ["the variables of its #SBATCH lines"] if program.slurm else []
@@ -98,9 +77,7 @@ class SharedJobs:
     async def _missing_at(self, row: JobRow, mount: Mount, name: str, may_use: MayUse) -> str:
         for each in (e for e in row.program.inputs if e.path == mount.path):
             source = await self.store.jobs.get(each.job.partition("_")[0])
-            if source and (
-                source.owner in ("", name) or await self.store.job_readers.has(source, name)
-            ):
+            if source and rule.allows(self.store, things.of_job(source), name, "read"):
                 return ""
             return f"the files of job {each.name} ({each.job}) at {mount.path}"
         what = ""

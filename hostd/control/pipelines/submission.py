@@ -7,6 +7,7 @@ from collections.abc import Sequence
 
 from msgspec.structs import asdict, replace
 
+from hostd.control.access import things
 from hostd.control.jobs.job_views import Found, resolve_job
 from hostd.errors import ConflictError, InvalidError, NotFoundError, PermissionDeniedError
 from hostd.functions import calendar
@@ -18,6 +19,7 @@ from hostd.model import Schedule, VolumeMount
 from hostd.model.jobs import JobInput, NewJob
 from hostd.shared.units import spell_moment
 from hostd.store import Store
+from hostd.store.access import rule
 from hostd.store.pipelines.pipeline_jobs import AddPipelineJob
 from hostd.store.work.jobs import AddJob
 
@@ -79,15 +81,11 @@ def _is_within(path: str, top: str) -> bool:
     return f"{path}/".startswith(f"{top}/")
 
 
-async def check_input_shared(store: Store, source: Found, reader: str) -> None:
+def check_input_shared(store: Store, source: Found, reader: str) -> None:
     """Refuse as an input a colleague's job that is not shared with the reader."""
-    row = source.row
-    if row.owner not in ("", reader) and not await store.job_readers.has(row, reader):
-        raise PermissionDeniedError(
-            f"--input: {source.title} belongs to {row.owner}",
-            hint=f"{row.owner} can share it: hostctl job share {row.id}",
-            option="input",
-        )
+    if not rule.allows(store, job := things.of_job(source.row), reader, "read"):
+        error = rule.refusal(store, job, reader, "read")
+        raise PermissionDeniedError(f"--input: {error.text}", hint=error.hint, option="input")
 
 
 async def _readable(store: Store, job: AddJob, ref: str, *, reads_all: bool) -> Found:
@@ -100,7 +98,7 @@ async def _readable(store: Store, job: AddJob, ref: str, *, reads_all: bool) -> 
         raise type(error)(f"--input: {error.text}", hint=hint, option="input") from None
     row = source.row
     if not reads_all:
-        await check_input_shared(store, source, job.owner)
+        check_input_shared(store, source, job.owner)
     if job.program.submitted_by and row.environment != job.environment:
         raise PermissionDeniedError(
             f"--input: {source.title} is in environment {row.environment}, and this code runs in"

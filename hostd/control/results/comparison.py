@@ -24,7 +24,7 @@ from hostd.jobs.hidden_crashes import crash_warning
 from hostd.jobs.job import Job
 from hostd.jobs.results import stored
 from hostd.jobs.results.collector import SERVICE, HostResults, ResultsOf
-from hostd.jobs.results.stored import Results
+from hostd.jobs.results.stored import LOG, Results
 from hostd.jobs.revisions import form_at
 from hostd.model import VolumeMount
 from hostd.model.job_results import RunComparison
@@ -81,6 +81,7 @@ class Comparisons:
         now_s = asyncio.get_running_loop().time()
         request = _Request(may_read, now_s + LOAD_TIMEOUT_S, now_s + REREAD_WAIT_S)
         namesakes = await self._namesakes(jobs, request.notes if query.with_namesakes else set())
+        namesakes = [row for row in namesakes if await may_read(row, LOG)]
         if query.with_namesakes:
             jobs = [*jobs, *map(Found, namesakes)]
             namesakes = []

@@ -1,6 +1,6 @@
 """Brings a state from schema 8 to schema 9, which is that of 0.8.0.
 
-Besides changing two tables, it writes down what releases up to 0.7.0 worked out from older rows
+Besides changing tables, it writes down what releases up to 0.7.0 worked out from older rows
 whenever they read them.
 """
 
@@ -10,7 +10,7 @@ import sqlite3
 from typing import Final
 
 from hostd.migrations.sql import run_script
-from hostd.migrations.state import job_calls
+from hostd.migrations.state import grants, job_calls
 
 _EXTEND_META: Final = """
 ALTER TABLE meta ADD COLUMN migrated_at INTEGER NOT NULL DEFAULT 0;
@@ -95,3 +95,4 @@ def migrate(db: sqlite3.Connection) -> None:
     db.execute(_RECORD_FILES_OF_LAST_ATTEMPTS)
     db.execute(_RECORD_OWNERS_OF_VOLUMES)
     db.execute(_END_SANDBOXES_WITHOUT_ATTEMPTS)
+    grants.migrate(db)

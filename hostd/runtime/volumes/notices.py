@@ -136,8 +136,7 @@ class VolumeNotices:
         return f"the changes to {self._files(paths)}" if paths else "the last changes"
 
     def _files(self, paths: Sequence[bytes]) -> str:
-        is_shared = self.volume is not None and not self.volume.is_private
-        return files_text(sorted(path[1:] for path in paths if is_shared), len(paths))
+        return files_text(sorted(path[1:] for path in paths))
 
 
 def _why(error: Error | OSError) -> str:

@@ -691,6 +691,11 @@ class GitState(TypedDict):
     changed: list[str]
     changed_count: int
 
+class Grant(TypedDict):
+    grantee: str
+    access: Literal["change", "none", "own", "read", "see"]
+    has_variables: bool
+
 class GroupReply(TypedDict):
     files: int
 
@@ -829,12 +834,9 @@ class ImageInfo(TypedDict):
     history: list[str]
     title: str
     owners: list[str]
+    shared_with: list[Grant]
     used_by: list[str]
     architecture: str
-
-class ImageNameCheck(TypedDict):
-    id: str
-    warning: str
 
 class ImageReads(TypedDict):
     id: str
@@ -925,6 +927,8 @@ class JobDetails(TypedDict):
     progress: JobProgress | None
     warnings: list[str]
     schedule: Schedule | None
+    template_id: str
+    is_withheld: bool
     image_id: str
     directory: str
     env: list[str]
@@ -945,6 +949,7 @@ class JobDetails(TypedDict):
     allow_submit: bool
     is_shared_by_name: bool
     is_shared_with_you: bool
+    access: Literal["change", "none", "own", "read", "see"]
     attempts: list[JobAttemptInfo]
     task_states: list[tuple[Literal["cancelled", "failed", "held", "queued", "running", "succeeded"], str]]
     causes: list[FailureCause]
@@ -1019,6 +1024,8 @@ class JobInfo(TypedDict):
     progress: JobProgress | None
     warnings: list[str]
     schedule: Schedule | None
+    template_id: str
+    is_withheld: bool
 
 class JobInput(TypedDict):
     job: str
@@ -1054,12 +1061,7 @@ class JobProvenance(TypedDict):
     runs: list[JobRun]
     inputs: list[JobInput]
     submitted_by: str
-    shared_with: list[str]
-
-class JobReaderList(TypedDict):
-    id: str
-    shared_with: list[str]
-    notes: list[str]
+    shared_with: list[Grant]
 
 class JobRun(TypedDict):
     tasks: str
@@ -1262,6 +1264,7 @@ class ObjectInfo(TypedDict):
     owner: str
     is_private: bool
     is_protected: bool
+    shared_with: list[Grant]
     is_live: bool
     kept_until_us: int | None
     notes: list[str]
@@ -1566,6 +1569,7 @@ class SecretInfo(TypedDict):
     changed_at_us: int
     owner: str
     is_private: bool
+    shared_with: list[Grant]
 
 class ServedModelInfo(TypedDict):
     id: str
@@ -1609,6 +1613,15 @@ class ShareRule(TypedDict):
     gpus_max: int | None
     gpu_hours_max: float | None
     queued_max: int | None
+
+class SharingInfo(TypedDict):
+    id: str
+    kind: str
+    name: str
+    owner: str
+    access: Literal["change", "none", "own", "read", "see"]
+    shared_with: list[Grant]
+    notes: list[str]
 
 class SignInAttempt(TypedDict):
     url: str

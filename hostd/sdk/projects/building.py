@@ -195,10 +195,9 @@ class _Builder:
                     return image_id
                 pending = Image.from_id(image_id).steps
         rest = Image(pending, force_all=image.force_all)
-        is_of_project = any(isinstance(step, ProjectStep) for step in image.steps)
         request = self._asked = self._request(rest)
         if self._is_lookup:
-            image_id = yield from self._ask(request, rest, is_unlisted=is_of_project)
+            image_id = yield from self._ask(request, rest)
             self._watcher.show()
             return image_id
         return (
@@ -207,7 +206,6 @@ class _Builder:
                 request,
                 self._observer,
                 rest,
-                is_unlisted=is_of_project,
                 work=self._work,
             )
         )
@@ -241,8 +239,7 @@ class _Builder:
             parts[-1]["files"], request["recipe"]["steps"][-1]["git_tag"] = known[step.sources]
             parts[-1]["shortcut"] = self._shortcut_record(step)
             agents = agents or _agents_of(step)
-        is_of_project = any(isinstance(step, ProjectStep) for step in image.steps)
-        recipe = {"parts": parts, "files": files, "times_ns": times, "is_unlisted": is_of_project}
+        recipe = {"parts": parts, "files": files, "times_ns": times}
         return Unbuilt(recipe, agents)
 
     def _shortcut_record(self, step: ProjectStep) -> dict[str, object] | None:
@@ -333,8 +330,6 @@ class _Builder:
         request: dict[str, Any],
         image: Image,
         agents: Agents | None = None,
-        *,
-        is_unlisted: bool = True,
     ) -> Steps[str]:
         self._watcher = Watcher(self._observer)
         return build_steps(
@@ -343,7 +338,6 @@ class _Builder:
             cast("Observer", self._watcher),
             image,
             agents=agents,
-            is_unlisted=is_unlisted,
             mode="lookup" if self._is_lookup else None,
             work=self._work,
         )

@@ -1,7 +1,7 @@
 """Who has made each image, and the names that each person has given to images.
 
-``image_names`` says what a name means to those who have not given it themselves: the image that
-got it last. Images and names from a registry, and those without an owner, belong to everybody.
+An image without a maker belongs to everybody, as do the names in ``image_names``. Both come from
+registries that ask for no credentials, or from work without an owner.
 """
 
 from __future__ import annotations
@@ -9,16 +9,17 @@ from __future__ import annotations
 import sqlite3
 from typing import NamedTuple
 
+from hostd.errors import NotFoundError
 from hostd.ids import ImageId
 from hostd.store import images
-from hostd.store.change import Change, Domain
+from hostd.store.access.grants import copy_grants, image_subject
+from hostd.store.change import Change, Domain, Reject
 from hostd.store.reading import Reader
 
 TABLES = """
 CREATE TABLE image_owners (
     image_id     TEXT NOT NULL,
     owner        TEXT NOT NULL,      -- several people have one image if their builds were equal
-    is_unlisted  INTEGER NOT NULL,   -- 1: it is of a project, so others' lists leave it out
     at_us        INTEGER NOT NULL,
     PRIMARY KEY (image_id, owner)
 ) STRICT, WITHOUT ROWID;
@@ -33,9 +34,6 @@ CREATE INDEX own_image_names_by_image ON own_image_names (image_id);
 CREATE TRIGGER owners_go_with_image AFTER DELETE ON images BEGIN
     DELETE FROM image_owners WHERE image_id = old.id;
     DELETE FROM own_image_names WHERE image_id = old.id;
-    -- A name of the deleted image returns to the image that had it before.
-    INSERT OR IGNORE INTO image_names
-        SELECT name, image_id, at_us FROM own_image_names ORDER BY at_us DESC, owner;
 END;
 """
 
@@ -45,11 +43,10 @@ class OwnImage(Change, frozen=True, kw_only=True):
 
     image_id: ImageId
     owner: str
-    is_unlisted: bool = False
 
 
 class NameOwnImage(images.NameImage, frozen=True, kw_only=True):
-    """Name an image, and let the name keep that meaning for this person."""
+    """Give an image a name of this person's. Who could use the name before can still use it."""
 
     owner: str
 
@@ -63,37 +60,31 @@ class DisownImage(Change, frozen=True, kw_only=True):
 
 def _own(db: sqlite3.Connection, _index: int, command: OwnImage) -> None:
     db.execute(
-        "INSERT INTO image_owners SELECT id, ?, ?, ? FROM images WHERE id = ?"
-        " ON CONFLICT (image_id, owner) DO UPDATE"
-        " SET is_unlisted = is_unlisted AND excluded.is_unlisted",
-        (command.owner, command.is_unlisted, command.at_us, command.image_id),
+        "INSERT OR IGNORE INTO image_owners SELECT id, ?, ? FROM images WHERE id = ?",
+        (command.owner, command.at_us, command.image_id),
     )
 
 
-def _name(db: sqlite3.Connection, index: int, command: NameOwnImage) -> None:
-    is_everybodys = db.execute(
-        "SELECT 1 FROM image_names WHERE name = ?"
-        " AND name NOT IN (SELECT name FROM own_image_names)",
-        (command.name,),
-    ).fetchone()
-    images.DOMAIN.commands[images.NameImage](db, index, command)
-    if not is_everybodys:
-        row = (command.name, command.owner, command.image_id, command.at_us)
-        db.execute("INSERT OR REPLACE INTO own_image_names VALUES (?, ?, ?, ?)", row)
+def _name(db: sqlite3.Connection, _index: int, command: NameOwnImage) -> None:
+    if db.execute("SELECT 1 FROM images WHERE id = ?", (command.image_id,)).fetchone() is None:
+        raise Reject(NotFoundError(f"image {command.image_id} does not exist"))
+    name, owner = command.name, command.owner
+    query = "SELECT image_id FROM own_image_names WHERE name = ? AND owner = ?"
+    if (before := db.execute(query, (name, owner)).fetchone()) is not None:
+        copy_grants(db, image_subject(before[0], owner), image_subject(command.image_id, owner))
+    row = (name, owner, command.image_id, command.at_us)
+    db.execute("INSERT OR REPLACE INTO own_image_names VALUES (?, ?, ?, ?)", row)
 
 
 def _disown(db: sqlite3.Connection, _index: int, command: DisownImage) -> None:
     key = (command.image_id, command.owner)
-    db.execute(
-        "DELETE FROM image_names WHERE image_id = ?1"
-        " AND name IN (SELECT name FROM own_image_names WHERE image_id = ?1 AND owner = ?2)",
-        key,
-    )
     db.execute("DELETE FROM own_image_names WHERE image_id = ? AND owner = ?", key)
-    db.execute("DELETE FROM image_owners WHERE image_id = ? AND owner = ?", key)
+    db.execute("DELETE FROM grants WHERE subject = ?", (image_subject(*key),))
+    # The last maker stays, since an image without one would be everybody's.
     db.execute(
-        "INSERT OR IGNORE INTO image_names"
-        " SELECT name, image_id, at_us FROM own_image_names ORDER BY at_us DESC, owner"
+        "DELETE FROM image_owners WHERE image_id = ?1 AND owner = ?2"
+        " AND EXISTS (SELECT 1 FROM image_owners WHERE image_id = ?1 AND owner != ?2)",
+        key,
     )
 
 
@@ -114,7 +105,7 @@ ORDER BY 2
 
 
 class ImageName(NamedTuple):
-    """A name that an image has for one person, or for all others if the owner is empty."""
+    """A name that an image has for one person, or for everybody if the owner is empty."""
 
     name: str
     owner: str
@@ -127,14 +118,18 @@ class ImageOwners:
     def __init__(self, reader: Reader) -> None:
         self._reader = reader
 
-    async def makers(self, image_id: str = "") -> dict[str, dict[str, bool]]:
-        """Return the makers of one image or of each, in order, with whether theirs is unlisted."""
+    async def makers(self, image_id: str = "") -> dict[str, list[str]]:
+        """Return the makers of one image or of each, in order."""
         where = "image_id = ?" if image_id else "? = ''"
-        sql = f"SELECT * FROM image_owners WHERE {where} ORDER BY at_us"  # noqa: S608
-        found: dict[str, dict[str, bool]] = {}
-        for image, owner, is_unlisted, _ in await self._reader.rows(sql, (image_id,)):
-            found.setdefault(image, {})[owner] = bool(is_unlisted)
+        sql = f"SELECT image_id, owner FROM image_owners WHERE {where} ORDER BY at_us"  # noqa: S608
+        found: dict[str, list[str]] = {}
+        for image, owner in await self._reader.rows(sql, (image_id,)):
+            found.setdefault(image, []).append(owner)
         return found
+
+    async def makers_of(self, image_id: str) -> list[str]:
+        """Return the makers of an image, in order."""
+        return (await self.makers(image_id)).get(image_id, [])
 
     async def names(self) -> list[ImageName]:
         """Return all names of images, with the latest first."""
@@ -144,14 +139,14 @@ class ImageOwners:
         )
         return [ImageName(*row[:3]) for row in rows]
 
-    async def named(self, name: str, owner: str) -> ImageId | None:
-        """Return the image to which a person has given a name, with or without ``:latest``."""
+    async def named(self, name: str) -> list[ImageName]:
+        """Return people's images of a name. Its exact spelling comes before ``:latest`` or none."""
         rows = await self._reader.rows(
-            "SELECT image_id FROM own_image_names WHERE name IN (?1, ?1 || ?2) AND owner = ?3"
-            " ORDER BY name != ?4",
-            (name.removesuffix(images.LATEST), images.LATEST, owner, name),
+            "SELECT name, owner, image_id FROM own_image_names WHERE name IN (?1, ?1 || ?2)"
+            " ORDER BY name != ?3, at_us DESC",
+            (name.removesuffix(images.LATEST), images.LATEST, name),
         )
-        return ImageId(rows[0][0]) if rows else None
+        return [ImageName(*row) for row in rows]
 
     async def users(self) -> dict[str, list[str]]:
         """Return who has built or run each image, or has it in a workspace or in a job."""

@@ -1,4 +1,4 @@
-"""The owners of apps, durable calls, sandboxes, secrets and volumes, and how objects are shared.
+"""The owners of apps, durable calls, sandboxes and objects. ``grants.py`` has their sharing.
 
 What has no owner belongs to everybody.
 """
@@ -8,6 +8,8 @@ from __future__ import annotations
 import sqlite3
 
 from hostd.errors import NotFoundError
+from hostd.shared.names import is_same_person
+from hostd.store.access.policy import policy_of
 from hostd.store.change import Change, Domain, Reject
 
 TABLES = """
@@ -24,27 +26,8 @@ END;
 CREATE TRIGGER owners_go_with_sandbox AFTER DELETE ON sandboxes BEGIN
     DELETE FROM owners WHERE subject = old.id;
 END;
-
-CREATE TABLE private_objects (
-    object_id  TEXT PRIMARY KEY  -- objects.id of a secret or volume that only its owner uses
-) STRICT, WITHOUT ROWID;
 CREATE TRIGGER owners_go_with_object AFTER DELETE ON objects BEGIN
     DELETE FROM owners WHERE subject = old.id;
-    DELETE FROM private_objects WHERE object_id = old.id;
-END;
-"""
-
-PROTECTION_TABLES = """
-CREATE TABLE protected_volumes (
-    volume_id  TEXT PRIMARY KEY  -- objects.id or deleted_volumes.id; only its owner writes it
-) STRICT, WITHOUT ROWID;
-CREATE TRIGGER protection_goes_with_volume AFTER DELETE ON objects
-WHEN old.id NOT IN (SELECT id FROM deleted_volumes) BEGIN
-    DELETE FROM protected_volumes WHERE volume_id = old.id;
-END;
-CREATE TRIGGER protection_goes_with_deleted_volume AFTER DELETE ON deleted_volumes
-WHEN old.id NOT IN (SELECT id FROM objects) BEGIN
-    DELETE FROM protected_volumes WHERE volume_id = old.id;
 END;
 """
 
@@ -52,15 +35,11 @@ OWNER = "coalesce((SELECT owner FROM owners WHERE subject = id), '')"
 """The owner as a column of a query on apps, calls or sandboxes."""
 
 
-class ShareObject(Change, frozen=True, kw_only=True):
-    """Make a secret or volume private or shared. Rejected when it is absent."""
+class GiveObject(Change, frozen=True, kw_only=True):
+    """Give an object to another owner. Rejected when it is absent."""
 
     id: str
-    is_private: bool
-    owner: str = ""
-    """Empty: it stays."""
-    is_protected: bool | None = None
-    """None: it stays."""
+    owner: str
 
 
 def set_owner(db: sqlite3.Connection, subject: str, owner: str) -> None:
@@ -69,28 +48,15 @@ def set_owner(db: sqlite3.Connection, subject: str, owner: str) -> None:
         db.execute("INSERT OR REPLACE INTO owners VALUES (?, ?)", (subject, owner))
 
 
-def set_sharing(db: sqlite3.Connection, object_id: str, owner: str, *, is_private: bool) -> None:
-    """``set_owner`` for an object, and record whether it is private."""
-    set_owner(db, object_id, owner)
-    db.execute("DELETE FROM private_objects WHERE object_id = ?", (object_id,))
-    if is_private:
-        db.execute("INSERT INTO private_objects VALUES (?)", (object_id,))
-
-
-def set_protection(db: sqlite3.Connection, volume_id: str, *, is_protected: bool) -> None:
-    """Record whether only its owner may write a volume."""
-    db.execute("DELETE FROM protected_volumes WHERE volume_id = ?", (volume_id,))
-    if is_protected:
-        db.execute("INSERT INTO protected_volumes VALUES (?)", (volume_id,))
-
-
-def _share(db: sqlite3.Connection, _index: int, command: ShareObject) -> None:
+def _give(db: sqlite3.Connection, _index: int, command: GiveObject) -> None:
     if db.execute("SELECT 1 FROM objects WHERE id = ?", (command.id,)).fetchone() is None:
         raise Reject(NotFoundError(f"object {command.id} does not exist"))
-    set_sharing(db, command.id, command.owner, is_private=command.is_private)
-    if command.is_protected is not None:
-        set_protection(db, command.id, is_protected=command.is_protected)
+    set_owner(db, command.id, command.owner)
 
 
-DOMAIN = Domain(tables=TABLES, commands={ShareObject: _share})
-PROTECTION_DOMAIN = Domain(tables=PROTECTION_TABLES, commands={})
+def share_names(db: sqlite3.Connection, owner: str, other: str) -> bool:
+    """Return whether things of these two owners must have different names."""
+    return not (owner and other and policy_of(db).ownership) or is_same_person(owner, other)
+
+
+DOMAIN = Domain(tables=TABLES, commands={GiveObject: _give})

@@ -8,7 +8,8 @@ from __future__ import annotations
 import sqlite3
 
 from hostd.errors import NotFoundError
-from hostd.model.users import ROOT_NAMES, Mounter
+from hostd.model.users import Mounter
+from hostd.shared.names import ROOT_NAMES
 from hostd.store.change import Change, Domain, Reject
 from hostd.store.reading import Reader
 

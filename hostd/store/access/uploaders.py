@@ -117,19 +117,23 @@ class Uploaders:
         )
         return msgspec.json.decode(rows[0][0], type=dict[str, OthersUpload | None])
 
-    async def sent_or_stored(self, uploader: str, blobs: Collection[str]) -> set[str]:
-        """Return the blobs that a person has uploaded, or that are values of dicts and queues.
+    async def blobs_sent_by(self, uploader: str, blobs: Collection[str]) -> set[str]:
+        """Return the blobs that a person has uploaded.
 
-        This reads whole tables. Clients name their uploads by SHA-256, so it is rarely needed.
+        This reads the whole table. Clients name their uploads by SHA-256, so it is rarely needed.
         """
+        sql = f"SELECT digest FROM uploads u WHERE digest IN {_NAMES} AND {_IS_OWN}"  # noqa: S608
+        return {row[0] for row in await self._reader.rows(sql, (_json(blobs), uploader))}
+
+    async def holders_of(self, blobs: Collection[str]) -> list[tuple[str, str]]:
+        """Return the blobs that are values, each with the id of its dict or queue, or none."""
         rows = await self._reader.rows(
-            f"SELECT digest FROM uploads u WHERE digest IN {_NAMES} AND {_IS_OWN}"  # noqa: S608
-            f" UNION SELECT blob FROM dict_entries WHERE blob IN {_NAMES}"
-            f" UNION SELECT blob FROM queue_items WHERE blob IN {_NAMES}"
-            f" UNION SELECT b.value FROM replies, json_each(blobs) b WHERE b.value IN {_NAMES}",
-            (_json(blobs), uploader),
+            f"SELECT blob, dict_id FROM dict_entries WHERE blob IN {_NAMES}"  # noqa: S608
+            f" UNION SELECT blob, queue_id FROM queue_items WHERE blob IN {_NAMES}"
+            f" UNION SELECT b.value, '' FROM replies, json_each(blobs) b WHERE b.value IN {_NAMES}",
+            (_json(blobs),),
         )
-        return {row[0] for row in rows}
+        return [(row[0], row[1]) for row in rows]
 
     async def newest_versions(self) -> dict[str, tuple[ImageId, int]]:
         """Return the newest image of each volume, with the number of its entries."""

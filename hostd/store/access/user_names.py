@@ -18,14 +18,12 @@ _FORGOTTEN = (
     "notifications",
     "notifications_lost",
     "tensorboards",
-    "image_owners",
     "own_image_names",
 )
 """These tables hold settings and records that nobody else could want."""
 _OWNED = """
 SELECT kind, count(*) FROM (
-    SELECT kind FROM owners w JOIN objects ON id = subject
-        WHERE w.owner = ?1 AND kind IN ('secret', 'volume')
+    SELECT kind FROM owners w JOIN objects ON id = subject WHERE w.owner = ?1
     UNION ALL SELECT 'deleted volume' FROM deleted_volumes WHERE owner = ?1
     UNION ALL SELECT 'app' FROM owners JOIN apps ON id = subject WHERE owner = ?1
     UNION ALL SELECT 'call' FROM owners JOIN calls ON id = subject WHERE owner = ?1
@@ -50,6 +48,17 @@ def _reset(db: sqlite3.Connection, _index: int, command: ResetUserNames) -> None
     for name in command.names:
         if db.execute("SELECT 1 FROM users WHERE name = ?", (name,)).fetchone() is None:
             db.execute("INSERT OR REPLACE INTO user_names VALUES (?, ?)", (name, command.at_us))
+            # An image without an owner would be everybody's.
+            db.execute(
+                "UPDATE OR IGNORE image_owners SET owner = ? WHERE owner = ?",
+                (earlier := f"an earlier user named {name}", name),
+            )
+            db.execute("DELETE FROM image_owners WHERE owner = ?", (name,))
+            db.execute(
+                "UPDATE OR REPLACE grants SET subject = substr(subject, 1, 30) || ?"
+                " WHERE subject GLOB 'im-*' AND substr(subject, 31) = ?",
+                (earlier, name),
+            )
             for table in _FORGOTTEN:
                 db.execute(f"DELETE FROM {table} WHERE owner = ?", (name,))  # noqa: S608
 

@@ -1,4 +1,4 @@
-"""Deleted volumes: for a day each can be brought back, with its id, owner, quota and versions.
+"""Deleted volumes: for a day each can be brought back, with its id, sharing, quota and versions.
 
 Its name is free at once. Its row names the images of its versions, so their content is kept.
 """
@@ -24,7 +24,6 @@ CREATE TABLE deleted_volumes (
     environment    TEXT NOT NULL,
     name           TEXT NOT NULL,
     owner          TEXT NOT NULL,      -- as in owners
-    is_private     INTEGER NOT NULL,
     size_bytes     INTEGER NOT NULL,   -- of its newest version
     deleted_at_us  INTEGER NOT NULL,
     created_at_us  INTEGER NOT NULL,
@@ -70,7 +69,7 @@ def _delete(db: sqlite3.Connection, _index: int, command: DeleteVolume) -> None:
     size_bytes, text = versions[-1][4] if versions else 0, msgspec.json.encode(versions).decode()
     db.execute(
         "INSERT OR REPLACE INTO deleted_volumes SELECT id, environment, name, ?,"
-        " id IN private_objects, ?, ?, created_at_us, owner,"
+        " ?, ?, created_at_us, owner,"
         " (SELECT size_bytes FROM quotas WHERE subject = id), ? FROM objects WHERE id = ?",
         (command.owner, size_bytes, command.at_us, text, command.id),
     )
@@ -79,13 +78,13 @@ def _delete(db: sqlite3.Connection, _index: int, command: DeleteVolume) -> None:
 
 def _undelete(db: sqlite3.Connection, index: int, command: UndeleteVolume) -> None:
     row = db.execute(
-        "SELECT environment, owner, is_private, size_bytes, created_at_us, user_id, quota_bytes,"
+        "SELECT environment, owner, size_bytes, created_at_us, user_id, quota_bytes,"
         " versions FROM deleted_volumes WHERE id = ? AND deleted_at_us > ?",
         (command.id, command.at_us - KEPT_US),
     ).fetchone()
     if row is None:
         raise Reject(not_deleted(command.id))
-    environment, owner, is_private, size_bytes, created_at_us, user_id, quota_bytes, versions = row
+    environment, owner, size_bytes, created_at_us, user_id, quota_bytes, versions = row
     check_owners_quota(db, user_id, size_bytes)
     again = objects.CreateObject(
         at_us=created_at_us,
@@ -96,7 +95,7 @@ def _undelete(db: sqlite3.Connection, index: int, command: UndeleteVolume) -> No
         owner=user_id,
         must_be_new=True,
         owner_name=owner,
-        is_private=bool(is_private),
+        is_private=True,  # Its grants have stayed.
     )
     objects.create_object(db, index, again)
     sql = "INSERT INTO volume_versions VALUES (?, ?, ?, ?, ?, ?, ?, ?)"

@@ -309,7 +309,6 @@ class LiveRow(msgspec.Struct, frozen=True, array_like=True):
     status: LiveStatus
     name: str
     """The name is empty for a deleted volume."""
-    is_private: bool
     is_restorable: bool
     host_name: str
     """The name is empty if the host is not part of the cluster any more."""
@@ -340,10 +339,10 @@ class LiveRow(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def warnings(self) -> list[str]:
-        """What its users must know. Others may read their logs, so private files are unnamed."""
+        """What its users must know."""
         found = [self.status.problem, self.status.excess]
         if self.is_shared and self.status.wal_file:
-            name = "one of its files" if self.is_private else self.status.wal_file
+            name = self.status.wal_file
             way = "" if self.job_id else f", or hostctl volume convert {self.name} --one-host"
             found.append(
                 f"{name} is an SQLite database in WAL mode, which two jobs that open it through NFS"
@@ -362,7 +361,6 @@ _SELECT = """
 SELECT json_array(
     l.volume_id, l.host_id, epoch, is_one_host, is_shared, job_id, saved_at_us, json(status),
     coalesce((SELECT name FROM objects WHERE id = l.volume_id), ''),
-    l.volume_id IN private_objects,
     l.volume_id IN (SELECT id FROM deleted_volumes),
     coalesce((SELECT name FROM hosts WHERE id = l.host_id AND state != 'removed'), ''),
     EXISTS (SELECT 1 FROM jobs WHERE id = l.job_id AND ended_at_us > 0),

@@ -13,7 +13,7 @@ from hostd.errors import NotFoundError
 from hostd.ids import ImageId
 from hostd.store.change import Domain, Reject
 from hostd.store.files.live_volumes import copy_place
-from hostd.store.objects import CreateObject, create_object
+from hostd.store.objects import CreateObject, create_object, find_namesake
 from hostd.store.volumes import check_owners_quota
 from hostd.store.work import jobs
 from hostd.store.work.job_volumes import IS_STORED
@@ -62,8 +62,7 @@ def _add(db: sqlite3.Connection, index: int, job: AddReplay) -> None:
 
 
 def _copy(db: sqlite3.Connection, index: int, job: AddReplay, copy: VolumeCopy) -> None:
-    sql = "SELECT 1 FROM objects WHERE (kind, environment, name) = ('volume', ?, ?)"
-    is_taken = db.execute(sql, (job.environment, copy.name)).fetchone() is not None
+    is_taken = find_namesake(db, "volume", job.environment, copy.name or "", job.owner)
     volume = CreateObject(
         at_us=job.at_us,
         id=copy.id,

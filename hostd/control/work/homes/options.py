@@ -5,10 +5,13 @@ from __future__ import annotations
 from msgspec import UNSET
 from msgspec.structs import replace
 
+from hostd.control.access import things
 from hostd.errors import InvalidError, NotFoundError
 from hostd.model import BucketMount, HostMount, Mount, VolumeMount, may
+from hostd.model.sharing import Access
 from hostd.model.workspaces import ATTACHED_MAX, WorkspaceRequest, WorkspaceUpdate
 from hostd.store import ObjectRow, Store
+from hostd.store.access import rule
 from hostd.store.files.workspaces import WorkspaceRow
 from hostd.store.sealing import PREFIX as SEALED
 
@@ -73,16 +76,17 @@ async def usable(store: Store, row: WorkspaceRow) -> tuple[WorkspaceRequest, lis
     is_operator = not row.user_id or (user is not None and may(user.role, "operator"))
     update, notices = f"hostctl workspace update {row.name}", []
 
-    def is_foreign(found: ObjectRow) -> bool:
-        is_bound = store.policy.ownership and not is_operator
-        return is_bound and found.owner_name not in ("", row.owner)
+    def lacks(found: ObjectRow, needed: Access) -> bool:
+        return not is_operator and not rule.allows(
+            store, things.of_object(found), row.owner, needed
+        )
 
     async def is_missing(object_id: str | None, what: str, option: str) -> bool:
         if object_id is None or object_id.startswith(SEALED):
             return False
         if (found := await store.objects.find(object_id)) is None:
             why = "it was deleted"
-        elif found.is_private and is_foreign(found):
+        elif lacks(found, "read"):
             why = f"{found.owner_name} does not share {found.kind} {found.name}"
         else:
             return False
@@ -103,7 +107,7 @@ async def usable(store: Store, row: WorkspaceRow) -> tuple[WorkspaceRequest, lis
                 mounts.append(mount)
         elif not await is_missing(mount.volume_id, f"the volume at {path}", option):
             volume = await store.objects.find(mount.volume_id)
-            if volume and volume.is_protected and is_foreign(volume) and not mount.read_only:
+            if volume and lacks(volume, "change") and not mount.read_only:
                 notices.append(
                     f"it starts with {path} read-only, because {volume.owner_name} shares volume"
                     f" {volume.name} only for reading"

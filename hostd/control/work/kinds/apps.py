@@ -11,6 +11,7 @@ from urllib.parse import quote
 
 from msgspec.structs import replace
 
+from hostd.control.access import things
 from hostd.control.apps.apps import Apps
 from hostd.control.apps.deployments import Deployments
 from hostd.control.apps.problems import AppProblems
@@ -33,7 +34,9 @@ from hostd.functions.lookup import PREFIX_CHARS_MIN, whole_id
 from hostd.ids import AppId, ContainerId
 from hostd.model import AppEnd, AppInfo, ContainerInfo, Explanation, FunctionDefinition, Identity
 from hostd.model.work import WorkContainer, WorkInfo, WorkKind
+from hostd.shared.names import is_same_person
 from hostd.store import History, Store
+from hostd.store.access import rule
 
 
 def function_refers(function: FunctionDefinition, resource: Resource) -> bool:
@@ -56,7 +59,7 @@ class AppKind(KeepsNoFiles):
     sandbox_makers: SandboxMakers
 
     kind: ClassVar[WorkKind] = "app"
-    privacy: Privacy = "open"
+    privacy: Privacy = "listed"
     at_drain = "finishes its current inputs, and starts its next containers on other hosts"
     without_owner = "goes on if it is deployed, and otherwise ends with its calls"
 
@@ -75,20 +78,49 @@ class AppKind(KeepsNoFiles):
 
     async def find_name(self, name: str, who: Identity, environment: str) -> NameMatch | None:
         """Prefer a deployed app, then a running one, then ``APP.FUNCTION``, then the newest."""
-        listed = await self.apps.list_all()
+        owner, _, name = name.rpartition("/")
+        listed = [each for each in await self.apps.list_all() if owner in ("", each.owner)]
         apps = [e for e in listed if e.name == name and environment in ("", e.environment)]
+        apps = self._nearest(apps, who)
         apps.sort(key=_preference, reverse=True)
         if busy := [each for each in apps if _is_busy(each)]:
             kinds = {each.kind for each in busy}
-            if "deployed" in kinds or "detached" not in kinds:
+            if "deployed" in kinds:  # Those of several colleagues are ambiguous.
+                first = busy[0]
+                busy = [
+                    e for e in busy if (e.kind, e.environment) == (first.kind, first.environment)
+                ]
+            elif "detached" not in kinds:
                 busy = busy[:1]
             rank = Precedence.DETACHED_APP if kinds == {"detached"} else Precedence.RUNNING_APP
             return NameMatch(rank, only_one(name, "apps", self._infos(busy)))
-        for each in sorted(self.dispatcher.definitions(), key=lambda e: e.app_id, reverse=True):
-            is_named = self.dispatcher.function_name(each.id) == name and not each.variant_of
-            if is_named and not apps and environment in ("", each.environment):
-                return NameMatch(Precedence.OTHER, await self._of_function(each))
-        return NameMatch(Precedence.STOPPED_APP, self._infos(apps)[0]) if apps else None
+        if apps:
+            return NameMatch(Precedence.STOPPED_APP, self._infos(apps)[0])
+        functions = {
+            str(each.app_id): each
+            for each in self.dispatcher.definitions()
+            if self.dispatcher.function_name(each.id) == name
+            and not each.variant_of
+            and environment in ("", each.environment)
+        }
+        ids = [e.id for e in self._nearest([e for e in listed if e.id in functions], who)]
+        if not ids:
+            return None
+        return NameMatch(Precedence.OTHER, await self._of_function(functions[max(ids)]))
+
+    def _nearest(self, apps: list[AppInfo], who: Identity) -> list[AppInfo]:
+        """Return the person's own apps among namesakes, or else the shared ones, or else all.
+
+        An own app that has stopped does not hide a running one that is shared, such as the team's
+        deployment of a file that the person has once run.
+        """
+        own = [each for each in apps if is_same_person(each.owner, who.name)]
+        if any(map(_is_busy, own)):
+            return own
+        store = self.store
+        shared = [e for e in apps if rule.allows(store, things.of_app(store, e), who.name, "see")]
+        deployed = [each for each in shared if each.kind == "deployed" and _is_busy(each)]
+        return deployed or own or shared or apps
 
     async def candidates(self, query: WorkQuery) -> list[WorkInfo]:
         apps = self.dispatcher.apps()

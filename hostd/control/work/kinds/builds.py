@@ -45,7 +45,7 @@ class BuildKind(KeepsNoFiles):
     history: BuildHistory
     cluster: Cluster
 
-    privacy: Privacy = "open"
+    privacy: Privacy = "listed"
     at_drain = "finishes its current step, and runs the next one on another host"
     without_owner = "is cancelled, unless somebody else waits for the same image"
 

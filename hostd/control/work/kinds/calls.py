@@ -6,6 +6,7 @@ from collections import defaultdict
 from collections.abc import Sequence
 from dataclasses import dataclass
 
+from hostd.control.access import things
 from hostd.control.apps.calls import Calls
 from hostd.control.work.kinds.apps import function_refers
 from hostd.control.work.kinds.kind import (
@@ -21,6 +22,8 @@ from hostd.functions import CallFilter, Scheduler
 from hostd.functions.lookup import LIST_MAX
 from hostd.model import CallInfo, Explanation, Identity
 from hostd.model.work import WorkContainer, WorkInfo
+from hostd.store import Store
+from hostd.store.access.rule import Thing
 
 
 @dataclass(frozen=True)
@@ -30,7 +33,7 @@ class CallKind(KeepsNoFiles):
     dispatcher: Scheduler
     calls: Calls
 
-    privacy: Privacy = "open"
+    privacy: Privacy = "listed"
     at_drain = "runs again on another host, unless it has ended by the deadline"
     without_owner = "goes on if it was spawned, and otherwise ends with its client"
 
@@ -59,8 +62,8 @@ class CallKind(KeepsNoFiles):
     async def container(self, work: WorkInfo) -> WorkContainer:
         return only_container(work)
 
-    async def owners(self, work: WorkInfo) -> list[str]:
-        return await self.calls.owners_of(await self.calls.find_call(work.id))
+    async def thing(self, store: Store, work: WorkInfo) -> Thing:
+        return things.of_call(store, self.dispatcher, await self.calls.find_call(work.id))
 
     async def stop(self, work: WorkInfo, who: str) -> None:
         await self.calls.cancel(work.id)

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 
 from msgspec.structs import replace
 
+from hostd.control.access import things
 from hostd.control.jobs.job_diagnosis import JobDiagnosis
 from hostd.control.jobs.job_explanations import JobExplanations
 from hostd.control.jobs.job_views import Found, JobViews, jobs_named, resolve_job
@@ -28,6 +29,7 @@ from hostd.jobs.controller import JobController
 from hostd.model import Explanation, Identity
 from hostd.model.work import WorkContainer, WorkInfo
 from hostd.store import Store
+from hostd.store.access.rule import Thing
 from hostd.store.work.job_records import JobRow
 
 USES_MAX = 1_000
@@ -45,7 +47,7 @@ class JobKind(KeepsNoFiles):
     explanations: JobExplanations
     diagnosis: JobDiagnosis
 
-    privacy: Privacy = "open"
+    privacy: Privacy = "listed"
     at_drain = "is stopped at the deadline, and runs again on another host"
     without_owner = "goes on"
 
@@ -95,6 +97,9 @@ class JobKind(KeepsNoFiles):
             return explanation
         findings = await self.diagnosis.lines(await self.views.details_of(found, forecasts=False))
         return replace(explanation, lines=[*explanation.lines, *findings])
+
+    async def thing(self, store: Store, work: WorkInfo) -> Thing:
+        return things.of_job((await resolve_job(store, work.id)).row)
 
     async def log_id(self, work: WorkInfo) -> str:
         return work.named_id

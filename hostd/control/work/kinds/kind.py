@@ -11,15 +11,18 @@ from dataclasses import dataclass
 from enum import IntEnum, auto
 from typing import Literal, NamedTuple
 
+from hostd.control.access import things
 from hostd.errors import ConflictError, Error
 from hostd.model import BucketMount, Explanation, Identity, Mount, VolumeMount
 from hostd.model.work import WorkContainer, WorkInfo
+from hostd.store import Store
+from hostd.store.access.rule import Thing
 
 NAMESAKES_SHOWN = 20
 
-Privacy = Literal["open", "private_log", "private"]
-"""With ``private_log`` the owners' rules apply to the log. ``private`` work is shown only to its
-owner and to admins, even in a cluster where all is shared."""
+Privacy = Literal["listed", "private"]
+"""Everybody sees ``listed`` work in the queue, and its sharing decides about the rest. ``private``
+work is shown only to its owner and to admins, even in a cluster where all is shared."""
 
 
 class Precedence(IntEnum):
@@ -132,7 +135,7 @@ class Kind(ABC):
     @property
     @abstractmethod
     def privacy(self) -> Privacy:
-        """Who may see work of this kind, and its log."""
+        """Who finds work of this kind in lists."""
 
     @property
     @abstractmethod
@@ -196,9 +199,9 @@ class Kind(ABC):
     async def release_files(self, files: HostFiles) -> None:
         """Let work go on from its saved copy, because its host leaves. Any host may call this."""
 
-    async def owners(self, work: WorkInfo) -> list[str]:
-        """Return the users who may stop the work. A refusal names the last one."""
-        return [work.owner]
+    async def thing(self, store: Store, work: WorkInfo) -> Thing:
+        """Describe the work for the rule of access, which says who may read its log or stop it."""
+        return things.of_work(store, work)
 
 
 class KeepsNoFiles(Kind):

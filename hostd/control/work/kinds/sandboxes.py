@@ -30,7 +30,7 @@ class SandboxKind(KeepsNoFiles):
     store: Store
     runs: Runs
 
-    privacy: Privacy = "private_log"
+    privacy: Privacy = "listed"
     at_drain = "is ended at the deadline"
     without_owner = "goes on until its time limit"
 

@@ -25,7 +25,7 @@ class ShellKind(KeepsNoFiles):
     runs: Runs
 
     kind: ClassVar[WorkKind] = "shell"
-    privacy: Privacy = "open"
+    privacy: Privacy = "listed"
     at_drain = "is ended at the deadline"
     without_owner = "is ended"
 

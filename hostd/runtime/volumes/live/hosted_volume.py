@@ -320,7 +320,7 @@ class HostedVolume:
             directory.owners_mark.touch()
         problem, changing = "", saver.reader.changing
         if changing:
-            named = sorted(path[1:] for path in changing if not row.is_private)
+            named = sorted(path[1:] for path in changing)
             problem = (
                 f"{files_text(named, len(changing))} changed while being saved, so the saved"
                 " version may have an earlier or incomplete copy until the writing pauses"

@@ -1,0 +1,105 @@
+"""Takes out of the records of work what only its readers may see (docs/reference/access.md).
+
+Everybody sees the queue: who runs what name, where, for how long, and why it waits. Commands,
+errors and progress are left out for others. A reason may quote a program, so it is kept only where
+the scheduler has written it.
+"""
+
+from __future__ import annotations
+
+from aiohttp import web
+from msgspec.structs import replace
+
+from hostd.api.auth.ownership import may_access
+from hostd.api.auth.parts import auth_parts
+from hostd.control.access import things
+from hostd.model import AppInfo, CallDetails, CallInfo, ContainerInfo
+from hostd.model.builds import BuildInfo
+from hostd.model.jobs import JobDetails, JobInfo
+from hostd.model.slurm import SlurmTask
+from hostd.model.work import WorkInfo
+from hostd.store.access.rule import Thing
+
+
+def job_for[J: JobInfo](request: web.Request, job: J) -> J:
+    """Return a job as who asks may see it."""
+    if may_access(request, things.of_job_info(job), "see"):
+        return job
+    shown = replace(job, command=[], progress=None, warnings=[], is_withheld=True)
+    if job.state == "running":
+        where = f" on {', '.join(job.hosts)}" if job.hosts else ""
+        shown = replace(shown, reason=f"it runs{where}", remark="")
+    elif job.state not in ("queued", "held"):
+        shown = replace(shown, reason=_end_of(job), remark=None)
+    if not isinstance(shown, JobDetails):
+        return shown
+    return replace(
+        shown,
+        directory="",
+        env=[],
+        workspace="",
+        resume_args=[],
+        stated_score="",
+        values={},
+        attempts=[replace(each, reason="", progress=None) for each in shown.attempts],
+        causes=[],
+        notes=[],
+    )
+
+
+def _end_of(job: JobInfo) -> str:
+    ends = {"timed_out": "reached its time limit", "out_of_memory": "ran out of memory"}
+    if job.state == "failed":
+        return ends.get(job.outcome or "", "failed")
+    return "was cancelled" if job.state == "cancelled" else job.state
+
+
+def slurm_task_for(request: web.Request, task: SlurmTask, job: Thing) -> SlurmTask:
+    """Return a task of a job as who asks may see it."""
+    if may_access(request, job, "see"):
+        return task
+    why = task.why if task.state == "PENDING" else ""
+    return replace(
+        task, command="", comment="", directory="", stdin="", stdout="", stderr="", why=why
+    )
+
+
+def call_for[C: CallInfo](request: web.Request, call: C) -> C:
+    """Return a call as who asks may see it."""
+    parts = auth_parts(request)
+    if may_access(request, things.of_call(parts.store, parts.dispatcher, call), "see"):
+        return call
+    shown = replace(call, error=None, why="")
+    if not isinstance(shown, CallDetails):
+        return shown
+    return replace(shown, callback=None, attempts=[replace(e, reason="") for e in shown.attempts])
+
+
+def app_for(request: web.Request, app: AppInfo) -> AppInfo:
+    """Return an app as who asks may see it."""
+    if may_access(request, things.of_app(auth_parts(request).store, app), "see"):
+        return app
+    functions = [replace(each, methods=[]) for each in app.functions]
+    return replace(app, functions=functions, tags={}, reason="")
+
+
+def build_for(request: web.Request, build: BuildInfo) -> BuildInfo:
+    """Return a build as who asks may see it."""
+    if may_access(request, things.of_build(auth_parts(request).store, build), "see"):
+        return build
+    return replace(build, steps=[], error="", hint="", output=[])
+
+
+def container_for(request: web.Request, container: ContainerInfo) -> ContainerInfo:
+    """Return a container as who asks may see it."""
+    owner = things.holder(auth_parts(request).store, container.owner, container.started_at_us)
+    thing = Thing("container", container.app_id or container.id, "", owner)
+    return container if may_access(request, thing, "see") else replace(container, reason="")
+
+
+def work_for(request: web.Request, work: WorkInfo, thing: Thing) -> WorkInfo:
+    """Return work of any kind as who asks may see it."""
+    is_from_scheduler = work.state in ("queued", "held") and work.kind != "call"
+    if is_from_scheduler or may_access(request, thing, "see"):
+        return work
+    return replace(work, reason="")

@@ -1,0 +1,56 @@
+"""Routes that show and change with whom a thing of any kind is shared."""
+
+from __future__ import annotations
+
+from aiohttp import web
+from msgspec.structs import replace
+
+from hostd.api.auth.admission import Who, check_may
+from hostd.api.auth.ownership import access_to, check_access
+from hostd.api.route import route
+from hostd.api.routes.events import add_to_event
+from hostd.control.access.sharing import Sharing
+from hostd.model.sharing import SharingChange, SharingInfo
+from hostd.store import Store
+from hostd.store.access.rule import Thing, grants_of
+
+
+def _info(store: Store, request: web.Request, thing: Thing) -> SharingInfo:
+    access = access_to(request, thing)
+    return SharingInfo(
+        id=thing.id,
+        kind=thing.kind,
+        name=thing.name,
+        owner=thing.owner,
+        access=access,
+        shared_with=[] if access == "none" else grants_of(store, thing),
+    )
+
+
+@route("GET /sharing/{id}", public=True)
+async def show_sharing(
+    store: Store, sharing: Sharing, request: web.Request, who: Who, ref: str
+) -> SharingInfo:
+    """Show whose a thing is, with whom it is shared, and what the caller may do with it."""
+    return _info(store, request, await sharing.find(ref, who.name))
+
+
+@route("POST /sharing/{id}", public=True, event="changed the sharing of {}")
+async def change_sharing(
+    store: Store, sharing: Sharing, request: web.Request, who: Who, ref: str, wanted: SharingChange
+) -> SharingInfo:
+    """Share a volume, dict, queue, secret, image, snapshot, app, job, call or sandbox, or end that.
+
+    Work that has been accepted keeps its access.
+    """
+    thing = await sharing.find(ref, who.name)
+    check_access(request, thing, "own")
+    if wanted.owner is not None:
+        check_may(request, "operator")
+        if wanted.owner != who.name:
+            wanted = replace(wanted, owner=(await store.users.find(wanted.owner)).name)
+    before = _info(store, request, thing)
+    notes = await sharing.change(thing, wanted, who.name)
+    after = _info(store, request, await sharing.find(thing.id, who.name))
+    add_to_event(request, f" {before.owner}")
+    return replace(after, name=thing.name, notes=notes)

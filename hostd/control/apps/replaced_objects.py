@@ -1,0 +1,59 @@
+"""Keeps a teammate's deployment from giving an app their own namesakes of its volumes and secrets.
+
+A name means one's own object first. So the same file, deployed by somebody else, can name an empty
+new volume or a personal key, and the app would go on with those in silence.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from hostd.control.access import things
+from hostd.control.access.object_rights import objects_in, written_volumes
+from hostd.errors import ConflictError
+from hostd.model import FunctionSpec
+from hostd.model.sharing import Access
+from hostd.shared.names import is_same_person
+from hostd.store import ObjectRow, Store
+from hostd.store.access import rule
+from hostd.store.apps import AppRow
+
+
+def _used_by(specs: Sequence[FunctionSpec]) -> set[str]:
+    return {each for spec in specs for each in objects_in(spec.secrets, spec.mounts)}
+
+
+async def _rows(store: Store, ids: set[str]) -> list[ObjectRow]:
+    return [row for each in sorted(ids) if (row := await store.objects.find(each)) is not None]
+
+
+async def check_same_objects(
+    store: Store, app: AppRow, wanted: Sequence[FunctionSpec], who: str
+) -> None:
+    """Refuse a version of a team's app that replaces one of its objects by a namesake.
+
+    Raises:
+        ConflictError: names both, and says how to deploy with the one that the app has.
+    """
+    has_team = any(each.access == "change" for each in store.grants.of(app.id).values())
+    if is_same_person(who, app.owner) and not has_team:
+        return
+    present = (await store.apps.definition(app.id, app.version)).functions
+    before, after = _used_by(present), _used_by(wanted)
+    added = {(row.kind, row.name): row for row in await _rows(store, after - before)}
+    for old in await _rows(store, before - after):
+        new = added.get((old.kind, old.name))
+        if new is None or new.owner_name == old.owner_name:
+            continue
+        is_written = any(old.id in written_volumes(spec.mounts) for spec in present)
+        needed: Access = "change" if is_written else "read"
+        thing = things.of_object(old)
+        hint = f"name it {old.owner_name}/{old.name} in the code, or delete or rename the other one"
+        if not rule.allows(store, thing, who, needed):
+            command = rule.share_command(thing, who, needed)
+            hint = f"{old.owner_name} can share it: {command}; then {hint}"
+        raise ConflictError(
+            f"app {app.name} has the {old.kind} {old.name} of {old.owner_name}, but that name means"
+            f" the one of {new.owner_name} to you",
+            hint=hint,
+        )

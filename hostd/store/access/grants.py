@@ -1,0 +1,201 @@
+"""With whom each thing is shared: one table for objects, images, apps, jobs, calls and sandboxes.
+
+A private thing has no row. Access is checked on paths that cannot wait for a query, such as the
+stream of calls, so every host keeps the whole table in memory as ``Grants``. Triggers count the
+changes, and the store reads the table again after a commit that has changed the count.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from typing import Final
+
+from hostd.model.sharing import GROUP_MARK, LAB, Access, Grant, highest
+from hostd.store.change import Change, Domain
+
+NOT_BEGUN_US: Final = -1
+"""The value of ``private_since_us`` between a migration and the first leader after it."""
+
+TABLES = """
+CREATE TABLE grants (
+    subject        TEXT NOT NULL,      -- the id of the thing; for an image see image_subject
+    grantee        TEXT NOT NULL,      -- users.id, which no later namesake has; @GROUP; or *
+    access         TEXT NOT NULL,      -- model.sharing.Access; none only closes earlier work
+    has_variables  INTEGER NOT NULL,   -- 1: replays of the job get the values of its --env
+    PRIMARY KEY (subject, grantee)
+) STRICT, WITHOUT ROWID;
+CREATE TABLE privacy (
+    one               INTEGER PRIMARY KEY CHECK (one = 1),
+    changes           INTEGER NOT NULL,   -- grows whenever what Grants holds has changed
+    private_since_us  INTEGER NOT NULL    -- the lab may see work that is older than this
+) STRICT;
+INSERT INTO privacy VALUES (1, 0, 0);
+
+CREATE TRIGGER grant_is_added AFTER INSERT ON grants BEGIN
+    UPDATE privacy SET changes = changes + 1;
+END;
+CREATE TRIGGER grant_is_deleted AFTER DELETE ON grants BEGIN
+    UPDATE privacy SET changes = changes + 1;
+END;
+CREATE TRIGGER group_is_set AFTER INSERT ON shares BEGIN
+    UPDATE privacy SET changes = changes + 1;
+END;
+CREATE TRIGGER name_is_reset AFTER INSERT ON user_names BEGIN
+    UPDATE privacy SET changes = changes + 1;
+END;
+CREATE TRIGGER grants_go_with_group AFTER DELETE ON shares BEGIN
+    DELETE FROM grants WHERE old.kind = 'group' AND grantee = '@' || old.name;
+    UPDATE privacy SET changes = changes + 1;
+END;
+CREATE TRIGGER grants_go_with_user AFTER DELETE ON users BEGIN
+    DELETE FROM grants WHERE grantee = old.id;
+END;
+CREATE TRIGGER grants_go_with_object AFTER DELETE ON objects
+WHEN old.id NOT IN (SELECT id FROM deleted_volumes) BEGIN
+    DELETE FROM grants WHERE subject = old.id;
+END;
+CREATE TRIGGER grants_go_with_deleted_volume AFTER DELETE ON deleted_volumes
+WHEN old.id NOT IN (SELECT id FROM objects) BEGIN
+    DELETE FROM grants WHERE subject = old.id;
+END;
+CREATE TRIGGER grants_go_with_image AFTER DELETE ON images BEGIN
+    DELETE FROM grants WHERE subject >= old.id || '/' AND subject < old.id || '0';
+END;
+CREATE TRIGGER grants_go_with_app AFTER DELETE ON apps BEGIN
+    DELETE FROM grants WHERE subject = old.id;
+END;
+CREATE TRIGGER grants_go_with_job AFTER DELETE ON jobs BEGIN
+    DELETE FROM grants WHERE subject = old.id;
+END;
+CREATE TRIGGER grants_go_with_call AFTER DELETE ON calls BEGIN
+    DELETE FROM grants WHERE subject = old.id;
+END;
+CREATE TRIGGER grants_go_with_sandbox AFTER DELETE ON sandboxes BEGIN
+    DELETE FROM grants WHERE subject = old.id;
+END;
+CREATE TRIGGER grants_go_with_snapshot AFTER DELETE ON memory_snapshots BEGIN
+    DELETE FROM grants WHERE subject = old.id;
+END;
+"""
+
+
+def image_subject(image_id: str, owner: str) -> str:
+    """Return the subject under which one owner shares an image, since it can have several.
+
+    The subject with an empty owner says that a registry gives the image to anybody.
+    """
+    return f"{image_id}/{owner}"
+
+
+class Share(Change, frozen=True, kw_only=True):
+    """Set what some grantees may do with things. The access ``none`` without grantees ends all."""
+
+    subjects: tuple[str, ...]
+    grantees: tuple[str, ...]
+    access: Access
+    has_variables: bool = False
+    is_earlier_work: bool = False
+    """The lab may see the thing without a row, so ending that takes one."""
+
+
+class BeginPrivacy(Change, frozen=True, kw_only=True):
+    """Make all later work private. Only the first one after a migration counts."""
+
+
+def grant(
+    db: sqlite3.Connection, subject: str, grantee: str, access: Access, *, variables: bool = False
+) -> None:
+    """Write one grant, for commands that make a thing and share it at once."""
+    row = (subject, grantee, access, variables)
+    db.execute("INSERT OR REPLACE INTO grants VALUES (?, ?, ?, ?)", row)
+
+
+def copy_grants(db: sqlite3.Connection, source: str, target: str) -> None:
+    """Share a thing with those with whom another one is shared."""
+    db.execute(
+        "INSERT OR IGNORE INTO grants"
+        " SELECT ?, grantee, access, has_variables FROM grants WHERE subject = ?",
+        (target, source),
+    )
+
+
+def _share(db: sqlite3.Connection, _index: int, command: Share) -> None:
+    for subject in command.subjects:
+        if command.access != "none":
+            for grantee in command.grantees:
+                grant(db, subject, grantee, command.access, variables=command.has_variables)
+            continue
+        if not command.grantees:
+            db.execute("DELETE FROM grants WHERE subject = ?", (subject,))
+        for grantee in command.grantees:
+            db.execute("DELETE FROM grants WHERE subject = ? AND grantee = ?", (subject, grantee))
+        if command.is_earlier_work and (not command.grantees or LAB in command.grantees):
+            grant(db, subject, LAB, "none")
+
+
+def _begin(db: sqlite3.Connection, _index: int, command: BeginPrivacy) -> None:
+    db.execute(
+        "UPDATE privacy SET private_since_us = ?, changes = changes + 1 WHERE private_since_us = ?",
+        (command.at_us, NOT_BEGUN_US),
+    )
+
+
+DOMAIN = Domain(tables=TABLES, commands={Share: _share, BeginPrivacy: _begin})
+
+
+@dataclass(frozen=True, slots=True)
+class Grants:
+    """All grants at one moment, with the names of users in place of their ids. It never changes."""
+
+    changes: int = -1
+    private_since_us: int = 0
+    by_subject: Mapping[str, Mapping[str, Grant]] = field(default_factory=dict)
+    groups: Mapping[str, str] = field(default_factory=dict)
+    """The group of each user who has one."""
+    names_since_us: Mapping[str, int] = field(default_factory=dict)
+    """When each name that has had an earlier holder was given again."""
+
+    def of(self, subject: str) -> Mapping[str, Grant]:
+        """Return the grants of a subject, by grantee."""
+        return self.by_subject.get(subject, {})
+
+    def for_user(self, subject: str, name: str, *, with_lab: bool = True) -> list[Grant]:
+        """Return the grants of a subject that apply to a user."""
+        if not (grants := self.of(subject)):
+            return []
+        grantees = [name, GROUP_MARK + self.groups.get(name, "")]
+        if with_lab:
+            grantees.append(LAB)
+        return [grants[each] for each in grantees if each in grants]
+
+    def access(self, subject: str, name: str, *, with_lab: bool = True) -> Access:
+        """Return the most that the grants of a subject give to a user."""
+        return highest(*(each.access for each in self.for_user(subject, name, with_lab=with_lab)))
+
+    def members_of(self, grantee: str) -> list[str]:
+        """Return the users that a grantee other than the lab stands for."""
+        if not grantee.startswith(GROUP_MARK):
+            return [grantee]
+        return [name for name, group in self.groups.items() if GROUP_MARK + group == grantee]
+
+
+def current_grants(db: sqlite3.Connection, known: Grants) -> Grants:
+    """Return the grants of an open state database, which are the known ones if nothing changed."""
+    changes, since_us = db.execute("SELECT changes, private_since_us FROM privacy").fetchone()
+    if changes == known.changes:
+        return known
+    by_subject: dict[str, dict[str, Grant]] = {}
+    rows = db.execute(
+        "SELECT subject, coalesce(name, grantee), access, has_variables"
+        " FROM grants LEFT JOIN users ON users.id = grantee ORDER BY 2"
+    )
+    for subject, grantee, access, has_variables in rows:
+        found = Grant(grantee=grantee, access=access, has_variables=bool(has_variables))
+        by_subject.setdefault(subject, {})[grantee] = found
+    groups = db.execute(
+        "SELECT name, group_name FROM shares WHERE kind = 'user' AND group_name != ''"
+    )
+    names = db.execute("SELECT name, since_us FROM user_names")
+    return Grants(changes, since_us, by_subject, dict(groups), dict(names))
