@@ -61,7 +61,7 @@ follow_volumes_in_a_workspace() {
     # The default image of workspaces needs a network.
     image=$(hostctl job show "$job" -o json | sed -n 's/.*"image\(_id\)\?": "\(im-[^"]*\)".*/\2/p' | head -n 1)
     hostctl workspace create dev --image "$image" --cpu 0.1 --memory 256M \
-        --volume versioned:/versioned --volume live:/live --volume "$(hostctl whoami -o id)-data:/data:ro"
+        --volume versioned:/versioned --volume live:/live --volume data:/data:ro
     workspace=$(hostctl workspace start dev -o json | sed -n 's/.*"container_id": "\([^"]*\)".*/\1/p')
     expect "0 1 2 pixels before after" in_workspace 'ls /data/results; cat /versioned/input /versioned/log; echo mine >/versioned/notes'
     hostctl submit --no-files --wait --cpu 0.1 --volume versioned:/versioned --volume live:/live -- sh -ec \

@@ -1,10 +1,9 @@
 """The border that code in containers cannot cross: the environment of its own app.
 
-Within an environment, functions may call each other, and whoever calls a function sends a pickle,
-which is code. So apps of one environment trust each other, and the API does not pretend otherwise:
-code in a container uses all dicts, queues, volumes, functions and calls of its environment. Of
-others it reaches nothing but the volumes that its own function names. Secrets are for people to
-change: code gets their variables, and can neither read nor replace them through the API.
+Within its environment, code in a container uses the dicts, queues, volumes, functions and calls
+that the rule of access gives to its owner (``ownership.py``). Of other environments it reaches
+nothing but the volumes that its own function names. Secrets are for people to change: code gets
+their variables, and can neither read nor replace them through the API.
 
 Each route for containers names the guard that holds this up (``Route.containers``); guards run on
 the leader, which knows every container.

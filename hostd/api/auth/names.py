@@ -74,6 +74,12 @@ def note_image_owner(request: web.Request, names: ImageNames, ref: str) -> None:
     note_owner(request, "image", ref, name=ref, owner=names.colleague_behind(ref))
 
 
+def warn_of_shadow(request: web.Request, names: ImageNames, name: str | None) -> None:
+    """Let the client print a warning if others will not get the image that is given this name."""
+    if name and (text := names.shadow_warning(name)):
+        warn(request, text)
+
+
 async def requested_image(store: Store, request: web.Request, ref: str) -> ImageRow:
     """Return the image that an id or a name means to the sender, if they may read it."""
     row = await image_row(store, ref, owner_of(request))

@@ -11,7 +11,7 @@ from aiohttp import web
 
 from hostd.api.auth import owner_rules
 from hostd.api.auth.admission import caller_of, owner_of
-from hostd.api.auth.names import image_names_for, note_image_owner
+from hostd.api.auth.names import image_names_for, note_image_owner, warn_of_shadow
 from hostd.api.auth.redaction import build_for
 from hostd.api.auth.sandbox_border import new_build
 from hostd.api.forwarding import Forwarder, outlast_lead_if
@@ -68,6 +68,7 @@ async def build_image(
     names = await image_names_for(request, with_makers=False)
     for ref in _bases_of(wanted):
         note_image_owner(request, names, ref)
+    warn_of_shadow(request, names, wanted.name)
     targets = await build_targets.of_work(wanted.work or None, requester.owner)
     build = builder.build(
         wanted,

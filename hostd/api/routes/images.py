@@ -14,6 +14,7 @@ from hostd.api.auth.names import (
     image_names_for,
     readable_image,
     requested_image,
+    warn_of_shadow,
 )
 from hostd.api.auth.ownership import is_exempt, may_access
 from hostd.api.auth.sandbox_border import image_user
@@ -150,6 +151,7 @@ async def import_image(
     if name is not None and NAME.fullmatch(name) is None:
         raise InvalidError(f"name {name[:80]!r} cannot be an image's")
     is_files = _is_files(request)
+    warn_of_shadow(request, await image_names_for(request, with_makers=False), name)
 
     async def unpack() -> web.Response:
         pieces = request.content.iter_chunked(PIECE_BYTES)

@@ -63,6 +63,13 @@ class ImageNames:
         namers = (each.owner for each in reversed(self._given[image]) if each.owner)
         return list(dict.fromkeys((*self._makers.get(image, ()), *namers)))
 
+    def shadow_warning(self, name: str) -> str:
+        """Return what giving a name does if it means an image that is not one's own, or nothing."""
+        meant = self._meant.get(name)
+        if meant is None or is_same_person(meant.owner, self._who) or not self._who:
+            return ""
+        return f"{name} means your own image now; for others it still means {meant.image_id}"
+
     def colleague_behind(self, ref: str) -> str:
         """Return the colleague whose shared image a bare name means, or an empty text."""
         bare = ref.removesuffix(LATEST)

@@ -57,6 +57,9 @@ DROP INDEX sandboxes_by_name;
 CREATE INDEX sandboxes_by_name ON sandboxes (environment, app, name)
     WHERE name IS NOT NULL AND ended_at_us IS NULL;
 DELETE FROM image_names WHERE (name, image_id) IN (SELECT name, image_id FROM own_image_names);
+INSERT OR IGNORE INTO own_image_names
+SELECT name, owner, image_id, n.at_us FROM image_names n JOIN image_owners USING (image_id);
+DELETE FROM image_names WHERE (name, image_id) IN (SELECT name, image_id FROM own_image_names);
 DROP TRIGGER owners_go_with_image;
 ALTER TABLE image_owners DROP COLUMN is_unlisted;
 CREATE TRIGGER owners_go_with_image AFTER DELETE ON images BEGIN
@@ -64,7 +67,8 @@ CREATE TRIGGER owners_go_with_image AFTER DELETE ON images BEGIN
     DELETE FROM own_image_names WHERE image_id = old.id;
 END;
 """
-"""Namesakes among secrets had a suffix, and ``image_names`` repeated people's latest names."""
+"""Namesakes among secrets had a suffix. ``image_names`` repeated people's latest names, and had all
+names with a slash. Those become their makers', whose next builds then reach the lab as before."""
 _TRIGGERS: Final = """
 CREATE TRIGGER grant_is_added AFTER INSERT ON grants BEGIN
     UPDATE privacy SET changes = changes + 1;

@@ -17,7 +17,7 @@ from tests.cluster.jobs import host_id_of
 from tests.cluster.lab import wait_for
 from tests.daemon_process import CACHE, ROOT, DaemonProcess, free_port
 from tests.releases import LAST, SCHEMAS
-from tests.support import data_of_0_6, data_of_0_7
+from tests.support import data_of_0_6, data_of_0_7, data_of_people
 from tests.support.backups import back_up, restored
 from tests.support.released_daemon import released_daemon
 
@@ -90,6 +90,8 @@ def release(request):
             since_0_5 = fill_since_0_5(daemon, python, image) if SCHEMAS[version] >= 6 else None
             since_0_6 = data_of_0_6.fill(daemon, python) if SCHEMAS[version] >= 7 else None
             since_0_7 = data_of_0_7.fill(daemon, python) if SCHEMAS[version] >= 8 else None
+            if since_0_5:
+                data_of_people.fill(daemon, python, top, since_0_5.tokens["ada"])
             back_up(daemon, top, "old-backup")
             if since_0_6:
                 daemon.stop()
@@ -307,6 +309,26 @@ def test_its_curves_earlier_attempts_and_users_own_names_open(release, tmp_path)
         for user, token in release.since_0_5.tokens.items():
             access = {"HOSTD_URL": f"http://{address}", "HOSTD_TOKEN": token}
             assert output(daemon, *job, "cat /built; echo $KEY", **access) == f"built\nof-{user}\n"
+
+
+@pytest.mark.parametrize("release", releases_since("0.5.0"), indirect=True)
+def test_its_things_keep_the_access_that_they_had_and_new_ones_are_private(release):
+    data, address = copy_of_data(release, "people"), f"127.0.0.1:{free_port()}"
+    with DaemonProcess(data, **{"api.listen": address}) as daemon:
+
+        def run(user, line):
+            token = release.since_0_5.tokens[user]
+            access = {"HOSTD_URL": f"http://{address}", "HOSTD_TOKEN": token}
+            return daemon.hostctl("-y", *line.split(), env=access, cwd=release.top)
+
+        wait_for("her log", lambda: "said" in run("bob", "logs ada/hers").stdout)
+        assert run("ada", "submit --no-files --wait --name new true").returncode == 0
+        allowed = ("volume put open passphrase", "dict items table", "call board.answer")
+        refused = ("volume ls ada/closed", "job get ada/hers", "app stop board", "logs ada/new")
+        lines = (*allowed, *refused)
+        assert tuple(each for each in lines if run("bob", each).returncode == 0) == allowed
+        assert run("ada", "job unshare hers").returncode == 0
+        assert "belongs to ada" in run("bob", "logs ada/hers").stderr
 
 
 @pytest.fixture(scope="module")

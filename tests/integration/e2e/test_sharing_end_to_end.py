@@ -1,0 +1,230 @@
+"""Two people run the same code apart, and a team looks after one app together."""
+
+import re
+import threading
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from types import SimpleNamespace
+
+import pytest
+
+import hostd
+from hostd.errors import ConflictError, NotFoundError, PermissionDeniedError
+from hostd.ids import new_id
+from hostd.sdk.api import API, routes
+from tests.cluster.lab import wait_for
+from tests.daemon_process import free_port
+from tests.support.job_users import User
+
+SETTINGS = {"api.listen": f"127.0.0.1:{free_port()}", "api.callback_networks": "127.0.0.1"}
+ROLES = {"ada": "user", "bob": "user", "ci": "user", "eve": "user", "olga": "operator"}
+DENIED = PermissionDeniedError.exit_status
+EXAMPLE = """
+import os, hostd
+app = hostd.App("{name}")
+volume = hostd.Volume.from_name("{name}", create_if_missing=True)
+
+@app.function(volumes={{"/checkpoints": volume}})
+def train(who: str = ""):
+    path, runs = "/checkpoints/last", hostd.Dict.from_name("{name}", create_if_missing=True)
+    before = open(path).read() if os.path.exists(path) else "nothing"
+    with open(path, "w") as file:
+        file.write(who)
+    volume.commit()
+    runs["count"] = runs.get("count", 0) + 1
+    print("run", runs["count"], "starts from", before)
+    return [{version}, before, runs["count"]]
+
+@app.function(schedule=hostd.Cron("0 0 1 1 *"))
+def nightly():
+    raise RuntimeError("the warehouse is away")
+"""
+
+
+@pytest.fixture(scope="module")
+def lab(daemon, tmp_path_factory):
+    admin, top = API(daemon.client()), tmp_path_factory.mktemp("people")
+    admin.call(routes.change_policy(body={"ownership": True}))
+    for name, role in ROLES.items():
+        admin.call(routes.add_user(body={"name": name, "role": role}))
+    for words in (["@data"], ["ada", "--group", "data"], ["bob", "--group", "data"]):
+        assert daemon.hostctl("share", "set", *words).returncode == 0
+    users = {name: User(daemon, name, top / name) for name in ROLES}
+    yield SimpleNamespace(**users, daemon=daemon)
+    for each in users.values():
+        each.client.close()
+
+
+@pytest.fixture
+def name():
+    return new_id("xx")
+
+
+def write(user, name, version=1):
+    (user.directory / "example.py").write_text(EXAMPLE.format(name=name, version=version))
+    return "example.py"
+
+
+def deploy(user, name, version=1):
+    return user.json("deploy", write(user, name, version))["app"]
+
+
+def train(user, app, who=""):
+    return hostd.Function.from_name(app, "train", client=user.client).remote(who)
+
+
+def follow_hint(owner, refusal):
+    """Run, as the owner, the command that a refusal names."""
+    owner.run(*re.search(r"hostctl (\w+ share [^;\n]+)", refusal)[1].split())
+
+
+@pytest.mark.parametrize("second", ["bob", "olga"])
+def test_the_second_person_to_run_an_example_starts_from_nothing(lab, name, second):
+    for user in (lab.ada, getattr(lab, second)):
+        done = user.run("run", f"{write(user, name)}::train", "--who", user.directory.name)
+        assert "run 1 starts from nothing" in done.stdout
+    assert lab.ada.read(name, "last") == "ada"
+
+
+def test_two_people_deploy_one_name_and_each_gets_their_own_app(lab, name):
+    hers, his = deploy(lab.ada, name, 1), deploy(lab.bob, name, 2)
+    assert (hers["owner"], his["owner"]) == ("ada", "bob")
+    assert [train(each, name)[0] for each in (lab.ada, lab.bob)] == [1, 2]
+    lab.bob.run("app", "stop", name, "--yes")
+    assert train(lab.ada, name)[0] == 1
+
+
+def test_the_command_in_a_refusal_gives_just_the_access_that_was_missing(lab, name):
+    deploy(lab.ada, name)
+    with pytest.raises(NotFoundError, match="belongs to ada") as refusal:
+        train(lab.eve, name)
+    follow_hint(lab.ada, refusal.value.hint)
+    assert train(lab.eve, name, "eve") == [1, "nothing", 1]
+    follow_hint(lab.ada, lab.eve.run("app", "stop", name, "--yes", status=DENIED).stderr)
+    lab.eve.run("app", "stop", name, "--yes")
+
+
+def test_readers_of_an_app_do_not_read_each_others_calls(lab, name):
+    deploy(lab.ada, name)
+    hostd.App.lookup(name, client=lab.ada.client).share()
+    body = {"wait_s": 55, "key": "same"}
+    calls = [
+        each.client.request("POST", f"/api/v1/call/main/{name}/train", body)["id"]
+        for each in (lab.bob, lab.eve)
+    ]
+    assert calls[0] != calls[1]
+    with pytest.raises(PermissionDeniedError, match="belongs to bob"):
+        lab.eve.client.request("GET", f"/api/v1/calls/{calls[0]}/result")
+    assert lab.ada.client.request("GET", f"/api/v1/calls/{calls[0]}/result")["result"]
+
+
+def test_an_earlier_version_is_shared_and_unshared_with_its_app(lab, name):
+    deploy(lab.ada, name, 1)
+    deploy(lab.ada, name, 2)
+    lab.ada.run("app", "share", name, "--with", "eve")
+    earlier = hostd.Function.from_name(name, "train", version=1, client=lab.eve.client)
+    assert earlier.remote()[0] == 1
+    lab.ada.run("app", "unshare", name)
+    with pytest.raises(PermissionDeniedError, match="belongs to ada"):
+        earlier.remote()
+
+
+def share_with_team(lab, name):
+    team = ("--with", "@data", "--with", "ada", "--change")
+    notes = lab.ci.run("app", "share", name, *team).stderr
+    assert f"hostctl volume share {name} --with @data --change" in notes
+    lab.ci.run("volume", "share", name, *team)
+
+
+def test_a_team_deploys_runs_and_rolls_back_the_app_of_its_ci_user(lab, name):
+    first = deploy(lab.ci, name, 1)
+    assert train(lab.ci, name, "ci") == [1, "nothing", 1]
+    share_with_team(lab, name)
+    second = deploy(lab.bob, name, 2)
+    assert (second["id"], second["owner"]) == (first["id"], "ci")
+    wait_for("the new version", lambda: train(lab.ada, name, "ci")[:2] == [2, "ci"])
+    lab.ada.run("app", "rollback", name, "--yes")
+    version, before, runs = wait_for(
+        "the first version", lambda: (found := train(lab.bob, name, "ci"))[0] == 1 and found
+    )
+    assert (version, before, runs >= 3) == (1, "ci", True)
+    lab.bob.run("schedule", "pause", f"{name}.nightly")
+    lab.bob.run("app", "share", name, "--with", "eve", status=DENIED)
+    lab.eve.run("app", "rollback", name, "--yes", status=DENIED)
+
+
+def test_a_teammates_deploy_does_not_swap_the_apps_volume_for_an_empty_namesake(lab, name):
+    deploy(lab.ci, name)
+    lab.ci.run("app", "share", name, "--with", "bob", "--change")
+    refused = lab.bob.run("deploy", write(lab.bob, name, 2), status=ConflictError.exit_status)
+    follow_hint(lab.ci, refused.stderr)
+    lab.bob.run("volume", "delete", name, "--yes")
+    assert deploy(lab.bob, name, 2)["version"] == 2
+
+
+class Inbox(BaseHTTPRequestHandler):
+    def do_POST(self):
+        body = self.rfile.read(int(self.headers["Content-Length"])).decode()
+        self.server.got.append((self.path, body))
+        self.send_response(200)
+        self.end_headers()
+
+    def log_message(self, *_):
+        pass
+
+
+def test_all_who_may_change_an_app_get_its_alert_and_its_readers_do_not(lab, name):
+    deploy(lab.ci, name)
+    share_with_team(lab, name)
+    lab.ci.run("app", "share", name, "--with", "eve")
+    with ThreadingHTTPServer(("127.0.0.1", 0), Inbox) as server:
+        server.got = []
+        threading.Thread(target=server.serve_forever, args=(0.01,)).start()
+
+        def told():
+            return sorted(path for path, body in server.got if "the warehouse is away" in body)
+
+        try:
+            for who in ("ada", "bob", "ci", "eve"):
+                url = f"http://127.0.0.1:{server.server_port}/{who}"
+                getattr(lab, who).run("notify", "set", url)
+            lab.bob.run("schedule", "run", f"{name}.nightly")
+            wait_for("the alerts", lambda: len(told()) >= 3)
+        finally:
+            server.shutdown()
+    assert told() == ["/ada", "/bob", "/ci"]
+
+
+def test_a_shared_image_follows_its_name_and_an_unshared_one_cannot_be_run_or_built_on(lab, name):
+    def imported(content):
+        (lab.ada.directory / "files").mkdir(exist_ok=True)
+        (lab.ada.directory / "files/file").write_text(content + name)
+        return lab.ada.run("image", "import", "files", "--name", name).stdout.split()[0]
+
+    first = imported("first")
+    (lab.bob.directory / "context").mkdir()
+    (lab.bob.directory / "context/Dockerfile").write_text(f"FROM {first}\nENV A=1\n")
+    for words in (
+        ("submit", "--no-files", "--hold", "--image", first, "true"),
+        ("sandbox", "create", "--image", first),
+        ("build", "context"),
+        ("image", "delete", first),
+    ):
+        assert "belongs to ada" in lab.bob.run(*words, status=DENIED).stderr
+    lab.ada.run("image", "share", name, "--with", "bob")
+    second = imported("second")
+    assert lab.bob.json("image", "show", name)["id"] == second
+
+
+def test_a_teammate_cancels_and_reruns_a_job_but_cannot_change_its_code(lab, name):
+    job = lab.ada.job(lab.ada.run(*"-q submit --no-files --hold true".split()).stdout.strip())
+    job.share("@data")
+    lab.bob.run("job", "cancel", job.object_id, status=DENIED)
+    job.share("@data", change=True)
+    lab.bob.run("job", "cancel", job.object_id)
+    with pytest.raises(PermissionDeniedError):
+        API(lab.bob.client).call(routes.update_job(job.object_id, body={"command": ["env"]}))
+    lab.bob.run("job", "rerun", job.object_id)
+    with pytest.raises(ConflictError, match="still shared with @data"):
+        job.unshare("bob")
+    job.unshare()
+    lab.bob.run("logs", job.object_id, status=DENIED)
