@@ -144,7 +144,7 @@ class Furnished:
         ids |= {"apps": app["id"], "functions": functions["work"], "schedules": functions["yearly"]}
         ids["secrets"] = ask("PUT", "/secrets", {"name": "hers", "env": {"KEY": "1"}})["id"]
         for kind in ("volume", "dict", "queue"):
-            wanted = {"kind": kind, "name": "hers", "create": "new", "is_private": kind == "volume"}
+            wanted = {"kind": kind, "name": "hers", "create": "new"}
             ids[kind + "s"] = ask("POST", "/objects", wanted)["id"]
         ask("POST", f"/volumes/{ids['volumes']}/upload", {"files": [DIRECTORY]})
         gone = ask("POST", "/objects", {"kind": "volume", "name": "gone", "create": "new"})["id"]
@@ -162,7 +162,7 @@ class Furnished:
         wait_for("the job runs", lambda: ask("GET", f"/jobs/{job}")["state"] == "running")
         ids |= {"jobs": job, "process": process["id"], "objects": ids["volumes"], "users": "spare"}
         ids |= {"logs": job, "explain": job, "hosts": self.root("GET", "/hosts")["items"][0]["id"]}
-        ids["work"] = job
+        ids["work"], ids["sharing"] = job, ids["dicts"]
         ids["cluster"] = "limits.job_days"
         ids["slurm"] = str(ask("GET", "/slurm/jobs?name=hers")["items"][0]["id"])
         ids["proxy-tokens"] = ask("POST", "/proxy-tokens", {})["id"]
@@ -175,7 +175,8 @@ class Furnished:
         """A request that the route takes from whoever may make it, if ``bodies`` knows one."""
         ids, path = self.ids, route.path.removeprefix(V1)
         known = {"id": ids.get(path.split("/")[1], "none"), "ref": ids["images"], "kind": "users"}
-        known |= {"environment": "main", "app": "hers", "name": "hers", "label": "hers"}
+        known |= {"environment": "main", "app": "ada/hers", "name": "hers", "label": "hers"}
+        known |= {"name": "ada/hers"} if path.startswith("/deployments/") else {}
         known |= {"function": "work", "process": ids["process"], "stream": "stdout"}
         known |= {"port": "80", "number": "18"}
         asked = {"path": "/", "container": ids["containers"], "port": "80", "version": "1"}
@@ -228,7 +229,7 @@ class Furnished:
             "POST /objects": {"kind": "dict", "name": "new", "create": "if_missing"},
             "POST /objects/heartbeat": {"ids": [self.ids["dicts"]]},
             "POST /objects/{id}/rename": {"name": "renamed"},
-            "PUT /objects/{id}/sharing": {"is_private": False},
+            "POST /sharing/{id}": {"access": "none"},
             "POST /dicts/{id}/get": {"key": "aw=="},
             "POST /dicts/{id}/pop": {"key": "aw==", **once},
             "POST /dicts/{id}/put": {"entries": [], **once},

@@ -103,6 +103,7 @@ about_objects: st.SearchStrategy[Change] = st.one_of(
         revision=requests,
         must_be_new=st.booleans(),
         based_on=st.none() | requests,
+        is_shared=st.booleans(),
     ),
     st.builds(RenameObject, at_us=at_us, id=object_ids, name=names),
     st.builds(DeleteObject, at_us=at_us, id=object_ids),

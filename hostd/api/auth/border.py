@@ -31,12 +31,13 @@ from hostd.functions.cluster_launcher import ClusterLauncher
 from hostd.ids import AppId, ContainerId
 from hostd.jobs.controller import JobController
 from hostd.peer import Cluster
-from hostd.store import Store
+from hostd.store import ObjectRow, Store
 
 ADOPTION_S: Final = 45.0
 """Less than clients wait for an answer."""
 LOOK_S: Final = 0.05
 READING: Final = frozenset(("GET", "HEAD"))
+_OBJECT: Final = web.RequestKey("object_in_path", ObjectRow)
 HINT: Final = "code in containers uses what is in its own environment: deploy the app there, too"
 
 
@@ -88,6 +89,13 @@ async def unguarded(request: web.Request, caller: ContainerId) -> None:
     """
 
 
+async def object_in_path(store: Store, request: web.Request) -> ObjectRow | None:
+    """Return the object that a request is about. Its guard and its rule share one query."""
+    if _OBJECT not in request and (row := await store.objects.find(request.match_info["id"])):
+        request[_OBJECT] = row
+    return request.get(_OBJECT)
+
+
 async def own_object(
     store: Store, dispatcher: Scheduler, request: web.Request, caller: ContainerId
 ) -> None:
@@ -97,7 +105,7 @@ async def own_object(
         PermissionDeniedError: it is of another one, or would be a changed secret.
     """
     object_id = request.match_info["id"]
-    row = await store.objects.find(object_id)
+    row = await object_in_path(store, request)
     if row is None:
         return  # The handler says so.
     reads = request.method in READING

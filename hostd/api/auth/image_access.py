@@ -34,6 +34,8 @@ async def check_images_in(request: web.Request, wanted: Record) -> None:
     if not refs or is_exempt(request):
         return
     store = auth_parts(request).store
+    # The definition of an app is read again later by others, so no name in it is anybody's own.
+    who = "" if isinstance(wanted, AppRequest) else owner_of(request)
     for ref in sorted(refs):
-        if (row := await find_image(store, ref, owner_of(request))) is not None:
+        if (row := await find_image(store, ref, who)) is not None:
             await check_image(request, row.id, name="" if row.id.startswith(ref) else ref)

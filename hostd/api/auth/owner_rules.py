@@ -12,6 +12,7 @@ from contextlib import suppress
 from aiohttp import web
 
 from hostd.api.auth.admission import caller_of, is_from_host, owner_of
+from hostd.api.auth.border import object_in_path
 from hostd.api.auth.names import requested_job
 from hostd.api.auth.ownership import (
     acts_for,
@@ -331,19 +332,19 @@ async def restored_sandbox(store: Store, clock: Clock, request: web.Request) -> 
 
 async def object_owner(store: Store, request: web.Request) -> None:
     """Allow only the owner of the object."""
-    if (row := await store.objects.find(request.match_info["id"])) is not None:
+    if (row := await object_in_path(store, request)) is not None:
         check_owner(request, row.owner_name, f"{row.kind} {row.name}")
 
 
 async def object_user(store: Store, request: web.Request) -> None:
     """Refuse another user's private object, and changes to one that is shared read-only."""
-    if (row := await store.objects.find(request.match_info["id"])) is not None:
+    if (row := await object_in_path(store, request)) is not None:
         (check_use if request.method in ("GET", "HEAD") else check_write)(request, row)
 
 
 async def object_reader(store: Store, request: web.Request) -> None:
     """Refuse another user's private object."""
-    if (row := await store.objects.find(request.match_info["id"])) is not None:
+    if (row := await object_in_path(store, request)) is not None:
         check_use(request, row)
 
 

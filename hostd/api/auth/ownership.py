@@ -163,7 +163,9 @@ def check_function(
     dispatcher: Scheduler, request: web.Request, function: FunctionDefinition, needed: Access
 ) -> None:
     """Refuse a function whose app is not shared far enough with who asks."""
-    if not acts_for(request, dispatcher.owner_of_app(function.app_id) or ""):
+    # Every call passes here, so the app is described in full only when that may make a difference.
+    app = Thing("app", function.app_id, "", dispatcher.owner_of_app(function.app_id) or "")
+    if not may_access(request, app, needed):
         app = things.of_app(auth_parts(request).store, dispatcher.app(function.app_id))
         check_access(request, app, needed)
 

@@ -12,6 +12,7 @@ from aiohttp import web
 from hostd.api.auth import owner_rules
 from hostd.api.auth.admission import caller_of, owner_of
 from hostd.api.auth.names import image_names_for, note_image_owner, warn_of_shadow
+from hostd.api.auth.ownership import check_owner
 from hostd.api.auth.redaction import build_for
 from hostd.api.auth.sandbox_border import new_build
 from hostd.api.forwarding import Forwarder, outlast_lead_if
@@ -130,6 +131,7 @@ async def answer_for_agent(
     if HERE not in request.headers and (host_id := build_history.other_host_of(ref)):
         return await forwarder.forward(request, host_id, path=request.raw_path)
     build = builder.find(BuildId(ref))
+    check_owner(request, build.summary.info.owner, f"build {build.id}")
     answer = await body_of(request, AgentAnswer)
     try:
         message = base64.b64decode(answer.message, validate=True)

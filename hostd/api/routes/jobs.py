@@ -339,6 +339,8 @@ async def update_job(
     found, wanted = await _job(store, request, "change"), await body_of(request, JobUpdate)
     if changes_program(wanted):
         await check_may_change_program(request, found)
+    if (wanted.cloud, wanted.hosts, wanted.labels) != (None, None, None):
+        check_owner(request, found.row.owner, f"the choice of hosts for {found.title}")
     if wanted.rerun:
         await check_may_queue(request, found)
     notes = await job_updates.update(found, wanted, owner_of(request))

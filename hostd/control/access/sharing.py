@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 
-from hostd.build.ownership import image_thing
+from hostd.build.ownership import image_thing, thing_of
 from hostd.clock import Clock
 from hostd.control.access import things
 from hostd.control.access.object_rights import objects_in, written_volumes
@@ -64,7 +64,15 @@ class Sharing:
                 return things.of_job(job)
             return things.of_call(store, self.dispatcher, await self.calls.find_call(ref))
         image = await image_row(store, ref, who)
-        return await image_thing(store, image.id, "" if image.id.startswith(ref) else ref)
+        thing = await image_thing(store, image.id, "" if image.id.startswith(ref) else ref)
+        if not thing.owner and who in await self._namers(image.id):
+            # The image is everybody's, but the person's name for it is theirs to share.
+            return thing_of(image.id, [who], thing.name)
+        return thing
+
+    async def _namers(self, image_id: str) -> list[str]:
+        names = await self.store.image_owners.names()
+        return [each.owner for each in names if each.image_id == image_id and each.owner]
 
     async def change(self, thing: Thing, wanted: SharingChange, who: str) -> list[str]:
         """Share a thing or end that, and return what its owner should know.
@@ -164,9 +172,7 @@ class Sharing:
 
     async def _subjects(self, thing: Thing, who: str) -> tuple[str, ...]:
         if thing.kind == "image":  # Each owner decides for themselves, and an operator for all.
-            names = await self.store.image_owners.names()
-            namers = [each.owner for each in names if each.image_id == thing.id and each.owner]
-            owners = dict.fromkeys((thing.owner, *thing.co_owners, *namers))
+            owners = dict.fromkeys((thing.owner, *thing.co_owners, *await self._namers(thing.id)))
             own = [each for each in owners if is_same_person(each, who)]
             return tuple(image_subject(thing.id, each) for each in own or owners)
         if thing.kind == "app":

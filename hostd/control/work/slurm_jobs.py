@@ -10,6 +10,7 @@ from dataclasses import dataclass
 
 from msgspec.structs import replace
 
+from hostd.build.ownership import image_thing
 from hostd.config import Config
 from hostd.control.jobs import jobs
 from hostd.control.jobs.job_views import Found
@@ -35,8 +36,10 @@ from hostd.peer import Cluster
 from hostd.scheduler.gpus import choose_first
 from hostd.scheduler.ledger import Host
 from hostd.scheduler.loop import Allocator
+from hostd.shared.names import ROOT_NAMES
 from hostd.shared.units import memory_text
 from hostd.store import Store
+from hostd.store.access import rule
 
 REFUSED = "Batch job submission failed"
 UNAVAILABLE = "Requested node configuration is not available"
@@ -296,6 +299,9 @@ class SlurmJobs:
                     hint="name that image with hostctl submit --image",
                 )
             return SlurmImage()
+        if found.row.owner not in ROOT_NAMES:
+            shown = await image_thing(self.store, image, "" if image.startswith(name) else name)
+            rule.check(self.store, shown, found.row.owner, "read")
         await registration.fs.prepare_image(image)
         open_jobs = await self.job_controller.catch_up()
         job, position = open_jobs.jobs.get(found.row.id), found.position

@@ -177,7 +177,7 @@ async def test_apt_steps_work_on_the_base_image_of_the_release(tmp_path, monkeyp
             for blob in images.blobs(old):
                 workshop.cas.put_bytes(cas.read(blob), sync=False)
             workshop.images.adopt(old, images.text(old))
-        await workshop.builder._layers.record(old, ())
+        await workshop.builder._layers.record(old, (), owner="")
         assert not workshop.has(old, "/usr/bin/gcc")
         steps = From(image=old), Run(command="apt-get update && apt-get install -y bc")
         assert workshop.has(await workshop.build(*steps), "/usr/bin/bc")

@@ -134,17 +134,27 @@ def test_two_people_with_the_same_file_send_it_once_each(lab, tmp_path):
 
 def test_a_file_need_not_be_sent_while_its_volume_is_shared(lab, tmp_path):
     file = private_file(lab.ada, tmp_path)
-    for is_private in (False, True):
-        lab.ada.ask("PUT", f"/objects/{file.volume['id']}/sharing", {"is_private": is_private})
-        assert is_missing(lab.bob, file.sha256) == is_private
+    for access in ("read", "none"):
+        lab.ada.ask("POST", f"/sharing/{file.volume['id']}", {"access": access})
+        assert is_missing(lab.bob, file.sha256) == (access == "none")
 
 
 def test_a_colleague_fetches_a_large_value_that_was_removed_meanwhile(lab, tmp_path):
     file = private_file(lab.ada, tmp_path)
+    lab.bob.ask("POST", f"/sharing/{lab.dict}", {"grantees": ["ada"], "access": "change"})
     lab.ada.ask("POST", *request_with(lab, "dict", file.sha256))
     blob = lab.bob.ask("POST", f"/dicts/{lab.dict}/get", {"key": "aw=="})["value"]["blob"]
     lab.ada.ask("POST", f"/dicts/{lab.dict}/clear")
     assert lab.bob.client.get_blob(blob) == file.data
+
+
+def test_a_large_value_of_a_private_dict_is_not_fetched_by_its_checksum(lab, tmp_path):
+    file, hers = private_file(lab.ada, tmp_path), create(lab.ada, "dict")["id"]
+    _, body = request_with(lab, "dict", file.sha256)
+    lab.ada.ask("POST", f"/dicts/{hers}/put", body)
+    blob = lab.ada.ask("POST", f"/dicts/{hers}/get", {"key": "aw=="})["value"]["blob"]
+    with pytest.raises(BlobMissingError):
+        lab.bob.client.get_blob(blob)
 
 
 def test_a_namesake_does_not_inherit_uploads(daemon, tmp_path):

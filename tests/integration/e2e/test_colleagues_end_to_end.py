@@ -117,7 +117,7 @@ def follow_the_guides(user, others_have_named):
     run("workspace to-image dev vision-env")
     user.api.call(routes.delete_workspace("dev"))
     output(submit(user, f"echo data-{name} > data", name="prepare"))
-    user.api.call(routes.share_job("prepare", body={}))
+    run("job share prepare")
     submit(user, f"echo night-{name}", name="nightly", schedule=RARELY)
     others_have_named()
     options = "--input prepare:/data --dependency afterok:prepare --image vision-env --secret wandb"
@@ -172,30 +172,40 @@ def image_of(user, ref):
     return user.api.call(routes.show_image(ref))
 
 
-def test_a_member_is_warned_and_asked_before_replacing_or_deleting_a_colleagues_image(lab):
+def test_a_name_means_my_image_and_then_a_shared_one(lab):
     hers, _ = imported(lab.ada, "tools", "hers")
-    refused = at_terminal(lab.bob, "n", "image", "import", ".", "--name", "tools")
-    assert "replaces ada's image tools" in refused.stderr
-    assert "belongs to ada" in at_terminal(lab.bob, "n", "image", "delete", "tools").stderr
+    with pytest.raises(NotFoundError, match="belongs to ada"):
+        image_of(lab.olga, "tools")
+    lab.ada.run("image", "share", "tools")
+    assert "belongs to ada" in at_terminal(lab.olga, "n", "image", "delete", "tools").stderr
     assert image_of(lab.bob, "tools")["id"] == hers
     his, warnings = imported(lab.bob, "tools", "his")
-    assert "replaces ada's image tools" in warnings
-    assert [image_of(e, "tools")["id"] for e in (lab.ada, lab.bob, lab.olga)] == [hers, his, his]
+    assert f"for others it still means {hers}" in warnings
+    assert [image_of(e, "tools")["id"] for e in (lab.ada, lab.bob, lab.olga)] == [hers, his, hers]
     assert image_of(lab.bob, "ada/tools")["names"] == ["ada/tools"]
-    assert "belonged to bob" in lab.ada.run("image", "delete", his).stderr
-    assert image_of(lab.olga, "tools")["id"] == hers
+    lab.ada.run("image", "delete", his, status=PermissionDeniedError.exit_status)
     with_slash, _ = imported(lab.bob, "ada/tools", "of a registry")
-    assert image_of(lab.ada, "ada/tools")["id"] == with_slash
+    assert [image_of(e, "ada/tools")["id"] for e in (lab.bob, lab.olga)] == [with_slash, hers]
 
 
 def test_an_image_that_two_have_named_stays_for_the_other(lab):
     image, _ = imported(lab.ada, "equal", "equal")
+    lab.ada.run("image", "share", "equal")
     hostd.Image.from_id(image).publish("equal", client=lab.bob.client)
     lab.bob.api.call(routes.delete_image("equal"))
     assert image_of(lab.olga, "equal")["owners"] == ["ada"]
 
 
-def test_an_image_of_setup_is_unlisted_until_named_and_stays_for_a_kept_job(lab):
+def test_two_people_who_make_the_same_image_own_it_together_and_nobody_else_does(lab):
+    images = {imported(each, "twin", "the same")[0] for each in (lab.ada, lab.bob)}
+    assert image_of(lab.bob, "twin")["owners"] == ["ada", "bob"]
+    lab.ada.api.call(routes.delete_image("twin"))
+    for user in (lab.ada, lab.vera):
+        with pytest.raises(PermissionDeniedError, match="belongs to bob"):
+            image_of(user, *images)
+
+
+def test_an_image_of_setup_is_listed_once_it_is_shared_and_stays_for_a_kept_job(lab):
     job = lab.ada.finish("--setup", "echo kept > /opt/package", "true").object_id
     image = shown(lab.ada, job)["image_id"]
 
@@ -203,11 +213,11 @@ def test_an_image_of_setup_is_unlisted_until_named_and_stays_for_a_kept_job(lab)
         return image in [each["id"] for each in user.api.call(routes.list_images())["items"]]
 
     assert [is_listed(each) for each in (lab.ada, lab.bob, lab.olga)] == [True, False, True]
+    lab.ada.run("image", "share", image)
+    assert is_listed(lab.bob)
     assert output(submit(lab.bob, "cat /opt/package", image=image)) == ["kept"]
     assert image_of(lab.bob, image)["owners"] == ["ada"]
     assert image_of(lab.bob, image)["used_by"] == ["ada", "bob"]
-    hostd.Image.from_id(image).publish("paper", client=lab.ada.client)
-    assert is_listed(lab.bob)
     lab.ada.api.call(routes.keep_job(job, body={"is_kept": True}))
     with pytest.raises(ConflictError, match=job):
         lab.olga.api.call(routes.delete_image(image))
@@ -218,10 +228,10 @@ def test_an_image_of_setup_is_unlisted_until_named_and_stays_for_a_kept_job(lab)
 def test_a_viewer_opens_only_a_run_that_is_shared_with_them_by_name(lab):
     output(submit(lab.ada, "echo 42 > result", name="shown"))
     content = "/api/v1/jobs/ada%2Fshown/files/content?path=result"
-    lab.ada.api.call(routes.share_job("shown", body={}))
+    lab.ada.run("job", "share", "shown")
     with pytest.raises(PermissionDeniedError):
         lab.vera.client.read(content)
-    lab.ada.api.call(routes.share_job("shown", body={"users": ["vera"]}))
+    lab.ada.run("job", "share", "shown", "--with", "vera")
     assert lab.vera.client.read(content) == b"42\n"
     lab.vera.run("job", "get", "ada/shown")
     assert (lab.vera.directory / "result").read_text() == "42\n"

@@ -37,6 +37,12 @@ CONTENT_OF_JOBS = tuple(
     f"/jobs/{{id}}/{each}"
     for each in ("files/content", "files/batch", "provenance", "diff", "events")
 )
+HERS_WITHOUT_RULE = (
+    *("POST /work/{id}/stop", "POST /containers/{id}/stop", "POST /sharing/{id}", "GET /logs/{id}"),
+    *("GET /jobs/{id}/results", "GET /jobs/{id}/results.csv", "GET /calls/{id}/result"),
+    *("GET /deployments/{environment}/{name}", "POST /call/{environment}/{app}/{function}"),
+)
+"""The handlers of these routes refuse a colleague by themselves."""
 ADMINS_OWN = ("/users", "/cluster/policy", "/cluster/settings")
 
 
@@ -98,8 +104,8 @@ def is_forbidden(request: Request, role: str, who: str) -> bool:
         return True
     if request.key in ("POST /tokens", "DELETE /tokens/{id}"):  # Of a third user.
         return role != "admin"
-    if request.key in ("POST /objects", "GET /deployments/{environment}/{name}"):
-        return role == "viewer"  # They would make a dict, and run an earlier version.
+    if role == "viewer" and request.key.startswith(("POST /objects", "GET /deployments/")):
+        return True  # They would make a dict, and run an earlier version.
     if role == "viewer" and request.key.endswith(CONTENT_OF_JOBS):
         return True  # The job is not shared with them by name.
     if request.key == "DELETE /proxy-tokens/{id}":
@@ -107,10 +113,9 @@ def is_forbidden(request: Request, role: str, who: str) -> bool:
     if request.key == "POST /slurm/jobs":  # A token is no Unix user.
         return True
     is_of_job = request.key.startswith(("POST /jobs/", "POST /slurm/jobs/", "PUT /tensorboard"))
-    is_of_job |= request.key == "POST /work/{id}/stop"
-    is_new = request.key.endswith(("POST /apps", "POST /builds", "/sandboxes"))
-    is_open = request.key.startswith("GET /functions/")
-    is_hers = is_of_job or (request.route.rule is not None and not is_new and not is_open)
+    is_new = request.key.endswith(("POST /apps", "POST /builds", "POST /deployments", "/sandboxes"))
+    is_hers = is_of_job or request.key in HERS_WITHOUT_RULE
+    is_hers |= request.route.rule is not None and not is_new
     return is_hers and who == "bob" and not may(role, "operator")
 
 

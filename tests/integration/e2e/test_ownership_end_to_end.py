@@ -108,7 +108,7 @@ def answers(person, *headers):
 
 @pytest.fixture(scope="module")
 def hers(daemon, people, tmp_path_factory):
-    """Of ada: a private secret and volume, an app with a running call, a sandbox and a job."""
+    """Of ada: a secret, a volume, an app that the lab may read with a running call, a sandbox and a job."""
     ada, path = people.ada, tmp_path_factory.mktemp("app") / "program.py"
     secret = ada.ask("PUT", "/secrets", {"name": "hers", "env": {"KEY": "of ada"}})["id"]
     wanted = {"kind": "volume", "name": "hers", "create": "new", "is_private": True}
@@ -118,6 +118,7 @@ def hers(daemon, people, tmp_path_factory):
     assert done.returncode == 0, done.stderr
     app = json.loads(done.stdout)["app"]
     functions = {each["name"]: each["id"] for each in app["functions"]}
+    ada.ask("POST", f"/sharing/{app['id']}", {"access": "read"})
     assert people.bob.ask("POST", "/call/main/hers/work", {"wait_s": 55})["result"] == [
         "of ada",
         [],
@@ -141,10 +142,9 @@ def hers(daemon, people, tmp_path_factory):
         people.olga.ask("POST", stop)
 
 
-OPEN_TO_ALL = (
-    *("/artifacts", "/graph", "/inputs", "/result", "/curves", "/fires", "/stats"),
+OPEN_TO_READERS = (
+    *("/artifacts", "/graph", "/inputs", "/result", "/fires", "/stats"),
     "/versions",
-    *("/results", "/results.csv"),  # They leave out what comes from files that one may not read.
 )
 
 
@@ -171,10 +171,10 @@ def test_every_route_that_changes_or_enters_her_work_refuses_another_user(people
         found = re.fullmatch(r"/api/v1/(\w+)/\{id\}(.*)", route.path)
         for ref in ids.get(found[1], ()) if found else ():
             path = f"/{found[1]}/{ref}" + re.sub(r"\{\w+\}", "1", found[2])
-            is_listing = found[2] in ("", *OPEN_TO_ALL) or route.path.endswith("jobs/{id}/files")
+            is_listing = found[2] in ("", *OPEN_TO_READERS)
             if route.method != "GET" or not is_listing:
                 requests.append((route.method, path))
-            elif not found[2] and ref != hers.sandbox:
+            elif not found[2] and not ref.startswith("sb-"):
                 assert people.bob.ask("GET", path)
     assert len(requests) > 100
     for request in requests:
@@ -263,6 +263,7 @@ def test_the_stream_and_code_in_containers_are_no_way_round(people, hers, monkey
         assert "belongs to ada" in answers(bob, header)
     spec = {"name": "f", "module": "m", "qualname": "f", "image_id": hers.image}
     trial = people.ada.ask("POST", "/apps", {"name": "trial", "functions": [spec]})
+    people.ada.ask("POST", f"/sharing/{trial['id']}", {"access": "read"})
     assert "is not deployed" in answers(bob, {**again, "function": trial["functions"][0]["id"]})
     people.ada.ask("POST", f"/apps/{trial['id']}/stop")
     follow = {"t": "attach", "app": hers.app, "owns": False}
@@ -307,6 +308,7 @@ def test_a_host_directory_is_its_owners_alone(people, hers, program):
     job_id = people.nobody.ask("POST", "/jobs", job)["id"]
     assert people.nobody.ask("GET", f"/jobs/{job_id}?wait_s=55")["state"] == "succeeded"
     assert people.nobody.run("deploy", path).returncode == 0
+    assert people.nobody.run("app", "share", "directory").returncode == 0
     assert people.bob.ask("POST", "/call/main/directory/look", {"wait_s": 55})["result"] is True
     assert people.nobody.run("app", "stop", "directory", "--yes").returncode == 0
 

@@ -263,10 +263,7 @@ def test_a_shared_job_is_read_by_those_colleagues_alone_and_changed_by_none(lab,
         lambda user: output(submit(user, "cat /in/model", inputs={"/in": ref})),
         lambda user: output(user.job(ref).replay()),
     ]
-    assert (
-        f"is shared with {lab.bo.name}"
-        in lab.ada.run("job", "share", ref, "--with", lab.bo.name).stdout
-    )
+    assert f"{lab.bo.name} (read)" in lab.ada.run("job", "share", ref, "--with", lab.bo.name).stdout
 
     assert lab.bo.job(ref).info()["is_shared_with_you"]
     assert lab.bo.origins(f"{lab.ada.name}\n") == [(ref, "", "model")]
@@ -279,7 +276,7 @@ def test_a_shared_job_is_read_by_those_colleagues_alone_and_changed_by_none(lab,
         routes.rerun_job(ref),
         routes.open_job(ref),
         routes.purge_job(ref),
-        routes.share_job(ref, body={}),
+        routes.change_sharing(ref, body={"access": "read"}),
     ):
         with pytest.raises(PermissionDeniedError):
             lab.bo.api.call(change)
@@ -324,7 +321,7 @@ def test_every_way_into_the_queue_has_the_rights_of_that_moment(lab, what):
         source = submit(ada, "true")
         source.share()
         options = {"inputs": {"/in": source}}
-        revoke = routes.share_job(source.object_id, body={"is_shared": False})
+        revoke = routes.change_sharing(source.object_id, body={"access": "none"})
     elif what == "class":
         lab.admin.call(routes.change_user(bo.name, body={"role": "operator"}))
         options = {"work_class": "urgent"}
@@ -336,9 +333,10 @@ def test_every_way_into_the_queue_has_the_rights_of_that_moment(lab, what):
             options = {"secrets": [thing]}
         else:
             thing = hostd.Volume.from_name(ada.volume(), client=ada.client)
+            thing.share(change=True)
             options = {"volumes": {"/v": thing}}
-        sharing = {"is_private": what != "writing", "is_protected": what == "writing" or None}
-        revoke = routes.share_object(thing.hydrate().object_id, body=sharing)
+        sharing = {"access": "read" if what == "writing" else "none"}
+        revoke = routes.change_sharing(thing.hydrate().object_id, body=sharing)
     ended = submit(bo, "true", **options)
     held = submit(bo, "true", hold=True, **options)
     template = submit(bo, "true", schedule=RARELY, **options)

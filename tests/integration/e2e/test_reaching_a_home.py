@@ -32,12 +32,13 @@ def workspace(who, *words):
 
 
 def volume(who, name):
-    wanted = {"kind": "volume", "name": name, "create": "new", "is_private": False}
+    wanted = {"kind": "volume", "name": name, "create": "new"}
     return who.ask("POST", "/objects", wanted)["id"]
 
 
 def test_options_change_at_the_next_start_and_what_is_gone_is_left_out(lab, dev):
     data, his = volume(lab.ada, "data"), volume(lab.bob, "his")
+    lab.bob.ask("POST", f"/sharing/{his}", {"access": "change"})
     key = lab.ada.ask("PUT", "/secrets", {"name": "key", "env": {"KEY": "k"}})["id"]
     (folder := lab.homes / "ada/extra").mkdir()
     options = "--volume=data", "--volume=his", "--secret=key", f"--host-dir={folder}:/mnt/extra"
@@ -49,7 +50,7 @@ def test_options_change_at_the_next_start_and_what_is_gone_is_left_out(lab, dev)
     dev.ask("stop")
     for each in (data, key):
         lab.ada.ask("DELETE", f"/objects/{each}?force=1")
-    lab.bob.ask("PUT", f"/objects/{his}/sharing", {"is_private": True})
+    lab.bob.ask("POST", f"/sharing/{his}", {"access": "none"})
     folder.rmdir()
     said = workspace(lab.ada, "start", "dev")
     assert "without the volume at /mnt/data, because it was deleted" in said

@@ -229,7 +229,7 @@ def is_allowed(who, path):
 
 @each_kind
 @pytest.mark.parametrize(
-    ("who", "closed"), [("bob", (*PRIVATE, "sandbox")), ("olga", PRIVATE), ("root", ())]
+    ("who", "closed"), [("bob", set(WORK_KINDS) - {"model"}), ("olga", PRIVATE), ("root", ())]
 )
 def test_who_may_read_its_log(lab, work, who, closed):
     for ref in (work.id, work.container, work.container[:-4]):

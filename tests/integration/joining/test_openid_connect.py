@@ -116,7 +116,7 @@ def test_a_chosen_name_selects_no_user_and_no_unix_account(lab, idp, name):
 def test_nobody_is_approved_under_the_name_of_a_leaver_with_a_private_volume(lab, idp):
     lab.root("POST", "/users", {"name": "leaver"})
     volume = lab.root("POST", "/objects", {"kind": "volume", "name": "scans", "create": "new"})
-    lab.root("PUT", f"/objects/{volume['id']}/sharing", {"is_private": True, "owner": "leaver"})
+    lab.root("POST", f"/sharing/{volume['id']}", {"access": "none", "owner": "leaver"})
     lab.root("DELETE", "/users/leaver")
     request_id = request_id_in(sign_in(lab, idp, "eve"))
     assert "volume: 1" in lab.hostctl("user", "approve", request_id, "leaver").stderr

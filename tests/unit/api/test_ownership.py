@@ -1,9 +1,10 @@
-"""Owners' rules for secrets, volumes and host directories; the policy; every route has a rule."""
+"""The rule of access for objects, and host directories; the policy; every route has a rule."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import nullcontext
+from itertools import chain
 
 import pytest
 
@@ -11,7 +12,13 @@ from hostd.api.route import V1
 from hostd.api.server import ROUTES
 from hostd.cli.group import run_command_line
 from hostd.control.hosts.policy import begin_policy, findings
-from hostd.errors import AlreadyExistsError, Error, InvalidError, PermissionDeniedError
+from hostd.errors import (
+    AlreadyExistsError,
+    ConflictError,
+    Error,
+    NotFoundError,
+    PermissionDeniedError,
+)
 from hostd.ids import new_id
 from hostd.model import HostMount
 from hostd.model.policy import Policy
@@ -67,63 +74,167 @@ def hostctl(host, tokens, capsys, monkeypatch):
     return run
 
 
-def made(ask, kind: str, *, is_private: bool):
+def made(ask, kind: str, access: str = "none"):
     name = new_id("xx")
     if kind == "secret":
-        wanted = {"name": name, "env": {"KEY": "1"}, "is_shared": not is_private}
-        return ask("ada", "PUT", "/secrets", wanted)
-    wanted = {"kind": kind, "name": name, "create": "new", "is_private": is_private}
-    return ask("ada", "POST", "/objects", wanted)
-
-
-def requests_for(kind: str, thing) -> tuple[list, list]:
-    """Those that use it, and those that only its owner may make; the last one deletes it."""
-    name, one, volume = thing["name"], f"/objects/{thing['id']}", f"/volumes/{thing['id']}"
-    using = [("POST", "/objects", {"kind": kind, "name": name})]
-    owning = [("PUT", one + "/sharing", {"is_private": thing["is_private"]})]
-    if kind == "secret":
-        using += [("GET", f"/secrets/{thing['id']}")]
-        modes = ("replace", "update")
-        hers = {"name": f"ada/{name}", "env": {"B": ""}}
-        owning += [("PUT", "/secrets", {**hers, "mode": mode}) for mode in modes]
+        thing = ask("ada", "PUT", "/secrets", {"name": name, "env": {"KEY": "1"}})
     else:
-        using += [
-            ("POST", "/objects", {"kind": kind, "name": name, "create": "if_missing"}),
-            ("POST", volume + "/upload", {"files": [{"path": "/d", "kind": "dir", "mode": 0o755}]}),
-            ("GET", volume + "/files"),
-            ("GET", volume + "/content?path=/d"),
-            ("GET", volume + "/versions"),
-            ("POST", volume + "/copy", {"sources": ["/d"], "target": "/e", "recursive": True}),
-            ("POST", volume + "/remove", {"path": "/e", "recursive": True}),
-        ]
-        owning += [("POST", volume + "/restore", {"version": 1}), ("POST", volume + "/prune")]
-    return using, [*owning, ("POST", one + "/rename", {"name": name + "2"}), ("DELETE", one)]
+        thing = ask("ada", "POST", "/objects", {"kind": kind, "name": name, "create": "new"})
+    assert (thing["owner"], thing["is_private"]) == ("ada", True)
+    ask("ada", "POST", f"/sharing/{thing['id']}", {"grantees": ["bob"], "access": access})
+    return thing
 
 
-@pytest.mark.parametrize("kind", ["secret", "volume"])
-@pytest.mark.parametrize("is_private", [True, False])
+def requests_for(kind: str, thing) -> dict[str, list]:
+    """The requests that each level of access adds. The last one deletes the thing."""
+    name, one, own = thing["name"], f"/objects/{thing['id']}", f"/{kind}s/{thing['id']}"
+    entry, item = {"key": "aw=="}, {"data": "aw=="}
+    directory = {"path": "/d", "kind": "dir", "mode": 0o755}
+    hers = {"name": f"ada/{name}", "env": {"B": ""}}
+
+    def once(**body):
+        return {**body, "request_id": new_id("rq")}
+
+    reading, changing, owning = {
+        "secret": (
+            [("GET", own)],
+            [("PUT", "/secrets", {**hers, "mode": mode}) for mode in ("replace", "update")],
+            [],
+        ),
+        "volume": (
+            [("GET", f"{own}/{each}") for each in ("files", "versions", "usage", "conflicts")],
+            [
+                ("POST", own + "/upload", {"files": [directory]}),
+                ("POST", own + "/copy", {"sources": ["/d"], "target": "/e", "recursive": True}),
+                ("POST", own + "/remove", {"path": "/e", "recursive": True}),
+            ],
+            [("POST", own + "/restore", {"version": 1}), ("POST", own + "/prune")],
+        ),
+        "dict": (
+            [
+                ("POST", own + "/get", entry),
+                ("POST", own + "/entries", {}),
+                ("GET", own + "/count"),
+            ],
+            [
+                ("POST", own + "/put", once(entries=[{**entry, "value": item}])),
+                ("POST", own + "/pop", once(**entry)),
+                ("POST", own + "/clear"),
+            ],
+            [],
+        ),
+        "queue": (
+            [("POST", own + "/items", {}), ("GET", own + "/count")],
+            [
+                ("POST", own + "/put", once(items=[item])),
+                ("POST", own + "/take", once()),
+                ("POST", own + "/clear", {}),
+            ],
+            [],
+        ),
+    }[kind]
+    reading += [("GET", one), ("POST", "/objects", {"kind": kind, "name": f"ada/{name}"})]
+    owning += [("POST", f"/sharing/{thing['id']}", {"grantees": ["olga"], "access": "read"})]
+    owning += [("POST", one + "/rename", {"name": name + "2"}), ("DELETE", one)]
+    return {"read": reading, "change": changing, "own": owning}
+
+
+@pytest.mark.parametrize("kind", ["secret", "volume", "dict", "queue"])
 @pytest.mark.parametrize(
-    ("who", "ownership"), [("ada", True), ("bob", True), ("olga", True), ("bob", False)]
+    ("who", "access", "ownership", "refused_levels"),
+    [
+        ("bob", "none", True, ["read", "change", "own"]),
+        ("bob", "read", True, ["change", "own"]),
+        ("bob", "change", True, ["own"]),
+        ("bob", "none", False, []),
+        ("ada", "none", True, []),
+        ("olga", "none", True, []),
+    ],
 )
-def test_who_may_use_and_change_an_object(ask, kind, is_private, who, ownership):
+def test_who_may_read_change_and_delete_an_object(
+    ask, kind, who, access, ownership, refused_levels
+):
+    thing = made(ask, kind, access)
     ask("api-token", "PATCH", "/cluster/policy", {"ownership": ownership})
-    thing = made(ask, kind, is_private=is_private)
-    assert (thing["owner"], thing["is_private"]) == ("ada", is_private)
-    using, owning = requests_for(kind, thing)
-    refused, texts = [], []
-    for request in (*using, *owning):
+    requests, refused, texts = requests_for(kind, thing), [], []
+    for request in chain(*requests.values()):
         try:
             ask(who, *request)
         except PermissionDeniedError as error:
             texts.append(error.text)
             refused.append(request)
-        except InvalidError:  # From the handler: the rule has let it pass.
-            pass
-    assert all(f"{kind} {thing['name']}" in text and "belongs to ada" in text for text in texts)
-    is_bound = who == "bob" and ownership
-    assert refused == ([*(using if is_private else ()), *owning] if is_bound else [])
-    left = [each["id"] for each in ask(who, "GET", f"/objects?kind={kind}")["items"]]
-    assert (thing["id"] in left) == is_bound
+    assert all(f"{kind} {thing['name']} belongs to ada" in text for text in texts)
+    assert refused == [each for level in refused_levels for each in requests[level]]
+    listed = [each["id"] for each in ask(who, "GET", f"/objects?kind={kind}")["items"]]
+    assert (thing["id"] in listed) == (access != "none")
+
+
+def meant(ask, who, name, kind="volume", create="never"):
+    return ask(who, "POST", "/objects", {"kind": kind, "name": name, "create": create})
+
+
+def share(ask, who, thing, *grantees, access="read"):
+    return ask(who, "POST", f"/sharing/{thing['id']}", {"grantees": grantees, "access": access})
+
+
+@pytest.mark.parametrize("kind", ["volume", "dict", "queue"])
+def test_everybody_who_creates_a_missing_object_gets_their_own(ask, kind):
+    name = new_id("xx")
+    assert [meant(ask, who, name, kind, "if_missing")["owner"] for who in ROLES] == list(ROLES)
+
+
+def test_a_name_that_two_colleagues_share_with_me_is_ambiguous(ask):
+    name = new_id("xx")
+    for who in ("ada", "olga"):
+        share(ask, who, meant(ask, who, name, create="new"), "bob")
+    with pytest.raises(ConflictError, match="2 volumes") as refusal:
+        meant(ask, "bob", name, create="if_missing")
+    assert f"ada/{name} or olga/{name}" in refusal.value.hint
+    assert meant(ask, "bob", f"olga/{name}")["owner"] == "olga"
+
+
+def test_nobody_gets_an_empty_namesake_of_a_volume_that_the_lab_writes(ask):
+    name = new_id("xx")
+    share(ask, "ada", meant(ask, "ada", name, create="new"), access="change")
+    with pytest.raises(AlreadyExistsError, match="shared with the lab"):
+        meant(ask, "bob", name, create="new")
+    assert meant(ask, "bob", name, create="if_missing")["owner"] == "ada"
+
+
+def test_what_is_shared_with_a_group_follows_its_members(ask):
+    def set_group(group):
+        ask("olga", "PATCH", "/shares/users/bob", {"group": group})
+
+    thing, group = made(ask, "volume"), new_id("xx")
+    ask("olga", "PATCH", f"/shares/groups/{group}", {})
+    share(ask, "ada", thing, f"@{group}")
+    accesses = []
+    for change in (
+        lambda: set_group(group),
+        lambda: set_group(""),
+        lambda: set_group(group),
+        lambda: ask("olga", "DELETE", f"/shares/groups/{group}"),
+        lambda: (ask("olga", "PATCH", f"/shares/groups/{group}", {}), set_group(group)),
+    ):
+        change()
+        accesses.append(ask("bob", "GET", f"/sharing/{thing['id']}")["access"])
+    assert accesses == ["read", "none", "read", "none", "none"]
+
+
+def test_a_new_user_gets_nothing_that_was_shared_with_an_earlier_namesake(ask):
+    thing = made(ask, "volume")
+    ask("api-token", "POST", "/users", {"name": "alex"})
+    assert len(share(ask, "ada", thing, "alex")["shared_with"]) == 1
+    ask("api-token", "DELETE", "/users/alex")
+    ask("api-token", "POST", "/users", {"name": "alex"})
+    assert ask("ada", "GET", f"/sharing/{thing['id']}")["shared_with"] == []
+
+
+def test_a_deleted_volume_comes_back_with_its_sharing(ask):
+    thing = made(ask, "volume", "read")
+    ask("ada", "DELETE", f"/objects/{thing['id']}")
+    ask("ada", "POST", f"/deleted-volumes/{thing['id']}/undelete", {})
+    assert ask("bob", "GET", f"/sharing/{thing['id']}")["access"] == "read"
 
 
 def put_secret(ask, who, name, **more):
@@ -144,11 +255,11 @@ def test_everybody_has_a_private_secret_of_one_name(ask, mode):
     assert ask("ada", "GET", f"/secrets/{hers['id']}")["keys"] == ["ADA"]
     assert secret_meant(ask, "olga", f"bob/{name}")["id"] == his["id"]
     ask("ada", "DELETE", f"/objects/{hers['id']}")
-    with pytest.raises(PermissionDeniedError, match="belongs to bob"):
+    with pytest.raises(NotFoundError, match="belongs to bob"):
         secret_meant(ask, "ada", name)
 
 
-def test_my_secret_comes_before_a_shared_one_and_that_before_a_colleagues(ask):
+def test_my_secret_comes_before_a_shared_one(ask):
     name = new_id("xx")
     put_secret(ask, "ada", name)
     put_secret(ask, "bob", name, is_shared=True)
@@ -158,12 +269,12 @@ def test_my_secret_comes_before_a_shared_one_and_that_before_a_colleagues(ask):
 def test_no_change_makes_two_secrets_that_cannot_be_told_apart(ask):
     name = new_id("xx")
     put_secret(ask, "ada", name, is_shared=True)
-    first, second = (f"/objects/{put_secret(ask, 'bob', name + n)['id']}" for n in "12")
-    assert ask("bob", "POST", f"{first}/rename", {"name": name})["name"] == name
+    first, second = (put_secret(ask, "bob", name + n)["id"] for n in "12")
+    assert ask("bob", "POST", f"/objects/{first}/rename", {"name": name})["name"] == name
     for request in (
-        ("bob", "POST", f"{second}/rename", {"name": name}),
-        ("bob", "PUT", f"{first}/sharing", {"is_private": False}),
-        ("olga", "PUT", f"{first}/sharing", {"is_private": True, "owner": "ada"}),
+        ("bob", "POST", f"/objects/{second}/rename", {"name": name}),
+        ("bob", "POST", f"/sharing/{first}", {"access": "read"}),
+        ("olga", "POST", f"/sharing/{first}", {"access": "none", "owner": "ada"}),
         ("olga", "PUT", "/secrets", {"name": name, "env": {}, "is_shared": True}),
     ):
         with pytest.raises(AlreadyExistsError):
@@ -177,36 +288,26 @@ def test_commands_make_share_and_list_secrets_and_volumes(hostctl, ask):
 
     denied = PermissionDeniedError.exit_status
     hostctl("ada", "secret", "create", "wandb", "KEY=1")
-    assert [row(who, "secret", "wandb")[1] for who in ROLES] == ["KEY", "-", "KEY"]
-    assert row("bob", "secret", "wandb")[-2:] == ["ada", "private"]
-    hostctl("bob", "secret", "share", "wandb", status=denied)
+    assert row("olga", "secret", "wandb")[-2:] == ["ada", "nobody"]
+    assert "wandb" not in hostctl("bob", "secret", "list")
+    hostctl("bob", "secret", "share", "ada/wandb", status=denied)
     hostctl("ada", "secret", "create", "wandb", "KEY=3", "--force", "--shared")
     hostctl("olga", "secret", "create", "wandb", "KEY=4", "--force")
-    assert row("bob", "secret", "wandb")[-2:] == ["ada", "shared"]
+    assert row("bob", "secret", "wandb")[-4:] == ["ada", "the", "lab", "(read)"]
 
     hostctl("ada", "volume", "create", "scans", "--private")
-    assert "ada can share it" in hostctl("bob", "volume", "ls", "scans", status=denied)
-    clash = hostctl("bob", "volume", "create", "scans", status=AlreadyExistsError.exit_status)
-    assert "belongs to ada" in clash
+    refusal = hostctl("bob", "volume", "ls", "scans", status=NotFoundError.exit_status)
+    assert "ada can share it: hostctl volume share scans --with bob" in refusal
     hostctl("ada", "volume", "share", "scans")
     hostctl("bob", "volume", "ls", "scans")
     hostctl("ada", "volume", "unshare", "scans", "--owner", "bob", status=denied)
     hostctl("olga", "volume", "unshare", "scans", "--owner", "bob")
-    assert row("ada", "volume", "scans")[-2:] == ["bob", "private"]
+    assert row("bob", "volume", "scans")[-2:] == ["bob", "nobody"]
 
     hostctl("olga", "cluster", "set", "ownership", "off", status=denied)
     shown = hostctl("api-token", "cluster", "set", "ownership", "off").split()
     assert shown[:6] == ["ownership", "off", "preemption", "on", "slurm", "off"]
     assert "all is shared" in hostctl("ada", "volume", "create", "open", "--private")
-
-
-def test_dicts_are_everybodys(ask):
-    thing = made(ask, "dict", is_private=False)
-    with pytest.raises(InvalidError, match="cannot be private"):
-        made(ask, "dict", is_private=True)
-    with pytest.raises(InvalidError, match="is everybody's"):
-        ask("ada", "PUT", f"/objects/{thing['id']}/sharing", {"is_private": True})
-    assert ask("bob", "DELETE", f"/objects/{thing['id']}")["owner"] == ""
 
 
 def test_policy_outlives_a_restart_and_doctor_names_what_is_off(tmp_path):
@@ -243,15 +344,15 @@ def test_a_directory_with_an_owner_is_theirs_alone(path, owner, is_allowed):
 
 
 FREE = (
-    *("/blobs", "/builds/{id}/agent", "/images", "/dicts/", "/queues/", "/environments"),
-    *("/call/", "/results", "/objects/heartbeat", "/secrets/seal", "/web-relay", "/models/chat"),
+    *("/blobs", "/builds/{id}/agent", "/environments"),
+    *("/objects/heartbeat", "/secrets/seal", "/web-relay", "/models/chat"),
 )
 """About what has no owner, or what every user may do."""
 CHECKED_BY_HANDLER = (
     *("/jobs", "/objects", "/stream", "/shell", "/proxy-tokens", "/tokens", "/notifications"),
     *("/artifacts", "/volumes/{id}/commit", "/volumes/{id}/reload", "/calls/{id}/result"),
     *("/slurm/jobs", "/workspaces", "/origins", "/tensorboard", "/cluster/disk", "/unused-uploads"),
-    "/work/{id}/stop",
+    *("/work/{id}/stop", "/containers/{id}/stop", "/images", "/call/", "/results", "/sharing/"),
 )
 
 
@@ -265,6 +366,7 @@ def test_every_route_with_which_a_user_changes_something_has_a_rule_or_needs_non
 
 
 OWNED = ("schedules", "containers", "sandboxes", "objects", "volumes", "deleted-volumes")
+OWNED += ("dicts", "queues", "apps", "functions")
 
 
 def test_every_route_below_an_owned_thing_has_a_rule():
@@ -274,8 +376,7 @@ def test_every_route_below_an_owned_thing_has_a_rule():
         for route in ROUTES
         if route.path.startswith(below) and route.rule is None
     } == {
-        "GET /schedules/{id}/fires",
-        "GET /volumes/{id}/usage",
+        "POST /containers/{id}/stop",
         # These two are about a volume that the asking container has mounted.
         "POST /volumes/{id}/commit",
         "POST /volumes/{id}/reload",
@@ -308,7 +409,7 @@ def test_an_operators_script_replaces_a_private_secret_only_by_its_owners_name(h
 
     hostctl("ada", "secret", "create", "comet", "HERS=1")
     update = "secret", "create", "comet", "LABS=1", "--update"
-    assert "write ada/comet" in hostctl("olga", *update, status=InvalidError.exit_status)
+    assert "ada/comet" in hostctl("olga", *update, status=NotFoundError.exit_status)
     hostctl("olga", "secret", "create", "ada/comet", "HERS=2", "--update")
     hostctl("olga", "secret", "create", "comet", "LABS=1", "--force")
     assert variables() == {"ada": "HERS", "olga": "LABS"}

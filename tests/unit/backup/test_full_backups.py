@@ -98,7 +98,7 @@ class Site:
                 == weights
             )
             assert hostd.Dict.from_name("d", client=client)["large"] == LARGE
-            secret = host.do(host.parts.store.secrets.named("s", "main"))
+            (secret,) = host.do(host.parts.store.secrets.all("main"))
             assert host.parts.sealer.open(secret.sealed) == {"KEY": "hunter22"}
         assert {name: (self.new / name).read_text() for name in KEYS} == KEYS
 
@@ -291,7 +291,7 @@ def test_no_content_is_deleted_while_the_record_of_a_backup_is_damaged(site):
 
 async def _delete(site, volume):
     store = site.host.parts.store
-    row = await store.objects.named("volume", volume, "main")
+    (row,) = await store.objects.named("volume", volume, "main")
     await store.propose(DeleteObject(at_us=1, id=row.id))
 
 

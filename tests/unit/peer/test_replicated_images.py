@@ -18,7 +18,7 @@ async def test_the_owners_are_asked_for_shared_blobs_only_in_doubt(tmp_path, mon
         layers = Layers(cas=builder.cas, images=builder.images, store=lab.store, clock=CLOCK)
 
         async def build(blobs):
-            await layers.record(builder.image(blobs), [])
+            await layers.record(builder.image(blobs), [], owner="")
             return await lab.save(builder, blobs)
 
         shared = builder.write(10)
@@ -30,7 +30,7 @@ async def test_the_owners_are_asked_for_shared_blobs_only_in_doubt(tmp_path, mon
         if doubt in ("deleted", "rebuilt"):
             await lab.store.propose(DeleteImage(image_id=first, at_us=CLOCK.wall_us()))
         if doubt == "rebuilt":
-            await layers.record(first, [])
+            await layers.record(first, [], owner="")
         if doubt == "away":
             await lab.connect(lab.hosts[:2])
         if doubt == "unwell":

@@ -32,7 +32,7 @@ async def test_a_checkpoint_that_is_renamed_during_a_reading_is_saved_whole(tmp_
         return update
 
     monkeypatch.setattr(ChangeReader, "read", read_while_ranks_write)
-    row = SimpleNamespace(job_id="fc-1", users=["rank"], status=LiveStatus(), is_private=False)
+    row = SimpleNamespace(job_id="fc-1", users=["rank"], status=LiveStatus())
     image, _ = volume._read(row, 0, is_last=False)
     saved = view_of(images, image).tree.root.children
     assert {name: set(node.children) for name, node in saved.items()} == {

@@ -106,7 +106,7 @@ def test_what_others_wrote_between_the_attempts_stays(host, lose, direct, name):
     secret = hostd.Secret.from_name(name, client=direct)
     with lose("PUT", then=lambda: secret.update({"KEY": "theirs"})):
         hostd.Secret.from_name(name).update({"KEY": "ours"})
-    sealed = host.do(host.parts.store.secrets.named(name, "main")).sealed
+    sealed = host.do(host.parts.store.secrets.find(secret.object_id)).sealed
     assert host.parts.sealer.open(sealed) == {"KEY": "theirs"}
 
 

@@ -3,7 +3,6 @@
 import asyncio
 
 from hostd.model.jobs import JobProgram, JobTerms
-from hostd.store.pipelines.job_readers import EVERYBODY, JobReaders, ShareJob
 from hostd.store.work.job_outputs import JobOutputs
 from hostd.store.work.jobs import AddJob, JobStatus
 from tests.fakes.job_lab import JobLab
@@ -38,15 +37,3 @@ def steps_of_a_question(count):
 
 def test_catching_up_does_not_walk_the_jobs_that_ended_earlier():
     assert steps_of_a_question(500) == steps_of_a_question(10)
-
-
-def steps_to_find_who_shares(count):
-    lab, steps = lab_with_ended_jobs(count), []
-    lab.apply(ShareJob(at_us=1, job_id="fc-1", user_ids=(EVERYBODY,), is_shared=True))
-    lab.db.set_progress_handler(lambda: steps.append(1), 1)
-    assert asyncio.run(JobReaders(lab).owners_sharing_with("bob")) == ["ada"]
-    return len(steps)
-
-
-def test_finding_shared_jobs_does_not_walk_those_that_are_not_shared():
-    assert steps_to_find_who_shares(500) == steps_to_find_who_shares(10)

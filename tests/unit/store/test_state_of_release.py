@@ -210,10 +210,10 @@ def test_state_of_the_release_opens_whole(data, way):
         assert hostd.Dict.from_name("d", client=client)["k"] == [1, 2]
         assert hostd.Queue.from_name("q", client=client).get() == "item"
         assert b"".join(hostd.Volume.from_name("v", client=client).read_file("file")) == b"x" * 5000
-        secret = host.do(store.secrets.named("s", "main"))
+        (secret,) = host.do(store.secrets.all("main"))
         assert host.parts.sealer.open(secret.sealed) == {"KEY": "value"}
         assert host.do(store.users.find("ada")).role == "user"
-        app = host.do(store.apps.deployed("main", "old"))
+        (app,) = host.do(store.apps.deployed("main", "old"))
         assert host.do(store.apps.definition(app.id, 1)).specs()[0].name == "f"
         [(_, payload)] = host.do(store.calls.unanswered("fc-old", first=0, limit=5))
         assert payload.data == b"arguments"
