@@ -6,7 +6,6 @@ import os
 import sys
 
 from hostd.errors import InvalidError
-from hostd.sdk.api.sharing import Shareable
 from hostd.sdk.arguments import checked, refusing, with_modal_keywords
 from hostd.sdk.attached import attached_fields
 from hostd.sdk.context import is_interactive, is_local
@@ -21,6 +20,7 @@ from hostd.sdk.marks import (
     with_notes,
 )
 from hostd.sdk.naming import as_name, class_name, function_name, is_from_prompt
+from hostd.sdk.objects import Shareable
 from hostd.sdk.options import check_image, check_name, flag, function_fields, refuse_unsupported
 from hostd.sdk.twin import also_in_loops, both, both_static, both_waiting
 

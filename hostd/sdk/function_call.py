@@ -19,11 +19,11 @@ from hostd.errors import (
     TimeoutError,
     from_problem,
 )
-from hostd.sdk.api.sharing import Shareable
 from hostd.sdk.arguments import checked, checked_class
 from hostd.sdk.context import current_input_id
 from hostd.sdk.generic import Generic, R_co
 from hostd.sdk.modal_names.timeouts import for_caller
+from hostd.sdk.objects import Shareable
 from hostd.sdk.options import whole_number
 from hostd.sdk.twin import (
     also_awaited,

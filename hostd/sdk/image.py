@@ -11,10 +11,10 @@ import os
 import sys
 
 from hostd.errors import InvalidError
-from hostd.sdk.api.sharing import Shareable
 from hostd.sdk.arguments import checked, checked_class, path_text, refusing
 from hostd.sdk.context import is_local, is_modal
 from hostd.sdk.installers import Installers, conda_python, package_words, python_steps, step_fields
+from hostd.sdk.objects import Shareable
 from hostd.sdk.options import check_env, check_name, flag
 from hostd.sdk.twin import also_awaited, both_waiting
 from hostd.shared.default_image import DEBIAN_PYTHON

@@ -11,9 +11,10 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from hostd.errors import InvalidError, TimeoutError
 from hostd.sdk.api import API, routes
 from hostd.sdk.api.jobs import ENDED, details, details_steps, replay
-from hostd.sdk.api.sharing import Shareable, change_sharing
+from hostd.sdk.api.sharing import change_sharing
 from hostd.sdk.arguments import checked_class
 from hostd.sdk.client import Client
+from hostd.sdk.objects import Shareable
 from hostd.sdk.twin import both, both_static, both_static_waiting, both_waiting
 from hostd.sdk.waiting import with_deadline
 

@@ -7,7 +7,6 @@ module that containers import, too.
 from __future__ import annotations
 
 from hostd.errors import InvalidError, NotFoundError
-from hostd.sdk.api.sharing import Shareable
 from hostd.sdk.arguments import checked, checked_class
 from hostd.sdk.context import environment_of
 from hostd.sdk.generic import Generic
@@ -50,6 +49,34 @@ class ObjectInfo:
 
     def __repr__(self) -> str:
         return f"ObjectInfo(name={self.name!r}, created_at={self.created_at!r})"
+
+
+class Shareable:
+    """Something that is its owner's until they share it: an object, an image, an app or work."""
+
+    __slots__ = ()
+
+    def _shared_thing(self) -> tuple[Client, str]:
+        """Return the client of the lab that has the thing, and the thing's id."""
+        raise NotImplementedError
+
+    @both
+    def share(self, *who: str, change: bool = False) -> None:
+        """Let these users and ``"@groups"`` read it, or the whole lab if none is named.
+
+        Args:
+            change: they may change it too.
+        """
+        from hostd.sdk.api.sharing import change_sharing
+
+        change_sharing(*self._shared_thing(), who, "change" if change else "read")
+
+    @both
+    def unshare(self, *who: str) -> None:
+        """End the sharing with these users and ``"@groups"``, or with everybody."""
+        from hostd.sdk.api.sharing import change_sharing
+
+        change_sharing(*self._shared_thing(), who, "none")
 
 
 @checked_class

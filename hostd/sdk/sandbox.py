@@ -19,7 +19,6 @@ from hostd.errors import (
     SandboxTerminatedError,
     SandboxTimeoutError,
 )
-from hostd.sdk.api.sharing import Shareable
 from hostd.sdk.arguments import checked_class, path_text, refusing
 from hostd.sdk.asking import RELOAD_WAIT_S, ask_sandbox_steps, sandbox_steps
 from hostd.sdk.attached import attached_fields, resolved
@@ -30,6 +29,7 @@ from hostd.sdk.dashboard import page_url
 from hostd.sdk.image import Image
 from hostd.sdk.image_entrypoint import command_in
 from hostd.sdk.modal_names.timeouts import for_caller
+from hostd.sdk.objects import Shareable
 from hostd.sdk.options import (
     check_absolute,
     check_env,

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from urllib.parse import quote
 
-from hostd.sdk.api.sharing import Shareable
 from hostd.sdk.arguments import checked_class, refusing
 from hostd.sdk.client import Client
+from hostd.sdk.objects import Shareable
 from hostd.sdk.twin import both, both_static
 
 

@@ -188,7 +188,7 @@ def requests_about(ids: dict[str, list[str]]) -> Iterator[tuple[str, str, object
     values = {"environment": ["main"], "name": ["ada/board"], "process": ["main"]}
     values |= {"conflict": ["1"]}
     asked = {"all": ["1"], "since": ["1"], "every_kind": ["1"], "to": [job], "jobs": [job]}
-    asked |= {"path": ["/", "out", "/zqvolumepath"], "curves": ["5"]}
+    asked |= {"path": ["/", "out", "/zqvolumepath"], "curves": ["5"], "limit": ["1000"]}
     for route in ROUTES:
         path = route.path.removeprefix(V1)
         reads = route.method == "GET" or (route.method == "POST" and path.endswith(READING_POSTS))

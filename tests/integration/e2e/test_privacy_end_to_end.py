@@ -101,7 +101,6 @@ def test_sharing_with_the_lab_reaches_a_viewer_too_but_without_the_files_of_work
 
 @pytest.mark.parametrize("kind", SHAREABLE)
 def test_sharing_one_thing_with_a_person_shows_them_only_that(lab, kind):
-    # The log of a call has what its container printed first, and an app has its owner's calls.
-    along = {"app": MARKS["call"], "call": {"applog"}}
+    along = {"app": MARKS["call"]}  # The readers of an app read the calls of its owner.
     with shared(lab, [kind], "--with", "bob"):
         assert_sees(lab, lab.bob, MARKS[kind] | along.get(kind, set()), with_commands=False)

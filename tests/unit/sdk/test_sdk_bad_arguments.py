@@ -22,6 +22,7 @@ from hostd.sdk.arguments import _test_of
 
 nan, inf = float("nan"), float("inf")
 BAD_NAMES = ["", "a/b", "..", ".hidden", "-flag", "a b", "nul\0", "ü", "x" * 65, "x" * 1_000_000]
+BAD_OWNED_NAMES = [name.replace("/", "//") for name in BAD_NAMES]
 BAD_IDS = ["", "a/b", "a b", "nul\0", "line\nbreak", "ü", "x" * 1_000_000, 7, None]
 BAD_PATHS = ["", "nul\0", "x" * 5_000, 7, None]
 BAD_NAMES_OF_OTHER_TYPES = [7, b"name", ["a"]]
@@ -174,7 +175,7 @@ TABLE: dict[str, list[Call]] = {
         lambda: function.with_batching(max_batch_size=0, wait_ms=1),
         *keyword(function.update_autoscaler, "min_containers", -1, nan, "1"),
         lambda: function.update_autoscaler(min_containers=3, max_containers=2),
-        *each(lambda name: hostd.Function.from_name(name, "f"), [*BAD_NAMES, 7]),
+        *each(lambda name: hostd.Function.from_name(name, "f"), [*BAD_OWNED_NAMES, 7]),
         *each(lambda name: hostd.Function.from_name("a", name), ["a/b", "..", "nul\0", 7]),
     ],
     "Cls": [
@@ -259,14 +260,14 @@ TABLE: dict[str, list[Call]] = {
         *each(hostd.Image.debian_slim().env, ["A=1", {"A": 1}, {"A-B": "x"}]),
     ],
     "Dict": [
-        *each(hostd.Dict.from_name, [*BAD_NAMES, 7]),
+        *each(hostd.Dict.from_name, [*BAD_OWNED_NAMES, 7]),
         *each(hostd.Dict.from_id, BAD_IDS),
         *each(lambda name: hostd.Dict.from_name("a", environment_name=name), BAD_NAMES[1:]),
         *each(hostd.Dict.from_id("di-1").update, [7, "ab", [1]]),
         *keyword(lambda **given: hostd.Dict.from_name("a", **given), "create_if_missing", "no"),
     ],
     "Queue": [
-        *each(hostd.Queue.from_name, [*BAD_NAMES, 7]),
+        *each(hostd.Queue.from_name, [*BAD_OWNED_NAMES, 7]),
         *each(hostd.Queue.from_id, BAD_IDS),
         *keyword(queue.get, "timeout", -1, nan, "1"),
         *keyword(queue.get, "partition", "", "x" * 65, 7),
@@ -277,7 +278,7 @@ TABLE: dict[str, list[Call]] = {
         *keyword(lambda **given: list(queue.iterate(**given)), "item_poll_timeout", -1, nan, "1"),
     ],
     "Volume": [
-        *each(hostd.Volume.from_name, [*BAD_NAMES, 7]),
+        *each(hostd.Volume.from_name, [*BAD_OWNED_NAMES, 7]),
         *each(hostd.Volume.from_id, BAD_IDS),
         *each(volume.listdir, BAD_PATHS),
         *each(volume.remove_file, BAD_PATHS),
@@ -329,7 +330,7 @@ TABLE: dict[str, list[Call]] = {
     "SandboxSnapshot": [*each(hostd.SandboxSnapshot.from_id, BAD_IDS)],
     "Proxy": [*each(hostd.Proxy.from_name, [*BAD_NAMES, 7])],
     "Secret": [
-        *each(hostd.Secret.from_name, [*(name.replace("/", "//") for name in BAD_NAMES), 7]),
+        *each(hostd.Secret.from_name, [*BAD_OWNED_NAMES, 7]),
         *each(hostd.Secret.from_dict, ["A=1", {"A": 1}, {"A-B": "x"}]),
     ],
     "CloudBucketMount": [

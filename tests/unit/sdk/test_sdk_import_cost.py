@@ -52,7 +52,7 @@ def test_defining_an_app_loads_only_small_modules() -> None:
     assert {name for name in loaded if name.startswith("hostd")} == {
         "hostd", "hostd.errors", "hostd.sdk", "hostd.sdk.app", "hostd.sdk.arguments", "hostd.sdk.attached", "hostd.sdk.context",
         "hostd.sdk.entry_module", "hostd.sdk.entrypoint", "hostd.sdk.function", "hostd.sdk.generic",
-        "hostd.sdk.image", "hostd.sdk.installers", "hostd.sdk.local_files", "hostd.sdk.marks", "hostd.sdk.naming", "hostd.sdk.options", "hostd.sdk.retries",
+        "hostd.sdk.image", "hostd.sdk.installers", "hostd.sdk.local_files", "hostd.sdk.marks", "hostd.sdk.naming", "hostd.sdk.objects", "hostd.sdk.options", "hostd.sdk.retries",
         "hostd.sdk.twin", "hostd.shared", "hostd.shared.default_image", "hostd.shared.file_names",
     }  # fmt: skip
     assert loaded.isdisjoint(

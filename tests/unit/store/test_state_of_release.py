@@ -244,7 +244,7 @@ def test_state_of_the_release_begins_with_all_shared_until_the_admin_ends_it(dat
             hostd.Secret.from_name("new", client=ada).update({"KEY": "hers"})
             root.request("PATCH", "/api/v1/cluster/policy", {"ownership": True})
             with pytest.raises(PermissionDeniedError, match="secret new belongs to"):
-                hostd.Secret.from_name("new", client=ada).update({"KEY": "hers"})
+                hostd.Secret.from_name("root/new", client=ada).update({"KEY": "hers"})
             hostd.Secret.from_name("s", client=ada).update({"KEY": "hers"})
             hostd.Volume.delete("v", client=ada)
 
