@@ -211,7 +211,7 @@ def test_what_is_shared_with_a_group_follows_its_members(ask):
     accesses = []
     for change in (
         lambda: set_group(group),
-        lambda: set_group(""),
+        lambda: ask("olga", "DELETE", "/shares/users/bob"),
         lambda: set_group(group),
         lambda: ask("olga", "DELETE", f"/shares/groups/{group}"),
         lambda: (ask("olga", "PATCH", f"/shares/groups/{group}", {}), set_group(group)),
