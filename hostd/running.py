@@ -444,6 +444,7 @@ def _host_loops(daemon: Assembly) -> list[Loop]:
         host.disk_guard.run,
         host.disk_guard.homes.run,
         host.caches.run,
+        host.proxy_relay.run,
         daemon.content.bucket_monitor.run,
         control.model_usage.run,
         host.gpu_guard.run,

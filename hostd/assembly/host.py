@@ -24,11 +24,12 @@ from hostd.control.jobs.job_files import JobFiles
 from hostd.control.objects.volume_users import offer_volume_users
 from hostd.control.results.jobs_directory import JobsDirectory
 from hostd.control.work.slurm_hosts import offer_slurm
-from hostd.ids import new_id
+from hostd.ids import is_guest, new_id
 from hostd.migrations.online.deferred_commits import deferred_commits
 from hostd.model import EventInfo
 from hostd.model.disk import headroom_of
 from hostd.model.live_volumes import NFS
+from hostd.peer.joining import parse_address
 from hostd.peer.reports import Reporter
 from hostd.runtime import Runtime
 from hostd.runtime.allocation import Allocations
@@ -55,6 +56,7 @@ from hostd.runtime.volumes.volumes import VolumeWriter
 from hostd.runtime.volumes.writers.commit_waits import CommitWaits
 from hostd.runtime.volumes.writers.host_commits import HostCommits
 from hostd.runtime.volumes.writers.lab_commits import LabCommits, ask_leader
+from hostd.sandbox.proxy_relay import ProxyRelay
 
 
 def make_runtime(state: State) -> Runtime:
@@ -69,6 +71,23 @@ def make_runtime(state: State) -> Runtime:
     runtime.network.restored = partial(_note_restored, state)
     runtime.network.gateway_port = MIRROR_PORT if state.config.cache.models else None
     return runtime
+
+
+def _make_proxy_relay(state: State, runtime: Runtime) -> ProxyRelay:
+    """Create the relay of sandboxes, and tell the runtime which hosts they must not reach."""
+    runtime.site.read_hosts = partial(_addresses_of_lab, state)
+    relay = ProxyRelay(runtime, partial(trusted_certificates, state.config.build, os.environ))
+    state.stack.callback(relay.close)
+    relay.listen()
+    return relay
+
+
+def _addresses_of_lab(state: State) -> frozenset[str]:
+    """Return the names or addresses of the lab's own hosts, apart from this one."""
+    others = (row for row in state.cluster.hosts.values() if row.id != state.host_id)
+    return frozenset(
+        parse_address(row.address)[0] for row in others if row.address and not is_guest(row.id)
+    )
 
 
 def _note_restored(state: State, what: str) -> None:
@@ -190,6 +209,7 @@ class Host:
         )
         state.stack.callback(self.caches.close)
         await self.caches.start()
+        self.proxy_relay = _make_proxy_relay(state, self.allocations.runtime)
         ignored = state.config.runtime.gpu_ignored_programs.replace(",", " ").split()
         by_hand = HandUses(clock, config.runtime.gpu_pause_s, state.store.unix_accounts.owner_of)
         self.meter.hand_uses = lambda: self.gpus.by_hand if is_in_lab else ()

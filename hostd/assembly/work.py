@@ -485,6 +485,7 @@ class Work:
             snapshots=self.snapshots,
             issuer=state.issuer,
             tunnels=self.tunnels,
+            proxy_relay=host.proxy_relay,
             open_gate=partial(open_gate, state.identities),
         )
 

@@ -90,6 +90,13 @@ class SandboxRequest(Record, frozen=True, kw_only=True):
         return self.memory_mib or self.memory_limit_mib or 0
 
     @property
+    def outbound(self) -> OutboundPolicy:
+        """What it may reach at its start."""
+        return OutboundPolicy(
+            cidr_allowlist=self.cidr_allowlist, domain_allowlist=self.domain_allowlist
+        )
+
+    @property
     def tunnels(self) -> dict[int, TunnelKind]:
         """All ports that get an address outside."""
         kinds: dict[TunnelKind, list[int]]
@@ -98,7 +105,7 @@ class SandboxRequest(Record, frozen=True, kw_only=True):
 
 
 class OutboundPolicy(Record, frozen=True, kw_only=True):
-    """What a sandbox may reach: what either list has; without both the internet. Never the LAN."""
+    """What a sandbox may reach: what either list has, and without both the internet alone."""
 
     cidr_allowlist: Networks | None = None
     domain_allowlist: Domains | None = None

@@ -416,7 +416,7 @@ class Allocation:
         if setup.site == "none":
             return spec
         if has_all or not setup.has_fixed_mounts:
-            spec = site.equip(spec, has_proxy=has_all)
+            spec = site.equip(spec, has_proxy=has_all, is_sandbox=self.held.kind == "sandbox")
         return site.packages.equip(spec, has_indexes=has_all, may_mount=not setup.has_fixed_mounts)
 
     def _sized(self, setup: Setup, spec: ContainerSpec) -> ContainerSpec:

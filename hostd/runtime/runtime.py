@@ -241,7 +241,7 @@ class Runtime:
             self._ids.update(each.id for each in live)
             self._namespaces.update({each.id: namespace_of(each) for each in live})
             await self.site.refresh_packages()
-            await self._network.open_to_all(await self.site.openings())
+            await self._network.open_servers(await self.site.openings(), self.site.lab_addresses())
             await self._network.start([namespace_of(each) for each in live])
             self._orphans.begin()
             await self._choose_program(host)
@@ -261,11 +261,15 @@ class Runtime:
             if look % (every_s // REFUSALS_EVERY_S) == 0:
                 await self.site.refresh_packages()
                 await self._open_servers()
+            elif self.site.have_hosts_changed:
+                await self._open_servers()
 
     async def _open_servers(self) -> None:
         openings = (*await self.site.openings(), *await self.site.index_openings())
         try:
-            await self._network.open_to_all(tuple(dict.fromkeys(openings)))
+            await self._network.open_servers(
+                tuple(dict.fromkeys(openings)), self.site.lab_addresses()
+            )
         except OSError as error:
             log.warning("addresses of open servers not updated", error=str(error))
 

@@ -96,13 +96,11 @@ async def receive(sock: socket.socket) -> tuple[bytes, tuple[str, int]]:
         loop.remove_reader(sock.fileno())
 
 
-async def resolve(
-    query: Query, servers: Iterable[str]
-) -> tuple[dns.rcode.Rcode, list[IPv4Address]]:
+async def resolve(name: str, servers: Iterable[str]) -> tuple[dns.rcode.Rcode, list[IPv4Address]]:
     """Response code and addresses from the first server that knows."""
     for server in servers:
         with contextlib.suppress(OSError, dns.exception.DNSException):
-            code, addresses = await _ask(server, query.name)
+            code, addresses = await _ask(server, name)
             if code in (NOERROR, NXDOMAIN):
                 return code, addresses[:ADDRESSES_MAX]
     return SERVFAIL, []

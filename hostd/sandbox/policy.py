@@ -39,11 +39,37 @@ class KeptPolicy(msgspec.Struct, frozen=True):
     resolved: list[tuple[str, int]] = []
 
     @property
-    def limit(self) -> Limit | None:
+    def limit(self) -> Limit:
         """For the time until it answers DNS queries again."""
-        networks = [allowable(each) for each in self.outbound.cidr_allowlist or ()]
-        networks += [IPv4Network(address) for _, address in self.resolved]
-        return None if self.outbound == OutboundPolicy() else Limit(tuple(networks))
+        return limit_of(self.outbound, [(name, IPv4Address(at)) for name, at in self.resolved])
+
+
+def has_internet(outbound: OutboundPolicy) -> bool:
+    """Return whether a policy allows the whole internet, with all of its names."""
+    networks = outbound.cidr_allowlist
+    has_all = networks is None or any(allowable(each).prefixlen == 0 for each in networks)
+    return has_all and outbound.domain_allowlist is None
+
+
+def limit_of(
+    outbound: OutboundPolicy,
+    resolved: Sequence[tuple[str, IPv4Address]],
+    dns_port: int | None = None,
+) -> Limit:
+    """Return a policy as the firewall takes it.
+
+    ``0.0.0.0/0`` and wildcards give none of the lab's servers. The first means the internet, and
+    anybody may be able to point a name below a wildcard to an address in the lab.
+    """
+    networks = [allowable(each) for each in outbound.cidr_allowlist or ()]
+    given = [each for each in networks if each.prefixlen]
+    if has_internet(outbound):
+        return Limit(None, given=tuple(given))
+    for name, address in resolved:
+        networks.append(IPv4Network(int(address)))
+        if name in (outbound.domain_allowlist or ()):
+            given.append(networks[-1])
+    return Limit(tuple(networks), dns_port, tuple(given))
 
 
 class NetworkPolicy:
@@ -117,10 +143,8 @@ class NetworkPolicy:
         domains = outbound.domain_allowlist
         names = {name for name in dict(resolved) if dns.is_listed(name, domains or ())}
         kept = [each for each in resolved if each[0] in names][-RESOLVED_MAX:]
-        networks = [allowable(each) for each in outbound.cidr_allowlist or ()]
-        networks += [IPv4Network(int(address)) for _, address in kept]
-        limit = Limit(tuple(networks), None if domains is None else self._socket.getsockname()[1])
-        await self._network.limit(self.address, None if outbound == OutboundPolicy() else limit)
+        dns_port = None if domains is None else self._socket.getsockname()[1]
+        await self._network.limit(self.address, limit_of(outbound, kept, dns_port))
         self._outbound, self._resolved = outbound, kept
         self.changed()
 
@@ -146,7 +170,7 @@ class NetworkPolicy:
             return query.answer(dns.NXDOMAIN)
         if not query.wants_ipv4:
             return query.answer(dns.NOERROR)
-        code, addresses = await dns.resolve(query, self._network.name_servers)
+        code, addresses = await dns.resolve(query.name, self._network.name_servers)
         found = {(query.name, address) for address in addresses}
         async with self._changing:
             resolved = [*(each for each in self._resolved if each not in found), *found]

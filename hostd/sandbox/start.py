@@ -9,7 +9,7 @@ from dataclasses import dataclass, replace
 
 from hostd.agent.entry.files import Files
 from hostd.fs import RootFS
-from hostd.model import Denial, OutboundPolicy, Tunnel
+from hostd.model import Denial, Tunnel
 from hostd.runtime import BindMount, Container, ContainerSpec
 from hostd.runtime.allocation import Allocations, Setup, Workload
 from hostd.runtime.attachments import Attached
@@ -19,7 +19,8 @@ from hostd.runtime.oci.bundle import INIT_TARGET
 from hostd.runtime.spec import NAME_FILES
 from hostd.runtime.streams import Pipes
 from hostd.sandbox.mounts import Mounts, Part
-from hostd.sandbox.policy import KeptPolicy, NetworkPolicy
+from hostd.sandbox.policy import KeptPolicy, NetworkPolicy, has_internet
+from hostd.sandbox.proxy_relay import ProxyRelay
 from hostd.sandbox.sandbox import Sandbox
 from hostd.sandbox.snapshots import Snapshots
 from hostd.sandbox.survivors import KeptSandbox
@@ -37,6 +38,7 @@ class SandboxParts:
     snapshots: Snapshots
     issuer: Issuer
     tunnels: Tunnels
+    proxy_relay: ProxyRelay
     open_gate: Callable[[Tunnels, Sandbox, int], AbstractAsyncContextManager[Tunnel]]
 
 
@@ -64,7 +66,6 @@ class SandboxStart(Workload):
     async def start(self) -> Container:
         """Make the sandbox's container and let it run."""
         sandbox, request = self._sandbox, self._sandbox.request
-        has_allowlist = request.cidr_allowlist is not None or request.domain_allowlist is not None
         setup = Setup(
             layers=[sandbox.image],
             function="all sandboxes",
@@ -74,7 +75,7 @@ class SandboxStart(Workload):
             secrets=request.secrets,
             mounts=request.mounts,
             # Through a proxy it would reach everything, or nothing if its lists lack the proxy.
-            site="certificates" if has_allowlist else "all",
+            site="all" if has_internet(request.outbound) else "certificates",
             has_fixed_mounts=request.memory_snapshots or self._origin is not None,
         )
         with closing(Pipes()) if sandbox.is_command_first else nullcontext() as self._pipes:
@@ -192,10 +193,8 @@ class SandboxStart(Workload):
         )
         self._stack.callback(policy.close)
         self._stack.push_async_callback(self._runtime.refusals.look)
-        outbound = OutboundPolicy(
-            cidr_allowlist=request.cidr_allowlist, domain_allowlist=request.domain_allowlist
-        )
-        await policy.restore(kept or KeptPolicy(outbound))
+        await policy.restore(kept or KeptPolicy(request.outbound))
+        self._stack.enter_context(self._parts.proxy_relay.serving(policy))
         policy.changed = sandbox.changed
         for port, kind in request.tunnels.items():
             name = f"{sandbox.id}/port-{port}"

@@ -54,6 +54,6 @@ def find_sandboxes(saved: SavedStates, runtime: Runtime, host_id: HostId) -> dic
             continue
         if kept.host_id == host_id:
             found[name] = kept
-            if kept.container.address and kept.policy and (limit := kept.policy.limit):
-                runtime.network.keep_limit(kept.container.address, limit)
+            if kept.container.address and kept.policy:
+                runtime.network.keep_limit(kept.container.address, kept.policy.limit)
     return found

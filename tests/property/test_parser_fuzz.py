@@ -247,7 +247,7 @@ async def test_dns_answers(monkeypatch):
     monkeypatch.setattr("dns.entropy.random_16", lambda: query.id)
     monkeypatch.setattr(dns, "receive", receive)
     for data in damaged(good):  # noqa: B007 - ``receive`` reads it
-        code, addresses = await dns.resolve(query, ["server"])
+        code, addresses = await dns.resolve(query.name, ["server"])
         assert len(addresses) <= dns.ADDRESSES_MAX
         codes.add(code)
     assert {dns.NOERROR, dns.SERVFAIL} <= codes

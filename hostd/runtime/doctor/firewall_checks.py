@@ -12,7 +12,7 @@ from hostd.config import Config
 from hostd.model import DoctorCheck
 from hostd.runtime import syscalls
 from hostd.runtime.firewall import host_firewalls, xfrm
-from hostd.runtime.firewall.firewall import FirewallError, Limit, Nft, Opening, Rules
+from hostd.runtime.firewall.firewall import FirewallError, LabAddresses, Limit, Nft, Opening, Rules
 from hostd.runtime.firewall.host_firewalls import FIREWALLD_TABLE, FIREWALLD_ZONE, IPTABLES_TABLE
 from hostd.runtime.firewall.ip_forwarding import guard_commands
 from hostd.runtime.firewall.nft_listing import Packet, dropping_chains
@@ -44,7 +44,8 @@ def _load_apart(names: Names) -> DoctorCheck:
     syscalls.unshare(syscalls.CLONE_NEWNET)
     pool = IPv4Network("192.0.2.0/24")
     rules = Rules(names.nft_table, names.bridge, pool, pool[1], Resolver(servers=(pool[2],)))
-    rules = replace(rules, openings=(Opening(pool), Opening(pool, range(80, 82))))
+    openings = (Opening(pool), Opening(pool, range(80, 82)))
+    rules = replace(rules, openings=openings, lab=LabAddresses((pool,), openings, openings))
     limit = Limit((IPv4Network("198.51.100.0/24"), IPv4Network("203.0.113.1/32")), dns_port=1053)
     try:
         with contextlib.closing(Nft()) as nft, contextlib.closing(NftMonitor()):

@@ -6,6 +6,10 @@ minutes: the metadata address and everything link-local, private ranges (the LAN
 multicast, every address of this host, other containers, and IPv6. Connections from the host to a
 container work, and so do answers.
 
+A container with a ``Limit``, which every sandbox has, is also kept from the opened servers and from
+the lab's other hosts, whether their addresses are private or not. Its connections to the site's
+proxy are redirected to the daemon's relay.
+
 No server sees a container at a source port below 1024. NFS believes whatever uid a client claims
 from such a port, and root in a container could otherwise be any user of the lab there.
 
@@ -70,6 +74,8 @@ NEVER_OPENED = tuple(
 )
 """The part of those that no setting opens."""
 UNPRIVILEGED_PORTS = "1024-65535"
+RELAY_PORT = 491
+"""The gateway's port of the relay between sandboxes and the site's proxy. Only root can take it."""
 
 
 def openable(text: str) -> ipaddress.IPv4Address:
@@ -110,9 +116,12 @@ class FirewallError(OSError):
 class Limit:
     """All that one container may reach, as far as it is open to containers at all."""
 
-    networks: tuple[ipaddress.IPv4Network, ...]
+    networks: tuple[ipaddress.IPv4Network, ...] | None
+    """None stands for the whole internet."""
     dns_port: int | None = None
     """Its DNS queries go to this UDP port of the gateway, whichever server they are meant for."""
+    given: tuple[ipaddress.IPv4Network, ...] = ()
+    """Its user has named these, so ``LabAddresses`` does not close them."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -122,6 +131,18 @@ class Opening:
     network: ipaddress.IPv4Network
     ports: range | None = None
     """Of TCP and UDP; None opens all of them, and ping."""
+
+
+@dataclass(frozen=True, slots=True)
+class LabAddresses:
+    """The addresses that a container with a ``Limit`` does not reach as other containers do."""
+
+    closed: tuple[ipaddress.IPv4Network, ...] = ()
+    """The opened servers, the proxy and the hosts."""
+    indexes: tuple[Opening, ...] = ()
+    """The ports of package indexes at those addresses, which stand in for the internet's."""
+    proxies: tuple[Opening, ...] = ()
+    """Connections to these ports arrive at ``RELAY_PORT`` instead."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -136,6 +157,7 @@ class Rules:
     openings: tuple[Opening, ...] = ()
     gateway_port: int | None = None
     """The TCP port of the gateway on which the daemon itself serves containers."""
+    lab: LabAddresses = LabAddresses()
 
     def load(self) -> str:
         """Commands that make the table anew, in one transaction."""
@@ -179,6 +201,8 @@ class Rules:
     def _sets(self) -> str:
         dns = self._dns_elements()
         filled = f" elements = {{ {dns} }};" if dns else ""
+        lab = ", ".join(map(str, ipaddress.collapse_addresses(self.lab.closed)))
+        of_lab = f" elements = {{ {lab} }};" if lab else ""
         return (
             f"  set closed4 {{ type ipv4_addr; flags interval; auto-merge;"
             f" elements = {{ {', '.join(CLOSED_IPV4)} }}; }}\n"
@@ -186,6 +210,9 @@ class Rules:
             "  set opened4 { type ipv4_addr . ipv4_addr; }\n"
             "  set gang_hosts4 { type ipv4_addr; }\n"
             "  set gang_ports { type inet_service; }\n"
+            f"  set lab4 {{ type ipv4_addr; flags interval; auto-merge;{of_lab} }}\n"
+            "  set sandboxes4 { type ipv4_addr; }\n"
+            "  set given4 { type ipv4_addr . ipv4_addr; flags interval; }\n"
             "  set limited4 { type ipv4_addr; }\n"
             "  set allowed4 { type ipv4_addr . ipv4_addr; flags interval; }\n"
             "  map filtered4 { type ipv4_addr : inet_service; }\n"
@@ -193,10 +220,10 @@ class Rules:
             f" size {DENIED_MAX}; }}\n"
         )
 
-    def _opened(self, verdict: str) -> str:
+    def _opened(self, verdict: str, openings: Iterable[Opening], condition: str = "") -> str:
         matches = []
-        for each in self.openings:
-            to = f"ip daddr {each.network} ip daddr != {self.pool}"
+        for each in openings:
+            to = f"{condition}ip daddr {each.network} ip daddr != {self.pool}"
             by_port = f"{to} meta l4proto {{ tcp, udp }} th sport {UNPRIVILEGED_PORTS}"
             if each.ports is None:
                 matches += [by_port, f"{to} icmp type echo-request"]
@@ -218,6 +245,12 @@ class Rules:
     meta l4proto tcp reject with icmpx type host-unreachable
     {_REFUSE}
   }}
+  chain to_lab {{
+    ip saddr . ip daddr @given4 return
+    ip daddr @dns4 meta l4proto {{ tcp, udp }} th dport 53 return
+    ip saddr @limited4 goto deny
+{self._opened("return", self.lab.indexes)}    goto deny
+  }}
   chain to_gate {{
     type filter hook prerouting priority 200; policy accept;
     iifname "{self.bridge}" meta mark set meta mark | {MARK_FORWARD:#x}
@@ -226,6 +259,7 @@ class Rules:
     type filter hook forward priority -10; policy accept;
     iifname != "{self.bridge}" oifname != "{self.bridge}" accept
     ip saddr @limited4 ip saddr . ip daddr != @allowed4 goto deny
+    {self._to_lab()}
     oifname "{self.bridge}" ct state established,related accept
     oifname "{self.bridge}" drop
     ip saddr != {self.pool} drop
@@ -235,7 +269,7 @@ class Rules:
     ip daddr @dns4 udp dport 53 {_FORWARD}
     ip daddr @dns4 tcp dport 53 {_FORWARD}
     ip saddr . ip daddr @opened4 {_FORWARD}
-{self._opened(_FORWARD)}    ip saddr @limited4 ip daddr @closed4 goto deny
+{self._opened(_FORWARD, self.openings)}    ip saddr @limited4 ip daddr @closed4 goto deny
     ip daddr @closed4 goto refuse
     {_FORWARD}
   }}
@@ -244,6 +278,10 @@ class Rules:
     iifname "{self.bridge}" meta mark & {MARK_FORWARD:#x} != 0 drop
   }}
 """
+
+    def _to_lab(self) -> str:
+        # An opened network may contain the gateway, which has the host's end of every tunnel.
+        return f"ip saddr @sandboxes4 ip daddr @lab4 ip daddr != {self.pool} jump to_lab"
 
     def _local(self) -> str:
         dns = ""
@@ -255,19 +293,24 @@ class Rules:
         own = ""
         if self.gateway_port is not None:
             own = f"    ip daddr {self.gateway} tcp dport {self.gateway_port} {_ADMIT}\n"
+        if self.lab.proxies:
+            relay = f"ip daddr {self.gateway} tcp dport {RELAY_PORT}"
+            own += f"    ip saddr @sandboxes4 {relay} {_ADMIT}\n"
+        given = self._opened(_ADMIT, self.openings, "ip saddr . ip daddr @given4 ")
         return f"""  chain to_host {{
     type filter hook input priority -10; policy accept;
     udp dport @gang_ports ip saddr != @gang_hosts4 drop
     udp dport @gang_ports udp sport > {GANG_SOURCE_PORTS[-1]} drop
     iifname != "{self.bridge}" accept
     ip saddr @limited4 ip daddr {self.gateway} meta l4proto udp ct status dnat {_ADMIT}
-    ip saddr @limited4 ct direction original goto deny
+{given}    ip saddr @limited4 ct direction original goto deny
+    ct direction original {self._to_lab()}
     ct state established,related {_ADMIT}
     ip saddr @limited4 {_REFUSE}
     ip daddr @dns4 udp dport 53 {_ADMIT}
     ip daddr @dns4 tcp dport 53 {_ADMIT}
 {dns}{own}    ip saddr . ip daddr @opened4 {_ADMIT}
-{self._opened(_ADMIT)}    meta nfproto ipv6 drop
+{self._opened(_ADMIT, self.openings)}    meta nfproto ipv6 drop
     goto refuse
   }}
 """
@@ -283,10 +326,16 @@ class Rules:
   }}
 """
         leaving = f"ip saddr {self.pool} ip daddr != {self.pool}"
+        unlimited = f'iifname "{self.bridge}" ip saddr @sandboxes4 ip saddr != @limited4'
+        relayed = "".join(
+            f"    {unlimited} ip daddr {each.network} tcp dport {port} redirect to :{RELAY_PORT}\n"
+            for each in self.lab.proxies
+            for port in each.ports or ()
+        )
         return f"""{dns}  chain ask_filter {{
     type nat hook prerouting priority -120; policy accept;
     iifname "{self.bridge}" udp dport 53 redirect to : ip saddr map @filtered4
-  }}
+{relayed}  }}
   chain to_internet {{
     type nat hook postrouting priority 100; policy accept;
     {leaving} meta l4proto tcp masquerade to :{UNPRIVILEGED_PORTS}
@@ -300,8 +349,12 @@ def _elements(source: ipaddress.IPv4Address, limit: Limit | None) -> set[str]:
     """What stands for a limit in the table: names of sets, each with an element."""
     if limit is None:
         return set()
-    apart = ipaddress.collapse_addresses(limit.networks)  # A set refuses networks that overlap.
-    found = {f"limited4 {{ {source} }}", *(f"allowed4 {{ {source} . {each} }}" for each in apart)}
+    found = {f"sandboxes4 {{ {source} }}"}
+    if limit.networks is not None:
+        found.add(f"limited4 {{ {source} }}")
+    for name, networks in (("allowed4", limit.networks or ()), ("given4", limit.given)):
+        apart = ipaddress.collapse_addresses(networks)  # A set refuses networks that overlap.
+        found.update(f"{name} {{ {source} . {each} }}" for each in apart)
     if limit.dns_port is not None:
         found.add(f"filtered4 {{ {source} : {limit.dns_port} }}")
     return found

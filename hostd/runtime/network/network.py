@@ -22,7 +22,7 @@ from pathlib import Path
 from hostd.errors import ConfigError, ContainerStartError, ResourceExhaustedError
 from hostd.log import get_logger
 from hostd.model.gangs import Gang
-from hostd.runtime.firewall.firewall import Limit, Nft, Opening, Rules, openable
+from hostd.runtime.firewall.firewall import LabAddresses, Limit, Nft, Opening, Rules, openable
 from hostd.runtime.firewall.firewall_keeper import FirewallKeeper
 from hostd.runtime.firewall.firewall_watch import FirewallWatch
 from hostd.runtime.firewall.ip_forwarding import IPForwarding
@@ -137,6 +137,7 @@ class Network:
         self._run_dir = run_dir
         self._is_router = is_router
         self._openings: tuple[Opening, ...] = ()
+        self._lab = LabAddresses()
         self.gateway_port: int | None = None
         """Set before ``start``: the daemon serves containers on this TCP port of their gateway."""
         self._directory = run_dir / "netns"
@@ -232,10 +233,14 @@ class Network:
         """Before ``start``: a container that goes on is never without this limit."""
         self._kept_limits[ipaddress.IPv4Address(address)] = limit
 
-    async def open_to_all(self, openings: tuple[Opening, ...]) -> None:
-        """Replace the addresses that all containers may reach; also before ``start``. OSError."""
-        self._openings = openings
-        if self._firewall is not None and self._firewall.rules.openings != openings:
+    async def open_servers(self, openings: tuple[Opening, ...], lab: LabAddresses) -> None:
+        """Replace what is opened to containers, and what is closed to sandboxes. Raises OSError.
+
+        It may be called before ``start``.
+        """
+        self._openings, self._lab = openings, lab
+        rules = self._firewall.rules if self._firewall is not None else None
+        if rules is not None and (rules.openings, rules.lab) != (openings, lab):
             await self._call(lambda: self._load_rules(self._keeper().rules.resolver))
 
     async def close_gateway_port(self) -> None:
@@ -496,6 +501,7 @@ class Network:
             resolver=resolver,
             openings=self._openings,
             gateway_port=self.gateway_port,
+            lab=self._lab,
         )
 
     def _write_resolv_conf(self) -> None:

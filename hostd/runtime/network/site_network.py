@@ -1,7 +1,8 @@
 """What all work gets of the site's network: the lab's open servers, its proxy and its CA.
 
 The proxy is the one that the daemon's environment names, or ``build.env``. The site's package
-indexes are in ``rules/packages.py``, and their ports are opened here.
+indexes are in ``rules/packages.py``, and their ports are opened here. A sandbox gets the proxy's
+address without its password, and the firewall leads it to ``sandbox/proxy_relay.py``.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from hostd.config import Config, RuntimeConfig
 from hostd.errors import ConfigError
 from hostd.log import get_logger
 from hostd.model import DoctorCheck
-from hostd.runtime.firewall.firewall import Opening
+from hostd.runtime.firewall.firewall import LabAddresses, Opening
 from hostd.runtime.network import open_addresses
 from hostd.runtime.network.open_addresses import OpenAddress
 from hostd.runtime.rules.packages import PackageSettings
@@ -57,7 +58,11 @@ class SiteNetwork:
         given = _in_small_letters(environ) if config.inherit_proxy else {}
         self.proxies = {name: given[name] for name in PROXIES if given.get(name)}
         self._no_proxy = given.get(NO_PROXY, "")
-        self._entries = [*self.servers, *(e for u in self.proxies.values() for e in _entries(u))]
+        self._proxy_entries = [each for url in self.proxies.values() for each in _entries(url)]
+        self._entries = [*self.servers, *self._proxy_entries]
+        self.read_hosts: Callable[[], frozenset[str]] = frozenset
+        """Returns the names or addresses at which the lab's hosts reach each other."""
+        self._hosts = frozenset[str]()
         self._resolved: dict[str, list[str]] = {}
         self.packages = PackageSettings()
         self.read_packages: Callable[[], PackageSettings] = PackageSettings
@@ -73,6 +78,42 @@ class SiteNetwork:
         """The file of the certificates that all work trusts, if the site has one."""
         return self._ca_bundle
 
+    @property
+    def have_hosts_changed(self) -> bool:
+        """Whether the lab has other hosts than ``openings`` has last seen."""
+        return self.read_hosts() != self._hosts
+
+    @property
+    def relayed_proxies(self) -> dict[str, str]:
+        """The proxies that sandboxes use through the relay, by the names of their variables."""
+        return {name: url for name, url in self.proxies.items() if _entries(url)}
+
+    def is_lab_name(self, name: str) -> bool:
+        """Return whether a name is of the lab, or is one that the site's proxy is not meant for."""
+        names = (*_LOOPBACK, *self._hosts, *(each.host for each in self._entries))
+        if name in map(str.lower, names):
+            return True
+        return self._no_proxy != "*" and bool(
+            proxy_bypass_environment(name, {"no": self._no_proxy})
+        )
+
+    def lab_addresses(self) -> LabAddresses:
+        """Return what is closed to sandboxes, as far as its names have been looked up."""
+        hosts = [OpenAddress(each, None, None) for each in sorted(self._hosts)]
+        closed = [
+            each.network
+            for each in open_addresses.openings([*self._entries, *hosts], self._resolved)
+        ]
+        indexes = open_addresses.openings(self._index_entries(), self._resolved)
+        return LabAddresses(
+            closed=tuple(dict.fromkeys(closed)),
+            indexes=tuple(each for each in indexes if any(map(each.network.overlaps, closed))),
+            proxies=open_addresses.openings(self._proxy_entries, self._resolved),
+        )
+
+    def _index_entries(self) -> list[OpenAddress]:
+        return [entry for url in self.packages.urls for entry in _entries(url)[:1]]
+
     def proxy_for(self, scheme: str, host: str) -> str | None:
         """Return the proxy through which the daemon reaches a server on a container's behalf."""
         direct = ",".join((self._no_proxy, *_LOOPBACK, *(each.host for each in self.servers)))
@@ -83,14 +124,15 @@ class SiteNetwork:
 
     async def openings(self) -> tuple[Opening, ...]:
         """Look the names up; one that gets no answer keeps the addresses that it had."""
+        self._hosts = self.read_hosts()
         self._resolved |= await open_addresses.resolve(
-            {each.host for each in self._entries if each.network is None}
+            {each.host for each in self._entries if each.network is None} | self._hosts
         )
         return open_addresses.openings(self._entries, self._resolved)
 
     async def index_openings(self) -> tuple[Opening, ...]:
         """Return the ports of the package indexes that have private addresses."""
-        entries = [entry for url in self.packages.urls for entry in _entries(url)[:1]]
+        entries = self._index_entries()
         self._resolved |= await open_addresses.resolve({e.host for e in entries if not e.network})
         found = open_addresses.openings(entries, self._resolved)
         return tuple(each for each in found if not each.network.is_global)
@@ -102,12 +144,14 @@ class SiteNetwork:
         except (OSError, ValueError) as error:
             log.warning("the site's package settings cannot be read", error=str(error))
 
-    def equip(self, spec: ContainerSpec, *, has_proxy: bool = True) -> ContainerSpec:
+    def equip(
+        self, spec: ContainerSpec, *, has_proxy: bool = True, is_sandbox: bool = False
+    ) -> ContainerSpec:
         """Return the container with the proxy and the CA; its own variables win."""
         if spec.network == "none":
             return spec
         env, mounts = (
-            {**spec.env, **(self._proxy_variables(spec) if has_proxy else {})},
+            {**spec.env, **(self._proxy_variables(spec, is_sandbox) if has_proxy else {})},
             spec.mounts,
         )
         if self._ca_bundle is not None and not spec.has_host_system:
@@ -115,12 +159,17 @@ class SiteNetwork:
             mounts = [*mounts, BindMount(source=self._ca_bundle, target=CA_TARGET)]
         return replace(spec, env=env, mounts=mounts)
 
-    def _proxy_variables(self, spec: ContainerSpec) -> dict[str, str]:
+    def _proxy_variables(self, spec: ContainerSpec, is_sandbox: bool) -> dict[str, str]:
         usable = {
             name: url
             for name, url in self.proxies.items()
             if spec.network == "host" or not _is_on_loopback(url)
         }
+        if is_sandbox:  # The relay speaks plain HTTP, whatever the proxy behind it speaks.
+            usable = {
+                name: "http://{}:{}".format(*proxy_address(url))
+                for name, url in self.relayed_proxies.items()
+            }
         own = _in_small_letters(spec.env) if usable else {}
         if not usable or own.keys() & PROXIES:
             return {}
@@ -177,6 +226,12 @@ def _host_and_ports(url: str) -> tuple[str, tuple[int, ...]]:
     except ValueError:
         return "", ()
     return parts.hostname or "", ports
+
+
+def proxy_address(url: str) -> tuple[str, int]:
+    """Return the host and the port of one of ``SiteNetwork.relayed_proxies``."""
+    host, ports = _host_and_ports(url)
+    return host, ports[0]
 
 
 def _is_on_loopback(url: str) -> bool:

@@ -4,11 +4,9 @@ The daemon runs on a host that is a namespace of our own; the servers are in the
 """
 
 import contextlib
-import http.server
 import json
 import re
 import sys
-import threading
 from types import SimpleNamespace
 
 import pexpect
@@ -16,7 +14,8 @@ import pytest
 
 import hostd
 from tests.daemon_process import DaemonProcess, shared_data_dir
-from tests.firewall_site import HOST, LAN, Site, socket_in
+from tests.firewall_site import HOST, LAN, Site
+from tests.support.site_servers import serving
 
 pytestmark = pytest.mark.takes_turns
 
@@ -34,6 +33,7 @@ def closed():
     socket.create_connection(("{LAN}", {CLOSED}))
 """
 ANSWERS = [f"{OPEN} got /runs", f"{PROXY} got http://far.example/data"]
+REFUSED = "<urlopen error [Errno 111] Connection refused>"
 EXPLAINED = f'adding "{LAN}:{CLOSED}" to the setting runtime.open_addresses'
 PROGRAM = f"""{TRY}
 import os, hostd
@@ -55,30 +55,6 @@ def main():
     print(plain.remote(), forked.remote())
     fails.remote()
 """
-
-
-class Echo(http.server.BaseHTTPRequestHandler):
-    def do_GET(self):
-        self.send_response(200)
-        self.end_headers()
-        self.wfile.write(f"{self.server.server_address[1]} got {self.path}".encode())
-
-    def log_message(self, *_):
-        pass
-
-
-@contextlib.contextmanager
-def serving(namespace, address):
-    with http.server.HTTPServer(address, Echo, bind_and_activate=False) as server:
-        server.socket.close()
-        server.socket = socket_in(namespace)
-        server.socket.bind(address)
-        server.server_activate()
-        thread = threading.Thread(target=server.serve_forever, args=(0.05,))
-        thread.start()
-        yield
-        server.shutdown()
-        thread.join()
 
 
 @pytest.fixture(scope="module")
@@ -147,12 +123,12 @@ def test_a_shell_is_told_while_it_runs_and_at_its_end(lab):
         shell.expect(pexpect.EOF)
 
 
-def test_a_sandbox_with_lists_has_neither_the_proxy_nor_the_open_servers(lab):
+def test_a_sandbox_lacks_the_open_servers_and_with_lists_the_proxy_too(lab):
     client, code = lab.host.client(), f"{TRY}\nprint(everything()); closed()"
     with hostd.Sandbox.create(client=client) as box:
         process = box.exec("python3", "-c", code)
-        assert (process.stdout.read().strip(), process.wait()) == (str(ANSWERS), 1)
-        assert "No route to host" in process.stderr.read()
+        assert (process.stdout.read().strip(), process.wait()) == (str([REFUSED, ANSWERS[1]]), 1)
+        assert "Connection refused" in process.stderr.read()
         path = f"/api/v1/sandboxes/{box.object_id}/denials"
         assert f"{LAN}:{CLOSED}" in json.dumps(client.request("GET", path))
     with hostd.Sandbox.create(client=client, cidr_allowlist=["203.0.113.0/24"]) as box:
