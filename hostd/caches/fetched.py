@@ -1,7 +1,7 @@
 """Finds files of the hub in the volumes that ``hostctl fetch`` fills.
 
-Anybody in an environment may write to its volume. So a file is taken from there only if it has the
-checksum that the hub has just named, which makes it as good as a download.
+Anybody may have such a volume. So a file is taken from there only if it has the checksum that the
+hub has just named to the asker's token, which makes it as good as a download by that asker.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ VOLUME: Final = "model-cache"
 
 @dataclass(frozen=True, slots=True)
 class FetchedModels:
-    """The volumes named ``model-cache`` of all environments."""
+    """Everybody's volumes named ``model-cache`` or ``model-cache-USER``."""
 
     store: Store
     images: ImageStore
@@ -40,7 +40,8 @@ class FetchedModels:
             return None
         try:
             for volume in await self.store.objects.all("volume"):
-                if volume.name == VOLUME and (digest := await self._find_in(volume.id, file)):
+                is_cache = f"{volume.name}-".startswith(f"{VOLUME}-")
+                if is_cache and (digest := await self._find_in(volume.id, file)):
                     return digest
         except (Error, OSError) as error:
             log.info("the volume of models cannot be read", file=file.name, why=str(error))

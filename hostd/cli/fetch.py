@@ -1,4 +1,4 @@
-"""hostctl fetch: a repository of the Hugging Face hub, into the volume that all hosts share.
+"""hostctl fetch: a repository of the Hugging Face hub, into the volume model-cache.
 
 This machine downloads, so hosts need neither the internet nor the token. The layout is that of
 huggingface_hub's cache without symbolic links: the content store keeps equal files once anyway.
@@ -22,8 +22,9 @@ from hostd.cli.output import print_record
 from hostd.cli.progress import progress
 from hostd.cli.settings import Settings
 from hostd.cli.units import plain
-from hostd.errors import InvalidError, NotFoundError
-from hostd.sdk.volumes import Volume
+from hostd.cli.volumes.private_volume import private_volume, user_name
+from hostd.errors import InvalidError, NotFoundError, PermissionDeniedError
+from hostd.sdk.volumes import MODEL_CACHE, Volume
 
 if TYPE_CHECKING:
     from hostd.cli.hub import File, Repository
@@ -49,7 +50,8 @@ def command(
 
     If the hosts can reach the hub, containers find it without any setup. If they cannot, mount the
     volume model-cache at /root/.cache/huggingface/hub and set HF_HUB_OFFLINE=1. hf auth login or
-    HF_TOKEN opens private repositories, HF_ENDPOINT names a mirror.
+    HF_TOKEN opens private repositories, HF_ENDPOINT names a mirror. A gated or private repository
+    goes into a volume that only you can read.
     """
     from hostd.sdk.volume_upload import BatchUpload
 
@@ -63,7 +65,10 @@ def command(
     files = [f for f in files if not _matches(f, exclude)]
     if not files:
         raise NotFoundError(f"{source} has no such files", hint="check --include and --exclude")
-    volume = Volume.model_cache(environment_name=environment, client=settings.client())
+    if repository.may_need_token:
+        volume = _private_cache(settings, environment)
+    else:
+        volume = Volume.model_cache(environment_name=environment, client=settings.client())
     home = f"{kind}s--{name.replace('/', '--')}"
     snapshot = f"{home}/snapshots/{commit}"
     present, shown = _paths(volume, snapshot), progress(settings)
@@ -79,6 +84,16 @@ def command(
             batch.put_file(io.BytesIO(commit.encode()), f"{home}/refs/{revision}")
     record = {"id": commit, "volume": volume.name, "path": snapshot, "files": len(files)}
     print_record(settings, record, list(record.items()))
+
+
+def _private_cache(settings: Settings, environment: str) -> Volume:
+    """Return the user's own model cache, or a second one if others can read that."""
+    user = user_name(settings)
+    try:
+        return private_volume(settings, MODEL_CACHE, environment, user)
+    except PermissionDeniedError:
+        name = f"{MODEL_CACHE}-{re.sub(r'[^A-Za-z0-9]+', '-', user)[:50].strip('-')}"
+        return private_volume(settings, name, environment, user)
 
 
 def _matches(file: File, patterns: tuple[str, ...]) -> bool:

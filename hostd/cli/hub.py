@@ -61,6 +61,9 @@ class Repository:
             self.commit = str(summary.sha)
             if not re.fullmatch(r"[0-9a-f]{40,64}", self.commit):
                 raise ValueError(f"the commit is {self.commit!r:.80}")
+            # A mirror may not say whether a repository is open to all.
+            is_open = summary.private is False and summary.gated is False
+            self.may_need_token = not is_open and huggingface_hub.get_token() is not None
             self.files = self._list(api, revision, len(summary.siblings or ()))
             for file in self.files:
                 if {"", ".", ".."} & set(file.path.split("/")):

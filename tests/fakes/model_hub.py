@@ -256,7 +256,9 @@ class _Handler(http.server.BaseHTTPRequestHandler):
         if path.endswith("/refs"):
             main = {"name": "main", "ref": "refs/heads/main", "targetCommit": commit}
             return self._answer(200, body={"branches": [main], "converts": [], "tags": []})
-        more = {"private": False, "downloads": 0, "likes": 0, "tags": []}
+        is_private = repository.tokens is not None and not repository.is_gated
+        more = {"private": is_private, "gated": repository.is_gated and "manual"}
+        more |= {"downloads": 0, "likes": 0, "tags": []}
         siblings = [{"rfilename": name} for name in files]
         return self._answer(200, body={"id": found[2], "sha": commit, "siblings": siblings} | more)
 

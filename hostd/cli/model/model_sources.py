@@ -17,6 +17,7 @@ from pathlib import Path, PurePosixPath
 from hostd.cli.attach import follow
 from hostd.cli.fetch import SOURCE as HUB_SOURCE
 from hostd.cli.settings import Settings
+from hostd.cli.volumes.private_volume import private_volume, user_name
 from hostd.errors import ExecutionError, InvalidError, NotFoundError
 from hostd.sdk import model_weights
 from hostd.sdk.api.jobs import find_job
@@ -165,11 +166,9 @@ class Preparer:
     def _own_volume(self) -> Volume:
         """It is private, since not everybody who may ask a model may have its weights."""
         if self._own is None:
-            name = stored_name(self.model, self.settings.request("GET", "/api/v1/session")["name"])
-            wanted = {"name": name, "environment": self.environment or "main", "is_private": True}
-            wanted |= {"kind": "volume", "create": "if_missing"}
-            self.settings.change("POST", "/api/v1/objects", wanted)
-            self._own = self._volume(name)
+            user = user_name(self.settings)
+            name = stored_name(self.model, user)
+            self._own = private_volume(self.settings, name, self.environment or "main", user)
         return self._own
 
     def _run(
