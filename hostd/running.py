@@ -324,6 +324,7 @@ def _leader_loops(daemon: Assembly) -> list[Loop]:
         AddressWatch(cluster, control.leading, control.cloud_pools).run,
         control.pool_trials.end_abandoned,
         work.guests.run,
+        work.guest_consent.run,
         work.durable.run,
         work.attempts.run,
         work.jobs.run,

@@ -410,6 +410,7 @@ class Control:
             work.credentials,
             work.guests,
             host.commits,
+            work.guest_consent,
         )
 
     def _wire_job_changes(self, state: State, content: Content, host: Host, work: Work) -> None:

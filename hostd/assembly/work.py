@@ -36,6 +36,7 @@ from hostd.assembly.host import Host
 from hostd.assembly.scheduling import Scheduling
 from hostd.assembly.state import State
 from hostd.build import Builder
+from hostd.control.access.guest_consent import GuestConsent
 from hostd.control.access.guest_grants import GuestGrants
 from hostd.control.images.lab_images import ImageCopies
 from hostd.control.storage.holdings import AppRoots
@@ -234,6 +235,10 @@ class Work:
             self.everywhere, state.cluster, clock, claim_here=self.container_service.claim_here
         )
         self.guests = GuestGrants(state.store, scheduling.allocator, clock)
+        self.guest_consent = GuestConsent(
+            state.store, scheduling.allocator, content.fs, content.images
+        )
+        scheduling.allocator.private_fit.on_unread = self.guest_consent.wake
         self.everywhere.on_guest = self.guests.give_function
         scheduling.monitor.check_guest = self.guests.checked_report
         self.claims.check_guest = self.guests.checked_claim

@@ -9,6 +9,7 @@ from hostd.agent.functions.survivors import streaming_methods
 from hostd.functions.allocation import Phase
 from hostd.functions.calls import Input
 from hostd.functions.container import Container
+from hostd.functions.differences import hosts_named_by_author
 from hostd.functions.dispatch import Pool
 from hostd.functions.gangs import Ranks
 from hostd.ids import HostId
@@ -16,6 +17,7 @@ from hostd.model import FunctionDefinition, FunctionSpec, VolumeMount
 from hostd.model.served_models import NAME_VARIABLE
 from hostd.scheduler.bound_to_lab import wish_of
 from hostd.scheduler.ledger import Ledger
+from hostd.scheduler.private_data import secrets_in, with_secrets
 from hostd.scheduler.reclaim import Holder, ModelUse, Reclaimable, Stage
 from hostd.scheduler.request import (
     AllocationRequest,
@@ -45,13 +47,18 @@ def request_of(
     *,
     name: str,
     owner: str = "",
+    author: str = "",
     at_us: int = 0,
     tier: Tier = Tier.FIRST,
     copies: int = 1,
     exhausted: tuple[HostId, ...] = (),
 ) -> AllocationRequest:
-    """The request for containers of a function; it has the function's id."""
+    """The request for containers of a function; it has the function's id.
+
+    ``owner`` is whose call it serves, and ``author`` is the owner of its app.
+    """
     spec = function.spec
+    named = hosts_named_by_author(function, owner, author)
     return AllocationRequest(
         id=function.id,
         kind="function",
@@ -79,6 +86,7 @@ def request_of(
         yields_within_s=None if spec.min_containers or spec.inputs_max > 1 else spec.timeout_s,
         is_paced=spec.size == 1,  # A gang may need more starts at once than a host allows.
         is_preemptible=not spec.nonpreemptible,
+        private=with_secrets(author, named, secrets_in(spec.secrets, spec.mounts)),
     )
 
 
@@ -90,6 +98,7 @@ def next_request(pool: Pool, copies: int, *, at_us: int) -> AllocationRequest:
         pool.function,
         name=pool.name,
         owner=pool.owner if first is None else first.call.owner,
+        author=pool.owner,
         at_us=at_us if first is None else _came_at_us(first),
         tier=Tier.NESTED if pool.line.nested else tier,
         copies=copies,

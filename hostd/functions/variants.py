@@ -13,7 +13,6 @@ makes its pool, with containers and limits of its own. A new version of the app 
 
 from __future__ import annotations
 
-import base64
 import hashlib
 from binascii import Error as Base64Error
 from dataclasses import dataclass, replace
@@ -26,10 +25,11 @@ from hostd.errors import (
     PermissionDeniedError,
     ResourceExhaustedError,
 )
+from hostd.functions.differences import change_of
 from hostd.functions.dispatch import Pool
 from hostd.functions.engine import Engine
 from hostd.ids import FunctionId, derived_id
-from hostd.model import BucketMount, FunctionDefinition, FunctionSpec, FunctionVariant, HostMount
+from hostd.model import BucketMount, FunctionDefinition, FunctionSpec, HostMount
 from hostd.model.apps import MEMORY_SNAPSHOT
 from hostd.store.sealing import PREFIX as SEALED
 
@@ -66,9 +66,7 @@ def variant_of(base: FunctionDefinition, difference: str) -> FunctionDefinition:
         InvalidError: the reference is damaged, or an option is unknown or out of range.
     """
     try:
-        padded = difference + "=" * (-len(difference) % 4)
-        text = base64.b64decode(padded, altchars=b"-_", validate=True)
-        change = msgspec.json.decode(text, type=FunctionVariant)
+        change = change_of(difference)
         if fixed := _FIXED & change.options.keys():
             raise InvalidError(f"{', '.join(sorted(fixed))} of a function cannot be changed")
         # A minimum is a promise for the function itself, not for each set of parameters.

@@ -23,6 +23,7 @@ from hostd.jobs.hidden_crashes import crashes_of_tasks
 from hostd.jobs.options import Array, parse_array
 from hostd.model.jobs import JobProgram, JobState, JobTerms
 from hostd.model.objects import VolumeMount
+from hostd.scheduler.private_data import PrivateData, Resumed, secrets_in
 from hostd.scheduler.request import Software, VolumeUse, directories_of
 from hostd.store.work.job_records import JobAttemptRow, JobRow, TaskRow
 from hostd.store.work.jobs import JobStatus, TaskStatus
@@ -47,6 +48,14 @@ def volumes_of(program: JobProgram) -> tuple[VolumeUse, ...]:
     return tuple(VolumeUse(intern(each.volume_id), each.sub_path) for each in mounts)
 
 
+def private_data_of(owner: str, program: JobProgram) -> PrivateData | None:
+    """Return the secrets and the workspace of a job, if it has either, without its hosts."""
+    secrets = secrets_in(program.secrets, program.mounts)
+    if not (secrets or program.workspace):
+        return None
+    return PrivateData(owner, (), secrets, has_workspace=bool(program.workspace))
+
+
 def host_paths_of(program: JobProgram) -> tuple[str, ...]:
     """Return the paths of its host without which a job cannot begin."""
     if program.slurm is not None and program.slurm.user is not None:
@@ -58,8 +67,9 @@ class Job:
     """A job in the leader's memory. ``changed`` has the tasks that the store must still hear of."""
 
     __slots__ = (
-        "_counts", "_cursor", "_ready", "changed", "dependency", "directories", "id", "name",
-        "number", "overlay", "owner", "status", "submitted_at_us", "tasks", "terms", "volumes",
+        "_counts", "_cursor", "_ready", "_resumed", "changed", "dependency", "directories", "id",
+        "name", "number", "overlay", "owner", "private", "status", "submitted_at_us", "tasks",
+        "terms", "volumes",
     )  # fmt: skip
 
     def __init__(self, row: JobRow, tasks: Iterable[TaskRow] = ()) -> None:
@@ -69,6 +79,8 @@ class Job:
         self.volumes = volumes_of(row.program)
         self.directories = host_paths_of(row.program)
         self.overlay = overlay_of(row.layers, row.program)
+        self.private = private_data_of(row.owner, row.program)
+        self._resumed: Resumed | None = None
         self.tasks: dict[int, TaskStatus] = {}
         self.changed: list[int] = []
         self._counts: dict[JobState, int] = {}
@@ -102,6 +114,17 @@ class Job:
     def pending(self) -> int:
         """How many tasks have neither started nor been released singly."""
         return len(self.array.indexes) - len(self.tasks) + self.count("held")
+
+    @property
+    def resumed(self) -> Resumed | None:
+        """The queued tasks that have had an attempt. It may still list some that have started."""
+        if not self.count("queued"):
+            return None
+        if self._resumed is None:
+            queued = {index for index in self._ready if self.tasks[index].state == "queued"}
+            again = frozenset(index for index in queued if self.tasks[index].attempts)
+            self._resumed = Resumed(self.id, again, sum(self.tasks[e].attempts for e in again))
+        return self._resumed if self._resumed.positions else None
 
     def count(self, state: JobState) -> int:
         """How many rows are in this state."""
@@ -365,3 +388,4 @@ class Job:
         self.changed.append(index)
         if task.state == "queued":
             heapq.heappush(self._ready, index)
+            self._resumed = None

@@ -19,7 +19,7 @@ from hostd.ids import ContainerId, HostId, new_id
 from hostd.jobs.decisions import Decisions
 from hostd.jobs.dependencies import Dependencies
 from hostd.jobs.gang_ends import end_of_gang, ends_gang
-from hostd.jobs.job import Job, host_paths_of, overlay_of, volumes_of
+from hostd.jobs.job import Job, host_paths_of, overlay_of, private_data_of, volumes_of
 from hostd.jobs.options import parse_dependency
 from hostd.jobs.waiting import WaitingJobs, request_for
 from hostd.model.allocations import ExitedAttempt
@@ -279,6 +279,7 @@ class OpenJobs:
             job.status = replace(job.status, queued_at_us=since_us)
         job.set_terms(revision.terms)
         job.volumes = volumes_of(revision.program)
+        job.private = private_data_of(job.owner, revision.program)
         job.directories = host_paths_of(revision.program)
         job.overlay = overlay_of(revision.layers, revision.program)
         self._defer(job)

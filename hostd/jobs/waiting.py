@@ -17,6 +17,7 @@ from hostd.jobs.job import Job
 from hostd.model.jobs import JobTerms
 from hostd.scheduler.loop import Allocator
 from hostd.scheduler.plan import Start
+from hostd.scheduler.private_data import PrivateData
 from hostd.scheduler.request import (
     ALL_DIRECTORIES,
     AllocationRequest,
@@ -61,7 +62,15 @@ _Entry = tuple[int, int, int, int, Part]
 
 
 def request_of(
-    job_id: str, name: str, owner: str, terms: JobTerms, *, at_us: int, priority: int, copies: int
+    job_id: str,
+    name: str,
+    owner: str,
+    terms: JobTerms,
+    *,
+    at_us: int,
+    priority: int,
+    copies: int,
+    private: PrivateData | None = None,
 ) -> AllocationRequest:
     """What some tasks of a job ask the scheduler for."""
     return AllocationRequest(
@@ -88,6 +97,7 @@ def request_of(
         copies=copies,
         image=terms.image_id,
         time_limit_s=terms.time_s,
+        private=private and private._replace(hosts=terms.hosts),
     )
 
 
@@ -95,7 +105,12 @@ def request_for(job: Job, copies: int = 1, position: int | None = None) -> Alloc
     """``request_of`` a job in memory, or of the part to which one of its tasks belongs."""
     part = Part(job, job.part_of(position))
     order = {"at_us": part.queued_at_us, "priority": job.status.priority}
-    request = request_of(job.id, job.name, job.owner, part.terms, copies=copies, **order)
+    private = job.private
+    if (resumed := job.resumed) is not None:
+        private = (private or PrivateData(job.owner, ()))._replace(resumed=resumed)
+    request = request_of(
+        job.id, job.name, job.owner, part.terms, copies=copies, private=private, **order
+    )
     if part.position is not None:
         request = replace(request, id=part.id)
     if directories := _directories(job):
@@ -118,7 +133,8 @@ def _line_key(part: Part) -> tuple[object, ...]:
     job, terms = part.job, part.terms
     size = terms.cores, terms.memory_mib, terms.gpu, terms.hosts, terms.labels, terms.cloud
     gang = terms.nodes, terms.spread, terms.network, terms.needs
-    return job.owner, terms.work_class, *size, *gang, _volume_ids(job), _directories(job)
+    mounts = _volume_ids(job), _directories(job)
+    return job.owner, terms.work_class, *size, *gang, *mounts, job.private is None
 
 
 class WaitingJobs:

@@ -64,6 +64,8 @@ class SandboxRequest(Record, frozen=True, kw_only=True):
     cloud: CloudName | UnsetType = UNSET
     regions: Regions | UnsetType = UNSET
     """Both as in FunctionSpec."""
+    hosts: Annotated[list[Annotated[str, Meta(max_length=253)]], Meta(max_length=100)] = []
+    """It runs on one of these. A rented machine gets its secrets only if it is named here."""
     memory_snapshots: bool = False
     """Its memory can be saved; such a sandbox runs with gVisor."""
     identity_token: bool = False

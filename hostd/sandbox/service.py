@@ -72,6 +72,7 @@ class SandboxOrder(msgspec.Struct, frozen=True):
             mounts=tuple(request.mounts),
             token_life_s=request.timeout_s + 1 if request.identity_token else 0,
             sandbox=(request.app, request.name),
+            named_hosts=tuple(request.hosts),
         )
 
 

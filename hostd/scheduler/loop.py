@@ -34,7 +34,15 @@ from hostd.errors import (
 from hostd.ids import HostId, is_guest
 from hostd.model.allocations import HeldAllocation, StartRange, WaitingRequest
 from hostd.model.staging import Presence
-from hostd.scheduler import architecture_fit, feasible, gpu_names, live_volumes, locality, reasons
+from hostd.scheduler import (
+    architecture_fit,
+    feasible,
+    gpu_names,
+    live_volumes,
+    locality,
+    private_fit,
+    reasons,
+)
 from hostd.scheduler.burst import CloudDemand, CloudPlan
 from hostd.scheduler.cloud_demand import DemandWatch
 from hostd.scheduler.cuda_fit import CUDAFit
@@ -46,6 +54,7 @@ from hostd.scheduler.model_callers import ModelWait
 from hostd.scheduler.notes import notes_for, preemption_notes
 from hostd.scheduler.plan import History, Placement, Plan, Reclaim, Start, plan
 from hostd.scheduler.pools import Cloud
+from hostd.scheduler.private_data import PrivateData, Withheld
 from hostd.scheduler.queue import Queue
 from hostd.scheduler.reasons import Cause
 from hostd.scheduler.reclaim import Reclaimable, running_inputs
@@ -123,6 +132,7 @@ class Allocator:
         self.live_volumes: Mapping[str, LiveTie] = {}
         """Changed through ``set_live_volumes``."""
         self.cuda_fit, self.architecture_fit = CUDAFit(), architecture_fit.ArchitectureFit()
+        self.private_fit = private_fit.PrivateFit()
         self.queue = Queue()
         self.ledger = Ledger()
         self.history = History()
@@ -160,6 +170,7 @@ class Allocator:
         self.history.usage, self._places = Usage(), None
         self._forecaster = Forecaster(self.snapshot, self._clock)
         self._demand = DemandWatch(self._clock)
+        self.private_fit.answers = {}
         self._on_start.clear()
         self._reported.clear()
         self._released.clear()
@@ -251,6 +262,24 @@ class Allocator:
             self._demand.fit.volume_bytes = sizes
             self.set_cloud(self.cloud)
 
+    def private_data_to_read(self) -> set[PrivateData]:
+        """Return the private data of waiting work that only the state can allow or withhold."""
+        return private_fit.to_read(self.queue) if self.cloud.rented else set()
+
+    def set_withheld(self, answers: Mapping[PrivateData, Withheld | None]) -> None:
+        """Take the answers for ``private_data_to_read``. None lets work go to rented machines."""
+        if answers != self.private_fit.answers:
+            self.private_fit.answers = answers
+            self._place_anew()
+            if any(each is not None and not each.is_senders for each in answers.values()):
+                self._refuse_stranded_waiters()
+
+    def _if_allowed(self, request: AllocationRequest) -> tuple[AllocationRequest, list[Host]]:
+        """Return a request as it would be placed without private data, and the rented machines."""
+        accounts = self.ledger.accounts
+        rented = [accounts[each].host for each in self.cloud.rented if each in accounts]
+        return self.cloud.placed(replace(request, withheld=None), self.rules), rented
+
     def _placed(self, request: AllocationRequest) -> AllocationRequest:
         why = self._why_away(request) if self._why_away is not None else ""
         why = why or self.architecture_fit.why_unread(request)
@@ -258,6 +287,7 @@ class Allocator:
 
     def _fitted(self, request: AllocationRequest) -> AllocationRequest:
         request = self.architecture_fit.fitted(request)
+        request = self.private_fit.fitted(request, has_rented=bool(self.cloud.rented))
         if request.volume_ids:
             request = live_volumes.tied(request, self.live_volumes)
         request = self.cloud.placed(gpu_names.renamed(request, self.rules.gpu_names), self.rules)
@@ -313,6 +343,15 @@ class Allocator:
     def check_possible(self, request: AllocationRequest) -> None:
         """Refuse what no host or cap ever allows: NoCapacityError, ResourceExhaustedError."""
         request = gpu_names.renamed(request, self.rules.gpu_names)
+        withheld = self.private_fit.known(request.private) if self.cloud.rented else None
+        self._check_possible(request)
+        if withheld is not None:
+            try:
+                self._check_possible(replace(request, withheld=withheld))
+            except NoCapacityError as error:
+                raise private_fit.refusal(withheld, *self._if_allowed(request)) or error from None
+
+    def _check_possible(self, request: AllocationRequest) -> None:
         live_volumes.refuse_cloud(request, self.live_volumes)
         feasible.check_possible(request, hosts := self.possible_hosts(request))
         architecture_fit.check_possible(request := self.architecture_fit.fitted(request), hosts)
@@ -627,7 +666,10 @@ class Allocator:
             return reasons.Sentence(live_volumes.in_words(away))
         cuda = self.cuda_fit.in_words(request, self._machines())
         processor = architecture_fit.in_words(request, self._machines())
-        data = "; ".join(filter(None, (self._live_in_words(request), data, cuda, processor)))
+        kept = request.withheld and private_fit.in_words(
+            request.withheld, *self._if_allowed(request)
+        )
+        data = "; ".join(filter(None, (self._live_in_words(request), data, cuda, processor, kept)))
         return reasons.sentence(request, reason, now_us=now_us, cloud=cloud, data=data)
 
     # --- allocations -----------------------------------------------------------------------------

@@ -253,8 +253,8 @@ class Cloud:
         return list(self.rented)
 
     def usable_rented(self, request: AllocationRequest, rules: Rules) -> list[HostId]:
-        """Return those of them that its owner may use."""
-        named = self.named_rented(request)
+        """Return those of them that its owner may use, and that may have what it brings."""
+        named = _not_withheld(request, self.named_rented(request))
         return [each for each in named if is_among(request.owner, self.rented[each], rules)]
 
     def placed(self, request: AllocationRequest, rules: Rules) -> AllocationRequest:
@@ -292,7 +292,11 @@ class Cloud:
         # Functions are checked before their owner is known.
         pools = self.usable(request, rules) if request.owner else named
         named_rented = self.named_rented(request)
-        rented = self.usable_rented(request, rules) if request.owner else named_rented
+        rented = (
+            self.usable_rented(request, rules)
+            if request.owner
+            else _not_withheld(request, named_rented)
+        )
         if request.cloud.cloud == "only" and not (pools or rented):
             why = "there is no pool for it"
             if named_rented:
@@ -376,6 +380,11 @@ def is_among(owner: str, users: Sequence[str], rules: Rules) -> bool:
 def first_cost(offer: Offer) -> float:
     """The dollars that a budget must have left for a launch."""
     return offer.price * FIRST_PAID_S / 3_600
+
+
+def _not_withheld(request: AllocationRequest, rented: list[HostId]) -> list[HostId]:
+    withheld = request.withheld
+    return rented if withheld is None else [each for each in rented if each == withheld.but_on]
 
 
 def is_meant(pool: Pool, wish: CloudWish) -> bool:

@@ -13,6 +13,7 @@ from typing import Final, NamedTuple
 from hostd.ids import HostId
 from hostd.model import HostMount, Mount, VolumeMount
 from hostd.model.allocations import AllocationKind, HeldAllocation, WorkClass, gpu_memory_of
+from hostd.scheduler.private_data import PrivateData, Withheld
 from hostd.scheduler.resources import Resources, Slot, one_container
 
 SLOTS: Final[Mapping[AllocationKind, Slot]] = {
@@ -209,6 +210,10 @@ class AllocationRequest:
     """These containers wait for the answers of a served model (``model_callers.py``)."""
     model: str = ""
     """The name of that model."""
+    private: PrivateData | None = None
+    """The secrets and homes that it would bring to its host."""
+    withheld: Withheld | None = None
+    """Why rented machines do not get it. The allocator works it out from ``private``."""
 
     @property
     def shape(self) -> Shape:

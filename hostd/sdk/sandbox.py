@@ -34,6 +34,7 @@ from hostd.sdk.options import (
     check_absolute,
     check_env,
     check_name,
+    constraint_fields,
     flag,
     gpu_wishes,
     number,
@@ -128,6 +129,7 @@ class Sandbox(Shareable):
         gpu_memory: Union[int, str, None] = None,
         cloud: str | None = None,
         region: Union[str, Sequence[str], None] = None,
+        hosts: Sequence[str] | None = None,
         cpu: Request = None,
         memory: Request = None,
         block_network: bool = False,
@@ -157,6 +159,7 @@ class Sandbox(Shareable):
         Args:
             isolation: ``gvisor`` or ``runc``; ``auto`` takes a recent gVisor if the host has one.
             gpu: as for a function; it then runs without gVisor.
+            hosts: it runs on one of these. A rented machine gets secrets only if it is named here.
             enable_memory_snapshot: allows ``snapshot_memory``.
             cidr_allowlist: it reaches these networks only, and no name server that is not in them.
             outbound_domain_allowlist: it resolves these names only, and reaches their addresses.
@@ -191,6 +194,7 @@ class Sandbox(Shareable):
             "memory_snapshots": enable_memory_snapshot or _experimental_enable_snapshot,
             "identity_token": include_oidc_identity_token,
             **_limits(cpu, memory),
+            **constraint_fields(hosts, None, None),
         }
         allowed = outbound_cidr_allowlist if cidr_allowlist is None else cidr_allowlist
         policy = policy_fields(allowed, outbound_domain_allowlist, inbound=inbound_cidr_allowlist)

@@ -18,9 +18,11 @@ from hostd.clock import SystemClock
 from hostd.ids import GUEST_PREFIX, HostId, new_id
 from hostd.peer.guest_admission import admit_guest, make_request, save_admission
 from hostd.peer.joining import SHARED_BY_ALL
+from hostd.store.cloud.rented import RecordRental
 from tests.cluster.jobs import host_id_of
 from tests.cluster.lab import wait_for
 from tests.daemon_process import CACHE, DaemonProcess, free_port, shared_data_dir
+from tests.support.ssh_door import Door, ssh_door
 from tests.unit.peer.one_host import one_host
 
 ISSUER = "https://lab.example.org"
@@ -84,11 +86,14 @@ class GuestLab:
         return [*keys, (data / "pki/ca.key").read_bytes().splitlines()[2]]
 
 
-async def _admit(data_dir: Path, guests: list[Guest]) -> None:
+async def _admit(data_dir: Path, guests: list[Guest], door: Door | None = None) -> None:
     async with one_host(data_dir) as host:
         (data_dir / "host-id").write_text(host.cluster.host_id)
         (data_dir / "api-token").write_text(f"hd_{secrets.token_hex(20)}")
         for guest in guests:
+            if door is not None:
+                rental = door.rental(data_dir)
+                await host.store.propose(RecordRental(at_us=1, id=guest.id, rental=rental))
             admission = await admit_guest(
                 host.cluster,
                 host.store,
@@ -119,10 +124,12 @@ def lab_with_guests(
     with_api: bool = False,
     data_dir: Path | None = None,
     way_to: Callable[[str], str] = lambda address: address,
+    is_rented: bool = False,
 ) -> Iterator[GuestLab]:
     """The first guest has a daemon. The first member leads, and has the base image.
 
-    ``way_to`` returns the address at which the lab reaches the address of a guest.
+    ``way_to`` returns the address at which the lab reaches the address of a guest. With
+    ``is_rented``, the only guest is a rented machine, and that way leads through SSH.
     """
     data_dir = data_dir or shared_data_dir()
     directory = Path(tempfile.mkdtemp(prefix="guests-", dir=CACHE))
@@ -132,9 +139,10 @@ def lab_with_guests(
             Guest(HostId(new_id(GUEST_PREFIX)), name, directory / name, f"127.0.0.1:{free_port()}")
             for name in names
         ]
+        door = stack.enter_context(ssh_door(guests[0].address)) if is_rented else None
         for guest in guests:
-            guest.public_address = way_to(guest.address)
-        pool.submit(asyncio.run, _admit(data_dir, guests)).result()
+            guest.public_address = door.address if door else way_to(guest.address)
+        pool.submit(asyncio.run, _admit(data_dir, guests, door)).result()
         hosts = [
             _daemon(
                 directory / str(number) if number else data_dir,

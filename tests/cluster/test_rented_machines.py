@@ -99,7 +99,8 @@ def test_a_rented_machine_works_through_an_outage_a_reboot_and_an_upgrade_until_
         assert OWN_FILE.decode() in log
         world.hostctl("volume", "get", "own", "copy", "copy")
         assert (world.directory / "copy").read_bytes() == (world.directory / "own").read_bytes()
-        assert OWN_SECRET[::-1] in world.hostctl("run", str(PROGRAM))
+        named = {"RENTED_MACHINE": guest["name"]}
+        assert OWN_SECRET[::-1] in world.hostctl("run", str(PROGRAM), env=named)
         in_lab = world.wait_job(world.submit("--cloud", "never", "--", "true"))
         assert in_lab["attempts"][0]["host_id"] != guest["id"]
 

@@ -34,6 +34,7 @@ from hostd.scheduler.resources import NOTHING
 from hostd.store import CreateObject, Sealer, Store
 from hostd.store.apps import CreateEnvironment
 from hostd.store.cloud.guests import AdmitGuest
+from hostd.store.cloud.rented import RecordRental, Rental
 from hostd.store.files.fences import Fence
 from hostd.store.identity import Issuer
 from hostd.store.work.attempts import AttemptRow, RecordAttempts
@@ -58,6 +59,7 @@ class Leader:
     def place(self, container: str, host_id: HostId = GUEST, **fields: Any) -> FunctionDefinition:
         spec = FunctionSpec(name="f", image_id=IMAGE, module="m", qualname="f", **fields)
         function = FunctionDefinition(id=new_id("fu"), app_id="ap-1", spec=spec, layers=(IMAGE,))
+        function = dataclasses.replace(function, owner="ada", author="ada")
         held = HeldAllocation(id=container, kind="function", owner="ada", cpu=1)
         self.ledger.put(Allocation(held=held, host_id=host_id))
         self.guests.give_function(host_id, container, function)
@@ -190,3 +192,58 @@ async def test_work_that_was_given_up_on_a_guest_gets_no_newer_version(leader, t
         assert await leader.ask("restraint", "ct-1", host_id=OTHER) is None
     finally:
         await store.close()
+
+
+async def rent(leader, *earlier_work):
+    """Make ``GUEST`` a rented machine, and store a secret of ada, of bob and of nobody."""
+    rental = Rental(account="", host_key="", sealed_key="", earlier_work=earlier_work)
+    await leader.store.propose(RecordRental(at_us=1, id=GUEST, rental=rental))
+    for owner in ("ada", "bob", ""):
+        fields = {"object_kind": "secret", "environment": "main", "name": f"of-{owner}"}
+        await leader.store.propose(
+            CreateObject(at_us=1, id=f"st-{owner}", owner_name=owner, **fields)
+        )
+
+
+@pytest.mark.parametrize(
+    ("secret", "hosts", "is_sent"),
+    [
+        ("st-ada", [], False),
+        ("st-ada", [OTHER], False),
+        ("st-ada", [GUEST], True),
+        ("st-bob", [GUEST], False),
+        ("st-", [], False),
+        ("st-", [GUEST], True),
+        ("sealed:x", [], False),
+        ("sealed:x", [GUEST], True),
+    ],
+)
+@pytest.mark.parametrize("is_of_bucket", [False, True])
+async def test_work_that_was_placed_on_a_rented_machine_by_mistake_gets_no_secret(
+    leader, secret, hosts, is_sent, is_of_bucket
+):
+    await rent(leader)
+    bucket = BucketMount(path="/b", bucket="b", secret=secret)
+    fields = {"mounts": [bucket]} if is_of_bucket else {"secrets": [secret]}
+    leader.place("ct-own", hosts=hosts, **fields)
+    if is_sent:
+        assert await leader.ask("secret", secret) == {"OF": secret}
+    else:
+        with pytest.raises(PermissionDeniedError, match="to the rented machine"):
+            await leader.ask("secret", secret)
+
+
+async def test_a_rented_machine_gets_no_identity_token_without_the_word(leader):
+    await rent(leader)
+    leader.place(
+        "ct-own", mounts=[BucketMount(path="/b", bucket="b", role_arn="arn:aws:iam::1:role/r")]
+    )
+    with pytest.raises(PermissionDeniedError, match="to the rented machine"):
+        await leader.ask("identity", "main", 60)
+
+
+@pytest.mark.parametrize("host_id", [GUEST, OTHER], ids=["before the upgrade", "in a pool"])
+async def test_earlier_work_and_instances_of_pools_need_no_word(leader, host_id):
+    await rent(leader, "ct-own")
+    leader.place("ct-own", host_id, secrets=["st-bob"])
+    assert await leader.ask("secret", "st-bob", host_id=host_id) == {"OF": "st-bob"}

@@ -199,7 +199,11 @@ class RentedMachines:
         if users is None:
             users = before.users if before is not None else ()
         return Rental(
-            account=steps.login.user, host_key=steps.host_key, sealed_key=sealed_key, users=users
+            account=steps.login.user,
+            host_key=steps.host_key,
+            sealed_key=sealed_key,
+            users=users,
+            earlier_work=before.earlier_work if before is not None else (),
         )
 
     async def _set_up(

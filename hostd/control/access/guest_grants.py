@@ -16,12 +16,15 @@ from typing import TYPE_CHECKING
 from msgspec.structs import replace
 
 from hostd.clock import Clock, scaled
+from hostd.control.access.guest_consent import check_secrets, rented_machine
 from hostd.errors import Error
+from hostd.functions.differences import hosts_named_by_author
 from hostd.ids import ContainerId, HostId, is_guest
 from hostd.log import get_logger
 from hostd.model import FunctionDefinition, HeldInput
 from hostd.model.architectures import OF_HOSTS
 from hostd.runtime.patience import Patience
+from hostd.scheduler.private_data import secrets_in
 from hostd.store.cloud.guests import ExpireGuests, Grant, RecordGrants
 
 if TYPE_CHECKING:
@@ -70,16 +73,23 @@ class GuestGrants:
                 secrets=tuple(spec.secrets),
                 mounts=tuple(spec.mounts),
                 function=dataclasses.replace(function, spec=spec),
+                named_hosts=hosts_named_by_author(function, function.owner, function.author),
             )
         )
 
     async def extend(
         self, host_id: HostId, sandbox_id: str, secrets: Sequence[str], images: Sequence[str]
     ) -> None:
-        """A running sandbox on a guest gets these too."""
+        """A running sandbox on a guest gets these too.
+
+        Raises:
+            PermissionDeniedError: the guest is a rented machine that may not have the secrets.
+        """
+        machine = await rented_machine(self._store, host_id)
         async with self._writing:
             await self._write()
             for grant in (await self._stored(host_id, [sandbox_id])).values():
+                await check_secrets(self._store, machine, grant, secrets_in(secrets, ()))
                 more = replace(
                     grant,
                     secrets=tuple(dict.fromkeys((*grant.secrets, *secrets))),
@@ -143,6 +153,7 @@ class GuestGrants:
                 images=job.layers,
                 secrets=tuple(job.program.secrets),
                 mounts=tuple(job.program.mounts),
+                named_hosts=job.terms.of_task(attempt.position).hosts,
                 has_ended=attempt.ended_at_us > 0,
             )
             for attempt in attempts

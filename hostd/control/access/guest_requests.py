@@ -17,6 +17,7 @@ import msgspec
 from msgspec.structs import replace
 
 from hostd.allocations.single_attempts import read_order
+from hostd.control.access import guest_consent
 from hostd.control.access.guest_grants import CORES_MAX
 from hostd.errors import ConflictError, ConnectionError, InvalidError, PermissionDeniedError
 from hostd.ids import Digest, HostId, ImageId
@@ -27,6 +28,7 @@ from hostd.runtime.curve import Curve
 from hostd.runtime.volumes import token_files
 from hostd.runtime.volumes.commit_record import LOST_MAX, WRITTEN_MAX
 from hostd.runtime.volumes.writers.host_commits import CommitsQuestion
+from hostd.scheduler.private_data import OWN, SAVED_HOME, WORKSPACE, Withheld, secrets_in
 from hostd.store import CommitVolume, RecordImage, domains
 from hostd.store.change import Change
 from hostd.store.cloud.guests import Grant
@@ -41,6 +43,7 @@ from hostd.store.work.jobs import ReportJobAttempts
 if TYPE_CHECKING:
     from hostd.agent.functions.credentials import ContainerCredentials
     from hostd.clock import Clock
+    from hostd.control.access.guest_consent import GuestConsent
     from hostd.control.access.guest_grants import GuestGrants
     from hostd.fs import ImageStore
     from hostd.peer import Cluster, Peers
@@ -49,6 +52,7 @@ if TYPE_CHECKING:
     from hostd.runtime.volumes.writers.lab_commits import LabCommits
     from hostd.scheduler.loop import Allocator
     from hostd.store import Sealer, Store
+    from hostd.store.hosts import HostRow
     from hostd.store.identity import Issuer
     from hostd.store.objects import ObjectRow
     from hostd.store.work.job_records import JobAttemptRow
@@ -75,6 +79,7 @@ class GuestRequests:
     credentials: ContainerCredentials
     guests: GuestGrants
     commits: LabCommits
+    consent: GuestConsent
     delivered: dict[ImageId, float] = field(default_factory=dict)
     """The images that have arrived from guests lately, each with its time."""
 
@@ -126,14 +131,36 @@ class _Guest:
         return row if row is not None and row.host_id == self._id else None
 
     async def job(self, request: Request) -> object:
-        is_its = any(each.job_id == request.key for each in await self.attempts(request))
-        return await self._store.jobs.get(request.key) if is_its else None
+        its = [each for each in await self.attempts(request) if each.job_id == request.key]
+        job = await self._store.jobs.get(request.key) if its else None
+        # Whoever knows the layers of a job can read them, and some are its workspace's home.
+        if job is not None and job.program.workspace:
+            unnamed = [await self._unnamed_machine(each) for each in its]
+            if all(unnamed):  # The attempt then fails with the refusal of its task.
+                return job._replace(layers=job.layers[-1:])
+        return job
+
+    async def _unnamed_machine(self, attempt: JobAttemptRow) -> HostRow | None:
+        """Return this guest if it is a rented machine that an attempt's owner has not named."""
+        machine = await guest_consent.rented_machine(self._store, self._id, attempt.container_id)
+        if machine is None:
+            return None
+        grant = await self._grant(attempt.container_id, may_have_ended=True)
+        return None if guest_consent.names_of(machine, grant.named_hosts) else machine
 
     async def task(self, request: Request) -> object:
         key = request.key, request.number
-        if not any((each.job_id, each.position) == key for each in await self.attempts(request)):
+        its = [e for e in await self.attempts(request) if (e.job_id, e.position) == key]
+        if not its:
             raise self._refusal(f"job {request.key}")
-        return await self._store.jobs.task(*key)
+        task = await self._store.jobs.task(*key)
+        if (machine := await self._unnamed_machine(its[-1])) is not None:
+            job = await self._store.jobs.get(request.key)
+            if job is not None and job.program.workspace:
+                raise guest_consent.refusal(Withheld(WORKSPACE), machine, "job")
+            if task and await self._leader.consent.place_of_home(task) not in (None, self._id):
+                raise guest_consent.refusal(Withheld(SAVED_HOME), machine, "job")
+        return task
 
     async def order(self, request: Request) -> Order | None:
         if await self.attempt(request) is None:
@@ -235,19 +262,37 @@ class _Guest:
     # --- secrets and identities -----------------------------------------------------------------
 
     async def secret(self, request: Request) -> dict[str, str]:
+        needing = []
         for grant in await self._running(request.key):
             buckets = (each.secret for each in grant.mounts if isinstance(each, BucketMount))
             if request.key in (*grant.secrets, *buckets):
-                return await self._leader.attachments.variables(request.key)
-        raise self._refusal(f"secret {request.key:.40}")
+                needing.append(grant)
+        await self._check_any(needing, secrets_in([request.key], ()), f"secret {request.key:.40}")
+        return await self._leader.attachments.variables(request.key)
+
+    async def _check_any(self, grants: list[Grant], secrets: tuple[str, ...], what: str) -> None:
+        """Refuse secrets unless one of the containers that need them may have them here."""
+        refusal = self._refusal(what)
+        for grant in grants:
+            machine = await guest_consent.rented_machine(self._store, self._id, grant.held.id)
+            try:
+                await guest_consent.check_secrets(self._store, machine, grant, secrets)
+            except PermissionDeniedError as error:
+                refusal = error
+            else:
+                return
+        raise refusal
 
     async def identity(self, request: Request) -> str:
+        needing = []
         for grant in await self._running(request.key):
             has_role = any(isinstance(each, BucketMount) and each.role_arn for each in grant.mounts)
             life_s = max(grant.token_life_s, token_files.LIFE_S if has_role else 0)
             if grant.environment == request.key and life_s and request.number <= life_s:
-                return await self._leader.issuer.token(request.key, life_s=request.number)
-        raise self._refusal(f"such an identity token of environment {request.key}")
+                needing.append(grant)
+        what = f"such an identity token of environment {request.key}"
+        await self._check_any(needing, (OWN,), what)
+        return await self._leader.issuer.token(request.key, life_s=request.number)
 
     async def credential(self, request: Request) -> str:
         if (await self._grant(request.key)).held.kind not in ("function", "job"):

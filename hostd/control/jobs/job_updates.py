@@ -10,6 +10,7 @@ from weakref import WeakValueDictionary
 from msgspec.structs import replace
 
 from hostd.clock import Clock
+from hostd.control.access.guest_consent import names_of
 from hostd.control.jobs.job_views import Found, refuse_unbuilt
 from hostd.control.jobs.job_workspaces import JobWorkspaces, check_volumes_exist
 from hostd.control.jobs.jobs import (
@@ -20,7 +21,7 @@ from hostd.control.jobs.jobs import (
 )
 from hostd.control.pipelines.inputs import outdated_inputs
 from hostd.control.work.slurm_site import site_of
-from hostd.errors import ConflictError, InvalidError, NotFoundError
+from hostd.errors import ConflictError, InvalidError, NotFoundError, PermissionDeniedError
 from hostd.fs.versions.compare import changed_between
 from hostd.fs.versions.patching import view_of
 from hostd.ids import HostId, ImageId
@@ -126,6 +127,7 @@ class JobUpdates:
                 raise NotFoundError(f"job {found.row.id} has just been deleted")
             found = found._replace(row=row)
             changed = self._changed(found, wanted)
+            await self._check_named_machines(found, wanted, who)
             revision = Revision(
                 job_id=row.id,
                 at_us=self.clock.wall_us(),
@@ -168,6 +170,18 @@ class JobUpdates:
             for each in opened:
                 await self.job_workspaces.close(each)
             return notes
+
+    async def _check_named_machines(self, found: Found, wanted: JobUpdate, who: str) -> None:
+        """Let only a job's owner name a rented machine, which then gets the job's secrets."""
+        if not wanted.hosts or who == found.row.owner:
+            return
+        for host in await self.store.hosts.all():
+            if host.rental is not None and names_of(host, tuple(wanted.hosts)):
+                raise PermissionDeniedError(
+                    f"only {found.row.owner} can send {found.title} to the rented machine"
+                    f" {host.name}, which would get its secrets and its home",
+                    hint="--cloud only sends a job there that has neither",
+                )
 
     async def _store(self, found: Found, revision: Revision, wanted: JobUpdate) -> None:
         position = found.position

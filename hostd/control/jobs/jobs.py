@@ -38,7 +38,7 @@ from hostd.errors import (
 from hostd.fs import ImageStore
 from hostd.ids import ImageId, new_id
 from hostd.jobs.controller import JobController
-from hostd.jobs.job import ENDED, Job, overlay_of
+from hostd.jobs.job import ENDED, Job, overlay_of, private_data_of
 from hostd.jobs.open_jobs import OpenJobs
 from hostd.jobs.options import Condition, parse_array, parse_dependency, parse_signal
 from hostd.jobs.results.names import counter_rank, goal_of, split_goal
@@ -551,7 +551,8 @@ class Jobs:
 
 def _request(job: AddJob) -> AllocationRequest:
     order = {"at_us": job.at_us, "priority": job.status.priority}
-    request = request_of(job.id, job.name, job.owner, job.terms, copies=1, **order)
+    private = private_data_of(job.owner, job.program)
+    request = request_of(job.id, job.name, job.owner, job.terms, copies=1, private=private, **order)
     return dataclasses.replace(request, volume_ids=volume_ids_of(job.program.mounts))
 
 

@@ -28,6 +28,7 @@ from hostd.scheduler.feasible import matches
 from hostd.scheduler.gpus import choose_first
 from hostd.scheduler.ledger import Host
 from hostd.scheduler.loop import Allocator
+from hostd.scheduler.private_data import PrivateData, secrets_in, with_secrets
 from hostd.scheduler.reasons import ordinal
 from hostd.scheduler.request import (
     NO_CLOUD,
@@ -53,6 +54,12 @@ GPU_RUN_WAIT_S = 7 * 86_400.0
 """The same for a command that borrows GPUs, which may wait behind long jobs."""
 NAME_CHARACTERS_MAX = 60
 _PREFIXES: dict[AllocationKind, str] = {"sandbox": "sb", "build": "bs", "shell": "ct"}
+
+
+def _private_data(owner: str, wanted: SandboxRequest | ShellRequest) -> PrivateData | None:
+    has_identity = isinstance(wanted, SandboxRequest) and wanted.identity_token
+    secrets = secrets_in(wanted.secrets, wanted.mounts, has_identity=has_identity)
+    return with_secrets(owner, wanted.hosts, secrets)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -84,10 +91,11 @@ class Placer:
             has_colleagues: the lab has other users. So it has if others have run work lately.
         """
         has_run_work = self.allocator.history.usage.by_owner.keys() | self.allocator.ledger.held
-        constraints, cloud = Constraints(), wish_of(wanted, is_restored=origin is not None)
+        constraints = Constraints(hosts=tuple(wanted.hosts))
+        cloud = wish_of(wanted, is_restored=origin is not None)
         if wanted.tunnels and not is_beyond_loopback(self.web_listen):
             # On another host nobody could reach its ports.
-            constraints = Constraints(only_host=self.cluster.host_id)
+            constraints = constraints._replace(only_host=self.cluster.host_id)
         elif origin is not None and self._has_sandbox_slot(origin):
             constraints = Constraints(hosts=(origin,))
         return self._allocate(
@@ -378,6 +386,7 @@ class Placer:
             time_limit_s=time_limit_s,
             volume_ids=volume_ids_of(wanted.mounts) if wanted else (),
             leaves_places=leaves_places,
+            private=_private_data(requester.owner, wanted) if wanted else None,
         )
         if requester.on_request is not None:
             requester.on_request(request.id)

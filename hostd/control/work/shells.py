@@ -115,6 +115,7 @@ class ShellControl:
                 images=order.layers,
                 secrets=tuple(wanted.secrets),
                 mounts=tuple(wanted.mounts),
+                named_hosts=tuple(wanted.hosts),
             )
             await self.attempts.place(needs, order)
             client.on_resumable(held.id, self._key(held.id))

@@ -57,6 +57,8 @@ class Grant(msgspec.Struct, frozen=True, kw_only=True):
     """What a function's container runs, without the names of its files."""
     sandbox: tuple[str, str | None] | None = None
     """App and name of a sandbox."""
+    named_hosts: tuple[str, ...] = ()
+    """The hosts that its owner has named. A rented machine gets secrets only if it is one."""
     has_ended: bool = False
     """Only its last commits and readings are taken."""
 

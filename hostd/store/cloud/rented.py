@@ -31,6 +31,8 @@ class Rental(msgspec.Struct, frozen=True, kw_only=True):
     """The lab's key pair for this machine, sealed as the variables ``private`` and ``public``."""
     users: tuple[str, ...] = ()
     """The users and groups that may use the machine. If it is empty, all may."""
+    earlier_work: tuple[str, ...] = ()
+    """The containers that got their secrets and homes there before those needed an owner's word."""
 
 
 class RecordRental(Change, frozen=True, kw_only=True):

@@ -231,9 +231,14 @@ class JobRecords:
         return {row[0]: row[1] for row in await self._reader.rows(sql, (_json(ids),))}
 
     async def open_after(self, number: int, *, limit: int) -> list[JobRow]:
-        """Open jobs in the order in which they came. A program has only its mounts and PATH."""
+        """Open jobs in the order in which they came.
+
+        A program has only what decides where it may run: its mounts, secrets, workspace and PATH.
+        """
         program = (
             "json_object('mounts', json(coalesce(json_extract(program, '$.mounts'), '[]')),"
+            " 'secrets', json(coalesce(json_extract(program, '$.secrets'), '[]')),"
+            " 'workspace', coalesce(json_extract(program, '$.workspace'), ''),"
             " 'env', json_object('PATH', coalesce(json_extract(program, '$.env.PATH'), '')))"
         )
         columns = _OUTLINE.replace("'[]'", "layers").replace("'{}'", program)

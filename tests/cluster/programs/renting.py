@@ -7,7 +7,9 @@ import hostd
 app = hostd.App("renting")
 
 
-@app.function(labels={"place": "rented"}, secrets=[hostd.Secret.from_name("own")])
+@app.function(
+    hosts=[os.environ.get("RENTED_MACHINE", "unset")], secrets=[hostd.Secret.from_name("own")]
+)
 def reversed_secret() -> str:
     return os.environ["KEY"][::-1]
 

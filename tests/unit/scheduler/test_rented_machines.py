@@ -8,6 +8,7 @@ import pytest
 from hostd.errors import NoCapacityError
 from hostd.model.shares import ShareRule
 from hostd.scheduler.pools import Cloud, PoolState, machine_of
+from hostd.scheduler.private_data import OWN, PrivateData
 from hostd.scheduler.request import CloudWish
 from hostd.scheduler.rules import Rules
 from tests.fakes.unlike_hosts import UnlikeHosts, host
@@ -108,3 +109,20 @@ def test_a_busy_rented_machine_opens_no_pool_to_anybody(users, work_class, launc
     lab.submit("fillers", cpu=2.0, copies=3, time_limit_s=86_400)
     lab.submit("r", cpu=1.0, work_class=work_class)
     assert len(asyncio.run(lab.allocator.plan_cloud(lambda: cloud)).launches) == launches
+
+
+def test_a_pool_launches_for_work_whose_secrets_keep_it_off_the_idle_rented_machine():
+    lab, cloud = UnlikeHosts(host("lab", cpu=2.0), BOX), cloud_with_pool()
+    lab.allocator.set_cloud(cloud)
+    lab.submit("filler", cpu=2.0, time_limit_s=86_400)
+    lab.submit("r", cpu=1.0, private=PrivateData("ada", (), (OWN,)))
+    assert len(asyncio.run(lab.allocator.plan_cloud(lambda: cloud)).launches) == 1
+
+
+def test_work_with_secrets_that_waited_before_a_machine_came_stays_in_the_lab():
+    lab = UnlikeHosts(host("lab", cpu=2.0))
+    lab.submit("filler", cpu=2.0)
+    lab.submit("r", cpu=1.0, private=PrivateData("ada", (), (OWN,)))
+    lab.allocator.set_host(BOX)
+    lab.settle()
+    assert hosts_of(lab) == ["lab"]
