@@ -21,6 +21,17 @@ def old():
         yield OldState(db)
 
 
+def test_a_rented_machine_lists_the_containers_that_run_there(old):
+    rental = {"account": "ubuntu", "host_key": "k", "sealed_key": "s"}
+    old.add("rented_machines", id="hg-1", content=json.dumps(rental))
+    old.add_attempt(1, host_id="hg-1", ended_at_us=5)
+    old.add_attempt(2, host_id="hg-1")
+    old.add_attempt(3, host_id="hg-2")
+    old.add("guest_grants", id="ct-function", host_id="hg-1")
+    ((content,),) = old.migrated("SELECT content FROM rented_machines")
+    assert json.loads(content) == rental | {"earlier_work": ["ct-2", "ct-function"]}
+
+
 def test_the_last_step_leads_to_the_present_schema():
     assert list(STEPS) == list(range(8, SCHEMA_VERSION + 1))
 
