@@ -221,7 +221,8 @@ DESCRIPTIONS = {
     "runtime.open_addresses": (
         "[The lab's own servers](../admin/network.md#let-containers-reach-the-labs-servers) that"
         " containers may reach, separated by commas. Each entry is a name, an address or a"
-        " network, with an optional port or range of ports."
+        " network, with an optional port or range of ports. A sandbox reaches only those that its"
+        " allowlists name."
     ),
     "runtime.inherit_proxy": (
         "If `true`, functions, jobs, shells and sandboxes get [the daemon's proxy"

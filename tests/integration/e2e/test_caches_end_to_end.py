@@ -193,7 +193,8 @@ def test_a_fetched_model_is_found_unasked_unless_somebody_has_changed_it(lab, mo
     loaded = job(lab.bob, f"tell(load({sound.name!r}), load({changed.name!r}))")
     assert loaded == [link(sound.weights), copy(changed.weights)]
     assert lab.hub.downloads_of(sound.weights) == 1
-    mounted = ("--volume", "model-cache:/root/.cache/huggingface/hub", "--env", "HF_HUB_OFFLINE=1")
+    lab.daemon.hostctl("volume", "share", "model-cache").check_returncode()
+    mounted = ("--volume=model-cache:/root/.cache/huggingface/hub:ro", "--env=HF_HUB_OFFLINE=1")
     assert job(lab.bob, f"tell(load({sound.name!r}))", *mounted) == [copy(sound.weights)]
 
 
