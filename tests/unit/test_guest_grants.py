@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import base64
 import dataclasses
+import json
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -14,6 +17,8 @@ from hostd.control.access.guest_grants import GuestGrants
 from hostd.control.access.guest_requests import QUESTIONS, GuestRequests, _Guest
 from hostd.control.work.sandboxes import check_place
 from hostd.errors import ConflictError, InvalidError, PermissionDeniedError
+from hostd.functions.requests import request_of
+from hostd.functions.variants import variant_of
 from hostd.ids import HostId, new_id
 from hostd.model import (
     BucketMount,
@@ -24,6 +29,7 @@ from hostd.model import (
     VolumeMount,
 )
 from hostd.model.allocations import HeldAllocation
+from hostd.model.jobs import JobProgram, JobTerms
 from hostd.peer.guest_store import GuestStore, Request
 from hostd.peer.reports import HostReport
 from hostd.runtime.patience import Patience
@@ -38,6 +44,8 @@ from hostd.store.cloud.rented import RecordRental, Rental
 from hostd.store.files.fences import Fence
 from hostd.store.identity import Issuer
 from hostd.store.work.attempts import AttemptRow, RecordAttempts
+from hostd.store.work.job_records import JobAttemptRow, JobRow, TaskRow
+from hostd.store.work.jobs import JobStatus, TaskStatus
 from tests.state_host import with_parts
 
 GUEST, OTHER = HostId(new_id("hg")), HostId(new_id("hg"))
@@ -74,6 +82,7 @@ class Leader:
             store=self.store,
             clock=CLOCK,
             guests=self.guests,
+            consent=SimpleNamespace(place_of_home=AsyncMock(return_value="a host of the lab")),
             attachments=SimpleNamespace(variables=variables),
             issuer=Issuer("https://lab.example.org", sealer=Sealer("ab" * 32), clock=CLOCK),
         )
@@ -247,3 +256,42 @@ async def test_earlier_work_and_instances_of_pools_need_no_word(leader, host_id)
     await rent(leader, "ct-own")
     leader.place("ct-own", host_id, secrets=["st-bob"])
     assert await leader.ask("secret", "st-bob", host_id=host_id) == {"OF": "st-bob"}
+
+
+def misplace_job(leader, monkeypatch, *, hosts=(), workspace="", files=None):
+    """Let the state say that a job runs on ``GUEST``, which the scheduler would not allow."""
+    terms, program = JobTerms(hosts=hosts), JobProgram(workspace=workspace)
+    layers = ("im-code", "im-home", IMAGE)
+    job = JobRow(1, "fc-1", "j", "ada", "main", 1, terms, program, layers, "", JobStatus())
+    attempt = JobAttemptRow("ct-1", job.id, 0, 2, GUEST, (), 1)
+    task = TaskRow(job.id, 0, TaskStatus(state="running"), files)
+    answers = {"get": job, "by_ids": [job], "task": task}
+    answers |= {"open_on": [attempt], "attempts_among": [attempt]}
+    for name, answer in answers.items():
+        monkeypatch.setattr(leader.store.jobs, name, AsyncMock(return_value=answer))
+
+
+@pytest.mark.parametrize("hosts", [(), (GUEST,)])
+async def test_the_layers_of_a_workspace_are_told_only_to_a_named_machine(
+    leader, monkeypatch, hosts
+):
+    await rent(leader)
+    misplace_job(leader, monkeypatch, hosts=hosts, workspace="dev")
+    assert ("im-home" in (await leader.ask("job", "fc-1")).layers) == bool(hosts)
+
+
+@pytest.mark.parametrize("home", [{"workspace": "dev"}, {"files": "im-saved"}])
+async def test_the_task_of_a_misplaced_job_with_a_home_is_refused(leader, monkeypatch, home):
+    await rent(leader)
+    misplace_job(leader, monkeypatch, **home)
+    with pytest.raises(PermissionDeniedError, match="home"):
+        await leader.ask("task", "fc-1")
+
+
+@pytest.mark.parametrize(("caller", "named"), [("ada", ("box",)), ("bob", ())])
+def test_only_an_apps_owner_sends_its_secrets_by_the_options_of_a_call(caller, named):
+    spec = FunctionSpec(name="f", image_id=IMAGE, module="m", qualname="f", secrets=["st-ada"])
+    base = FunctionDefinition(id=new_id("fu"), app_id="ap-1", spec=spec, layers=(IMAGE,))
+    difference = base64.urlsafe_b64encode(json.dumps({"options": {"hosts": ["box"]}}).encode())
+    variant = variant_of(base, difference.decode())
+    assert request_of(variant, name="f", owner=caller, author="ada").private.hosts == named
