@@ -126,6 +126,20 @@ def test_a_function_needs_the_word_too(lab, tmp_path):
     assert OF_ADA[::-1] in said(lab.ada, "run", program)
 
 
+def test_a_teammate_cannot_give_the_word_for_the_owner(lab, tmp_path):
+    program = tmp_path / "renting.py"
+    program.write_text(FUNCTION.format(options=""))
+    said(lab.ada, "deploy", program)
+    said(lab.ada, "app", "share", "renting", "--with", "bob", "--change")
+    said(lab.ada, "secret", "share", "of-ada", "--with", "bob")
+    program.write_text(FUNCTION.format(options="hosts=['box']"))
+    refused = lab.bob.run("deploy", program, timeout_s=300)
+    assert "has not named the rented machine box" in " ".join(refused.stderr.split())
+    said(lab.ada, "deploy", program)
+    said(lab.bob, "deploy", program)
+    said(lab.ada, "app", "stop", "renting", "--yes")
+
+
 def test_a_sandbox_and_its_commands_need_the_word_too(lab):
     client, sealed = lab.ada.client, [hostd.Secret.from_dict({"KEY": "ad-hoc"})]
     with pytest.raises(NoCapacityError, match="it would bring secrets"):

@@ -17,7 +17,7 @@ from hostd.control.apps.app_names import deployed_app, find_deployed
 from hostd.control.apps.apps import Apps
 from hostd.control.apps.deployments import Deployments
 from hostd.control.apps.pinned import EarlierVersions
-from hostd.control.apps.replaced_objects import check_same_objects
+from hostd.control.apps.team_versions import check_version
 from hostd.control.work.guards import WorkGuards
 from hostd.control.work.kinds.kind import Resource
 from hostd.control.work.sandbox_makers import SandboxMakers
@@ -58,7 +58,7 @@ async def deploy(
     keeps_owner = wanted.kind == "deployed" and store.policy.ownership
     if keeps_owner and (row := await find_deployed(store, wanted.environment, wanted.name, owner)):
         check_new_code(request, row.owner, wanted.functions)
-        await check_same_objects(store, row, wanted.functions, owner)
+        await check_version(store, row, wanted.functions, owner)
         note_owner(request, "app", wanted.name, name=row.name, owner=row.owner)
     return await deployments.deploy(request_id, wanted, owner)
 

@@ -20,6 +20,7 @@ from hostd.jobs.saving import shared_scope
 from hostd.log import get_logger
 from hostd.scheduler import private_data
 from hostd.scheduler.private_data import OWN, SAVED_HOME, UNREAD, PrivateData, Withheld
+from hostd.shared.names import is_same_person
 
 if TYPE_CHECKING:
     from hostd.fs import FileSystem, ImageStore
@@ -78,7 +79,7 @@ async def _of_others(store: Store, data: PrivateData) -> Withheld | None:
     """Find a secret that is only shared with the sender. One without an owner is everybody's."""
     for secret in data.secrets:
         row = None if secret == OWN else await store.objects.find(secret)
-        if row is not None and row.owner_name not in ("", data.sender):
+        if row and row.owner_name and not is_same_person(row.owner_name, data.sender):
             return Withheld(f"a secret of {row.owner_name}", is_senders=False)
     return None
 
