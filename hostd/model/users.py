@@ -132,3 +132,5 @@ class Identity(Reply, frozen=True, kw_only=True):
     """On the socket for Slurm's commands."""
     workspace: str = ""
     """The container of the workspace whose token this is, or with whose token it was made."""
+    issuer: str = ""
+    """Who has made the token or the sign-in link, if that was somebody else."""

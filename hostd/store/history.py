@@ -15,11 +15,12 @@ import re
 import sqlite3
 import threading
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 from itertools import chain, groupby, islice
 from pathlib import Path
+from typing import Any
 from urllib.parse import quote
 
 import msgspec
@@ -120,13 +121,46 @@ _LATEST = {
     BuildInfo: "SELECT record FROM builds ORDER BY at_us DESC, id DESC LIMIT ?",
     CallInfo: "SELECT record FROM calls ORDER BY at_us DESC, id DESC LIMIT ?",
     ContainerInfo: "SELECT record FROM containers ORDER BY at_us DESC, id DESC LIMIT ?",
-    EventInfo: "SELECT record FROM events ORDER BY at_us DESC, id DESC LIMIT ?",
 }
 _SANDBOX = "sandbox"
 _SANDBOX_REQUEST = re.compile(r"\w+ /api/v1/(?:memory-snapshots/[^/]+/)?sandboxes(?:/|$)")
-_EVENTS_OF_BUDGET = (
-    "SELECT record FROM events WHERE app_id = ? ORDER BY at_us DESC, id DESC LIMIT ?"
-)
+_EVENT_CONDITIONS = {
+    "budget": "app_id = :budget",
+    "since_us": "at_us >= :since_us",
+    "until_us": "at_us < :until_us",
+    "by": "instr(json_extract(event, '$.actor') || ' (', :by || ' (') = 1",
+    "about": """(
+        instr(
+            replace('/' || json_extract(event, '$.target') || '/', ' ', '/'), '/' || :about || '/'
+        )
+        OR :about IN (
+            json_extract(event, '$.target'), json_extract(event, '$.owner'),
+            json_extract(event, '$.credential'), json_extract(event, '$.issuer')
+        ) OR :about IN (SELECT value FROM json_each(event, '$.about'))
+    )""",
+    "text": """instr(lower(
+        coalesce(
+            iif(
+                :reader IS NULL
+                OR (json_extract(event, '$.user') = :reader AND at_us >= :reader_us),
+                nullif(json_extract(event, '$.private_text'), ''), NULL
+            ),
+            nullif(json_extract(event, '$.text'), ''), json_extract(event, '$.action')
+        ) || ' ' || json_extract(event, '$.target') || ' ' || json_extract(event, '$.actor')
+        || ' ' || json_extract(event, '$.outcome')
+    ), lower(:text))""",
+}
+"""The condition for each field of a search. Text is searched for only in what its reader sees."""
+_EVENTS = """
+SELECT record FROM (SELECT *, CAST(record AS TEXT) AS event FROM events)
+WHERE {conditions} ORDER BY at_us DESC, id DESC LIMIT :limit
+"""
+_EVENTS_AFTER = """
+SELECT rowid, record FROM events
+WHERE rowid > iif(?1 > (SELECT max(rowid) FROM events), 0, ?1) AND +app_id = ''
+ORDER BY rowid LIMIT ?2
+"""
+"""A position beyond the end is one in an earlier file. The plus keeps SQLite on the rowid."""
 _CALLS_PAGE = """
 SELECT record FROM calls
 WHERE (at_us, id) < (?1, ?2) AND {of_app} AND {of_state}
@@ -140,6 +174,7 @@ _LATEST_OF_APP = {
     ),
 }
 Past = AppInfo | BuildInfo | CallInfo | ContainerInfo | EventInfo
+_Parameters = tuple[object, ...] | Mapping[str, object]
 _BUDGETS = (
     ("apps WHERE 1", APPS_MAX),
     ("builds WHERE 1", BUILDS_MAX),
@@ -153,6 +188,27 @@ _PRUNE = tuple(
     (f"DELETE FROM {rows} AND at_us < ?", f"SELECT at_us FROM {rows}", most)  # noqa: S608
     for rows, most in _BUDGETS
 )
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class EventSearch:
+    """Which events somebody looks for. Each field that is not None narrows the search."""
+
+    by: str | None = None
+    """The actor's name."""
+    about: str | None = None
+    """The name or id of a person or thing concerned."""
+    text: str | None = None
+    since_us: int | None = None
+    until_us: int | None = None
+    reader: str | None = None
+    """The user who searches, if they may read only their own private texts."""
+    reader_us: int = 0
+    """When that user was added. Older events are those of an earlier user with the same name."""
+
+    def reads_private(self, event: EventInfo) -> bool:
+        """Return whether the reader may see what is private in an event."""
+        return self.reader is None or (event.user == self.reader and event.at_us >= self.reader_us)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -393,12 +449,24 @@ class History:
         """
         return await asyncio.to_thread(self._one, ContainerInfo, ref)
 
-    async def events(self, *, limit: int, of_sandboxes: bool | None = None) -> list[EventInfo]:
+    async def events(
+        self, *, limit: int, of_sandboxes: bool | None = None, search: EventSearch | None = None
+    ) -> list[EventInfo]:
         """The latest changes, newest first: those of sandboxes, all others, or for None both."""
-        if of_sandboxes is None:
-            return await asyncio.to_thread(self._latest, EventInfo, limit, None)
-        parameters = (_SANDBOX if of_sandboxes else "", limit)
-        return await asyncio.to_thread(self._select, EventInfo, _EVENTS_OF_BUDGET, parameters)
+        budget = {None: None, True: _SANDBOX, False: ""}[of_sandboxes]
+        parameters = {**asdict(search or EventSearch()), "budget": budget, "limit": limit}
+        conditions = [sql for key, sql in _EVENT_CONDITIONS.items() if parameters[key] is not None]
+        sql = _EVENTS.format(conditions=" AND ".join(conditions) or "1")
+        return await asyncio.to_thread(self._select, EventInfo, sql, parameters)
+
+    async def events_after(self, position: int, *, limit: int) -> tuple[list[EventInfo], int]:
+        """Return the audit log in the order of arrival, and the position from which it goes on.
+
+        The events of sandboxes are left out. Position 0 is the beginning.
+        """
+        rows = await asyncio.to_thread(self._rows, _EVENTS_AFTER, (position, limit))
+        events = [msgspec.json.decode(record, type=EventInfo) for _, record in rows]
+        return events, rows[-1][0] if rows else position
 
     async def apps(self, *, limit: int) -> list[AppInfo]:
         """The latest apps, newest first."""
@@ -416,7 +484,7 @@ class History:
         """The build with this id, or the only one whose id begins so; ConflictError."""
         return await asyncio.to_thread(self._one, BuildInfo, ref)
 
-    def _latest[R: (AppInfo, BuildInfo, CallInfo, ContainerInfo, EventInfo)](
+    def _latest[R: (AppInfo, BuildInfo, CallInfo, ContainerInfo)](
         self, kind: type[R], limit: int, app_id: str | None
     ) -> list[R]:
         if app_id is None:
@@ -432,16 +500,18 @@ class History:
         raise ConflictError(f"{ref} begins several ids: {found[0].id}, {found[1].id}, …")
 
     def _select[R: (AppInfo, BuildInfo, CallInfo, ContainerInfo, EventInfo)](
-        self, kind: type[R], sql: str, parameters: tuple[object, ...]
+        self, kind: type[R], sql: str, parameters: _Parameters
     ) -> list[R]:
+        return [msgspec.json.decode(row[0], type=kind) for row in self._rows(sql, parameters)]
+
+    def _rows(self, sql: str, parameters: _Parameters) -> list[Any]:
         """Rows of a query, after everything that was recorded before it is on the disk."""
         self._flush()
         reader = sqlite3.connect(f"file:{quote(str(self._path))}?mode=ro", uri=True)
         try:
-            rows = reader.execute(sql, parameters).fetchall()
+            return reader.execute(sql, parameters).fetchall()
         finally:
             reader.close()
-        return [msgspec.json.decode(row[0], type=kind) for row in rows]
 
     def _flush(self) -> None:
         with self._wake:
