@@ -28,7 +28,7 @@ from hostd.errors import (
 )
 from hostd.sdk.api.jobs import ENDED, details, find_job, is_whole_array
 from hostd.sdk.api.replies import JobDetails
-from hostd.shared.terminal_text import harmless_output
+from hostd.shared.terminal_text import harmless_output, unguarded
 
 LOGS_JOIN_S = 2.0
 """After the result: for each of the last lines, which were written before it."""
@@ -187,7 +187,7 @@ class _Log:
                 text = prefix(line, task=self._is_array) + line["text"]
                 if target.isatty():
                     text = harmless_output(text, may_move_up=True)
-                print(text, file=target, flush=True)
+                print(text, file=unguarded(target), flush=True)
                 self._steps += 1
 
 

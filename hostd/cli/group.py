@@ -16,6 +16,7 @@ from hostd.cli import ALIASES, COMMANDS, SECTIONS
 from hostd.cli.failures import report
 from hostd.cli.interrupt import end_on_signals
 from hostd.cli.settings import Settings, global_options
+from hostd.shared.terminal_text import guard_terminal, release_terminal
 
 CONTEXT = {"help_option_names": ["-h", "--help"], "max_content_width": 100}
 COMPLETE = "_HOSTCTL_COMPLETE"
@@ -184,6 +185,7 @@ def run_command_line(arguments: Sequence[str]) -> int:
     root, words = hostctl(), list(arguments)
     if COMPLETE in os.environ:
         root.main(words, prog_name=root.name, complete_var=COMPLETE)
+    guard_terminal()
     try:
         with end_on_signals(), root.make_context(root.name, words, obj=settings) as context:
             status = root.invoke(context)
@@ -192,4 +194,5 @@ def run_command_line(arguments: Sequence[str]) -> int:
         return report(error, settings)
     finally:
         settings.close()
+        release_terminal()
     return status if isinstance(status, int) else 0

@@ -15,6 +15,8 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any, TextIO
 
+from hostd.shared.terminal_text import harmless_output, unguarded
+
 REDRAW_S = 0.1
 LINES_MAX = 12
 """The region never fills a small terminal: what scrolled away cannot be taken back."""
@@ -25,7 +27,7 @@ class LiveRegion:
     """The redrawn lines; ``compose`` gives them for a width whenever they are drawn."""
 
     def __init__(self, stream: TextIO, compose: Callable[[int], Sequence[str]]) -> None:
-        self._stream = stream
+        self._stream = unguarded(stream)
         self._compose = compose
         self._lock = threading.RLock()
         self._shown = 0
@@ -75,7 +77,9 @@ class LiveRegion:
             return ""
         columns = _columns(self._stream)
         # The last column stays free: some terminals wrap when it is written.
-        lines = [clip(line, columns - 1) for line in self._compose(columns)[:LINES_MAX]]
+        lines = [
+            clip(harmless_output(line), columns - 1) for line in self._compose(columns)[:LINES_MAX]
+        ]
         self._shown = len(lines)
         return "".join(f"{line}\n" for line in lines)
 

@@ -20,6 +20,7 @@ from hostd.cli.user_code import UserCodeError, location, text_of
 from hostd.errors import Error, InvalidError
 from hostd.sdk.context import is_modal
 from hostd.sdk.platform.files import shown_path
+from hostd.shared.terminal_text import release_terminal
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -38,6 +39,7 @@ def load(ref: str, *, as_module: bool = False) -> tuple[ModuleType, str]:
         InvalidError: there is no such file or module.
         UserCodeError: it raised when it was imported.
     """
+    release_terminal()  # The user's own code may draw whatever it likes.
     if is_modal():
         from hostd.sdk.as_modal import install
 

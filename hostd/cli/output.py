@@ -83,7 +83,7 @@ def print_record(settings: Settings, record: Item, lines: Sequence[tuple[str, ob
 
 def print_warning(text: str) -> None:
     """Print a warning that ``--quiet`` must not hide."""
-    print(f"warning: {text}", file=sys.stderr)
+    print(f"warning: {plain(text)}", file=sys.stderr)
 
 
 def print_csv(content: bytes) -> None:

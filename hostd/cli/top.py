@@ -11,6 +11,7 @@ from hostd.cli.group import Command
 from hostd.cli.output import Columns, Item, print_record, print_table
 from hostd.cli.settings import Settings, is_terminal
 from hostd.cli.units import size
+from hostd.shared.terminal_text import unguarded
 
 EVERY_S = 2.0
 CLEAR = "\x1b[H\x1b[J"
@@ -75,7 +76,7 @@ def _show(settings: Settings, before: str) -> None:
     if settings.output != "table":
         print_record(settings, {"id": "top", "hosts": hosts, "functions": functions}, [])
         return
-    print(before, end="")
+    print(before, end="", file=unguarded(sys.stdout))
     print_table(HOSTS, hosts)
     if functions:
         print()

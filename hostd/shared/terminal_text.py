@@ -3,6 +3,11 @@
 from __future__ import annotations
 
 import re
+import sys
+from typing import TYPE_CHECKING, Any, TextIO
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
 
 _CONTROLS = r"\x1b\[[0-?]*[ -/]*[@-~]|[\x00-\x08\x0b\x0c\x0e-\x1f\x7f-\x9f]"
 """A control sequence, or one control character other than a tab or the end of a line."""
@@ -32,3 +37,41 @@ def harmless_output(text: str, *, may_move_up: bool = False) -> str:
         return plain(found[0]) if len(found[0]) == 1 else ""
 
     return re.sub(_CONTROLS, replace, text)
+
+
+class _GuardedTerminal:
+    """A text stream to a terminal, which passes on only what ``harmless_output`` keeps."""
+
+    def __init__(self, stream: TextIO) -> None:
+        self.unguarded = stream
+
+    def write(self, text: str) -> int:
+        self.unguarded.write(harmless_output(text))
+        return len(text)
+
+    def writelines(self, lines: Iterable[str]) -> None:
+        for line in lines:
+            self.write(line)
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self.unguarded, name)
+
+
+def guard_terminal() -> None:
+    """Filter all text that this program prints at a terminal, whichever message it stands in."""
+    for name in ("stdout", "stderr"):
+        stream = getattr(sys, name)
+        if stream is not None and stream.isatty():
+            setattr(sys, name, _GuardedTerminal(unguarded(stream)))
+
+
+def release_terminal() -> None:
+    """End ``guard_terminal``, as before the user's own code runs."""
+    for name in ("stdout", "stderr"):
+        if isinstance(stream := getattr(sys, name), _GuardedTerminal):
+            setattr(sys, name, stream.unguarded)
+
+
+def unguarded(stream: TextIO | _GuardedTerminal) -> TextIO:
+    """Return the terminal behind a stream, for control sequences that the caller vouches for."""
+    return stream.unguarded if isinstance(stream, _GuardedTerminal) else stream

@@ -8,6 +8,8 @@ from __future__ import annotations
 
 import sys
 
+from hostd.shared.terminal_text import plain
+
 COMMANDS = (
     *("sbatch", "srun", "salloc", "squeue", "scancel"),
     *("sacct", "sinfo", "scontrol", "sacctmgr", "sshare", "seff"),
@@ -46,16 +48,16 @@ class CommandError(Exception):
 
     def show(self, command: str) -> None:
         """Print it on standard error."""
-        for line in self.text.split("\n"):
+        for line in map(plain, self.text.split("\n")):
             print(line if self.is_bare else f"{command}: error: {line}", file=sys.stderr)
         if self.hint:
-            print(f"{command}: hint: {self.hint}", file=sys.stderr)
+            print(f"{command}: hint: {plain(self.hint)}", file=sys.stderr)
 
 
 def warn(command: str, texts: list[str]) -> None:
     """Print warnings on standard error."""
     for text in texts:
-        print(f"{command}: warning: {text}", file=sys.stderr)
+        print(f"{command}: warning: {plain(text)}", file=sys.stderr)
 
 
 def main(command: str, run_dir: str) -> int:

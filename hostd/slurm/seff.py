@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from hostd.shared.terminal_text import plain
 from hostd.slurm import CommandError, job_list
 from hostd.slurm.arguments import Table
 from hostd.slurm.notation import duration_text
@@ -21,7 +22,7 @@ def run(words: list[str], client: Client) -> int:
     rows = job_list.fetch(client, job_list.references(others), [], [], since_s=0)
     if not rows:
         raise CommandError("Job not found.", is_bare=True, status=2)
-    print("\n\n".join("\n".join(_report(row)) for row in rows))
+    print("\n\n".join("\n".join(map(plain, _report(row))) for row in rows))
     return 0
 
 

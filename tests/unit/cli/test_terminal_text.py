@@ -1,14 +1,19 @@
 """A colleague's text stays text at a terminal."""
 
+import os
+import pty
+import subprocess
 import sys
 from types import SimpleNamespace
 
 import pytest
 
-from hostd.cli import logs
+from hostd.cli import live, logs
 from hostd.cli.output import print_csv
 from hostd.shared.terminal_text import harmless_output
+from hostd.slurm import CommandError, warn
 from hostd.slurm.columns import Format, accounting_lines
+from tests.daemon_process import ROOT
 
 SETS_CLIPBOARD = "\x1b]52;c;cm0=\x07"
 
@@ -47,3 +52,42 @@ def test_a_name_makes_no_false_row_in_slurms_tables():
     assert accounting_lines({"JobName": 10}, ["jobname"], [{"JobName": name}], options) == [shown]
     queue = Format([("j", "name", "NAME", lambda row: row["name"])], {}, "%j")
     assert queue.lines([{"name": name}], has_heading=False) == [shown]
+
+
+PRINTS_IN_EVERY_WAY = """
+import sys, click
+from hostd.cli import group, live, version
+from hostd.errors import ConflictError
+
+def run():
+    text = sys.argv[1]
+    print("printed", text)
+    click.echo(f"echoed {text}", err=True)
+    with live.LiveRegion(sys.stderr, lambda _: [f"drawn {text}"]).shown():
+        print("above", text)
+    raise ConflictError(f"failed {text}", hint=f"hinted {text}")
+
+version.command.callback = lambda *_, **__: run()
+sys.exit(group.run_command_line(["version"]))
+"""
+
+
+def test_no_message_of_hostctl_passes_a_control_sequence_to_a_terminal():
+    ours, theirs = pty.openpty()
+    command = [sys.executable, "-c", PRINTS_IN_EVERY_WAY, f"{SETS_CLIPBOARD}\x1b[2J"]
+    with os.fdopen(ours, "rb", 0) as terminal, os.fdopen(theirs, "wb", 0) as output:
+        subprocess.run(command, cwd=ROOT, stdout=output, stderr=output, timeout=60, check=False)
+        output.write(b"the end")
+        shown = b""
+        while not shown.endswith(b"the end"):
+            shown += terminal.read(65_536)
+    for way in ("printed", "echoed", "drawn", "above", "failed", "hinted"):
+        assert rf"{way} \x1b]52;c;cm0=\x07" in shown.decode()
+    assert "\x1b" not in shown.decode().replace(live.UP_AND_CLEAR, "")
+    assert live.UP_AND_CLEAR in shown.decode()
+
+
+def test_the_messages_of_slurms_commands_stay_text(capsys):
+    warn("sbatch", [SETS_CLIPBOARD])
+    CommandError(SETS_CLIPBOARD, hint=SETS_CLIPBOARD).show("scancel")
+    assert capsys.readouterr().err.count(r"\x1b]52") == 3
