@@ -36,6 +36,7 @@ from hostd.cloud.controller.instance_boot import InstanceBoot
 from hostd.cloud.controller.lab_addresses import AddressWatch
 from hostd.config import Config
 from hostd.control.gpus.gpu_watch import GPUWatch
+from hostd.control.hosts.audit_copies import AuditCopies
 from hostd.control.hosts.cloud_lab import LeaderLab, keep_cloud, restore_cloud
 from hostd.control.hosts.conditions import ConditionAlerts
 from hostd.control.hosts.draining import drain_hosts
@@ -468,6 +469,7 @@ def _host_loops(daemon: Assembly) -> list[Loop]:
         control.rented.keep_tunnels,
         control.cloud_credentials.keep_credentials,
         control.backups.make_backups,
+        AuditCopies(state.cluster, state.history, scheduling.monitor).run,
     ]
 
 

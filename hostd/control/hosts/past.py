@@ -36,7 +36,7 @@ LATEST = 1_000
 """Of each kind and host: a screen of the web UI shows fewer."""
 TIMEOUT_S = 30.0
 EVENTS_EVERY_LOOKS, EVENTS_LATEST = 5, 100
-"""Hosts that follow have events of their own as well, such as a restored firewall."""
+"""Followers record events of their own sandboxes. ``audit_copies.py`` copies all other events."""
 
 
 @dataclass(frozen=True)
@@ -82,7 +82,7 @@ class Past:
             async with host_session(self.cluster, host_id, timeout_s=TIMEOUT_S) as session:
                 if is_first or host_id in self.builds.elsewhere:
                     await self._copy_builds(session, host_id, limit)
-                for part in ("&sandboxes=0", "&sandboxes=1"):  # Each has its own budget.
+                for part in ("&sandboxes=0", "&sandboxes=1") if is_first else ("&sandboxes=1",):
                     events = await _listed(session, "events", EventInfo, limit, part)
                     await self.history.adopt(events)
                 if is_first:
