@@ -16,6 +16,7 @@ from hostd.api.answering import pass_on
 from hostd.api.auth import owner_rules, sessions
 from hostd.api.auth.admission import OPEN_ACCESS, RENEWALS, SIGN_INS, add_warning, admit
 from hostd.api.auth.border import keep_border
+from hostd.api.auth.link_uses import LINK_USES, LinkUses
 from hostd.api.auth.open_access import OpenAccess
 from hostd.api.auth.openid import OPENID, OpenID
 from hostd.api.auth.parts import AUTH_PARTS, AuthParts
@@ -46,6 +47,7 @@ from hostd.control.access.identities import Identities
 from hostd.control.access.renewal import Renewals
 from hostd.errors import ConfigError
 from hostd.model.slurm import SOCKET as SLURM_SOCKET
+from hostd.peer import Cluster
 from hostd.peer.listener import Listener
 from hostd.peer.pace import FailedSignIns
 from hostd.peer.people import PeopleTLS
@@ -112,6 +114,7 @@ def application(parts: Parts) -> web.Application:
     app.on_response_prepare.append(bind(workspace_sync.refresh_before_answer, parts))
     app[SIGN_INS] = part_of(parts, FailedSignIns)
     app[sessions.SESSIONS] = sessions.Sessions(identities.host_token)
+    app[LINK_USES] = LinkUses(identities.store, identities.clock, part_of(parts, Cluster))
     app[stream.OPEN_STREAMS] = set()
     app[stream.APP_OWNERS] = {}
     app[LINKS] = Links()

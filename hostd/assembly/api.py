@@ -13,6 +13,7 @@ from hostd.agent.functions.credentials import ContainerCredentials
 from hostd.agent.functions.launcher import Launcher
 from hostd.api.answering import Answering
 from hostd.api.auth.content_access import ContentAccess
+from hostd.api.auth.link_uses import LinkUses
 from hostd.api.auth.parts import AuthParts
 from hostd.api.auth.workspace_passes import WorkspacePasses
 from hostd.api.binding import Parts, part_of
@@ -124,7 +125,12 @@ def api_parts(daemon: Assembly) -> Parts:
         WorkspaceGate(
             state.config,
             state.host_id,
-            WorkspacePasses(state.identities, state.sealer, rights.catch_up),
+            WorkspacePasses(
+                state.identities,
+                state.sealer,
+                rights.catch_up,
+                LinkUses(state.store, state.clock, state.cluster),
+            ),
             host.runtime,
             work.agent,
             forwarder,

@@ -8,7 +8,7 @@ import click
 
 from hostd.cli.amounts import Duration
 from hostd.cli.group import CommandGroup
-from hostd.cli.output import Columns, print_list, print_record
+from hostd.cli.output import Columns, print_list, print_notes, print_record
 from hostd.cli.settings import Settings
 from hostd.cli.units import age, moment
 from hostd.errors import Error, NotFoundError
@@ -18,6 +18,7 @@ COLUMNS: Columns = (
     ("TOKEN", lambda item: item["id"]),
     ("USER", lambda item: item["user"]),
     ("FOR", lambda item: item["name"] or "-"),
+    ("ISSUED BY", lambda item: item.get("issuer") or "-"),
     ("ENDS", lambda item: _end(item["expires_at_us"])),
     ("RENEWED", lambda item: "by use" if item.get("is_renewed") else "no"),
     (">AGE", lambda item: age(item["created_at_us"])),
@@ -124,3 +125,4 @@ def revoke(settings: Settings, tokens: tuple[str, ...]) -> None:
     for token in tokens:
         record = settings.change("DELETE", f"/api/v1/tokens/{token}")
         print_record(settings, record, [("revoked", record["id"])])
+        print_notes(settings, record.get("notes", ()))

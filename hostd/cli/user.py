@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Mapping
-from typing import Any
 
 import click
 
 from hostd.cli.access import user_invite, user_provider
 from hostd.cli.group import CommandGroup
-from hostd.cli.output import Columns, print_list, print_notes, print_record
+from hostd.cli.output import Columns, print_list, print_notes, print_record, print_warning
 from hostd.cli.settings import Settings, is_terminal
 from hostd.cli.storage import quotas
 from hostd.cli.units import age
@@ -20,17 +18,12 @@ COLUMNS: Columns = (
     ("NAME", lambda item: item["name"]),
     ("ROLE", lambda item: item["role"]),
     ("UNIX ACCOUNT", lambda item: item.get("unix") or "-"),
-    ("STATE", lambda item: _state(item)),
+    ("STATE", lambda item: item["state"]),
+    ("INVITED BY", lambda item: ", ".join(item["invited_by"]) or "-"),
     (">TOKENS", lambda item: str(item["tokens"])),
     (">AGE", lambda item: age(item["created_at_us"])),
 )
 LINES = (("name", "name"), ("role", "role"), ("id", "id"))
-
-
-def _state(user: Mapping[str, Any]) -> str:
-    if user["is_disabled"]:
-        return "disabled"
-    return "invited" if user.get("invited_until_us") else "active"
 
 
 @click.group(cls=CommandGroup)
@@ -66,7 +59,7 @@ def add(settings: Settings, name: str, role: str, inherit: bool) -> None:
     record = settings.change("POST", "/api/v1/users", wanted)
     print_record(settings, record, [(title, record[field]) for title, field in LINES])
     for note in record.get("notes", ()):
-        print(f"warning: {note}", file=sys.stderr)
+        print_warning(note)
 
 
 @command.command("change")
@@ -90,19 +83,21 @@ def change(
     """Change a user's role or Unix account, or lock them out, with immediate effect."""
     wanted = {"role": role, "is_disabled": disable, **({} if unix is None else {"unix": unix})}
     record = settings.change("PATCH", f"/api/v1/users/{name}", wanted)
-    state = "disabled" if record["is_disabled"] else "active"
     lines = [(title, record[field]) for title, field in LINES]
-    lines += [("unix account", record.get("unix") or "none"), ("state", state)]
+    lines += [("unix account", record.get("unix") or "none"), ("state", record["state"])]
     print_record(settings, record, lines)
     for note in record.get("notes", ()):
-        print(f"warning: {note}", file=sys.stderr)
+        print_warning(note)
 
 
 @command.command("delete")
 @click.argument("names", nargs=-1, required=True, metavar="NAME...")
 @click.pass_obj
 def delete(settings: Settings, names: tuple[str, ...]) -> None:
-    """Remove users with their tokens; what they made stays."""
+    """Remove users with their tokens; what they made stays.
+
+    The people whom an admin has invited stay too, and are listed for review.
+    """
     for name in names:
         if is_terminal(sys.stdin) and not settings.yes:
             click.confirm(f"Remove {name} and their tokens?", abort=True, err=True)

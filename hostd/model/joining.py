@@ -27,8 +27,6 @@ class InvitationRequest(Record, frozen=True, kw_only=True):
 
     people: Annotated[list[Invitee], Meta(min_length=1, max_length=1_000)]
     valid_s: Annotated[float, Meta(gt=0, le=90 * 86_400)] = 7 * 86_400.0
-    confirmation: Annotated[str, Meta(max_length=1_000)] = ""
-    """An admin's token. The new access then lasts as that does, beyond a browser's session."""
 
 
 class InvitationInfo(Reply, frozen=True, kw_only=True):

@@ -15,6 +15,9 @@ after hosts and their stores too. admin: decides who belongs to the cluster too.
 ROLES: tuple[Role, ...] = ("viewer", "user", "operator", "admin")
 """From the least; each may do all that those before it may."""
 
+UserState = Literal["active", "invited", "no token", "disabled"]
+"""Somebody with ``no token`` has no open invitation and no account at the provider either."""
+
 UserName = Annotated[str, Meta(pattern=r"^[a-z0-9][a-z0-9_.@-]{0,63}$")]
 UnixName = Annotated[str, Meta(pattern=r"^([^\s:/,\0-][^:/,\0\n\r]{0,255})?$")]
 """The name of a Unix account; empty means that the user has none."""
@@ -73,9 +76,12 @@ class UserInfo(Reply, frozen=True, kw_only=True):
     unix: str = ""
     """The name of their Unix account, which a host may lack; empty: an admin gave them none."""
     notes: list[str] = []
-    """After a change: the hosts on which that account is missing."""
+    """After a change: what an admin should know, such as whose access is to be reviewed."""
     invited_until_us: int = 0
     """When their open invitation expires; 0 if they have none."""
+    state: UserState = "active"
+    invited_by: list[str] = []
+    """The users by whose invitations they have got the tokens that they can use."""
 
 
 class TokenRequest(Record, frozen=True, kw_only=True):
@@ -114,6 +120,8 @@ class TokenInfo(Reply, frozen=True, kw_only=True):
     """Whether using it moves its end."""
     workspace: str = ""
     """The container of the workspace in which it was made, and with which it ends."""
+    issuer: str = ""
+    """Who has made it, or has sent the invitation that it came from, if that was somebody else."""
 
 
 class Identity(Reply, frozen=True, kw_only=True):

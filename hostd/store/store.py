@@ -45,6 +45,7 @@ from hostd.store import domains, snapshot
 from hostd.store.access.grants import Grants
 from hostd.store.access.image_owners import ImageOwners
 from hostd.store.access.joining import Joining
+from hostd.store.access.nonces import Nonces
 from hostd.store.access.unix_accounts import UnixAccounts
 from hostd.store.access.uploaders import Uploaders
 from hostd.store.access.user_names import UserNames
@@ -211,6 +212,7 @@ class Store:
         self.user_names = UserNames(reader)
         self.workspace_ties = WorkspaceTies(reader)
         self.joining = Joining(reader)
+        self.nonces = Nonces(reader)
         self.job_actions = JobActions(reader)
         self.job_logs = JobLogs(reader)
         self.job_volumes = JobVolumes(reader)

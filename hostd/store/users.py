@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import hashlib
+import json
 import sqlite3
-from dataclasses import dataclass
-from typing import cast
+from dataclasses import dataclass, replace
+from typing import Any, cast
 
 from hostd.errors import AlreadyExistsError, NotFoundError
 from hostd.model import Role
@@ -27,7 +28,9 @@ CREATE TABLE user_tokens (
     name           TEXT NOT NULL,      -- what it is for
     hash           BLOB NOT NULL UNIQUE,
     expires_at_us  INTEGER NOT NULL,   -- 0: never
-    created_at_us  INTEGER NOT NULL
+    created_at_us  INTEGER NOT NULL,
+    issuer         TEXT NOT NULL DEFAULT '',   -- name of who made it, if that is somebody else
+    inviters       TEXT NOT NULL DEFAULT '[]'  -- JSON; see UserTokenRow.inviters
 ) STRICT;
 CREATE INDEX user_tokens_by_user ON user_tokens (user_id);
 """
@@ -63,6 +66,7 @@ class AddUserToken(Change, frozen=True, kw_only=True):
     name: str
     hash: bytes
     expires_at_us: int
+    issuer: str = ""
 
 
 class DropUserToken(Change, frozen=True, kw_only=True):
@@ -117,8 +121,9 @@ def _delete(db: sqlite3.Connection, _index: int, command: DeleteUser) -> None:
 def _add_token(db: sqlite3.Connection, _index: int, command: AddUserToken) -> None:
     _require(db, command.user_id)
     db.execute(
-        "INSERT OR IGNORE INTO user_tokens (id, user_id, name, hash, expires_at_us, created_at_us)"
-        " VALUES (?, ?, ?, ?, ?, ?)",
+        "INSERT OR IGNORE INTO user_tokens"
+        " (id, user_id, name, hash, expires_at_us, created_at_us, issuer)"
+        " VALUES (?, ?, ?, ?, ?, ?, ?)",
         (
             command.id,
             command.user_id,
@@ -126,6 +131,7 @@ def _add_token(db: sqlite3.Connection, _index: int, command: AddUserToken) -> No
             command.hash,
             command.expires_at_us,
             command.at_us,
+            command.issuer,
         ),
     )
 
@@ -171,12 +177,21 @@ class UserTokenRow:
     expires_at_us: int
     workspace: str = ""
     """The container of the workspace with which it ends."""
+    issuer: str = ""
+    """The name of who has made it, and so has seen its secret, if that is not its user."""
+    inviters: tuple[str, ...] = ()
+    """For the token of an invitation: the inviter, and all who have let the inviter in."""
+
+
+def _token_row(row: Any) -> UserTokenRow:
+    *fields, inviters = row
+    return replace(UserTokenRow(*fields), inviters=tuple(json.loads(inviters)))
 
 
 _USER = "SELECT u.id, u.name, u.role, u.is_disabled, u.created_at_us FROM users u "
 _USABLE = """
 SELECT t.id, t.user_id, u.name, t.name, t.created_at_us, t.expires_at_us,
-    coalesce((SELECT run FROM workspace_ties w WHERE w.id = t.id), '')
+    coalesce((SELECT run FROM workspace_ties w WHERE w.id = t.id), ''), t.issuer, t.inviters
 FROM user_tokens t JOIN users u ON u.id = t.user_id
 WHERE (t.expires_at_us = 0 OR t.expires_at_us > ?)
 """
@@ -211,18 +226,18 @@ class Users:
     async def tokens(self, now_us: int) -> list[UserTokenRow]:
         """All tokens that can be used, newest first."""
         rows = await self._reader.rows(_USABLE + "ORDER BY t.created_at_us DESC", (now_us,))
-        return [UserTokenRow(*row) for row in rows]
+        return [_token_row(row) for row in rows]
 
     async def token(self, token_id: str, now_us: int) -> UserTokenRow | None:
         """Return the token with this id, or None if it cannot be used."""
         rows = await self._reader.rows(_USABLE + "AND t.id = ?", (now_us, token_id))
-        return UserTokenRow(*rows[0]) if rows else None
+        return _token_row(rows[0]) if rows else None
 
     async def with_token(self, token: str, now_us: int) -> tuple[UserTokenRow, UserRow] | None:
         """The token and whose it is; None: it is unknown, has ended, or they are shut out."""
         rows = await self._reader.rows(_USABLE + "AND t.hash = ?", (now_us, hash_of(token)))
         user = await self.behind(rows[0][1], now_us) if rows else None
-        return None if user is None else (UserTokenRow(*rows[0]), user)
+        return None if user is None else (_token_row(rows[0]), user)
 
     async def behind(self, ref: str, now_us: int) -> UserRow | None:
         """Whom the id of a user or of a token stands for, if that still counts."""

@@ -95,3 +95,17 @@ def test_a_wrong_join_token_at_a_follower_is_an_event(hosts):
             statuses.append(there.getresponse().status)
     assert statuses == [401, 422, 422]
     wait_for("the event", lambda: "with a join token" in str(ask(leader, "GET", "/events")))
+
+
+def sign_in_at(host, code):
+    address = host.settings["api.listen"]
+    with closing(http.client.HTTPConnection(address, timeout=60)) as connection:
+        headers = {"Origin": f"http://{address}"}
+        connection.request("POST", "/api/v1/session", json.dumps({"code": code}), headers)
+        return connection.getresponse().status
+
+
+@pytest.mark.parametrize("order", [1, -1])
+def test_a_sign_in_link_works_at_one_host_only(hosts, order):
+    code = ask(hosts[0], "POST", "/session/links", {})["path"].partition("#")[2]
+    assert [sign_in_at(host, code) for host in hosts[::order]] == [200, 401]

@@ -1,6 +1,7 @@
 // Who uses this browser, and what they may do.
 import { signal } from "../vendor/preact.js";
 import { request } from "./api.js";
+import { toast } from "./toast.js";
 
 /** From the least; each may do all that those before it may. */
 export const ROLES = ["viewer", "user", "operator", "admin"];
@@ -39,6 +40,10 @@ export async function signIn(code) {
 const recallPolicy = () => request("GET", "/cluster/policy").then((policy) => (hasOwnership.value = policy.ownership), () => {});
 
 export async function signOut() {
-  await request("DELETE", "/session");
-  location.assign("/login");
+  try {
+    await request("DELETE", "/session");
+    location.assign("/login");
+  } catch (/** @type {any} */ error) {
+    toast(`You are still signed in: ${error.message}`, { hint: error.hint, tone: "bad" });
+  }
 }

@@ -1,5 +1,5 @@
 // Who belongs to the cluster: the copies of its state, people, and the tokens of both people and hosts.
-import { html, useState } from "../vendor/preact.js";
+import { html, signal, useState } from "../vendor/preact.js";
 import { Action } from "../lib/action.js";
 import { digits, moment } from "../lib/fmt.js";
 import { useOriginForOthers } from "../lib/origin.js";
@@ -15,6 +15,12 @@ const RoleChoice = ({ value, onChange }) => html`<label>Role <select value=${val
   <option value="operator">operator: looks after hosts too</option><option value="admin">admin: decides who belongs here</option>
 </select></label>`;
 
+/** What the last change has meant for other people. It stays until it is closed. */
+const review = signal("");
+/** @param {{notes?: string[]}} reply */
+const showReview = (reply) => (review.value = (reply.notes ?? []).join("\n"));
+const Review = () => html`<${Secret} title="Review what this change means" text=${review.value} done=${() => (review.value = "")} />`;
+
 export function AddUser() {
   const [name, setName] = useState("");
   const [role, setRole] = useState("user");
@@ -28,7 +34,7 @@ export function AddUser() {
 /** @param {{user: any}} props */
 function ChangeRole({ user }) {
   const [role, setRole] = useState(user.role);
-  return html`<${Action} text="Change role" what=${`What may ${user.name} do?`} needs="admin" method="PATCH" path=${`/users/${user.id}`} body=${() => ({ role })} done=${`${user.name} is ${role}`} command=${`hostctl user change ${user.name} --role ${role}`}>
+  return html`<${Action} text="Change role" what=${`What may ${user.name} do?`} needs="admin" method="PATCH" path=${`/users/${user.id}`} body=${() => ({ role })} after=${showReview} done=${`${user.name} is ${role}`} command=${`hostctl user change ${user.name} --role ${role}`}>
     <${RoleChoice} value=${role} onChange=${setRole} /><//>`;
 }
 
@@ -43,15 +49,16 @@ function SignIn({ user }) {
 
 /** @param {any} user */
 const userActions = (user) => html`<${SignIn} user=${user} /><${ChangeRole} user=${user} />
-  <${Action} text=${user.is_disabled ? "Enable" : "Disable"} needs="admin" method="PATCH" path=${`/users/${user.id}`} body=${() => ({ is_disabled: !user.is_disabled })} done=${user.is_disabled ? `${user.name} may come in again` : `${user.name} is shut out`}
+  <${Action} text=${user.is_disabled ? "Enable" : "Disable"} needs="admin" method="PATCH" path=${`/users/${user.id}`} body=${() => ({ is_disabled: !user.is_disabled })} after=${showReview} done=${user.is_disabled ? `${user.name} may come in again` : `${user.name} is shut out`}
     what=${user.is_disabled ? undefined : `Shut ${user.name} out?`} consequence="All their tokens and browsers are refused at once. What they made goes on." command=${`hostctl user change ${user.name} --disable`} />
-  <${Action} text="Remove" danger needs="admin" method="DELETE" path=${`/users/${user.id}`} what=${`Remove ${user.name}?`} typed=${user.name} done=${`${user.name} is removed`} consequence="Their tokens are gone for good. What they made stays." command=${`hostctl user delete ${user.name}`} />`;
+  <${Action} text="Remove" danger needs="admin" method="DELETE" path=${`/users/${user.id}`} what=${`Remove ${user.name}?`} typed=${user.name} after=${showReview} done=${`${user.name} is removed`} consequence="Their tokens are gone for good. What they made stays, and so do the people whom they have invited." command=${`hostctl user delete ${user.name}`} />`;
 
 const USERS = [
   { name: "User", by: (/** @type {any} */ user) => user.name, of: (/** @type {any} */ user) => html`<strong>${user.name}</strong>` },
   { name: "Role", by: (/** @type {any} */ user) => ROLES.indexOf(user.role), of: (/** @type {any} */ user) => user.role },
   { name: "Unix account", wide: true, by: (/** @type {any} */ user) => user.unix, of: (/** @type {any} */ user) => user.unix || "none" },
-  { name: "State", wide: true, grow: true, by: (/** @type {any} */ user) => String(user.is_disabled), of: (/** @type {any} */ user) => html`<${State} state=${user.is_disabled ? "disabled" : user.invited_until_us ? "invited" : "active"} />` },
+  { name: "State", wide: true, grow: true, by: (/** @type {any} */ user) => user.state, of: (/** @type {any} */ user) => html`<${State} state=${user.state} />` },
+  { name: "Invited by", wide: true, by: (/** @type {any} */ user) => user.invited_by.join(), of: (/** @type {any} */ user) => user.invited_by.join(", ") || "–" },
   { name: "Tokens", right: true, by: (/** @type {any} */ user) => user.tokens, of: (/** @type {any} */ user) => user.tokens },
   { name: "Added", wide: true, right: true, by: (/** @type {any} */ user) => user.created_at_us, of: (/** @type {any} */ user) => html`<${Ago} at=${user.created_at_us} />` },
   { name: "Actions", silent: true, right: true, of: userActions },
@@ -59,7 +66,7 @@ const USERS = [
 
 export function Users() {
   const empty = html`<${Empty} title="No users yet" command="hostctl user invite alice bob">Until there are some, whoever may use a host's socket or has its token is an admin.<//>`;
-  return html`${refusal("admin") ? null : html`<${Waiting} />`}<${List} resource=${useResource("/users", "state")} columns=${USERS} name="users" empty=${empty} />`;
+  return html`${refusal("admin") ? null : html`<${Waiting} />`}<${List} resource=${useResource("/users", "state")} columns=${USERS} name="users" empty=${empty} /><${Review} />`;
 }
 
 /** @param {{asked: any}} props */
@@ -109,9 +116,10 @@ export function AddToken() {
 const TOKENS = [
   { name: "Token", by: (/** @type {any} */ each) => each.name, of: (/** @type {any} */ each) => each.name || html`<span class="mono">${each.id}</span>` },
   { name: "User", grow: true, by: (/** @type {any} */ each) => each.user, of: (/** @type {any} */ each) => each.user },
+  { name: "Issued by", wide: true, by: (/** @type {any} */ each) => each.issuer, of: (/** @type {any} */ each) => each.issuer || "–" },
   { name: "Ends", right: true, by: (/** @type {any} */ each) => each.expires_at_us || Infinity, of: (/** @type {any} */ each) => (each.expires_at_us ? moment(each.expires_at_us).slice(0, 10) + (each.is_renewed ? ", renewed by use" : "") : "never") },
   { name: "Made", right: true, by: (/** @type {any} */ each) => each.created_at_us, of: (/** @type {any} */ each) => html`<${Ago} at=${each.created_at_us} />` },
-  { name: "Actions", silent: true, right: true, of: (/** @type {any} */ each) => html`<${Action} text="Revoke" danger needs="viewer" method="DELETE" path=${`/tokens/${each.id}`} what=${`Revoke ${whose(each.user, `token ${each.name || each.id}`)}?`} done="The token is useless now"
+  { name: "Actions", silent: true, right: true, of: (/** @type {any} */ each) => html`<${Action} text="Revoke" danger needs="viewer" method="DELETE" path=${`/tokens/${each.id}`} what=${`Revoke ${whose(each.user, `token ${each.name || each.id}`)}?`} done="The token is useless now" after=${showReview}
     consequence="Programs that use it are refused, and browsers that signed in with it are signed out." command=${`hostctl token revoke ${each.id}`} />` },
 ];
 const JOINS = [
@@ -125,7 +133,7 @@ const JOINS = [
 export function Tokens() {
   const joins = useResource(refusal("operator") ? null : "/host-tokens", "state").data?.items;
   const empty = html`<${Empty} title="No tokens of users" command="hostctl token create --user alice">Programs and laptops show a token to be let in as a user.<//>`;
-  return html`<${List} resource=${useResource("/tokens", "state")} columns=${TOKENS} name="tokens" empty=${empty} />
+  return html`<${List} resource=${useResource("/tokens", "state")} columns=${TOKENS} name="tokens" empty=${empty} /><${Review} />
     ${joins?.length ? html`<h2>Tokens for new hosts</h2><${Table} rows=${joins} columns=${JOINS} name="joins" id=${(/** @type {any} */ each) => each.id} />` : null}`;
 }
 

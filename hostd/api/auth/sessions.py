@@ -1,7 +1,7 @@
 """Browser sessions: a cookie that says who signed in.
 
 Links and cookies are signed statements (who, role, end, random number) of the host that was asked:
-nothing must be stored, only links that were used are remembered until they would have ended. What a
+the state keeps only the nonces of links that were used and of sessions that were signed out. What a
 person may do is looked up with each request, so a change of their role counts at once. A cookie is
 sent by browsers on their own, so requests that it admits must come from our own pages: browsers say
 so in ``Origin`` and ``Sec-Fetch-Site``.
@@ -21,10 +21,11 @@ from aiohttp import web
 from hostd.clock import Clock
 from hostd.control.access.identities import Identities
 from hostd.control.access.standing import Standing
-from hostd.errors import AuthError, PermissionDeniedError
+from hostd.errors import PermissionDeniedError
 from hostd.model import ROLES, Identity, Role
 from hostd.runtime.network.cookie_filter import COOKIE as COOKIE
 from hostd.store import Store
+from hostd.store.access.lineage import SESSION_PREFIX
 
 READING = frozenset({"GET", "HEAD"})
 
@@ -43,6 +44,17 @@ class Statement(msgspec.Struct, frozen=True, array_like=True):
     """Id of the user, or of the token that was shown, which must still count; empty: nobody's."""
     standing: Standing = Standing()
     """Of who has made it: a session ends with that, at the latest."""
+    issuer: str = ""
+    """The name of who has made the link or the token, if that was somebody else."""
+    host: str = ""
+    """The only host that takes this link, which was made without a leader; empty: any host."""
+    made_at_us: int = 0
+    """When such a link was made."""
+
+    @property
+    def session_id(self) -> str:
+        """Return the id by which credentials name this session among their makers."""
+        return SESSION_PREFIX + self.nonce
 
 
 class Sessions:
@@ -50,7 +62,6 @@ class Sessions:
 
     def __init__(self, token: str) -> None:
         self._key = hashlib.sha256(b"hostd browser sessions\0" + token.encode()).digest()
-        self._used: dict[str, int] = {}
 
     def sign(self, statement: Statement) -> str:
         """A statement, with a new nonce, as text for an address or a cookie."""
@@ -68,22 +79,6 @@ class Sessions:
         except ValueError, msgspec.DecodeError:
             return None
         return statement if statement.use == use and statement.ends_at_s > now_s else None
-
-    def redeem(self, code: str, now_s: int) -> Statement:
-        """What a link says; it counts once.
-
-        Raises:
-            AuthError: it was used or has ended, or is no link.
-        """
-        link = self.read(code, "link", now_s)
-        self._used = {nonce: end for nonce, end in self._used.items() if end > now_s}
-        if link is None or link.nonce in self._used:
-            raise AuthError(
-                "this link was used already, has ended, or is not whole; or the token is wrong",
-                hint="hostctl open makes a new link",
-            )
-        self._used[link.nonce] = link.ends_at_s
-        return link
 
     def _mac(self, data: bytes) -> bytes:
         return hmac.digest(self._key, data, "sha256")
@@ -120,6 +115,9 @@ async def identity_in(
             return None
         role, user_id = min(role, user.role, key=ROLES.index), user.id
         makers.setdefault(session.behind, "viewer")
+    if await store.nonces.is_spent(session.session_id):
+        return None
+    makers[session.session_id] = "viewer"
     return Identity(
         name=session.name,
         role=role,
@@ -128,6 +126,7 @@ async def identity_in(
         ends_at_us=session.ends_at_s * 1_000_000,
         makers=makers,
         workspace=session.standing.workspace,
+        issuer=session.issuer,
     )
 
 

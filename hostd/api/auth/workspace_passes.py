@@ -10,10 +10,11 @@ from __future__ import annotations
 
 import re
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 
 import msgspec
 
+from hostd.api.auth.link_uses import LinkUses
 from hostd.api.auth.sessions import Sessions, Statement, identity_in
 from hostd.control.access.identities import Identities
 from hostd.control.access.standing import Standing, end_within
@@ -44,8 +45,7 @@ class WorkspacePasses:
     identities: Identities
     sealer: Sealer
     catch_up: Callable[[], Awaitable[None]]
-    _used: dict[str, int] = field(default_factory=dict)
-    """The ends of the links that were used on this host, by their nonces."""
+    links: LinkUses
 
     def name_in(self, zone: str, workspace: WorkspaceRow) -> str:
         """Return a workspace's host name on the web port."""
@@ -58,6 +58,7 @@ class WorkspacePasses:
         ends_at_us = end_within(who, (self._now_s() + LINK_LIFETIME_S) * 1_000_000)
         standing = Standing.of(who, role)
         link = Statement("link", role, ends_at_us // 1_000_000, "", who.name, who.user_id, standing)
+        link = self.links.usable(link, workspace.host_id)
         return self._sign(link, workspace.id, name), ends_at_us
 
     async def check(self, text: str, use: str, name: str) -> Visitor:
@@ -71,7 +72,7 @@ class WorkspacePasses:
         statement = None
         if text.isascii():
             statement = self._sessions(workspace_id, name).read(signed, use, self._now_s())
-        if statement is not None and statement.nonce not in self._used:
+        if statement is not None:
             if use == "link":
                 await self.catch_up()  # The workspace or the token may be brand new.
             who = await identity_in(store, clock, self.identities, statement)
@@ -80,18 +81,15 @@ class WorkspacePasses:
                 return Visitor(who, workspace, statement)
         raise _refusal(use)
 
-    def redeem(self, visitor: Visitor, name: str) -> tuple[str, int]:
+    async def redeem(self, visitor: Visitor, name: str) -> tuple[str, int]:
         """Use up a link. Return the cookie for it, and for how many seconds that counts.
 
         Raises:
             AuthError: it was used already.
         """
         link, now_s = visitor.statement, self._now_s()
-        for nonce in [nonce for nonce, end_s in self._used.items() if end_s <= now_s]:
-            del self._used[nonce]
-        if link.nonce in self._used:
+        if not await self.links.use(link):
             raise _refusal("link")
-        self._used[link.nonce] = link.ends_at_s
         ends_at_s = now_s + COOKIE_LIFETIME_S
         ends_at_s = min(ends_at_s, link.standing.ends_at_us // 1_000_000 or ends_at_s)
         session = msgspec.structs.replace(link, use="session", ends_at_s=ends_at_s)

@@ -130,7 +130,7 @@ class WorkspaceGate:
                 return await self.forwarder.forward(request, its_host, target="web")
             try:
                 if is_link:
-                    return _with_cookie(*self.passes.redeem(visitor, name))
+                    return _with_cookie(*await self.passes.redeem(visitor, name))
                 return await self._answer_here(request, visitor)
             except (aiohttp.ClientError, OSError) as error:
                 raise ConnectionError("the server in the workspace does not answer") from error

@@ -8,6 +8,7 @@ from aiohttp import web
 
 from hostd.api.auth.admission import identity_of, is_on_own_socket
 from hostd.api.route import route
+from hostd.api.routes.events import note_about, note_name
 from hostd.api.routes.status import ADDRESSES
 from hostd.config import Config
 from hostd.control.access.identities import Identities
@@ -35,7 +36,7 @@ async def show_ca(tls: PeopleTLS) -> web.Response:
     return web.Response(text=tls.ca_certificate, content_type="application/x-pem-file")
 
 
-@route("POST /access", public=False, here=True, role="admin", event="read the cluster's token")
+@route("POST /access", public=False, here=True, role="admin", event="got {}")
 async def give_access(
     config: Config,
     cluster: Cluster,
@@ -63,12 +64,16 @@ async def _token_for(identities: Identities, users: Users, request: web.Request)
     who = identity_of(request)
     if who.user_id:
         wanted = TokenRequest(name="host access", valid_s=None)
-        return (await users.create_token(who, wanted)).token
+        made = await users.create_token(who, wanted)
+        note_name(request, f"the new token {made.id} for access to the hosts")
+        note_about(request, made.id)
+        return made.token
     if who.ends_at_us:
         raise PermissionDeniedError(
             "a browser's session does not get the cluster's token",
             hint="run hostctl host access on a host",
         )
+    note_name(request, "the cluster's token")
     return identities.host_token
 
 

@@ -38,6 +38,7 @@ from hostd.ids import AppId, FunctionId, HostId, new_id
 from hostd.model import EventInfo, Identity, may
 from hostd.model.events import FieldChange
 from hostd.peer import Cluster
+from hostd.shared.units import size_text
 from hostd.store import History, Store
 from hostd.store.history import EventSearch
 
@@ -142,6 +143,12 @@ def note_differences(
     for key in before | after:
         if (old is not None and new is not None) or before.get(key) or after.get(key):
             note_change(request, key, before.get(key), after.get(key), is_private=is_private)
+
+
+def note_quota(request: web.Request, old_bytes: int | None, new_bytes: int | None) -> None:
+    """Record the old and the new size of a quota. None means that there is no limit."""
+    old, new = (None if each is None else size_text(each) for each in (old_bytes, new_bytes))
+    note_change(request, "quota", old, new)
 
 
 def note_about(request: web.Request, *names: str) -> None:

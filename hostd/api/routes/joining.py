@@ -10,10 +10,18 @@ from aiohttp import web
 from msgspec.structs import replace
 from yarl import URL
 
-from hostd.api.auth.admission import RENEWALS, SIGN_INS, Who, warn
+from hostd.api.auth.admission import SIGN_INS, Who, warn
 from hostd.api.auth.openid import OPENID, check_url, redirect_uris
 from hostd.api.auth.sessions import Statement, check_own_page, identity_in
 from hostd.api.route import reply, route
+from hostd.api.routes.events import (
+    add_to_event,
+    note_about,
+    note_change,
+    note_differences,
+    note_name,
+    record_sign_in,
+)
 from hostd.api.routes.login import SESSION_LIFETIME_S, session_for, with_cookie
 from hostd.clock import Clock
 from hostd.config import Config
@@ -21,9 +29,10 @@ from hostd.control.access import invitations, provider_accounts
 from hostd.control.access.expiry import certificate_notices, notices_for
 from hostd.control.access.identities import Identities
 from hostd.control.access.users import Users
-from hostd.errors import AuthError, InvalidError, NotFoundError, PermissionDeniedError
+from hostd.errors import AuthError, InvalidError, NotFoundError
 from hostd.ids import new_id
-from hostd.model import EventInfo, Identity, UserInfo
+from hostd.model import EventInfo, UserInfo
+from hostd.model.events import FieldChange
 from hostd.model.joining import (
     AcceptRequest,
     AccessRequestInfo,
@@ -42,7 +51,6 @@ from hostd.model.joining import (
 from hostd.peer.people import PeopleTLS, is_beyond_loopback
 from hostd.store import History, Sealer, Store
 
-LASTING_HINT = "sudo hostctl host access on a host prints a token that never ends"
 SECRET_PURPOSE = b"hostd openid client secret 1"
 
 
@@ -59,25 +67,10 @@ async def _signing_in(request: web.Request, means: str) -> AsyncIterator[None]:
         raise
 
 
-def _record(history: History, clock: Clock, request: web.Request, name: str, text: str) -> None:
-    event = EventInfo(
-        id=new_id("ev"),
-        at_us=clock.wall_us(),
-        actor=f"{name} ({request.remote or 'socket'})",
-        action="Sign in",
-        text=text,
-        target=name,
-        outcome="done",
-        request=f"{request.method} {request.path}",
-    )
-    history.record_event(event)
-
-
-@route("POST /invitations", public=False, role="admin", event="invited people")
+@route("POST /invitations", public=False, role="admin", event="invited {}")
 async def invite_people(
     store: Store,
     clock: Clock,
-    identities: Identities,
     config: Config,
     tls: PeopleTLS,
     request: web.Request,
@@ -85,27 +78,13 @@ async def invite_people(
     wanted: InvitationRequest,
 ) -> list[InvitationInfo]:
     """Invite people, each with a link that works once."""
-    if wanted.confirmation:
-        who = await _confirming_admin(identities, request, wanted.confirmation.strip())
+    note_about(request, *(each.name for each in wanted.people))
+    known = {row.name for row in await store.users.all()}
     ca = tls.ca_fingerprint if is_beyond_loopback(config.api.listen) else ""
-    return await invitations.invite(store, clock, who, wanted, ca)
-
-
-async def _confirming_admin(identities: Identities, request: web.Request, token: str) -> Identity:
-    """Return the admin of a token. A stolen session alone must not give lasting access."""
-    admin = await identities.with_token(token)
-    if admin is None or admin.role != "admin":
-        asked = f"{request.method} {request.path}"
-        await request.app[SIGN_INS].refuse(request.remote or "", "a token", asked)
-        raise PermissionDeniedError(
-            "this is not the token of an admin, so nobody was invited",
-            hint=LASTING_HINT,
-        )
-    admin, _ = await request.app[RENEWALS].note_use(admin)
-    if not await invitations.is_lasting(identities.store, identities.clock, admin):
-        text = "this token has a fixed end, at which their access would end, so nobody was invited"
-        raise InvalidError(text, hint=LASTING_HINT)
-    return admin
+    made = await invitations.invite(store, clock, who, wanted, ca)
+    people = (f"{e.user} ({'existing' if e.user in known else 'new'} {e.role})" for e in made)
+    note_name(request, ", ".join(people))
+    return made
 
 
 @route("POST /invitations/accept", public=False, reply=SignedIn, without_token=True, here=True)
@@ -121,7 +100,13 @@ async def accept_invitation(
     async with _signing_in(request, "an invitation"):
         token = await invitations.accept(store, clock, wanted.code.strip())
         session, who = await session_for(store, clock, identities, request, token)
-    _record(history, clock, request, who.name, "accepted an invitation")
+    row = await store.users.token(next(iter(who.makers)), clock.wall_us())
+    text = "accepted an invitation"
+    if row is not None:
+        note_about(request, *row.inviters[:1])
+        text += f" from {row.inviters[0]}" if row.inviters else ""
+        text += f", and got the token {row.id}"
+    record_sign_in(clock, history, request, who, text)
     ends_at_us = invitations.early_end_us(session.standing.ends_at_us, clock.wall_us())
     signed_in = SignedIn(who=who, token=token, token_ends_at_us=ends_at_us)
     return with_cookie(reply(signed_in), request, clock, session)
@@ -176,15 +161,18 @@ async def set_provider(
         )
     secret = wanted.client_secret.encode()
     sealed = secret and sealer.seal_bytes(secret, SECRET_PURPOSE)
+    before = await store.joining.provider()
     await provider_accounts.save_provider(store, clock, settings, sealed)
+    note_differences(request, before[0] if before else None, settings, is_private=True)
     return await show_provider(store)
 
 
 @route("DELETE /sign-in/provider", public=False, role="admin", event="removed the sign-in provider")
-async def remove_provider(store: Store, clock: Clock) -> ProviderInfo:
+async def remove_provider(store: Store, clock: Clock, request: web.Request) -> ProviderInfo:
     """Remove the provider. Its users and their tokens stay."""
     before = await show_provider(store)
     await provider_accounts.save_provider(store, clock, None)
+    note_change(request, "issuer", before.settings.issuer, None, is_private=True)
     return before
 
 
@@ -218,7 +206,8 @@ async def finish_sign_in(
     secret = sealer.open_bytes(sealed, SECRET_PURPOSE).decode() if sealed else ""
     async with _signing_in(request, "the provider"):
         account = await request.app[OPENID].finish(settings, secret, given)
-    user = await provider_accounts.user_of(store, clock, settings, account)
+    async with _recording_changes_by_groups(store, clock, history, request, account):
+        user = await provider_accounts.user_of(store, clock, settings, account)
     now_us = clock.wall_us()
     limit_us = provider_accounts.end_of_sign_in(settings, now_us)
     ends_at_us = min(filter(None, (now_us + SESSION_LIFETIME_S * 1_000_000, limit_us)))
@@ -230,9 +219,45 @@ async def finish_sign_in(
         token, who = "", await identity_in(store, clock, identities, session)
     if who is None:
         raise AuthError(f"the access of {user.name} has ended")
-    _record(history, clock, request, user.name, f"signed in at the provider as {user.role}")
+    record_sign_in(clock, history, request, who, f"signed in at the provider as {user.role}")
     response = reply(SignedIn(who=who, token=token))
     return response if token else with_cookie(response, request, clock, session)
+
+
+@asynccontextmanager
+async def _recording_changes_by_groups(
+    store: Store,
+    clock: Clock,
+    history: History,
+    request: web.Request,
+    account: provider_accounts.Account,
+) -> AsyncIterator[None]:
+    """Record that the groups at the provider have added or disabled a user, or changed a role."""
+
+    async def role_now() -> tuple[str, str]:
+        if (linked := await store.joining.account(account.issuer, account.subject)) is None:
+            return "", "none"
+        user = await store.users.find(linked[0])
+        return user.name, "disabled" if user.is_disabled else user.role
+
+    _, old = await role_now()
+    try:
+        yield
+    finally:
+        name, new = await role_now()
+        if new != old:
+            event = EventInfo(
+                id=new_id("ev"),
+                at_us=clock.wall_us(),
+                actor="hostd",
+                action="Apply the groups of the sign-in provider",
+                text=f"applied the provider's groups to user {name}: role from {old} to {new}",
+                target=name,
+                outcome="done",
+                request=f"{request.method} {request.path}",
+                changes=[FieldChange(field="role", old=old, new=new)],
+            )
+            history.record_event(event)
 
 
 @route("GET /access-requests", public=False, role="admin")
@@ -242,13 +267,28 @@ async def list_access_requests(store: Store) -> list[AccessRequestInfo]:
 
 
 @route("POST /access-requests/{id}/approve", public=False, role="admin", event="approved {}")
-async def approve_access_request(users: Users, request_id: str, wanted: Approval) -> UserInfo:
+async def approve_access_request(
+    users: Users, request: web.Request, request_id: str, wanted: Approval
+) -> UserInfo:
     """Let somebody in who waits."""
-    return await provider_accounts.approve(users, request_id, wanted)
+    account = await _account_behind(users.store, request_id)
+    user = await provider_accounts.approve(users, request_id, wanted)
+    add_to_event(request, f" ({'existing' if wanted.is_existing else 'new'} {user.role})")
+    add_to_event(request, account, is_private=True)
+    return user
+
+
+async def _account_behind(store: Store, request_id: str) -> str:
+    """Return the words that name the account of somebody who waits, for an event."""
+    found = (each for each in await store.joining.requests() if each.id == request_id)
+    return next((f", who is {e.email or e.name} ({e.subject}) at the provider" for e in found), "")
 
 
 @route("DELETE /access-requests/{id}", public=False, role="admin", event="rejected request {}")
-async def reject_access_request(store: Store, clock: Clock, request_id: str) -> web.Response:
+async def reject_access_request(
+    store: Store, clock: Clock, request: web.Request, request_id: str
+) -> web.Response:
     """Take somebody off the waiting list."""
+    add_to_event(request, await _account_behind(store, request_id), is_private=True)
     await provider_accounts.reject(store, clock, request_id)
     return reply({"id": request_id})

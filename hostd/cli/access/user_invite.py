@@ -59,7 +59,6 @@ def command(
         raise InvalidError("nobody is named", hint="give names, or --file with a name on each line")
     # These may fail, so they come before the invitations, which cannot be asked for again.
     address, client = address_of_ui(settings), settings.request("GET", "/api/v1/client")
-    who = settings.request("GET", "/api/v1/session")
     wanted = {"people": people, "valid_s": days * DAY}
     made = settings.request("POST", "/api/v1/invitations", wanted)
     for item in made["items"]:
@@ -79,9 +78,6 @@ def command(
     print(f"Send each person their own. It works once, until {ends}.", file=sys.stderr)
     if laptop and (windows := client.get("windows_command")):
         print(f"On Windows, the line's last word follows this command: {windows}", file=sys.stderr)
-    if who["user_id"]:
-        note = "their access ends with your own token; on a host, invitations depend on nobody"
-        print(f"note: {note}", file=sys.stderr)
     if client["hint"]:
         print(f"hint: {client['hint']}", file=sys.stderr)
 

@@ -74,4 +74,5 @@ class Identities:
             ends_at_us=row.expires_at_us,
             makers={row.id: "viewer"},
             workspace=row.workspace,
+            issuer=row.issuer,
         )

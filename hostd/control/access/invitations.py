@@ -1,4 +1,7 @@
-"""Invitations: a code that works once, and gives its holder a token that use renews."""
+"""Invitations: a code that works once, and gives its holder a token that use renews.
+
+An open invitation ends with the access of its inviter. The token does not, but it names them.
+"""
 
 from __future__ import annotations
 
@@ -16,6 +19,7 @@ from hostd.model import Identity
 from hostd.model.joining import InvitationInfo, InvitationRequest, Invitee
 from hostd.store import Store
 from hostd.store.access.joining import AcceptInvitation, Invite, NewInvitation, no_invitation
+from hostd.store.access.lineage import SESSION_PREFIX
 from hostd.store.users import UserRow, hash_of
 
 CODE_PREFIX = "hostd_invite_"
@@ -63,12 +67,14 @@ async def invite(
                 path=f"/join{query}#{code}",
             )
         )
+    makers = Standing.of(who, "admin").makers
     command = Invite(
         at_us=now_us,
         people=tuple(people),
         expires_at_us=expires_at_us,
         limit_us=limit_of(who),
-        makers=dict(Standing.of(who, "admin").makers),
+        # People need days to accept, so signing out of the browser does not end the invitations.
+        makers={maker: role for maker, role in makers if not maker.startswith(SESSION_PREFIX)},
     )
     async with giving_names(store, clock, [each.name for each in people]):
         is_invited = await store.propose(command)
@@ -118,15 +124,6 @@ async def accept(store: Store, clock: Clock, code: str) -> str:
 
 
 def early_end_us(ends_at_us: int, now_us: int) -> int:
-    """Return the end of a new token if the inviter's own access cuts it short, and otherwise 0."""
+    """Return the end of a new token from one's own invitation if it is near, and otherwise 0."""
     # The token of an inviter who is still active may have been renewed a week ago.
     return ends_at_us if ends_at_us < now_us + 0.9 * PERIOD_US else 0
-
-
-async def is_lasting(store: Store, clock: Clock, who: Identity) -> bool:
-    """Return whether the token of an identity never ends, or is renewed as a laptop's is."""
-    if not who.ends_at_us:
-        return True
-    now_us = clock.wall_us()
-    renewal = await store.joining.renewal(next(iter(who.makers)), now_us)
-    return renewal is not None and not early_end_us(renewal.renewed_end_us, now_us)

@@ -12,14 +12,14 @@ from hostd.errors import AuthError
 from hostd.model import Identity, Role, may
 from hostd.store import Store
 from hostd.store.access import workspace_ties
-from hostd.store.access.lineage import Derive
+from hostd.store.access.lineage import SESSION_PREFIX, Derive
 
 
 class Standing(msgspec.Struct, frozen=True, array_like=True):
     """What must hold for something that an identity has opened or made."""
 
     makers: tuple[tuple[str, Role], ...] = ()
-    """Ids of users, tokens and workspaces' containers, with the least role of each one's user."""
+    """Ids of users, tokens, sessions and workspaces' containers, with the least role of each."""
     ends_at_us: int = 0
 
     @classmethod
@@ -69,6 +69,10 @@ class Standing(msgspec.Struct, frozen=True, array_like=True):
         if self.workspace and not await identities.store.workspace_ties.is_live(self.workspace):
             return False
         for maker, least in self.users_and_tokens.items():
+            if maker.startswith(SESSION_PREFIX):
+                if await identities.store.nonces.is_spent(maker):
+                    return False
+                continue
             user = await identities.store.users.behind(maker, now_us)
             if user is None or not may(user.role, least):
                 return False
@@ -80,6 +84,12 @@ class Standing(msgspec.Struct, frozen=True, array_like=True):
             return True
         await identities.store.barrier()
         return await self.holds(identities)
+
+
+def issuer_for(who: Identity, user_name: str) -> str:
+    """Return who else holds a credential that ``who`` makes for this user; empty if nobody does."""
+    maker = who.issuer or who.name
+    return "" if maker == user_name else maker
 
 
 def end_within(who: Identity, wanted_us: int) -> int:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import secrets
+from collections import defaultdict
 from dataclasses import dataclass
 
 from msgspec.structs import replace
@@ -14,6 +15,7 @@ from hostd.control.access.standing import (
     Standing,
     derive,
     end_within,
+    issuer_for,
     untie_from_workspace,
 )
 from hostd.control.hosts.host_directories import HostDirectories
@@ -34,7 +36,7 @@ from hostd.model import (
     UserRequest,
     may,
 )
-from hostd.model.users import RenewalRequest
+from hostd.model.users import RenewalRequest, UserState
 from hostd.shared.names import ROOT_NAMES
 from hostd.store import (
     AddUser,
@@ -48,7 +50,7 @@ from hostd.store import (
 from hostd.store.access.joining import AllowRenewal
 from hostd.store.access.unix_accounts import LinkUnixAccount
 from hostd.store.proxy_tokens import AddProxyToken, DropProxyToken
-from hostd.store.users import hash_of
+from hostd.store.users import UserRow, hash_of
 
 TOKEN_PREFIX = "hostd_"  # noqa: S105 - by which people and scanners for leaked secrets know them
 
@@ -64,9 +66,21 @@ class Users:
 
     async def list_all(self) -> list[UserInfo]:
         """All users, by name."""
-        tokens = [each.user_id for each in await self.store.users.tokens(self.clock.wall_us())]
+        tokens = defaultdict[str, list[UserTokenRow]](list)
+        for token in await self.store.users.tokens(self.clock.wall_us()):
+            tokens[token.user_id].append(token)
         links = await self.store.unix_accounts.links()
         invited = await self.store.joining.invited_until(self.clock.wall_us())
+        provider = await self.store.joining.provider()
+        at_provider = await self.store.joining.users_at(provider[0].issuer) if provider else set()
+
+        def state_of(row: UserRow) -> UserState:
+            if row.is_disabled:
+                return "disabled"
+            if row.id in invited:
+                return "invited"
+            return "active" if tokens[row.id] or row.id in at_provider else "no token"
+
         return [
             UserInfo(
                 id=row.id,
@@ -74,9 +88,11 @@ class Users:
                 role=row.role,
                 is_disabled=row.is_disabled,
                 created_at_us=row.created_at_us,
-                tokens=tokens.count(row.id),
+                tokens=len(tokens[row.id]),
                 unix=links.get(row.name, row.name),
                 invited_until_us=invited.get(row.id, 0),
+                state=state_of(row),
+                invited_by=sorted({each.inviters[0] for each in tokens[row.id] if each.inviters}),
             )
             for row in await self.store.users.all()
         ]
@@ -99,6 +115,7 @@ class Users:
             created_at_us=at_us,
             tokens=0,
             unix=name,
+            state="no token",
         )
         command = AddUser(at_us=at_us, id=user_id, name=name, role=role)
         names = [] if wanted.inherits else [name]
@@ -184,7 +201,7 @@ class Users:
             )
         if wanted.is_renewed and not wanted.valid_s:
             raise InvalidError("a token that never expires needs no renewal")
-        token, token_id = new_token(), new_id("tk")
+        token, token_id, issuer = new_token(), new_id("tk"), issuer_for(who, user.name)
         now_us = self.clock.wall_us()
         expires_at_us = end_within(
             who, now_us + round(wanted.valid_s * 1e6) if wanted.valid_s else 0
@@ -197,13 +214,14 @@ class Users:
                 name=wanted.name,
                 hash=hash_of(token),
                 expires_at_us=expires_at_us,
+                issuer=issuer,
             )
         )
         await derive(
             self.store, self.clock, who, token_id, "viewer" if user.id == who.user_id else "admin"
         )
         row = UserTokenRow(
-            token_id, user.id, user.name, wanted.name, now_us, expires_at_us, who.workspace
+            token_id, user.id, user.name, wanted.name, now_us, expires_at_us, who.workspace, issuer
         )
         if wanted.is_renewed and wanted.valid_s:
             period_us = round(wanted.valid_s * 1e6)
@@ -293,6 +311,7 @@ def token_info(row: UserTokenRow, token: str = "") -> TokenInfo:
         expires_at_us=row.expires_at_us,
         token=token,
         workspace=row.workspace,
+        issuer=row.issuer or next(iter(row.inviters), ""),
     )
 
 

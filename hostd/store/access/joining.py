@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import sqlite3
 from typing import NamedTuple
 
@@ -10,7 +11,7 @@ import msgspec
 from hostd.errors import AlreadyExistsError, AuthError, ConflictError, NotFoundError
 from hostd.model import Role
 from hostd.model.joining import AccessRequestInfo, ProviderSettings
-from hostd.store.access.lineage import end_orphans
+from hostd.store.access.lineage import end_orphans, people_behind
 from hostd.store.change import Change, Domain, Reject
 from hostd.store.reading import Reader
 
@@ -20,7 +21,7 @@ CREATE TABLE invitations (
     user_id        TEXT NOT NULL UNIQUE,   -- users.id; a new invitation replaces the last
     hash           BLOB NOT NULL UNIQUE,
     expires_at_us  INTEGER NOT NULL,
-    limit_us       INTEGER NOT NULL        -- becomes renewals.limit_us
+    limit_us       INTEGER NOT NULL        -- becomes renewals.limit_us if people invite themselves
 ) STRICT;
 CREATE TABLE renewals (
     token_id   TEXT PRIMARY KEY,   -- user_tokens.id
@@ -88,7 +89,7 @@ class Invite(Change, frozen=True, kw_only=True):
     expires_at_us: int
     limit_us: int
     makers: dict[str, Role]
-    """As in ``lineage.Derive``. The invitations, and then their tokens, end with these."""
+    """As in ``lineage.Derive``. The invitations end with these while they are open."""
 
 
 class AcceptInvitation(Change, frozen=True, kw_only=True):
@@ -193,12 +194,19 @@ def _accept(db: sqlite3.Connection, _index: int, command: AcceptInvitation) -> N
         raise Reject(no_invitation())
     invitation_id, user_id, limit_us = found
     db.execute("DELETE FROM invitations WHERE id = ?", (invitation_id,))
-    db.execute("UPDATE lineage SET id = ? WHERE id = ?", (token_id, invitation_id))
+    own = "SELECT 1 FROM lineage WHERE id = ? AND maker = ?"
+    if db.execute(own, (invitation_id, user_id)).fetchone():
+        # An admin who invites themselves must not get more lasting access than they have.
+        db.execute("UPDATE lineage SET id = ? WHERE id = ?", (token_id, invitation_id))
+        inviters = []
+    else:
+        inviters, limit_us = people_behind(db, invitation_id), 0
+        db.execute("DELETE FROM lineage WHERE id = ?", (invitation_id,))
     db.execute("INSERT INTO renewals VALUES (?, ?, ?)", (token_id, command.period_us, limit_us))
     (ends_at_us,) = db.execute(_RENEWED_END, (token_id, command.at_us)).fetchone()
     db.execute(
-        "INSERT INTO user_tokens VALUES (?, ?, 'laptop', ?, ?, ?)",
-        (token_id, user_id, command.token_hash, ends_at_us, command.at_us),
+        "INSERT INTO user_tokens VALUES (?, ?, 'laptop', ?, ?, ?, '', ?)",
+        (token_id, user_id, command.token_hash, ends_at_us, command.at_us, json.dumps(inviters)),
     )
 
 
@@ -325,6 +333,11 @@ class Joining:
             (issuer, subject),
         )
         return (rows[0][0], bool(rows[0][1])) if rows else None
+
+    async def users_at(self, issuer: str) -> set[str]:
+        """Return the ids of the users who have an account at this provider."""
+        query = "SELECT user_id FROM provider_accounts WHERE issuer = ?"
+        return {row[0] for row in await self._reader.rows(query, (issuer,))}
 
     async def requests(self) -> list[AccessRequestInfo]:
         """Return those who wait for an admin, the longest waiting first."""

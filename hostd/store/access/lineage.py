@@ -1,11 +1,13 @@
 """What a credential was made with: it ends when that is revoked, removed or lowered.
 
 Credentials are tokens of users, proxy auth tokens, join tokens and invitations. One that was made
-on a host's socket or with ``api-token`` has no row here.
+on a host's socket or with ``api-token`` has no row here, and neither has the token of somebody who
+has accepted an admin's invitation.
 """
 
 from __future__ import annotations
 
+import json
 import sqlite3
 
 from hostd.model import Role, may
@@ -14,18 +16,25 @@ from hostd.store.change import Change, Domain
 TABLES = """
 CREATE TABLE lineage (
     id          TEXT NOT NULL,      -- of the credential
-    maker       TEXT NOT NULL,      -- users.id or user_tokens.id
+    maker       TEXT NOT NULL,      -- users.id, user_tokens.id, or the id of a session
     role        TEXT NOT NULL,      -- the least that the maker's user must stay
     ends_at_us  INTEGER NOT NULL,   -- of what it was made with; 0: never
     PRIMARY KEY (id, maker)
 ) STRICT;
 """
+SESSION_PREFIX = "se-"
 _CREDENTIALS = ("user_tokens", "proxy_tokens", "join_tokens", "invitations")
 _MAKERS = """
 SELECT l.id, l.role, u.role, u.is_disabled FROM lineage l
 LEFT JOIN user_tokens t ON t.id = l.maker
 LEFT JOIN users u ON u.id = coalesce(t.user_id, l.maker)
-WHERE l.maker != ''
+WHERE l.maker != '' AND (l.maker NOT LIKE 'se-%' OR l.maker IN (SELECT id FROM spent_nonces))
+"""
+"""A session has no user here, so it is listed, as a maker that is gone, once it has signed out."""
+_MAKERS_OF_ONE = """
+SELECT l.maker, u.name, coalesce(t.inviters, '[]') FROM lineage l
+LEFT JOIN user_tokens t ON t.id = l.maker JOIN users u ON u.id = coalesce(t.user_id, l.maker)
+WHERE l.id = ? ORDER BY l.maker
 """
 
 
@@ -64,6 +73,17 @@ def end_orphans(db: sqlite3.Connection) -> None:
             return
         for table in _CREDENTIALS:
             db.executemany(f"DELETE FROM {table} WHERE id = ?", orphans)  # noqa: S608
+
+
+def people_behind(db: sqlite3.Connection, credential: str) -> list[str]:
+    """Return the names of who has made a credential, and of all who have let that person in."""
+    names, credentials = [], [credential]
+    for each in credentials:
+        for maker, name, inviters in db.execute(_MAKERS_OF_ONE, (each,)).fetchall():
+            names += [name, *json.loads(inviters)]
+            if maker not in credentials:
+                credentials.append(maker)
+    return list(dict.fromkeys(names))
 
 
 DOMAIN = Domain(tables=TABLES, commands={Derive: _derive})

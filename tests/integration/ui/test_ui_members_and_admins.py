@@ -3,12 +3,13 @@
 import json
 import re
 import urllib.request
+from contextlib import closing
 from urllib.parse import urljoin
 
 import pytest
 from playwright.sync_api import expect
 
-from hostd.errors import Error
+from hostd.sdk.client import Client
 from tests.browser import Tab, act, violations
 from tests.daemon_process import DaemonProcess, free_port, shared_data_dir
 from tests.fakes import model_engine
@@ -187,41 +188,30 @@ def test_an_admin_invites_people_and_sees_who_has_not_accepted(tab, host, api):
     page.get_by_role("button", name="Done").click()
     api("POST", "/invitations/accept", {"code": links["bob"].partition("#")[2]})
     expect(page.locator("tbody strong")).to_have_text(["cleo"])
-
-    def end_of_access_us():
-        return next(e for e in api("GET", "/tokens")["items"] if e["user"] == "bob")[
-            "expires_at_us"
-        ]
-
-    with_the_session_us = end_of_access_us()
-    host.hostctl("token", "renew", "--user", "bob", check=True)  # As the dialog advises.
-    assert end_of_access_us() > with_the_session_us + 80 * 86_400e6
+    (token,) = (each for each in api("GET", "/tokens")["items"] if each["user"] == "bob")
+    assert token["expires_at_us"] > token["created_at_us"] + 80 * 86_400e6
 
 
-def test_an_invitation_lasts_if_the_admin_confirms_it_with_a_token(tab, host, api):
-    page = tab().open("/admin?tab=invitations")
-    token = (host.data_dir / "api-token").read_text().strip()
-    paths = {}
-    for name, confirmation in (("dora", token), ("emil", "")):
-        act(page, "Invite people", **{"User names": name, "Confirm with": confirmation})
-        paths[name] = page.locator("dialog pre").inner_text().partition("/join")[2]
-        page.get_by_role("button", name="Done").click()
-    for name, promise in (("dora", "stays signed in as long"), ("emil", "Your access ends on")):
-        page.goto(urljoin(page.url, f"/join?{name}{paths[name]}"))
-        page.get_by_role("button", name="Accept the invitation").click()
-        expect(page.locator("main")).to_contain_text(promise)
-    ends_us = {each["user"]: each["expires_at_us"] for each in api("GET", "/tokens")["items"]}
-    assert ends_us["dora"] > ends_us["emil"] + 80 * 86_400e6
+def test_demoting_an_admin_lists_their_members_and_the_events_can_be_searched(tab, host, api):
+    api("POST", "/users", {"name": "boss", "role": "admin"})
+    token = api("POST", "/tokens", {"user": "boss"})["token"]
+    page = tab().open("/admin?tab=users")
+    with closing(Client(url=urljoin(page.url, "/").rstrip("/"), token=token)) as boss:
+        made = boss.request("POST", "/api/v1/invitations", {"people": [{"name": "dora"}]})
+    api("POST", "/invitations/accept", {"code": made["items"][0]["code"]})
+    row = page.get_by_role("row").filter(has=page.locator("strong", has_text="boss"))
+    row.get_by_role("button", name="Change role").click()
+    page.locator("dialog select").select_option("user")
+    page.locator("dialog").get_by_role("button", name="Change role").click()
+    expect(page.locator("dialog pre")).to_contain_text("review dora (user)")
 
-
-@pytest.mark.parametrize(
-    ("role", "why"), [("user", "not the token of an admin"), ("admin", "fixed end")]
-)
-def test_only_a_lasting_token_of_an_admin_confirms_an_invitation(api, role, why):
-    api("POST", "/users", {"name": f"some-{role}", "role": role})
-    token = api("POST", "/tokens", {"user": f"some-{role}", "valid_s": 90 * 86_400})["token"]
-    with pytest.raises(Error, match=why):
-        api("POST", "/invitations", {"people": [{"name": "finn"}], "confirmation": token})
+    page.goto(urljoin(page.url, "/events"))
+    page.get_by_label("About a person or thing").press_sequentially("boss")
+    page.get_by_label("Text", exact=True).press_sequentially("role from")
+    expect(page.locator("tbody tr:has(.clipped)")).to_have_count(1)
+    expect(page.locator("tbody")).to_contain_text("changed user boss: role from admin to user")
+    page.get_by_label("Before").fill("2020-01-31")
+    expect(page.locator("main")).to_contain_text("No event matches")
 
 
 @pytest.mark.long

@@ -148,16 +148,57 @@ def test_revoking_a_renewed_token_ends_it_and_its_browser_at_once(lab):
     assert (lab.counts(token), lab.ask("GET", "/session", **accepted.cookie).status) == (False, 401)
 
 
-def test_what_an_admins_laptop_has_invited_lasts_while_it_does_and_no_longer(lab):
+def take_away(lab, name, how):
+    """End an admin's access, and return what the reply says about other people."""
+    own = next(each for each in lab.root("GET", "/tokens")["items"] if each["user"] == name)
+    request = {
+        "remove": ("DELETE", f"/users/{name}"),
+        "disable": ("PATCH", f"/users/{name}", {"is_disabled": True}),
+        "lower": ("PATCH", f"/users/{name}", {"role": "user"}),
+        "revoke": ("DELETE", f"/tokens/{own['id']}"),
+    }[how]
+    return "\n".join(lab.root(*request)["notes"])
+
+
+@pytest.mark.parametrize("via", ["token", "browser"])
+@pytest.mark.parametrize("how", ["remove", "disable", "lower", "revoke"])
+def test_members_outlast_their_inviter_and_are_listed_for_review(lab, how, via):
     admin = joined(lab, "boss", "admin")
-    token = accept(lab, invited_by(lab, "ada", token=admin)).body["token"]
+    session = lab.ask("POST", "/session", {"code": admin}).cookie
+    credential = session if via == "browser" else {"token": admin}
+    token = accept(lab, invited_by(lab, "ada", **credential)).body["token"]
+    waiting = invited_by(lab, "bob", **credential)
+    lab.root("POST", "/users", {"name": "ci"})
+    issued = lab.ask("POST", "/tokens", {"user": "ci"}, **credential).body["token"]
+    notes = take_away(lab, "boss", how)
+    assert "review ada (user), who keeps the token tk-" in notes
+    assert "the open invitations of bob have ended" in notes
+    assert "the tokens that boss has made for ci have ended" in notes
+    assert (accept(lab, waiting).status, lab.counts(issued)) == (401, False)
+    states = {name: lab.users()[name]["state"] for name in ("ada", "bob", "ci")}
+    assert states == {"ada": "active", "bob": "no token", "ci": "no token"}
+    assert lab.users()["ada"]["invited_by"] == ["boss"]
     for _ in range(3):
         lab.pass_days(60)
-        assert [lab.counts(admin), lab.counts(token)] == [True, True]
-    waiting = invited_by(lab, "bob", token=admin)
-    own = next(e for e in lab.root("GET", "/tokens")["items"] if e["user"] == "boss")
-    lab.root("DELETE", f"/tokens/{own['id']}")
-    assert (lab.counts(token), accept(lab, waiting).status) == (False, 401)
+        assert lab.counts(token)
+
+
+def test_a_thief_cannot_hide_an_invitation_behind_a_user_whom_they_remove(lab):
+    stolen, _ = joined(lab, "boss", "admin"), joined(lab, "ada")
+    wanted = {"people": [{"name": "between", "role": "admin"}]}
+    code = lab.ask("POST", "/invitations", wanted, token=stolen).body["items"][0]["code"]
+    between = accept(lab, code).body["token"]
+    accept(lab, invited_by(lab, "ada", token=between))
+    lab.ask("DELETE", "/users/between", token=stolen)
+    (kept,) = (each for each in lab.root("GET", "/tokens")["items"] if each["issuer"] == "between")
+    notes = take_away(lab, "boss", "revoke")
+    assert f"token {kept['id']} from an invitation by boss through between" in notes
+
+
+def test_somebody_whose_token_has_expired_is_not_listed_as_active(lab):
+    joined(lab, "ada")
+    lab.pass_days(91)
+    assert "no token" in lab.hostctl("user", "list").stdout
 
 
 @pytest.mark.parametrize("via", ["token", "browser"])
@@ -165,7 +206,7 @@ def test_renewal_never_outlasts_the_access_that_made_the_token(lab, via):
     admin = fixed_token(lab, "boss", "admin", days=7 if via == "token" else 90)
     session = lab.ask("POST", "/session", {"code": admin["token"]}).cookie
     credential = session if via == "browser" else {"token": admin["token"]}
-    tokens = [accept(lab, invited_by(lab, "ada", **credential)).body["token"]]
+    tokens = [accept(lab, invited_by(lab, "boss", **credential)).body["token"]]
     tokens += [lab.ask("POST", "/tokens", {"is_renewed": True}, **credential).body["token"]]
     assert lab.ask("POST", f"/tokens/{admin['id']}/renew", {}, **credential).status == 403
     lab.pass_days(6)

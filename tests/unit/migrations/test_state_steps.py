@@ -164,3 +164,29 @@ def test_a_command_that_raised_the_schema_has_no_effect():
 def test_a_command_of_no_release_is_refused():
     with pytest.raises(msgspec.DecodeError, match="FromTheFuture"):
         commands.translated(b'{"kind":"FromTheFuture","at_us":1}')
+
+
+def test_invited_members_are_untied_from_their_inviter_and_other_tokens_are_not(old):
+    for name in ("boss", "ada", "bob", "ci"):
+        old.add("users", id=f"us-{name}", name=name, role="admin")
+
+    def add_token(token, user, maker, *, name="laptop", ends_at_us=0):
+        old.add("user_tokens", id=token, user_id=f"us-{user}", name=name, hash=token.encode())
+        old.add("renewals", token_id=token)
+        for each, role in ((f"tk-{maker}", "viewer"), (f"us-{maker}", "admin")) if maker else ():
+            old.add("lineage", id=token, maker=each, role=role, ends_at_us=ends_at_us)
+
+    add_token("tk-boss", "boss", "")
+    add_token("tk-ada", "ada", "boss")
+    add_token("tk-bob", "bob", "ada")
+    add_token("tk-ci", "ci", "boss", ends_at_us=9)
+    add_token("tk-own", "boss", "boss")
+    add_token("tk-second", "ada", "ada", name="script")
+    tokens = old.migrated("SELECT id, issuer, inviters FROM user_tokens ORDER BY id")
+    assert [row for row in tokens if row[1:] != ("", "[]")] == [
+        ("tk-ada", "", '["boss"]'),
+        ("tk-bob", "", '["ada", "boss"]'),
+        ("tk-ci", "boss", "[]"),
+    ]
+    tied = old.rows("SELECT DISTINCT id FROM lineage ORDER BY id")
+    assert tied == [("tk-ci",), ("tk-own",), ("tk-second",)]

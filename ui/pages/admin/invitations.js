@@ -10,13 +10,9 @@ import { Empty, Secret } from "../../lib/page.js";
 import { ROLES } from "../../lib/session.js";
 import { List } from "../../lib/table.js";
 
-const LIMIT =
-  "Without a token, their access ends with your own sign-in, so within 7 days. " +
-  "To make it last afterwards, run this on a host once they have accepted: ";
-
 /** @param {{again?: string}} props `again` names a person whose link is to be replaced. */
 export function Invite({ again = "" }) {
-  const { values, field, reset } = useForm({ names: again, role: "", confirmation: "" });
+  const { values, field, reset } = useForm({ names: again, role: "" });
   const [links, setLinks] = useState("");
   const origin = useOriginForOthers();
   /** @type {api.ClientCommand | undefined} */
@@ -29,12 +25,10 @@ export function Invite({ again = "" }) {
     setLinks(made.items.map((each) => `${each.user} ${origin}${each.path}`).join("\n"));
     reset();
   };
-  const renew = `hostctl token renew ${commandLine(shown.flatMap((name) => ["--user", name]))}`;
-  const confirmation = values.confirmation.trim() || undefined;
   const role = values.role && ` --role ${values.role}`;
   return html`
     <${Action} text=${again ? "Invite again" : "Invite people"} what="Invite people" needs="admin"
-      path="/invitations" body=${() => ({ people, confirmation })} after=${show}
+      path="/invitations" body=${() => ({ people })} after=${show}
       command=${`hostctl user invite ${commandLine(shown)}${role}`}
       consequence="Each person gets a link that works once, and that replaces their last one.">
       <label>User names <textarea required placeholder="alice bob" ...${field("names")} /></label>
@@ -42,11 +36,6 @@ export function Invite({ again = "" }) {
         <option value="">user, or the role that they have</option>
         ${ROLES.map((each) => html`<option value=${each}>${each}</option>`)}
       </select></label>
-      <label>Confirm with your token
-        <input type="password" autocomplete="off" ...${field("confirmation")} /></label>
-      <p class="muted">They stay signed in for as long as this token is valid. Give the one of your
-        laptop, or the one that <code>sudo hostctl host access</code> prints on a host.</p>
-      ${!confirmation && html`<p class="banner warn">${LIMIT}<code>${renew}</code></p>`}
       ${client?.hint && html`<p class="banner warn">${client.hint}</p>`}
     <//>
     <${Secret} title="Send each person their own link" text=${links} done=${() => setLinks("")} />`;
