@@ -10,7 +10,7 @@ import sqlite3
 from typing import Final
 
 from hostd.migrations.sql import run_script
-from hostd.migrations.state import grants, job_calls, rented_work
+from hostd.migrations.state import grants, job_calls, members, rented_work
 
 _EXTEND_META: Final = """
 ALTER TABLE meta ADD COLUMN migrated_at INTEGER NOT NULL DEFAULT 0;
@@ -90,6 +90,7 @@ def migrate(db: sqlite3.Connection) -> None:
     run_script(db, _EXTEND_META)
     run_script(db, _FOLD_SYSTEM_TIMES)
     job_calls.migrate(db)
+    members.migrate(db)
     db.execute(_RECORD_CANCELLATIONS)
     db.execute(_RECORD_MOVES_FROM_FAILED_GPUS)
     db.execute(_RECORD_FILES_OF_LAST_ATTEMPTS)
