@@ -2,23 +2,69 @@
 
 from __future__ import annotations
 
+import time
+from urllib.parse import urlencode
+
 import click
 
 from hostd.cli.group import Command
-from hostd.cli.output import Columns, print_list
+from hostd.cli.output import Columns, Item, print_list
 from hostd.cli.settings import Settings
 from hostd.cli.units import age
+from hostd.errors import InvalidError
+from hostd.shared.units import parse_duration, parse_moment
+
+
+def _actor(item: Item) -> str:
+    issuer = item.get("issuer")
+    return f"{item['actor']}, issued by {issuer}" if issuer else str(item["actor"])
+
+
+def _target(item: Item) -> str:
+    owner = item.get("owner")
+    is_of_another = owner and owner not in (item.get("user"), item["target"])
+    return f"{item['target']} (of {owner})".strip() if is_of_another else item["target"] or "-"
+
 
 COLUMNS: Columns = (
     (">AGE", lambda item: age(item["at_us"])),
-    ("BY", lambda item: item["actor"]),
+    ("BY", _actor),
     ("WHAT", lambda item: item.get("text") or item["action"]),
-    ("ON", lambda item: item["target"] or "-"),
+    ("ON", _target),
     ("OUTCOME", lambda item: item["outcome"]),
 )
 
 
+def _moment_us(flag: str, text: str | None) -> int | None:
+    """Return the time that a date, or a duration before now, stands for."""
+    if text is None:
+        return None
+    now_s = time.time()  # noqa: TID251 - the client has no other clock
+    # A duration needs its unit here, since 18:00 and 2027 look like times.
+    if text[-1:].isalpha() and (ago_s := parse_duration(text)) is not None:
+        return max(round((now_s - ago_s) * 1e6), 0)
+    # A time of day alone would mean the next such time, at which nothing has happened yet.
+    at_s = parse_moment(text, now_s) if text[:4].isdigit() or text.startswith("today") else None
+    if at_s is None:
+        raise InvalidError(
+            f"{flag} is {text!r:.80}, which is no time",
+            hint="give a duration such as 2h, or a date such as 2027-01-31 or 2027-01-31T08:00",
+        )
+    return round(at_s * 1e6)
+
+
 @click.command(cls=Command)
+@click.option("--by", metavar="USER", help="List only what this user has done.")
+@click.option(
+    "--about",
+    metavar="NAME",
+    help="List only what concerns this person, token, host, job or other thing, by name or id.",
+)
+@click.option("--grep", metavar="TEXT", help="List only the events that contain this text.")
+@click.option(
+    "--since", metavar="TIME", help="The earliest time: a date (2027-01-31T08:00), or 2h for ago."
+)
+@click.option("--until", metavar="TIME", help="List only what has happened before this time.")
 @click.option(
     "--limit",
     type=click.IntRange(1, 10_000),
@@ -32,8 +78,29 @@ COLUMNS: Columns = (
     help="List only the events of sandboxes, such as their commands, or only the others.",
 )
 @click.pass_obj
-def command(settings: Settings, limit: int, *, sandboxes: bool | None) -> None:
-    """Show who changed what."""
-    query = f"limit={limit}" + ("" if sandboxes is None else f"&sandboxes={int(sandboxes)}")
-    events = settings.request("GET", f"/api/v1/events?{query}")
-    print_list(settings, events, COLUMNS)
+def command(
+    settings: Settings,
+    *,
+    by: str | None,
+    about: str | None,
+    grep: str | None,
+    since: str | None,
+    until: str | None,
+    limit: int,
+    sandboxes: bool | None,
+) -> None:
+    """Show who changed what.
+
+    Command lines, paths and addresses are shown only to the actor, to operators and to admins.
+    """
+    wanted = {
+        "limit": limit,
+        "sandboxes": None if sandboxes is None else int(sandboxes),
+        "by": by,
+        "about": about,
+        "text": grep,
+        "since_us": _moment_us("--since", since),
+        "until_us": _moment_us("--until", until),
+    }
+    query = urlencode({key: value for key, value in wanted.items() if value is not None})
+    print_list(settings, settings.request("GET", f"/api/v1/events?{query}"), COLUMNS)

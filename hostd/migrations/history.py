@@ -5,6 +5,8 @@ Releases have added tables and indexes without raising the file's version above 
 
 from __future__ import annotations
 
+import json
+import re
 import sqlite3
 from contextlib import closing
 from pathlib import Path
@@ -44,6 +46,34 @@ _DROP_OPEN_CALLS: Final = """
 DELETE FROM calls WHERE json_extract(CAST(record AS TEXT), '$.state') IN ('queued', 'running')
 """
 """Releases before 0.5.0 adopted such records around elections, and never updated them."""
+_LAST_EVENT_IS_OLD: Final = """
+SELECT json_type(CAST(record AS TEXT), '$.private_text') IS NULL FROM events
+ORDER BY rowid DESC LIMIT 1
+"""
+_PRIVATE_REQUESTS: Final = re.compile(r"POST /api/v1/(slurm/)?jobs$|\w+ /api/v1/cluster/settings/")
+_PRIVATE_REPAIRS: Final = ("End a container", "Delete the files", "Make a backup")
+_LOST_NOTIFICATIONS: Final = "Give up notifications"
+
+
+def _keep_events_private(db: sqlite3.Connection) -> None:
+    """Releases up to 0.7.0 wrote command lines, paths and addresses into the text for everybody."""
+    if db.execute(_LAST_EVENT_IS_OLD).fetchone() != (1,):
+        return
+    for rowid, record in db.execute("SELECT rowid, record FROM events").fetchall():
+        event = json.loads(record)
+        if "private_text" in event:
+            continue
+        event["private_text"] = ""
+        if _PRIVATE_REQUESTS.match(event["request"]):
+            user = event["actor"].partition(" (")[0]
+            event |= {"private_text": event.get("text", ""), "text": "", "user": user}
+        elif not event["request"] and event["action"].startswith(_PRIVATE_REPAIRS):
+            event |= {"private_text": event.get("text", ""), "text": ""}
+        elif event["action"].startswith(_LOST_NOTIFICATIONS):
+            text = f"{event['action']} ({event['target']})"
+            event |= {"private_text": text, "action": _LOST_NOTIFICATIONS, "target": ""}
+        row = json.dumps(event).encode(), rowid
+        db.execute("UPDATE events SET record = ? WHERE rowid = ?", row)
 
 
 def migrate(data_dir: Path) -> None:
@@ -60,6 +90,7 @@ def migrate(data_dir: Path) -> None:
                 run_script(db, _ADD_PARENTS)
             run_script(db, _ADD_MISSING)
             db.execute(_DROP_OPEN_CALLS)
+            _keep_events_private(db)
     except sqlite3.DatabaseError as error:
         if error.sqlite_errorname in ("SQLITE_FULL", "SQLITE_IOERR_WRITE", "SQLITE_IOERR_SHMSIZE"):
             raise StorageFullError(

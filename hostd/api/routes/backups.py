@@ -9,6 +9,7 @@ from aiohttp import web
 from hostd.api.auth.admission import Owner
 from hostd.api.route import route
 from hostd.api.routes.cluster import RESTART_AFTER_S
+from hostd.api.routes.events import add_to_event, note_differences
 from hostd.backup.restoring import PENDING
 from hostd.config import Config
 from hostd.control.lifecycle import Lifecycle
@@ -31,13 +32,19 @@ async def show_backups(backups: Backups) -> BackupStatus:
     here=True,
     event="changed the plan of backups",
 )
-async def plan_backups(backups: Backups, owner: Owner, wanted: BackupSettings) -> BackupStatus:
+async def plan_backups(
+    backups: Backups, request: web.Request, owner: Owner, wanted: BackupSettings
+) -> BackupStatus:
     """Set where backups go, how often, and how many stay.
 
     A directory means one on the host that is asked.
     """
+    old = (await show_backups(backups)).plan
     await backups.set_plan(wanted, owner)
-    return await show_backups(backups)
+    status = await show_backups(backups)
+    add_to_event(request, "" if wanted.passphrase is None else " and their passphrase")
+    note_differences(request, old, status.plan, is_private=True)
+    return status
 
 
 @route("POST /backups", public=False, role="admin", event="asked for a backup")

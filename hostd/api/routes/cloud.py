@@ -6,10 +6,12 @@ import asyncio
 from collections.abc import Awaitable, Callable
 
 from aiohttp import web
+from msgspec import UNSET
 
 from hostd.api.auth.admission import owner_of
 from hostd.api.problems import problem_of
 from hostd.api.route import LINES, line_of, reply, route, start_lines
+from hostd.api.routes.events import add_to_event, note_change, note_differences, note_failure
 from hostd.cloud.controller import cloud_trials
 from hostd.cloud.controller.cloud_pools import CloudPools
 from hostd.cloud.controller.cloud_setup import PoolEditor
@@ -39,9 +41,11 @@ async def list_pools(cloud_pools: CloudPools, request: web.Request) -> list[Pool
 
 
 @route("POST /cloud/pools", public=False, role="admin", event="added cloud pool {}")
-async def add_pool(pool_editor: PoolEditor, wanted: PoolRequest) -> PoolSetup:
+async def add_pool(pool_editor: PoolEditor, request: web.Request, wanted: PoolRequest) -> PoolSetup:
     """Check and add a cloud pool."""
-    return await pool_editor.add(wanted)
+    added = await pool_editor.add(wanted)
+    add_to_event(request, f" at {wanted.provider} in {wanted.region}")
+    return added
 
 
 @route("GET /cloud/pools/{name}", public=False)
@@ -51,9 +55,20 @@ async def show_pool(cloud_pools: CloudPools, name: str) -> PoolInfo:
 
 
 @route("PATCH /cloud/pools/{name}", public=False, role="admin", event="changed cloud pool {}")
-async def change_pool(pool_editor: PoolEditor, name: str, wanted: PoolChange) -> PoolSetup:
+async def change_pool(
+    cloud_pools: CloudPools,
+    pool_editor: PoolEditor,
+    request: web.Request,
+    name: str,
+    wanted: PoolChange,
+) -> PoolSetup:
     """Change, pause or resume a cloud pool."""
-    return await pool_editor.change(name, wanted)
+    old = await cloud_pools.show_pool(name)
+    changed = await pool_editor.change(name, wanted)
+    add_to_event(request, "" if wanted.credentials is UNSET else " and its credentials")
+    note_change(request, "state", old.state, changed.info.state)
+    note_differences(request, old.pool, changed.info.pool, is_private=True)
+    return changed
 
 
 @route(
@@ -89,6 +104,7 @@ async def _tell_of(
             await work(events.put_nowait)
         except Exception as raised:  # noqa: BLE001 - the answer has begun, so it is told there
             error = problem_of(raised)
+            note_failure(request, error)
             events.put_nowait(CloudEvent(type="failed", text=error.text, problem=to_problem(error)))
         else:
             events.put_nowait(CloudEvent(type="done"))

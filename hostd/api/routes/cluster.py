@@ -14,7 +14,7 @@ from hostd.api.auth.admission import owner_of
 from hostd.api.auth.ownership import is_exempt
 from hostd.api.forwarding import Forwarder, outlast_lead
 from hostd.api.route import reply_list, route
-from hostd.api.routes.events import add_to_event
+from hostd.api.routes.events import add_to_event, note_change
 from hostd.api.shared_views import shared_view
 from hostd.clock import Clock
 from hostd.cloud.controller.cloud_pools import CloudPools
@@ -80,7 +80,9 @@ async def move_leader(
 ) -> LeaderInfo:
     """Hand the leadership over."""
     outlast_lead(lifecycle, request)  # The answer comes when this host leads no more.
+    old = store.cluster.leader
     await store.transfer_leadership(change.member)
+    note_change(request, "leader", old, store.cluster.leader or change.member)
     return await show_leader(store)
 
 
@@ -160,14 +162,11 @@ async def change_policy(
     store: Store, settings: LabSettings, request: web.Request, wanted: PolicyChange
 ) -> Policy:
     """Turn ownership, the preemption of jobs or of functions, or Slurm's commands on or off."""
-    words = {True: "on", False: "off"}
-    changes = [
-        f"{key} from {words[getattr(store.policy, key)]} to {words[getattr(wanted, key)]}"
-        for key in SWITCHES
-        if getattr(wanted, key) is not None
-    ]
+    old = store.policy
     await settings.change_policy(wanted, owner_of(request))
-    add_to_event(request, f": {', '.join(changes) or 'nothing'}")
+    for key in SWITCHES:
+        if (new := getattr(wanted, key)) is not None:
+            note_change(request, key, getattr(old, key), new)
     return await show_policy(store)
 
 
@@ -208,7 +207,11 @@ async def _change(
 ) -> LabSetting:
     old = shown_in_events(key, (await settings.show(key)).value)
     setting = await settings.change(key, text, owner_of(request))
-    add_to_event(request, f" from {old} to {shown_in_events(key, setting.value)}")
+    new = shown_in_events(key, setting.value)
+    # Only admins may list the settings, among which are paths and addresses.
+    note_change(request, "value", old, new, is_private=True)
+    if old == new:  # A login is hidden, so a new one looks the same.
+        add_to_event(request, f": value {new}", is_private=True)
     return setting
 
 

@@ -6,6 +6,7 @@ from aiohttp import web
 
 from hostd.api.auth.border import unguarded
 from hostd.api.route import reply, route
+from hostd.api.routes.events import note_change
 from hostd.control.gpus.gpu_names import GPUNames
 from hostd.control.usage.shares import Shares
 from hostd.model.gpu_names import GPUMeaning, GPUName
@@ -42,6 +43,9 @@ async def delete_name(gpu_names: GPUNames, shares: Shares, request: web.Request)
 async def _change(
     gpu_names: GPUNames, shares: Shares, request: web.Request, means: list[str]
 ) -> web.Response:
-    changed = await gpu_names.change(request.match_info["name"], means)
+    name = request.match_info["name"]
+    old = next((each.means for each in await gpu_names.list_all() if each.id == name), [])
+    changed = await gpu_names.change(name, means)
+    note_change(request, "meaning", old, changed.means)
     await shares.load_rules()
     return reply(changed)

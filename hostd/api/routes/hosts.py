@@ -8,7 +8,7 @@ from aiohttp import web
 
 from hostd.api.auth.admission import RequestId, identity_of
 from hostd.api.route import LINES, line_of, reply, route, start_lines
-from hostd.api.routes.events import add_to_event, note_failure
+from hostd.api.routes.events import add_to_event, note_about, note_change, note_failure
 from hostd.api.shared_views import shared_view
 from hostd.clock import Clock
 from hostd.config import Config
@@ -69,10 +69,12 @@ async def resume_gpu(
     cluster: Cluster,
     gpu_guard: GPUGuard,
     monitor: HostMonitor,
+    request: web.Request,
     ref: str,
     gpu_id: str,
 ) -> web.Response:
     """Take a GPU that has failed back into use."""
+    add_to_event(request, f": {gpu_id}")
     await gpu_watch.resume(store, host_id, cluster, gpu_guard, monitor, ref, gpu_id)
     return reply({"id": gpu_id})
 
@@ -87,9 +89,16 @@ async def show_host(store: Store, hosts: Hosts, ref: str) -> HostInfo:
 
 
 @route("PATCH /hosts/{id}", public=False, role="operator", event="changed host {}")
-async def change_host(hosts: Hosts, ref: str, wanted: HostChange) -> HostInfo:
+async def change_host(
+    store: Store, hosts: Hosts, request: web.Request, ref: str, wanted: HostChange
+) -> HostInfo:
     """Cordon, drain, take back or label a host."""
-    return await hosts.change(ref, wanted)
+    old = hosts.info_of(await store.hosts.find(ref))
+    new = await hosts.change(ref, wanted)
+    note_change(request, "state", old.state, new.state)
+    note_change(request, "reason", old.reason, new.reason)
+    note_change(request, "labels", old.labels, new.labels)
+    return new
 
 
 @route(
@@ -107,13 +116,16 @@ async def remove_host(
 
     The host needs a new token to come back.
     """
-    return await hosts.remove(request_id, ref, force=request.query.get("force") in ("1", "true"))
+    force = request.query.get("force") in ("1", "true")
+    add_to_event(request, " by force" if force else "")
+    return await hosts.remove(request_id, ref, force=force)
 
 
 @route("POST /hosts/{id}/lost", public=False, role="admin", event="declared host {} lost")
 async def lose_host(hosts: Hosts, request: web.Request, ref: str, wanted: HostLoss) -> HostInfo:
     """Declare a silent host lost: its work starts again elsewhere."""
     loss = wanted if await request.read() else HostLoss()
+    add_to_event(request, f": {loss.reason}" if loss.reason else "")
     return await hosts.declare_lost(ref, loss.reason)
 
 
@@ -150,6 +162,7 @@ async def make_token(
         labels=wanted.labels,
     )
     await derive(store, clock, who, token.id, "admin")
+    add_to_event(request, f" for the role {wanted.role}: id {token.id}, uses {wanted.uses}")
     return JoinTokenInfo(
         id=token.id,
         role=wanted.role,
@@ -210,7 +223,9 @@ async def add_host(
         while (text := await lines.get()) is not None:
             await response.write(line_of(HostAdditionEvent(type="line", text=text)))
         event = HostAdditionEvent(type="done", host_id=await adding)
-        add_to_event(request, f": {event.host_id}")
+        add_to_event(request, f" as a {wanted.role}: {event.host_id}")
+        add_to_event(request, f" at {wanted.target}", is_private=True)
+        note_about(request, event.host_id or "")
     except Error as error:
         note_failure(request, error)
         event = HostAdditionEvent(type="failed", text=error.text, problem=to_problem(error))
@@ -223,11 +238,12 @@ async def add_host(
 @route(
     "POST /join", public=False, role="admin", here=True, event="let this host join another cluster"
 )
-async def join(membership: Membership, wanted: JoinOrder) -> JoinOutcome:
+async def join(membership: Membership, request: web.Request, wanted: JoinOrder) -> JoinOutcome:
     """Let this host join another cluster.
 
     Its daemon restarts as a part of that cluster.
     """
+    add_to_event(request, f" at {wanted.address}", is_private=True)
     return await membership.join(wanted)
 
 
@@ -238,11 +254,14 @@ async def join(membership: Membership, wanted: JoinOrder) -> JoinOutcome:
     here=True,
     event="let this host look for another one at a new address",
 )
-async def reconnect(cluster: Cluster, order: ReconnectOrder) -> ReconnectOutcome:
+async def reconnect(
+    cluster: Cluster, request: web.Request, order: ReconnectOrder
+) -> ReconnectOutcome:
     """Let this host look for another one at a new address.
 
     This needs no leader, since there is none when all hosts have moved.
     """
+    add_to_event(request, f": {order.address}", is_private=True)
     host = await cluster.find_at(order.address)
     return ReconnectOutcome(id=host.id, name=host.name)
 

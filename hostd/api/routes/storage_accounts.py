@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+from aiohttp import web
+
 from hostd.api.auth import owner_rules
 from hostd.api.auth.admission import Who
 from hostd.api.auth.border import own_object
 from hostd.api.route import route
+from hostd.api.routes.events import note_name, note_owner, note_quota
 from hostd.control.objects.objects import required
 from hostd.control.storage.accounts.accounts import StorageAccounts
 from hostd.control.storage.accounts.upload_quotas import UploadQuotas
@@ -28,10 +31,15 @@ async def show_lab_disk(accounts: StorageAccounts, who: Who) -> LabDisk:
     event="set the storage quota of user {}",
 )
 async def set_storage_quota(
-    store: Store, accounts: StorageAccounts, ref: str, wanted: VolumeQuota
+    store: Store, accounts: StorageAccounts, request: web.Request, ref: str, wanted: VolumeQuota
 ) -> VolumeQuota:
     """Set the quota for all that a user stores."""
-    await accounts.set_quota((await store.users.find(ref)).id, wanted.size_bytes)
+    user = await store.users.find(ref)
+    old = (await store.storage_quotas.all()).get(user.name)
+    await accounts.set_quota(user.id, wanted.size_bytes)
+    note_name(request, user.name)
+    note_owner(request, user.name)
+    note_quota(request, old.size_bytes if old else None, wanted.size_bytes)
     return wanted
 
 

@@ -10,6 +10,7 @@ from __future__ import annotations
 from aiohttp import web
 
 from hostd.api.route import route
+from hostd.api.routes.events import add_to_event, note_change
 from hostd.control.hosts.upgrades import ClusterUpgrades
 from hostd.model import BundleRef, HostUpgrade, HostVersionChange, UpgradePlan
 
@@ -42,6 +43,7 @@ async def install_version(
 
     Hosts that cannot be reached, or run that version already, are left out.
     """
+    add_to_event(request, f": {wanted.version} ({wanted.digest})")
     await upgrades.install(wanted)
     return await list_host_versions(upgrades)
 
@@ -53,9 +55,13 @@ async def install_version(
     role="admin",
     event="switched the hosts to another version",
 )
-async def change_version(upgrades: ClusterUpgrades, wanted: HostVersionChange) -> HostUpgrade:
+async def change_version(
+    upgrades: ClusterUpgrades, request: web.Request, wanted: HostVersionChange
+) -> HostUpgrade:
     """Let all hosts restart together as an installed version.
 
     This is refused while a host is still installing that version, or has failed its trial.
     """
-    return await upgrades.switch(wanted)
+    host = await upgrades.switch(wanted)
+    note_change(request, "version", host.version, wanted.version)
+    return host

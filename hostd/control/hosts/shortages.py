@@ -32,13 +32,17 @@ async def tell_shortages(
     while True:
         held, text = await ended.get()
         whose = f"{held.owner}'s " if held.owner else ""
+        what = f"ended {whose}{held.kind} {held.name or held.id}"
         history.record_event(
             EventInfo(
                 id=new_id("ev"),
                 at_us=clock.wall_us(),
                 actor="hostd",
                 action="End a container for lack of disk, memory or a GPU",
-                text=f"ended {whose}{held.kind} {held.name or held.id}: {text}",
+                text=f"{what} for lack of disk, memory or a GPU",
+                private_text=f"{what}: {text}",
+                owner=held.owner,
+                user=held.owner,
                 target=held.id,
                 outcome="done",
                 request="",

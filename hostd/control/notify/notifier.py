@@ -185,13 +185,17 @@ class Notifier:
                 await asyncio.sleep(10 * LOOK_S)
 
     def _note_lost(self, command: SettleNotifications, target: Target) -> None:
+        text = f"gave up notifications to {command.owner}"
         self.history.record_event(
             EventInfo(
                 id=new_id("ev"),
                 at_us=command.at_us,
                 actor="hostd",
-                action=f"Give up notifications to {command.owner}: {command.failure}",
-                target=target.shown,
+                action="Give up notifications",
+                text=text,
+                private_text=f"{text} at {target.shown}: {command.failure}",
+                target=command.owner,
+                user=command.owner,
                 outcome="done",
                 request="",
             )

@@ -170,13 +170,17 @@ class AttemptRelease:
             return
         earlier = self.store.earlier_attempts
         text = "; ".join(await earlier.notices(job.id, selection.position, since_us=at_us))
+        trimmed = f"trimmed job {job.name} ({job.task_id(selection.position or 0)})"
         self.history.record_event(
             EventInfo(
                 id=new_id("ev"),
                 at_us=at_us,
                 actor="hostd",
                 action="Delete the files of earlier attempts for lack of disk space",
-                text=f"trimmed job {job.name} ({job.task_id(selection.position or 0)}): {text}",
+                text=trimmed,
+                private_text=f"{trimmed}: {text}",
+                owner=job.owner,
+                user=job.owner,
                 target=job.id,
                 outcome="done",
                 request="",

@@ -259,9 +259,9 @@ def test_events_have_the_old_and_the_new_value_but_no_login(cluster, capsys):
     cluster("set", "slurm", "on")
     run_command_line(["events", "-o", "json"])
     assert {each["text"] for each in json.loads(capsys.readouterr().out)["items"]} == {
-        "changed the setting limits.job_days from 30 to 84",
-        "unset the setting limits.job_days from 84 to 30",
-        'changed the setting mail.user from "" to (hidden)',
-        'changed the setting mail.password from "" to (hidden)',
+        "changed the setting limits.job_days: value from 30 to 84",
+        "unset the setting limits.job_days: value from 84 to 30",
+        'changed the setting mail.user: value from "" to (hidden)',
+        'changed the setting mail.password: value from "" to (hidden)',
         "changed the cluster's policy: slurm from off to on",
     }

@@ -1,5 +1,6 @@
 """The steps for the files beside the state can be repeated after a failure at any point."""
 
+import asyncio
 import errno
 import json
 import os
@@ -11,6 +12,7 @@ import pytest
 from hostd.errors import StorageFullError
 from hostd.migrations import migrate_directory
 from hostd.store import History
+from hostd.store.history import EventSearch
 from tests.support.databases import query
 
 
@@ -65,6 +67,33 @@ def test_the_history_loses_only_the_records_of_calls_that_never_ended(tmp_path):
             db.execute("INSERT INTO calls VALUES (?, 1, 'ap-1', ?, NULL)", (state, record))
     migrate_directory(tmp_path)
     assert query(path, "SELECT id FROM calls") == [("failed",)]
+
+
+def test_the_command_lines_and_addresses_in_earlier_events_become_private(tmp_path):
+    path = tmp_path / "history.db"
+    History(path).close()
+    earlier = [
+        {"request": "POST /api/v1/jobs", "text": "submitted train.py --key marked"},
+        {"action": "Give up notifications to ada: refused", "target": "marked@example.org"},
+        {"request": "POST /api/v1/users", "text": "added user bob"},
+    ]
+    with closing(sqlite3.connect(path, isolation_level=None)) as db:
+        for number, fields in enumerate(earlier):
+            event = {"id": f"ev-{number}", "at_us": number, "actor": "ada (token)", "action": ""}
+            event |= {"target": "", "outcome": "done", "request": "", **fields}
+            row = event["id"], number, json.dumps(event).encode()
+            db.execute("INSERT INTO events VALUES (?, ?, '', ?)", row)
+    migrate_directory(tmp_path)
+
+    def found(reader, text):
+        search = EventSearch(reader=reader, text=text)
+        return [each.id for each in asyncio.run(history.events(limit=9, search=search))]
+
+    with closing(History(path)) as history:
+        assert found(None, "marked") == ["ev-1", "ev-0"]
+        assert found("ada", "marked") == ["ev-0"]
+        assert found("bob", "marked") == []
+        assert found("bob", "added user") == ["ev-2"]
 
 
 def test_a_damaged_history_is_left_to_be_set_aside(tmp_path):
