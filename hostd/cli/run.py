@@ -18,6 +18,7 @@ from hostd.cli.units import duration
 from hostd.cli.user_code import UserCodeError, is_remote, text_of
 from hostd.errors import ConflictError, ConnectionError, Error, InvalidError
 from hostd.sdk.context import is_modal
+from hostd.shared.terminal_text import release_terminal
 
 if TYPE_CHECKING:
     from hostd.cli.loading import Target
@@ -76,6 +77,7 @@ def command(
     With --modal, a script without functions runs as Python would run it.
     """
     if is_modal() and not as_module and is_plain_script(ref):
+        release_terminal()
         _run_script(ref, words)
     module, name = load(ref, as_module=as_module)
     target = find(module, name)
