@@ -1,7 +1,6 @@
 // Who uses this browser, and what they may do.
 import { signal } from "../vendor/preact.js";
 import { request } from "./api.js";
-import { toast } from "./toast.js";
 
 /** From the least; each may do all that those before it may. */
 export const ROLES = ["viewer", "user", "operator", "admin"];
@@ -40,10 +39,7 @@ export async function signIn(code) {
 const recallPolicy = () => request("GET", "/cluster/policy").then((policy) => (hasOwnership.value = policy.ownership), () => {});
 
 export async function signOut() {
-  try {
-    await request("DELETE", "/session");
-    location.assign("/login");
-  } catch (/** @type {any} */ error) {
-    toast(`You are still signed in: ${error.message}`, { hint: error.hint, tone: "bad" });
-  }
+  const reply = await request("DELETE", "/session");
+  if (reply?.note) alert(`This browser is signed out. ${reply.note}`);
+  location.assign("/login");
 }

@@ -7,20 +7,15 @@ that time takes it, and remembers its use in memory.
 
 from __future__ import annotations
 
-import secrets
-
 from aiohttp import web
 from msgspec.structs import replace
 
 from hostd.api.auth.sessions import Statement
-from hostd.clock import Clock, scaled
+from hostd.clock import Clock
+from hostd.control.access.standing import spend_nonce
 from hostd.errors import ConnectionError, TimeoutError
 from hostd.peer import Cluster
 from hostd.store import Store
-from hostd.store.access.nonces import SpendNonce
-
-SPEND_TIMEOUT_S = 20.0
-"""This allows for an election."""
 
 
 class LinkUses:
@@ -50,22 +45,12 @@ class LinkUses:
         if await self._store.nonces.is_spent(link.nonce):
             return False
         try:
-            return await self.spend(link.nonce, link.ends_at_s)
+            return await spend_nonce(self._store, self._clock, link.nonce, link.ends_at_s)
         except TimeoutError as error:
             raise ConnectionError(
                 "the lab has no leader that could record the use of this link",
                 hint="a link that is made now works without one",
             ) from error
-
-    async def spend(self, nonce: str, ends_at_s: int) -> bool:
-        """Record a nonce in the state, and return whether it is new there."""
-        command = SpendNonce(
-            at_us=self._clock.wall_us(),
-            id=nonce,
-            claim=secrets.token_hex(8),
-            ends_at_us=ends_at_s * 1_000_000,
-        )
-        return bool(await self._store.propose(command, timeout_s=scaled(SPEND_TIMEOUT_S)))
 
     def _use_here(self, link: Statement) -> bool:
         now_s = self._clock.wall_us() // 1_000_000

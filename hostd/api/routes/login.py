@@ -15,8 +15,8 @@ from hostd.api.route import body_of, reply, route
 from hostd.api.routes.events import add_to_event, note_owner, record_sign_in
 from hostd.clock import Clock
 from hostd.control.access.identities import Identities
-from hostd.control.access.standing import Standing, end_within, issuer_for
-from hostd.errors import AuthError, PermissionDeniedError
+from hostd.control.access.standing import Standing, end_within, issuer_for, spend_nonce
+from hostd.errors import AuthError, Error, PermissionDeniedError
 from hostd.model import ROLES, Identity, Record, Reply, Role, may
 from hostd.store import History, Store
 
@@ -162,14 +162,18 @@ async def end_session(
 
     Copies of its cookie end too, and so do the tokens, keys and links that were made with it.
     """
+    response = web.Response(status=204)
     session = request.app[SESSIONS].read(request.cookies.get(COOKIE, ""), "session", _now_s(clock))
     if session is not None and not await store.nonces.is_spent(session.session_id):
         check_own_page(request)
         who = await identity_in(store, clock, identities, session)
-        # If this fails, the browser keeps its cookie, so that nobody believes a key to have ended.
-        await request.app[LINK_USES].spend(session.session_id, session.ends_at_s)
+        try:
+            await spend_nonce(store, clock, session.session_id, session.ends_at_s)
+        except Error as error:
+            # Whoever leaves a shared computer must get rid of the cookie, also without a leader.
+            note = f"The tokens and keys that you have made here still work: {error.text}"
+            response = reply({"note": note})
         if who is not None:
             record_sign_in(clock, history, request, who, "signed a browser out")
-    response = web.Response(status=204)
     response.del_cookie(COOKIE, path="/", secure=True, httponly=True, samesite="Strict")
     return response

@@ -3,16 +3,21 @@
 from __future__ import annotations
 
 import base64
+import secrets
 
 import msgspec
 
-from hostd.clock import Clock
+from hostd.clock import Clock, scaled
 from hostd.control.access.identities import Identities
 from hostd.errors import AuthError
 from hostd.model import Identity, Role, may
 from hostd.store import Store
 from hostd.store.access import workspace_ties
 from hostd.store.access.lineage import SESSION_PREFIX, Derive
+from hostd.store.access.nonces import SpendNonce
+
+SPEND_TIMEOUT_S = 15.0
+"""This allows for an election."""
 
 
 class Standing(msgspec.Struct, frozen=True, array_like=True):
@@ -88,8 +93,7 @@ class Standing(msgspec.Struct, frozen=True, array_like=True):
 
 def issuer_for(who: Identity, user_name: str) -> str:
     """Return who else holds a credential that ``who`` makes for this user; empty if nobody does."""
-    maker = who.issuer or who.name
-    return "" if maker == user_name else maker
+    return who.issuer if who.name == user_name else who.name
 
 
 def end_within(who: Identity, wanted_us: int) -> int:
@@ -115,6 +119,14 @@ async def derive(store: Store, clock: Clock, who: Identity, credential: str, rol
     )
     if not await store.propose(command):
         raise AuthError(f"the access of {who.name} has ended")
+
+
+async def spend_nonce(store: Store, clock: Clock, nonce: str, ends_at_s: int) -> bool:
+    """Use up a link or end a session, and return whether nobody had done so before."""
+    command = SpendNonce(
+        at_us=clock.wall_us(), id=nonce, claim=secrets.token_hex(8), ends_at_us=ends_at_s * 10**6
+    )
+    return bool(await store.propose(command, timeout_s=scaled(SPEND_TIMEOUT_S)))
 
 
 async def tie_to_workspace(store: Store, clock: Clock, run: str, made_id: str) -> None:

@@ -181,7 +181,7 @@ def test_wrong_sign_ins_are_noted_and_slowed_and_keep_nobody_out(tmp_path, host,
         assert statuses == [401] * 19 + [429] * 10
         assert nobody.ask("POST", "/session", {"code": TOKEN})[0] == 200
         for _ in range(600):
-            events = client.request("GET", "/api/v1/events")["items"]
+            events = client.request("GET", "/api/v1/events?text=failed")["items"]
             words = [each["text"].split()[4] for each in events]
             if sum(int(each) if each.isdigit() else 1 for each in words) == 30:
                 break
