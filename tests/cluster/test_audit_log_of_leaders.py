@@ -46,7 +46,7 @@ def test_the_next_leader_finds_old_events_and_keeps_them_private(tmp_path_factor
         wait_for("three voters", lambda: voters() == 3)
         ask(leader, "POST", "/users", {"name": "ada"})
         wait_for("the copies", lambda: all(stored_events(each, "user ada") for each in others))
-        leader.kill()
+        leader.kill9()
 
         def search(query):
             return ask(others[0], "GET", f"/events?limit=10000&{query}")["items"]

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+from aiohttp import web
+
 from hostd.api.route import route
+from hostd.api.routes.events import add_to_event
 from hostd.control.storage.external.garbage import BucketGarbage
 from hostd.model.disk import BucketCollected, BucketCollection, BucketCollectRequest
 
@@ -14,10 +17,11 @@ from hostd.model.disk import BucketCollected, BucketCollection, BucketCollectReq
     event="set whether the bucket's garbage is collected",
 )
 async def set_bucket_collection(
-    garbage: BucketGarbage, wanted: BucketCollection
+    garbage: BucketGarbage, request: web.Request, wanted: BucketCollection
 ) -> BucketCollection:
     """Turn the collection of the bucket's garbage on or off."""
     await garbage.switch(wanted)
+    add_to_event(request, ": on" if wanted.is_on else ": off")
     return wanted
 
 

@@ -68,7 +68,9 @@ _NOTES = web.RequestKey("event_notes", _Notes)
 
 
 def _notes(request: web.Request) -> _Notes:
-    return request.setdefault(_NOTES, _Notes())
+    if _NOTES not in request:
+        request[_NOTES] = _Notes()
+    return request[_NOTES]
 
 
 async def note_changes(

@@ -8,6 +8,7 @@ from aiohttp import web
 
 from hostd.api.auth.admission import owner_of
 from hostd.api.route import body_of, route
+from hostd.api.routes.events import note_change
 from hostd.config import Config
 from hostd.control.notify.notifier import Notifier, undelivered
 from hostd.control.notify.notify_messages import send, trial_for
@@ -43,8 +44,13 @@ async def set_notifications(
     config: Config, store: Store, notifier: Notifier, request: web.Request
 ) -> NotifySettings:
     """Set where your jobs notify by default."""
+    old = await store.notifications.default_of(owner_of(request))
     await notifier.set_default(owner_of(request), await _texts_in(config, request))
-    return await show_notifications(store, request)
+    new = await show_notifications(store, request)
+    # The path of a webhook is its secret, which ``shown`` leaves out.
+    shown = ([each.shown for each in targets_of(texts)] for texts in (old, new.targets))
+    note_change(request, "targets", *shown, is_private=True)
+    return new
 
 
 @route(

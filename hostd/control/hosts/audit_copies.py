@@ -10,11 +10,10 @@ from __future__ import annotations
 import asyncio
 from dataclasses import dataclass, field
 
-import aiohttp
 import msgspec
 
-from hostd.control.hosts.host_client import host_session
-from hostd.errors import Error
+from hostd.control.hosts.host_client import get_from
+from hostd.errors import ConflictError
 from hostd.ids import HostId
 from hostd.log import get_logger
 from hostd.model import EventInfo
@@ -43,7 +42,7 @@ class AuditCopies:
     monitor: HostMonitor
     _positions: dict[HostId, str] = field(default_factory=dict)
     """How far the log of each other host has been copied."""
-    _versions: dict[HostId, int] = field(default_factory=dict)
+    _versions: dict[HostId, int | None] = field(default_factory=dict)
     """The version of each host's history at that time. The leader asks again when it changes."""
 
     async def run(self) -> None:
@@ -72,20 +71,17 @@ class AuditCopies:
 
     async def _copy(self, host_id: HostId) -> bool:
         """Copy what a host has recorded since the last time, and return whether that is all."""
-        try:
-            async with host_session(self.cluster, host_id, timeout_s=TIMEOUT_S) as session:
-                while await self._copy_page(session, host_id) == PAGE_EVENTS:
-                    pass
-        except (Error, aiohttp.ClientError, OSError, msgspec.MsgspecError) as error:
-            log.debug("the events of a host are copied later", host=host_id, error=str(error))
-            return False
-        return True
-
-    async def _copy_page(self, session: aiohttp.ClientSession, host_id: HostId) -> int:
-        query = {"limit": str(PAGE_EVENTS), "after": self._positions.get(host_id, "0")}
-        async with session.get("http://localhost/api/v1/events", params=query) as reply:
-            page = msgspec.json.decode(await reply.read(), type=_Page)
-        if page.items:
-            await self.history.adopt(page.items)
-        self._positions[host_id] = page.next_cursor
-        return len(page.items)
+        while True:
+            path = f"/events?limit={PAGE_EVENTS}&after={self._positions.get(host_id, 0)}"
+            page = await get_from(self.cluster, host_id, path, _Page, timeout_s=TIMEOUT_S)
+            if page is None:
+                return False
+            try:
+                if page.items:
+                    await self.history.adopt(page.items)
+            except ConflictError as error:
+                log.debug("the events of a host are copied later", host=host_id, error=str(error))
+                return False
+            self._positions[host_id] = page.next_cursor
+            if len(page.items) < PAGE_EVENTS:
+                return True

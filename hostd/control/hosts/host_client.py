@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 import aiohttp
+import msgspec
 
 from hostd.errors import Error
 from hostd.ids import HostId
@@ -25,6 +26,20 @@ def host_session(cluster: Cluster, host_id: HostId, *, timeout_s: float) -> aioh
         headers={HERE: "1"},
         raise_for_status=True,
     )
+
+
+async def get_from[R](
+    cluster: Cluster, host_id: HostId, path: str, kind: type[R], *, timeout_s: float
+) -> R | None:
+    """Return another host's reply to a GET below ``/api/v1``; None if it fails or refuses."""
+    try:
+        async with (
+            host_session(cluster, host_id, timeout_s=timeout_s) as session,
+            session.get(f"http://localhost/api/v1{path}") as reply,
+        ):
+            return msgspec.json.decode(await reply.read(), type=kind)
+    except aiohttp.ClientError, OSError, Error, msgspec.MsgspecError:
+        return None
 
 
 async def post_to(

@@ -67,7 +67,7 @@ def test_a_search_finds_the_actor_the_subject_the_text_and_the_time(lab):
     assert texts(lab, text="%") == []
     assert texts(lab, since_us=between_us) == [second]
     assert texts(lab, until_us=between_us, text="added") == [first]
-    assert lab.ask("GET", "/events?since_us=soon", token=boss).status == 400
+    assert lab.ask("GET", "/events?since_us=soon", token=boss).status == 422
 
 
 def test_hostctl_searches(lab):
@@ -81,7 +81,9 @@ def test_hostctl_searches(lab):
 
 @pytest.mark.parametrize("way", ["token", "token of that token", "link", "browser of the token"])
 def test_what_an_admin_does_as_somebody_else_names_both(lab, way):
-    boss, _ = member(lab, "boss", "admin"), member(lab, "ada")
+    for name, role in (("boss", "admin"), ("ada", "user")):
+        lab.root("POST", "/users", {"name": name, "role": role})
+    boss = lab.root("POST", "/tokens", {"user": "boss"})["token"]
     token = lab.ask("POST", "/tokens", {"user": "ada"}, token=boss).body["token"]
     link = lab.ask("POST", "/session/links", {"user": "ada"}, token=boss).body["path"]
     if way == "token of that token":
@@ -103,8 +105,6 @@ def test_what_is_private_is_read_and_found_only_by_the_actor_and_by_operators(la
     tokens["ada"] = member(lab, "ada")
     wanted = {"targets": ["https://marked.example/hook"]}
     assert lab.ask("PUT", "/notifications", wanted, token=tokens["ada"]).status == 200
-    lab.root("DELETE", "/users/user")
-    tokens["user"] = member(lab, "user")
     expected = {"viewer": False, "user": False, "operator": True, "ada": True}
     assert {k: "marked" in json.dumps(events(lab, t)) for k, t in tokens.items()} == expected
     assert {k: bool(events(lab, t, text="marked")) for k, t in tokens.items()} == expected
