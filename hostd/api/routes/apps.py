@@ -10,6 +10,7 @@ from hostd.api.auth.border import own_app
 from hostd.api.auth.ownership import may_access
 from hostd.api.auth.redaction import app_for
 from hostd.api.route import body_of, reply, route
+from hostd.api.routes.events import note_change
 from hostd.api.shared_views import shared_view
 from hostd.control.access import things
 from hostd.control.apps.apps import Apps
@@ -71,4 +72,6 @@ async def set_app_tags(apps: Apps, request: web.Request, ref: str) -> AppInfo:
     """Replace the tags of an app."""
     app = await apps.find_app(ref)
     await apps.tag(AppId(app.id), (await body_of(request, AppTags)).tags)
-    return await apps.find_app(app.id)
+    tagged = await apps.find_app(app.id)
+    note_change(request, "tags", app.tags, tagged.tags, is_private=True)
+    return tagged

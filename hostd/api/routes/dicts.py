@@ -85,7 +85,12 @@ async def count_entries(store: Store, clock: Clock, dict_id: str) -> Done:
 
 
 @route(
-    "POST /dicts/{id}/clear", public=False, rule=object_user, containers=own_object, state_only=True
+    "POST /dicts/{id}/clear",
+    public=False,
+    rule=object_user,
+    containers=own_object,
+    state_only=True,
+    event="cleared {}",
 )
 async def clear_dict(dicts: Dicts, request_id: RequestId, dict_id: str) -> Done:
     """Drop all entries of a dict."""

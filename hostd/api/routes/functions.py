@@ -8,6 +8,7 @@ from hostd.api.auth import owner_rules
 from hostd.api.auth.admission import caller_of, check_may
 from hostd.api.auth.border import unguarded
 from hostd.api.route import route
+from hostd.api.routes.events import note_change
 from hostd.functions import Scheduler
 from hostd.functions.variants import Reference
 from hostd.model import AutoscalerUpdate, FunctionDetails, FunctionStats
@@ -52,7 +53,11 @@ async def update_autoscaler(
 ) -> FunctionStats:
     """Change how many containers a function has, until it is deployed again."""
     reference = _reference(dispatcher, request)
+    old = dispatcher.function_details(reference)
     dispatcher.update_autoscaler(reference, update)
+    for name in update.__struct_fields__:
+        if (new := getattr(update, name)) is not None:
+            note_change(request, name, getattr(old, name), new)
     return dispatcher.function_stats(reference)
 
 
@@ -61,6 +66,7 @@ async def update_autoscaler(
     public=False,
     query=(("call", "the id of the only call whose inputs are meant"),),
     rule=owner_rules.function_changer,
+    event="cancelled the waiting inputs of function {}",
 )
 async def cancel_queued_inputs(dispatcher: Scheduler, request: web.Request) -> FunctionStats:
     """Cancel the inputs that wait for a container, and let the running ones finish."""

@@ -26,6 +26,7 @@ from hostd.api.auth.unix_identity import check_home_owner
 from hostd.api.file_stream import send_content
 from hostd.api.route import body_of, route, whole_number
 from hostd.api.routes.blobs import READ_BYTES
+from hostd.api.routes.events import add_to_event
 from hostd.control.jobs.build_logs import BuildLogs
 from hostd.control.jobs.job_curves import JobCurves
 from hostd.control.jobs.job_diff import JobDiffs
@@ -125,6 +126,7 @@ async def keep_job(
         await builds.wait_ended(found.row.id)
         found = await _owned(store, request, ref)
     await provenance.keep(found, is_kept=is_kept)
+    add_to_event(request, ": it is kept" if is_kept else ": it expires")
     return await provenance.of(found)
 
 

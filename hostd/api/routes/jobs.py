@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import re
-from contextlib import aclosing
+from collections.abc import AsyncIterator
+from contextlib import aclosing, asynccontextmanager
 from typing import get_args
 
 from aiohttp import web
@@ -32,6 +33,7 @@ from hostd.api.auth.unix_identity import (
 )
 from hostd.api.route import IS_LEADERLESS, LINES, body_of, line_of, reply, route, start_lines
 from hostd.api.routes.calls import number_of
+from hostd.api.routes.events import add_to_event, note_about, note_change
 from hostd.api.routes.volume_conflicts import with_conflicts
 from hostd.api.shared_views import shared_view
 from hostd.config import Config
@@ -68,6 +70,11 @@ from hostd.store import Store
 
 LIMIT_DEFAULT, LIMIT_MAX = 100, 10_000
 WAIT_S_MAX = 55
+
+_NOTED_OPTIONS = (
+    "priority", "time_s", "begin_at_us", "cpu", "memory_mib", "gpu", "nodes", "retries",
+    "is_resumable", "grace_s", "cloud", "image_id", "code_id",
+)  # fmt: skip
 
 
 @route(
@@ -343,8 +350,27 @@ async def update_job(
         check_owner(request, found.row.owner, f"the choice of hosts for {found.title}")
     if wanted.rerun:
         await check_may_queue(request, found)
-    notes = await job_updates.update(found, wanted, owner_of(request))
+    async with noting_job_changes(store, job_views, request, found):
+        notes = await job_updates.update(found, wanted, owner_of(request))
     return replace(await job_views.details_of(found, forecasts=False), notes=notes)
+
+
+@asynccontextmanager
+async def noting_job_changes(
+    store: Store, job_views: JobViews, request: web.Request, found: Found
+) -> AsyncIterator[None]:
+    """Record in a request's event which options of a job or task the block changes."""
+    old = await job_views.details_of(found, forecasts=False)
+    yield
+    if (row := await store.jobs.get(found.row.id)) is None:
+        return
+    new = await job_views.details_of(found._replace(row=row), forecasts=False)
+    for name in _NOTED_OPTIONS:
+        note_change(request, name, getattr(old, name), getattr(new, name))
+    for name in ("command", "resume_args"):
+        note_change(request, name, getattr(old, name), getattr(new, name), is_private=True)
+    # These are only the names of the variables, whose values may be secrets.
+    note_change(request, "variables", old.env, new.env, is_private=True)
 
 
 async def check_may_change_program(request: web.Request, found: Found) -> None:
@@ -368,7 +394,8 @@ async def set_job_priority(
 ) -> JobDetails:
     """Change the priority of a job."""
     found, wanted = await _job(store, request, "change"), await body_of(request, JobPriority)
-    await jobs.set_priority(found, wanted.priority)
+    async with noting_job_changes(store, job_views, request, found):
+        await jobs.set_priority(found, wanted.priority)
     return await job_views.details_of(found, forecasts=False)
 
 
@@ -379,6 +406,8 @@ async def cancel_jobs(jobs: Jobs, request: web.Request, chosen: JobSelection) ->
     if chosen == JobSelection():
         raise InvalidError("the request names no jobs", hint="give mine, owner or name")
     wanted = JobFilter(owner=who if chosen.mine else chosen.owner, name=chosen.name)
+    note_about(request, wanted.owner or "", wanted.name or "")
+    add_to_event(request, f": owner {wanted.owner or 'any'}, name {wanted.name or 'any'}")
     ids = await jobs.cancel_all(
         wanted, who, lambda job: check_owner(request, job.owner, f"job {job.name} ({job.id})")
     )

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+from aiohttp import web
+
 from hostd.api.auth import owner_rules
 from hostd.api.auth.border import own_object
 from hostd.api.route import route
+from hostd.api.routes.events import note_change
 from hostd.control.objects.live_volumes import LiveVolumeControl
 from hostd.model.live_volumes import LiveVolumeInfo, VolumeKind, VolumeKindInfo, VolumeMove
 
@@ -23,14 +26,17 @@ async def show_volume_kind(live: LiveVolumeControl, volume_id: str) -> VolumeKin
     event="changed the kind of {}",
 )
 async def set_volume_kind(
-    live: LiveVolumeControl, volume_id: str, wanted: VolumeKind
+    live: LiveVolumeControl, request: web.Request, volume_id: str, wanted: VolumeKind
 ) -> VolumeKindInfo:
     """Make a volume live or versioned.
 
     It keeps its files and versions. No work may have it mounted.
     """
+    old = await live.kind_of(volume_id)
     await live.set_kind(volume_id, wanted.live)
-    return await live.kind_of(volume_id)
+    new = await live.kind_of(volume_id)
+    note_change(request, "kind", *("live" if each.live else "versioned" for each in (old, new)))
+    return new
 
 
 @route(
@@ -41,7 +47,10 @@ async def set_volume_kind(
     event="moved {}",
 )
 async def move_live_volume(
-    live: LiveVolumeControl, volume_id: str, wanted: VolumeMove
+    live: LiveVolumeControl, request: web.Request, volume_id: str, wanted: VolumeMove
 ) -> LiveVolumeInfo:
     """Move a live volume to another host."""
-    return await live.move(volume_id, wanted)
+    old = (await live.kind_of(volume_id)).live
+    moved = await live.move(volume_id, wanted)
+    note_change(request, "host", old.host if old else None, moved.host)
+    return moved

@@ -14,6 +14,7 @@ from hostd.api.auth.ownership import check_use, given_objects, may_use
 from hostd.api.auth.unix_identity import author_of
 from hostd.api.links.grace import grace_of
 from hostd.api.route import route
+from hostd.api.routes.events import note_change
 from hostd.control.objects.objects import PREFIXES, Objects, object_info, required
 from hostd.errors import InvalidError
 from hostd.model import Done, HeartbeatRequest, ObjectInfo, ObjectKind, ObjectRequest, RenameRequest
@@ -121,7 +122,9 @@ async def rename_object(
     wanted: RenameRequest,
 ) -> ObjectInfo:
     """Give an object another name."""
+    old = await store.objects.find(object_id)
     await objects.rename(request_id, object_id, wanted.name)
+    note_change(request, "name", old.name if old else None, wanted.name)
     return await show_object(store, request)
 
 

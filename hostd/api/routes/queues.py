@@ -97,6 +97,7 @@ async def count_items(store: Store, clock: Clock, request: web.Request, queue_id
     rule=object_user,
     containers=own_object,
     state_only=True,
+    event="cleared {}",
 )
 async def clear_queue(
     queues: Queues, request_id: RequestId, queue_id: str, wanted: QueueClear

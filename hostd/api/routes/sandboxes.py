@@ -20,6 +20,7 @@ from hostd.api.auth.unix_identity import author_of
 from hostd.api.entrance import Entrance, its_host
 from hostd.api.reader_address import ReaderAddresses
 from hostd.api.route import body_of, reply, route, whole_number
+from hostd.api.routes.events import note_change
 from hostd.control.access import things
 from hostd.control.access.guest_grants import GuestGrants
 from hostd.control.apps.registration import Registration
@@ -207,9 +208,15 @@ async def reload_sandbox_volumes(
     event="tagged sandbox {}",
 )
 async def tag_sandbox(
-    sandbox_control: SandboxControl, ref: str, wanted: TagsRequest
+    store: Store,
+    sandbox_control: SandboxControl,
+    request: web.Request,
+    ref: str,
+    wanted: TagsRequest,
 ) -> SandboxInfo:
     """Set its tags."""
+    if old := await store.sandboxes.find(ref):
+        note_change(request, "tags", old.tags, wanted.tags, is_private=True)
     return await sandbox_control.set_tags(ref, wanted.tags)
 
 

@@ -10,11 +10,12 @@ from hostd.api.auth.job_access import check_may_queue
 from hostd.api.auth.ownership import acts_for, may_access
 from hostd.api.auth.redaction import slurm_task_for
 from hostd.api.route import body_of, reply, route, whole_number
+from hostd.api.routes.jobs import noting_job_changes
 from hostd.clock import Clock
 from hostd.config import Config
 from hostd.control.access import things
 from hostd.control.jobs.job_updates import JobUpdates
-from hostd.control.jobs.job_views import Found
+from hostd.control.jobs.job_views import Found, JobViews
 from hostd.control.jobs.jobs import Jobs
 from hostd.control.work.slurm_hosts import SlurmHosts
 from hostd.control.work.slurm_jobs import SlurmJobs, find
@@ -224,23 +225,30 @@ async def release_slurm_job(
     event="changed the priority of job {}",
 )
 async def set_slurm_priority(
-    store: Store, jobs: Jobs, request: web.Request, ref: str
+    store: Store, job_views: JobViews, jobs: Jobs, request: web.Request, ref: str
 ) -> SlurmSubmitted:
     """Change a job's priority, for scontrol."""
     found, wanted = await _own(store, request, ref), await body_of(request, JobPriority)
-    await jobs.set_priority(found, wanted.priority)
+    async with noting_job_changes(store, job_views, request, found):
+        await jobs.set_priority(found, wanted.priority)
     return SlurmSubmitted(id=ref)
 
 
 @route("POST /slurm/jobs/{id}/update", public=False, request=JobUpdate, event="changed job {}")
 async def update_slurm_job(
-    store: Store, job_updates: JobUpdates, request: web.Request, who: Owner, ref: str
+    store: Store,
+    job_views: JobViews,
+    job_updates: JobUpdates,
+    request: web.Request,
+    who: Owner,
+    ref: str,
 ) -> SlurmSubmitted:
     """Change a job's time limit, earliest start or memory, for scontrol."""
     found, wanted = await _own(store, request, ref), await body_of(request, JobUpdate)
     if wanted != JobUpdate(**{name: getattr(wanted, name) for name in _OF_SCONTROL}):
         raise InvalidError(f"this route changes only {', '.join(_OF_SCONTROL)}")
-    await job_updates.update(found, wanted, who)
+    async with noting_job_changes(store, job_views, request, found):
+        await job_updates.update(found, wanted, who)
     return SlurmSubmitted(id=ref)
 
 

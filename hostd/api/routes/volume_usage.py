@@ -7,6 +7,7 @@ from aiohttp import web
 from hostd.api.auth import owner_rules
 from hostd.api.auth.admission import RequestId, warn
 from hostd.api.route import body_of, reply, route
+from hostd.api.routes.events import note_name, note_owner, note_quota
 from hostd.control.objects.objects import required
 from hostd.control.objects.volumes import Volumes
 from hostd.control.storage.accounts.accounts import StorageAccounts
@@ -53,7 +54,7 @@ async def set_volume_quota(
 ) -> web.Response:
     """Set the quota of a volume."""
     row = await required(store, volume_id, "volume")
-    return await _set_quota(volumes, request, row.id)
+    return await _set_quota(store, volumes, request, row.id)
 
 
 @route(
@@ -70,12 +71,18 @@ async def set_user_quota(
 ) -> web.Response:
     """Set the quota of a user's volumes."""
     user = await store.users.find(ref)
-    return await _set_quota(volumes, request, user.id)
+    note_name(request, user.name)
+    note_owner(request, user.name)
+    return await _set_quota(store, volumes, request, user.id)
 
 
-async def _set_quota(volumes: Volumes, request: web.Request, subject: str) -> web.Response:
+async def _set_quota(
+    store: Store, volumes: Volumes, request: web.Request, subject: str
+) -> web.Response:
     wanted = await body_of(request, VolumeQuota)
+    old = (await store.volumes.quotas()).get(subject)
     await volumes.set_quota(subject, wanted.size_bytes)
+    note_quota(request, old, wanted.size_bytes)
     return reply(wanted)
 
 

@@ -16,6 +16,7 @@ from hostd.api.auth.unix_identity import author_of
 from hostd.api.downloads import Downloads
 from hostd.api.file_stream import OFFSET_QUERY, StoredFile
 from hostd.api.route import reply, route, whole_number
+from hostd.api.routes.events import add_to_event
 from hostd.control.objects.volume_reads import OpenVersion, VolumeReads
 from hostd.control.objects.volumes import Volumes
 from hostd.control.storage.accounts.upload_quotas import UploadQuotas
@@ -228,9 +229,14 @@ async def upload_volume_files(
     event="removed files of {}",
 )
 async def remove_volume_file(
-    volumes: Volumes, request_id: RequestId, volume_id: str, wanted: VolumeRemove
+    volumes: Volumes,
+    request: web.Request,
+    request_id: RequestId,
+    volume_id: str,
+    wanted: VolumeRemove,
 ) -> VolumeDone:
     """Remove a file or directory of a volume."""
+    add_to_event(request, f": {wanted.path}", is_private=True)
     return VolumeDone(version=await volumes.remove(request_id, volume_id, wanted))
 
 
@@ -244,9 +250,15 @@ async def remove_volume_file(
     event="copied files in {}",
 )
 async def copy_volume_files(
-    volumes: Volumes, request_id: RequestId, user: Owner, volume_id: str, wanted: VolumeCopy
+    volumes: Volumes,
+    request: web.Request,
+    request_id: RequestId,
+    user: Owner,
+    volume_id: str,
+    wanted: VolumeCopy,
 ) -> VolumeDone:
     """Copy files inside a volume."""
+    add_to_event(request, f" to {wanted.target}", is_private=True)
     return VolumeDone(version=await volumes.copy(request_id, volume_id, wanted, user=user))
 
 
@@ -268,9 +280,14 @@ async def list_volume_versions(volumes: Volumes, volume_id: str) -> list[VolumeV
     event="restored an earlier version of {}",
 )
 async def restore_volume(
-    volumes: Volumes, request_id: RequestId, volume_id: str, wanted: VolumeRestore
+    volumes: Volumes,
+    request: web.Request,
+    request_id: RequestId,
+    volume_id: str,
+    wanted: VolumeRestore,
 ) -> VolumeDone:
     """Make an earlier version of a volume the newest."""
+    add_to_event(request, f": version {wanted.version}")
     return VolumeDone(version=await volumes.restore(request_id, volume_id, wanted))
 
 

@@ -9,6 +9,7 @@ from hostd.api.auth.ownership import check_attachments
 from hostd.api.downloads import Downloads
 from hostd.api.file_stream import OFFSET_QUERY, StoredFile
 from hostd.api.route import IS_LEADERLESS, route
+from hostd.api.routes.events import note_differences
 from hostd.control.work.homes.files import WorkspaceFiles
 from hostd.control.work.homes.images import WorkspaceImages
 from hostd.control.work.workspaces import WorkspaceControl
@@ -128,7 +129,10 @@ async def update_workspace(
     """Change a workspace's volumes, secrets, resources or idle time."""
     row = await workspaces.find(who, ref)
     await check_attachments(request, wanted.secrets, wanted.mounts)
-    return await workspaces.update(row, wanted)
+    changed = await workspaces.update(row, wanted)
+    new = await workspaces.find(who, row.id)
+    note_differences(request, row.request, new.request, is_private=True)
+    return changed
 
 
 @route(
