@@ -497,6 +497,13 @@ class EventInfo(TypedDict):
     outcome: str
     request: str
     text: str
+    changes: list[FieldChange]
+    owner: str
+    about: list[str]
+    credential: str
+    issuer: str
+    user: str
+    private_text: str
 
 class Explanation(TypedDict):
     id: str
@@ -517,6 +524,12 @@ class FailureCause(TypedDict):
     hint: str
     count: int
     tasks: str
+
+class FieldChange(TypedDict):
+    field: str
+    old: str
+    new: str
+    is_private: bool
 
 class FileDifference(TypedDict):
     path: str
@@ -799,6 +812,7 @@ class Identity(TypedDict):
     makers: dict[str, Literal["admin", "operator", "user", "viewer"]]
     unix: UnixUser | None
     workspace: str
+    issuer: str
 
 class ImageConfig(TypedDict):
     env: dict[str, str]
@@ -1780,6 +1794,7 @@ class TokenInfo(TypedDict):
     token: str
     is_renewed: bool
     workspace: str
+    issuer: str
 
 class Tunnel(TypedDict):
     port: int
@@ -1861,6 +1876,8 @@ class UserInfo(TypedDict):
     unix: str
     notes: list[str]
     invited_until_us: int
+    state: Literal["active", "disabled", "invited", "no token"]
+    invited_by: list[str]
 
 class Value(TypedDict):
     data: NotRequired[str]
