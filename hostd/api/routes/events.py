@@ -25,7 +25,6 @@ from hostd.api.routes.calls import number_of
 from hostd.clock import Clock
 from hostd.control.access.event_texts import (
     as_read,
-    spell_changes,
     spell_value,
     without_credentials,
 )
@@ -58,6 +57,7 @@ class _Notes:
     private_name: str = ""
     text: str = ""
     private_text: str = ""
+    """These two have all that follows the route's words, in the order in which it was noted."""
     changes: list[FieldChange] = field(default_factory=list)
     about: list[str] = field(default_factory=list)
     owner: str = ""
@@ -130,7 +130,12 @@ def note_change(
     if old != new:
         old_text, new_text = spell_value(old), spell_value(new)
         change = FieldChange(field=field, old=old_text, new=new_text, is_private=is_private)
-        _notes(request).changes.append(change)
+        notes = _notes(request)
+        lead = ", " if notes.changes else ": "
+        values = f"{lead}{field} from {old_text} to {new_text}"
+        notes.text += lead + field if is_private else values
+        notes.private_text += values
+        notes.changes.append(change)
 
 
 def note_differences(
@@ -213,9 +218,8 @@ def _event(
     text = private_text = ""
     if outcome == "done":
         text = template.replace("{}", notes.name).strip() + notes.text
-        text += spell_changes(notes.changes, with_private=False)
         private_text = template.replace("{}", notes.private_name or notes.name).strip()
-        private_text += notes.private_text + spell_changes(notes.changes, with_private=True)
+        private_text += notes.private_text
     return EventInfo(
         id=new_id("ev"),
         at_us=clock.wall_us(),

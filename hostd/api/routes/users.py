@@ -67,9 +67,11 @@ async def _review_notes(
     request: web.Request, review: Review, name: str, since_us: int = 0
 ) -> list[str]:
     """Return what the end of a user's access means for others, and keep it in the audit log."""
-    notes = await review.notes(name, since_us=since_us)
-    add_to_event(request, f" ({'; '.join(notes)})" if notes else "", is_private=True)
-    return notes
+    kept = await review.kept_tokens(name, since_us)
+    if kept:
+        add_to_event(request, f"; to review: {', '.join(sorted({each.user for each in kept}))}")
+        note_about(request, *(each.id for each in kept))
+    return await review.notes(name, kept)
 
 
 @route("GET /tokens", public=False)

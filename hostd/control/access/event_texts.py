@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 
 from msgspec.structs import replace
 
-from hostd.model.events import EventInfo, FieldChange
+from hostd.model.events import EventInfo
 
 VALUE_CHARS_MAX = 300
 HIDDEN = "***"
@@ -43,17 +43,6 @@ def spell_value(value: object) -> str:
             text = "" if value is None else str(value)
     text = without_credentials(text) or "none"
     return text if len(text) <= VALUE_CHARS_MAX else text[: VALUE_CHARS_MAX - 1] + "…"
-
-
-def spell_changes(changes: Iterable[FieldChange], *, with_private: bool) -> str:
-    """Return the end of an event's text, such as ``: role from user to admin``."""
-    parts = [
-        f"{each.field} from {each.old} to {each.new}"
-        if with_private or not each.is_private
-        else each.field
-        for each in changes
-    ]
-    return f": {', '.join(parts)}" if parts else ""
 
 
 def as_read(event: EventInfo, *, with_private: bool) -> EventInfo:

@@ -33,20 +33,21 @@ class Review:
         )
         return cls(store, clock, tokens, set(invited))
 
-    async def notes(self, name: str, *, since_us: int = 0) -> list[str]:
-        """Return what has ended with this user's access, and what has not.
+    async def kept_tokens(self, name: str, since_us: int) -> list[UserTokenRow]:
+        """Return the valid tokens that this user's invitations have given since a time."""
+        tokens = reversed(await self.store.users.tokens(self.clock.wall_us()))
+        return [row for row in tokens if name in row.inviters and row.created_at_us >= since_us]
 
-        Args:
-            since_us: invitations that were accepted before this time need no review.
-        """
+    async def notes(self, name: str, kept: list[UserTokenRow]) -> list[str]:
+        """Return sentences about the kept tokens, and about what has ended with a user's access."""
         now = await Review.begin(self.store, self.clock)
-        users = {row.id: row for row in await self.store.users.all() if row.name != name}
+        users = {row.id: row for row in await self.store.users.all()}
         notes = [
             f"review {row.user} ({users[row.user_id].role}), who keeps the token {row.id} from an"
             f" invitation by {' through '.join(_path(row, name))},"
             f" accepted {spell_moment(row.created_at_us / 1e6)}"
-            for row in reversed(now.tokens)
-            if name in row.inviters and row.created_at_us >= since_us and row.user_id in users
+            for row in kept
+            if row.user_id in users
         ]
         if notes:
             notes.append("hostctl token revoke ends such a token, and hostctl user delete its user")
@@ -57,7 +58,9 @@ class Review:
             (lost_invitation, "the open invitations of {} have ended"),
             (lost_token, f"the tokens that {name} has made for {{}} have ended"),
         ):
-            if names := sorted(users[each].name for each in ids & users.keys()):
+            if names := sorted(
+                users[each].name for each in ids & users.keys() if users[each].name != name
+            ):
                 again = f"hostctl user invite {' '.join(names)} lets them in"
                 notes.append(f"{what.format(', '.join(names))}; {again}")
         return notes
