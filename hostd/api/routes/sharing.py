@@ -8,9 +8,9 @@ from msgspec.structs import replace
 from hostd.api.auth.admission import Who, check_may
 from hostd.api.auth.ownership import access_to, check_access
 from hostd.api.route import route
-from hostd.api.routes.events import add_to_event
+from hostd.api.routes.events import note_about, note_change, note_name, note_owner
 from hostd.control.access.sharing import Sharing
-from hostd.model.sharing import SharingChange, SharingInfo
+from hostd.model.sharing import LAB, Grant, SharingChange, SharingInfo
 from hostd.store import Store
 from hostd.store.access.rule import Thing, grants_of
 
@@ -25,6 +25,15 @@ def _info(store: Store, request: web.Request, thing: Thing) -> SharingInfo:
         access=access,
         shared_with=[] if access == "none" else grants_of(store, thing),
     )
+
+
+def _note_grants(request: web.Request, before: list[Grant], after: list[Grant]) -> None:
+    old, new = ({each.grantee: each.access for each in grants} for grants in (before, after))
+    for grantee in sorted(old | new):
+        if old.get(grantee) != new.get(grantee):
+            whom = "the lab" if grantee == LAB else grantee
+            note_change(request, f"access of {whom}", old.get(grantee), new.get(grantee))
+            note_about(request, grantee)
 
 
 @route("GET /sharing/{id}", public=True)
@@ -49,8 +58,11 @@ async def change_sharing(
         check_may(request, "operator")
         if wanted.owner != who.name:
             wanted = replace(wanted, owner=(await store.users.find(wanted.owner)).name)
-    before = _info(store, request, thing)
+    note_name(request, f"{thing.kind} {thing.name or thing.id}")
+    note_owner(request, thing.owner)
+    before = grants_of(store, thing)
     notes = await sharing.change(thing, wanted, who.name)
-    after = _info(store, request, await sharing.find(thing.id, who.name))
-    add_to_event(request, f" {before.owner}")
-    return replace(after, name=thing.name, notes=notes)
+    changed = await sharing.find(thing.id, who.name)
+    note_change(request, "owner", thing.owner, changed.owner)
+    _note_grants(request, before, grants_of(store, changed))
+    return replace(_info(store, request, changed), name=thing.name, notes=notes)

@@ -228,3 +228,20 @@ def test_a_teammate_cancels_and_reruns_a_job_but_cannot_change_its_code(lab, nam
         job.unshare("bob")
     job.unshare()
     lab.bob.run("logs", job.object_id, status=DENIED)
+
+
+def test_the_audit_log_says_who_shared_what_with_whom(lab, name):
+    lab.ada.run("volume", "create", name)
+    lab.ada.run("volume", "share", name, "--with", "bob")
+    lab.ada.run("volume", "share", name, "--with", "bob", "--change")
+    lab.ada.run("volume", "unshare", name)
+
+    def changes():
+        found = lab.olga.json("events", "--by", "ada", "--about", name)["items"]
+        texts = [each["text"] for each in found if each["changes"]]
+        return texts if len(texts) == 3 else None
+
+    lead = f"changed the sharing of volume {name}: access of bob from"
+    assert {each.partition(" of ada")[0] for each in wait_for("three events", changes)} == {
+        f"{lead} {values}" for values in ("none to read", "read to change", "change to none")
+    }
