@@ -40,6 +40,7 @@ const ROUTES = /** @type {[string, Load][]} */ ([
   ["/objects", () => import("./pages/objects.js")],
   ["/secrets", () => import("./pages/secrets.js")],
   ["/endpoints", () => import("./pages/endpoints.js")],
+  ["/endpoints/:label/open", () => import("./pages/open_endpoint.js")],
   ["/volumes", () => import("./pages/volumes.js")],
   ["/volumes/:id", () => import("./pages/volume.js")],
   ["/events", () => import("./pages/events.js")],

@@ -22,6 +22,7 @@ from hostd.api.entrance import Entrance
 from hostd.api.forwarding import Forwarder
 from hostd.api.gateway.model_gate import ModelGate
 from hostd.api.gateway.web_admission import WebAdmission
+from hostd.api.gateway.web_browsers import Browsers
 from hostd.api.gateway.web_exchange import WebClient
 from hostd.api.gateway.web_server import WebServer
 from hostd.api.gateway.workspace_gate import WorkspaceGate
@@ -29,6 +30,7 @@ from hostd.api.heartbeats import DiskProbe, is_any_disk_stalled, touch_store
 from hostd.api.reader_address import ReaderAddresses
 from hostd.api.routes.artifacts import CallFiles
 from hostd.api.routes.sandbox_start import StartAnswers
+from hostd.api.routes.status import ADDRESSES
 from hostd.api.server import APIServer, application
 from hostd.api.upload_relay import UploadRelay
 from hostd.build import Builder
@@ -208,6 +210,7 @@ def servers(daemon: Assembly) -> tuple[APIServer, WebServer]:
     state, work, parts = daemon.state, daemon.work, api_parts(daemon)
     state.cluster.sign_ins = part_of(parts, FailedSignIns)
     state.cluster.offer(part_of(parts, KnownRights).offer)
+    app = application(parts)
     endpoints = WebServer(
         state.config,
         state.cluster,
@@ -220,5 +223,7 @@ def servers(daemon: Assembly) -> tuple[APIServer, WebServer]:
         part_of(parts, Forwarder),
         part_of(parts, WorkspaceGate),
         part_of(parts, ModelGate),
+        Browsers(state.config, state.tls, app[ADDRESSES]),
+        daemon.host.runtime,
     )
-    return APIServer(state.config, state.tls, application(parts)), endpoints
+    return APIServer(state.config, state.tls, app), endpoints

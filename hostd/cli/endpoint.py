@@ -11,6 +11,7 @@ from hostd.cli.group import CommandGroup
 from hostd.cli.output import Columns, Item, print_list, print_record
 from hostd.cli.settings import Settings
 from hostd.cli.units import age, moment
+from hostd.sdk.api import routes
 from hostd.sdk.sandbox_network import warn_of_address
 
 BASE = "/api/v1/endpoints"
@@ -21,7 +22,11 @@ COLUMNS: Columns = (
     (">CONTAINERS", lambda item: str(item["containers"])),
     (">WAITING", lambda item: str(item["requests_queued"])),
     (">RUNNING", lambda item: str(item["requests_running"])),
-    ("AUTH", lambda item: "token" if item["requires_proxy_auth"] else "-"),
+    ("ACCESS", lambda item: "private" if item["requires_proxy_auth"] else "public"),
+)
+PRIVATE_NOTE = (
+    "For 15 minutes, a private endpoint's link lets anybody in as you. "
+    "hostctl endpoint list shows the lasting address, which asks who you are."
 )
 TOKENS = "/api/v1/proxy-tokens"
 TOKEN_COLUMNS: Columns = (
@@ -60,14 +65,14 @@ def show(settings: Settings, label: str) -> None:
         ("function", f"{record['app']}.{record['function']} ({record['function_id']})"),
         ("containers", record["containers"]),
         ("requests", f"{record['requests_running']} running, {record['requests_queued']} waiting"),
-        ("auth", "token" if record["requires_proxy_auth"] else "none"),
+        ("access", "private" if record["requires_proxy_auth"] else "public"),
     ]
     print_record(settings, record, lines)
 
 
 @command.group("token", cls=CommandGroup)
 def token() -> None:
-    """Let programs use endpoints with requires_proxy_auth, and nothing else."""
+    """Let programs use the private endpoints that you may open, and nothing else."""
 
 
 @token.command("list")
@@ -112,15 +117,23 @@ def revoke_tokens(settings: Settings, keys: tuple[str, ...]) -> None:
 
 
 def addresses(settings: Settings, app_ids: Iterable[str]) -> list[str]:
-    """A line with name and address for each web function of these apps."""
+    """A line with name and address for each web function of these apps, and a note on them."""
     wanted = set(app_ids)
     found = settings.request("GET", BASE)["items"]
-    return [
-        f"{each['function']}  {url}"
-        for each in found
-        if each["app_id"] in wanted
-        for url in _urls(each)
-    ]
+    own = [each for each in found if each["app_id"] in wanted]
+    lines = [f"{each['function']}  {url}" for each in own for url in links(settings, each)]
+    if any(each["requires_proxy_auth"] and each["url"] for each in own):
+        lines.append(PRIVATE_NOTE)
+    return lines
+
+
+def links(settings: Settings, endpoint: Item) -> list[str]:
+    """Return the addresses of an endpoint in the form that works when it is clicked."""
+    plain = _urls(endpoint)
+    if not (endpoint["requires_proxy_auth"] and endpoint["url"]):
+        return plain
+    link = settings.api.call(routes.make_endpoint_link(endpoint["id"]))
+    return [link["url"], *link["custom_urls"]]
 
 
 def _urls(endpoint: Item) -> list[str]:

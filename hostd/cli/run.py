@@ -235,15 +235,14 @@ def _serve(settings: Settings, target: Function[Any, Any, Any]) -> None:
     """Print where the app's web functions are, this one first; they answer until Ctrl-C."""
     import time
 
-    from hostd.sdk.sandbox_network import warn_of_address
+    from hostd.cli.endpoint import links
 
     found = settings.request("GET", "/api/v1/endpoints")["items"]
     for endpoint in sorted(found, key=lambda each: each["function"] != target.name):
         if endpoint["app_id"] == target.app.app_id:
             if not endpoint["url"]:
                 raise ConflictError("the host serves no web endpoints: web.listen is empty")
-            print(endpoint["url"], flush=True)
-            warn_of_address(endpoint)
+            print(links(settings, endpoint)[0], flush=True)
     service = target.base or target
     while service.target is not None and service.target.stream.error is None:
         time.sleep(SERVE_POLL_S)

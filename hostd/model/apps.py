@@ -40,7 +40,11 @@ class WebSpec(Record, frozen=True, kw_only=True):
     custom_domains: Annotated[tuple[str, ...], Meta(max_length=20)] = ()
     """More host names that it answers at, in a deployed app."""
     requires_proxy_auth: bool = False
-    """Requests must bring a proxy auth token, or a token of the API."""
+    """Requests must show who sends them. The leader sets it in each new version."""
+    is_public: bool | UnsetType = UNSET
+    """Its author has opened it to everybody. Without this word a new version is private."""
+    address: str | UnsetType = UNSET
+    """The label that the leader has given it. If it is absent, the label has no owner's suffix."""
     rate_limit: Annotated[float, Meta(ge=0.001, le=1_000_000)] | None = None
     """Requests per second, of all clients together."""
     method: str = "GET"

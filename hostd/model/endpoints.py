@@ -29,6 +29,17 @@ class EndpointInfo(Reply, frozen=True, kw_only=True):
     """What the reader must do if ``url`` does not work from their machine."""
 
 
+class EndpointLink(Reply, frozen=True, kw_only=True):
+    """The addresses of a web endpoint, with a pass in each if the endpoint is private."""
+
+    url: str
+    url_by_path: str
+    """It differs from ``url`` in a lab that has ``web.domain``."""
+    custom_urls: list[str]
+    ends_at_us: int
+    """When the pass ends; 0 if there is none."""
+
+
 class ProxyTokenRequest(Record, frozen=True, kw_only=True):
     """Make a token that opens the web endpoints of these environments."""
 

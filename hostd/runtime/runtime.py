@@ -195,6 +195,11 @@ class Runtime:
         except KeyError:
             raise ConflictError(f"container {name} does not run") from None
 
+    def container_at(self, address: str) -> str:
+        """Return the id of the one container with this IP address; empty if there is none."""
+        found = [key for key, each in self._containers.items() if each.address == address]
+        return found[0] if len(found) == 1 else ""
+
     async def open_more(self, container: Container, opened: Sequence[str]) -> None:
         """Add to ``ContainerSpec.opened`` of a container, unless it has ended. Raises OSError."""
         if (namespace := self._namespaces.get(container.id)) is not None:

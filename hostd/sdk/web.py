@@ -29,7 +29,7 @@ def fastapi_endpoint(
     label: str | None = None,
     custom_domains: Sequence[str] | None = None,
     docs: bool = False,
-    requires_proxy_auth: bool = False,
+    requires_proxy_auth: bool = True,
     rate_limit: float | None = None,
 ) -> Callable[[F], F]:
     """Answer requests with what the function returns; needs FastAPI in the image."""
@@ -49,7 +49,7 @@ def asgi_app(
     *,
     label: str | None = None,
     custom_domains: Sequence[str] | None = None,
-    requires_proxy_auth: bool = False,
+    requires_proxy_auth: bool = True,
     rate_limit: float | None = None,
 ) -> Callable[[F], F]:
     """Serve the ASGI app that the function returns: FastAPI, Starlette, Django, Litestar, …"""
@@ -63,7 +63,7 @@ def wsgi_app(
     *,
     label: str | None = None,
     custom_domains: Sequence[str] | None = None,
-    requires_proxy_auth: bool = False,
+    requires_proxy_auth: bool = True,
     rate_limit: float | None = None,
 ) -> Callable[[F], F]:
     """Serve the WSGI app that the function returns: Flask, Django, …"""
@@ -79,7 +79,7 @@ def web_server(
     health_path: str | None = None,
     label: str | None = None,
     custom_domains: Sequence[str] | None = None,
-    requires_proxy_auth: bool = False,
+    requires_proxy_auth: bool = True,
     rate_limit: float | None = None,
 ) -> Callable[[F], F]:
     """Pass requests on to a server that the function starts, on this port, and then returns.
@@ -121,6 +121,8 @@ def _common(
 ) -> dict[str, object]:
     needs_auth = flag("requires_proxy_auth", requires_proxy_auth)
     fields: dict[str, object] = {"requires_proxy_auth": needs_auth}
+    if not needs_auth:
+        fields["is_public"] = True
     if custom_domains is not None:
         fields["custom_domains"] = [_domain(d) for d in items_of("custom_domains", custom_domains)]
     if rate_limit is not None:

@@ -7,11 +7,11 @@ import { query, setQuery } from "../lib/router.js";
 import { List } from "../lib/table.js";
 
 const COLUMNS = [
-  { name: "Endpoint", by: (/** @type {any} */ each) => each.id, of: (/** @type {any} */ each) => (each.url ? html`<a href=${each.url} target="_blank" rel="noopener noreferrer">${each.id}</a>` : each.id) },
+  { name: "Endpoint", by: (/** @type {any} */ each) => each.id, of: (/** @type {any} */ each) => (each.url ? html`<a href=${each.requires_proxy_auth ? `/endpoints/${each.id}/open` : each.url} target="_blank" rel="noopener noreferrer">${each.id}</a>` : each.id) },
   { name: "State", by: (/** @type {any} */ each) => each.containers, of: (/** @type {any} */ each) => html`<${State} state=${each.containers ? "live" : "cold"} />` },
   { name: "Address", wide: true, grow: true, by: (/** @type {any} */ each) => each.url, of: (/** @type {any} */ each) => html`<code>${[...each.custom_urls, each.url].join(" ") || "web.listen is not set on this host"}</code>` },
   { name: "Function", wide: true, by: (/** @type {any} */ each) => `${each.app}.${each.function}`, of: (/** @type {any} */ each) => html`<a href=${`/apps/${each.app_id}`}>${each.app}.${each.function}</a>` },
-  { name: "Open to", wide: true, by: (/** @type {any} */ each) => (each.requires_proxy_auth ? "tokens" : "everybody"), of: (/** @type {any} */ each) => (each.requires_proxy_auth ? "who has a token" : "everybody") },
+  { name: "Open to", wide: true, by: (/** @type {any} */ each) => (each.requires_proxy_auth ? "private" : "everybody"), of: (/** @type {any} */ each) => (each.requires_proxy_auth ? "those who may read its app" : "everybody") },
   { name: "Running", right: true, by: (/** @type {any} */ each) => each.requests_running, of: (/** @type {any} */ each) => each.requests_running },
   { name: "Waiting", right: true, by: (/** @type {any} */ each) => each.requests_queued, of: (/** @type {any} */ each) => each.requests_queued },
 ];
@@ -43,7 +43,7 @@ const TOKENS = [
 ];
 
 function Tokens() {
-  const empty = html`<${Empty} title="No proxy tokens yet" command="hostctl endpoint token create">They open endpoints with requires_proxy_auth, and nothing else.<//>`;
+  const empty = html`<${Empty} title="No proxy tokens yet" command="hostctl endpoint token create">They open the private endpoints that their maker may open, and nothing else.<//>`;
   return html`<${List} resource=${useResource("/proxy-tokens", "state")} columns=${TOKENS} name="tokens" empty=${empty} />`;
 }
 
@@ -53,7 +53,7 @@ function AddToken() {
   const [made, setMade] = useState("");
   return html`<${Action} text="New token" what="New proxy token" path="/proxy-tokens" body=${() => ({ name, environments: [environment] })}
       after=${(/** @type {any} */ token) => setMade(`Modal-Key: ${token.id}\nModal-Secret: ${token.secret}`)}
-      command=${`hostctl endpoint token create -e ${environment} --for "${name}"`} consequence="It opens all guarded endpoints of one environment.">
+      command=${`hostctl endpoint token create -e ${environment} --for "${name}"`} consequence="It opens the private endpoints of one environment that you may open.">
       <label>What it is for <input value=${name} onInput=${(/** @type {any} */ e) => setName(e.target.value)} /></label>
       <label>Environment <input required value=${environment} onInput=${(/** @type {any} */ e) => setEnvironment(e.target.value)} /></label>
     <//>

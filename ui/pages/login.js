@@ -38,7 +38,7 @@ async function finishAtProvider() {
 function Provider({ options, failed }) {
   if (!options?.provider) return null;
   if (options.web_urls.includes(location.origin)) return html`<p><button class="primary" onClick=${() => startAtProvider().catch(failed)}>Sign in with ${options.provider}</button></p>`;
-  if (options.web_urls.length) return html`<p>To sign in with ${options.provider}, go to <a href=${options.web_urls[0] + "/login"} target="_self">${options.web_urls[0]}</a>.</p>`;
+  if (options.web_urls.length) return html`<p>To sign in with ${options.provider}, go to <a href=${options.web_urls[0] + "/login" + location.search} target="_self">${options.web_urls[0]}</a>.</p>`;
   return html`<p>To sign in with ${options.provider}, run <code>hostctl login</code> on your laptop.</p>`;
 }
 

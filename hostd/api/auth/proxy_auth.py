@@ -1,4 +1,4 @@
-"""Who may use endpoints with ``requires_proxy_auth``, and the routes for their tokens."""
+"""The tokens of requests to web endpoints and models, and the routes for proxy auth tokens."""
 
 from __future__ import annotations
 
@@ -13,12 +13,13 @@ from multidict import CIMultiDict
 
 from hostd.agent.functions.credentials import ContainerCredentials
 from hostd.api.auth.admission import RequestId, Who
+from hostd.api.auth.endpoint_passes import without_codes
 from hostd.api.route import route
 from hostd.clock import scaled
 from hostd.control.access.identities import WORKSPACE_PREFIX, Identities
 from hostd.control.access.users import TOKEN_PREFIX, Users
-from hostd.errors import AuthError
-from hostd.model import ProxyTokenInfo, ProxyTokenRequest, may
+from hostd.errors import AuthError, NotFoundError
+from hostd.model import Identity, ProxyTokenInfo, ProxyTokenRequest, may
 from hostd.peer.pace import PENALTY_S, FailedSignIns
 from hostd.store import Store
 
@@ -29,7 +30,7 @@ PROXY_TOKEN = re.compile(r"(wk-[0-9a-z]+)\.(ws-[\w-]+)")
 
 @dataclass(frozen=True, slots=True)
 class Shown:
-    """A token that a request to an endpoint of this environment has."""
+    """A token that a request to the models of this environment has."""
 
     token: str = field(repr=False)
     environment: str
@@ -42,6 +43,22 @@ class Shown:
             )
         found = await identities.with_token(self.token)
         return found is not None and may(found.role, "user")
+
+
+async def identity_behind(identities: Identities, token: str, environment: str) -> Identity | None:
+    """Return whose a token of the API is, or who has made a proxy auth token of an environment."""
+    if (pair := PROXY_TOKEN.fullmatch(token)) is None:
+        return await identities.with_token(token)
+    if not await Shown(token, environment).holds(identities):
+        return None
+    store = identities.store
+    try:
+        made = await store.proxy_tokens.find(pair[1])
+        role = (await store.users.find(made.user)).role if made.user else "admin"
+    except NotFoundError:  # It was revoked a moment ago.
+        return None
+    # As with the tokens of the API, one that comes from a workspace has only a user's role.
+    return Identity(name=made.user or "root", role="user" if made.workspace else role, via="token")
 
 
 class Offer(msgspec.Struct, frozen=True):
@@ -63,13 +80,19 @@ class Offer(msgspec.Struct, frozen=True):
             return cls(tokens)
         # Without an address, another host has passed it on and added that of its client.
         address = request.remote or request.headers.get("X-Forwarded-For", "").rpartition(" ")[2]
-        return cls(tokens, address, f"{request.method} {request.path}", request.content.is_eof())
+        what = f"{request.method} {without_codes(request.path)}"
+        return cls(tokens, address, what, request.content.is_eof())
+
+    async def note_as_wrong(self, sign_ins: FailedSignIns) -> None:
+        """Record that no token was valid, and slow down a client that tries many."""
+        if self.tokens and sign_ins.note(self.address, "a proxy auth token", self.what):
+            await asyncio.sleep(scaled(PENALTY_S) if self.is_whole else 0)
 
 
 async def check_proxy_auth(
     identities: Identities, offer: Offer, environment: str, sign_ins: FailedSignIns
 ) -> Shown:
-    """The token that admits a request to the endpoints of an environment.
+    """The token that admits a request to the models of an environment.
 
     Raises:
         AuthError: the request has none.
@@ -78,9 +101,8 @@ async def check_proxy_auth(
         shown = Shown(token, environment)
         if token.isascii() and await shown.holds(identities):
             return shown
-    if offer.tokens and sign_ins.note(offer.address, "a proxy auth token", offer.what):
-        await asyncio.sleep(scaled(PENALTY_S) if offer.is_whole else 0)
-    raise AuthError("this endpoint needs a proxy auth token in Modal-Key and Modal-Secret")
+    await offer.note_as_wrong(sign_ins)
+    raise AuthError("the request has no valid key")
 
 
 def _bearer(authorization: str) -> str:

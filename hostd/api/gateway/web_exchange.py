@@ -23,6 +23,7 @@ from aiohttp.client_proto import ResponseHandler
 from multidict import CIMultiDict, MultiMapping
 
 from hostd.agent.functions.web_hub import FarConnection, WebHub
+from hostd.api.auth.endpoint_passes import PASS_COOKIE
 from hostd.api.auth.sessions import COOKIE
 from hostd.api.forwarding import WEB_PING_S
 from hostd.api.gateway.web_leader import Asker, LeaderLostError, WebCall, WebLeader
@@ -328,6 +329,6 @@ def forwarded(headers: MultiMapping[str], drop: frozenset[str] = frozenset()) ->
     """Headers that go on to the other side.
 
     The web UI's cookie belongs to this host name, whatever the port: it never reaches an app, and
-    no app sets it.
+    no app sets it. Neither does the cookie that lets a browser into an endpoint.
     """
-    return drop_cookies(end_to_end(headers, drop), COOKIE)
+    return drop_cookies(end_to_end(headers, drop), COOKIE, PASS_COOKIE)

@@ -25,6 +25,8 @@ from hostd.peer.people import is_beyond_loopback
 from hostd.runtime.network.tunnels import CHUNK_BYTES
 
 _PREFIX = b"\0hostd-web/"
+_CALLERS: dict[bytes, str] = {}
+"""The container behind each open connection, by its name, which has no room for the id."""
 
 
 @route(
@@ -58,12 +60,22 @@ async def relay(
         host = listen.rpartition(":")[0] or "127.0.0.1"
         streams = await asyncio.open_connection(host, port, limit=CHUNK_BYTES)
         return await carry(request, carrier, *streams)
+    name = _PREFIX + f"{secrets.token_hex(8)}/{function.environment}".encode()
     with socket.socket(socket.AF_UNIX) as own:
         own.setblocking(False)
-        own.bind(_PREFIX + f"{secrets.token_hex(8)}/{function.environment}".encode())
+        own.bind(name)
         await asyncio.get_running_loop().sock_connect(own, str(config.web_socket))
         streams = await asyncio.open_unix_connection(sock=own.dup(), limit=CHUNK_BYTES)
-    return await carry(request, carrier, *streams)
+    _CALLERS[name] = str(caller)
+    try:
+        return await carry(request, carrier, *streams)
+    finally:
+        del _CALLERS[name]
+
+
+def relayed_container(request: web.BaseRequest) -> str:
+    """Return the container whose web request came through the relay; empty if there is none."""
+    return _CALLERS.get(request.get_extra_info("peername"), "")
 
 
 def relayed_from(request: web.BaseRequest) -> str | None:

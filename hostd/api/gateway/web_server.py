@@ -2,7 +2,7 @@
 
 A port of its own, so that no page that a user serves shares an origin with the API or the UI.
 Endpoints are at their custom domains, at ``<label>.<web.domain>`` and at ``/web/<label>/``; those
-by path share one origin among themselves.
+by path share one origin among themselves, which ``web_browsers`` takes into account.
 
 A response that has not begun after ``web.redirect_after_s`` is answered with 303 and an address
 where it can be fetched: proxies and browsers give up on requests that are silent for minutes. Such
@@ -21,17 +21,20 @@ from typing import Any
 
 import aiohttp
 from aiohttp import web
+from msgspec.structs import replace
 from multidict import CIMultiDict
 
 from hostd.agent.functions.credentials import ContainerCredentials
 from hostd.agent.functions.remote_web import host_named_by
 from hostd.agent.functions.web_hub import new_key
+from hostd.api.auth.endpoint_passes import MARK, without_codes
 from hostd.api.auth.open_access import OpenAccess
 from hostd.api.auth.proxy_auth import drop_tokens
 from hostd.api.forwarding import SET_BY_HOSTS, Forwarder
 from hostd.api.gateway.custom_domains import serve_challenges
 from hostd.api.gateway.model_gate import ModelGate
 from hostd.api.gateway.web_admission import Admitted, Answered, Head, WebAdmission, plain, problem
+from hostd.api.gateway.web_browsers import Browsers
 from hostd.api.gateway.web_exchange import (
     Exchange,
     SmallResponse,
@@ -41,7 +44,7 @@ from hostd.api.gateway.web_exchange import (
     small_request,
 )
 from hostd.api.gateway.web_leader import LEADERS_MAX, LeaderLostError
-from hostd.api.gateway.web_relay import relayed_from
+from hostd.api.gateway.web_relay import relayed_container, relayed_from
 from hostd.api.gateway.workspace_gate import WorkspaceGate
 from hostd.carrier.client import Identity
 from hostd.config import Config
@@ -54,6 +57,7 @@ from hostd.peer.listener import Listener, stall_limit_of, welcome
 from hostd.peer.people import PeopleTLS
 from hostd.peer.secured import Securing
 from hostd.proxy import body_of, is_websocket, pass_answer, scheme_of, seen_from
+from hostd.runtime import Runtime
 
 log = get_logger(__name__)
 
@@ -90,6 +94,8 @@ class WebServer:
         forwarder: Forwarder,
         workspaces: WorkspaceGate,
         models: ModelGate,
+        browsers: Browsers,
+        runtime: Runtime,
     ) -> None:
         self._socket = config.web_socket
         self._cluster = cluster
@@ -101,6 +107,8 @@ class WebServer:
         self._forwarder = forwarder
         self._workspaces = workspaces
         self._models = models
+        self._browsers = browsers
+        self._runtime = runtime
         self._config = config
         self._client = client
         self._parked: dict[str, Parked] = {}
@@ -175,12 +183,14 @@ class WebServer:
                     return await self._route(request, again)
             return await self._route(request, again)
         except Error as error:
-            log.info("a web request was not answered", path=request.path, why=error.text)
+            log.info(
+                "a web request was not answered", path=without_codes(request.path), why=error.text
+            )
             return problem(error).response()
         except web.RequestPayloadError:
             return _plain(400, "the body of the request cannot be read")
         except (aiohttp.ClientError, ConnectionError) as error:
-            log.info("a web function broke off", path=request.path, why=str(error))
+            log.info("a web function broke off", path=without_codes(request.path), why=str(error))
             return _plain(502, "the function ended before it answered")
 
     async def _route(self, request: web.BaseRequest, again: str | None) -> web.StreamResponse:
@@ -197,7 +207,7 @@ class WebServer:
         if home is not None and relayed_from(request) is None:
             welcome(request, is_signed_in=False)
             return await self._forwarder.forward(request, home, target="web")
-        place = await self._admission.admit(Head.of(request, is_repeat=again is not None))
+        place = await self._admit(request, is_repeat=again is not None)
         if isinstance(place, Answered):
             if place.status == 404 and self._models.takes(request):
                 return await self._models.answer(request, self._client)
@@ -209,6 +219,17 @@ class WebServer:
             if is_websocket(request):
                 return await self._websocket(request, place)
             return await self._http(request, place)
+
+    async def _admit(self, request: web.BaseRequest, *, is_repeat: bool) -> Admitted | Answered:
+        head = Head.of(request, self._browsers.describe(request), is_repeat=is_repeat)
+        if head.environment is not None:
+            head = replace(head, container_id=relayed_container(request))
+        place = await self._admission.admit(head)
+        # A container may also reach the port itself, where the lab has opened that address to it.
+        is_unknown = isinstance(place, Answered) and place.status == 401 and not head.offer.tokens
+        if is_unknown and (container_id := self._runtime.container_at(request.remote or "")):
+            return await self._admission.admit(replace(head, container_id=container_id))
+        return place
 
     async def _http(self, request: web.BaseRequest, place: Admitted) -> web.StreamResponse:
         headers = _request_headers(self._identities, self._credentials, request, place)
@@ -225,7 +246,7 @@ class WebServer:
                 exchange.end("the client has gone")
                 raise
             if whole is not None:
-                return _whole(whole)
+                return _whole(request, whole)
         assert self._tasks is not None
         response = self._tasks.create_task(
             _quietly(exchange.request(request.method, place.target, headers, body))
@@ -248,7 +269,7 @@ class WebServer:
             if isinstance(result, Exception):
                 raise await exchange.why() or result
             if isinstance(result, SmallResponse):
-                return _whole(result)
+                return _whole(request, result)
             async with result:
                 return await _pass_on(request, result)
         except BaseException:
@@ -360,13 +381,21 @@ def _request_headers(
 async def _pass_on(request: web.BaseRequest, answer: aiohttp.ClientResponse) -> web.StreamResponse:
     """The app's response to the client, piece by piece."""
     headers = forwarded(answer.headers)
+    _hide_address(request, headers)
     if 0 < (answer.content_length or 0) <= SMALL_BYTES and request.method != "HEAD":
         body = await answer.read()
         return web.Response(status=answer.status, reason=answer.reason, headers=headers, body=body)
     return await pass_answer(request, answer, headers, stall_s=stall_limit_of(request))
 
 
-def _whole(small: SmallResponse) -> web.Response:
+def _hide_address(request: web.BaseRequest, headers: CIMultiDict[str]) -> None:
+    """Keep a page from telling others the secret part of its path (``web_browsers``)."""
+    if MARK in request.raw_path and headers.get("Referrer-Policy") != "no-referrer":
+        headers["Referrer-Policy"] = "origin"
+
+
+def _whole(request: web.BaseRequest, small: SmallResponse) -> web.Response:
+    _hide_address(request, small.headers)
     return web.Response(
         status=small.status, reason=small.reason, headers=small.headers, body=small.body
     )

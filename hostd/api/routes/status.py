@@ -13,6 +13,7 @@ from hostd import __version__
 from hostd.api.route import reply, route
 from hostd.config import Config
 from hostd.control.access.users import Users
+from hostd.control.apps.web_addresses import open_endpoint_findings
 from hostd.control.gpus import gpu_alerts
 from hostd.control.gpus.cuda_reader import driver_findings
 from hostd.control.hosts import policy
@@ -104,6 +105,7 @@ async def doctor(  # noqa: PLR0913 - one for each part that it uses
     checks += condition_findings(cluster)
     checks += await backups.lab_findings()
     checks += [] if cluster.is_guest else await users.findings()
+    checks += [] if cluster.is_guest else await open_endpoint_findings(store)
     checks += await settings.findings()
     checks += await bucket.findings()
     checks += driver_findings(allocator)

@@ -11,13 +11,13 @@ from hostd.agent.functions.function_spec import API_TARGET, IO_TARGET, OUTPUT_TA
 from hostd.build import Builder
 from hostd.caches.scopes import COMPILED_TARGET, MODELS_TARGET
 from hostd.control.apps.model_weights import on_copy
+from hostd.control.apps.web_addresses import Names, address_of, with_webs
 from hostd.control.images.images import image_row
 from hostd.control.objects.values import Uploads
 from hostd.errors import InvalidError, NotFoundError
 from hostd.fs import CAS, FileSystem, ImageStore
 from hostd.fs.image import Described, SourceEntry
 from hostd.functions import calendar
-from hostd.functions.endpoints import label_of
 from hostd.ids import AppId, FunctionId, ImageId, new_id
 from hostd.model import (
     AppRequest,
@@ -148,15 +148,9 @@ def mount_points(cas: CAS) -> list[SourceEntry]:
 def with_address(spec: FunctionSpec, app: AppRequest, *, is_deployed: bool) -> FunctionSpec:
     """Web functions with their labels; requests are not repeated, since clients see failures."""
 
-    def addressed(web: WebSpec, *names: str) -> WebSpec:
-        own = web.label or label_of(app.name, *names)
-        label = label_of(own, "" if is_deployed else "dev", environment=app.environment)
+    def addressed(names: Names, web: WebSpec) -> WebSpec:
+        label = address_of(app, names, web, is_deployed=is_deployed)
         return replace(web, label=label, custom_domains=web.custom_domains if is_deployed else ())
 
-    methods = [
-        each if each.web is None else replace(each, web=addressed(each.web, spec.name, each.name))
-        for each in spec.methods
-    ]
-    if spec.web is not None:
-        return replace(spec, web=addressed(spec.web, spec.name), retries=Retries())
-    return replace(spec, methods=methods) if methods != spec.methods else spec
+    spec = with_webs(spec, addressed)
+    return spec if spec.web is None else replace(spec, retries=Retries())
