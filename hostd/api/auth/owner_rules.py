@@ -37,7 +37,6 @@ from hostd.control.apps import schedules
 from hostd.control.apps.app_names import find_deployed
 from hostd.control.apps.apps import Apps
 from hostd.control.apps.calls import Calls
-from hostd.control.apps.registration import with_address
 from hostd.control.hosts.host_client import HERE
 from hostd.control.objects.object_names import secret_to_write
 from hostd.control.work.containers import Containers
@@ -128,8 +127,8 @@ async def changed_app(store: Store, apps: Apps, request: web.Request) -> None:
     await _check_specs(request, (await body_of(request, AppRequest)).functions)
 
 
-async def deployment(store: Store, dispatcher: Scheduler, request: web.Request) -> None:
-    """Refuse to replace another user's app or web endpoint, or to use their private objects."""
+async def deployment(store: Store, request: web.Request) -> None:
+    """Refuse to replace another user's app, or to use their private objects."""
     wanted = await body_of(request, DeployRequest)
     await _check_specs(request, wanted.functions)
     if wanted.kind != "deployed":
@@ -139,31 +138,21 @@ async def deployment(store: Store, dispatcher: Scheduler, request: web.Request) 
         error = rule.refusal(store, app, owner_of(request), "change")
         hint = f"{error.hint}; or deploy yours under another name, or to another environment"
         raise PermissionDeniedError(error.text, hint=hint)
-    _check_addresses(dispatcher, request, wanted)
 
 
-def _check_addresses(dispatcher: Scheduler, request: web.Request, wanted: DeployRequest) -> None:
-    for spec in (with_address(each, wanted, is_deployed=True) for each in wanted.functions):
-        for each in filter(None, (spec.web, *(method.web for method in spec.methods))):
-            if (other := dispatcher.endpoints.find(each.label or "")) is not None:
-                check_function(dispatcher, request, other.pool.function, "change")
-
-
-async def rollback(store: Store, dispatcher: Scheduler, apps: Apps, request: web.Request) -> None:
+async def rollback(store: Store, apps: Apps, request: web.Request) -> None:
     """Allow those who may change the app, if they or its owner could deploy that version now."""
     await app_changer(store, apps, request)
     wanted = await body_of(request, RollbackRequest)
     row = await store.apps.get((await apps.find_app(request.match_info["id"])).id)
     if row is not None and (version := wanted.version or row.version - 1):
         specs = (await store.apps.definition(row.id, version)).specs()
-        again = DeployRequest(name=row.name, environment=row.environment, functions=specs)
         mounts = [mount for spec in specs for mount in spec.mounts]
         for object_id in sorted(objects_in((e for spec in specs for e in spec.secrets), mounts)):
             needed: Access = "change" if object_id in written_volumes(mounts) else "read"
             found = await store.objects.find(object_id)
             if found and not rule.allows(store, things.of_object(found), row.owner, needed):
                 check_access(request, things.of_object(found), needed)
-        _check_addresses(dispatcher, request, again)
 
 
 async def check_restart(request: web.Request, app: AppRow, wanted: DeployRequest) -> None:

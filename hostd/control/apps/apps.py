@@ -8,6 +8,7 @@ import msgspec
 
 from hostd.clock import Clock
 from hostd.control.apps.registration import Registration
+from hostd.control.apps.web_addresses import with_endpoints_decided
 from hostd.control.notify.webhook import check_keys
 from hostd.errors import ConflictError, NotFoundError
 from hostd.functions import Scheduler
@@ -86,6 +87,9 @@ class Apps:
         await self.store.apps.check_environment(wanted.environment)
         await check_keys(self.attachments, wanted)
         app_id = AppId(wanted.id or new_id("ap"))
+        wanted = await with_endpoints_decided(
+            self.store, self.dispatcher, app_id, wanted, owner=owner, is_deployed=False
+        )
         functions = await self.registration.define_functions(app_id, wanted, is_deployed=False)
         if wanted.id:
             ids = wanted.function_ids

@@ -22,6 +22,7 @@ from hostd.control.apps.custom_domains import CustomDomains
 from hostd.control.apps.model_weights import NAME as MODEL_NAME
 from hostd.control.apps.model_weights import bind_weights, with_weights
 from hostd.control.apps.registration import Registration
+from hostd.control.apps.web_addresses import with_endpoints_decided
 from hostd.control.notify.webhook import check_keys
 from hostd.control.objects.repeats import repeatable
 from hostd.control.objects.values import Uploads
@@ -154,6 +155,10 @@ class Deployments:
             }
             app_id = known_id or AppId(new_id("ap"))
             request, weights = await bind_weights(self.store, self.live, app_id, request)
+            is_deployed = request.kind == "deployed"
+            request = await with_endpoints_decided(
+                self.store, self.dispatcher, app_id, request, owner=owner, is_deployed=is_deployed
+            )
             plain = AppRequest(
                 name=request.name, environment=request.environment, functions=request.functions
             )
@@ -339,6 +344,10 @@ class Deployments:
                 spec.name: known.get(spec.name) or FunctionId(new_id("fu"))
                 for spec in request.functions
             }
+            owner = self.dispatcher.app(app_id).owner
+            request = await with_endpoints_decided(
+                self.store, self.dispatcher, app_id, request, owner=owner, is_deployed=False
+            )
             defined = await self.registration.define_functions(app_id, request, is_deployed=False)
             definitions = _with_ids(defined, ids)
             self.dispatcher.replace_app(
