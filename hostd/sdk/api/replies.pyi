@@ -469,6 +469,12 @@ class EndpointInfo(TypedDict):
     custom_urls: list[str]
     hint: str
 
+class EndpointLink(TypedDict):
+    url: str
+    url_by_path: str
+    custom_urls: list[str]
+    ends_at_us: int
+
 class EnvironmentInfo(TypedDict):
     id: str
     created_at_us: int
@@ -1986,6 +1992,8 @@ class WebSpec(TypedDict):
     label: str | None
     custom_domains: list[str]
     requires_proxy_auth: bool
+    is_public: NotRequired[bool]
+    address: NotRequired[str]
     rate_limit: float | None
     method: str
     docs: bool

@@ -154,6 +154,7 @@ OPERATIONS = {
     "list_workspaces": "GET /api/v1/workspaces",
     "lose_host": "POST /api/v1/hosts/{}/lost",
     "make_browser_link": "POST /api/v1/workspaces/{}/links",
+    "make_endpoint_link": "POST /api/v1/endpoints/{}/links",
     "make_link": "POST /api/v1/session/links",
     "make_token": "POST /api/v1/host-tokens",
     "make_workspace_image": "POST /api/v1/workspaces/{}/image",
